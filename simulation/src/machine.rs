@@ -26,6 +26,8 @@ pub enum Syncs {
     Fail,
     /// They say that they have succeeded, and have done nothing.
     Lie,
+    /// The next one says so, and no later one makes up for it.
+    LieOnce,
 }
 
 #[allow(unsafe_code)]
@@ -37,6 +39,7 @@ unsafe extern "C" {
     safe fn machine_halt(host: i32);
     safe fn machine_is_over(host: i32) -> i32;
     safe fn machine_freeze(host: i32, nanoseconds: i64);
+    safe fn machine_stand_still(nanoseconds: i64);
     safe fn machine_set_clock(host: i32, ahead: i64, ppm: i32);
     safe fn machine_end_at_sync(host: i32);
     safe fn machine_set_disk(host: i32, sync_takes: i64, syncs: i32);
@@ -60,6 +63,11 @@ pub fn begin(seed: u64) {
 /// Since the beginning.
 pub fn now() -> Duration {
     Duration::from_nanos(machine_now().unsigned_abs())
+}
+
+/// So much time passes in which nothing runs on any host, as when virtual machines are paused.
+pub fn stand_still(how_long: Duration) {
+    machine_stand_still(nanoseconds(how_long));
 }
 
 /// Something happened that two runs with one seed have in common.

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     machine::{Room, Syncs},
-    wire::{Party, Way},
+    wire::{Party, Way, site_of},
     world::{Common, End, GATEWAYS, World},
 };
 
@@ -54,7 +54,9 @@ pub enum Fault {
     FullDisk(u64, Room),
     /// A node's process ends, and a block of its log or its database is another one afterwards.
     DamagedDisk(u64, u64),
-    /// The network falls apart into up to four parts. Two bits for each party say which is its own. Clients reach all.
+    /// One sync of a node's log says that it has stored what it has not. At the end the machine is restarted, and reads what is really there.
+    LyingSync(u64),
+    /// The network falls apart into up to four parts. Two bits for each site say which is its own. Clients reach all.
     Split(u64),
     /// An operator moves the leadership of a shard.
     MoveLeader(u32, u64),
@@ -158,10 +160,18 @@ pub fn draw(
     // What only a damaged disk has must be on the others.
     let mut damaged = false;
     for planned in &mut plan {
-        if let Fault::DamagedDisk(node, _) = planned.fault
+        if let Fault::DamagedDisk(node, _) | Fault::LyingSync(node) = planned.fault
             && std::mem::replace(&mut damaged, true)
         {
             planned.fault = Fault::EndNode(node, End::Killed);
+        }
+    }
+    // A disk that loses what it has confirmed, and every trace of it, is more than Raft bears.
+    for liar in 1..=nodes {
+        if plan.iter().any(|planned| planned.fault == Fault::LyingSync(liar)) {
+            for planned in plan.iter_mut().filter(|planned| planned.fault.node() == Some(liar)) {
+                planned.fault = Fault::FreezeNode(liar);
+            }
         }
     }
     plan.sort_by_key(|planned| planned.at);
@@ -175,7 +185,7 @@ fn fault(rng: &mut ChaCha8Rng, nodes: u64, common: &Common, parties: &[Party]) -
     let (one, other) = (party(), party());
     let how = if rng.random() { End::Killed } else { End::PowerLost };
     let of_gateway = if gateways > 1 && rng.random_ratio(1, 3) { End::DiskLost } else { how };
-    match rng.random_range(0..24) {
+    match rng.random_range(0..25) {
         0..=4 => Fault::EndNode(node, how),
         5 => Fault::EndGateway(rng.random_range(1..=gateways), of_gateway),
         6 => Fault::RestartNode(node),
@@ -197,6 +207,7 @@ fn fault(rng: &mut ChaCha8Rng, nodes: u64, common: &Common, parties: &[Party]) -
         19 => Fault::FullDisk(node, if rng.random() { Room::Reserve } else { Room::Nothing }),
         20..=21 => Fault::DamagedDisk(node, rng.random::<u32>().into()),
         22 => split(rng),
+        23 => Fault::LyingSync(node),
         _ => Fault::MoveLeader(rng.random_range(0..=shards), node),
     }
 }
@@ -207,7 +218,7 @@ fn short(rng: &mut ChaCha8Rng, most: Duration) -> Duration {
 }
 
 fn split(rng: &mut ChaCha8Rng) -> Fault {
-    // One bit of each party alone makes two parts, of which one has a quorum. Without that there are more branches.
+    // One bit of each site alone makes two parts, of which one has a quorum. Without that there are more branches.
     let bits = if rng.random() { u64::MAX } else { 0x5555_5555_5555_5555 };
     Fault::Split(rng.random::<u64>() & bits)
 }
@@ -305,9 +316,16 @@ impl Planned {
                 sleep(self.lasts).await;
                 world.start_again(node)?;
             }
+            Fault::LyingSync(node) => {
+                let Some(host) = world.host(node) else { return Ok(()) };
+                host.set_disk(world.common().sync_takes, Syncs::LieOnce);
+                sleep(self.lasts).await;
+                world.mend_disk(host);
+                world.reboot_damaged(node).await?;
+            }
             Fault::Split(sides) => {
                 let parties: Vec<Party> = world.parties();
-                let side = |party: &Party| sides >> (party % 32 * 2) & 3;
+                let side = |party: &Party| sides >> (site_of(*party) * 2) & 3;
                 let apart = |from: &Party, to: &Party| side(from) != side(to);
                 let ways = parties.iter().flat_map(|from| parties.iter().map(move |to| (from, to)));
                 let ways: Vec<_> = ways.filter(|(from, to)| apart(from, to)).collect();

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use mls_gateway::demls::GroupRows;
 use ordering_service::{node::Node, storage::LogId};
 use tokio::time::sleep;
 
@@ -10,7 +11,7 @@ use crate::{machine, world::World};
 /// How often everything is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// The memory is counted only at one look in so many, because that takes long.
+/// Memory and the disks of gateways are looked at only once in so many times, because that takes long.
 const COUNTED_EVERY: u64 = 25;
 
 /// Tasks of one process at most. Each connection, stream, group and submission under way has a few.
@@ -32,12 +33,13 @@ impl Rules {
     /// Watches all nodes for good. Panics when one of the rules is broken.
     pub async fn watch(mut self, world: &World) {
         for look in 0_u64.. {
-            for node in world.members().iter().filter_map(|member| world.node(member.id)) {
+            for node in world.node_ids().into_iter().filter_map(|id| world.node(id)) {
                 self.look(&node);
             }
             let most = world.tasks().into_iter().max().unwrap_or(0);
             assert!(most <= TASKS_MAX, "a process has {most} tasks");
             if look % COUNTED_EVERY == 0 {
+                promises_are_kept(world);
                 let bytes = machine::memory();
                 assert!(bytes <= BYTES_MAX, "all processes have {bytes} bytes");
             }
@@ -90,4 +92,31 @@ impl Rules {
             );
         }
     }
+}
+
+/// No node counts on more than a gateway knows to have promised: it could fork where members have deleted their keys.
+fn promises_are_kept(world: &World) {
+    for store in world.stores() {
+        for group in store.groups().unwrap_or_default() {
+            let rows = GroupRows::new(store.clone(), group.clone());
+            let counted_on = |id| {
+                let shard = rows.promise().ok()??.shard;
+                let fork = world.node(id)?.shards.get()?.get(shard)?.reader().fork_state(group.as_bytes()).ok()?;
+                Some(fork.gateways.get(&store.gateway_id())?.acknowledged)
+            };
+            let counted_on = world.node_ids().into_iter().filter_map(counted_on).max();
+            let promised = rows.promise().ok().flatten().map(|promise| promise.position);
+            assert!(counted_on <= promised, "a gateway has acknowledged entry {counted_on:?}, and knows of {promised:?}");
+        }
+    }
+}
+
+/// Whether every node says that all groups with branches are stable: members need keep no state but the newest.
+pub fn is_stable(world: &World) -> bool {
+    let stable = |id| {
+        let node = world.node(id)?;
+        let mut readers = node.shards.get()?.iter().map(|shard| shard.reader());
+        Some(readers.all(|reader| reader.unstable_groups(None, 1).is_ok_and(|groups| groups.is_empty())))
+    };
+    world.node_ids().into_iter().all(|id| stable(id) == Some(true))
 }

@@ -10,8 +10,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
+use parking_lot::Mutex;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use simulation::{
+    cases::Case,
     machine::{self, Syncs},
     story::{self, Story},
 };
@@ -57,6 +60,18 @@ pub(crate) struct Args {
     /// Nodes say that they have stored what they have not: the checks have to find that.
     #[arg(long)]
     lying_disks: bool,
+    /// Let this happen in the place of faults that are drawn.
+    #[arg(long, conflicts_with = "without")]
+    case: Option<Case>,
+}
+
+impl Args {
+    /// The flags that a run depends on, beside its seed and its faults.
+    fn of_run(&self) -> Vec<String> {
+        let case = self.case.and_then(|case| case.to_possible_value());
+        let case = case.map(|case| format!("--case={}", case.get_name()));
+        case.into_iter().chain(self.lying_disks.then(|| "--lying-disks".into())).collect()
+    }
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
@@ -66,7 +81,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
         None => many(&args),
         Some(seed) if args.here => {
             let syncs = if args.lying_disks { Syncs::Lie } else { Syncs::Sound };
-            here(Story { seed, without: args.without.into_iter().collect(), syncs })
+            here(Story { seed, without: args.without.into_iter().collect(), syncs, case: args.case })
         }
         Some(seed) => match attempt(&args, seed, &args.without.iter().copied().collect()) {
             Ok(told) => {
@@ -83,6 +98,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
 
 /// Tells a story in this process.
 fn here(story: Story) -> ExitCode {
+    stay_on(sched_getcpu());
     let seed = story.seed;
     if let Err(error) = service_kit::telemetry::init(false, LOGGED) {
         println!("{error}");
@@ -114,9 +130,12 @@ fn many(args: &Args) -> ExitCode {
         let is_over = args.first && failed.load(Ordering::Relaxed) > 0;
         !is_over && args.within.is_none_or(|within| begun.elapsed().as_secs() < within)
     };
+    let allowed = sched_getaffinity(None).unwrap_or_default();
+    let processors = Mutex::new((0..CpuSet::MAX_CPU).filter(|processor| allowed.is_set(*processor)).cycle());
     thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
+                processors.lock().next().into_iter().for_each(stay_on);
                 while has_time() {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= end {
@@ -131,7 +150,7 @@ fn many(args: &Args) -> ExitCode {
                             failed.fetch_add(1, Ordering::Relaxed);
                             println!(
                                 "{}",
-                                if args.first { failure(seed, "", &why) } else { shrunk(args, seed, why) }
+                                if args.first || args.case.is_some() { failure(args, seed, "", &why) } else { shrunk(args, seed, why) }
                             );
                         }
                     }
@@ -142,6 +161,15 @@ fn many(args: &Args) -> ExitCode {
     let (passed, failed, took) = (passed.into_inner(), failed.into_inner(), begun.elapsed().as_secs());
     println!("{passed} seeds passed and {failed} failed in {took} s");
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Keeps this thread, and all that it starts, on one processor. Only one thread of a run goes on at a time, and waking it on another processor
+/// takes longer than its turn.
+fn stay_on(processor: usize) {
+    let mut only = CpuSet::new();
+    only.set(processor);
+    // Where that is not allowed, runs are slower.
+    let _ = sched_setaffinity(None, &only);
 }
 
 /// Where the disks of simulated machines are quickest, if there is room for them.
@@ -161,9 +189,7 @@ fn attempt(args: &Args, seed: u64, without: &BTreeSet<usize>) -> Result<String, 
         if !without.is_empty() {
             command.arg("--without").arg(listed(without));
         }
-        if args.lying_disks {
-            command.arg("--lying-disks");
-        }
+        command.args(args.of_run());
         // Whatever else is set would move the memory of the process.
         command.env_clear();
         command.envs(env::vars_os().filter(|(name, _)| PASSED_ON.iter().any(|passed| name == passed)));
@@ -220,11 +246,13 @@ fn shrunk(args: &Args, seed: u64, mut why: String) -> String {
         }
     }
     let left_out = if without.is_empty() { String::new() } else { format!(" WITHOUT={}", listed(&without)) };
-    failure(seed, &left_out, &why)
+    failure(args, seed, &left_out, &why)
 }
 
-fn failure(seed: u64, left_out: &str, why: &str) -> String {
-    format!("seed {seed} fails; repeat it with `make simulate SEED={seed}{left_out}`:\n{}", why.trim_end())
+fn failure(args: &Args, seed: u64, left_out: &str, why: &str) -> String {
+    let flags = args.of_run().join(" ");
+    let flags = if flags.is_empty() { flags } else { format!(" ARGS='{flags}'") };
+    format!("seed {seed} fails; repeat it with `make simulate SEED={seed}{left_out}{flags}`:\n{}", why.trim_end())
 }
 
 fn listed(numbers: &BTreeSet<usize>) -> String {

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, thread, time::Duration};
 
-use futures::future::{BoxFuture, ready, try_join_all};
+use futures::future::{BoxFuture, OptionFuture, ready, try_join_all};
 use mls_client::GroupKind;
 use ordering_service::config::Profile;
 use rand::Rng;
@@ -11,16 +11,19 @@ use rand_chacha::ChaCha8Rng;
 use testbed::{
     load::{Load, LoadOptions, Summaries},
     seed,
+    wait::until,
 };
 use tokio::{runtime::Builder, task::JoinSet};
 
 use crate::{
+    cases::Case,
     machine::{self, Host, Syncs},
     people::People,
     plan::{self, Fault, Planned},
-    rules::Rules,
+    policies::Policies,
+    rules::{Rules, is_stable},
     unordered::Unordered,
-    wire::{Way, Wire},
+    wire::{LOCAL, Way, Wire},
     world::{Common, End, World},
 };
 
@@ -28,6 +31,10 @@ use crate::{
 const TROUBLE: Duration = Duration::from_secs(3);
 /// One in so many runs has people with real clients.
 const PEOPLE_ONE_IN: u32 = 4;
+/// One in so many has a group that takes turns and shortens its log, ...
+const POLICIES_ONE_IN: u32 = 3;
+/// ... and in one of so many, hours pass after the trouble.
+const NIGHT_ONE_IN: u32 = 5;
 /// Once nothing goes wrong any more, clients get on within this time.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -40,6 +47,20 @@ pub struct Story {
     pub without: BTreeSet<usize>,
     /// What the syncs of nodes do when nothing is wrong.
     pub syncs: Syncs,
+    /// What happens in the place of faults that are drawn.
+    pub case: Option<Case>,
+}
+
+/// What a run consists of, beside its load.
+struct Script {
+    plan: Vec<Planned>,
+    case: Option<Case>,
+    /// The kind of group that people with real clients are in.
+    people: Option<GroupKind>,
+    /// How many entries the group with policies keeps.
+    policies: Option<u64>,
+    /// How long all machines stand still after the trouble.
+    night: Option<Duration>,
 }
 
 /// What a run came to.
@@ -99,19 +120,20 @@ fn of_plan(seed: u64) -> ChaCha8Rng {
     seed::rng(seed, 3)
 }
 
-async fn tell(Story { seed, without, syncs }: Story) -> anyhow::Result<Outcome> {
+async fn tell(Story { seed, without, syncs, case }: Story) -> anyhow::Result<Outcome> {
     let mut rng = seed::rng(seed, 1);
-    let (timing, way) = profile(&mut rng);
+    let (timing, way) = profile(if case.is_some() { 1 } else { rng.random_range(0..6) });
     // Those who are close to one another speak so often that more of them would take minutes.
-    let has_more = timing != Profile::Lan;
+    let has_more = timing != Profile::Lan && case.is_none();
     let nodes = if has_more && rng.random_ratio(1, 8) { 5 } else { 3 };
     let common = Common {
         seed,
         timing,
-        data_shards: rng.random_range(1..=2),
+        data_shards: if case.is_some() { 1 } else { rng.random_range(1..=2) },
         gateways: if has_more && rng.random() { rng.random_range(2..=3) } else { 1 },
         sync_takes: Duration::from_micros(rng.random_range(50..5_000)),
         syncs,
+        shortens_logs: case.is_some() || rng.random_ratio(1, POLICIES_ONE_IN),
     };
     let wire = Wire::begin(seed::rng(seed, 2), way)?;
     let world = Arc::new(World::new(wire, PathBuf::new(), common.clone()));
@@ -123,14 +145,7 @@ async fn tell(Story { seed, without, syncs }: Story) -> anyhow::Result<Outcome> 
         world.start_gateway(number)?;
     }
 
-    let mut plan = Vec::new();
-    let drawn = plan::draw(&mut of_plan(seed), TROUBLE, nodes, &common, &world.parties());
-    for (number, planned) in drawn.into_iter().enumerate().filter(|(number, _)| !without.contains(number)) {
-        // Shown only if something is wrong.
-        println!("  {number}: {planned}");
-        plan.push(planned);
-    }
-    let options = LoadOptions {
+    let mut options = LoadOptions {
         groups: 2,
         clients_per_group: 2,
         gateway_clients_per_group: 1,
@@ -141,24 +156,43 @@ async fn tell(Story { seed, without, syncs }: Story) -> anyhow::Result<Outcome> 
         rest: Duration::from_millis(rng.random_range(150..600)),
         seed,
     };
-    let kinds = [GroupKind::Mls, GroupKind::Dimls, GroupKind::Demls];
-    let kind = kinds[rng.random_range(0..if common.gateways > 1 { 3 } else { 2 })];
-    // What a DiMLS group has said is at one gateway until others have met it, and is lost with that gateway's disk.
-    let may_be_lost = |planned: &Planned| matches!(planned.fault, Fault::EndGateway(_, End::DiskLost));
-    let can_talk = kind != GroupKind::Dimls || !plan.iter().any(may_be_lost);
-    let people = (rng.random_ratio(1, PEOPLE_ONE_IN) && can_talk).then_some(kind);
-    let (seen, read) = live_through(&world, &plan, &options, people).await?;
-    let (faults, took, trace) = (plan.len(), machine::now(), machine::seen());
+    let script = if case.is_some() {
+        (options.clients_per_group, options.rest) = (0, Duration::from_millis(30));
+        Script { plan: Vec::new(), case, people: None, policies: Some(0), night: None }
+    } else {
+        let plan = plan::draw(&mut of_plan(seed), TROUBLE, nodes, &common, &world.parties());
+        Script::draw(&mut rng, &common, plan, &without)
+    };
+    let (seen, read) = live_through(&world, &script, &options).await?;
+    let (faults, took, trace) = (script.plan.len(), machine::now(), machine::seen());
     Ok(Outcome { faults, seen, read, took, trace })
 }
 
-/// Clients work while everything of `plan` happens, and get on afterwards.
-async fn live_through(
-    world: &Arc<World>,
-    plan: &[Planned],
-    options: &LoadOptions,
-    people: Option<GroupKind>,
-) -> anyhow::Result<(Summaries, usize)> {
+impl Script {
+    /// Who takes part does not depend on the faults that are left out.
+    fn draw(rng: &mut ChaCha8Rng, common: &Common, drawn: Vec<Planned>, without: &BTreeSet<usize>) -> Self {
+        let kinds = [GroupKind::Mls, GroupKind::Dimls, GroupKind::Demls];
+        let kind = kinds[rng.random_range(0..if common.gateways > 1 { 3 } else { 2 })];
+        // What a DiMLS group has said is at one gateway until others have met it, and is lost with that gateway's disk.
+        let may_be_lost = |planned: &Planned| matches!(planned.fault, Fault::EndGateway(_, End::DiskLost));
+        let can_talk = kind != GroupKind::Dimls || !drawn.iter().any(may_be_lost);
+        let people = (rng.random_ratio(1, PEOPLE_ONE_IN) && can_talk).then_some(kind);
+        // Two wrong clocks of three are the cluster's time.
+        let wrong_clocks = drawn.iter().filter(|planned| matches!(planned.fault, Fault::WrongClock(..))).count();
+        let policies = (common.shortens_logs && wrong_clocks < 2).then(|| rng.random_range(0..3) * 2);
+        let night = rng.random_ratio(1, NIGHT_ONE_IN).then(|| Duration::from_secs(3600 * rng.random_range(2..12)));
+        let mut plan = Vec::new();
+        for (number, planned) in drawn.into_iter().enumerate().filter(|(number, _)| !without.contains(number)) {
+            // Shown only if something is wrong.
+            println!("  {number}: {planned}");
+            plan.push(planned);
+        }
+        Self { plan, case: None, people, policies, night }
+    }
+}
+
+/// Clients work while everything of `script` happens, and get on afterwards.
+async fn live_through(world: &Arc<World>, script: &Script, options: &LoadOptions) -> anyhow::Result<(Summaries, usize)> {
     let watched = Arc::clone(world);
     let mut watching = JoinSet::new();
     watching.spawn(async move { Rules::default().watch(&watched).await });
@@ -170,25 +204,40 @@ async fn live_through(
     });
     let ground = world.ground();
     let (network, gateways) = (ground.caller.network(), &ground.gateways);
-    let parting: BoxFuture<'static, anyhow::Result<usize>> = match people {
+    let parting: BoxFuture<'static, anyhow::Result<usize>> = match script.people {
         None => Box::pin(ready(Ok(0))),
         Some(GroupKind::Dimls) => Box::pin(Unordered::gather(network, gateways, options.seed).await?.part()),
         Some(kind) => Box::pin(People::gather(network, gateways, kind, options.seed).await?.part()),
     };
+    let policies = script.policies.map(|entries| Policies::begin(ground.client.clone(), entries));
+    let policies = OptionFuture::from(policies).await.transpose()?;
     let mut load = Load::start_on(ground, options).await?;
-    try_join_all(plan.iter().map(|planned| planned.happen(world))).await?;
+    try_join_all(script.plan.iter().map(|planned| planned.happen(world))).await?;
+    if let Some(case) = script.case {
+        case.happen(world, &load).await?;
+    }
     world.heal().await?;
+    if let Some(night) = script.night {
+        until("all nodes to run", RECOVERED_WITHIN, || world.is_sound().then_some(())).await?;
+        println!("  after {:.3} s all machines stand still for {night:?}", machine::now().as_secs_f64());
+        machine::stand_still(night);
+    }
     load.progress(10, RECOVERED_WITHIN).await?;
     load.lost(world.lost_gateways());
     let members = world.members();
-    tokio::try_join!(async { Ok(load.finish_on(&members).await?) }, parting)
+    let policies = async { OptionFuture::from(policies.map(|group| group.end(world))).await.transpose() };
+    let (seen, read, _) = tokio::try_join!(async { Ok(load.finish_on(&members).await?) }, parting, policies)?;
+    let (late, evicted) = (seen.branching.late, world.lost_gateways().len());
+    anyhow::ensure!(late == 0 || evicted > 0, "{late} entries are late, although no gateway was evicted");
+    until("all groups to be stable", RECOVERED_WITHIN, || is_stable(world).then_some(())).await?;
+    Ok((seen, read))
 }
 
 /// How far apart everybody is, and the network that goes with it.
-fn profile(rng: &mut ChaCha8Rng) -> (Profile, Way) {
+fn profile(distance: u8) -> (Profile, Way) {
     let micros = Duration::from_micros;
-    match rng.random_range(0..6) {
-        0 => (Profile::Lan, Way { delay: micros(100), jitter: micros(300) }),
+    match distance {
+        0 => (Profile::Lan, LOCAL),
         1..=2 => (Profile::Region, Way { delay: micros(3_000), jitter: micros(5_000) }),
         _ => (Profile::Wan, Way { delay: micros(30_000), jitter: micros(20_000) }),
     }

@@ -44,6 +44,15 @@ const SENT_AGAIN: Duration = Duration::from_secs(1);
 /// Somebody with an address. Stays the same when hosts are started again.
 pub type Party = u32;
 
+/// Where a party stands: clients at site 0, the first node and the first gateway at site 1, and so on. A node that takes the place of another
+/// has the same last digit.
+pub fn site_of(party: Party) -> u32 {
+    party % 256 % 10
+}
+
+/// Within a site.
+pub const LOCAL: Way = Way { delay: Duration::from_micros(100), jitter: Duration::from_micros(300) };
+
 /// How bytes get from one party to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Way {
@@ -68,6 +77,8 @@ struct State {
     events: BTreeMap<(Duration, u64), Event>,
     counted: u64,
     ways: BTreeMap<(Party, Party), Way>,
+    /// The links between sites, drawn when they are first used.
+    links: BTreeMap<(u32, u32), Way>,
     usual: Way,
     cut: BTreeSet<(Party, Party)>,
     standing: BTreeMap<Party, Standing>,
@@ -140,13 +151,14 @@ struct Knock {
 }
 
 impl Wire {
-    /// A network whose ways are all like `usual`, and its postman. The simulation has begun.
+    /// A network whose sites are about as far apart as `usual` says, and its postman. The simulation has begun.
     pub fn begin(rng: ChaCha8Rng, usual: Way) -> io::Result<Self> {
         let state = State {
             rng,
             events: BTreeMap::new(),
             counted: 0,
             ways: BTreeMap::new(),
+            links: BTreeMap::new(),
             usual,
             cut: BTreeSet::new(),
             standing: BTreeMap::new(),
@@ -279,8 +291,16 @@ impl State {
 
     /// When something arrives that is sent now.
     fn arrival(&mut self, from: Party, to: Party) -> Duration {
-        let way = self.ways.get(&(from, to)).copied().unwrap_or(self.usual);
+        let way = self.ways.get(&(from, to)).copied().unwrap_or_else(|| self.link(site_of(from), site_of(to)));
         machine::now() + way.delay + way.jitter.mul_f64(self.rng.random())
+    }
+
+    fn link(&mut self, from: u32, to: u32) -> Way {
+        if from == to {
+            return LOCAL;
+        }
+        let drawn = || Way { delay: self.usual.delay.mul_f64(self.rng.random_range(0.2..1.5)), ..self.usual };
+        *self.links.entry((from.min(to), from.max(to))).or_insert_with(drawn)
     }
 
     fn gets_there(&self, from: Party, to: Party) -> bool {

@@ -12,14 +12,14 @@ use std::{
 
 use concordat_proto::ordering::v1::NodeAddress;
 use futures::future::BoxFuture;
-use group_log::fork::GatewayId;
+use group_log::{Retention, fork::GatewayId};
 use mls_gateway::{
-    demls::Times,
+    demls::{Store, Times},
     mesh::DimlsParts,
     server::{DemlsParts, Gateway, Parts},
 };
 use ordering_service::{
-    config::{Compaction, Config, Profile},
+    config::{Compaction, Config, Keeping, Profile},
     node::Node,
     rules::NEWEST,
     server::{Seams, Server},
@@ -43,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     machine::{Host, Room, Syncs, copy_disk},
-    wire::{Party, Wire, ip_of},
+    wire::{Party, Wire, ip_of, site_of},
 };
 
 /// Clients and operators.
@@ -95,6 +95,8 @@ pub struct Common {
     pub sync_takes: Duration,
     /// ... and does this.
     pub syncs: Syncs,
+    /// Leaders look for logs to shorten all the time.
+    pub shortens_logs: bool,
 }
 
 /// A simulated cluster.
@@ -103,17 +105,19 @@ pub struct World {
     dir: PathBuf,
     common: Common,
     dialer: Dialer,
-    nodes: Mutex<BTreeMap<u64, Place>>,
-    gateways: Mutex<BTreeMap<u64, Place>>,
+    /// Knows every node that there ever was.
+    client: OrderingClient,
+    nodes: Mutex<BTreeMap<u64, Process>>,
+    gateways: Mutex<BTreeMap<u64, Process>>,
     /// Nodes that would only fail again.
     ailing: Mutex<BTreeSet<u64>>,
     /// Gateways that have lost their disk once.
     lost: Mutex<BTreeSet<u64>>,
 }
 
-/// Where a process runs, or ran.
+/// A node or a gateway that runs, or ran.
 #[derive(Clone)]
-struct Place {
+struct Process {
     party: Party,
     host: Host,
     /// Where it keeps its data. Every host has another folder, because nobody tells the database of one that it is over.
@@ -123,6 +127,8 @@ struct Place {
     node: Arc<OnceLock<Weak<Node>>>,
     /// Whom a cluster waits for, if this is a gateway with branches.
     gateway: Arc<OnceLock<GatewayId>>,
+    /// What it keeps of them, as long as it runs.
+    store: Arc<OnceLock<Weak<Store>>>,
     runtime: Arc<OnceLock<Handle>>,
     stop: CancellationToken,
     /// It ends because its storage has failed.
@@ -139,7 +145,8 @@ impl World {
     pub fn new(wire: Wire, dir: PathBuf, common: Common) -> Self {
         let dialer = Dialer::over(wire.join(CLIENTS));
         let (nodes, gateways, ailing, lost) = <_>::default();
-        Self { wire, dir, common, dialer, nodes, gateways, ailing, lost }
+        let client = OrderingClient::through(dialer.clone(), Vec::new());
+        Self { wire, dir, common, dialer, client, nodes, gateways, ailing, lost }
     }
 
     /// The network.
@@ -154,11 +161,20 @@ impl World {
 
     /// Starts a node, a new one or one that has ended.
     pub fn start_node(&self, id: u64) -> io::Result<()> {
-        let party = Party::try_from(id).unwrap_or(Party::MAX);
-        let (place, network) = self.place(&mut self.nodes.lock(), id, party, "node");
+        let party = node_party(id);
+        let (process, network) = self.process(&mut self.nodes.lock(), id, party, "node");
+        if process.lives == 1 {
+            self.client.add_address(&address_of(id));
+        }
         let ip = Ipv4Addr::from(ip_of(party));
+        let mut keeping = Keeping::default();
+        if self.common.shortens_logs {
+            // With a limit for all groups no look is left out. No run reaches it.
+            keeping.most = Retention { max_entries: Some(1 << 30), max_age_ms: None };
+            keeping.look_every = Duration::from_millis(400);
+        }
         // Each time with other settings, and with a log so short that its files end all the time.
-        let mut rng = seed::rng(self.common.seed, u64::from(party) << 32 | u64::from(place.lives));
+        let mut rng = seed::rng(self.common.seed, u64::from(party) << 32 | u64::from(process.lives));
         let config = Config {
             listen: format!("{ip}:7100"),
             peer_listen: format!("{ip}:7200"),
@@ -167,18 +183,19 @@ impl World {
                 snapshot_every: 1 << rng.random_range(3..7),
                 keep_entries: 1 << rng.random_range(1..7),
             },
+            keeping,
             block_cache_bytes: 8 << 20,
             segment_bytes: 1 << rng.random_range(12..20),
-            ..Config::local(id, place.dir.clone())
+            ..Config::local(id, process.dir.clone())
         };
         // At first some are of an older version, until they are restarted.
         let rules =
-            if place.lives == 1 && rng.random_ratio(1, 6) { rng.random_range(0..NEWEST) } else { NEWEST };
-        let seams = Seams { network, free_space: Some(Arc::new(Disk(place.host))), rules, ..Seams::system() };
-        let (node, stop, damaged) = (place.node.clone(), place.stop.clone(), place.damaged);
-        let failed = place.failed.clone();
-        self.mend_disk(place.host);
-        self.launch(format!("node-{id}"), place, async move {
+            if process.lives == 1 && rng.random_ratio(1, 6) { rng.random_range(0..NEWEST) } else { NEWEST };
+        let seams = Seams { network, free_space: Some(Arc::new(Disk(process.host))), rules, ..Seams::system() };
+        let (node, stop, damaged) = (process.node.clone(), process.stop.clone(), process.damaged);
+        let failed = process.failed.clone();
+        self.mend_disk(process.host);
+        self.launch(format!("node-{id}"), process, async move {
             let running = match Server::start(config, seams).await {
                 Ok(running) => running,
                 Err(error) if damaged => return tracing::info!("node {id} does not start: {error}"),
@@ -199,20 +216,21 @@ impl World {
     /// Starts a gateway, a new one or one that has ended.
     pub fn start_gateway(&self, number: u64) -> io::Result<()> {
         let party = gateway_party(number);
-        let (place, network) = self.place(&mut self.gateways.lock(), number, party, "gateway");
+        let (process, network) = self.process(&mut self.gateways.lock(), number, party, "gateway");
         let ordering = self.nodes.lock().keys().map(|id| address_of(*id)).collect();
         let others = (1..=self.common.gateways).filter(|other| *other != number);
         let peers: Vec<String> = others.map(|other| gateway_address(other, RELAY_PORT)).collect();
-        let (stop, dir, times) = (place.stop.clone(), place.dir.join("db"), Times::of(self.common.timing));
-        let id = place.gateway.clone();
-        let streams = DimlsParts { peers: peers.clone(), ..DimlsParts::new(place.dir.join("streams")) };
-        self.launch(format!("gateway-{number}"), place, async move {
+        let (stop, dir, times) = (process.stop.clone(), process.dir.join("db"), Times::of(self.common.timing));
+        let (id, store) = (process.gateway.clone(), process.store.clone());
+        let streams = DimlsParts { peers: peers.clone(), ..DimlsParts::new(process.dir.join("streams")) };
+        self.launch(format!("gateway-{number}"), process, async move {
             let listen = async |port| match network.listen(gateway_address(number, port)).await {
                 Ok(incoming) => incoming,
                 Err(error) => panic!("gateway {number} can not listen: {error}"),
             };
             let (incoming, relay) = (listen(API_PORT).await, listen(RELAY_PORT).await);
             let mut parts = Parts::new(ordering, incoming, network.clone(), Randomness::from_os());
+            parts.site = site(party);
             parts.dimls = Some(streams);
             if !peers.is_empty() {
                 parts.demls = Some(DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) });
@@ -223,6 +241,7 @@ impl World {
             };
             if let Some(branches) = gateway.demls() {
                 let _ = id.set(branches.store().gateway_id());
+                let _ = store.set(Arc::downgrade(branches.store()));
             }
             stop.cancelled().await;
             gateway.stop().await;
@@ -230,53 +249,54 @@ impl World {
     }
 
     /// Makes room for the next life of a process.
-    fn place(
+    fn process(
         &self,
-        places: &mut BTreeMap<u64, Place>,
+        processes: &mut BTreeMap<u64, Process>,
         id: u64,
         party: Party,
         name: &str,
-    ) -> (Place, SharedNetwork) {
+    ) -> (Process, SharedNetwork) {
         let host = Host::boot(true);
-        let before = places.get(&id);
-        let lives = before.map_or(1, |place| place.lives + 1);
-        let dir = before.map_or_else(|| self.dir.join(format!("{name}-{id}-1")), |place| place.dir.clone());
-        let place = Place {
+        let before = processes.get(&id);
+        let lives = before.map_or(1, |process| process.lives + 1);
+        let dir = before.map_or_else(|| self.dir.join(format!("{name}-{id}-1")), |process| process.dir.clone());
+        let process = Process {
             party,
             host,
             dir: dir.clone(),
             lives,
             node: Arc::default(),
-            gateway: before.map(|place| place.gateway.clone()).unwrap_or_default(),
+            gateway: before.map(|process| process.gateway.clone()).unwrap_or_default(),
+            store: Arc::default(),
             runtime: Arc::default(),
             stop: CancellationToken::new(),
             failed: CancellationToken::new(),
             stopped: CancellationToken::new(),
             is_up: true,
-            damaged: before.is_some_and(|place| place.damaged),
+            damaged: before.is_some_and(|process| process.damaged),
         };
-        places.insert(id, place.clone());
-        (place, self.wire.join(party))
+        processes.insert(id, process.clone());
+        (process, self.wire.join(party))
     }
 
     fn launch(
         &self,
         name: String,
-        place: Place,
+        process: Process,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<()> {
         let (wire, work): (_, BoxFuture<'static, ()>) = (self.wire.clone(), Box::pin(work));
         let run = move || {
-            place.host.enter();
+            process.host.enter();
             match Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
-                    let _ = place.runtime.set(runtime.handle().clone());
+                    let _ = process.runtime.set(runtime.handle().clone());
                     runtime.block_on(work);
                 }
                 Err(error) => panic!("no runtime: {error}"),
             }
-            wire.left(place.party, false);
-            place.stopped.cancel();
+            wire.left(process.party, false);
+            process.stopped.cancel();
         };
         thread::Builder::new().name(name).spawn(run).map(drop)
     }
@@ -288,41 +308,64 @@ impl World {
 
     /// Whether a node runs.
     pub fn is_up(&self, id: u64) -> bool {
-        self.nodes.lock().get(&id).is_some_and(|place| place.is_up)
+        self.nodes.lock().get(&id).is_some_and(|process| process.is_up)
     }
 
     /// Whether a gateway runs.
     pub fn is_gateway_up(&self, number: u64) -> bool {
-        self.gateways.lock().get(&number).is_some_and(|place| place.is_up)
+        self.gateways.lock().get(&number).is_some_and(|process| process.is_up)
     }
 
     /// The host of a node that runs.
     pub fn host(&self, id: u64) -> Option<Host> {
-        self.nodes.lock().get(&id).filter(|place| place.is_up).map(|place| place.host)
+        self.nodes.lock().get(&id).filter(|process| process.is_up).map(|process| process.host)
     }
 
     /// The node itself, for whoever looks into it for a moment.
     pub fn node(&self, id: u64) -> Option<Arc<Node>> {
         let nodes = self.nodes.lock();
-        let place = nodes.get(&id).filter(|place| place.is_up && !place.host.is_over())?;
-        place.node.get()?.upgrade()
+        let process = nodes.get(&id).filter(|process| process.is_up && !process.host.is_over())?;
+        process.node.get()?.upgrade()
+    }
+
+    /// The numbers of all nodes, be they running or not.
+    pub fn node_ids(&self) -> Vec<u64> {
+        self.nodes.lock().keys().copied().collect()
+    }
+
+    /// A node that takes itself for the leader of a shard.
+    pub fn leader(&self, shard: u32) -> Option<u64> {
+        let follows = |id| self.node(id)?.shards.get()?.get(shard)?.view().leader;
+        self.node_ids().into_iter().find(|id| follows(*id) == Some(*id))
+    }
+
+    /// What the running gateways keep of groups with branches.
+    pub fn stores(&self) -> Vec<Arc<Store>> {
+        let gateways = self.gateways.lock();
+        gateways.values().filter(|process| process.is_up).filter_map(|process| process.store.get()?.upgrade()).collect()
+    }
+
+    /// Whether all nodes run, and none is about to end.
+    pub fn is_sound(&self) -> bool {
+        let is_sound = |node: &Process| node.is_up && !node.host.is_over() && !node.failed.is_cancelled();
+        self.nodes.lock().values().all(is_sound)
     }
 
     /// How many tasks each process has.
     pub fn tasks(&self) -> Vec<usize> {
         let (nodes, gateways) = (self.nodes.lock(), self.gateways.lock());
-        let up = nodes.values().chain(gateways.values()).filter(|place| place.is_up && !place.host.is_over());
-        up.filter_map(|place| Some(place.runtime.get()?.metrics().num_alive_tasks())).collect()
+        let up = nodes.values().chain(gateways.values()).filter(|process| process.is_up && !process.host.is_over());
+        up.filter_map(|process| Some(process.runtime.get()?.metrics().num_alive_tasks())).collect()
     }
 
     /// Ends a node's process and flips a byte in one of the files of its log or its database. An operator has to put another one in its place.
     pub fn damage_node(&self, id: u64, luck: u64) -> anyhow::Result<()> {
         self.end_node(id, End::Killed)?;
         let mut nodes = self.nodes.lock();
-        let Some(place) = nodes.get_mut(&id) else { return Ok(()) };
+        let Some(process) = nodes.get_mut(&id) else { return Ok(()) };
         let mut files = Vec::new();
         for folder in ["log", "db"] {
-            for entry in fs::read_dir(place.dir.join(folder)).into_iter().flatten() {
+            for entry in fs::read_dir(process.dir.join(folder)).into_iter().flatten() {
                 let path = entry?.path();
                 let kind = path.extension().unwrap_or_default();
                 if ["segment", "sst"].iter().any(|damaged| kind == *damaged) {
@@ -339,9 +382,20 @@ impl World {
             *byte ^= 1 << (luck % 8);
         }
         fs::write(path, bytes)?;
-        place.damaged = true;
+        process.damaged = true;
         tracing::info!(node = id, ?path, at, "a byte was flipped");
         Ok(())
+    }
+
+    /// Restarts the machine of a node whose disk has dropped a write. An operator has to put another one in its place.
+    pub async fn reboot_damaged(&self, id: u64) -> anyhow::Result<()> {
+        self.stop_node(id).await?;
+        if let Some(process) = self.nodes.lock().get_mut(&id).filter(|process| !process.is_up) {
+            let next = process.dir.with_extension("rebooted");
+            copy_disk(&process.dir, &next, true)?;
+            (process.dir, process.damaged) = (next, true);
+        }
+        Ok(self.start_again(id)?)
     }
 
     /// Ends a node's process at once. It can be started again.
@@ -364,7 +418,7 @@ impl World {
         if !self.is_gateway_up(number) {
             return Ok(());
         }
-        let before = self.gateways.lock().get(&number).and_then(|place| place.gateway.get().copied());
+        let before = self.gateways.lock().get(&number).and_then(|process| process.gateway.get().copied());
         self.end_gateway(number, End::DiskLost)?;
         self.lost.lock().insert(number);
         self.start_gateway(number)?;
@@ -382,27 +436,27 @@ impl World {
         self.end(&mut self.gateways.lock(), number, "gateway", how)
     }
 
-    fn end(&self, places: &mut BTreeMap<u64, Place>, id: u64, name: &str, how: End) -> io::Result<()> {
-        let Some(place) = places.get_mut(&id).filter(|place| place.is_up) else { return Ok(()) };
-        place.is_up = false;
-        place.host.halt();
-        self.wire.left(place.party, how != End::Killed);
-        let next = self.dir.join(format!("{name}-{id}-{}", place.lives + 1));
+    fn end(&self, processes: &mut BTreeMap<u64, Process>, id: u64, name: &str, how: End) -> io::Result<()> {
+        let Some(process) = processes.get_mut(&id).filter(|process| process.is_up) else { return Ok(()) };
+        process.is_up = false;
+        process.host.halt();
+        self.wire.left(process.party, how != End::Killed);
+        let next = self.dir.join(format!("{name}-{id}-{}", process.lives + 1));
         if how == End::DiskLost {
-            place.gateway = Arc::default();
-        } else if place.dir.exists() {
-            copy_disk(&place.dir, &next, how == End::PowerLost)?;
+            process.gateway = Arc::default();
+        } else if process.dir.exists() {
+            copy_disk(&process.dir, &next, how == End::PowerLost)?;
         }
-        place.dir = next;
+        process.dir = next;
         Ok(())
     }
 
     /// Starts nodes again that have ended by themselves, for good, as whatever runs them does.
     pub async fn supervise(&self) -> anyhow::Result<()> {
         loop {
-            let ended = |(id, place): (&u64, &Place)| {
-                let has_ended = place.host.is_over() || place.failed.is_cancelled();
-                (place.is_up && has_ended && !place.damaged).then_some(*id)
+            let ended = |(id, process): (&u64, &Process)| {
+                let has_ended = process.host.is_over() || process.failed.is_cancelled();
+                (process.is_up && has_ended && !process.damaged).then_some(*id)
             };
             let ended: Vec<u64> = self.nodes.lock().iter().filter_map(ended).collect();
             for id in ended.into_iter().filter(|id| !self.ailing.lock().contains(id)) {
@@ -432,17 +486,17 @@ impl World {
 
     /// Asks a node to stop, and waits until it has, or has ended itself.
     pub async fn stop_node(&self, id: u64) -> anyhow::Result<()> {
-        let (host, stopped) = match self.nodes.lock().get_mut(&id).filter(|place| place.is_up) {
-            Some(place) => {
-                place.stop.cancel();
-                (place.host, place.stopped.clone())
+        let (host, stopped) = match self.nodes.lock().get_mut(&id).filter(|process| process.is_up) {
+            Some(process) => {
+                process.stop.cancel();
+                (process.host, process.stopped.clone())
             }
             None => return Ok(()),
         };
         let ended = || (stopped.is_cancelled() || host.is_over()).then_some(());
         until(format!("node {id} to stop"), STOPPED_WITHIN, ended).await?;
-        match self.nodes.lock().get_mut(&id).filter(|place| place.host == host) {
-            Some(place) if !host.is_over() => place.is_up = false,
+        match self.nodes.lock().get_mut(&id).filter(|process| process.host == host) {
+            Some(process) if !host.is_over() => process.is_up = false,
             // Somebody else may have started it again.
             _ => {}
         }
@@ -463,7 +517,7 @@ impl World {
 
     /// Forms a cluster of all nodes.
     pub async fn bootstrap(&self) -> anyhow::Result<()> {
-        let ids: Vec<u64> = self.nodes.lock().keys().copied().collect();
+        let ids = self.node_ids();
         for id in &ids {
             self.answers(*id).await?;
         }
@@ -507,11 +561,12 @@ impl World {
         Ok(change.await?)
     }
 
-    /// Everything goes as it should again: all ways are open, and all nodes and gateways run.
+    /// Everything goes as it should again: all ways are open, all clocks right, and all nodes and gateways run.
     pub async fn heal(&self) -> anyhow::Result<()> {
-        let nodes: Vec<u64> = self.nodes.lock().keys().copied().collect();
+        let nodes = self.node_ids();
         let gateways: Vec<u64> = self.gateways.lock().keys().copied().collect();
         self.wire.mend_all();
+        nodes.iter().filter_map(|id| self.host(*id)).for_each(|host| host.set_clock(0, 0));
         for id in nodes.iter().copied().filter(|id| !self.is_damaged(*id)) {
             self.start_again(id)?;
         }
@@ -528,7 +583,7 @@ impl World {
     }
 
     fn is_damaged(&self, id: u64) -> bool {
-        self.nodes.lock().get(&id).is_some_and(|place| place.damaged)
+        self.nodes.lock().get(&id).is_some_and(|process| process.damaged)
     }
 
     /// An operator's client of a node.
@@ -550,16 +605,15 @@ impl World {
     /// Every party but the clients.
     pub fn parties(&self) -> Vec<Party> {
         let (nodes, gateways) = (self.nodes.lock(), self.gateways.lock());
-        nodes.values().chain(gateways.values()).map(|place| place.party).collect()
+        nodes.values().chain(gateways.values()).map(|process| process.party).collect()
     }
 
     /// What clients need to know.
     pub fn ground(&self) -> Ground {
         let members = self.members();
-        let addresses = members.iter().map(|member| member.address.clone()).collect();
         let gateways = self.gateways.lock();
         Ground {
-            client: OrderingClient::through(self.dialer.clone(), addresses),
+            client: self.client.clone(),
             caller: self.dialer.clone(),
             members,
             gateways: gateways.keys().map(|number| gateway_address(*number, API_PORT)).collect(),
@@ -576,6 +630,14 @@ impl FreeSpace for Disk {
     }
 }
 
+fn site(party: Party) -> String {
+    format!("site-{}", site_of(party))
+}
+
+fn node_party(id: u64) -> Party {
+    Party::try_from(id).unwrap_or(Party::MAX)
+}
+
 fn gateway_party(number: u64) -> Party {
     GATEWAYS + Party::try_from(number).unwrap_or(0)
 }
@@ -585,10 +647,10 @@ fn gateway_address(number: u64, port: u16) -> String {
 }
 
 fn address_of(id: u64) -> String {
-    format!("{}:7100", Ipv4Addr::from(ip_of(Party::try_from(id).unwrap_or(Party::MAX))))
+    format!("{}:7100", Ipv4Addr::from(ip_of(node_party(id))))
 }
 
 fn node_address(node_id: u64) -> NodeAddress {
     let address = address_of(node_id);
-    NodeAddress { node_id, peer_address: address.replace(":7100", ":7200"), address, site: String::new() }
+    NodeAddress { node_id, peer_address: address.replace(":7100", ":7200"), address, site: site(node_party(node_id)) }
 }

@@ -31,6 +31,6 @@ pub use relay::{CLUSTER_KEY, GATEWAY_KEY, Reach};
 pub(crate) use relay::{Relay, RelayApi, listen_to_peers, serve as serve_relay, take_in};
 pub(crate) use sequence::{Sequenced, sequence, sequence_elsewhere};
 pub(crate) use states::{Looked, first_members};
-pub use store::{Store, StoreError};
+pub use store::{GroupRows, Store, StoreError};
 pub(crate) use subscription::{Subscription, event as branch_event, for_client, owed_indices};
 pub use times::Times;

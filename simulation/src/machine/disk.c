@@ -24,7 +24,7 @@ struct change {
   ino_t file;
   off_t at, size_before, size_after;
   size_t old_length, new_length;
-  /* The system takes it for written after a sync that failed. */
+  /* The system takes it for written after a sync that failed or lied once. */
   int given_up;
   /* The old ones, then the new ones. */
   char bytes[];
@@ -129,18 +129,20 @@ static int sync_file(int fd) {
   struct host *host = here();
   if (!can_be_lost(fd, &file)) return 0;
   uint64_t covered = numbers;
-  int fails = 0;
+  int fails = 0, drops = 0;
   if (host && !is_of_database(fd)) {
     if (host->sync_takes) rest(host->sync_takes / 2 + (int64_t)drawn((uint64_t)host->sync_takes));
     if (host->ends_at_sync && --host->ends_at_sync == 0) end_here();
     if (host->syncs == LIES) return 0;
     fails = host->syncs == FAILS;
+    drops = host->syncs != SOUND;
+    if (host->syncs == LIES_ONCE) host->syncs = SOUND;
   }
   for (struct change **at = &newest; *at;) {
     struct change *change = *at;
     if (change->file != file.st_ino || change->number > covered || change->given_up) {
       at = &change->before;
-    } else if (fails) {
+    } else if (drops) {
       change->given_up = 1;
     } else {
       *at = change->before;

@@ -32,7 +32,7 @@ struct host {
   uint64_t ends_at_sync;
   /* A sync takes about so long. */
   int64_t sync_takes;
-  enum { SOUND, FAILS, LIES } syncs;
+  enum { SOUND, FAILS, LIES, LIES_ONCE } syncs;
   /* What is left on it: enough, a reserve that the system does not count as free, nothing. */
   enum { ROOM, RESERVE, FULL } room;
 };

@@ -540,6 +540,8 @@ int32_t machine_is_over(int32_t host) { return hosts[host].over; }
 
 void machine_freeze(int32_t host, int64_t nanoseconds) { hosts[host].thaws = now + nanoseconds; }
 
+void machine_stand_still(int64_t nanoseconds) { now += nanoseconds; }
+
 void machine_set_clock(int32_t host, int64_t ahead, int32_t ppm) {
   struct host *changed = &hosts[host];
   changed->shown = shown(changed);

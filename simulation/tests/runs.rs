@@ -28,3 +28,40 @@ fn nodes_that_answer_before_they_have_stored_are_found() {
     let fails = |seed: &u64| !run(&["--lying-disks", "--seed", &seed.to_string()]).status.success();
     assert!((1..=10).any(|seed| fails(&seed)));
 }
+
+/// A case ends well, whatever its timing.
+fn holds(case: &str) {
+    let output = run(&["--case", case, "--seeds", "2", "--first"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[test]
+fn a_clock_that_jumps_ahead_prolongs_no_turn_and_deletes_no_young_entry() {
+    holds("clock-ahead");
+}
+
+#[test]
+fn a_gateway_that_reaches_every_node_but_the_leader_serves_its_clients() {
+    holds("leader-out-of-reach");
+}
+
+#[test]
+fn a_gateway_goes_around_a_connection_that_is_dead_in_one_direction() {
+    holds("leader-not-heard");
+    holds("gateway-not-heard");
+}
+
+#[test]
+fn a_gateway_keeps_its_cluster_when_all_nodes_are_replaced() {
+    holds("all-nodes-replaced");
+}
+
+#[test]
+fn a_node_that_reads_a_snapshot_slowly_catches_up() {
+    holds("slow-snapshot");
+}
+
+#[test]
+fn machines_that_stood_still_for_a_night_go_on_at_once() {
+    holds("night");
+}
