@@ -20,6 +20,10 @@ use clap::Parser;
 
 use crate::args::{Args, Command};
 
+/// The clients of all systems share the processors with their servers, and are to take little of them.
+#[global_allocator]
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
+
 #[tokio::main]
 async fn main() -> ExitCode {
     let ran = match Args::parse().command {

@@ -43,20 +43,20 @@ pub enum PprfError {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-enum Node {
+enum Subtree {
     /// A leaf that was punctured.
     Punctured,
     /// A node whose secret is known, and with it everything below.
     Secret(Secret),
     /// A node that was on a punctured path: its secret is gone, its children go on by themselves.
-    Inner(Box<[Node; 2]>),
+    Inner(Box<[Subtree; 2]>),
 }
 
 /// The function, punctured or not. Secrets are zeroized when they are deleted or dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pprf {
     nh: usize,
-    root: Node,
+    root: Subtree,
 }
 
 /// Every secret in it is a [`Secret`].
@@ -84,7 +84,7 @@ impl Pprf {
     /// An unpunctured function. `root` has KDF.Nh bytes, between 1 and 255.
     pub fn new(root: Secret) -> Self {
         assert!((1..=255).contains(&root.len()), "KDF.Nh is at most 64 in any MLS ciphersuite");
-        Pprf { nh: root.len(), root: Node::Secret(root) }
+        Pprf { nh: root.len(), root: Subtree::Secret(root) }
     }
 
     /// KDF.Nh, the size of inputs, node secrets and outputs in bytes.
@@ -94,11 +94,11 @@ impl Pprf {
 
     /// How many inputs were punctured.
     pub fn punctures(&self) -> usize {
-        fn count(node: &Node) -> usize {
+        fn count(node: &Subtree) -> usize {
             match node {
-                Node::Punctured => 1,
-                Node::Secret(_) => 0,
-                Node::Inner(children) => count(&children[0]) + count(&children[1]),
+                Subtree::Punctured => 1,
+                Subtree::Secret(_) => 0,
+                Subtree::Inner(children) => count(&children[0]) + count(&children[1]),
             }
         }
         count(&self.root)
@@ -154,19 +154,19 @@ impl Pprf {
         // What lies above was needed until another input was punctured, and is in the tree already.
         let above = depth.checked_sub(copath.depth).ok_or(CryptoError::CryptoLibraryError)?;
         let siblings = copath.siblings.into_iter().skip(above);
-        let mut replacement = Node::Punctured;
+        let mut replacement = Subtree::Punctured;
         for (level, sibling) in (depth..8 * self.nh).zip(siblings).rev() {
             replacement = match bit(input, level) {
-                0 => Node::Inner(Box::new([replacement, Node::Secret(sibling)])),
-                _ => Node::Inner(Box::new([Node::Secret(sibling), replacement])),
+                0 => Subtree::Inner(Box::new([replacement, Subtree::Secret(sibling)])),
+                _ => Subtree::Inner(Box::new([Subtree::Secret(sibling), replacement])),
             };
         }
         let mut slot = &mut self.root;
         for level in 0..depth {
             match slot {
-                Node::Inner(children) => slot = &mut children[bit(input, level)],
+                Subtree::Inner(children) => slot = &mut children[bit(input, level)],
                 // `deepest_secret` went through inner nodes down to `depth`.
-                Node::Punctured | Node::Secret(_) => return Err(PprfError::Punctured),
+                Subtree::Punctured | Subtree::Secret(_) => return Err(PprfError::Punctured),
             }
         }
         *slot = replacement;
@@ -195,9 +195,9 @@ impl Pprf {
         let mut depth = 0;
         loop {
             match node {
-                Node::Punctured => return Err(PprfError::Punctured),
-                Node::Secret(secret) => return Ok((secret.clone(), depth)),
-                Node::Inner(children) => node = &children[bit(input, depth)],
+                Subtree::Punctured => return Err(PprfError::Punctured),
+                Subtree::Secret(secret) => return Ok((secret.clone(), depth)),
+                Subtree::Inner(children) => node = &children[bit(input, depth)],
             }
             depth += 1;
         }

@@ -6,20 +6,20 @@ use std::time::Duration;
 pub const SITES_MAX: usize = 64;
 
 /// Connections from one site to one target that are open at the same time. More wait to be accepted.
-pub const CONNECTIONS_MAX: usize = 4096;
+pub(crate) const CONNECTIONS_MAX: usize = 4096;
 
 /// Bytes that are read from a sender at once.
-pub const PIECE_BYTES: usize = 16 * 1024;
+pub(crate) const PIECE_BYTES: usize = 16 * 1024;
 
 /// Pieces of one direction of one connection that are on their way.
-pub const PIECES_MAX: usize = 8192;
+pub(crate) const PIECES_MAX: usize = 8192;
 
 /// Bytes of one direction of one connection that may be on their way: twice what the round trip and the bandwidth hold, but at least
 /// this ...
 pub const BUFFER_BYTES_MIN: usize = 256 * 1024;
 
 /// ... and at most this, which is also the buffer where the bandwidth is unlimited.
-pub const BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The longest delay or jitter.
 pub const DELAY_MAX: Duration = Duration::from_secs(60);

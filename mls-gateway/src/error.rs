@@ -103,7 +103,7 @@ impl GatewayError {
     }
 
     /// A request field that cannot be.
-    pub fn bad_field(field: &'static str, expected: impl Into<String>, got: impl ToString) -> Self {
+    pub(crate) fn bad_field(field: &'static str, expected: impl Into<String>, got: impl ToString) -> Self {
         Self::BadField { field, expected: expected.into(), got: got.to_string() }
     }
 
@@ -134,7 +134,7 @@ impl GatewayError {
     }
 
     /// If what was asked for was given up: the first entry that is left.
-    pub fn oldest_kept(&self) -> Option<u64> {
+    pub(crate) fn oldest_kept(&self) -> Option<u64> {
         match self {
             Self::Refused(refused) if refused.reason() == Reason::Pruned => {
                 refused.metadata.get("oldest_seq").and_then(|seq| seq.parse().ok())
@@ -181,7 +181,7 @@ impl GatewayError {
 }
 
 /// The name of a reason on the public API.
-pub fn reason_name(reason: Reason) -> &'static str {
+pub(crate) fn reason_name(reason: Reason) -> &'static str {
     let name = reason.as_str_name();
     name.strip_prefix("REASON_").unwrap_or(name)
 }
@@ -259,7 +259,7 @@ impl From<GatewayError> for Status {
 
 /// What an ordering node's status means for the caller of the gateway, if it is a final answer; nothing if another node may
 /// know better (it could not be reached, does not know a leader, is overloaded or does not trust its storage).
-pub fn final_answer(status: &Status) -> Option<GatewayError> {
+pub(crate) fn final_answer(status: &Status) -> Option<GatewayError> {
     let facts = StatusFacts::of(status);
     let reason = facts.reason.and_then(|name| Reason::from_str_name(&format!("REASON_{name}")))?;
     match reason {

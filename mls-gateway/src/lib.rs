@@ -6,8 +6,8 @@
 //! groups it carries on without a quorum ([`demls`]), together with other gateways, and DiMLS groups without any cluster ([`mesh`]). Devices that do not
 //! listen are woken ([`wakeups`]).
 
-// Only programs, demos and tests use this library. Inside a private module `pub` means: for the whole crate.
-#![allow(missing_docs, unreachable_pub)]
+// Only programs, demos and tests use this library.
+#![allow(missing_docs)]
 
 mod access;
 mod api;

@@ -270,7 +270,7 @@ impl<K: Hash + Eq + Clone> Counts<K> {
     }
 
     /// So much more for `key`. Whoever holds nothing may hold any amount at once.
-    pub fn hold_some(&self, key: &K, amount: usize) -> Result<Held<K>, GatewayError> {
+    pub(crate) fn hold_some(&self, key: &K, amount: usize) -> Result<Held<K>, GatewayError> {
         let mut open = self.open.lock();
         let before = open.get(key).copied().unwrap_or(0);
         let after = before.saturating_add(amount);

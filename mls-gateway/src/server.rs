@@ -5,6 +5,7 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 use concordat_proto::{FILE_DESCRIPTOR_SET, gateway::v1::gateway_server::GatewayServer};
 use service_kit::{
     admin::{self, Readiness},
+    clock::ticker,
     clock::{SharedClock, SystemClock},
     metrics::{RecorderError, recorder},
     net::{Incoming, SharedNetwork},
@@ -12,7 +13,7 @@ use service_kit::{
     shutdown::Drain,
     tls::{Gatekeeper, TlsError},
 };
-use tokio::{sync::watch, time::interval};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Server;
 use tonic_web::GrpcWebLayer;
@@ -385,7 +386,7 @@ async fn watch_readiness(readiness: Readiness, api: Api, drain: Drain) {
         // Fails only when nobody watches the modes any more.
         let _ = first.wait_for(|mode| *mode == Mode::Ordered).await;
         cluster.set_ready();
-        let mut ticks = interval(MODE_TICK);
+        let mut ticks = ticker(MODE_TICK);
         loop {
             match &modes.unavailable()[..] {
                 [] => leaders.set_ready(),

@@ -8,12 +8,12 @@ use concordat_proto::{
 use group_log::ChainVerifier;
 
 /// What an entry carries, if it carries anything.
-pub fn content(entry: &Entry) -> Option<&Content> {
+pub(crate) fn content(entry: &Entry) -> Option<&Content> {
     entry.content.as_ref().and_then(|c| c.content.as_ref())
 }
 
 /// The GroupInfo that an entry carries, if it carries one.
-pub fn group_info(entry: &Entry) -> Option<&Bytes> {
+pub(crate) fn group_info(entry: &Entry) -> Option<&Bytes> {
     match content(entry)? {
         Content::Create(create) => Some(&create.group_info),
         Content::Commit(commit) => Some(&commit.group_info).filter(|info| !info.is_empty()),
@@ -22,12 +22,12 @@ pub fn group_info(entry: &Entry) -> Option<&Bytes> {
 }
 
 /// The entry is one after which others may be members.
-pub fn changes_members(entry: &Entry) -> bool {
+pub(crate) fn changes_members(entry: &Entry) -> bool {
     matches!(content(entry), Some(Content::Commit(_)))
 }
 
 /// Checks the next entry of a log that a quorum orders.
-pub fn verify(verifier: &mut ChainVerifier, entry: &Entry) -> Result<(), String> {
+pub(crate) fn verify(verifier: &mut ChainVerifier, entry: &Entry) -> Result<(), String> {
     // The bytes are shared, so this copies only what is small.
     let Some(Content::Voided(voided)) = content(entry) else {
         let entry = group_log::Entry::try_from(entry.clone()).map_err(|error| error.to_string())?;
@@ -43,7 +43,7 @@ pub fn verify(verifier: &mut ChainVerifier, entry: &Entry) -> Result<(), String>
 }
 
 /// The head after one more entry. Heads of followed groups are kept up to date with it.
-pub fn advance_head(head: &mut Head, entry: &Entry) {
+pub(crate) fn advance_head(head: &mut Head, entry: &Entry) {
     head.seq = entry.seq;
     head.chain_hash = entry.chain_hash.clone();
     match content(entry) {
@@ -83,7 +83,7 @@ pub fn advance_head(head: &mut Head, entry: &Entry) {
 }
 
 /// What an entry's payload counts for in a bounded memory, in bytes.
-pub fn payload_bytes(entry: &Entry) -> usize {
+pub(crate) fn payload_bytes(entry: &Entry) -> usize {
     const RECIPIENT: usize = 64;
     match content(entry) {
         Some(Content::Create(c)) => c.group_info.len(),

@@ -20,7 +20,8 @@ use group_log::{
     GroupId,
     fork::{Close, Command as ForkCommand, ForkState, GatewayId},
 };
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use service_kit::clock::ticker;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -62,10 +63,9 @@ struct Keeper {
 }
 
 /// Keeps the shards that this node leads, until `stop`.
-pub async fn run(node: Arc<Node>, stop: CancellationToken) {
+pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
     let mut keeper = Keeper { node: node.clone(), known: HashMap::new() };
-    let mut ticks = interval(limits::COLLECTION_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(limits::COLLECTION_INTERVAL);
     let mut looked = None::<Instant>;
     loop {
         tokio::select! {
@@ -245,7 +245,7 @@ async fn close(node: &Node, shard: &SharedShard, collection: OpenCollection, cau
 }
 
 /// All registered gateways, as far as this node has applied. Reads the state of every group that has any: for operators only.
-pub async fn list(node: &Arc<Node>) -> Result<ListGatewaysResponse, ApiError> {
+pub(crate) async fn list(node: &Arc<Node>) -> Result<ListGatewaysResponse, ApiError> {
     let data: Vec<SharedShard> = node.readable()?.iter().skip(1).cloned().collect();
     let live = node.live_gateways();
     let found = blocking(move || {
@@ -310,7 +310,7 @@ fn each_group(
 }
 
 /// Groups that a gateway is registered for, in all shards, as far as this node has applied.
-pub async fn groups(node: &Arc<Node>, gateway: GatewayId) -> Result<u64, ApiError> {
+pub(crate) async fn groups(node: &Arc<Node>, gateway: GatewayId) -> Result<u64, ApiError> {
     let data: Vec<SharedShard> = node.readable()?.iter().skip(1).cloned().collect();
     blocking(move || {
         let mut count = 0;

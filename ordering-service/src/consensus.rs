@@ -17,7 +17,7 @@ use crate::{
 
 /// Returns once this node has applied everything in `shard` that was accepted before the call: the leader says how far that is. Fails if no
 /// quorum confirms it in time.
-pub async fn linearize(node: &Node, shard: &SharedShard) -> Result<(), ApiError> {
+pub(crate) async fn linearize(node: &Node, shard: &SharedShard) -> Result<(), ApiError> {
     let limit = node.timing.read;
     let deadline = Instant::now() + limit;
     let no_quorum = || ApiError::NoQuorum { shard: shard.id(), waited: limit };

@@ -70,12 +70,12 @@ pub enum ApiError {
 }
 
 /// A refusal with a reason of the log's API.
-pub fn refused(reason: Reason, message: impl Into<String>) -> Refused {
+pub(crate) fn refused(reason: Reason, message: impl Into<String>) -> Refused {
     Refused { reason: reason.into(), message: message.into(), metadata: Default::default() }
 }
 
 /// A refusal that names a bound.
-pub fn too_large(what: &str, limit: usize, got: usize) -> Refused {
+pub(crate) fn too_large(what: &str, limit: usize, got: usize) -> Refused {
     let mut refused =
         refused(Reason::TooLarge, format!("{what} is {got} long, the limit is {limit}: send less"));
     refused.metadata.insert("limit".into(), limit.to_string());
@@ -84,7 +84,7 @@ pub fn too_large(what: &str, limit: usize, got: usize) -> Refused {
 }
 
 /// A refusal that says what was expected and what came.
-pub fn malformed(what: &str, expected: &str, got: impl ToString) -> Refused {
+pub(crate) fn malformed(what: &str, expected: &str, got: impl ToString) -> Refused {
     let got = got.to_string();
     let mut refused = refused(Reason::Malformed, format!("{what} must be {expected}, got {got}"));
     refused.metadata.insert("expected".into(), expected.into());

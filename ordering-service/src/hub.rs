@@ -128,7 +128,7 @@ impl Hub {
     }
 
     /// Somebody follows `key` through this node now.
-    pub fn is_followed(&self, topic: Topic, key: &[u8]) -> bool {
+    pub(crate) fn is_followed(&self, topic: Topic, key: &[u8]) -> bool {
         self.part(key).lock().table(topic).contains_key(key)
     }
 
@@ -145,7 +145,7 @@ impl Hub {
     }
 
     /// Anything may have changed: a snapshot was installed.
-    pub fn all_changed(&self) {
+    pub(crate) fn all_changed(&self) {
         for part in &self.parts {
             let part = part.lock();
             for follower in part.groups.values().chain(part.inboxes.values()).flatten() {
@@ -155,13 +155,13 @@ impl Hub {
     }
 
     /// Counts one more stream. False if there are too many.
-    pub fn open_stream(&self) -> bool {
+    pub(crate) fn open_stream(&self) -> bool {
         let more = |open| (open < limits::SUBSCRIBE_STREAMS).then_some(open + 1);
         self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
     /// Counts one stream less.
-    pub fn close_stream(&self) {
+    pub(crate) fn close_stream(&self) {
         self.streams.fetch_sub(1, Ordering::Relaxed);
     }
 

@@ -4,8 +4,8 @@
 //! `cluster` forms clusters and changes them, `placement` judges where leaders belong, `quorum` tells whether a quorum answers. [`dev`]
 //! runs several nodes in one process.
 
-// Only programs, demos and tests use this library. Inside a private module `pub` means: for the whole crate.
-#![allow(missing_docs, unreachable_pub)]
+// Only programs, demos and tests use this library.
+#![allow(missing_docs)]
 
 mod api;
 mod branches;

@@ -118,7 +118,7 @@ impl NodeMetrics {
     }
 
     /// A collection of branches was ended. Looks the handle up: not for hot paths.
-    pub fn collection_closed(&self, outcome: &'static str, cause: &'static str) {
+    pub(crate) fn collection_closed(&self, outcome: &'static str, cause: &'static str) {
         counter!(CLOSES_TOTAL, NODE_ID => self.node.clone(), "outcome" => outcome, "cause" => cause)
             .increment(1);
     }
@@ -129,7 +129,7 @@ impl NodeMetrics {
     }
 
     /// A leadership was moved for this `reason`, or not. Looks the handle up: not for hot paths.
-    pub fn leader_moved(&self, shard: u32, reason: &'static str, is_done: bool) {
+    pub(crate) fn leader_moved(&self, shard: u32, reason: &'static str, is_done: bool) {
         let outcome = if is_done { "moved" } else { "failed" };
         let (node, shard) = (self.node.clone(), shard.to_string());
         counter!(LEADER_MOVES_TOTAL, NODE_ID => node, "shard" => shard, "reason" => reason, "outcome" => outcome)

@@ -223,12 +223,12 @@ impl Node {
     }
 
     /// An operator wants nothing to depend on this node.
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.drained.load(Ordering::Relaxed)
     }
 
     /// From now on nothing should depend on this node, or may again. A restart forgets it.
-    pub fn set_drained(&self, drained: bool) {
+    pub(crate) fn set_drained(&self, drained: bool) {
         self.drained.store(drained, Ordering::Relaxed);
     }
 

@@ -4,10 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use concordat_proto::ordering::v1::{QuorumState, ShardQuorum};
 use parking_lot::RwLock;
-use tokio::{
-    sync::watch,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use service_kit::clock::ticker;
+use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -53,8 +51,7 @@ impl Quorum {
         metrics: Arc<NodeMetrics>,
         stop: CancellationToken,
     ) {
-        let mut ticks = interval(QUORUM_SAMPLE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = ticker(QUORUM_SAMPLE_INTERVAL);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,

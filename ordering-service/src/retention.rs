@@ -8,7 +8,8 @@ use bytes::Bytes;
 use concordat_proto::ordering::v1::{Command, GroupPruned, PruneGroup, command, outcome::Outcome as Answer};
 use futures::{StreamExt, stream};
 use group_log::{Head, Pruned};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use service_kit::clock::ticker;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -56,9 +57,8 @@ impl Rest {
 }
 
 /// Looks again and again, until `stop`.
-pub async fn run(node: Arc<Node>, stop: CancellationToken) {
-    let mut ticks = interval(node.config.keeping.look_every);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
+    let mut ticks = ticker(node.config.keeping.look_every);
     let mut rests: HashMap<u32, Rest> = HashMap::new();
     loop {
         tokio::select! {

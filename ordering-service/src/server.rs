@@ -9,12 +9,13 @@ use concordat_proto::{
 };
 use service_kit::{
     admin::{Readiness, ReadinessPart, serve as serve_admin},
+    clock::ticker,
     net::{Incoming, SharedNetwork},
     tls::RoleKind,
 };
 use tokio::{
     task::JoinSet,
-    time::{Instant, interval, timeout},
+    time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, service::interceptor::InterceptedService, transport::Server as Grpc};
@@ -267,7 +268,7 @@ impl Running {
 
     /// Ends when the node can not go on: its storage failed.
     pub async fn failed(&self) -> String {
-        let mut ticks = interval(limits::EXPIRY_INTERVAL);
+        let mut ticks = ticker(limits::EXPIRY_INTERVAL);
         loop {
             ticks.tick().await;
             let shards = self.node.shards.get().into_iter().flat_map(|shards| shards.iter());
@@ -325,7 +326,7 @@ struct Observed {
 
 impl Observed {
     async fn run(mut self, part: ReadinessPart, end: CancellationToken) {
-        let mut ticks = interval(limits::OBSERVE_INTERVAL);
+        let mut ticks = ticker(limits::OBSERVE_INTERVAL);
         let mut handed_over = None::<Instant>;
         let mut measured = None::<Instant>;
         loop {

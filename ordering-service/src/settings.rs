@@ -111,7 +111,7 @@ service_kit::settings! {
 
 impl Settings {
     /// What holds where nothing is set. The data directory has no default.
-    pub fn defaults() -> Self {
+    pub(crate) fn defaults() -> Self {
         Self {
             listen: Some("127.0.0.1:7100".into()),
             peer_listen: Some("127.0.0.1:7200".into()),
@@ -137,7 +137,7 @@ impl Settings {
     ///
     /// # Errors
     /// A value that is missing or makes no sense; its key is named.
-    pub fn config(self) -> Result<Config, SettingsError> {
+    pub(crate) fn config(self) -> Result<Config, SettingsError> {
         let (join, placing, settings) = (self.join()?, self.placing()?, printed(&self)?);
         let config = Config {
             node_id: self.node_id.map(|id| positive("node_id", id)).transpose()?,

@@ -91,7 +91,7 @@ fn addresses(membership: &Membership, ids: impl Iterator<Item = NodeId>) -> Vec<
 }
 
 /// One line for an operator; nothing if the node is ready.
-pub fn why_not_ready(node: &Node) -> Option<String> {
+pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
     if node.drain.is_cancelled() {
         return Some("stopping".into());
     }
@@ -132,7 +132,7 @@ fn without_me<'a>(node: &Node, shards: &'a Shards) -> Option<&'a Shard> {
 }
 
 /// Everything that is to be known. Reads a few small files.
-pub fn examine(node: &Node) -> ExamineResponse {
+pub(crate) fn examine(node: &Node) -> ExamineResponse {
     ExamineResponse {
         settings: node.config.settings.clone(),
         metrics: service_kit::metrics::recorder().map_or_else(|error| error.to_string(), |all| all.render()),

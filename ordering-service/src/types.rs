@@ -14,7 +14,7 @@ pub type NodeId = u64;
 pub type ShardId = u32;
 
 /// The directory shard: group id -> shard, and KeyPackages.
-pub const DIRECTORY: ShardId = 0;
+pub(crate) const DIRECTORY: ShardId = 0;
 
 /// What the membership of a shard says about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

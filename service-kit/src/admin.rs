@@ -15,7 +15,7 @@ use axum::{
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::watch;
 
-use crate::{limits::METRICS_UPKEEP_INTERVAL, metrics, net::Incoming};
+use crate::{clock::ticker, limits::METRICS_UPKEEP_INTERVAL, metrics, net::Incoming};
 
 type Parts = BTreeMap<&'static str, Result<(), String>>;
 
@@ -129,7 +129,7 @@ async fn render(State(handle): State<PrometheusHandle>) -> Response {
 }
 
 async fn fold_histograms(metrics: PrometheusHandle) {
-    let mut ticks = tokio::time::interval(METRICS_UPKEEP_INTERVAL);
+    let mut ticks = ticker(METRICS_UPKEEP_INTERVAL);
     loop {
         ticks.tick().await;
         metrics.run_upkeep();

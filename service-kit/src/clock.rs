@@ -5,8 +5,19 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
+
+use tokio::time::{Interval, MissedTickBehavior};
+
+/// Ticks now, and then after each `period`. Ticks that were missed are not made up for: a machine that was paused for a night would run through
+/// all of them at once.
+pub fn ticker(period: Duration) -> Interval {
+    #[allow(clippy::disallowed_methods)]
+    let mut ticks = tokio::time::interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
 
 /// Tells the time of day.
 pub trait WallClock: Send + Sync + 'static {

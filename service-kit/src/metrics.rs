@@ -7,22 +7,22 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use metrics_process::Collector;
 
 /// What the process was built from. Always 1; the labels say it.
-pub const BUILD_INFO: &str = "concordat_build_info";
+pub(crate) const BUILD_INFO: &str = "concordat_build_info";
 /// The commit, if whoever built the program named it.
 const REVISION: Option<&str> = option_env!("CONCORDAT_REVISION");
 
 /// Bucket bounds of every duration histogram, in seconds: 50 us to 10 s, about three a decade's third where latencies are decided.
-pub const SECONDS_BUCKETS: &[f64] = &[
+pub(crate) const SECONDS_BUCKETS: &[f64] = &[
     50e-6, 100e-6, 200e-6, 350e-6, 500e-6, 700e-6, 1e-3, 1.5e-3, 2e-3, 3e-3, 5e-3, 7e-3, 10e-3, 15e-3, 20e-3,
     30e-3, 50e-3, 70e-3, 0.1, 0.15, 0.2, 0.35, 0.5, 1.0, 2.0, 5.0, 10.0,
 ];
 
 /// Bucket bounds of histograms whose name ends in `_bytes`: 64 B to 16 MiB.
-pub const BYTES_BUCKETS: &[f64] =
+pub(crate) const BYTES_BUCKETS: &[f64] =
     &[64.0, 256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.0, 4_194_304.0, 16_777_216.0];
 
 /// Bucket bounds of histograms whose name ends in `_entries` (batch sizes, queue lengths): 1 to 4096.
-pub const ENTRIES_BUCKETS: &[f64] =
+pub(crate) const ENTRIES_BUCKETS: &[f64] =
     &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0];
 
 /// What kind a metric is.

@@ -101,7 +101,7 @@ impl Io {
 
     /// The same connection, and whom the other side's certificate stands for.
     #[must_use]
-    pub fn with_identity(self, identity: Option<PeerIdentity>) -> Self {
+    pub(crate) fn with_identity(self, identity: Option<PeerIdentity>) -> Self {
         Self { identity: identity.map(Arc::new), ..self }
     }
 
@@ -245,7 +245,7 @@ impl Incoming {
 
     /// The same, with connections that are to be made anew after `age`.
     #[must_use]
-    pub fn with_connection_age(self, age: Duration) -> Self {
+    pub(crate) fn with_connection_age(self, age: Duration) -> Self {
         Self { connection_age: age, ..self }
     }
 

@@ -32,7 +32,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::{
-    sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned},
+    sync::{CancellationToken, WaitForCancellationFutureOwned},
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
@@ -132,11 +132,6 @@ impl Drain {
         self.begun.clone()
     }
 
-    /// Begins the drain when the guard is dropped: a part without which the process makes no sense holds one.
-    pub fn begin_on_drop(&self) -> DropGuard {
-        self.begun.clone().drop_guard()
-    }
-
     /// Keeps the drain from finishing until the hold is dropped.
     pub fn hold(&self) -> Hold {
         Hold { _token: self.holders.token() }
@@ -184,12 +179,5 @@ mod tests {
         raise("TERM");
         END.subscribe().wait_for(Option::is_some).await.unwrap();
         assert_eq!(signal().await.unwrap(), "SIGTERM");
-    }
-
-    #[tokio::test]
-    async fn losing_an_essential_part_begins_the_drain() {
-        let drain = Drain::new();
-        drop(drain.begin_on_drop());
-        drain.begun().await;
     }
 }

@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
 /// The `domain` of every `ErrorInfo` of Concordat.
-pub const ERROR_DOMAIN: &str = "concordat";
+pub(crate) const ERROR_DOMAIN: &str = "concordat";
 
 /// A status under construction.
 #[derive(Debug, Clone)]

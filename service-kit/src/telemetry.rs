@@ -20,15 +20,15 @@ use tracing_subscriber::{
 };
 
 /// Filter of log lines, such as `info` or `warn,ordering_service=debug`.
-pub const FILTER_VARIABLE: &str = "CONCORDAT_LOG";
+pub(crate) const FILTER_VARIABLE: &str = "CONCORDAT_LOG";
 /// `json` or `text`; a flag on the command line has precedence.
-pub const FORMAT_VARIABLE: &str = "CONCORDAT_LOG_FORMAT";
+pub(crate) const FORMAT_VARIABLE: &str = "CONCORDAT_LOG_FORMAT";
 /// Log lines are JSON, so everything else on stderr is, too.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// Crates whose lines are shown at every level: those of this project, and openraft, which knows entries only by types that show their
 /// lengths. A new one belongs here when the test `secrecy` passes with it.
-pub const TRUSTED: &[&str] = &[
+pub(crate) const TRUSTED: &[&str] = &[
     "concordat_proto",
     "group_log",
     "links",
@@ -40,7 +40,7 @@ pub const TRUSTED: &[&str] = &[
 ];
 
 /// How far all others are shown.
-pub const OTHERS_LEVEL: Level = Level::WARN;
+pub(crate) const OTHERS_LEVEL: Level = Level::WARN;
 
 /// How log lines look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

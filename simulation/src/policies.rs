@@ -113,7 +113,12 @@ async fn commit_until(client: OrderingClient, stop: CancellationToken) -> anyhow
 /// It has a GroupInfo, so that everything before it may be deleted.
 fn commit(epoch: u64) -> Content {
     let message = Bytes::from(format!("commit {epoch}"));
-    Content::Commit(Commit { message, welcome: Bytes::new(), group_info: "info".into(), recipients: Vec::new() })
+    Content::Commit(Commit {
+        message,
+        welcome: Bytes::new(),
+        group_info: "info".into(),
+        recipients: Vec::new(),
+    })
 }
 
 /// Submits until it is the member's turn.

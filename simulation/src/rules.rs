@@ -101,12 +101,16 @@ fn promises_are_kept(world: &World) {
             let rows = GroupRows::new(store.clone(), group.clone());
             let counted_on = |id| {
                 let shard = rows.promise().ok()??.shard;
-                let fork = world.node(id)?.shards.get()?.get(shard)?.reader().fork_state(group.as_bytes()).ok()?;
+                let fork =
+                    world.node(id)?.shards.get()?.get(shard)?.reader().fork_state(group.as_bytes()).ok()?;
                 Some(fork.gateways.get(&store.gateway_id())?.acknowledged)
             };
             let counted_on = world.node_ids().into_iter().filter_map(counted_on).max();
             let promised = rows.promise().ok().flatten().map(|promise| promise.position);
-            assert!(counted_on <= promised, "a gateway has acknowledged entry {counted_on:?}, and knows of {promised:?}");
+            assert!(
+                counted_on <= promised,
+                "a gateway has acknowledged entry {counted_on:?}, and knows of {promised:?}"
+            );
         }
     }
 }

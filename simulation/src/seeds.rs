@@ -150,7 +150,11 @@ fn many(args: &Args) -> ExitCode {
                             failed.fetch_add(1, Ordering::Relaxed);
                             println!(
                                 "{}",
-                                if args.first || args.case.is_some() { failure(args, seed, "", &why) } else { shrunk(args, seed, why) }
+                                if args.first || args.case.is_some() {
+                                    failure(args, seed, "", &why)
+                                } else {
+                                    shrunk(args, seed, why)
+                                }
                             );
                         }
                     }
@@ -252,7 +256,10 @@ fn shrunk(args: &Args, seed: u64, mut why: String) -> String {
 fn failure(args: &Args, seed: u64, left_out: &str, why: &str) -> String {
     let flags = args.of_run().join(" ");
     let flags = if flags.is_empty() { flags } else { format!(" ARGS='{flags}'") };
-    format!("seed {seed} fails; repeat it with `make simulate SEED={seed}{left_out}{flags}`:\n{}", why.trim_end())
+    format!(
+        "seed {seed} fails; repeat it with `make simulate SEED={seed}{left_out}{flags}`:\n{}",
+        why.trim_end()
+    )
 }
 
 fn listed(numbers: &BTreeSet<usize>) -> String {

@@ -178,11 +178,14 @@ impl Script {
         let can_talk = kind != GroupKind::Dimls || !drawn.iter().any(may_be_lost);
         let people = (rng.random_ratio(1, PEOPLE_ONE_IN) && can_talk).then_some(kind);
         // Two wrong clocks of three are the cluster's time.
-        let wrong_clocks = drawn.iter().filter(|planned| matches!(planned.fault, Fault::WrongClock(..))).count();
+        let wrong_clocks =
+            drawn.iter().filter(|planned| matches!(planned.fault, Fault::WrongClock(..))).count();
         let policies = (common.shortens_logs && wrong_clocks < 2).then(|| rng.random_range(0..3) * 2);
-        let night = rng.random_ratio(1, NIGHT_ONE_IN).then(|| Duration::from_secs(3600 * rng.random_range(2..12)));
+        let night =
+            rng.random_ratio(1, NIGHT_ONE_IN).then(|| Duration::from_secs(3600 * rng.random_range(2..12)));
         let mut plan = Vec::new();
-        for (number, planned) in drawn.into_iter().enumerate().filter(|(number, _)| !without.contains(number)) {
+        for (number, planned) in drawn.into_iter().enumerate().filter(|(number, _)| !without.contains(number))
+        {
             // Shown only if something is wrong.
             println!("  {number}: {planned}");
             plan.push(planned);
@@ -192,7 +195,11 @@ impl Script {
 }
 
 /// Clients work while everything of `script` happens, and get on afterwards.
-async fn live_through(world: &Arc<World>, script: &Script, options: &LoadOptions) -> anyhow::Result<(Summaries, usize)> {
+async fn live_through(
+    world: &Arc<World>,
+    script: &Script,
+    options: &LoadOptions,
+) -> anyhow::Result<(Summaries, usize)> {
     let watched = Arc::clone(world);
     let mut watching = JoinSet::new();
     watching.spawn(async move { Rules::default().watch(&watched).await });

@@ -291,7 +291,8 @@ impl State {
 
     /// When something arrives that is sent now.
     fn arrival(&mut self, from: Party, to: Party) -> Duration {
-        let way = self.ways.get(&(from, to)).copied().unwrap_or_else(|| self.link(site_of(from), site_of(to)));
+        let way =
+            self.ways.get(&(from, to)).copied().unwrap_or_else(|| self.link(site_of(from), site_of(to)));
         machine::now() + way.delay + way.jitter.mul_f64(self.rng.random())
     }
 

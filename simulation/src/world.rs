@@ -191,7 +191,8 @@ impl World {
         // At first some are of an older version, until they are restarted.
         let rules =
             if process.lives == 1 && rng.random_ratio(1, 6) { rng.random_range(0..NEWEST) } else { NEWEST };
-        let seams = Seams { network, free_space: Some(Arc::new(Disk(process.host))), rules, ..Seams::system() };
+        let seams =
+            Seams { network, free_space: Some(Arc::new(Disk(process.host))), rules, ..Seams::system() };
         let (node, stop, damaged) = (process.node.clone(), process.stop.clone(), process.damaged);
         let failed = process.failed.clone();
         self.mend_disk(process.host);
@@ -220,7 +221,8 @@ impl World {
         let ordering = self.nodes.lock().keys().map(|id| address_of(*id)).collect();
         let others = (1..=self.common.gateways).filter(|other| *other != number);
         let peers: Vec<String> = others.map(|other| gateway_address(other, RELAY_PORT)).collect();
-        let (stop, dir, times) = (process.stop.clone(), process.dir.join("db"), Times::of(self.common.timing));
+        let (stop, dir, times) =
+            (process.stop.clone(), process.dir.join("db"), Times::of(self.common.timing));
         let (id, store) = (process.gateway.clone(), process.store.clone());
         let streams = DimlsParts { peers: peers.clone(), ..DimlsParts::new(process.dir.join("streams")) };
         self.launch(format!("gateway-{number}"), process, async move {
@@ -259,7 +261,8 @@ impl World {
         let host = Host::boot(true);
         let before = processes.get(&id);
         let lives = before.map_or(1, |process| process.lives + 1);
-        let dir = before.map_or_else(|| self.dir.join(format!("{name}-{id}-1")), |process| process.dir.clone());
+        let dir =
+            before.map_or_else(|| self.dir.join(format!("{name}-{id}-1")), |process| process.dir.clone());
         let process = Process {
             party,
             host,
@@ -342,7 +345,11 @@ impl World {
     /// What the running gateways keep of groups with branches.
     pub fn stores(&self) -> Vec<Arc<Store>> {
         let gateways = self.gateways.lock();
-        gateways.values().filter(|process| process.is_up).filter_map(|process| process.store.get()?.upgrade()).collect()
+        gateways
+            .values()
+            .filter(|process| process.is_up)
+            .filter_map(|process| process.store.get()?.upgrade())
+            .collect()
     }
 
     /// Whether all nodes run, and none is about to end.
@@ -354,7 +361,10 @@ impl World {
     /// How many tasks each process has.
     pub fn tasks(&self) -> Vec<usize> {
         let (nodes, gateways) = (self.nodes.lock(), self.gateways.lock());
-        let up = nodes.values().chain(gateways.values()).filter(|process| process.is_up && !process.host.is_over());
+        let up = nodes
+            .values()
+            .chain(gateways.values())
+            .filter(|process| process.is_up && !process.host.is_over());
         up.filter_map(|process| Some(process.runtime.get()?.metrics().num_alive_tasks())).collect()
     }
 
@@ -652,5 +662,10 @@ fn address_of(id: u64) -> String {
 
 fn node_address(node_id: u64) -> NodeAddress {
     let address = address_of(node_id);
-    NodeAddress { node_id, peer_address: address.replace(":7100", ":7200"), address, site: site(node_party(node_id)) }
+    NodeAddress {
+        node_id,
+        peer_address: address.replace(":7100", ":7200"),
+        address,
+        site: site(node_party(node_id)),
+    }
 }

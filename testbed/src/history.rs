@@ -186,7 +186,7 @@ impl History {
     }
 
     /// Records an attempt in a group with branches.
-    pub fn branch_call(&self, call: BranchCall) {
+    pub(crate) fn branch_call(&self, call: BranchCall) {
         self.record.lock().branch_calls.push(call);
     }
 

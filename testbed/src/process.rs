@@ -122,13 +122,8 @@ impl Service {
     }
 
     /// Sets an environment variable from the next start on.
-    pub fn set_env(&self, key: &str, value: &str) {
+    pub(crate) fn set_env(&self, key: &str, value: &str) {
         self.spec.lock().env.insert(key.to_owned(), value.to_owned());
-    }
-
-    /// Removes an environment variable from the next start on.
-    pub fn remove_env(&self, key: &str) {
-        self.spec.lock().env.remove(key);
     }
 
     /// Adds arguments from the next start on.

@@ -60,7 +60,7 @@ pub(super) async fn groups(plan: &Plan, progress: &Progress) -> anyhow::Result<V
         dir: Some(dir.path().to_owned()),
         ..ClusterOptions::default()
     };
-    let node = Node(Concordat::start_as(options).await?);
+    let node = Alone(Concordat::start_as(options).await?);
     let mut rng = ChaCha8Rng::seed_from_u64(plan.seed);
     let (mut points, mut created, mut committed) = (Vec::new(), 0, HashSet::new());
     node.restart().await?;
@@ -111,9 +111,9 @@ const MIB: f64 = 1024.0 * 1024.0;
 const SAMPLES: usize = 500;
 
 /// A cluster of one.
-struct Node(Concordat);
+struct Alone(Concordat);
 
-impl Node {
+impl Alone {
     fn cluster(&self) -> &Cluster {
         &self.0.cluster
     }

@@ -221,7 +221,7 @@ pub(crate) async fn run_node(options: NodeOptions) -> anyhow::Result<()> {
     let (writer, jobs) = Writer::prepare(&options.file)?;
     let writing = tokio::task::spawn_blocking(move || writer.run());
     let service =
-        floor_server::FloorServer::new(Node { jobs, others, heard: broadcast::Sender::new(FLOOR_HEARD) });
+        floor_server::FloorServer::new(Replica { jobs, others, heard: broadcast::Sender::new(FLOOR_HEARD) });
     let service = service.max_decoding_message_size(FLOOR_MESSAGE_MAX);
     let server = Server::builder()
         .tcp_nodelay(true)
@@ -249,14 +249,14 @@ pub(super) fn client(channel: Channel) -> FloorClient<Channel> {
     FloorClient::new(channel).max_decoding_message_size(FLOOR_MESSAGE_MAX)
 }
 
-struct Node {
+struct Replica {
     jobs: mpsc::Sender<Job>,
     others: Vec<Channel>,
     heard: broadcast::Sender<Bytes>,
 }
 
 #[tonic::async_trait]
-impl floor_server::Floor for Node {
+impl floor_server::Floor for Replica {
     type AppendStream = ReceiverStream<Result<Safe, Status>>;
 
     async fn append(

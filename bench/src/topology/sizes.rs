@@ -38,7 +38,8 @@ pub(crate) fn run(members: usize) -> anyhow::Result<Vec<Row>> {
         ..Row::default()
     };
     let (commit_bytes, stored_bytes) = (chain.commit_bytes(), Some(chain.stored_bytes));
-    let mls = Row { commit_bytes, stored_bytes, ..row("mls") };
+    let receive_update_us = Some(measure_mls(&others, COMMITS)?);
+    let mls = Row { commit_bytes, stored_bytes, receive_update_us, ..row("mls") };
     let measured = measure_demls(members, COMMITS).with_context(|| format!("a DeMLS group of {members}"))?;
     let demls = Row {
         commit_bytes: measured.commit_bytes,
@@ -85,16 +86,54 @@ pub(super) struct Measured {
 
 const POLICY: WireFormatPolicy = PURE_CIPHERTEXT_WIRE_FORMAT_POLICY;
 
+fn create_config() -> MlsGroupCreateConfig {
+    MlsGroupCreateConfig::builder()
+        .ciphersuite(SUITE)
+        .wire_format_policy(POLICY)
+        .use_ratchet_tree_extension(true)
+        .build()
+}
+
+fn median_us(mut took: Vec<Duration>) -> u64 {
+    took.sort_unstable();
+    took.get(took.len() / 2).map_or(0, |took| took.as_micros() as u64)
+}
+
+/// The time to take in a commit in a plain MLS group of a founder and as many as `others`, in microseconds.
+fn measure_mls(others: &[KeyPackage], commits: usize) -> anyhow::Result<u64> {
+    let (at_founder, at_follower) = (OpenMlsRustCrypto::default(), OpenMlsRustCrypto::default());
+    let ((signer, credential), config) = (member(0)?, create_config());
+    let mut founder = MlsGroup::new(&at_founder, &signer, &config, credential)?;
+    let mut packages = vec![key_package(1, &at_follower)?.key_package().clone()];
+    packages.extend(others.iter().skip(1).cloned());
+    let (_, welcome, _) = founder.add_members(&at_founder, &signer, &packages)?;
+    let welcome =
+        StagedWelcome::new_from_welcome(&at_follower, config.join_config(), received(&welcome)?, None)?;
+    let mut follower = welcome.into_group(&at_follower)?;
+    let mut took = Vec::new();
+    for _ in 0..commits {
+        founder.merge_pending_commit(&at_founder)?;
+        let commit = founder.self_update(&at_founder, &signer, LeafNodeParameters::default())?;
+        let commit = commit.into_commit().to_bytes()?;
+        let begun = Instant::now();
+        let message = MlsMessageIn::tls_deserialize_exact(commit)?.try_into_protocol_message()?;
+        match follower.process_message(&at_follower, message)?.into_content() {
+            ProcessedMessageContent::StagedCommitMessage(staged) => {
+                follower.merge_staged_commit(&at_follower, *staged)?
+            }
+            _ => bail!("a commit was taken for something else"),
+        }
+        took.push(begun.elapsed());
+    }
+    Ok(median_us(took))
+}
+
 /// A group of so many members, and commits that renew the founder's keys.
 fn measure_demls(members: usize, commits: usize) -> anyhow::Result<Measured> {
     let crypto = RustCrypto::default();
     let id = GroupId::from_slice(format!("size-{members}").as_bytes());
     let (signer, credential) = member(0)?;
-    let config = MlsGroupCreateConfig::builder()
-        .ciphersuite(SUITE)
-        .wire_format_policy(POLICY)
-        .use_ratchet_tree_extension(true)
-        .build();
+    let config = create_config();
     let mut founder = DmlsGroup::create(&crypto, &signer, &config, id.clone(), credential)?;
     let follower = key_package(1, &OpenMlsRustCrypto::default())?;
     let mut packages = vec![follower.key_package().clone()];
@@ -104,9 +143,7 @@ fn measure_demls(members: usize, commits: usize) -> anyhow::Result<Measured> {
     let own = founder.commit(&crypto, &signer, |builder| builder.propose_adds(packages))?;
     let welcome = own.welcome.context("a commit that adds has a Welcome")?;
     let mut founder = own.next;
-    let config =
-        MlsGroupJoinConfig::builder().wire_format_policy(POLICY).use_ratchet_tree_extension(true).build();
-    let mut follower = DmlsGroup::join(&crypto, &config, received(&welcome)?, &follower, None)?;
+    let mut follower = DmlsGroup::join(&crypto, config.join_config(), received(&welcome)?, &follower, None)?;
 
     let mut records = MemoryRecords::default();
     let mut states = BranchStates::open(&records, id.clone())?;
@@ -128,13 +165,12 @@ fn measure_demls(members: usize, commits: usize) -> anyhow::Result<Measured> {
             .store(&mut records, change.put(state(number), Some(state(number - 1)), merged.next.state()?))?;
         (founder, follower) = (own.next, merged.next);
     }
-    took.sort_unstable();
     let commits = commits.max(1);
     Ok(Measured {
         commit_bytes: commit_bytes / commits,
         stored_bytes,
         kept_bytes_per_commit: (records.bytes(id.as_slice()) - stored_bytes) / commits,
-        receive_update_us: took.get(took.len() / 2).map_or(0, |took| took.as_micros() as u64),
+        receive_update_us: median_us(took),
     })
 }
 
@@ -162,6 +198,7 @@ mod tests {
         let rows = run(4).unwrap();
         assert_eq!(rows.iter().map(|row| row.design.as_str()).collect::<Vec<_>>(), ["mls", "demls", UPDATES]);
         assert!(rows.iter().all(|row| row.commit_bytes > 100 && row.stored_bytes.unwrap() > 1000));
+        assert!(rows.iter().all(|row| row.receive_update_us > Some(0)));
         // The epoch's name goes with every message.
         assert!(rows[1].commit_bytes > rows[0].commit_bytes);
         assert!(rows[2].update_in_all_bytes.unwrap() > rows[2].commit_bytes);

@@ -24,7 +24,7 @@ pub(crate) struct Topology {
     pub(crate) links: Vec<Link>,
     /// What changes while the load runs, again and again from the beginning.
     #[serde(default)]
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: Vec<LinkEvent>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
@@ -77,7 +77,7 @@ pub(crate) struct Link {
 
 #[derive(Debug, Clone, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Change {
+pub(crate) struct LinkEvent {
     /// Seconds after the change before.
     pub(crate) after_s: f64,
     pub(crate) between: [String; 2],

@@ -8,7 +8,7 @@
 
 use zeroize::Zeroizing;
 
-use super::{Node, Pprf};
+use super::{Pprf, Subtree};
 use crate::{
     limits::MAX_PPRF_BYTES,
     secret::{Secret, SecretBuffer},
@@ -59,34 +59,34 @@ impl Pprf {
 }
 
 /// The side the path takes at an inner node of a chain: exactly one child is a known secret.
-fn chain_side(children: &[Node; 2]) -> Option<(usize, &Secret)> {
+fn chain_side(children: &[Subtree; 2]) -> Option<(usize, &Secret)> {
     match children {
-        [Node::Secret(_), Node::Secret(_)] => None,
-        [Node::Secret(sibling), _] => Some((1, sibling)),
-        [_, Node::Secret(sibling)] => Some((0, sibling)),
+        [Subtree::Secret(_), Subtree::Secret(_)] => None,
+        [Subtree::Secret(sibling), _] => Some((1, sibling)),
+        [_, Subtree::Secret(sibling)] => Some((0, sibling)),
         _ => None,
     }
 }
 
-fn encode_node(node: &Node, out: &mut SecretBuffer) {
+fn encode_node(node: &Subtree, out: &mut SecretBuffer) {
     match node {
-        Node::Punctured => out.push(PUNCTURED),
-        Node::Secret(secret) => {
+        Subtree::Punctured => out.push(PUNCTURED),
+        Subtree::Secret(secret) => {
             out.push(SECRET);
             out.extend(secret.as_slice());
         }
-        Node::Inner(children) if chain_side(children).is_none() => {
+        Subtree::Inner(children) if chain_side(children).is_none() => {
             out.push(FORK);
             encode_node(&children[0], out);
             encode_node(&children[1], out);
         }
-        Node::Inner(_) => encode_chain(node, out),
+        Subtree::Inner(_) => encode_chain(node, out),
     }
 }
 
-fn encode_chain(top: &Node, out: &mut SecretBuffer) {
+fn encode_chain(top: &Subtree, out: &mut SecretBuffer) {
     let (mut end, mut path, mut siblings) = (top, Vec::new(), Vec::new());
-    while let Node::Inner(children) = end {
+    while let Subtree::Inner(children) = end {
         let Some((side, sibling)) = chain_side(children) else { break };
         path.push(side as u8);
         siblings.push(sibling);
@@ -104,22 +104,22 @@ fn encode_chain(top: &Node, out: &mut SecretBuffer) {
 }
 
 /// Recursion is bounded by the depth of the tree: at most 8 * 255 levels.
-fn decode_node(reader: &mut Reader<'_>, nh: usize, depth: usize) -> Result<Node, DecodeError> {
+fn decode_node(reader: &mut Reader<'_>, nh: usize, depth: usize) -> Result<Subtree, DecodeError> {
     let full_depth = 8 * nh;
     let tag = reader.byte()?;
     match tag {
-        PUNCTURED if depth == full_depth => Ok(Node::Punctured),
+        PUNCTURED if depth == full_depth => Ok(Subtree::Punctured),
         PUNCTURED => {
             Err(reader.error(format!("a punctured leaf at depth {depth}, expected at {full_depth} only")))
         }
-        SECRET => Ok(Node::Secret(Secret::from_slice(reader.take(nh)?))),
+        SECRET => Ok(Subtree::Secret(Secret::from_slice(reader.take(nh)?))),
         FORK | CHAIN if depth >= full_depth => {
             Err(reader.error(format!("an inner node at depth {depth}, expected above {full_depth} only")))
         }
         FORK => {
             let left = decode_node(reader, nh, depth + 1)?;
             let right = decode_node(reader, nh, depth + 1)?;
-            Ok(Node::Inner(Box::new([left, right])))
+            Ok(Subtree::Inner(Box::new([left, right])))
         }
         CHAIN => {
             let levels = reader.take(2)?;
@@ -132,8 +132,8 @@ fn decode_node(reader: &mut Reader<'_>, nh: usize, depth: usize) -> Result<Node,
             let siblings = reader.take(levels * nh)?;
             let mut node = decode_node(reader, nh, depth + levels)?;
             for level in (0..levels).rev() {
-                let sibling = Node::Secret(Secret::from_slice(&siblings[level * nh..(level + 1) * nh]));
-                node = Node::Inner(Box::new(match super::bit(path, level) {
+                let sibling = Subtree::Secret(Secret::from_slice(&siblings[level * nh..(level + 1) * nh]));
+                node = Subtree::Inner(Box::new(match super::bit(path, level) {
                     0 => [node, sibling],
                     _ => [sibling, node],
                 }));

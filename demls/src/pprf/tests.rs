@@ -181,11 +181,11 @@ fn a_puncture_costs_its_secrets_and_the_path_once() {
 /// Each variant is named: what is secret in it must overwrite itself, or this does not compile.
 #[test]
 fn every_node_is_overwritten_when_it_is_dropped() {
-    fn every(node: &Node) {
+    fn every(node: &Subtree) {
         match node {
-            Node::Punctured => {}
-            Node::Secret(secret) => is_wiped(secret),
-            Node::Inner(children) => children.iter().for_each(every),
+            Subtree::Punctured => {}
+            Subtree::Secret(secret) => is_wiped(secret),
+            Subtree::Inner(children) => children.iter().for_each(every),
         }
     }
     let Pprf { nh: _, root } = &pprf(1);

@@ -17,7 +17,7 @@ use crate::{
     event::EventKind,
     store::{
         Place, Resolution, Status,
-        branch_entries::{self, Node},
+        branch_entries::{self, KnownEntry},
     },
     work::authenticator,
 };
@@ -49,7 +49,7 @@ pub(crate) fn learn(
     if let Some(node) = known.as_ref().filter(|node| node.processed) {
         if node.parent == NOWHERE && node.is_commit {
             // Known from a Welcome, which does not say where its state comes from.
-            work.put_node(Node { parent: entry.parent, ..node.clone() })?;
+            work.put_node(KnownEntry { parent: entry.parent, ..node.clone() })?;
             branch_entries::set_body(work.db, &work.group, &id, Some(encoded))?;
         }
         return Ok(Learned::Known);
@@ -83,7 +83,7 @@ pub(crate) fn learn(
         work.put_node(known)?;
         return Ok(Learned::NotEntitled);
     }
-    work.put_node(Node { processed: true, ..known })?;
+    work.put_node(KnownEntry { processed: true, ..known })?;
     branch_entries::set_body(work.db, &work.group, &id, Some(encoded))?;
     if matches!(entry.content, Content::Commit(_)) {
         let state = id.as_state();

@@ -15,7 +15,7 @@ use crate::{
     identity::Identity,
     store::{
         Pending, PendingKind, Resolution,
-        branch_entries::{self, Node},
+        branch_entries::{self, KnownEntry},
     },
     wire::commit_content,
 };
@@ -73,7 +73,7 @@ fn keep(
     }
     let intent = serde_json::to_vec(&pending.intent)
         .map_err(|e| Error::Invalid(format!("an intent cannot be stored: {e}")))?;
-    work.put_node(Node {
+    work.put_node(KnownEntry {
         id: state.into(),
         parent: from,
         epoch: pending.epoch + 1,
@@ -110,7 +110,7 @@ pub(crate) fn answered_provisionally(
         let encoded = on_branch(parent, content, me);
         branch_entries::set_body(work.db, &work.group, &id, Some(&encoded))?;
     }
-    work.put_node(Node { processed: true, ..node })?;
+    work.put_node(KnownEntry { processed: true, ..node })?;
     work.record.resolve(Resolution::Provisional { epoch });
     advance(work, state, &parent, me.as_bytes())
 }

@@ -18,7 +18,7 @@ use crate::{
     group::former_leaves,
     store::{
         LeftReason, PendingKind, Place, Position, Resolution, Status, Verdict,
-        branch_entries::{self, Node},
+        branch_entries::{self, KnownEntry},
         messages,
     },
     work::authenticator,
@@ -67,8 +67,8 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
 pub(super) const NOWHERE: StateId = StateId([0; 32]);
 
 /// A canonical state: that of the create, or one that a client begins with.
-pub(super) fn canonical_state(state: StateId, parent: StateId, epoch: u64, seq: u64) -> Node {
-    Node {
+pub(super) fn canonical_state(state: StateId, parent: StateId, epoch: u64, seq: u64) -> KnownEntry {
+    KnownEntry {
         id: state.into(),
         parent,
         epoch,
@@ -129,7 +129,7 @@ fn committed(
     let known = work.node(&made.id)?.unwrap_or_else(|| made.node(me));
     let processed = known.processed || taken != Taken::NotEntitled;
     let verdict = Some(Verdict { seq: entry.seq, dead: false });
-    work.put_node(Node { parent: head, processed, verdict, ..known })?;
+    work.put_node(KnownEntry { parent: head, processed, verdict, ..known })?;
     branch_entries::set_body(work.db, &work.group, &made.id, None)?;
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);
@@ -238,7 +238,7 @@ fn decide(
     let processed = known.as_ref().is_some_and(|node| node.processed)
         || (!matches!(work.record.status, Status::Joining) && work.take_message(made, message, me)?);
     let node = known.unwrap_or_else(|| made.node(me));
-    work.put_node(Node { processed, verdict: Some(verdict), ..node })?;
+    work.put_node(KnownEntry { processed, verdict: Some(verdict), ..node })?;
     branch_entries::set_body(work.db, &work.group, &made.id, None)?;
     work.write_messages()?;
     Ok(messages::settle(work.db, &work.group, &made.id, verdict.seq, verdict.dead)?)
@@ -295,7 +295,7 @@ fn lost(
             };
             let known = work.node(&id)?.unwrap_or_else(|| made.node(me));
             let processed = known.processed || matches!(taken, Taken::Held | Taken::Removed);
-            work.put_node(Node { processed, verdict: Some(verdict), ..known })?;
+            work.put_node(KnownEntry { processed, verdict: Some(verdict), ..known })?;
             Ok(branch_entries::set_body(work.db, &work.group, &id, None)?)
         }
         Content::Proposal { message } | Content::Application { message } => {
@@ -316,7 +316,7 @@ fn lost_without_body(work: &mut BranchWork<'_>, id: &EntryId, verdict: Verdict) 
         debug_assert!(work.states.contains(&state));
         work.take_commit(&made, &[])?;
     }
-    work.put_node(Node { verdict: Some(verdict), ..node })?;
+    work.put_node(KnownEntry { verdict: Some(verdict), ..node })?;
     branch_entries::set_body(work.db, &work.group, id, None)?;
     Ok(messages::settle(work.db, &work.group, id, verdict.seq, true)?)
 }

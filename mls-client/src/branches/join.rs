@@ -17,7 +17,7 @@ use crate::{
     group::{Coming, External, Invitation, encode, join_config},
     identity::{Identity, capabilities},
     provider::Provider,
-    store::{GroupRecord, Position, Status, branch_entries::Node},
+    store::{GroupRecord, Position, Status, branch_entries::KnownEntry},
 };
 
 /// Joins by a Welcome. `provider` holds the identity's values: the KeyPackage that the Welcome uses is taken out of them.
@@ -58,10 +58,10 @@ pub(crate) fn join_welcome<'a>(
     };
     work.store(StateChange::new().put(state, None, joined.state()?))?;
     let node = match work.node(&state.into())? {
-        Some(known) => Node { processed: true, ..known },
+        Some(known) => KnownEntry { processed: true, ..known },
         None => {
             let node = canonical_state(state, NOWHERE, epoch, invitation.seq);
-            Node { verdict: node.verdict.filter(|_| !provisional), ..node }
+            KnownEntry { verdict: node.verdict.filter(|_| !provisional), ..node }
         }
     };
     work.put_node(node)?;

@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     event::EventKind,
     identity::client_id_of,
-    store::{Place, StoredMessage, branch_entries::Node},
+    store::{Place, StoredMessage, branch_entries::KnownEntry},
 };
 
 /// An entry, and where it is.
@@ -43,9 +43,9 @@ impl Made<'_> {
     }
 
     /// What is known of it before it is taken in.
-    pub(super) fn node(&self, me: &ClientId) -> Node {
+    pub(super) fn node(&self, me: &ClientId) -> KnownEntry {
         let is_commit = matches!(self.content, Content::Commit(_));
-        Node {
+        KnownEntry {
             id: self.id,
             parent: self.parent,
             epoch: self.epoch + u64::from(is_commit),

@@ -13,7 +13,7 @@ use crate::{
     identity::Identity,
     store::{
         OutboxItem, OutboxKind, Place, StoredMessage, Verdict,
-        branch_entries::{self, Node},
+        branch_entries::{self, KnownEntry},
         messages,
     },
 };
@@ -80,7 +80,7 @@ pub(crate) fn answered(
     };
     sent(work, item.id, place, me);
     if work.node(&id)?.is_none_or(|node| !node.processed) {
-        work.put_node(Node {
+        work.put_node(KnownEntry {
             id,
             parent,
             epoch: item.epoch,

@@ -17,7 +17,7 @@ use crate::{
     group::members,
     store::{
         ForkRecord, GroupRecord, OutboxItem, Status, StoredMessage,
-        branch_entries::{self, Node},
+        branch_entries::{self, KnownEntry},
         groups, messages, outbox,
     },
     work::{Base, GroupView, Saved, lost, mls_group_id},
@@ -28,7 +28,7 @@ pub(crate) struct BranchWork<'a> {
     pub(super) base: Base,
     pub(crate) fork: ForkRecord,
     /// The commits that are known, by the state that each leads to.
-    pub(super) nodes: BTreeMap<StateId, Node>,
+    pub(super) nodes: BTreeMap<StateId, KnownEntry>,
     pub(super) states: BranchStates,
     outbox_before: Vec<OutboxItem>,
     record_before: Option<GroupRecord>,
@@ -129,7 +129,7 @@ impl<'a> BranchWork<'a> {
     }
 
     /// Keeps what is known of a commit or message.
-    pub(super) fn put_node(&mut self, node: Node) -> Result<(), Error> {
+    pub(super) fn put_node(&mut self, node: KnownEntry) -> Result<(), Error> {
         branch_entries::put(self.db, &self.group, &node)?;
         if node.is_commit {
             self.nodes.insert(node.id.as_state(), node);
@@ -137,7 +137,7 @@ impl<'a> BranchWork<'a> {
         Ok(())
     }
 
-    pub(super) fn node(&self, id: &EntryId) -> Result<Option<Node>, Error> {
+    pub(super) fn node(&self, id: &EntryId) -> Result<Option<KnownEntry>, Error> {
         match self.nodes.get(&id.as_state()) {
             Some(node) => Ok(Some(node.clone())),
             None => Ok(branch_entries::find(self.db, &self.group, id)?),

@@ -22,8 +22,8 @@ impl Client {
     /// Joins a group by an external commit: for a member that cannot follow any more, or for whoever was told the group's id. What can
     /// still be read is read first. Leaves that this client has in the group from another phone are removed.
     pub async fn rejoin(&self, group: &GroupId) -> Result<(), Error> {
-        let turns = self.turns(group);
-        let _turn = turns.commit.lock().await;
+        let locks = self.locks(group);
+        let _turn = locks.commit.lock().await;
         self.rejoin_in_turn(group, Coming::Anybody).await.map(drop)
     }
 
@@ -32,8 +32,8 @@ impl Client {
         if self.reads_on(self.refresh(group).await, group)? {
             return Ok(());
         }
-        let turns = self.turns(group);
-        let _turn = turns.commit.lock().await;
+        let locks = self.locks(group);
+        let _turn = locks.commit.lock().await;
         self.catch_up_or_come_back_in_turn(group).await
     }
 

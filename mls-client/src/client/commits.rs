@@ -57,15 +57,15 @@ impl Client {
     ///
     /// If the gateway cannot answer in time the commit stays pending, and [`Client::resume`] or a running client goes on with it.
     pub async fn commit(&self, group: &GroupId, change: Change) -> Result<Committed, Error> {
-        let turns = self.turns(group);
-        let _turn = turns.commit.lock().await;
+        let locks = self.locks(group);
+        let _turn = locks.commit.lock().await;
         self.commit_from_here(group, change.0, true).await.map(|invited| invited.committed)
     }
 
     /// The same, without those who cannot be invited.
     pub(super) async fn change(&self, group: &GroupId, change: Change) -> Result<Invited, Error> {
-        let turns = self.turns(group);
-        let _turn = turns.commit.lock().await;
+        let locks = self.locks(group);
+        let _turn = locks.commit.lock().await;
         self.commit_from_here(group, change.0, false).await
     }
 
@@ -99,8 +99,8 @@ impl Client {
     /// Goes on with a commit of this client that is pending, if one is: learns what became of it, and builds it again if it lost. Does what
     /// is owed after a branch has lost, too.
     pub async fn resume(&self, group: &GroupId) -> Result<(), Error> {
-        let turns = self.turns(group);
-        let _turn = turns.commit.lock().await;
+        let locks = self.locks(group);
+        let _turn = locks.commit.lock().await;
         let pending = self.record(group)?.pending.filter(|pending| pending.kind == PendingKind::Commit);
         match self.pursue_pending(group).await {
             Err(error) if error.is_out_of_place() => {

@@ -42,8 +42,8 @@ impl Client {
                 GroupId::new(self.rng().bytes::<16>().to_vec()).map_err(|e| Error::Invalid(e.to_string()))?
             }
         };
-        let turns = self.turns(&id);
-        let _turn = turns.commit.lock().await;
+        let locks = self.locks(&id);
+        let _turn = locks.commit.lock().await;
         let (state, saved) = self.transaction(|db| {
             let known = groups::read_record(db, &id)?;
             if known.is_some_and(|record| record.status != Status::Left(LeftReason::NeverJoined)) {

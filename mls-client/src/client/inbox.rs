@@ -46,8 +46,8 @@ impl Client {
         let group = GroupId::new(welcome.group_id.clone()).map_err(|e| Error::Protocol(e.to_string()))?;
         let (cursor, provisional) = (welcome.cursor.clone(), welcome.seq == 0);
         let accepted = {
-            let turns = self.turns(&group);
-            let _turn = turns.commit.lock().await;
+            let locks = self.locks(&group);
+            let _turn = locks.commit.lock().await;
             self.accept(&group, welcome).await
         };
         let joined = match accepted {
@@ -75,8 +75,8 @@ impl Client {
         let refusal = if provisional {
             "there is no quorum".to_owned()
         } else {
-            let turns = self.turns(group);
-            let _turn = turns.commit.lock().await;
+            let locks = self.locks(group);
+            let _turn = locks.commit.lock().await;
             match self.rejoin_in_turn(group, Coming::Invited).await {
                 Ok(_) => return Ok(true),
                 Err(Error::Call(error)) if !error.is_final() => return Err(error.into()),

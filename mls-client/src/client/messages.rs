@@ -72,8 +72,8 @@ impl Client {
 
     /// Submits the outbox in order, up to the item `until`, or all of it.
     async fn drain(&self, group: &GroupId, until: Option<u64>) -> Result<(), Error> {
-        let turns = self.turns(group);
-        let _turn = turns.send.lock().await;
+        let locks = self.locks(group);
+        let _turn = locks.send.lock().await;
         self.check_state(group).await?;
         match self.drain_from_here(group, until).await {
             Err(error) if error.is_out_of_place() => {

@@ -121,14 +121,14 @@ struct Inner {
     changed: Notify,
     /// Counts what gateways have said about how groups are served from now on.
     decisions: watch::Sender<u64>,
-    turns: Mutex<HashMap<GroupId, Arc<Turns>>>,
+    locks: Mutex<HashMap<GroupId, Arc<GroupLocks>>>,
     /// Groups whose state was read from the file and was not compared with the log yet: the file may be an old copy.
     unchecked: Mutex<BTreeSet<GroupId>>,
 }
 
 /// One operation of a kind at a time in each group. What is under way is in the store, so these guard order, not state.
 #[derive(Default)]
-struct Turns {
+struct GroupLocks {
     commit: tokio::sync::Mutex<()>,
     send: tokio::sync::Mutex<()>,
 }
@@ -168,7 +168,7 @@ impl Client {
             tally: Tally::default(),
             changed: Notify::new(),
             decisions: watch::Sender::new(0),
-            turns: Mutex::default(),
+            locks: Mutex::default(),
             unchecked,
         };
         Ok(Client { inner: Arc::new(inner) })
@@ -272,8 +272,8 @@ impl Client {
         &self.inner.identity
     }
 
-    fn turns(&self, group: &GroupId) -> Arc<Turns> {
-        Arc::clone(lock(&self.inner.turns).entry(group.clone()).or_default())
+    fn locks(&self, group: &GroupId) -> Arc<GroupLocks> {
+        Arc::clone(lock(&self.inner.locks).entry(group.clone()).or_default())
     }
 
     fn record(&self, group: &GroupId) -> Result<GroupRecord, Error> {

@@ -15,8 +15,8 @@ impl Client {
         if self.duty(group)? == Duty::None {
             return Ok(());
         }
-        let turns = self.turns(group);
-        let _turn = turns.commit.lock().await;
+        let locks = self.locks(group);
+        let _turn = locks.commit.lock().await;
         self.repair_in_turn(group).await
     }
 

@@ -212,8 +212,8 @@ impl Client {
         self.repair(group).await?;
         if self.record(group)?.replaces_leaves {
             // Whoever has just come back may be at it: that is looked at again in its turn.
-            let turns = self.turns(group);
-            let _turn = turns.commit.lock().await;
+            let locks = self.locks(group);
+            let _turn = locks.commit.lock().await;
             self.replace_former_leaves(group).await?;
         }
         self.close_if_deserted(group).await?;

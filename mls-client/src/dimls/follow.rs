@@ -7,7 +7,7 @@ use std::{
 
 use concordat_proto::log::v1::Reason;
 use futures::{StreamExt, stream::BoxStream};
-use service_kit::clock::SharedClock;
+use service_kit::{clock::SharedClock, clock::ticker};
 use tokio::{
     sync::{Notify, mpsc},
     time::sleep,
@@ -146,8 +146,7 @@ async fn round<R: Records>(
     remote.create(&setup).await?;
     *was_let_in = true;
     let mut told: BoxStream<'static, _> = remote.subscribe(&id, &cursor).await?;
-    let mut beat = tokio::time::interval(pulse);
-    beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut beat = ticker(pulse);
     // Whoever was away first learns what happened, and then asks what is to be done about it.
     let mut caught_up = false;
     loop {

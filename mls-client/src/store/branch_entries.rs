@@ -19,7 +19,7 @@ pub struct Verdict {
 
 /// An entry as far as it is known. For a commit its id is the state that it leads to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Node {
+pub(crate) struct KnownEntry {
     pub(crate) id: EntryId,
     /// The state it was made in.
     pub(crate) parent: StateId,
@@ -38,14 +38,14 @@ pub(crate) struct Node {
 
 const COLUMNS: &str = "id, parent, epoch, is_commit, is_own, processed, seq, dead, intent";
 
-fn node(row: &Row<'_>) -> rusqlite::Result<Result<Node, StoreError>> {
+fn node(row: &Row<'_>) -> rusqlite::Result<Result<KnownEntry, StoreError>> {
     let (id, parent): (Vec<u8>, Vec<u8>) = (row.get(0)?, row.get(1)?);
     let seq: Option<u64> = row.get(6)?;
     let verdict = seq.map(|seq| Ok::<_, rusqlite::Error>(Verdict { seq, dead: row.get(7)? })).transpose()?;
     let ids = EntryId::from_slice(&id).and_then(|id| Ok((id, StateId::from_slice(&parent)?)));
     let (epoch, is_commit, is_own, processed, intent) =
         (row.get(2)?, row.get(3)?, row.get(4)?, row.get(5)?, row.get(8)?);
-    Ok(ids.map_err(|e| StoreError::damaged("id of a branch entry", e)).map(|(id, parent)| Node {
+    Ok(ids.map_err(|e| StoreError::damaged("id of a branch entry", e)).map(|(id, parent)| KnownEntry {
         id,
         parent,
         epoch,
@@ -58,7 +58,7 @@ fn node(row: &Row<'_>) -> rusqlite::Result<Result<Node, StoreError>> {
 }
 
 /// Every commit that is known.
-pub(crate) fn commits(db: &Connection, group: &GroupId) -> Result<BTreeMap<StateId, Node>, StoreError> {
+pub(crate) fn commits(db: &Connection, group: &GroupId) -> Result<BTreeMap<StateId, KnownEntry>, StoreError> {
     let sql = format!("SELECT {COLUMNS} FROM branch_entries WHERE group_id = ?1 AND is_commit");
     let mut query = db.prepare_cached(&sql)?;
     let rows = query.query_map([group.as_bytes()], node)?;
@@ -66,14 +66,14 @@ pub(crate) fn commits(db: &Connection, group: &GroupId) -> Result<BTreeMap<State
 }
 
 /// One entry.
-pub(crate) fn find(db: &Connection, group: &GroupId, id: &EntryId) -> Result<Option<Node>, StoreError> {
+pub(crate) fn find(db: &Connection, group: &GroupId, id: &EntryId) -> Result<Option<KnownEntry>, StoreError> {
     let sql = format!("SELECT {COLUMNS} FROM branch_entries WHERE group_id = ?1 AND id = ?2");
     let mut query = db.prepare_cached(&sql)?;
     query.query_row(params![group.as_bytes(), id.as_bytes()], node).optional()?.transpose()
 }
 
 /// Stores what is known of an entry; what it carries stays as it is.
-pub(crate) fn put(db: &Connection, group: &GroupId, node: &Node) -> Result<(), StoreError> {
+pub(crate) fn put(db: &Connection, group: &GroupId, node: &KnownEntry) -> Result<(), StoreError> {
     let mut put = db.prepare_cached(
         "INSERT INTO branch_entries (group_id, id, parent, epoch, is_commit, is_own, processed, seq, dead, intent)
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)

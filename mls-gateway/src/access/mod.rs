@@ -4,7 +4,7 @@
 //! ([`crate::validation::Validator::roster`]). What is remembered here is only ever a shortcut to yes: a no is confirmed by a linearizable
 //! read first. How new a yes has to be depends on what is asked for ([`Knowledge`]).
 
-pub mod rules;
+pub(crate) mod rules;
 
 use std::{collections::BTreeSet, num::NonZeroUsize, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Decides who may do what in groups that a quorum orders.
-pub struct Access {
+pub(crate) struct Access {
     validator: Arc<Validator>,
     fanout: Arc<Fanout>,
     rosters: Mutex<Rosters>,
@@ -54,7 +54,7 @@ struct Kept {
 
 /// How much has to be known about a group.
 #[derive(Debug, Clone, Copy)]
-pub enum Knowledge {
+pub(crate) enum Knowledge {
     /// The epoch with this number: for what the cluster accepts in no other.
     Of(u64),
     /// At least this epoch: for what is shown, which is no newer.
@@ -64,7 +64,7 @@ pub enum Knowledge {
 }
 
 impl Access {
-    pub fn new(validator: Arc<Validator>, fanout: Arc<Fanout>) -> Self {
+    pub(crate) fn new(validator: Arc<Validator>, fanout: Arc<Fanout>) -> Self {
         let bound = const { NonZeroUsize::new(ROSTERS_MAX).expect("the bound is not zero") };
         let farewells = const { NonZeroUsize::new(FAREWELLS_REMEMBERED).expect("the bound is not zero") };
         Self {
@@ -80,7 +80,7 @@ impl Access {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`: not at all. Or the log can not be read.
-    pub async fn check(
+    pub(crate) async fn check(
         &self,
         group_id: &GroupId,
         client: &ClientId,
@@ -117,14 +117,14 @@ impl Access {
     ///
     /// # Errors
     /// The log can not be read.
-    pub async fn members(&self, group_id: &GroupId) -> Result<BTreeSet<ClientId>, GatewayError> {
+    pub(crate) async fn members(&self, group_id: &GroupId) -> Result<BTreeSet<ClientId>, GatewayError> {
         let before = self.kept(group_id).map(|kept| kept.roster);
         let roster = self.validator.roster(group_id, false, before.as_deref()).await?;
         Ok(self.keep(group_id, roster, false).members.clone())
     }
 
     /// The cluster has accepted a commit of this group, which is in this epoch now.
-    pub fn advanced(&self, group_id: &GroupId, epoch: u64) {
+    pub(crate) fn advanced(&self, group_id: &GroupId, epoch: u64) {
         if let Some(kept) = self.rosters.lock().kept.peek_mut(group_id) {
             kept.newest = kept.newest.max(epoch);
         }
@@ -263,7 +263,7 @@ impl Access {
 }
 
 /// Nobody of this standing may do what was asked.
-pub fn denied(standing: Standing) -> GatewayError {
+pub(crate) fn denied(standing: Standing) -> GatewayError {
     metrics::refusal("not_a_member");
     GatewayError::denied(match standing {
         Standing::Removed { until } => format!(

@@ -8,7 +8,7 @@ use crate::mls::Sender;
 
 /// The relation to a group of a client that is no member now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub(crate) enum Standing {
     /// It was one until the entry with this number, which removed it.
     Removed { until: u64 },
     /// Nothing shows that it ever was one.
@@ -17,7 +17,7 @@ pub enum Standing {
 
 /// What somebody wants to do in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Act {
+pub(crate) enum Act {
     /// Submit a commit; `is_past` if its epoch is over.
     Commit {
         sender: Sender,
@@ -37,7 +37,7 @@ pub enum Act {
 
 /// How far somebody may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Leave {
+pub(crate) enum Leave {
     /// All the way.
     Full,
     /// If the handshake validates against the group's tree: then whoever made it knew what only members are shown.
@@ -50,7 +50,7 @@ pub enum Leave {
 }
 
 /// Whether a client of this standing may do this.
-pub fn leave(act: Act, standing: Standing) -> Leave {
+pub(crate) fn leave(act: Act, standing: Standing) -> Leave {
     match (standing, act) {
         // Whoever has a GroupInfo, which only members can see here, may come in by it (RFC 9420 section 12.4.3.2). Its leaf must be
         // the client's, and members see who came.

@@ -52,7 +52,7 @@ pub(crate) use listen::Listeners;
 
 /// The gateway's service. Clones share everything.
 #[derive(Clone)]
-pub struct Api {
+pub(crate) struct Api {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) validator: Arc<Validator>,
     pub(crate) fanout: Arc<Fanout>,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 /// What waits, by lane. A lane keeps its order; lanes with something in them take turns. As long as its user lets it grow.
 pub(super) struct FairQueue<T> {
     lanes: HashMap<Bytes, VecDeque<T>>,
-    /// FairQueue with something in them, each once, in the order of their turns.
+    /// Lanes with something in them, each once, in the order of their turns.
     turns: VecDeque<Bytes>,
     length: usize,
 }

@@ -18,9 +18,10 @@ use concordat_proto::{
     },
 };
 use group_log::ClientId;
+use service_kit::clock::ticker;
 use tokio::{
     sync::mpsc,
-    time::{Instant, interval, sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -207,7 +208,7 @@ impl Task {
         requests: mpsc::Sender<SubscribeRequest>,
         mut responses: Streaming<SubscribeResponse>,
     ) -> Switch {
-        let mut ticks = interval(TICK);
+        let mut ticks = ticker(TICK);
         let mut nearer_since = None;
         loop {
             tokio::select! {

@@ -57,7 +57,7 @@ impl Locator {
 /// `own` site, where that is known and there is one, so that the group's commits have a short way; else any. None if there is no shard.
 ///
 /// The same group gets the same shard out of the same choice, and groups are spread evenly over it.
-pub fn choose_shard(group_id: &GroupId, shards: &BTreeMap<u32, String>, own: &str) -> Option<u32> {
+pub(crate) fn choose_shard(group_id: &GroupId, shards: &BTreeMap<u32, String>, own: &str) -> Option<u32> {
     let at_home = shards.iter().filter(|(_, site)| !own.is_empty() && *site == own);
     let mut choice: Vec<u32> = at_home.map(|(shard, _)| *shard).collect();
     if choice.is_empty() {

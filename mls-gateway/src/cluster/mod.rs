@@ -19,14 +19,13 @@ use group_log::fork::GatewayId;
 use service_kit::{net::SharedNetwork, rng::Randomness};
 use tokio_util::task::AbortOnDropHandle;
 
-pub use follow::{FollowGuard, Follower, InboxSink};
-pub use followed::{FollowedGroup, GroupSink};
-pub use locate::{Locator, choose_shard};
-pub use pool::Pool;
-pub use quorum::QuorumBoard;
-pub use read::{LogReader, Reader};
-pub(crate) use router::is_final;
-pub use router::{Final, Router};
+pub(crate) use follow::{FollowGuard, Follower, InboxSink};
+pub(crate) use followed::{FollowedGroup, GroupSink};
+pub(crate) use locate::{Locator, choose_shard};
+pub(crate) use pool::Pool;
+pub(crate) use quorum::QuorumBoard;
+pub(crate) use read::{LogReader, Reader};
+pub(crate) use router::{Final, Router, is_final};
 
 use self::modes::Modes;
 

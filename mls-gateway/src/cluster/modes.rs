@@ -5,10 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use concordat_proto::gateway::v1 as pb;
 use group_log::fork;
 use parking_lot::Mutex;
-use tokio::{
-    sync::watch,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use service_kit::clock::ticker;
+use tokio::{sync::watch, time::Instant};
 
 use super::QuorumBoard;
 use crate::{
@@ -18,7 +16,7 @@ use crate::{
 
 impl Mode {
     /// As subscribers see it. The wire has no word for "unavailable": it is a suspicion that lasts.
-    pub fn to_wire(self) -> pb::Mode {
+    pub(crate) fn to_wire(self) -> pb::Mode {
         match self {
             Mode::Ordered => pb::Mode::Ordered,
             Mode::Suspect { .. } | Mode::Unavailable => pb::Mode::Suspect,
@@ -35,7 +33,7 @@ impl Mode {
 }
 
 /// A DeMLS group's mode as subscribers see it.
-pub fn mode_to_wire(mode: fork::Mode) -> pb::Mode {
+pub(crate) fn mode_to_wire(mode: fork::Mode) -> pb::Mode {
     match mode {
         fork::Mode::Ordered => pb::Mode::Ordered,
         fork::Mode::Suspect => pb::Mode::Suspect,
@@ -76,8 +74,7 @@ impl Modes {
 
     /// Keeps the modes in step with what the nodes say about their quorum, for good.
     pub async fn run(self: Arc<Self>, board: Arc<QuorumBoard>) {
-        let mut ticks = interval(MODE_TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = ticker(MODE_TICK);
         loop {
             let now = ticks.tick().await;
             board.listen(now);
@@ -117,7 +114,7 @@ pub enum Mode {
 }
 
 /// The mode after looking at the quorum once more.
-pub fn next(mode: Mode, has_quorum: bool, now: Instant) -> Mode {
+pub(crate) fn next(mode: Mode, has_quorum: bool, now: Instant) -> Mode {
     match mode {
         _ if has_quorum => Mode::Ordered,
         Mode::Ordered => Mode::Suspect { since: now },

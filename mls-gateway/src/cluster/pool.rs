@@ -77,7 +77,7 @@ impl Pool {
     }
 
     /// What the nodes say about their quorum.
-    pub fn board(&self) -> &Arc<QuorumBoard> {
+    pub(crate) fn board(&self) -> &Arc<QuorumBoard> {
         &self.board
     }
 
@@ -136,7 +136,7 @@ impl Pool {
 
     /// Every node, those in touch with a quorum first, among them the nearest, and of those that are equally near the one that answered
     /// last.
-    pub fn by_preference(&self) -> Vec<Arc<OrderingNode>> {
+    pub(crate) fn by_preference(&self) -> Vec<Arc<OrderingNode>> {
         let mut nodes: Vec<Arc<OrderingNode>> = self.nodes.lock().values().cloned().collect();
         if nodes.is_empty() {
             return nodes;

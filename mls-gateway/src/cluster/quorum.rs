@@ -148,7 +148,7 @@ impl QuorumBoard {
     }
 
     /// Whether the node at `address` has lately reported a quorum for the shard.
-    pub fn reports_quorum(&self, address: &str, shard: u32, now: Instant) -> bool {
+    pub(crate) fn reports_quorum(&self, address: &str, shard: u32, now: Instant) -> bool {
         let board = self.state.lock();
         board.reports.get(address).is_some_and(|report| report.is_fresh(now) && report.quorum_of(shard))
     }
@@ -197,7 +197,7 @@ impl QuorumBoard {
 
     /// Shards whose quorum has answered within `ttl`, as far as any node has told. What a node thinks of that age is not asked: it is the
     /// same age for everybody, and nobody's limit but the reader's ends it.
-    pub fn quorum_of_shards(&self, now: Instant, ttl: Duration) -> BTreeSet<u32> {
+    pub(crate) fn quorum_of_shards(&self, now: Instant, ttl: Duration) -> BTreeSet<u32> {
         let board = self.state.lock();
         let silence = |proof: &Proof| now.saturating_duration_since(proof.at).saturating_sub(proof.excused);
         board.proofs.iter().filter(|(_, proof)| silence(proof) <= ttl).map(|(shard, _)| *shard).collect()
@@ -205,7 +205,7 @@ impl QuorumBoard {
 
     /// For so long this process did not get to listen: that is no silence of the nodes. At most [`DEAFNESS_EXCUSED_MAX`] is excused until
     /// the next proof, so that a loss is noticed in time on a busy machine, too.
-    pub fn excuse(&self, deaf: Duration) {
+    pub(crate) fn excuse(&self, deaf: Duration) {
         for proof in self.state.lock().proofs.values_mut() {
             proof.excused = (proof.excused + deaf).min(DEAFNESS_EXCUSED_MAX);
         }

@@ -23,7 +23,7 @@ use crate::{
 
 /// A group's head, and its newest GroupInfo if it was asked for.
 #[derive(Debug, Clone, PartialEq)]
-pub struct HeadAnswer {
+pub(crate) struct HeadAnswer {
     /// The newest position.
     pub head: Head,
     /// MLSMessage with the newest GroupInfo, or empty.
@@ -33,7 +33,7 @@ pub struct HeadAnswer {
 }
 
 /// What validation needs to read of a log.
-pub trait LogReader: Send + Sync + 'static {
+pub(crate) trait LogReader: Send + Sync + 'static {
     /// A group's head, with its newest GroupInfo on request.
     fn head<'a>(
         &'a self,

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 /// What became of a command: one for which [`is_final`] holds.
-pub use concordat_proto::ordering::v1::outcome::Outcome as Final;
+pub(crate) use concordat_proto::ordering::v1::outcome::Outcome as Final;
 use concordat_proto::ordering::v1::{Command, command};
 use prost::Message;
 use service_kit::rng::Randomness;

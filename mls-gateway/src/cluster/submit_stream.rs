@@ -4,9 +4,10 @@ use std::{collections::HashMap, error::Error, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use concordat_proto::ordering::v1::{Outcome, Submission, SubmitRequest, SubmitResponse};
+use service_kit::clock::ticker;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    time::{interval, sleep, timeout},
+    time::{sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -176,7 +177,7 @@ impl Pipeline<'_> {
         mut answers: Streaming<SubmitResponse>,
         incoming: &mut mpsc::UnboundedReceiver<Pending>,
     ) -> Ended {
-        let mut sweep = interval(ATTEMPT_TIMEOUT);
+        let mut sweep = ticker(ATTEMPT_TIMEOUT);
         loop {
             tokio::select! {
                 answer = answers.message() => match answer {

@@ -201,7 +201,7 @@ impl Group {
     }
 
     /// Where an entry hangs that the log has put aside.
-    pub fn hanging_dead(&self, entry: BranchEntry) -> Result<Option<Hanging>, StoreError> {
+    pub(crate) fn hanging_dead(&self, entry: BranchEntry) -> Result<Option<Hanging>, StoreError> {
         let Some(Recorded::Dead(dead)) = self.rows.recorded(&entry.id())? else { return Ok(None) };
         let fork = self.canonical_state(dead.anchor_epoch)?;
         let epoch = dead.epoch.saturating_sub(u64::from(dead.is_state));
@@ -237,7 +237,10 @@ impl Group {
 
     /// Entries of the tree that the log does not record and that an asker does not name, parents first, as many as fit into one message;
     /// and whether there are more.
-    pub async fn lacking(&self, have: &std::collections::BTreeSet<EntryId>) -> (Vec<pb::BranchEntry>, bool) {
+    pub(crate) async fn lacking(
+        &self,
+        have: &std::collections::BTreeSet<EntryId>,
+    ) -> (Vec<pb::BranchEntry>, bool) {
         let core = self.core.lock().await;
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for id in core.arrivals.iter().filter(|id| core.unrecorded.contains(id) && !have.contains(id)) {
@@ -257,7 +260,7 @@ impl Group {
     }
 
     /// Waits until a state is known here, for `patience` at most.
-    pub async fn wait_for_state(
+    pub(crate) async fn wait_for_state(
         &self,
         state: &StateId,
         patience: std::time::Duration,
@@ -281,7 +284,11 @@ impl Group {
 
 impl Group {
     /// Waits until the copied log reaches an entry.
-    pub async fn wait_for_entry(&self, seq: u64, patience: std::time::Duration) -> Result<(), GatewayError> {
+    pub(crate) async fn wait_for_entry(
+        &self,
+        seq: u64,
+        patience: std::time::Duration,
+    ) -> Result<(), GatewayError> {
         let mut changes = self.changes();
         let reached = async {
             loop {

@@ -258,7 +258,7 @@ impl Group {
     }
 
     /// The state is known here: in the log, or on a branch.
-    pub async fn knows_state(&self, state: &StateId) -> Result<bool, StoreError> {
+    pub(crate) async fn knows_state(&self, state: &StateId) -> Result<bool, StoreError> {
         let id = EntryId::from(*state);
         let recorded = match self.rows.recorded(&id)? {
             Some(Recorded::Canonical { is_state, .. }) => is_state,

@@ -28,7 +28,7 @@ impl Group {
     }
 
     /// Waits until that is so, for `patience` at most. Returns whether it is.
-    pub async fn wait_until_it_may_fork(&self, patience: Duration) -> bool {
+    pub(crate) async fn wait_until_it_may_fork(&self, patience: Duration) -> bool {
         let mut changes = self.changes();
         let counted_on = async {
             loop {

@@ -9,7 +9,8 @@ use std::{
 use concordat_proto::{convert::GroupCommand, log::v1::Reason};
 use group_log::fork::{Command, ForkView, Mode};
 use parking_lot::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use service_kit::clock::ticker;
+use tokio::time::Instant;
 
 use super::{
     group::{Core, Group},
@@ -27,8 +28,7 @@ use crate::{
 
 /// Looks for groups that nobody uses, for as long as there is a registry.
 pub(super) async fn sweep(registry: Weak<Registry>, times: Times) {
-    let mut ticks = interval((times.idle / 4).clamp(DEMLS_SWEEP_MIN, DEMLS_SWEEP_MAX));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker((times.idle / 4).clamp(DEMLS_SWEEP_MIN, DEMLS_SWEEP_MAX));
     loop {
         ticks.tick().await;
         let Some(registry) = registry.upgrade() else { return };
@@ -154,10 +154,10 @@ impl Usage {
 }
 
 /// Somebody is subscribed to the group, or waits for an answer about it, for as long as this lives.
-pub struct Watching(Arc<Group>);
+pub(crate) struct Watching(Arc<Group>);
 
 impl Watching {
-    pub fn begin(group: &Arc<Group>) -> Self {
+    pub(crate) fn begin(group: &Arc<Group>) -> Self {
         group.usage.0.lock().watchers += 1;
         Self(Arc::clone(group))
     }

@@ -209,7 +209,7 @@ async fn write(group: &Group, paths: &Paths, entries: Vec<pb::Entry>) -> Result<
 
 /// Entries after `seq`, at most `max`, and no more once they are beyond `bytes`: from the copy here, or from a node if that does not reach
 /// back so far.
-pub async fn read(
+pub(crate) async fn read(
     group: &Group,
     paths: &Paths,
     seq: u64,

@@ -63,7 +63,7 @@ impl Group {
     }
 
     /// A client is in the state `made_in`, and nothing that this gateway knows of to come after it has removed it.
-    pub async fn may_write(
+    pub(crate) async fn may_write(
         self: &Arc<Self>,
         client: &ClientId,
         made_in: &StateId,
@@ -123,14 +123,14 @@ impl Group {
 }
 
 /// A client that reads a group, and how far.
-pub struct Reader {
+pub(crate) struct Reader {
     group: Arc<Group>,
     client: ClientId,
 }
 
 impl Reader {
     /// Lets a client in that has read up to the entry `from` of the log: if it is a member, or was one there.
-    pub async fn admit(group: &Arc<Group>, client: ClientId, from: u64) -> Result<Self, GatewayError> {
+    pub(crate) async fn admit(group: &Arc<Group>, client: ClientId, from: u64) -> Result<Self, GatewayError> {
         let reader = Self { group: Arc::clone(group), client };
         if !group.is_member(&reader.client).await? && !reader.was_member_at(from).await? {
             return Err(denied(Standing::Stranger));
@@ -146,7 +146,7 @@ impl Reader {
     }
 
     /// After an entry of the log was passed on: fails if it was the last one for this reader.
-    pub async fn has_read(&self, entry: &pb::Entry) -> Result<(), GatewayError> {
+    pub(crate) async fn has_read(&self, entry: &pb::Entry) -> Result<(), GatewayError> {
         let until = entry.seq;
         if !changes_members(entry)
             || self.was_member_at(until).await?
@@ -158,12 +158,12 @@ impl Reader {
     }
 
     /// Whether the reader is shown where the log ends.
-    pub async fn sees_head(&self) -> Result<bool, GatewayError> {
+    pub(crate) async fn sees_head(&self) -> Result<bool, GatewayError> {
         Ok(self.group.is_member(&self.client).await?)
     }
 
     /// Whether the reader is shown an entry of a branch: one that was made in a state that it was in, or that leads to one.
-    pub async fn sees(&self, event: &BranchEvent) -> Result<bool, GatewayError> {
+    pub(crate) async fn sees(&self, event: &BranchEvent) -> Result<bool, GatewayError> {
         let Some(entry) = event.entry.clone() else { return Ok(false) };
         let entry = BranchEntry::try_from(entry).map_err(GatewayError::bad_wire)?;
         if self.group.is_in(&self.client, &[entry.parent]).await? {

@@ -3,10 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use concordat_proto::ordering::v1::Command;
-use tokio::{
-    sync::watch,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use service_kit::clock::ticker;
+use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::relay::Relay;
@@ -38,12 +36,12 @@ impl Paths {
     }
 
     /// Completes when a quorum is reached by oneself, or not any more.
-    pub fn direct_changes(&self) -> watch::Receiver<BTreeSet<u32>> {
+    pub(crate) fn direct_changes(&self) -> watch::Receiver<BTreeSet<u32>> {
         self.direct.subscribe()
     }
 
     /// The quorum of a shard is reached by oneself.
-    pub fn is_direct(&self, shard: u32) -> bool {
+    pub(crate) fn is_direct(&self, shard: u32) -> bool {
         self.direct.borrow().contains(&shard)
     }
 
@@ -61,14 +59,13 @@ impl Paths {
     }
 
     /// The same without other gateways.
-    pub async fn submit_directly(&self, shard: u32, command: &Command) -> Result<Final, GatewayError> {
+    pub(crate) async fn submit_directly(&self, shard: u32, command: &Command) -> Result<Final, GatewayError> {
         self.cluster.router.submit(shard, command).await
     }
 }
 
 async fn look(paths: Arc<Paths>, ttl: Duration) {
-    let mut ticks = interval(LOOK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(LOOK);
     let mut last = Instant::now();
     loop {
         ticks.tick().await;

@@ -205,7 +205,7 @@ impl Registry {
     }
 
     /// Completes when a digest of one of them may have changed.
-    pub fn digests_changed(&self) -> watch::Receiver<()> {
+    pub(crate) fn digests_changed(&self) -> watch::Receiver<()> {
         self.digests.subscribe()
     }
 

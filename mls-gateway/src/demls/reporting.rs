@@ -44,9 +44,9 @@ pub(super) async fn attend(group: Arc<Group>, paths: Arc<Paths>, times: Times) {
         if mode != Mode::Ordered {
             pace.settle();
         }
-        let mut duties = Duties { group: &group, paths: &paths };
+        let mut reporter = Reporter { group: &group, paths: &paths };
         let again = if mode != Mode::Forked && paths.reaches_quorum(group.shard) {
-            match duties.attend(mode, &mut pace, &times).await {
+            match reporter.attend(mode, &mut pace, &times).await {
                 Ok(again) => again,
                 Err(error) => {
                     tracing::debug!(%error, "a duty for a group is not done yet");
@@ -87,12 +87,12 @@ impl Pace {
     }
 }
 
-struct Duties<'g> {
+struct Reporter<'g> {
     group: &'g Arc<Group>,
     paths: &'g Arc<Paths>,
 }
 
-impl Duties<'_> {
+impl Reporter<'_> {
     /// Does what is due. Returns when to look again if nothing happens.
     async fn attend(
         &mut self,
@@ -236,7 +236,7 @@ fn unexpected(outcome: Final) -> Result<(), GatewayError> {
 
 impl Group {
     /// Branches are being brought together, and the cluster may wait for this gateway: it says again that it has nothing to tell.
-    pub async fn report_again(&self) {
+    pub(crate) async fn report_again(&self) {
         self.core.lock().await.reported = false;
         self.wake.notify_waiters();
     }

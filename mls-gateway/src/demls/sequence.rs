@@ -27,7 +27,7 @@ use crate::{
 
 /// What became of a submission on a branch.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Sequenced {
+pub(crate) enum Sequenced {
     /// It is on a branch.
     Accepted {
         id: EntryId,
@@ -50,7 +50,7 @@ enum Said {
 }
 
 /// Brings an entry onto a branch. `looked` is what [`Group::look`] gave for it.
-pub async fn sequence(
+pub(crate) async fn sequence(
     group: &Arc<Group>,
     paths: &Paths,
     entry: BranchEntry,
@@ -73,7 +73,7 @@ pub async fn sequence(
 
 /// Brings an entry onto a branch of another gateway, for one that may not have a branch of its own: the cluster does not count on it. None
 /// of the gateways reached has one, or may have one: nothing.
-pub async fn sequence_elsewhere(
+pub(crate) async fn sequence_elsewhere(
     group: &Arc<Group>,
     paths: &Paths,
     entry: BranchEntry,

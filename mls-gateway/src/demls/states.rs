@@ -49,7 +49,7 @@ pub enum LookError {
 }
 
 /// A handshake and what came with it.
-pub struct Handshake<'a> {
+pub(crate) struct Handshake<'a> {
     /// The state it was made in.
     pub parent: StateId,
     pub id: EntryId,
@@ -61,7 +61,7 @@ pub struct Handshake<'a> {
 }
 
 /// The public states that are kept, and what is needed to make others.
-pub struct States {
+pub(crate) struct States {
     rows: GroupRows,
     kept: LruCache<StateId, PublicState>,
     /// Who is in states.
@@ -72,7 +72,7 @@ pub struct States {
 }
 
 /// The clients in a state.
-pub type Members = Arc<BTreeSet<ClientId>>;
+pub(crate) type Members = Arc<BTreeSet<ClientId>>;
 
 /// Where a state comes from.
 struct Source {
@@ -84,7 +84,7 @@ struct Source {
 }
 
 impl States {
-    pub fn new(rows: GroupRows) -> Self {
+    pub(crate) fn new(rows: GroupRows) -> Self {
         let most = const { NonZeroUsize::new(STATES_PER_GROUP_MAX).expect("the bound is not zero") };
         let (proposals, branch) = (BTreeMap::new(), BTreeMap::new());
         let remembered = const { NonZeroUsize::new(MEMBERS_PER_GROUP_MAX).expect("the bound is not zero") };
@@ -93,12 +93,12 @@ impl States {
     }
 
     /// Who is in a state, if that was asked for before.
-    pub fn known_members(&mut self, at: &StateId) -> Option<Members> {
+    pub(crate) fn known_members(&mut self, at: &StateId) -> Option<Members> {
         self.members.get(at).cloned()
     }
 
     /// Who is in a state, if its tree can be seen.
-    pub fn members(&mut self, at: &StateId) -> Result<Option<Members>, StoreError> {
+    pub(crate) fn members(&mut self, at: &StateId) -> Result<Option<Members>, StoreError> {
         if let Some(known) = self.known_members(at) {
             return Ok(Some(known));
         }
@@ -113,7 +113,7 @@ impl States {
     }
 
     /// Holds a handshake against the state that it was made in.
-    pub fn look(&mut self, handshake: &Handshake<'_>) -> Result<Looked, LookError> {
+    pub(crate) fn look(&mut self, handshake: &Handshake<'_>) -> Result<Looked, LookError> {
         let Some(public) = &handshake.message.public else { return Ok(Looked::default()) };
         let kind = handshake.message.kind;
         // A state that has followed others may be poisoned; one that was just made from the nearest GroupInfo is not.
@@ -153,7 +153,7 @@ impl States {
     }
 
     /// Takes in an entry of a branch.
-    pub fn took_branch(&mut self, entry: &BranchEntry) {
+    pub(crate) fn took_branch(&mut self, entry: &BranchEntry) {
         let id = entry.id();
         if let Content::Proposal { message } = &entry.content {
             self.proposals.entry(entry.parent).or_default().insert(id);
@@ -165,7 +165,7 @@ impl States {
     }
 
     /// Forgets entries of branches.
-    pub fn dropped(&mut self, ids: &[EntryId]) {
+    pub(crate) fn dropped(&mut self, ids: &[EntryId]) {
         for id in ids {
             if let Some(entry) = self.branch.remove(id)
                 && let Some(proposals) = self.proposals.get_mut(&entry.parent)
@@ -179,7 +179,7 @@ impl States {
     }
 
     /// Takes in a proposal of the log.
-    pub fn took_proposal(&mut self, state: &StateId, message: &Bytes) {
+    pub(crate) fn took_proposal(&mut self, state: &StateId, message: &Bytes) {
         if let Some(state) = self.kept.peek_mut(state) {
             state.take_in_proposal(message);
         }
@@ -309,7 +309,7 @@ impl States {
 }
 
 /// The membership of the state that a new group begins in, and who that is, if its GroupInfo shows the tree.
-pub fn first_members(
+pub(crate) fn first_members(
     info: GroupInfoIn,
     state: &StateId,
 ) -> Result<(CommitFacts, Option<BTreeSet<ClientId>>), ParseError> {

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// One subscriber's place in a group.
-pub struct Subscription {
+pub(crate) struct Subscription {
     group: Arc<Group>,
     _watching: Watching,
     paths: Arc<Paths>,
@@ -39,7 +39,7 @@ pub struct Subscription {
 
 impl Subscription {
     /// Begins after the entry `seq` with this chain hash, if the subscriber knows it.
-    pub fn open(
+    pub(crate) fn open(
         group: Arc<Group>,
         paths: Arc<Paths>,
         seq: u64,
@@ -65,13 +65,13 @@ impl Subscription {
     }
 
     /// The last entry that was told, and its chain hash if it is known.
-    pub fn cursor(&self) -> (u64, Option<ChainHash>) {
+    pub(crate) fn cursor(&self) -> (u64, Option<ChainHash>) {
         (self.seq, self.chain)
     }
 
     /// The next things to tell; none if there is nothing new: then [`Subscription::changed`] says when to look again. An error ends the
     /// subscription.
-    pub async fn next(&mut self) -> Result<Vec<Event>, GatewayError> {
+    pub(crate) async fn next(&mut self) -> Result<Vec<Event>, GatewayError> {
         // Marked as seen first, so that nothing which happens from here on is missed.
         self.changes.borrow_and_update();
         self.live.borrow_and_update();
@@ -107,7 +107,7 @@ impl Subscription {
     }
 
     /// Completes when there may be something to tell that there was not when [`Subscription::next`] was asked last.
-    pub async fn changed(&mut self) -> Result<(), GatewayError> {
+    pub(crate) async fn changed(&mut self) -> Result<(), GatewayError> {
         let gone = tokio::select! {
             changed = self.changes.changed() => changed.is_err(),
             changed = self.modes.changed() => changed.is_err(),
@@ -179,7 +179,7 @@ impl Subscription {
 }
 
 /// A branch entry for a client.
-pub fn event(hanging: Hanging) -> BranchEvent {
+pub(crate) fn event(hanging: Hanging) -> BranchEvent {
     BranchEvent {
         entry_id: hanging.entry.id().to_bytes(),
         entry: Some(hanging.entry.into()),
@@ -189,7 +189,7 @@ pub fn event(hanging: Hanging) -> BranchEvent {
 }
 
 /// An entry of the log for a client: who is owed a removal is named by leaf index, too.
-pub fn for_client(group: &Group, mut entry: pb::Entry) -> Result<pb::Entry, GatewayError> {
+pub(crate) fn for_client(group: &Group, mut entry: pb::Entry) -> Result<pb::Entry, GatewayError> {
     entry.facts = None;
     if let Some(pb::Content { content: Some(Content::Side(side)) }) = &mut entry.content
         && !side.owed.is_empty()
@@ -200,7 +200,7 @@ pub fn for_client(group: &Group, mut entry: pb::Entry) -> Result<pb::Entry, Gate
 }
 
 /// Where the memberships that are owed a removal sit at the head.
-pub fn owed_indices(group: &Group, owed: &[bytes::Bytes]) -> Result<Vec<u32>, GatewayError> {
+pub(crate) fn owed_indices(group: &Group, owed: &[bytes::Bytes]) -> Result<Vec<u32>, GatewayError> {
     let owed = concordat_proto::convert::leaf_ids("owed", owed).map_err(GatewayError::bad_wire)?;
     let Some(head) = group.rows.head()? else { return Ok(Vec::new()) };
     Ok(group.rows.leaves(&head.state_id)?.map(|leaves| leaves.indices(&owed)).unwrap_or_default())

@@ -20,7 +20,7 @@ use crate::{
 
 /// What a subscriber finds at its cursor.
 #[derive(Debug)]
-pub enum Pull {
+pub(crate) enum Pull {
     Entries(Vec<Arc<pb::Entry>>),
     /// The next entry has left the ring: read it from the cluster.
     Behind,
@@ -34,7 +34,7 @@ pub enum Pull {
     Failed(GatewayError),
 }
 
-pub struct Feed {
+pub(crate) struct Feed {
     group_id: GroupId,
     budget: Arc<Budget>,
     this: Weak<Feed>,
@@ -97,7 +97,7 @@ impl Feed {
     }
 
     /// What comes after the entry `seq` with this chain hash (if the subscriber knows it).
-    pub fn pull(&self, seq: u64, chain: Option<ChainHash>) -> Pull {
+    pub(crate) fn pull(&self, seq: u64, chain: Option<ChainHash>) -> Pull {
         let inner = self.inner.lock();
         if let Some(error) = &inner.failed {
             return Pull::Failed(error.clone());
@@ -126,7 +126,7 @@ impl Feed {
     }
 
     /// Completes when a pull may find something else than before.
-    pub fn changes(&self) -> watch::Receiver<()> {
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 

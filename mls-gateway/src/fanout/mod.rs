@@ -18,11 +18,12 @@ use std::{
 use concordat_proto::log::v1::Head;
 use group_log::GroupId;
 use parking_lot::Mutex;
-use tokio::time::{Instant, interval};
+use service_kit::clock::ticker;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-pub use feed::{Feed, Pull};
-pub use subscription::{Event, Subscription, cursor_error, verify_page};
+pub(crate) use feed::{Feed, Pull};
+pub(crate) use subscription::{Event, Subscription, cursor_error, verify_page};
 
 use self::feed::Budget;
 use crate::{
@@ -32,7 +33,7 @@ use crate::{
     metrics,
 };
 
-pub struct Fanout {
+pub(crate) struct Fanout {
     cluster: Arc<Cluster>,
     budget: Arc<Budget>,
     feeds: Mutex<HashMap<GroupId, Followed>>,
@@ -47,7 +48,7 @@ struct Followed {
 }
 
 /// One subscriber's hold on a feed.
-pub struct FeedHandle {
+pub(crate) struct FeedHandle {
     feed: Arc<Feed>,
     fanout: Arc<Fanout>,
 }
@@ -62,7 +63,7 @@ impl Drop for FeedHandle {
 
 impl Fanout {
     /// Nothing is followed yet. The returned task ends feeds that nobody listens to.
-    pub fn start(cluster: Arc<Cluster>) -> (Arc<Self>, AbortOnDropHandle<()>) {
+    pub(crate) fn start(cluster: Arc<Cluster>) -> (Arc<Self>, AbortOnDropHandle<()>) {
         let fanout = Arc::new(Self {
             cluster,
             budget: Budget::with_limit(RING_BYTES_MAX),
@@ -71,7 +72,7 @@ impl Fanout {
         });
         let weak = Arc::downgrade(&fanout);
         let sweeper = tokio::spawn(async move {
-            let mut ticks = interval(FOLLOW_SWEEP);
+            let mut ticks = ticker(FOLLOW_SWEEP);
             loop {
                 let now = ticks.tick().await;
                 let Some(fanout) = weak.upgrade() else { return };
@@ -82,7 +83,7 @@ impl Fanout {
     }
 
     /// The feed of a group that exists; following starts with its first subscriber.
-    pub async fn feed(self: &Arc<Self>, group_id: &GroupId) -> Result<FeedHandle, GatewayError> {
+    pub(crate) async fn feed(self: &Arc<Self>, group_id: &GroupId) -> Result<FeedHandle, GatewayError> {
         if self.subscriptions.load(Ordering::Relaxed) >= SUBSCRIPTIONS_MAX {
             return Err(GatewayError::overloaded("the number of subscriptions", SUBSCRIPTIONS_MAX));
         }
@@ -117,7 +118,7 @@ impl Fanout {
     }
 
     /// The cluster has accepted an entry: whoever follows the group must get it before long.
-    pub fn expect(&self, group_id: &GroupId, seq: u64) {
+    pub(crate) fn expect(&self, group_id: &GroupId, seq: u64) {
         if let Some(followed) = self.feeds.lock().get(group_id) {
             followed.upstream.expect(seq, Instant::now());
         }
@@ -125,14 +126,14 @@ impl Fanout {
 
     /// The epoch that a followed group is in, and its newest entry that voided a commit; nothing if it is not followed here, or has not caught up. Whoever asks uses the group: it is
     /// followed a while longer.
-    pub fn live_epoch(&self, group_id: &GroupId) -> Option<(u64, u64)> {
+    pub(crate) fn live_epoch(&self, group_id: &GroupId) -> Option<(u64, u64)> {
         let mut feeds = self.feeds.lock();
         let followed = feeds.get_mut(group_id)?;
         followed.idle_since = None;
         followed.feed.live_epoch()
     }
 
-    pub fn followed_groups(&self) -> usize {
+    pub(crate) fn followed_groups(&self) -> usize {
         self.feeds.lock().len()
     }
 

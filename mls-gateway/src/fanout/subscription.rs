@@ -22,7 +22,7 @@ use crate::{
 
 /// What a subscriber is told.
 #[derive(Debug)]
-pub enum Event {
+pub(crate) enum Event {
     Entries(Vec<Arc<pb::Entry>>),
     /// Everything up to this head was delivered; what follows is live.
     CaughtUp(pb::Head),
@@ -33,7 +33,7 @@ pub enum Event {
 }
 
 /// Follows one group for one subscriber.
-pub struct Subscription {
+pub(crate) struct Subscription {
     group_id: GroupId,
     cluster: Arc<Cluster>,
     feed: FeedHandle,
@@ -51,7 +51,7 @@ pub struct Subscription {
 
 impl Subscription {
     /// Begins after the entry `seq` with this chain hash, if the subscriber knows it.
-    pub async fn open(
+    pub(crate) async fn open(
         fanout: &Arc<Fanout>,
         group_id: GroupId,
         seq: u64,
@@ -79,23 +79,23 @@ impl Subscription {
         })
     }
 
-    pub fn group_id(&self) -> &GroupId {
+    pub(crate) fn group_id(&self) -> &GroupId {
         &self.group_id
     }
 
     /// The epoch that the group has reached here: nothing that was told so far is newer.
-    pub fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.feed.feed.epoch()
     }
 
     /// The last entry that was told, and its chain hash if it is known.
-    pub fn cursor(&self) -> (u64, Option<ChainHash>) {
+    pub(crate) fn cursor(&self) -> (u64, Option<ChainHash>) {
         (self.seq, self.chain)
     }
 
     /// The next thing to tell; nothing if there is none now: then [`Subscription::changed`] says when to look again. An error ends the
     /// subscription.
-    pub async fn next(&mut self) -> Result<Option<Event>, GatewayError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Event>, GatewayError> {
         if let Some(error) = self.told_pruned.take() {
             return Err(*error);
         }
@@ -109,7 +109,7 @@ impl Subscription {
     }
 
     /// Completes when there may be something to tell that there was not when [`Subscription::next`] was asked last.
-    pub async fn changed(&mut self) -> Result<(), GatewayError> {
+    pub(crate) async fn changed(&mut self) -> Result<(), GatewayError> {
         let gone = tokio::select! {
             changed = self.changes.changed() => changed.is_err(),
             changed = self.modes.changed() => changed.is_err(),
@@ -199,7 +199,7 @@ impl Subscription {
 
 /// Checks that a page follows from the entry `seq` with this chain hash; without one, from its own first entry on. Returns the chain
 /// hash of its last entry, or nothing for an empty page.
-pub fn verify_page(
+pub(crate) fn verify_page(
     seq: u64,
     chain: Option<ChainHash>,
     entries: &[pb::Entry],
@@ -226,6 +226,6 @@ pub fn verify_page(
 }
 
 /// Reading cannot go on from a cursor.
-pub fn cursor_error(error: &CursorError) -> GatewayError {
+pub(crate) fn cursor_error(error: &CursorError) -> GatewayError {
     GatewayError::Refused(error.into())
 }

@@ -17,9 +17,8 @@ use jsonwebtoken::{
 use lru::LruCache;
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
-use service_kit::{shutdown::read_again, text};
+use service_kit::{clock::ticker, shutdown::read_again, text};
 use sha2::{Digest, Sha256};
-use tokio::time::interval;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Principal;
@@ -177,7 +176,7 @@ impl Key {
 }
 
 async fn reload(shared: Arc<Shared>, path: PathBuf, mut seen: Vec<u8>, every: Duration) {
-    let mut ticks = interval(every);
+    let mut ticks = ticker(every);
     ticks.tick().await;
     let mut asked = read_again();
     loop {

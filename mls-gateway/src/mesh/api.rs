@@ -42,7 +42,7 @@ use crate::{
 
 /// The service. Clones share everything.
 #[derive(Clone)]
-pub struct DimlsApi {
+pub(crate) struct DimlsApi {
     /// Nothing in a gateway that keeps no data.
     pub(crate) store: Option<Arc<MeshStore>>,
     pub(crate) authenticator: Arc<dyn Authenticator>,
@@ -322,7 +322,7 @@ impl From<Item> for DimlsItem {
 
 /// Checks an item of a DGroup. Its message must be a KeyPackage, or in the Send Group of the stream's owner, where a handshake must come
 /// from leaf 0: the owner's.
-pub fn check(dgroup: &DgroupId, setup: &Setup, item: DimlsItem) -> Result<Item, GatewayError> {
+pub(crate) fn check(dgroup: &DgroupId, setup: &Setup, item: DimlsItem) -> Result<Item, GatewayError> {
     let owner =
         concordat_proto::convert::client_id("item.owner", item.owner).map_err(GatewayError::bad_wire)?;
     if setup.number(&owner).is_none() {

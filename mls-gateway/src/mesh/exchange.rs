@@ -26,7 +26,7 @@ use crate::{error::GatewayError, limits::CLUSTER_MESSAGE_BYTES_MAX};
 
 /// The service. Clones share everything.
 #[derive(Clone)]
-pub struct Exchange {
+pub(crate) struct Exchange {
     pub(crate) store: Arc<MeshStore>,
     pub(crate) drain: Drain,
 }

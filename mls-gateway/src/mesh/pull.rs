@@ -24,7 +24,7 @@ use crate::{error::GatewayError, metrics};
 
 /// What another gateway tells.
 #[derive(Debug, Default)]
-pub struct Told {
+pub(crate) struct Told {
     /// Which storage tells it.
     pub storage_id: Bytes,
     /// Everything up to this mark of it was told.
@@ -39,7 +39,7 @@ pub struct Told {
 
 /// Items to be fetched: from .. to, both included.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     pub dgroup: DgroupId,
     pub owner: ClientId,
     pub from: u64,
@@ -48,7 +48,7 @@ pub struct Wanted {
 
 /// Why nothing more is taken from the other for now.
 #[derive(Debug, thiserror::Error)]
-pub enum PullError {
+pub(crate) enum PullError {
     /// This gateway's storage.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -59,7 +59,7 @@ pub enum PullError {
 }
 
 /// One gateway's side of its link to another.
-pub struct Puller {
+pub(crate) struct Puller {
     store: Arc<MeshStore>,
     /// The other's storage, and the mark up to which everything was taken in.
     known: (Bytes, u64),
@@ -73,22 +73,22 @@ pub struct Puller {
 
 impl Puller {
     /// Nothing is known of the other yet.
-    pub fn new(store: Arc<MeshStore>, patience: Duration) -> Self {
+    pub(crate) fn new(store: Arc<MeshStore>, patience: Duration) -> Self {
         Self { store, known: (Bytes::new(), 0), behind: HashMap::new(), patience, setups: HashMap::new() }
     }
 
     /// The other's storage, and the mark in it from which on it is to tell what has changed.
-    pub fn known(&self) -> (Bytes, u64) {
+    pub(crate) fn known(&self) -> (Bytes, u64) {
         self.known.clone()
     }
 
     /// When [`Puller::overdue`] has something to say; nothing if it has not.
-    pub fn due(&self) -> Option<Duration> {
+    pub(crate) fn due(&self) -> Option<Duration> {
         self.behind.values().map(|(until, _)| *until).min()
     }
 
     /// Takes in what the other tells. Returns what is to be fetched; when that has come, [`Puller::taken_in`] is to be called.
-    pub fn news(&mut self, told: &Told, now: Duration) -> Result<Vec<Wanted>, PullError> {
+    pub(crate) fn news(&mut self, told: &Told, now: Duration) -> Result<Vec<Wanted>, PullError> {
         self.setups.clear();
         for setup in &told.setups {
             if setup.len() > SETUP_BYTES_MAX {
@@ -138,7 +138,7 @@ impl Puller {
     }
 
     /// Goes on without what no gateway has brought in time. Returns what is to be fetched instead.
-    pub fn overdue(&mut self, now: Duration) -> Result<Vec<Wanted>, PullError> {
+    pub(crate) fn overdue(&mut self, now: Duration) -> Result<Vec<Wanted>, PullError> {
         let over: Vec<_> = self.behind.iter().filter(|(_, (until, _))| *until <= now).collect();
         let over: Vec<_> = over.into_iter().map(|(key, (_, theirs))| (key.clone(), *theirs)).collect();
         let mut wanted = Vec::new();
@@ -149,18 +149,18 @@ impl Puller {
     }
 
     /// Everything that was wanted has come.
-    pub fn taken_in(&mut self, told: Told) {
+    pub(crate) fn taken_in(&mut self, told: Told) {
         self.known = (told.storage_id, told.mark);
     }
 
     /// Checks an item that was fetched.
-    pub fn check(&mut self, id: DgroupId, item: DimlsItem) -> Result<(DgroupId, Item), PullError> {
+    pub(crate) fn check(&mut self, id: DgroupId, item: DimlsItem) -> Result<(DgroupId, Item), PullError> {
         let setup = self.setup(id)?.ok_or(PullError::Nonsense("items that were not asked for"))?;
         Ok((id, check(&id, &setup, item)?))
     }
 
     /// Keeps items of the other that were checked.
-    pub fn keep(&self, items: &[(DgroupId, Item)]) -> Result<(), PullError> {
+    pub(crate) fn keep(&self, items: &[(DgroupId, Item)]) -> Result<(), PullError> {
         if items.is_empty() {
             return Ok(());
         }

@@ -118,7 +118,7 @@ impl MeshStore {
     }
 
     /// Names this storage.
-    pub fn storage_id(&self) -> [u8; 16] {
+    pub(crate) fn storage_id(&self) -> [u8; 16] {
         self.storage_id
     }
 
@@ -164,7 +164,7 @@ impl MeshStore {
     }
 
     /// The setups of a client's DGroups, `most` at most.
-    pub fn setups_of(&self, client: &ClientId, most: usize) -> Result<Vec<Bytes>, StoreError> {
+    pub(crate) fn setups_of(&self, client: &ClientId, most: usize) -> Result<Vec<Bytes>, StoreError> {
         let db = self.db.lock();
         let mut query = db.prepare_cached(
             "SELECT setup FROM members JOIN dgroups ON dgroups.id = members.dgroup WHERE client = ?1 LIMIT ?2",

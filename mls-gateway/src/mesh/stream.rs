@@ -25,7 +25,7 @@ pub enum Arrival {
 
 impl Stream {
     /// A stream that has not begun.
-    pub const EMPTY: Stream = Stream { first: 1, last: 0 };
+    pub(crate) const EMPTY: Stream = Stream { first: 1, last: 0 };
 
     /// Where an item with this number belongs.
     pub fn place(&self, seq: u64) -> Arrival {

@@ -134,7 +134,7 @@ impl PublicState {
     }
 
     /// The leaves that are not empty.
-    pub fn occupied(&self) -> impl Iterator<Item = u32> + '_ {
+    pub(crate) fn occupied(&self) -> impl Iterator<Item = u32> + '_ {
         self.group.roster().members_iter().map(|member| member.index)
     }
 
@@ -167,7 +167,7 @@ impl PublicState {
     }
 
     /// What it counts for in the cache, in bytes.
-    pub fn estimated_bytes(&self) -> usize {
+    pub(crate) fn estimated_bytes(&self) -> usize {
         STATE_BYTES + self.leaves * LEAF_BYTES
     }
 
@@ -197,7 +197,7 @@ impl PublicState {
     }
 
     /// Takes in an accepted proposal as it stands in the log.
-    pub fn take_in_proposal(&mut self, bytes: &Bytes) {
+    pub(crate) fn take_in_proposal(&mut self, bytes: &Bytes) {
         match message(bytes).map(|read| read.public) {
             Ok(Some(public)) => {
                 // One that does not validate was accepted by a gateway that could not see the group; members ignore it.
@@ -210,7 +210,7 @@ impl PublicState {
     }
 
     /// The state after an accepted commit, unless it cannot be seen from outside.
-    pub fn after_commit(mut self, bytes: &Bytes) -> Option<Self> {
+    pub(crate) fn after_commit(mut self, bytes: &Bytes) -> Option<Self> {
         let public = message(bytes).ok()?.public?;
         let Ok(Checked::Commit(staged)) = self.check(MessageKind::Commit, public) else { return None };
         self.merge(*staged);
@@ -278,7 +278,7 @@ impl Staged {
     }
 
     /// Checks what came with this commit.
-    pub fn check_with(
+    pub(crate) fn check_with(
         &mut self,
         info: Option<&GroupInfoIn>,
         welcome_refs: Option<&[Vec<u8>]>,

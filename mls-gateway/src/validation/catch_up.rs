@@ -153,7 +153,7 @@ impl Validator {
     }
 
     /// The proposals of members to remove themselves which wait in the epoch of `head`, if they are among the newest entries.
-    pub async fn self_removes(
+    pub(crate) async fn self_removes(
         &self,
         group_id: &GroupId,
         head: &pb::Head,

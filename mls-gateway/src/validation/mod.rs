@@ -21,7 +21,7 @@ use mls_rs::MlsMessage;
 use tokio::time::timeout;
 
 use self::cache::Cache;
-pub use self::roster::Roster;
+pub(crate) use self::roster::Roster;
 use crate::{
     cluster::LogReader,
     error::GatewayError,
@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// A public handshake to validate, and what came with it.
-pub struct Handshake<'a> {
+pub(crate) struct Handshake<'a> {
     pub group_id: &'a GroupId,
     /// The epoch that it was made in.
     pub epoch: u64,
@@ -47,7 +47,7 @@ pub struct Handshake<'a> {
 }
 
 /// What was validated, to be handed back when the cluster has accepted it. Dropped otherwise.
-pub struct Ticket {
+pub(crate) struct Ticket {
     /// The identity in the leaf that made it; nothing if no leaf did.
     author: Option<Vec<u8>>,
     group_id: GroupId,
@@ -58,7 +58,7 @@ pub struct Ticket {
 
 impl Ticket {
     /// It is a commit that adds or removes members and does nothing else.
-    pub fn changes_members_only(&self) -> bool {
+    pub(crate) fn changes_members_only(&self) -> bool {
         match &self.checked {
             Checked::Commit(staged) => staged.changes_members_only(),
             Checked::Proposal(_) => false,
@@ -66,7 +66,7 @@ impl Ticket {
     }
 
     /// The id of the group that follows this one, if it is a commit that ends it.
-    pub fn successor(&self) -> Option<&[u8]> {
+    pub(crate) fn successor(&self) -> Option<&[u8]> {
         match &self.checked {
             Checked::Commit(staged) => staged.successor(),
             Checked::Proposal(_) => None,
@@ -74,13 +74,13 @@ impl Ticket {
     }
 
     /// The identity in the leaf that made the handshake; nothing if no leaf did (an external sender, or one that asks to be added).
-    pub fn author(&self) -> Option<&[u8]> {
+    pub(crate) fn author(&self) -> Option<&[u8]> {
         self.author.as_deref()
     }
 }
 
 /// The public states of many groups, bounded, the least recently used forgotten first.
-pub struct Validator {
+pub(crate) struct Validator {
     log: Arc<dyn LogReader>,
     cache: Cache<Known>,
 }
@@ -116,7 +116,7 @@ enum Effort {
 
 impl Validator {
     /// Reads what it needs to follow the groups from `log`.
-    pub fn new(log: Arc<dyn LogReader>) -> Self {
+    pub(crate) fn new(log: Arc<dyn LogReader>) -> Self {
         Self { log, cache: Cache::new(PUBLIC_STATES_MAX, PUBLIC_STATES_BYTES_MAX) }
     }
 
@@ -136,7 +136,7 @@ impl Validator {
     }
 
     /// Validates a handshake. No ticket: there is nothing to validate it against, or it has lost its race already.
-    pub async fn check(&self, handshake: Handshake<'_>) -> Result<Option<Ticket>, GatewayError> {
+    pub(crate) async fn check(&self, handshake: Handshake<'_>) -> Result<Option<Ticket>, GatewayError> {
         let slot = self.cache.slot(handshake.group_id);
         let mut known = slot.lock().await;
         let result = self.check_known(&mut known, &handshake).await;
@@ -206,7 +206,7 @@ impl Validator {
     }
 
     /// Goes on to the state after a handshake that the cluster has accepted.
-    pub async fn accepted(&self, ticket: Ticket, accepted: &pb::Accepted) {
+    pub(crate) async fn accepted(&self, ticket: Ticket, accepted: &pb::Accepted) {
         let slot = self.cache.slot(&ticket.group_id);
         // Whoever waits for the answer must not wait for another's validation; the log tells the same later.
         let Ok(mut guard) = timeout(MERGE_PATIENCE, slot.lock()).await else { return };
@@ -233,12 +233,17 @@ impl Validator {
     }
 
     /// Validates the GroupInfo that a group begins with, if it shows a ratchet tree. The state is for [`Validator::created`].
-    pub async fn check_create(&self, info: GroupInfoIn) -> Result<Option<PublicState>, GatewayError> {
+    pub(crate) async fn check_create(&self, info: GroupInfoIn) -> Result<Option<PublicState>, GatewayError> {
         Ok(self.build(info).await??)
     }
 
     /// Remembers the state of a group whose creation the cluster has accepted.
-    pub async fn created(&self, group_id: &GroupId, state: Option<PublicState>, accepted: &pb::Accepted) {
+    pub(crate) async fn created(
+        &self,
+        group_id: &GroupId,
+        state: Option<PublicState>,
+        accepted: &pb::Accepted,
+    ) {
         let Some(mut state) = state else { return };
         state.has_all_proposals = true;
         let bytes = state.estimated_bytes();

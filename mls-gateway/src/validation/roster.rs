@@ -19,7 +19,7 @@ use crate::{
 
 /// The members of a group after one of its entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Roster {
+pub(crate) struct Roster {
     pub epoch: u64,
     /// The last entry that it knows of.
     pub seq: u64,
@@ -30,7 +30,7 @@ pub struct Roster {
 
 impl Validator {
     /// The members as this gateway knows them without asking anybody, if it does.
-    pub async fn roster_known(&self, group_id: &GroupId) -> Option<Roster> {
+    pub(crate) async fn roster_known(&self, group_id: &GroupId) -> Option<Roster> {
         let slot = self.slot(group_id);
         let known = slot.lock().await;
         of_state(&known)
@@ -42,7 +42,7 @@ impl Validator {
     ///
     /// # Errors
     /// The log can not be read, or is too long to find the members of a group that shows no tree.
-    pub async fn roster(
+    pub(crate) async fn roster(
         &self,
         group_id: &GroupId,
         linearizable: bool,
@@ -130,7 +130,7 @@ impl Validator {
     ///
     /// # Errors
     /// The log can not be read.
-    pub async fn farewell(
+    pub(crate) async fn farewell(
         &self,
         group_id: &GroupId,
         client: &ClientId,

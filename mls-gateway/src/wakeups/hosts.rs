@@ -51,7 +51,7 @@ impl FromStr for PushHost {
 
 impl PushHost {
     /// It stands for more than one host.
-    pub fn is_pattern(&self) -> bool {
+    pub(crate) fn is_pattern(&self) -> bool {
         self.host.starts_with('*')
     }
 

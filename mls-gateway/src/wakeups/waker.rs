@@ -14,10 +14,10 @@ use concordat_proto::ordering::v1::{
 use futures::{StreamExt, stream};
 use group_log::{ClientId, GroupId, fork::Mode};
 use lru::LruCache;
-use service_kit::tls::TlsError;
+use service_kit::{clock::ticker, tls::TlsError};
 use tokio::{
     sync::Semaphore,
-    time::{Instant, MissedTickBehavior, interval, sleep},
+    time::{Instant, sleep},
 };
 
 use super::{
@@ -67,8 +67,7 @@ impl Waker {
         let _hold = self.api.drain.hold();
         let stopping = self.api.drain.begun();
         tokio::pin!(stopping);
-        let mut ticks = interval(WAKE_TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = ticker(WAKE_TICK);
         let mut looked = Instant::now();
         loop {
             tokio::select! {

@@ -28,12 +28,12 @@ use crate::{
 };
 
 /// `concordat.ordering.v1.Admin`.
-pub struct AdminApi {
+pub(crate) struct AdminApi {
     node: Arc<Node>,
 }
 
 impl AdminApi {
-    pub fn new(node: Arc<Node>) -> Self {
+    pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node }
     }
 

@@ -13,12 +13,12 @@ use crate::{
 };
 
 /// 1 to 256 bytes.
-pub fn check_group_id(group_id: &[u8]) -> Result<(), Refused> {
+pub(crate) fn check_group_id(group_id: &[u8]) -> Result<(), Refused> {
     check_length("group_id", group_id, limits::GROUP_ID_BYTES)
 }
 
 /// 1 to 128 bytes.
-pub fn check_client_id(client_id: &[u8]) -> Result<(), Refused> {
+pub(crate) fn check_client_id(client_id: &[u8]) -> Result<(), Refused> {
     check_length("client_id", client_id, limits::CLIENT_ID_BYTES)
 }
 
@@ -31,12 +31,12 @@ fn check_length(field: &str, id: &[u8], limit: usize) -> Result<(), Refused> {
 }
 
 /// The group is not known here.
-pub fn not_found() -> Refused {
+pub(crate) fn not_found() -> Refused {
     Refused::from(&Refusal::GroupNotFound)
 }
 
 /// The data shard that a group lives in, with its head, as far as this node has applied. Blocks for a read of the disk.
-pub fn group(shards: &Shards, group_id: &[u8]) -> Result<Option<(SharedShard, Head)>, StorageError> {
+pub(crate) fn group(shards: &Shards, group_id: &[u8]) -> Result<Option<(SharedShard, Head)>, StorageError> {
     let assigned = shards.directory().reader().locate(group_id)?.and_then(|id| shards.get(id));
     if let Some(shard) = assigned
         && let Some(head) = shard.reader().head(group_id)?
@@ -53,7 +53,7 @@ pub fn group(shards: &Shards, group_id: &[u8]) -> Result<Option<(SharedShard, He
 }
 
 /// Reads a cursor. An absent one is the place before the first entry.
-pub fn cursor(cursor: Option<CanonicalCursor>) -> Result<(u64, Option<ChainHash>), Refused> {
+pub(crate) fn cursor(cursor: Option<CanonicalCursor>) -> Result<(u64, Option<ChainHash>), Refused> {
     match Cursor::try_from(cursor.unwrap_or_default()) {
         Ok(Cursor::Canonical { seq, chain }) => Ok((seq, chain)),
         Ok(Cursor::Branch { .. }) => Err(malformed("cursor", "a canonical place", "a branch")),
@@ -65,7 +65,7 @@ pub fn cursor(cursor: Option<CanonicalCursor>) -> Result<(u64, Option<ChainHash>
 ///
 /// # Errors
 /// The outer error: the storage failed. The inner: the cursor is ahead of the log, before what is left of it, or of another log.
-pub fn check_cursor(
+pub(crate) fn check_cursor(
     reader: &ShardReader,
     group_id: &Bytes,
     head: &Head,

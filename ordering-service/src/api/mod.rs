@@ -1,11 +1,11 @@
 //! What a node serves: gateways, operators, and its peers.
 
-pub mod admin;
-pub mod find;
-pub mod ordering;
-pub mod peers;
-pub mod read;
-pub mod submit;
-pub mod subscribe;
+pub(crate) mod admin;
+pub(crate) mod find;
+pub(crate) mod ordering;
+pub(crate) mod peers;
+pub(crate) mod read;
+pub(crate) mod submit;
+pub(crate) mod subscribe;
 mod wakeups;
-pub mod watch;
+pub(crate) mod watch;

@@ -20,7 +20,7 @@ use super::{
 use crate::{error::ApiError, node::Node, vouch::Vouched};
 
 /// `concordat.ordering.v1.Ordering`.
-pub struct OrderingApi {
+pub(crate) struct OrderingApi {
     node: Arc<Node>,
     admission: Arc<Admission>,
 }

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// `concordat.raft.v1.Peers`.
-pub struct PeersApi {
+pub(crate) struct PeersApi {
     node: Arc<Node>,
     admission: Arc<Admission>,
     complaints: Complaints,
@@ -136,7 +136,7 @@ impl Peers for PeersApi {
         };
         self.check(from, hello.as_ref())?;
         let (out, answers) = mpsc::channel(limits::PEER_QUEUE);
-        let lanes = Lanes { node: self.node.clone(), out, open: HashMap::new() };
+        let lanes = ReplicationStream { node: self.node.clone(), out, open: HashMap::new() };
         tokio::spawn(lanes.run(inbound));
         Ok(Response::new(ReceiverStream::new(answers)))
     }
@@ -277,13 +277,13 @@ fn own_number(proven: Option<NodeId>, claimed: NodeId) -> Result<(), ApiError> {
 }
 
 /// The lanes of one replication stream.
-struct Lanes {
+struct ReplicationStream {
     node: Arc<Node>,
     out: mpsc::Sender<Result<pb::ReplicateResponse, Status>>,
     open: HashMap<u64, mpsc::Sender<wire::AppendRequest>>,
 }
 
-impl Lanes {
+impl ReplicationStream {
     async fn run(mut self, mut inbound: Streaming<pb::ReplicateRequest>) {
         loop {
             let message = tokio::select! {

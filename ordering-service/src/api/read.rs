@@ -25,7 +25,10 @@ use crate::{
     types::ShardId,
 };
 
-pub async fn entries(node: &Arc<Node>, request: ReadEntriesRequest) -> Result<ReadEntriesResponse, ApiError> {
+pub(crate) async fn entries(
+    node: &Arc<Node>,
+    request: ReadEntriesRequest,
+) -> Result<ReadEntriesResponse, ApiError> {
     let (seq, chain) = find::cursor(request.cursor)?;
     let max = match usize::try_from(request.max_entries).unwrap_or(usize::MAX) {
         0 => limits::READ_ENTRIES_DEFAULT,
@@ -43,7 +46,7 @@ pub async fn entries(node: &Arc<Node>, request: ReadEntriesRequest) -> Result<Re
 }
 
 /// Payloads of branch entries, by id.
-pub async fn branch_entries(
+pub(crate) async fn branch_entries(
     node: &Arc<Node>,
     request: ReadBranchEntriesRequest,
 ) -> Result<ReadBranchEntriesResponse, ApiError> {
@@ -62,7 +65,7 @@ pub async fn branch_entries(
 }
 
 /// A group's head.
-pub async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<GetHeadResponse, ApiError> {
+pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<GetHeadResponse, ApiError> {
     let (shard, _) = group(node, &request.group_id, request.linearizable).await?;
     blocking(move || {
         // A GroupInfo that is newer than the head says so by its epoch.
@@ -82,7 +85,7 @@ pub async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<GetHeadRe
 }
 
 /// The shard that a group was assigned to.
-pub async fn locate(node: &Arc<Node>, request: LocateRequest) -> Result<LocateResponse, ApiError> {
+pub(crate) async fn locate(node: &Arc<Node>, request: LocateRequest) -> Result<LocateResponse, ApiError> {
     check_group_id(&request.group_id)?;
     let directory = directory(node, request.linearizable).await?;
     let shard = blocking(move || Ok(directory.reader().locate(&request.group_id)?)).await?;
@@ -90,7 +93,10 @@ pub async fn locate(node: &Arc<Node>, request: LocateRequest) -> Result<LocateRe
 }
 
 /// One page of a client's Welcomes, from all data shards.
-pub async fn inbox(node: &Arc<Node>, request: ReadInboxRequest) -> Result<ReadInboxResponse, ApiError> {
+pub(crate) async fn inbox(
+    node: &Arc<Node>,
+    request: ReadInboxRequest,
+) -> Result<ReadInboxResponse, ApiError> {
     check_client_id(&request.client_id)?;
     let max = match usize::try_from(request.max_welcomes).unwrap_or(usize::MAX) {
         0 => limits::READ_WELCOMES,
@@ -109,7 +115,10 @@ pub async fn inbox(node: &Arc<Node>, request: ReadInboxRequest) -> Result<ReadIn
 }
 
 /// One page of the groups that a client came into, shard by shard.
-pub async fn groups(node: &Arc<Node>, request: ListGroupsRequest) -> Result<ListGroupsResponse, ApiError> {
+pub(crate) async fn groups(
+    node: &Arc<Node>,
+    request: ListGroupsRequest,
+) -> Result<ListGroupsResponse, ApiError> {
     check_client_id(&request.client_id)?;
     let max = match usize::try_from(request.max_groups).unwrap_or(usize::MAX) {
         0 => limits::LISTED_GROUPS,
@@ -134,7 +143,7 @@ pub async fn groups(node: &Arc<Node>, request: ListGroupsRequest) -> Result<List
 }
 
 /// Which KeyPackages of a client are left.
-pub async fn key_package_status(
+pub(crate) async fn key_package_status(
     node: &Arc<Node>,
     request: GetKeyPackageStatusRequest,
 ) -> Result<GetKeyPackageStatusResponse, ApiError> {
@@ -189,7 +198,7 @@ async fn lookup(node: &Arc<Node>, group_id: &Bytes) -> Result<Option<(SharedShar
 }
 
 /// Reads a place in an inbox: a position per shard, each shard once.
-pub fn positions(cursor: Option<InboxCursor>) -> Result<BTreeMap<ShardId, u64>, ApiError> {
+pub(crate) fn positions(cursor: Option<InboxCursor>) -> Result<BTreeMap<ShardId, u64>, ApiError> {
     let positions = cursor.unwrap_or_default().positions;
     let limit = usize::try_from(limits::DATA_SHARDS).unwrap_or(usize::MAX);
     if positions.len() > limit {
@@ -200,7 +209,7 @@ pub fn positions(cursor: Option<InboxCursor>) -> Result<BTreeMap<ShardId, u64>, 
 }
 
 /// A page of Welcomes.
-pub struct InboxPage {
+pub(crate) struct InboxPage {
     /// Shard by shard, oldest first within a shard.
     pub welcomes: Vec<PendingWelcome>,
     /// There may be more.
@@ -208,7 +217,7 @@ pub struct InboxPage {
 }
 
 /// At most `max` Welcomes after the positions, of about [`limits::ENTRIES_BYTES`] together (but at least one).
-pub fn read_inbox(
+pub(crate) fn read_inbox(
     data: &[SharedShard],
     client_id: &[u8],
     positions: &BTreeMap<ShardId, u64>,

@@ -10,7 +10,7 @@ use tonic::Status;
 use crate::{error::ApiError, limits, node::Node, watchers::Watching};
 
 /// The gateway that watches, if it says which: one that may hold branches does.
-pub fn gateway(node: &Node, id: &[u8]) -> Result<Option<Watching>, ApiError> {
+pub(crate) fn gateway(node: &Node, id: &[u8]) -> Result<Option<Watching>, ApiError> {
     if id.is_empty() {
         return Ok(None);
     }
@@ -19,7 +19,7 @@ pub fn gateway(node: &Node, id: &[u8]) -> Result<Option<Watching>, ApiError> {
 }
 
 /// Serves one watch until the node stops. A gateway that may hold branches counts as connected as long as it watches.
-pub fn serve(
+pub(crate) fn serve(
     node: Arc<Node>,
     watching: Option<Watching>,
 ) -> impl Stream<Item = Result<QuorumState, Status>> + Send {

@@ -79,7 +79,7 @@ pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
 }
 
 /// Asks one seed after another, until this node is a voter.
-pub async fn ask(node: Arc<Node>, join: Join, end: CancellationToken) {
+pub(crate) async fn ask(node: Arc<Node>, join: Join, end: CancellationToken) {
     let complaints = Complaints::default();
     let asking = async {
         loop {
@@ -122,7 +122,7 @@ async fn ask_one(node: &Node, join: &Join, seed: &str) -> Result<(), String> {
 }
 
 /// Adds a learner to every shard, and waits until it has caught up.
-pub async fn add_learner(node: &Node, request: AddLearnerRequest) -> Result<(), ApiError> {
+pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Result<(), ApiError> {
     let address = request.node.ok_or_else(|| bad("node", "present", "nothing"))?;
     check_address(&address)?;
     let shards = node.shards()?;

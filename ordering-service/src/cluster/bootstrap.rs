@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Forms the cluster. Returns its id.
-pub async fn bootstrap(node: &Node, request: BootstrapRequest) -> Result<String, ApiError> {
+pub(crate) async fn bootstrap(node: &Node, request: BootstrapRequest) -> Result<String, ApiError> {
     let data_shards = check(node, &request)?;
     let mut found = BTreeMap::new();
     for address in &request.nodes {
@@ -57,7 +57,7 @@ pub async fn bootstrap(node: &Node, request: BootstrapRequest) -> Result<String,
 }
 
 /// Whether the cluster that this node belongs to is formed, so that bootstrapping it again would be refused.
-pub async fn is_complete(node: &Node) -> Result<bool, ApiError> {
+pub(crate) async fn is_complete(node: &Node) -> Result<bool, ApiError> {
     match node.shards.get() {
         Some(shards) => all_initialized(shards).await,
         None => Ok(false),
@@ -158,6 +158,6 @@ async fn wait_for_leaders(shards: &Shards) -> Result<(), ApiError> {
 }
 
 /// The id of a cluster that begins.
-pub fn new_cluster_id(randomness: &Randomness) -> String {
+pub(crate) fn new_cluster_id(randomness: &Randomness) -> String {
     randomness.bytes::<16>().iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Makes a change. Each is idempotent: what is so already is done.
-pub async fn carry_out(
+pub(crate) async fn carry_out(
     node: &Node,
     shard: &Shard,
     change: Change,
@@ -162,7 +162,7 @@ async fn evict(node: &Node, shard: &Shard, id: &[u8], deadline: Instant) -> Resu
 }
 
 /// Entries that a node lacks, as this leader knows it. None if this node does not lead, or nothing is known.
-pub fn lag(shard: &Shard, node_id: NodeId) -> Option<u64> {
+pub(crate) fn lag(shard: &Shard, node_id: NodeId) -> Option<u64> {
     let metrics = shard.metrics();
     let matched = (*metrics.replication?.get(&node_id)?)?.index;
     Some(metrics.last_log_index.unwrap_or(0).saturating_sub(matched))
@@ -187,14 +187,14 @@ pub(super) fn unfinished(what: String) -> ApiError {
 }
 
 /// What came of a change that a leader was asked for.
-pub enum Answer {
+pub(crate) enum Answer {
     Done,
     /// The node does not lead the shard.
     NotLeader,
 }
 
 /// Has the leader of `shard` make a change, wherever it is. Waits for a leader if there is none.
-pub async fn administer(
+pub(crate) async fn administer(
     node: &Node,
     shard: &SharedShard,
     change: Change,
@@ -251,7 +251,12 @@ fn read(response: AdministerResponse, limit: Duration) -> Result<Answer, ApiErro
 }
 
 /// The answer to a peer that asked this node as the leader.
-pub async fn answer(node: &Node, shard: &Shard, change: Change, limit: Duration) -> AdministerResponse {
+pub(crate) async fn answer(
+    node: &Node,
+    shard: &Shard,
+    change: Change,
+    limit: Duration,
+) -> AdministerResponse {
     let response = match carry_out(node, shard, change, Instant::now() + limit).await {
         Ok(Answer::Done) => Response::Done(Done {}),
         Ok(Answer::NotLeader) => Response::LeaderNodeId(shard.view().leader.unwrap_or(0)),

@@ -4,7 +4,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use concordat_proto::raft::v1::administer_request::Change;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use service_kit::clock::ticker;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::change::{Answer, carry_out, lag, unfinished};
@@ -71,7 +72,7 @@ pub(super) async fn hand_over(
 }
 
 /// Hands over every shard that this node leads and another can take. What is refused is logged.
-pub async fn hand_over_all(node: &Node) {
+pub(crate) async fn hand_over_all(node: &Node) {
     let Some(shards) = node.shards.get() else { return };
     for shard in shards.iter().filter(|shard| shard.view().leader == Some(node.identity.node_id)) {
         let Some(to) = best_successor(node, shard) else { continue };
@@ -96,7 +97,7 @@ fn missing(matched: &LogId, last: u64, term: u64) -> Option<u64> {
 }
 
 /// The voter that can take over soonest: reachable and willing, and with the least to catch up.
-pub fn best_successor(node: &Node, shard: &Shard) -> Option<NodeId> {
+pub(crate) fn best_successor(node: &Node, shard: &Shard) -> Option<NodeId> {
     let reachable = node.reach.reachable(node.timing.alive_within());
     let membership = shard.membership();
     let voters = membership.voter_ids().filter(|id| *id != node.identity.node_id && reachable.contains(id));
@@ -114,13 +115,12 @@ struct Led {
 }
 
 /// Places the leaders of the shards that this node leads, until `stop`.
-pub async fn run(node: Arc<Node>, stop: CancellationToken) {
+pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
     if node.config.placing.leaders == LeaderPlacement::Off {
         return;
     }
     let rule = Rule::for_windows(node.config.placing.window);
-    let mut ticks = interval(node.config.placing.window);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(node.config.placing.window);
     let mut led = BTreeMap::new();
     let mut checked = false;
     loop {

@@ -1,10 +1,10 @@
 //! Forming a cluster, and changing who belongs to it and who leads it.
 
-pub mod admit;
-pub mod bootstrap;
-pub mod change;
-pub mod leaders;
-pub mod scale;
+pub(crate) mod admit;
+pub(crate) mod bootstrap;
+pub(crate) mod change;
+pub(crate) mod leaders;
+pub(crate) mod scale;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -29,7 +29,7 @@ use crate::{
 ///
 /// # Errors
 /// The change is refused, or takes too long, in one of them. It may be made in others then; the same again carries on.
-pub async fn in_every_shard(node: &Node, change: Change) -> Result<(), ApiError> {
+pub(crate) async fn in_every_shard(node: &Node, change: Change) -> Result<(), ApiError> {
     for shard in node.shards()?.iter() {
         change::administer(node, shard, change.clone(), limits::ADMIN_TIMEOUT).await?;
     }

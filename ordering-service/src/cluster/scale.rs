@@ -10,8 +10,8 @@ use std::{
 };
 
 use concordat_proto::raft::v1::administer_request::Change;
-use service_kit::kubernetes;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use service_kit::{clock::ticker, kubernetes};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{change::administer, leaders::hand_over_all};
@@ -25,11 +25,10 @@ use crate::{
 };
 
 /// Takes out nodes that are not wanted any more and did not leave by themselves, while this node leads the directory.
-pub async fn run(node: Arc<Node>, end: CancellationToken) {
+pub(crate) async fn run(node: Arc<Node>, end: CancellationToken) {
     let Some(pods) = Pods::of(&node) else { return };
     let complaints = Complaints::default();
-    let mut ticks = interval(limits::SCALE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(limits::SCALE_INTERVAL);
     loop {
         tokio::select! {
             () = end.cancelled() => return,
@@ -62,7 +61,7 @@ pub async fn run(node: Arc<Node>, end: CancellationToken) {
 }
 
 /// Before this node stops: leaves the cluster if Kubernetes does not want it any more. It votes and serves until it has left.
-pub async fn leave(node: &Node) {
+pub(crate) async fn leave(node: &Node) {
     let Some(pods) = Pods::of(node) else { return };
     let wanted = match pods.wanted(node).await {
         Ok(Some(wanted)) if pods.ordinal(&pods.own_address).is_some_and(|own| own >= wanted) => wanted,

@@ -21,7 +21,7 @@ use crate::{
     types::{NodeId, ShardId},
 };
 
-pub mod rule;
+pub(crate) mod rule;
 
 /// What a node knows about where leaders belong.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub struct Placement {
 
 impl Placement {
     /// What the network makes a commit take in a shard that this node leads, if enough was counted.
-    pub fn outlook(&self, shard: ShardId) -> Option<Outlook> {
+    pub(crate) fn outlook(&self, shard: ShardId) -> Option<Outlook> {
         self.outlooks.lock().get(&shard).cloned()
     }
 
@@ -57,11 +57,11 @@ struct Counts([AtomicU64; SHARDS]);
 
 /// Counts the submissions of one stream. Takes no lock.
 #[derive(Clone)]
-pub struct SiteTally(Arc<Counts>);
+pub(crate) struct SiteTally(Arc<Counts>);
 
 impl SiteTally {
     /// One submission for a shard. One for a shard that no cluster can have is not counted.
-    pub fn count(&self, shard: ShardId) {
+    pub(crate) fn count(&self, shard: ShardId) {
         let count = usize::try_from(shard).ok().and_then(|shard| self.0.0.get(shard));
         if let Some(count) = count {
             count.fetch_add(1, Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl SiteTally {
 
 impl Tally {
     /// For a stream that comes from `site`; empty if it does not say. Where too many sites are known, a further one counts as unknown.
-    pub fn of_site(&self, site: &str) -> SiteTally {
+    pub(crate) fn of_site(&self, site: &str) -> SiteTally {
         let mut sites = self.0.lock();
         let name = if sites.contains_key(site) || sites.len() < SITES_COUNTED { site } else { "" };
         let counts = sites
@@ -92,17 +92,17 @@ impl Tally {
     }
 
     /// Forgets sites from which no stream comes any more. What was not taken of them is lost.
-    pub fn forget_gone(&self) {
+    pub(crate) fn forget_gone(&self) {
         self.0.lock().retain(|_, counts| Arc::strong_count(counts) > 1);
     }
 }
 
 /// Submissions by the site that they came from; those of nobody who named one are under the empty name.
-pub type Counted = BTreeMap<String, u64>;
+pub(crate) type Counted = BTreeMap<String, u64>;
 
 /// One node of the shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Member {
+pub(crate) struct Member {
     pub id: NodeId,
     /// Where it stands; empty if that is not known.
     pub site: String,
@@ -118,7 +118,7 @@ pub struct Member {
 
 /// A shard as its leader knows it.
 #[derive(Debug, Clone, Default)]
-pub struct View {
+pub(crate) struct View {
     pub shard: ShardId,
     pub me: NodeId,
     /// All members, the leader among them.
@@ -135,7 +135,7 @@ pub struct View {
 /// and from there to the slowest voter of the fastest majority, each way and back. Submissions from where nothing is known count as if
 /// they came from beside the leader, whoever that is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outlook {
+pub(crate) struct Outlook {
     /// With the present leader.
     pub here: Duration,
     /// With each other voter that is there and may lead, as far as that is known.
@@ -144,7 +144,7 @@ pub struct Outlook {
 
 impl Outlook {
     /// The best of all, if not the present leader (None), and what commits take there.
-    pub fn best(&self) -> (Option<NodeId>, Duration) {
+    pub(crate) fn best(&self) -> (Option<NodeId>, Duration) {
         let other = self.there.iter().min_by_key(|(id, latency)| (**latency, **id));
         match other {
             Some((id, latency)) if *latency < self.here => (Some(*id), *latency),
@@ -154,22 +154,22 @@ impl Outlook {
 }
 
 impl View {
-    pub fn leader(&self) -> Option<&Member> {
+    pub(crate) fn leader(&self) -> Option<&Member> {
         self.members.iter().find(|member| member.id == self.me)
     }
 
     /// The member is there: the leader itself, and whoever was heard lately.
-    pub fn is_there(&self, member: &Member) -> bool {
+    pub(crate) fn is_there(&self, member: &Member) -> bool {
         member.id == self.me || member.last_contact.is_some_and(|ago| ago <= self.contact_within)
     }
 
     /// The member could lead, once it has caught up.
-    pub fn may_lead(&self, member: &Member) -> bool {
+    pub(crate) fn may_lead(&self, member: &Member) -> bool {
         member.votes && !member.should_not_lead && self.is_there(member)
     }
 
     /// What commits take under each leader that is possible. None if nothing was counted, or if the way to a majority is not known.
-    pub fn outlook(&self, counted: &Counted) -> Option<Outlook> {
+    pub(crate) fn outlook(&self, counted: &Counted) -> Option<Outlook> {
         let leader = self.leader()?;
         let total: u64 = counted.values().sum();
         // Where the way to the present leader is not known, nothing can be said for or against another.

@@ -10,7 +10,7 @@ use crate::{
 
 /// How much better another leader must be, and for how long.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rule {
+pub(crate) struct Rule {
     /// Commits must take so much less time there, in percent of what they take here, ...
     pub gain_percent: u32,
     /// ... and at least so much.
@@ -27,7 +27,7 @@ pub struct Rule {
 
 impl Rule {
     /// The rule for windows of this length.
-    pub fn for_windows(window: Duration) -> Self {
+    pub(crate) fn for_windows(window: Duration) -> Self {
         Self {
             gain_percent: limits::PLACEMENT_GAIN_PERCENT,
             gain: limits::PLACEMENT_GAIN,
@@ -39,7 +39,7 @@ impl Rule {
     }
 
     /// Commits that take `here` now are worth a move if they take `there` after it.
-    pub fn pays(&self, here: Duration, there: Duration) -> bool {
+    pub(crate) fn pays(&self, here: Duration, there: Duration) -> bool {
         let least = here.saturating_mul(self.gain_percent) / 100;
         here.saturating_sub(there) >= least.max(self.gain)
     }
@@ -51,7 +51,7 @@ impl Rule {
 
 /// Why a leader hands over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// The operator prefers that site.
     Preferred,
     /// Commits take less time there.
@@ -60,7 +60,7 @@ pub enum Reason {
 
 /// What a leader does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// It goes on.
     Stay,
     /// It hands over.
@@ -81,7 +81,7 @@ struct Streak {
 
 /// What a leader remembers of one shard between two judgements. It begins anew with every leader.
 #[derive(Debug, Default)]
-pub struct Course {
+pub(crate) struct Course {
     /// Of the window that is open.
     counted: Counted,
     preferred: Option<Streak>,
@@ -91,17 +91,23 @@ pub struct Course {
 
 impl Course {
     /// What the network made a commit take in the last window that had enough submissions.
-    pub fn outlook(&self) -> Option<&Outlook> {
+    pub(crate) fn outlook(&self) -> Option<&Outlook> {
         self.outlook.as_ref()
     }
 
     /// Forgets which voters were better: after a move that failed.
-    pub fn start_over(&mut self) {
+    pub(crate) fn start_over(&mut self) {
         (self.preferred, self.better) = (None, None);
     }
 
     /// Judges at the end of a window: `counted` came in since the last judgement, and the leader did not change for `unmoved`.
-    pub fn judge(&mut self, rule: &Rule, view: &View, counted: Counted, unmoved: Duration) -> Decision {
+    pub(crate) fn judge(
+        &mut self,
+        rule: &Rule,
+        view: &View,
+        counted: Counted,
+        unmoved: Duration,
+    ) -> Decision {
         let closed = self.close_window(rule, view, counted);
         let outlook = closed.as_ref().and_then(|counted| view.outlook(counted));
         if closed.is_some() {

@@ -36,12 +36,12 @@ impl Clocks {
     }
 
     /// This node's own clock, as it is.
-    pub fn own_ms(&self) -> u64 {
+    pub(crate) fn own_ms(&self) -> u64 {
         self.own.now_ms()
     }
 
     /// How far this node's clock is ahead of the time that it goes by, in milliseconds.
-    pub fn own_ahead_ms(&self) -> i64 {
+    pub(crate) fn own_ahead_ms(&self) -> i64 {
         -self.middle.load(Ordering::Relaxed)
     }
 

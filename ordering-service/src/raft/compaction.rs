@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
+use service_kit::clock::ticker;
 use tokio_util::sync::CancellationToken;
 
 use super::shards::SharedShards;
 use crate::limits;
 
 /// Entries that a shard's log grows by between two snapshots, by default.
-pub const SNAPSHOT_EVERY: u64 = 200_000;
+pub(crate) const SNAPSHOT_EVERY: u64 = 200_000;
 
 /// When logs are compacted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,9 +42,13 @@ impl Compaction {
 }
 
 /// Looks after the logs of all shards until `end`. A node that has not answered for as long as `patience` is not waited for.
-pub async fn run(shards: SharedShards, compaction: Compaction, patience: Duration, end: CancellationToken) {
-    let mut ticks = interval(limits::PURGE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub(crate) async fn run(
+    shards: SharedShards,
+    compaction: Compaction,
+    patience: Duration,
+    end: CancellationToken,
+) {
+    let mut ticks = ticker(limits::PURGE_INTERVAL);
     loop {
         tokio::select! {
             () = end.cancelled() => return,

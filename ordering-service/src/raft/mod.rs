@@ -1,15 +1,15 @@
 //! Raft: the types, the network between nodes, the shards of one node.
 
-pub mod clocks;
-pub mod compaction;
-pub mod identity;
-pub mod network;
-pub mod peer;
-pub mod peer_stream;
-pub mod proposals;
-pub mod reach;
-pub mod shard;
-pub mod shards;
-pub mod snapshot_out;
-pub mod timing;
-pub mod wire;
+pub(crate) mod clocks;
+pub(crate) mod compaction;
+pub(crate) mod identity;
+pub(crate) mod network;
+pub(crate) mod peer;
+pub(crate) mod peer_stream;
+pub(crate) mod proposals;
+pub(crate) mod reach;
+pub(crate) mod shard;
+pub(crate) mod shards;
+pub(crate) mod snapshot_out;
+pub(crate) mod timing;
+pub(crate) mod wire;

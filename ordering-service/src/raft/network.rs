@@ -36,7 +36,7 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHan
 
 /// Makes the clients of one shard.
 #[derive(Clone)]
-pub struct ShardNetwork {
+pub(crate) struct ShardNetwork {
     pub shard: ShardId,
     pub peers: Arc<Peers>,
     /// How long things may take.
@@ -53,7 +53,7 @@ enum Purpose {
 }
 
 /// Speaks to one node about one shard.
-pub struct PeerClient {
+pub(crate) struct PeerClient {
     network: ShardNetwork,
     target: NodeId,
     peer: Option<Arc<Peer>>,

@@ -77,7 +77,7 @@ impl Peer {
         client(self.fast.clone())
     }
 
-    pub fn bulk(&self) -> PeersClient<Channel> {
+    pub(crate) fn bulk(&self) -> PeersClient<Channel> {
         client(self.bulk.clone())
     }
 
@@ -134,7 +134,7 @@ impl Peer {
 }
 
 /// A channel that connects when it is first used, and again whenever the connection broke. None if the address is none.
-pub fn channel(address: &str, network: &SharedNetwork) -> Option<Channel> {
+pub(crate) fn channel(address: &str, network: &SharedNetwork) -> Option<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
         .initial_stream_window_size(8 << 20)
@@ -146,7 +146,7 @@ pub fn channel(address: &str, network: &SharedNetwork) -> Option<Channel> {
 }
 
 /// A client whose messages are bounded.
-pub fn client(channel: Channel) -> PeersClient<Channel> {
+pub(crate) fn client(channel: Channel) -> PeersClient<Channel> {
     PeersClient::new(channel)
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES)
@@ -192,14 +192,14 @@ impl Peers {
 
 /// Keeps a complaint that repeats out of the log.
 #[derive(Default)]
-pub struct Complaints {
+pub(crate) struct Complaints {
     last: Mutex<Option<(String, Instant)>>,
     standing: AtomicBool,
 }
 
 impl Complaints {
     /// Runs `log` unless the same was complained about a short while ago.
-    pub fn complain(&self, what: &str, log: impl FnOnce()) {
+    pub(crate) fn complain(&self, what: &str, log: impl FnOnce()) {
         self.standing.store(true, Ordering::Relaxed);
         let mut last = self.last.lock();
         let now = Instant::now();

@@ -54,7 +54,7 @@ enum LaneEvent {
 
 impl PeerStream {
     /// Opens a lane for one replication session of one shard.
-    pub async fn open_lane(
+    pub(crate) async fn open_lane(
         &self,
         peer: Arc<Peer>,
         shard: ShardId,
@@ -131,7 +131,7 @@ async fn dispatch(link: Arc<Link>, mut answers: Streaming<ReplicateResponse>, pe
 }
 
 /// One replication session of one shard.
-pub struct Lane {
+pub(crate) struct Lane {
     id: u64,
     shard: ShardId,
     peer: Arc<Peer>,
@@ -170,7 +170,7 @@ struct Session<S> {
 impl Lane {
     /// Sends all of `input`, a bounded part of it ahead of the answers, and returns the answers in order. Ends with an error
     /// when an answer is owed for longer than `progress_limit`.
-    pub fn run<S>(
+    pub(crate) fn run<S>(
         self,
         input: S,
         progress_limit: Duration,

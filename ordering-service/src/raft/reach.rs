@@ -9,10 +9,8 @@ use std::{
 use concordat_proto::raft::v1::{LedShard, PingRequest, PingResponse, RoundTrip};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use service_kit::clock::ticker;
+use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -72,8 +70,7 @@ impl Reach {
         nodes: impl Fn() -> BTreeMap<NodeId, NodeInfo> + Send + 'static,
         stop: CancellationToken,
     ) {
-        let mut ticks = interval(timing.ping);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = ticker(timing.ping);
         let mut under_way = BTreeSet::new();
         let mut known_reachable = BTreeSet::new();
         let mut pings = JoinSet::new();
@@ -190,7 +187,7 @@ impl Reach {
     }
 
     /// Round trips from this node to those that answered a ping within `limit`, for the answer to a ping.
-    pub fn own_round_trips(&self, limit: Duration) -> Vec<RoundTrip> {
+    pub(crate) fn own_round_trips(&self, limit: Duration) -> Vec<RoundTrip> {
         let reachable = self.reachable(limit);
         let standing = self.standing.lock();
         let measured =
@@ -212,7 +209,7 @@ impl Reach {
     }
 
     /// How long ago each node was last known to be there.
-    pub fn last_contacts(&self) -> BTreeMap<NodeId, Duration> {
+    pub(crate) fn last_contacts(&self) -> BTreeMap<NodeId, Duration> {
         let now = Instant::now();
         let answered = self.answered.lock();
         answered.iter().map(|(node, at)| (*node, now.saturating_duration_since(*at))).collect()
@@ -226,24 +223,24 @@ impl Reach {
     }
 
     /// The nodes that answered a ping which was sent after `asked`.
-    pub fn answered_since(&self, asked: Instant) -> BTreeSet<NodeId> {
+    pub(crate) fn answered_since(&self, asked: Instant) -> BTreeSet<NodeId> {
         self.answered.lock().iter().filter(|(_, sent)| **sent > asked).map(|(id, _)| *id).collect()
     }
 }
 
 /// Whether `nodes` hold a majority of every configuration of `membership`.
-pub fn is_quorum(membership: &Membership, nodes: &BTreeSet<NodeId>) -> bool {
+pub(crate) fn is_quorum(membership: &Membership, nodes: &BTreeSet<NodeId>) -> bool {
     let configs = membership.get_joint_config();
     !configs.is_empty() && configs.iter().all(|c| c.intersection(nodes).count() * 2 > c.len())
 }
 
 /// The round trips of the last pings of one peer.
 #[derive(Debug, Default)]
-pub struct Samples(VecDeque<Duration>);
+pub(crate) struct Samples(VecDeque<Duration>);
 
 impl Samples {
     /// One more; the oldest goes when there are [`ROUND_TRIP_SAMPLES`].
-    pub fn take(&mut self, round_trip: Duration) {
+    pub(crate) fn take(&mut self, round_trip: Duration) {
         if self.0.len() >= ROUND_TRIP_SAMPLES {
             self.0.pop_front();
         }
@@ -252,7 +249,7 @@ impl Samples {
 
     /// The fastest: what is above it was spent in queues and on busy processors. A route that became slower is believed when all
     /// faster pings have gone.
-    pub fn fastest(&self) -> Option<Duration> {
+    pub(crate) fn fastest(&self) -> Option<Duration> {
         self.0.iter().min().copied()
     }
 }

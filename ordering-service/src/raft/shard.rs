@@ -28,10 +28,10 @@ use crate::{
 };
 
 /// openraft with this service's types.
-pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// A change of who belongs to a shard.
-pub type MemberChange = openraft::ChangeMembers<NodeId, NodeInfo>;
+pub(crate) type MemberChange = openraft::ChangeMembers<NodeId, NodeInfo>;
 
 /// The shard's Raft ended; the process is about to end, or its storage failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -126,7 +126,7 @@ impl Shard {
     }
 
     /// Adds the shard's nodes to `all`.
-    pub fn collect_nodes(&self, all: &mut BTreeMap<NodeId, NodeInfo>) {
+    pub(crate) fn collect_nodes(&self, all: &mut BTreeMap<NodeId, NodeInfo>) {
         for (id, info) in self.server.borrow_watched().membership_config.nodes() {
             all.entry(*id).or_insert_with(|| info.clone());
         }
@@ -137,7 +137,7 @@ impl Shard {
     }
 
     /// Whether the state machine has caught up with what it held before the node started, so that reads do not go back in time.
-    pub fn has_recovered(&self) -> bool {
+    pub(crate) fn has_recovered(&self) -> bool {
         let data = self.data.borrow_watched();
         let applied = data.last_applied.map(|id| id.index);
         let committed = data.cluster_committed.map(|id| id.index);
@@ -172,7 +172,7 @@ impl Shard {
     }
 
     /// Whether it has members.
-    pub async fn is_formed(&self) -> Result<bool, Stopped> {
+    pub(crate) async fn is_formed(&self) -> Result<bool, Stopped> {
         self.raft.is_initialized().await.map_err(|why| self.stopped(why))
     }
 
@@ -199,7 +199,7 @@ impl Shard {
     }
 
     /// Another leader makes room for this node. Says why it does not take over, if so.
-    pub async fn take_over(
+    pub(crate) async fn take_over(
         self: &Arc<Self>,
         leaving: TransferLeaderRequest<TypeConfig>,
     ) -> Result<Option<String>, Stopped> {
@@ -212,7 +212,7 @@ impl Shard {
     }
 
     /// Up to where the log has to be applied for a read to see everything that was accepted before, if this node leads.
-    pub async fn read_index(&self) -> Result<ReadIndex, Stopped> {
+    pub(crate) async fn read_index(&self) -> Result<ReadIndex, Stopped> {
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok((read, _)) => Ok(ReadIndex::ReadLogId(wire::log_id_out(read.log_id()))),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
@@ -254,7 +254,7 @@ impl Shard {
     }
 
     /// Takes in what a leader sends, and answers in order.
-    pub fn stream_append(
+    pub(crate) fn stream_append(
         &self,
         requests: impl Stream<Item = wire::AppendRequest> + Send + 'static,
     ) -> impl Stream<Item = Result<wire::AppendResult, Stopped>> {
@@ -283,4 +283,4 @@ impl Shard {
 }
 
 /// Shards are shared by everything that serves them.
-pub type SharedShard = Arc<Shard>;
+pub(crate) type SharedShard = Arc<Shard>;

@@ -3,11 +3,9 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
-    time::Duration,
 };
 
 use service_kit::rng::Randomness;
-use tokio::time::{Instant, sleep};
 
 use super::{
     identity::Cluster,
@@ -17,7 +15,6 @@ use super::{
     timing::{Timing, raft_config},
 };
 use crate::{
-    limits::QUORUM_SAMPLE_INTERVAL,
     storage::{Storage, StorageError},
     types::{NodeId, NodeInfo, ShardId},
 };
@@ -104,20 +101,8 @@ impl Shards {
     }
 
     /// At least one shard has a log.
-    pub fn is_formed(&self) -> bool {
+    pub(crate) fn is_formed(&self) -> bool {
         self.iter().any(|shard| shard.metrics().last_log_index.is_some())
-    }
-
-    /// Waits until no shard would show readers less than it did before the node was restarted. False if `limit` passes first.
-    pub async fn recovered(&self, limit: Duration) -> bool {
-        let deadline = Instant::now() + limit;
-        while !self.iter().all(|shard| shard.has_recovered()) {
-            if Instant::now() >= deadline {
-                return false;
-            }
-            sleep(QUORUM_SAMPLE_INTERVAL).await;
-        }
-        true
     }
 
     /// Stops every shard. What was acknowledged is on disk already.

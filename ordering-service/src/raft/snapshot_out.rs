@@ -21,7 +21,12 @@ use crate::{
 };
 
 /// Sends a whole snapshot and waits until it is installed. Returns the receiver's vote.
-pub async fn send(peer: &Peer, shard: ShardId, vote: &Vote, snapshot: Snapshot) -> Result<Vote, PeerError> {
+pub(crate) async fn send(
+    peer: &Peer,
+    shard: ShardId,
+    vote: &Vote,
+    snapshot: Snapshot,
+) -> Result<Vote, PeerError> {
     let (out, requests) = mpsc::channel(limits::SNAPSHOT_QUEUE);
     let head = SnapshotHead { hello: peer.hello(), shard, vote: Some(wire::vote_out(vote)) };
     let mut client = peer.snapshots();

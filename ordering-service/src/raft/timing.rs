@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use openraft::{SnapshotPolicy, StepDownPolicy};
-pub use service_kit::timing::{Profile, Timing};
+pub use service_kit::timing::Profile;
+pub(crate) use service_kit::timing::Timing;
 
 use crate::limits;
 
 /// openraft's configuration of one shard.
-pub fn raft_config(timing: &Timing, snapshot_every: u64) -> Result<openraft::Config, openraft::ConfigError> {
+pub(crate) fn raft_config(
+    timing: &Timing,
+    snapshot_every: u64,
+) -> Result<openraft::Config, openraft::ConfigError> {
     let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     openraft::Config {
         cluster_name: "concordat".into(),

@@ -16,24 +16,24 @@ use crate::{
 pub struct Malformed(pub &'static str);
 
 /// What a leader asks a follower to append.
-pub type AppendRequest = rpc::AppendEntriesRequest<TypeConfig>;
+pub(crate) type AppendRequest = rpc::AppendEntriesRequest<TypeConfig>;
 /// What became of one append request of a stream.
-pub type AppendResult = rpc::StreamAppendResult<TypeConfig>;
+pub(crate) type AppendResult = rpc::StreamAppendResult<TypeConfig>;
 
-pub fn log_id_out(id: &LogId) -> pb::LogId {
+pub(crate) fn log_id_out(id: &LogId) -> pb::LogId {
     pb::LogId { term: id.leader_id.term, leader_node_id: id.leader_id.node_id, index: id.index }
 }
 
-pub fn log_id_in(id: &pb::LogId) -> LogId {
+pub(crate) fn log_id_in(id: &pb::LogId) -> LogId {
     let leader_id = openraft::impls::leader_id_adv::LeaderId { term: id.term, node_id: id.leader_node_id };
     LogId { leader_id, index: id.index }
 }
 
-pub fn vote_out(vote: &Vote) -> pb::Vote {
+pub(crate) fn vote_out(vote: &Vote) -> pb::Vote {
     pb::Vote { term: vote.leader_id.term, node_id: vote.leader_id.node_id, committed: vote.committed }
 }
 
-pub fn vote_in(vote: Option<&pb::Vote>) -> Result<Vote, Malformed> {
+pub(crate) fn vote_in(vote: Option<&pb::Vote>) -> Result<Vote, Malformed> {
     let vote = vote.ok_or(Malformed("the vote is missing"))?;
     Ok(if vote.committed {
         Vote::new_committed(vote.term, vote.node_id)
@@ -42,7 +42,7 @@ pub fn vote_in(vote: Option<&pb::Vote>) -> Result<Vote, Malformed> {
     })
 }
 
-pub fn vote_request_in(request: &pb::VoteRequest) -> Result<rpc::VoteRequest<TypeConfig>, Malformed> {
+pub(crate) fn vote_request_in(request: &pb::VoteRequest) -> Result<rpc::VoteRequest<TypeConfig>, Malformed> {
     Ok(rpc::VoteRequest {
         vote: vote_in(request.vote.as_ref())?,
         last_log_id: request.last_log_id.as_ref().map(log_id_in),
@@ -50,7 +50,7 @@ pub fn vote_request_in(request: &pb::VoteRequest) -> Result<rpc::VoteRequest<Typ
     })
 }
 
-pub fn transfer_in(
+pub(crate) fn transfer_in(
     request: &pb::TransferLeaderRequest,
 ) -> Result<rpc::TransferLeaderRequest<TypeConfig>, Malformed> {
     let from = vote_in(request.from_leader.as_ref())?;
@@ -58,7 +58,7 @@ pub fn transfer_in(
     Ok(rpc::TransferLeaderRequest::new(from, request.to_node_id, last))
 }
 
-pub fn membership_out(membership: &Membership) -> pb::Membership {
+pub(crate) fn membership_out(membership: &Membership) -> pb::Membership {
     let configs = membership.get_joint_config().iter();
     pb::Membership {
         configs: configs.map(|c| pb::Voters { node_ids: c.iter().copied().collect() }).collect(),
@@ -66,7 +66,7 @@ pub fn membership_out(membership: &Membership) -> pb::Membership {
     }
 }
 
-pub fn node_out(node_id: NodeId, node: &NodeInfo) -> pb::Node {
+pub(crate) fn node_out(node_id: NodeId, node: &NodeInfo) -> pb::Node {
     pb::Node {
         node_id,
         peer_address: node.peer_address.clone(),
@@ -76,7 +76,7 @@ pub fn node_out(node_id: NodeId, node: &NodeInfo) -> pb::Node {
     }
 }
 
-pub fn membership_in(membership: &pb::Membership) -> Result<Membership, Malformed> {
+pub(crate) fn membership_in(membership: &pb::Membership) -> Result<Membership, Malformed> {
     let configs: Vec<BTreeSet<NodeId>> =
         membership.configs.iter().map(|c| c.node_ids.iter().copied().collect()).collect();
     let mut nodes = BTreeMap::new();
@@ -90,7 +90,7 @@ pub fn membership_in(membership: &pb::Membership) -> Result<Membership, Malforme
         .map_err(|_| Malformed("a membership without voters, or with a voter that is no node"))
 }
 
-pub fn node_in(node: &pb::Node) -> Result<NodeInfo, Malformed> {
+pub(crate) fn node_in(node: &pb::Node) -> Result<NodeInfo, Malformed> {
     Ok(NodeInfo {
         peer_address: node.peer_address.clone(),
         address: node.address.clone(),
@@ -100,12 +100,12 @@ pub fn node_in(node: &pb::Node) -> Result<NodeInfo, Malformed> {
 }
 
 /// From the wire: exactly 16 bytes.
-pub fn disk_id_in(bytes: &[u8]) -> Result<[u8; 16], Malformed> {
+pub(crate) fn disk_id_in(bytes: &[u8]) -> Result<[u8; 16], Malformed> {
     bytes.try_into().map_err(|_| Malformed("a disk id that is not 16 bytes long"))
 }
 
 /// To the wire. The command's bytes are shared, not copied.
-pub fn append_out(request: AppendRequest) -> pb::AppendRequest {
+pub(crate) fn append_out(request: AppendRequest) -> pb::AppendRequest {
     pb::AppendRequest {
         vote: Some(vote_out(&request.vote)),
         prev_log_id: request.prev_log_id.as_ref().map(log_id_out),
@@ -115,7 +115,7 @@ pub fn append_out(request: AppendRequest) -> pb::AppendRequest {
 }
 
 /// From the wire. The command's bytes stay slices of the frame that they came in.
-pub fn append_in(request: pb::AppendRequest) -> Result<AppendRequest, Malformed> {
+pub(crate) fn append_in(request: pb::AppendRequest) -> Result<AppendRequest, Malformed> {
     Ok(AppendRequest {
         vote: vote_in(request.vote.as_ref())?,
         prev_log_id: request.prev_log_id.as_ref().map(log_id_in),
@@ -149,7 +149,7 @@ fn entry_in(entry: pb::LogEntry) -> Result<LogEntry, Malformed> {
     Ok(LogEntry { log_id, payload })
 }
 
-pub fn result_out(result: AppendResult) -> pb::AppendResult {
+pub(crate) fn result_out(result: AppendResult) -> pb::AppendResult {
     use pb::append_result::Result;
     let result = match result {
         Ok(log_id) => Result::Matched(pb::Matched { log_id: log_id.as_ref().map(log_id_out) }),
@@ -159,7 +159,7 @@ pub fn result_out(result: AppendResult) -> pb::AppendResult {
     pb::AppendResult { result: Some(result) }
 }
 
-pub fn result_in(result: pb::AppendResult) -> Result<AppendResult, Malformed> {
+pub(crate) fn result_in(result: pb::AppendResult) -> Result<AppendResult, Malformed> {
     use pb::append_result::Result;
     Ok(match result.result.ok_or(Malformed("an append result without a result"))? {
         Result::Matched(m) => Ok(m.log_id.as_ref().map(log_id_in)),

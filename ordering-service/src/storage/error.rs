@@ -80,7 +80,7 @@ impl StorageError {
     }
 
     /// The process must end: going on might turn a failed write into a wrong answer.
-    pub fn is_fatal(&self) -> bool {
+    pub(crate) fn is_fatal(&self) -> bool {
         match self {
             StorageError::Stopped(first) => first.is_fatal(),
             StorageError::Corrupt { .. } | StorageError::Io { .. } => true,

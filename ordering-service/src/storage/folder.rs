@@ -16,7 +16,7 @@ const OWN: [&str; 4] = ["db", "log", "synced", MARKER];
 const MARKER: &str = "marker";
 
 /// Whose data is in a directory; nothing if there is none. A directory whose marker is lost or unreadable holds somebody's.
-pub fn occupant(directory: &Path) -> Option<String> {
+pub(crate) fn occupant(directory: &Path) -> Option<String> {
     match Marker::read(directory) {
         Ok(Some(Marker { node_id, cluster: Some(cluster), .. })) => {
             Some(format!("node {node_id} of cluster {}", cluster.cluster_id))

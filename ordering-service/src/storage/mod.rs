@@ -210,14 +210,14 @@ impl Storage {
     }
 
     /// Tells the metrics how much room each shard takes.
-    pub fn record_sizes(&self) {
+    pub(crate) fn record_sizes(&self) {
         for (shard, bytes) in self.shard_bytes() {
             ::metrics::gauge!(metrics::SHARD_BYTES, "shard" => shard.to_string()).set(bytes as f64);
         }
     }
 
     /// About how many bytes each shard takes on the disk: its log and its state.
-    pub fn shard_bytes(&self) -> BTreeMap<ShardId, u64> {
+    pub(crate) fn shard_bytes(&self) -> BTreeMap<ShardId, u64> {
         let mut bytes = self.0.medium.bytes();
         for name in self.0.database.family_names() {
             if let Some(shard) = shards_and_generations(std::slice::from_ref(&name)).into_keys().next() {
@@ -310,7 +310,7 @@ impl Inner {
 }
 
 /// The node that the data in `path` belongs to; None for an empty directory.
-pub fn stored_node_id(path: &Path) -> Result<Option<NodeId>, StorageError> {
+pub(crate) fn stored_node_id(path: &Path) -> Result<Option<NodeId>, StorageError> {
     Ok(Marker::read(path)?.map(|marker| marker.node_id))
 }
 

@@ -69,7 +69,7 @@ impl Fields {
     }
 
     /// 4 bytes.
-    pub fn int32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
+    pub(crate) fn int32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
         self.need(what, 4)?;
         Ok(self.0.get_u32())
     }

@@ -17,7 +17,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 use ordering_service::{
     storage::{
         LogEntry, Storage, StorageError, Vote,
-        log::medium::{Change, LogHead, Medium, Pin, Reclaim},
+        log::medium::{LogHead, LogWrite, Medium, Pin, Reclaim},
         space::FreeSpace,
     },
     types::ShardId,
@@ -44,7 +44,7 @@ impl Medium for Gated {
         self.inner.open_log(shard)
     }
 
-    fn write(&self, changes: &[(ShardId, Change)]) -> Result<(), StorageError> {
+    fn write(&self, changes: &[(ShardId, LogWrite)]) -> Result<(), StorageError> {
         self.inner.write(changes)
     }
 

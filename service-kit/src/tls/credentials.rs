@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::watch, time::interval};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     identity::{PeerIdentity, Role},
     metrics,
 };
-use crate::{clock::SharedClock, limits::CONNECTION_AGE_SECONDS, shutdown::read_again, text};
+use crate::{clock::SharedClock, clock::ticker, limits::CONNECTION_AGE_SECONDS, shutdown::read_again, text};
 
 /// Where credentials are, as PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Credentials {
 
     /// The same, for connections that are to be made anew after `age`.
     #[must_use]
-    pub fn with_connection_age(self, age: Duration) -> Self {
+    pub(crate) fn with_connection_age(self, age: Duration) -> Self {
         Self { connection_age: age, ..self }
     }
 
@@ -103,7 +103,7 @@ impl Credentials {
     ///
     /// # Errors
     /// It stands for somebody else, or for nobody.
-    pub fn require(
+    pub(crate) fn require(
         &self,
         path: &Path,
         expected: &str,
@@ -157,7 +157,7 @@ struct Reloader {
 
 impl Reloader {
     async fn run(mut self, every: Duration) {
-        let mut ticks = interval(every);
+        let mut ticks = ticker(every);
         ticks.tick().await;
         let mut asked = read_again();
         loop {

@@ -28,7 +28,7 @@ pub use metrics::{DESCRIPTIONS, describe};
 pub use network::{ClientProof, TlsNetwork, public_client, public_client_network};
 
 /// Chooses the cryptography of every TLS connection of this process. Called by everything here; more than once does no harm.
-pub fn install_crypto_provider() {
+pub(crate) fn install_crypto_provider() {
     // Fails only if one is installed already, which then serves as well.
     let _ = rustls::crypto::ring::default_provider().install_default();
 }

@@ -47,7 +47,7 @@ pub struct BranchSummary {
 
 /// Where the log has an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Fate {
     Canonical(u64),
     Aside { mark: u64, late: bool },
 }
@@ -67,10 +67,10 @@ pub fn check_branches(calls: &[BranchCall], logs: &WholeLogs) -> Result<BranchSu
         let known = submitted.remove(id).unwrap_or_default();
         for (entry, place) in &found {
             if !known.contains(entry) {
-                let (Place::Canonical(seq) | Place::Aside { mark: seq, .. }) = *place;
+                let (Fate::Canonical(seq) | Fate::Aside { mark: seq, .. }) = *place;
                 report.add(id, Violation::Invented { seq });
             }
-            if let Place::Aside { late, .. } = place {
+            if let Fate::Aside { late, .. } = place {
                 summary.aside += 1;
                 summary.late += usize::from(*late);
             }
@@ -94,7 +94,7 @@ pub fn check_branches(calls: &[BranchCall], logs: &WholeLogs) -> Result<BranchSu
             Told::Accepted { .. } => summary.accepted += 1,
             Told::Provisional if provisional.insert((&call.group, call.id)) => {
                 summary.provisional += 1;
-                summary.adopted += usize::from(matches!(place, Some(Place::Canonical(_))));
+                summary.adopted += usize::from(matches!(place, Some(Fate::Canonical(_))));
             }
             Told::Superseded => summary.superseded += 1,
             Told::Unknown => summary.unknown += 1,
@@ -118,15 +118,15 @@ pub fn unrecorded(calls: &[BranchCall], logs: &WholeLogs) -> usize {
     missing.filter(|call| !places.get(&call.group).is_some_and(|found| found.contains_key(&call.id))).count()
 }
 
-fn contradiction(call: &BranchCall, place: Option<Place>) -> Option<Violation> {
+fn contradiction(call: &BranchCall, place: Option<Fate>) -> Option<Violation> {
     match (&call.told, place) {
-        (Told::Accepted { seq }, Some(Place::Canonical(found))) if *seq == found => None,
-        (Told::Accepted { seq }, Some(Place::Canonical(_))) => {
+        (Told::Accepted { seq }, Some(Fate::Canonical(found))) if *seq == found => None,
+        (Told::Accepted { seq }, Some(Fate::Canonical(_))) => {
             Some(Violation::AcceptedOther { seq: *seq, what: "number" })
         }
         (Told::Accepted { seq }, _) => Some(Violation::AcceptedLost { seq: *seq, last: 0 }),
         (Told::Provisional, None) => Some(Violation::ProvisionalLost { entry: call.id }),
-        (Told::Superseded | Told::OnSide, Some(Place::Canonical(seq))) => {
+        (Told::Superseded | Told::OnSide, Some(Fate::Canonical(seq))) => {
             Some(Violation::SupersededInLog { seq })
         }
         (Told::OnSide, None) => Some(Violation::ProvisionalLost { entry: call.id }),
@@ -163,11 +163,10 @@ fn one_log<'a>(
     log
 }
 
-fn places_of(id: &GroupId, log: &[LogEntry], report: &mut Report) -> HashMap<EntryId, Place> {
-    let mut places: HashMap<EntryId, Place> = HashMap::new();
-    let mut note = |entry, place: Place, seq| {
-        if let Some(Place::Canonical(first) | Place::Aside { mark: first, .. }) = places.insert(entry, place)
-        {
+fn places_of(id: &GroupId, log: &[LogEntry], report: &mut Report) -> HashMap<EntryId, Fate> {
+    let mut places: HashMap<EntryId, Fate> = HashMap::new();
+    let mut note = |entry, place: Fate, seq| {
+        if let Some(Fate::Canonical(first) | Fate::Aside { mark: first, .. }) = places.insert(entry, place) {
             report.add(id, Violation::Duplicate { first, second: seq });
         }
     };
@@ -177,11 +176,11 @@ fn places_of(id: &GroupId, log: &[LogEntry], report: &mut Report) -> HashMap<Ent
                 // A commit is named by the state it leads to.
                 let is_commit = content.kind() == EntryKind::Commit;
                 let entry = if is_commit { EntryId::from(*state_id) } else { entry_id(state_id, content) };
-                note(entry, Place::Canonical(*seq), *seq);
+                note(entry, Fate::Canonical(*seq), *seq);
             }
             Item::Mark(mark @ (Mark::Side { ids, .. } | Mark::Late { ids })) => {
                 let late = matches!(mark, Mark::Late { .. });
-                ids.iter().for_each(|entry| note(*entry, Place::Aside { mark: *seq, late }, *seq));
+                ids.iter().for_each(|entry| note(*entry, Fate::Aside { mark: *seq, late }, *seq));
             }
             Item::Mark(Mark::Stable { .. }) => {}
         }

@@ -130,7 +130,7 @@ impl Node {
     }
 
     /// Its addresses, as the administrative API takes them.
-    pub fn wire_address(&self) -> NodeAddress {
+    pub(crate) fn wire_address(&self) -> NodeAddress {
         NodeAddress {
             node_id: self.id,
             peer_address: self.peer_address.clone(),

@@ -86,12 +86,6 @@ impl OrderingClient {
         attempt
     }
 
-    /// One attempt at one node, whoever leads.
-    pub async fn attempt_at(&self, address: &str, shard: u32, command: Bytes) -> Attempt {
-        let link = self.0.state.lock().link(address);
-        link.attempt(shard, command).await
-    }
-
     /// Submits until there is a definite answer: the same bytes again after every lost or indefinite one.
     pub async fn submit(
         &self,
@@ -166,7 +160,7 @@ pub fn group_command(submission: Submission) -> Command {
 }
 
 /// Whether the answer settles what became of the command.
-pub fn is_definite(outcome: &Outcome) -> bool {
+pub(crate) fn is_definite(outcome: &Outcome) -> bool {
     !matches!(outcome, Outcome::NotLeader(_) | Outcome::Unknown(_) | Outcome::Overloaded(_))
 }
 

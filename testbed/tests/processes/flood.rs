@@ -17,6 +17,7 @@ use concordat_proto::{
 };
 use service_kit::{
     channel::Channel,
+    clock::ticker,
     status::{StatusFacts, decode, reason},
 };
 use testbed::{
@@ -26,11 +27,7 @@ use testbed::{
     raw::name_client,
     wait::until,
 };
-use tokio::{
-    sync::mpsc,
-    task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request};
 
@@ -87,8 +84,7 @@ async fn flood(channel: Channel, number: u64, flood: Arc<Flood>) {
     let stream = named(&format!("flooder-{number}"), ReceiverStream::new(outgoing));
     let counted = Arc::clone(&flood);
     let send = async move {
-        let mut ticks = interval(FLOOD_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = ticker(FLOOD_EVERY);
         let mut id = 0;
         loop {
             ticks.tick().await;
@@ -132,8 +128,7 @@ async fn flood(channel: Channel, number: u64, flood: Arc<Flood>) {
 /// How long each of a number of entries took, from sending it to its answer.
 async fn talk(channel: &Channel, count: &mut u64) -> Vec<Duration> {
     let mut client = GatewayClient::new(channel.clone());
-    let mut ticks = interval(TALK_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(TALK_EVERY);
     let mut took = Vec::new();
     for _ in 0..TURN_ENTRIES {
         ticks.tick().await;

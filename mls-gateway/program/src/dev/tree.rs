@@ -27,7 +27,7 @@ struct Commit {
     parent: Option<String>,
     epoch: u64,
     by: String,
-    place: Place,
+    place: Fate,
     said: Vec<Said>,
     /// Branches that come together in it.
     merges: Vec<String>,
@@ -37,7 +37,7 @@ struct Commit {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Place {
+enum Fate {
     /// In the log, for good.
     Canonical,
     /// Accepted without a quorum: it is decided later.
@@ -61,13 +61,13 @@ impl Tree {
             EventKind::EpochChanged { seq, epoch, state_id, by, .. } => {
                 let id = name(state_id);
                 match self.commits.iter_mut().find(|commit| commit.id == id) {
-                    Some(known) => (known.place, known.seq) = (Place::Canonical, Some(*seq)),
+                    Some(known) => (known.place, known.seq) = (Fate::Canonical, Some(*seq)),
                     None => {
                         let before =
                             self.commits.iter().filter(|commit| commit.seq.is_some_and(|s| s < *seq));
                         let parent = before.max_by_key(|commit| commit.seq).map(|commit| commit.id.clone());
                         let merges = std::mem::take(&mut self.lost);
-                        self.add(&id, parent, *epoch, by, Place::Canonical, merges, Some(*seq));
+                        self.add(&id, parent, *epoch, by, Fate::Canonical, merges, Some(*seq));
                     }
                 }
                 self.heads.insert(site, id);
@@ -76,7 +76,7 @@ impl Tree {
                 let id = name(state_id);
                 if self.commits.iter().all(|commit| commit.id != id) {
                     let parent = self.heads.get(site).cloned();
-                    self.add(&id, parent, *epoch, by, Place::Branch, Vec::new(), None);
+                    self.add(&id, parent, *epoch, by, Fate::Branch, Vec::new(), None);
                 }
                 self.heads.insert(site, id);
             }
@@ -110,7 +110,7 @@ impl Tree {
         parent: Option<String>,
         epoch: u64,
         by: &[u8],
-        place: Place,
+        place: Fate,
         merges: Vec<String>,
         seq: Option<u64>,
     ) {
@@ -133,10 +133,9 @@ impl Tree {
     fn put_aside(&mut self, tip: &str) {
         let mut next = Some(tip.to_owned());
         while let Some(id) = next.take() {
-            let lost =
-                self.commits.iter_mut().find(|commit| commit.id == id && commit.place == Place::Branch);
+            let lost = self.commits.iter_mut().find(|commit| commit.id == id && commit.place == Fate::Branch);
             if let Some(commit) = lost {
-                commit.place = Place::Aside;
+                commit.place = Fate::Aside;
                 next = commit.parent.clone();
             }
         }
@@ -213,10 +212,10 @@ mod tests {
         assert_eq!(
             shown[1..],
             [
-                line("02", "01", Place::Canonical),
-                line("0b", "01", Place::Aside),
-                line("0c", "0b", Place::Aside),
-                line("03", "02", Place::Canonical),
+                line("02", "01", Fate::Canonical),
+                line("0b", "01", Fate::Aside),
+                line("0c", "0b", Fate::Aside),
+                line("03", "02", Fate::Canonical),
             ]
         );
         assert_eq!(tree.commits[4].merges, [name(&state(12))]);
@@ -229,7 +228,7 @@ mod tests {
         tree.tell(SOUTH, &decided(1, 1));
         tree.tell(SOUTH, &provisional(2, 11));
         tree.tell(NORTH, &decided(2, 11));
-        assert_eq!((tree.commits.len(), tree.commits[1].place), (2, Place::Canonical));
+        assert_eq!((tree.commits.len(), tree.commits[1].place), (2, Fate::Canonical));
     }
 
     #[test]

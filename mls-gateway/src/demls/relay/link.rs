@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Listens to the peers at these addresses (`host:port`), for good.
-pub fn listen_to_peers(
+pub(crate) fn listen_to_peers(
     relay: &Arc<Relay>,
     registry: &Arc<Registry>,
     peers: &[String],

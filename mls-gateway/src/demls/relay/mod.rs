@@ -32,11 +32,11 @@ use tonic::{
     metadata::{AsciiMetadataValue, MetadataMap, MetadataValue},
 };
 
-pub use link::listen_to_peers;
+pub(crate) use link::listen_to_peers;
 pub use reach::Reach;
 pub(crate) use repair::{named, with_bodies};
 pub(crate) use server::take_in;
-pub use server::{RelayApi, serve};
+pub(crate) use server::{RelayApi, serve};
 
 use crate::{
     cluster::{Final, is_final},
@@ -77,7 +77,7 @@ impl Relay {
     }
 
     /// The shards whose quorum this gateway reaches by itself.
-    pub fn set_quorum(&self, shards: BTreeSet<u32>) {
+    pub(crate) fn set_quorum(&self, shards: BTreeSet<u32>) {
         if self.state.lock().reach.set_quorum(shards) {
             self.changed.send_replace(());
         }
@@ -89,7 +89,7 @@ impl Relay {
     }
 
     /// The shards whose quorum other gateways reach.
-    pub fn quorums_of_others(&self) -> BTreeSet<u32> {
+    pub(crate) fn quorums_of_others(&self) -> BTreeSet<u32> {
         self.state.lock().reach.quorums_of_others()
     }
 
@@ -115,7 +115,7 @@ impl Relay {
     }
 
     /// Has a neighbour write entries to its disk. Completes with the first that has; the others go on.
-    pub async fn second_copy(&self, group: &GroupId, entries: Vec<log::BranchEntry>) -> bool {
+    pub(crate) async fn second_copy(&self, group: &GroupId, entries: Vec<log::BranchEntry>) -> bool {
         let neighbours: Vec<Neighbour> = self.state.lock().neighbours.values().cloned().collect();
         let (done, mut stored) = mpsc::channel(neighbours.len().max(1));
         for mut client in neighbours {

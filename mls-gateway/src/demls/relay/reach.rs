@@ -34,7 +34,7 @@ impl Reach {
     }
 
     /// The shards whose quorum this gateway reaches by itself. Returns whether that is new.
-    pub fn set_quorum(&mut self, shards: BTreeSet<u32>) -> bool {
+    pub(crate) fn set_quorum(&mut self, shards: BTreeSet<u32>) -> bool {
         let changed = self.own_quorum != shards;
         self.own_quorum = shards;
         changed
@@ -75,7 +75,7 @@ impl Reach {
     }
 
     /// What to announce to a neighbour: not what was learnt from it, which would come back as news of its own.
-    pub fn announcement(&self, to: &GatewayId) -> pb::Reach {
+    pub(crate) fn announcement(&self, to: &GatewayId) -> pb::Reach {
         let reached = |id: &GatewayId, hops, quorum: &BTreeSet<u32>| pb::Reached {
             gateway_id: id.0.to_vec().into(),
             address: String::new(),
@@ -90,14 +90,14 @@ impl Reach {
     }
 
     /// The neighbour through which the quorum of a shard is reached in the fewest links.
-    pub fn to_quorum(&self, shard: u32) -> Option<GatewayId> {
+    pub(crate) fn to_quorum(&self, shard: u32) -> Option<GatewayId> {
         let routes = self.routes();
         let with_quorum = routes.values().filter(|route| route.quorum.contains(&shard));
         with_quorum.min_by_key(|route| route.hops).map(|route| route.next)
     }
 
     /// The shards whose quorum others reach.
-    pub fn quorums_of_others(&self) -> BTreeSet<u32> {
+    pub(crate) fn quorums_of_others(&self) -> BTreeSet<u32> {
         self.routes().into_values().flat_map(|route| route.quorum).collect()
     }
 

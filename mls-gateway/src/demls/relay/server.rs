@@ -20,13 +20,14 @@ use group_log::{
 };
 use prost::Message;
 use service_kit::{
+    clock::ticker,
     net::Incoming,
     shutdown::Drain,
     tls::{Gatekeeper, RoleKind},
 };
 use tokio::{
     sync::mpsc,
-    time::{Instant, interval, sleep, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
@@ -47,7 +48,7 @@ use crate::{
 const LINK_MESSAGES_MAX: usize = 64;
 
 #[derive(Clone)]
-pub struct RelayApi {
+pub(crate) struct RelayApi {
     relay: Arc<Relay>,
     registry: Arc<Registry>,
     /// host:port that others reach this gateway at.
@@ -58,13 +59,13 @@ pub struct RelayApi {
 
 impl RelayApi {
     /// What `relay` and `registry` know, at a gateway that others reach at `address` (host:port).
-    pub fn new(relay: Arc<Relay>, registry: Arc<Registry>, address: String) -> Self {
+    pub(crate) fn new(relay: Arc<Relay>, registry: Arc<Registry>, address: String) -> Self {
         Self { relay, registry, address, link_age: Duration::MAX }
     }
 }
 
 /// Serves other gateways, which `gatekeeper` tells from others, until the process stops: the relay, and the streams of DiMLS groups.
-pub async fn serve(
+pub(crate) async fn serve(
     incoming: Incoming,
     api: RelayApi,
     mesh: Option<Exchange>,
@@ -286,7 +287,7 @@ async fn tell(api: RelayApi, listener: GatewayId, messages: mpsc::Sender<Result<
         return;
     }
     let (mut reach, mut groups) = (api.relay.changes(), api.registry.digests_changed());
-    let mut heartbeat = interval(RELAY_HEARTBEAT);
+    let mut heartbeat = ticker(RELAY_HEARTBEAT);
     let mut told: BTreeMap<GroupId, Digest> = BTreeMap::new();
     groups.mark_changed();
     loop {

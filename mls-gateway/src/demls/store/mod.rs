@@ -17,7 +17,8 @@ use rocksdb::{DB, DBRecoveryMode, Direction, IteratorMode, Options, WriteBatch};
 use service_kit::rng::Randomness;
 
 use synced::SyncedMark;
-pub use view::{GroupRows, StoredEntry};
+pub use view::GroupRows;
+pub(crate) use view::StoredEntry;
 
 /// The format of what is stored. Another one is refused. 2: registrations have numbers.
 const FORMAT: u32 = 2;

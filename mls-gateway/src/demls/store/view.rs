@@ -49,12 +49,12 @@ impl GroupRows {
     }
 
     /// Notes a promise. It binds once it is synced.
-    pub fn set_promise(&self, promise: &Promise) -> Result<(), StoreError> {
+    pub(crate) fn set_promise(&self, promise: &Promise) -> Result<(), StoreError> {
         Ok(self.store.db.put(prefix(GROUP, &self.group), promise.encode())?)
     }
 
     /// Forgets the group, at once and with everything. Where the disk fails before the next sync, it may be there again.
-    pub fn delete_all(&self) -> Result<(), StoreError> {
+    pub(crate) fn delete_all(&self) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         for kind in OF_A_GROUP {
             let prefix = self.prefix(kind);
@@ -162,7 +162,7 @@ impl GroupRows {
     }
 
     /// Deletes the payload of the entries from `from` up to `before`. What the rules read of them stays.
-    pub fn prune_log(&self, from: u64, before: u64) -> Result<(), StoreError> {
+    pub(crate) fn prune_log(&self, from: u64, before: u64) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         batch.delete_range(self.numbered(ENTRY, from), self.numbered(ENTRY, before));
         self.store.write(batch)
@@ -206,7 +206,7 @@ impl GroupRows {
     }
 
     /// A branch entry that the log calls dead.
-    pub fn dead_body(&self, id: &EntryId) -> Result<Option<pb::BranchEntry>, StoreError> {
+    pub(crate) fn dead_body(&self, id: &EntryId) -> Result<Option<pb::BranchEntry>, StoreError> {
         let Some(Recorded::Dead(dead)) = self.recorded(id)? else { return Ok(None) };
         let mark = self.entry(dead.seq)?;
         let is_wanted =
@@ -215,7 +215,7 @@ impl GroupRows {
     }
 
     /// Keeps an entry of a branch, and for a commit the leaves after it.
-    pub fn put_branch(&self, entry: &BranchEntry, leaves: Option<&Leaves>) -> Result<(), StoreError> {
+    pub(crate) fn put_branch(&self, entry: &BranchEntry, leaves: Option<&Leaves>) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         let id = entry.id();
         let row = pb::BranchEntry::from(entry.clone()).encode_to_vec();
@@ -226,7 +226,7 @@ impl GroupRows {
         self.store.write(batch)
     }
 
-    pub fn drop_branch(&self, ids: &[EntryId]) -> Result<(), StoreError> {
+    pub(crate) fn drop_branch(&self, ids: &[EntryId]) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         for id in ids {
             batch.delete(self.named(BRANCH, &id.0));

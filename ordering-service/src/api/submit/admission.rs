@@ -43,7 +43,7 @@ use crate::{
     vouch::Vouched,
 };
 
-pub struct Admission {
+pub(crate) struct Admission {
     node: Arc<Node>,
     load: Arc<NodeLoad>,
     commits: Arc<CommitQueue>,

@@ -8,11 +8,12 @@ use std::{pin::pin, sync::Arc};
 
 use concordat_proto::ordering::v1::SubmitRequest;
 use futures::future::{Either, select};
-use tokio::time::{Instant, interval};
+use service_kit::clock::ticker;
+use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use self::outbox::Outbox;
-pub use self::{admission::Admission, outbox::Answers};
+pub(crate) use self::{admission::Admission, outbox::Answers};
 use crate::{
     error::{ApiError, malformed},
     limits,
@@ -21,7 +22,7 @@ use crate::{
 };
 
 /// The metadata key by which a gateway asks for submissions to be passed on to leaders that it does not reach.
-pub const PASS_ON_KEY: &str = "concordat-pass-on";
+pub(crate) const PASS_ON_KEY: &str = "concordat-pass-on";
 
 pub(crate) struct Caller {
     /// The clients that it speaks for.
@@ -108,7 +109,7 @@ fn site_of(admission: &Admission, first: &SubmitRequest) -> Result<SiteTally, St
 
 /// Answers what takes too long, until nothing is left to answer.
 async fn expire(admission: &Admission, outbox: &Outbox) {
-    let mut ticks = interval(limits::EXPIRY_INTERVAL);
+    let mut ticks = ticker(limits::EXPIRY_INTERVAL);
     while !outbox.is_finished() {
         ticks.tick().await;
         if let Some(before) = Instant::now().checked_sub(admission.node().timing.submission) {

@@ -253,7 +253,7 @@ impl Drop for Outbox {
 }
 
 /// The answers of a stream, in batches.
-pub struct Answers(pub(crate) Arc<Outbox>);
+pub(crate) struct Answers(pub(crate) Arc<Outbox>);
 
 impl Stream for Answers {
     type Item = Result<SubmitResponse, Status>;

@@ -20,11 +20,8 @@ const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Bytes in front of the command of an entry.
-pub const ENTRY_HEADER_BYTES: usize = 1 + 8 + 8 + 8 + 8;
-
 /// Appends an entry to `out`.
-pub fn encode_entry(entry: &LogEntry, out: &mut Vec<u8>) {
+pub(crate) fn encode_entry(entry: &LogEntry, out: &mut Vec<u8>) {
     if let Some(command) = encode_entry_head(entry, out) {
         out.extend_from_slice(command);
     }
@@ -92,7 +89,7 @@ pub(crate) fn entry_bytes(entry: &LogEntry) -> usize {
 }
 
 /// A vote's binary form.
-pub fn encode_vote(vote: &Vote) -> Vec<u8> {
+pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
     let mut out = Vec::with_capacity(17);
     put_leader(&vote.leader_id, &mut out);
     out.put_byte(vote.committed.into());
@@ -100,7 +97,7 @@ pub fn encode_vote(vote: &Vote) -> Vec<u8> {
 }
 
 /// Reads a vote.
-pub fn decode_vote(bytes: Bytes) -> Result<Vote, DecodeError> {
+pub(crate) fn decode_vote(bytes: Bytes) -> Result<Vote, DecodeError> {
     let mut fields = Fields::new(bytes);
     let vote = Vote { leader_id: take_leader(&mut fields)?, committed: fields.flag("vote committed")? };
     fields.end()?;
@@ -108,14 +105,14 @@ pub fn decode_vote(bytes: Bytes) -> Result<Vote, DecodeError> {
 }
 
 /// A log id's binary form: 24 bytes.
-pub fn encode_log_id(log_id: &LogId) -> Vec<u8> {
+pub(crate) fn encode_log_id(log_id: &LogId) -> Vec<u8> {
     let mut out = Vec::with_capacity(24);
     put_log_id(log_id, &mut out);
     out
 }
 
 /// Reads a log id.
-pub fn decode_log_id(bytes: Bytes) -> Result<LogId, DecodeError> {
+pub(crate) fn decode_log_id(bytes: Bytes) -> Result<LogId, DecodeError> {
     let mut fields = Fields::new(bytes);
     let log_id = take_log_id(&mut fields)?;
     fields.end()?;
@@ -123,7 +120,7 @@ pub fn decode_log_id(bytes: Bytes) -> Result<LogId, DecodeError> {
 }
 
 /// The binary form of the last log id that something covers, and the membership at that point.
-pub fn encode_position(last: Option<&LogId>, membership: &StoredMembership) -> Vec<u8> {
+pub(crate) fn encode_position(last: Option<&LogId>, membership: &StoredMembership) -> Vec<u8> {
     let mut out = Vec::new();
     put_optional_log_id(last, &mut out);
     put_optional_log_id(membership.log_id().as_ref(), &mut out);
@@ -132,7 +129,7 @@ pub fn encode_position(last: Option<&LogId>, membership: &StoredMembership) -> V
 }
 
 /// Reads what [`encode_position`] wrote.
-pub fn decode_position(bytes: Bytes) -> Result<(Option<LogId>, StoredMembership), DecodeError> {
+pub(crate) fn decode_position(bytes: Bytes) -> Result<(Option<LogId>, StoredMembership), DecodeError> {
     let mut fields = Fields::new(bytes);
     let last = take_optional_log_id(&mut fields)?;
     let membership_at = take_optional_log_id(&mut fields)?;

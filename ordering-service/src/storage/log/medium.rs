@@ -29,7 +29,7 @@ pub struct LogHead {
 
 /// One change of one shard's log. Changes take effect in the order in which they are written.
 #[derive(Clone, Debug)]
-pub enum Change {
+pub enum LogWrite {
     /// Store entries. Their indexes are contiguous, and follow the last one stored (or what was purged).
     Append(Vec<LogEntry>),
     /// Remove the entries in this range of indexes: all from the first on.
@@ -55,7 +55,7 @@ pub trait Medium: Send + Sync + 'static {
 
     /// Applies changes, in order: all of them or, after a crash before the next [`Medium::sync`], perhaps only the first few. They
     /// are readable when this returns, and not yet durable.
-    fn write(&self, changes: &[(ShardId, Change)]) -> Result<(), StorageError>;
+    fn write(&self, changes: &[(ShardId, LogWrite)]) -> Result<(), StorageError>;
 
     /// Makes durable everything written so far.
     fn sync(&self) -> Result<(), StorageError>;

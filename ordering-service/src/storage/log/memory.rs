@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::{
     codec::entry_bytes,
-    medium::{Change, LogHead, Medium, Pin, Pins, Reclaim},
+    medium::{LogHead, LogWrite, Medium, Pin, Pins, Reclaim},
 };
 use crate::{
     storage::{
@@ -31,7 +31,7 @@ pub struct MemoryMedium {
 struct Content {
     visible: BTreeMap<ShardId, Log>,
     durable: BTreeMap<ShardId, Log>,
-    unsynced: Vec<(ShardId, Change)>,
+    unsynced: Vec<(ShardId, LogWrite)>,
 }
 
 #[derive(Clone, Default)]
@@ -59,27 +59,22 @@ impl MemoryMedium {
         }
         content.visible = content.durable.clone();
     }
-
-    /// Changes that a crash could lose now.
-    pub fn unsynced(&self) -> usize {
-        self.content.lock().unsynced.len()
-    }
 }
 
 impl Log {
-    fn change(&mut self, change: &Change) {
+    fn change(&mut self, change: &LogWrite) {
         match change {
-            Change::Append(entries) => {
+            LogWrite::Append(entries) => {
                 self.rows.extend(entries.iter().map(|entry| (entry.log_id.index, entry.clone())));
             }
-            Change::Truncate(range) => self.rows.retain(|index, _| !range.contains(index)),
-            Change::Vote(vote) => self.vote = Some(*vote),
-            Change::Committed(log_id) => self.committed = Some(*log_id),
-            Change::Purged(log_id) => self.purged = Some(*log_id),
-            Change::ForgetAll(upto) => {
+            LogWrite::Truncate(range) => self.rows.retain(|index, _| !range.contains(index)),
+            LogWrite::Vote(vote) => self.vote = Some(*vote),
+            LogWrite::Committed(log_id) => self.committed = Some(*log_id),
+            LogWrite::Purged(log_id) => self.purged = Some(*log_id),
+            LogWrite::ForgetAll(upto) => {
                 self.forgotten.extend(self.rows.range(..=upto).map(|(index, _)| index))
             }
-            Change::Generation(generation) => self.generation = *generation,
+            LogWrite::Generation(generation) => self.generation = *generation,
         }
     }
 
@@ -113,7 +108,7 @@ impl Medium for MemoryMedium {
         })
     }
 
-    fn write(&self, changes: &[(ShardId, Change)]) -> Result<(), StorageError> {
+    fn write(&self, changes: &[(ShardId, LogWrite)]) -> Result<(), StorageError> {
         let content = &mut *self.content.lock();
         for (shard, change) in changes {
             content.visible.entry(*shard).or_default().change(change);
@@ -201,16 +196,18 @@ mod tests {
     #[test]
     fn a_crash_loses_what_was_not_synced_and_nothing_else() {
         let medium = MemoryMedium::new();
-        medium.write(&[(1, Change::Append(vec![entry(1), entry(2)]))]).unwrap();
+        medium.write(&[(1, LogWrite::Append(vec![entry(1), entry(2)]))]).unwrap();
         medium.sync().unwrap();
-        medium.write(&[(1, Change::Append(vec![entry(3)])), (2, Change::Append(vec![entry(1)]))]).unwrap();
+        medium
+            .write(&[(1, LogWrite::Append(vec![entry(3)])), (2, LogWrite::Append(vec![entry(1)]))])
+            .unwrap();
         assert_eq!(medium.read(1, 1..9, usize::MAX).unwrap().len(), 3);
 
         medium.crash(1);
         assert_eq!(medium.read(1, 1..9, usize::MAX).unwrap().len(), 3);
         assert!(medium.read(2, 1..9, usize::MAX).unwrap().is_empty());
 
-        medium.write(&[(1, Change::Truncate(2..4))]).unwrap();
+        medium.write(&[(1, LogWrite::Truncate(2..4))]).unwrap();
         assert_eq!(medium.open_log(1).unwrap().last.unwrap().index, 1);
         medium.crash(0);
         assert_eq!(medium.open_log(1).unwrap().last.unwrap().index, 3);
@@ -219,7 +216,7 @@ mod tests {
     #[test]
     fn what_is_forgotten_goes_once_nothing_pins_it() {
         let medium = MemoryMedium::new();
-        medium.write(&[(1, Change::Append((1..9).map(entry).collect()))]).unwrap();
+        medium.write(&[(1, LogWrite::Append((1..9).map(entry).collect()))]).unwrap();
         medium.sync().unwrap();
         let pin = medium.pin();
         medium.forget(1, &[3, 5]).unwrap();

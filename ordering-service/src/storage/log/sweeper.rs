@@ -13,7 +13,7 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 
 use super::{
-    medium::{Change, Medium, Reclaim},
+    medium::{LogWrite, Medium, Reclaim},
     writer::Queue,
 };
 use crate::{
@@ -49,7 +49,7 @@ pub(crate) struct MarkOnly {
 
 impl Sweep for MarkOnly {
     fn purged(&self, shard: ShardId, upto: LogId) {
-        self.queue.enqueue(shard, Change::Purged(upto));
+        self.queue.enqueue(shard, LogWrite::Purged(upto));
     }
 }
 
@@ -157,11 +157,11 @@ impl Shared {
 
     fn sweep(&self, shard: ShardId, upto: LogId, referrer: &dyn Referrer) -> Result<(), StorageError> {
         referrer.make_durable(upto.index)?;
-        self.queue.durable_blocking(shard, Change::Purged(upto))?;
+        self.queue.durable_blocking(shard, LogWrite::Purged(upto))?;
         if let Some(kept) = referrer.kept_elsewhere().map(|kept| kept.min(upto.index))
             && self.state.lock().removed.get(&shard).is_none_or(|removed| *removed < kept)
         {
-            self.queue.durable_blocking(shard, Change::ForgetAll(kept))?;
+            self.queue.durable_blocking(shard, LogWrite::ForgetAll(kept))?;
             self.state.lock().removed.insert(shard, kept);
         }
         loop {
@@ -183,7 +183,7 @@ impl Shared {
                 Reclaim::Done => break,
                 Reclaim::More => {}
                 // Any write will do, also one that says nothing new.
-                Reclaim::AfterWrite => self.queue.durable_blocking(shard, Change::Purged(upto))?,
+                Reclaim::AfterWrite => self.queue.durable_blocking(shard, LogWrite::Purged(upto))?,
             }
         }
         Ok(())

@@ -21,7 +21,7 @@ use tokio::{
 use super::{
     cache::{Pending, ShardLog},
     codec::entry_bytes,
-    medium::{Change, Medium},
+    medium::{LogWrite, Medium},
 };
 use crate::{
     storage::{
@@ -69,7 +69,7 @@ struct Waiting {
 
 struct Job {
     shard: ShardId,
-    change: Change,
+    change: LogWrite,
     bytes: usize,
     done: Done,
 }
@@ -161,13 +161,13 @@ impl Queue {
         };
         let bytes = entries.iter().map(entry_bytes).sum();
         let done = Done::Append(log.clone(), pending, callback);
-        self.push(Job { shard: log.shard, change: Change::Append(entries), bytes, done });
+        self.push(Job { shard: log.shard, change: LogWrite::Append(entries), bytes, done });
         Ok(())
     }
 
     /// Returns when the vote is durable.
     pub(crate) async fn vote(&self, log: &ShardLog, vote: Vote) -> Result<(), StorageError> {
-        self.durable(log.shard, Change::Vote(vote)).await?;
+        self.durable(log.shard, LogWrite::Vote(vote)).await?;
         log.set_vote(vote);
         Ok(())
     }
@@ -177,7 +177,7 @@ impl Queue {
         let (gone, pending) = log.truncate_after(keep);
         if !gone.is_empty() {
             let done = Done::Append(log.clone(), pending, IOFlushed::noop());
-            self.push(Job { shard: log.shard, change: Change::Truncate(gone), bytes: 0, done });
+            self.push(Job { shard: log.shard, change: LogWrite::Truncate(gone), bytes: 0, done });
         }
     }
 
@@ -188,19 +188,19 @@ impl Queue {
     }
 
     /// Makes one change, some time soon.
-    pub(crate) fn enqueue(&self, shard: ShardId, change: Change) {
+    pub(crate) fn enqueue(&self, shard: ShardId, change: LogWrite) {
         self.push(Job { shard, change, bytes: 0, done: Done::Nobody });
     }
 
     /// Makes one change and returns when it is durable.
-    pub(crate) async fn durable(&self, shard: ShardId, change: Change) -> Result<(), StorageError> {
+    pub(crate) async fn durable(&self, shard: ShardId, change: LogWrite) -> Result<(), StorageError> {
         let (sender, done) = oneshot::channel();
         self.push(Job { shard, change, bytes: 0, done: Done::Caller(sender) });
         done.await.unwrap_or(Err(StorageError::Closed))
     }
 
     /// [`Queue::durable`] for threads.
-    pub(crate) fn durable_blocking(&self, shard: ShardId, change: Change) -> Result<(), StorageError> {
+    pub(crate) fn durable_blocking(&self, shard: ShardId, change: LogWrite) -> Result<(), StorageError> {
         let (sender, done) = oneshot::channel();
         self.push(Job { shard, change, bytes: 0, done: Done::Caller(sender) });
         done.blocking_recv().unwrap_or(Err(StorageError::Closed))
@@ -276,7 +276,7 @@ impl Queue {
         }
     }
 
-    fn store(&self, medium: &dyn Medium, changes: &[(ShardId, Change)]) -> Result<(), StorageError> {
+    fn store(&self, medium: &dyn Medium, changes: &[(ShardId, LogWrite)]) -> Result<(), StorageError> {
         medium.write(changes)?;
         let begin = Instant::now();
         medium.sync()?;
@@ -286,7 +286,12 @@ impl Queue {
     }
 
     /// Waits for work and takes as much as one batch may hold. False when the pipeline is closed and empty.
-    fn take(&self, medium: &dyn Medium, done: &mut Vec<Done>, changes: &mut Vec<(ShardId, Change)>) -> bool {
+    fn take(
+        &self,
+        medium: &dyn Medium,
+        done: &mut Vec<Done>,
+        changes: &mut Vec<(ShardId, LogWrite)>,
+    ) -> bool {
         let mut waiting = self.waiting.lock();
         let mut settled = false;
         while waiting.jobs.is_empty() {
@@ -342,10 +347,10 @@ impl Queue {
     }
 }
 
-fn committed(waiting: &mut Waiting) -> impl Iterator<Item = (ShardId, Change)> + use<> {
+fn committed(waiting: &mut Waiting) -> impl Iterator<Item = (ShardId, LogWrite)> + use<> {
     mem::take(&mut waiting.committed)
         .into_iter()
-        .map(|(shard, committed)| (shard, Change::Committed(committed)))
+        .map(|(shard, committed)| (shard, LogWrite::Committed(committed)))
 }
 
 impl Done {

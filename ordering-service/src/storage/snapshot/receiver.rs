@@ -17,7 +17,7 @@ use crate::storage::{
     limits::SNAPSHOT_WRITE_BYTES,
     log::{
         codec::{decode_entry, decode_position, encode_position},
-        medium::Change,
+        medium::LogWrite,
     },
     metrics,
     state::{
@@ -72,7 +72,7 @@ impl SnapshotReceiver {
     }
 
     /// The same; the state becomes that of `members`, if any are given, instead of the sender's.
-    pub fn finish_as(
+    pub(crate) fn finish_as(
         mut self,
         members: Option<Membership>,
     ) -> Result<(SnapshotMeta, SnapshotHandle), StorageError> {
@@ -166,7 +166,7 @@ impl Staged {
         let state = self.state.clone();
         // After a failure nobody knows whether the log says so: what is not in force is dropped at the next start.
         self.installed = true;
-        state.queue.durable_blocking(state.shard, Change::Generation(self.generation.0))?;
+        state.queue.durable_blocking(state.shard, LogWrite::Generation(self.generation.0))?;
         state.switch(self.generation)?;
         let last_applied = state.last_applied();
         if last_applied < last {

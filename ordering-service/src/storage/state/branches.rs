@@ -241,7 +241,7 @@ pub struct KnownGateway {
 
 impl ShardReader {
     /// Collections that are open, at most `max`.
-    pub fn open_collections(&self, max: usize) -> Result<Vec<OpenCollection>, StorageError> {
+    pub(crate) fn open_collections(&self, max: usize) -> Result<Vec<OpenCollection>, StorageError> {
         self.read(|rows| {
             let mut open = Vec::new();
             let (first, last) = (RowKey::Open { group: &[] }, RowKey::Open { group: &LAST_GROUP });
@@ -314,7 +314,7 @@ impl ShardReader {
     }
 
     /// Groups in which removals are owed, counted up to `max`.
-    pub fn groups_that_owe(&self, max: usize) -> Result<usize, StorageError> {
+    pub(crate) fn groups_that_owe(&self, max: usize) -> Result<usize, StorageError> {
         self.read(|rows| {
             let mut count = 0;
             let (first, last) = (RowKey::Owed { group: &[] }, RowKey::Owed { group: &LAST_GROUP });

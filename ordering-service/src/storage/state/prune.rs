@@ -115,7 +115,7 @@ impl ShardReader {
     }
 
     /// Groups after `after` in the order of keys, each with its head and what was given up of it; at most `max`.
-    pub fn groups_after(
+    pub(crate) fn groups_after(
         &self,
         after: Option<&[u8]>,
         max: usize,

@@ -162,7 +162,7 @@ impl ShardReader {
     }
 
     /// Chain hash of a group's entry, for checking a reader's cursor. Nothing if there is no such entry.
-    pub fn entry_chain(&self, group: &[u8], seq: u64) -> Result<Option<ChainHash>, StorageError> {
+    pub(crate) fn entry_chain(&self, group: &[u8], seq: u64) -> Result<Option<ChainHash>, StorageError> {
         self.read(|rows| {
             let row = get_as(rows, &RowKey::Record { group, seq }, |row| RecordRow::decode(&row))?;
             Ok(row.map(|row| row.record.chain))

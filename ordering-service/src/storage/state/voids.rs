@@ -110,7 +110,7 @@ impl VoidView for GroupView<'_, '_> {
 
 impl ShardReader {
     /// A group's head for the wire, with the newest void that it knows of.
-    pub fn log_head(&self, group: &[u8], head: &Head) -> Result<log::Head, StorageError> {
+    pub(crate) fn log_head(&self, group: &[u8], head: &Head) -> Result<log::Head, StorageError> {
         let reopened = match head.kind {
             GroupKind::Mls => {
                 self.read(|rows| get_as(rows, &RowKey::Reopened { group }, |row| Reopened::decode(&row)))?

@@ -35,13 +35,13 @@ use crate::storage::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct WakeupsRow {
     /// The one that was registered last is the last.
-    places: Vec<Place>,
+    places: Vec<PushTarget>,
     stage: Stage,
 }
 
 /// One place, and when it was registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Place {
+struct PushTarget {
     subscription: PushSubscription,
     at_ms: u64,
 }
@@ -156,7 +156,7 @@ impl WakeupsRow {
             }
         }
         bytes.put_byte(u8::try_from(self.places.len()).unwrap_or(u8::MAX));
-        for Place { subscription, at_ms } in &self.places {
+        for PushTarget { subscription, at_ms } in &self.places {
             bytes.put_string(subscription.endpoint.as_bytes());
             bytes.put_string(&subscription.public_key);
             bytes.put_string(&subscription.auth_secret);
@@ -190,7 +190,7 @@ impl WakeupsRow {
                 public_key: fields.string("public key")?,
                 auth_secret: fields.string("authentication secret")?,
             };
-            places.push(Place { subscription, at_ms: fields.int("time of registration")? });
+            places.push(PushTarget { subscription, at_ms: fields.int("time of registration")? });
         }
         fields.end()?;
         Ok(WakeupsRow { places, stage })
@@ -227,7 +227,7 @@ fn register(batch: &mut Batch<'_>, command: RegisterWakeup, origin: Origin) -> R
         // What woke it last may have gone to a place that is no more.
         row.stage = Stage::Quiet;
     }
-    row.places.push(Place { subscription, at_ms: origin.at_ms });
+    row.places.push(PushTarget { subscription, at_ms: origin.at_ms });
     row.places.drain(..row.places.len().saturating_sub(WAKEUPS_PER_CLIENT));
     store(batch, &client, &before, row)
 }
@@ -404,7 +404,7 @@ impl ShardReader {
     }
 
     /// Clients whom somebody should have woken by `now_ms`, at most `max`, the longest due first. For the directory shard.
-    pub fn overdue_wakeups(&self, now_ms: u64, max: usize) -> Result<Vec<Bytes>, StorageError> {
+    pub(crate) fn overdue_wakeups(&self, now_ms: u64, max: usize) -> Result<Vec<Bytes>, StorageError> {
         self.read(|rows| {
             let start = RowKey::WakeupDue { at_ms: 0, client: &[] }.encode();
             let end = RowKey::WakeupDue { at_ms: now_ms.saturating_add(1), client: &[] }.encode();

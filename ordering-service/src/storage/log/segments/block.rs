@@ -12,7 +12,7 @@ use crate::{
     storage::{
         error::StorageError,
         limits::{RECORD_BYTES, WRITE_IN_PLACE_BYTES},
-        log::{codec::encode_entry_head, medium::Change},
+        log::{codec::encode_entry_head, medium::LogWrite},
         types::LogEntry,
     },
     types::ShardId,
@@ -168,14 +168,14 @@ impl BlockBuilder {
 }
 
 /// The record of a change that is no append.
-pub(super) fn mark_of(change: &Change) -> Option<Record> {
+pub(super) fn mark_of(change: &LogWrite) -> Option<Record> {
     Some(match change {
-        Change::Append(_) => return None,
-        Change::Truncate(range) => Record::Truncate { from: range.start },
-        Change::Vote(vote) => Record::Vote(*vote),
-        Change::Committed(log_id) => Record::Committed(*log_id),
-        Change::Purged(log_id) => Record::Purged(*log_id),
-        Change::ForgetAll(upto) => Record::Forgotten { upto: *upto },
-        Change::Generation(generation) => Record::Generation(*generation),
+        LogWrite::Append(_) => return None,
+        LogWrite::Truncate(range) => Record::Truncate { from: range.start },
+        LogWrite::Vote(vote) => Record::Vote(*vote),
+        LogWrite::Committed(log_id) => Record::Committed(*log_id),
+        LogWrite::Purged(log_id) => Record::Purged(*log_id),
+        LogWrite::ForgetAll(upto) => Record::Forgotten { upto: *upto },
+        LogWrite::Generation(generation) => Record::Generation(*generation),
     })
 }

@@ -40,7 +40,7 @@ use self::{
 };
 use super::{
     codec::{decode_entry, entry_bytes},
-    medium::{Change, LogHead, Medium, Pin, Pins, Reclaim},
+    medium::{LogHead, LogWrite, Medium, Pin, Pins, Reclaim},
 };
 use crate::{
     storage::{
@@ -244,11 +244,11 @@ impl Medium for SegmentMedium {
         })
     }
 
-    fn write(&self, changes: &[(ShardId, Change)]) -> Result<(), StorageError> {
+    fn write(&self, changes: &[(ShardId, LogWrite)]) -> Result<(), StorageError> {
         let writer = &mut *self.writer.lock();
         for (shard, change) in changes {
             let entries = match change {
-                Change::Append(entries) => &entries[..],
+                LogWrite::Append(entries) => &entries[..],
                 change => {
                     if let Some(mark) = mark_of(change) {
                         writer.block.mark(*shard, mark)?;

@@ -9,7 +9,7 @@ fn a_log_that_goes_on_behind_a_snapshot_is_purged_up_to_where_the_state_is() {
     let mut copy = machine.copy_by_snapshot().machine;
     let early =
         LogEntry { log_id: LogId::new(LeaderId { term: 1, node_id: 1 }, 0), payload: EntryPayload::Blank };
-    copy.storage.0.medium.write(&[(1, Change::Append(vec![early]))]).unwrap();
+    copy.storage.0.medium.write(&[(1, LogWrite::Append(vec![early]))]).unwrap();
     copy.apply_one(create("after"));
     let copy = copy.restart();
     let applied = copy.state.last_applied().unwrap();

@@ -37,7 +37,7 @@ use super::{
     shard::ShardState,
 };
 use crate::{
-    storage::{LogEntry, LogId, SnapshotHandle, Storage, StorageOptions, log::medium::Change},
+    storage::{LogEntry, LogId, SnapshotHandle, Storage, StorageOptions, log::medium::LogWrite},
     types::{Proposed, ShardId},
 };
 
@@ -105,7 +105,7 @@ impl Machine {
             })
             .collect();
         // Written and not synced: these tests do not crash.
-        let stored = (self.state.shard, Change::Append(entries.clone()));
+        let stored = (self.state.shard, LogWrite::Append(entries.clone()));
         self.storage.0.medium.write(&[stored]).unwrap();
         let committed: Vec<_> = entries.into_iter().map(|entry| Committed { entry, wanted: true }).collect();
         let outcomes = apply(&self.state, &committed).unwrap();

@@ -24,9 +24,9 @@ fn rests() -> impl Strategy<Value = Rest> {
 }
 
 /// Where the log ended after a write: segment and bytes.
-type Place = (u64, u64);
+type FilePosition = (u64, u64);
 
-fn place(pair: &Pair) -> Place {
+fn place(pair: &Pair) -> FilePosition {
     let writer = pair.segments().writer.lock();
     (writer.segment, writer.end)
 }
@@ -61,7 +61,7 @@ fn crash(pair: &mut Pair, unsynced: &[Op], share: f64, rest: Rest) {
     // Zeros may be what was lost.
     let arrived = whole.iter().zip(&bytes).take_while(|(was, is)| was == is).count() as u64;
     fs::write(&path, bytes).unwrap();
-    let survives = |(segment, end): Place| segment < newest || end <= arrived;
+    let survives = |(segment, end): FilePosition| segment < newest || end <= arrived;
     let kept: usize = writes.iter().filter(|(at, _)| survives(*at)).map(|(_, changes)| changes).sum();
     pair.memory.crash(kept);
     pair.segments = Some(super::open(pair.directory.path()).unwrap());
@@ -90,7 +90,7 @@ proptest! {
 const FILLS_A_SEGMENT: Op = Op::Append { shard: 1, count: 8, size: 700 };
 
 /// A log that ended when its second segment had just been begun, and where it was last synced, at the end of the first.
-fn at_a_segments_end() -> (Pair, Place) {
+fn at_a_segments_end() -> (Pair, FilePosition) {
     let mut pair = Pair::new();
     pair.run(&FILLS_A_SEGMENT);
     pair.sync();

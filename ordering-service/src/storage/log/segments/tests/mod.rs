@@ -19,7 +19,7 @@ use crate::{
         LogEntry, LogId, Vote,
         error::StorageError,
         log::{
-            medium::{Change, Medium, Reclaim},
+            medium::{LogWrite, Medium, Reclaim},
             memory::MemoryMedium,
         },
     },
@@ -87,7 +87,7 @@ impl Pair {
         self.segments.as_ref().unwrap()
     }
 
-    fn write(&self, changes: &[(ShardId, Change)]) {
+    fn write(&self, changes: &[(ShardId, LogWrite)]) {
         self.segments().write(changes).unwrap();
         self.memory.write(changes).unwrap();
     }
@@ -116,24 +116,24 @@ impl Pair {
     }
 
     /// The changes of an operation that writes.
-    fn changes(&mut self, op: &Op) -> Vec<(ShardId, Change)> {
+    fn changes(&mut self, op: &Op) -> Vec<(ShardId, LogWrite)> {
         self.term += 1;
         let (shard, change) = match *op {
             Op::Append { shard, count, size } => {
                 let (_, next) = self.bounds(shard);
                 let entries = (next..next + count).map(|index| self.entry(shard, index, size));
-                (shard, Change::Append(entries.collect()))
+                (shard, LogWrite::Append(entries.collect()))
             }
             Op::Truncate { shard, back } => {
                 let (begin, next) = self.bounds(shard);
-                (shard, Change::Truncate(next.saturating_sub(back).max(begin)..next))
+                (shard, LogWrite::Truncate(next.saturating_sub(back).max(begin)..next))
             }
             Op::Mark { shard, which } => {
                 let (_, next) = self.bounds(shard);
                 let change = match which {
-                    0 => Change::Vote(Vote::new(self.term, 1)),
-                    1 => Change::Committed(LogId::new(LeaderId { term: 1, node_id: 1 }, next)),
-                    _ => Change::Generation(self.term),
+                    0 => LogWrite::Vote(Vote::new(self.term, 1)),
+                    1 => LogWrite::Committed(LogId::new(LeaderId { term: 1, node_id: 1 }, next)),
+                    _ => LogWrite::Generation(self.term),
                 };
                 (shard, change)
             }
@@ -141,7 +141,7 @@ impl Pair {
                 let (begin, next) = self.bounds(shard);
                 let upto = begin + ((next - begin) as f64 * share) as u64;
                 match self.memory.read(shard, upto..upto + 1, usize::MAX).unwrap().pop() {
-                    Some(entry) => (shard, Change::Purged(entry.log_id)),
+                    Some(entry) => (shard, LogWrite::Purged(entry.log_id)),
                     None => return Vec::new(),
                 }
             }
@@ -149,7 +149,7 @@ impl Pair {
                 let (begin, _) = self.bounds(shard);
                 let Some(upto) = begin.checked_sub(1) else { return Vec::new() };
                 self.note_forgotten(shard, 0..begin, 1);
-                (shard, Change::ForgetAll(upto))
+                (shard, LogWrite::ForgetAll(upto))
             }
             _ => return Vec::new(),
         };
@@ -202,7 +202,7 @@ impl Pair {
                 Reclaim::Done => break,
                 Reclaim::More => {}
                 Reclaim::AfterWrite => {
-                    self.write(&[(0, Change::Vote(Vote::new(self.term, 1)))]);
+                    self.write(&[(0, LogWrite::Vote(Vote::new(self.term, 1)))]);
                     self.sync();
                 }
             }

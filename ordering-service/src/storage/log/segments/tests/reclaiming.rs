@@ -5,7 +5,7 @@ use std::fs;
 use proptest::prelude::*;
 
 use super::{Op, Pair, ops, segment_files};
-use crate::storage::log::medium::{Change, Medium, Reclaim};
+use crate::storage::log::medium::{LogWrite, Medium, Reclaim};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
@@ -46,7 +46,7 @@ fn purge_all(pair: &mut Pair) {
     for shard in [1, 2] {
         let (_, next) = pair.bounds(shard);
         let last = pair.memory.read(shard, next - 1..next, usize::MAX).unwrap().remove(0).log_id;
-        pair.write(&[(shard, Change::Purged(last))]);
+        pair.write(&[(shard, LogWrite::Purged(last))]);
     }
     pair.sync();
 }
