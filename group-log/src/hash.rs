@@ -117,6 +117,14 @@ pub struct Next {
     pub content: Content,
 }
 
+impl Next {
+    fn link(&self, id: EntryId) -> ChainLink<'_> {
+        let Self { head, author, content } = self;
+        let state_id = if let Content::Commit(_) = content { id.as_state() } else { head.state_id };
+        ChainLink { seq: head.seq + 1, epoch: head.epoch, state_id, author: Some(author), content }
+    }
+}
+
 /// The hashes of an entry that follows the one with the chain hash `after`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expected {
@@ -132,14 +140,24 @@ impl Expected {
     /// Computes the hashes of many entries of different groups together, which is faster than one after the other on processors without
     /// instructions for it.
     pub fn of_all(all: &[Next]) -> Vec<Expected> {
+        if !sha256::gains_by_gathering(all.len()) {
+            return all.iter().map(Expected::of).collect();
+        }
+        Expected::side_by_side(all)
+    }
+
+    fn of(next: &Next) -> Expected {
+        let (after, id) = (next.head.chain, entry_id(&next.head.state_id, &next.content));
+        Expected { after, id, chain: ChainHash(chain_parts(Parts::new, &after, &next.link(id)).finish()) }
+    }
+
+    fn side_by_side(all: &[Next]) -> Vec<Expected> {
         let ids = all.iter().map(|next| entry_parts(Parts::gather, &next.head.state_id, &next.content).0);
         let ids: Vec<EntryId> = sha256::each(ids.collect()).into_iter().map(EntryId).collect();
-        let links = all.iter().zip(&ids).map(|(Next { head, author, content }, id)| {
-            let state_id = if let Content::Commit(_) = content { id.as_state() } else { head.state_id };
-            let (seq, author) = (head.seq + 1, Some(author));
-            let link = ChainLink { seq, epoch: head.epoch, state_id, author, content };
-            chain_parts(Parts::gather, &head.chain, &link).0
-        });
+        let links = all
+            .iter()
+            .zip(&ids)
+            .map(|(next, id)| chain_parts(Parts::gather, &next.head.chain, &next.link(*id)).0);
         let chains = sha256::each(links.collect()).into_iter().map(ChainHash);
         let each = all.iter().zip(ids).zip(chains);
         each.map(|((next, id), chain)| Expected { after: next.head.chain, id, chain }).collect()
@@ -229,5 +247,38 @@ impl<S: Sink> Parts<S> {
     pub(crate) fn fixed(mut self, bytes: &[u8]) -> Self {
         self.0.take(bytes);
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::{GroupKind, MemoryLog, Submission};
+
+    #[test]
+    fn expected_hashes_are_those_of_the_log_one_by_one_and_side_by_side() {
+        let (mut log, author) = (MemoryLog::new(), ClientId::new("ann").unwrap());
+        let mut append = |epoch, content| {
+            let (group_id, author) = (GroupId::new("group").unwrap(), author.clone());
+            log.apply(&Submission { group_id, author, epoch, parent_state_id: None, content });
+            *log.current().unwrap()
+        };
+        let create = Create { kind: GroupKind::Mls, policy: Policy::default(), group_info: "info".into() };
+        let (mut head, mut all) = (append(0, Content::Create(create)), Vec::new());
+        for length in 1..20 {
+            let (message, (welcome, group_info, recipients)) =
+                (Bytes::from(vec![7; length * 37]), <_>::default());
+            let content = match length % 2 {
+                0 => Content::Application { message },
+                _ => Content::Commit(Commit { message, welcome, group_info, recipients }),
+            };
+            let next = Next { head, author: author.clone(), content: content.clone() };
+            head = append(head.epoch, content);
+            assert_eq!(Expected::of(&next).chain, head.chain);
+            all.push(next);
+        }
+        assert_eq!(Expected::side_by_side(&all), all.iter().map(Expected::of).collect::<Vec<_>>());
     }
 }

@@ -19,6 +19,8 @@ pub(crate) const CLUSTER_CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 pub const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
 /// How long one attempt on one node may take before it counts as lost.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Only an attempt that takes longer than this watches for another leader. Most are answered before.
+pub(crate) const ATTEMPT_UNWATCHED: Duration = Duration::from_millis(25);
 /// Unanswered submissions of one SubmitStream; the stream is not read any further while it has that many.
 pub const STREAM_IN_FLIGHT_MAX: usize = 256;
 /// Answers of one SubmitStream that wait for a slow client.
@@ -63,8 +65,8 @@ pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const DISTANCE_FIRST: u32 = 3;
 /// ... with this pause between, ...
 pub(crate) const DISTANCE_PAUSE: Duration = Duration::from_millis(20);
-/// ... and at this interval afterwards.
-pub(crate) const DISTANCE_INTERVAL: Duration = Duration::from_secs(10);
+/// ... and at this interval afterwards, which also shows whether the node still hears the gateway.
+pub(crate) const DISTANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// A node whose round trip is shorter by so much is worth following instead of another.
 pub(crate) const NEARER_BY: Duration = Duration::from_millis(5);
 /// How long one read on one node may take before another node is asked.

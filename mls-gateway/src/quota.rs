@@ -1,12 +1,18 @@
 //! Quotas: how much each client may submit, and how much each group may take. Refused at once, before anything else is done, so that
 //! a flood costs this gateway little and others nothing.
 
-use std::{collections::HashMap, hash::Hash, num::NonZeroUsize, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    hash::Hash,
+    num::NonZeroUsize,
+    sync::Arc,
+    time::Duration,
+};
 
 use group_log::{ClientId, GroupId};
 use lru::LruCache;
 use parking_lot::Mutex;
-use service_kit::clock::SharedClock;
+use service_kit::{cache::growing_cache, clock::SharedClock};
 
 use crate::{
     error::GatewayError,
@@ -161,15 +167,14 @@ struct Table<K: Hash + Eq, const N: usize> {
 
 impl<K: Hash + Eq + Clone, const N: usize> Table<K, N> {
     fn new(what: &'static str, rates: [(&'static str, Rate); N]) -> Self {
-        let buckets = Mutex::new(LruCache::new(REMEMBERED));
+        let buckets = Mutex::new(growing_cache(REMEMBERED));
         Self { what, units: rates.map(|(unit, _)| unit), rates: rates.map(|(_, rate)| rate), buckets }
     }
 
     /// Takes all the costs or none of them.
     fn take(&self, key: &K, costs: [u64; N], now: u64) -> Result<(), GatewayError> {
         let mut buckets = self.buckets.lock();
-        let buckets =
-            buckets.get_or_insert_mut(key.clone(), || self.rates.map(|rate| Bucket::full(rate, now)));
+        let buckets = buckets.get_or_insert_mut_ref(key, || self.rates.map(|rate| Bucket::full(rate, now)));
         let waits = (0..N).filter_map(|at| Some((buckets[at].wait(self.rates[at], costs[at], now)?, at)));
         if let Some((wait, at)) = waits.max() {
             return Err(used_up(self.what, self.rates[at], self.units[at], wait));
@@ -272,14 +277,15 @@ impl<K: Hash + Eq + Clone> Counts<K> {
     /// So much more for `key`. Whoever holds nothing may hold any amount at once.
     pub(crate) fn hold_some(&self, key: &K, amount: usize) -> Result<Held<K>, GatewayError> {
         let mut open = self.open.lock();
-        let before = open.get(key).copied().unwrap_or(0);
+        let count = open.entry(key.clone());
+        let before = if let Entry::Occupied(count) = &count { *count.get() } else { 0 };
         let after = before.saturating_add(amount);
         if after > self.limit && (before > 0 || self.limit == 0) {
             metrics::refusal("quota");
             let limit = format!("{}{} at a time", self.limit, self.unit);
             return Err(GatewayError::Quota { what: self.what, limit, retry_after: self.retry_after });
         }
-        open.insert(key.clone(), after);
+        count.insert_entry(after);
         Ok(Held { key: key.clone(), amount, open: Arc::clone(&self.open) })
     }
 }
@@ -287,11 +293,11 @@ impl<K: Hash + Eq + Clone> Counts<K> {
 impl<K: Hash + Eq> Drop for Held<K> {
     fn drop(&mut self) {
         let mut open = self.open.lock();
-        if let Some(count) = open.get_mut(&self.key) {
-            *count = count.saturating_sub(self.amount);
-            if *count == 0 {
-                open.remove(&self.key);
-            }
+        // Mostly it is all that its holder has.
+        if let Some((key, count)) = open.remove_entry(&self.key)
+            && count > self.amount
+        {
+            open.insert(key, count - self.amount);
         }
     }
 }

@@ -5,8 +5,7 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 use concordat_proto::{FILE_DESCRIPTOR_SET, gateway::v1::gateway_server::GatewayServer};
 use service_kit::{
     admin::{self, Readiness},
-    clock::ticker,
-    clock::{SharedClock, SystemClock},
+    clock::{SharedClock, SystemClock, ticker},
     metrics::{RecorderError, recorder},
     net::{Incoming, SharedNetwork},
     rng::Randomness,

@@ -26,8 +26,12 @@ pub(crate) const OUTCOMES_PER_RESPONSE: usize = 1_024;
 pub(crate) const RESPONSE_BYTES: usize = 4 << 20;
 /// So many proposals of a shard go to Raft as they come; when more are under way they go in rounds.
 pub(crate) const PROPOSED_SINGLY: usize = 24;
-/// A round of proposals waits no longer for the one before it to be decided.
-pub(crate) const ROUND_MAX: Duration = Duration::from_millis(2);
+/// A round of proposals waits so long for the one before it to be decided, for each proposal that is under way, ...
+pub(crate) const ROUND_WAIT_EACH: Duration = Duration::from_micros(100);
+/// ... but at least so long, ...
+pub(crate) const ROUND_WAIT_MIN: Duration = Duration::from_millis(2);
+/// ... and at most so long.
+pub(crate) const ROUND_WAIT_MAX: Duration = Duration::from_millis(10);
 /// How often the age of the submissions that are under way is looked at.
 pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// What an overloaded node asks clients to wait.
@@ -145,6 +149,8 @@ pub(crate) const SNAPSHOT_QUEUE: usize = 4;
 pub(crate) const RECONNECT_MIN: Duration = Duration::from_millis(20);
 /// The longest pause before a peer is tried again.
 pub(crate) const RECONNECT_MAX: Duration = Duration::from_secs(1);
+/// One frame of HTTP/2 that a node takes. Each is written by a call of its own, and by default a batch would be cut into pieces of 16 KiB.
+pub(crate) const FRAME_BYTES: u32 = 256 << 10;
 /// HTTP/2 pings on connections between nodes.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection between nodes without an answer to an HTTP/2 ping for this long is closed.

@@ -292,6 +292,7 @@ fn only(
 fn grpc(incoming: &Incoming) -> Grpc {
     Grpc::builder()
         .max_connection_age(incoming.connection_age())
+        .max_frame_size(limits::FRAME_BYTES)
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
         .http2_keepalive_interval(Some(limits::KEEPALIVE_INTERVAL))

@@ -6,6 +6,7 @@
 
 #[cfg(feature = "server")]
 pub mod admin;
+pub mod cache;
 pub mod channel;
 pub mod clock;
 pub mod cut;

@@ -57,11 +57,13 @@ impl Hasher {
     }
 }
 
+/// Whether so many messages are hashed faster by [`each`], although they have to be copied for it.
+pub(super) fn gains_by_gathering(messages: usize) -> bool {
+    messages > 1 && !has_instructions()
+}
+
 /// The hash of each message.
 pub(super) fn each(messages: Vec<Vec<u8>>) -> Vec<[u8; 32]> {
-    if has_instructions() || messages.len() < 2 {
-        return messages.into_iter().map(one).collect();
-    }
     lanes::side_by_side(messages).unwrap_or_else(|messages| messages.into_iter().map(one).collect())
 }
 

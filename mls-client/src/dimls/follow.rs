@@ -7,7 +7,7 @@ use std::{
 
 use concordat_proto::log::v1::Reason;
 use futures::{StreamExt, stream::BoxStream};
-use service_kit::{clock::SharedClock, clock::ticker};
+use service_kit::clock::{SharedClock, ticker};
 use tokio::{
     sync::{Notify, mpsc},
     time::sleep,

@@ -11,6 +11,7 @@ use std::{collections::BTreeSet, num::NonZeroUsize, sync::Arc};
 use group_log::{ClientId, GroupId};
 use lru::LruCache;
 use parking_lot::Mutex;
+use service_kit::cache::growing_cache;
 
 use self::rules::{Act, Leave, Standing, leave};
 use crate::{
@@ -70,8 +71,8 @@ impl Access {
         Self {
             validator,
             fanout,
-            rosters: Mutex::new(Rosters { kept: LruCache::new(bound), members: 0 }),
-            farewells: Mutex::new(LruCache::new(farewells)),
+            rosters: Mutex::new(Rosters { kept: growing_cache(bound), members: 0 }),
+            farewells: Mutex::new(growing_cache(farewells)),
         }
     }
 

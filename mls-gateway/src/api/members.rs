@@ -125,7 +125,8 @@ impl Api {
             MessageKind::Commit | MessageKind::Proposal => Knowledge::Of(epoch),
             MessageKind::Application => Knowledge::Current,
         };
-        let (leave, _) = access.check(&parsed.message.group_id, &parsed.author, knowledge, 0, act).await?;
+        let (leave, _) =
+            Box::pin(access.check(&parsed.message.group_id, &parsed.author, knowledge, 0, act)).await?;
         Ok(leave)
     }
 

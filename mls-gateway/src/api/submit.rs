@@ -1,6 +1,6 @@
 //! Submissions, one by one and in a stream, on the same path: read, validate, order.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, pin::pin};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -34,7 +34,7 @@ use crate::{
 /// A submission that was read and fits together.
 pub(super) struct Parsed {
     pub(super) message: MessageIn,
-    group_info: Option<GroupInfoIn>,
+    group_info: Option<Box<GroupInfoIn>>,
     welcome: Option<Vec<Vec<u8>>>,
     pub(super) submission: GroupSubmission,
     pub(super) author: ClientId,
@@ -46,6 +46,7 @@ impl Api {
         author: ClientId,
         request: SubmitRequest,
     ) -> Result<SubmitResponse, GatewayError> {
+        #[warn(clippy::large_futures)]
         self.submit_parsed(parse(author, request)?, None).await
     }
 
@@ -109,7 +110,7 @@ impl Api {
 
     async fn submit_parsed(
         &self,
-        parsed: Parsed,
+        parsed: Box<Parsed>,
         turn: Option<Queued>,
     ) -> Result<SubmitResponse, GatewayError> {
         let kind = parsed.message.kind.name();
@@ -136,7 +137,7 @@ impl Api {
 
     async fn submit_in_turn(
         &self,
-        mut parsed: Parsed,
+        mut parsed: Box<Parsed>,
         turn: Option<Queued>,
     ) -> Result<SubmitResponse, GatewayError> {
         // First of all, so that a flood costs no more than being read.
@@ -144,7 +145,7 @@ impl Api {
         self.meter.client(&parsed.author, bytes)?;
         // What is rare is on the heap: each submission is moved as often as its future, and takes as much room.
         if self.may_be_for_demls(&parsed) && Box::pin(self.is_for_demls(&parsed)).await? {
-            return Box::pin(self.submit_demls(parsed, turn)).await;
+            return Box::pin(self.submit_demls(*parsed, turn)).await;
         }
         let turn = match turn {
             Some(turn) => Some(turn.come().await),
@@ -157,15 +158,14 @@ impl Api {
         // After that, so that only members use up the group's quota.
         let _under_way = self.meter.group(&group_id, bytes)?;
         let ticket = self.validate(&parsed).await?;
-        parsed.submission.members_only |= ticket.as_ref().is_some_and(Ticket::changes_members_only);
+        parsed.submission.members_only |= ticket.as_deref().is_some_and(Ticket::changes_members_only);
         let author = parsed.author;
-        self.is_own(&author, leave, ticket.as_ref())?;
-        if let Some(successor) = ticket.as_ref().and_then(Ticket::successor) {
+        self.is_own(&author, leave, ticket.as_deref())?;
+        if let Some(successor) = ticket.as_deref().and_then(Ticket::successor) {
             Box::pin(self.can_follow(successor)).await?;
             parsed.submission.ends_group = true;
         }
-        let ordering = self.order_in(shard, parsed.submission, &group_id);
-        tokio::pin!(ordering);
+        let mut ordering = pin!(self.order_in(shard, parsed.submission, &group_id));
         // Polled once before the next in turn may start: by then this one is in the queue to its leader, if that is known.
         let first = futures::poll!(&mut ordering);
         drop(turn);
@@ -182,7 +182,7 @@ impl Api {
                     access.advanced(&group_id, accepted.epoch);
                 }
                 if let Some(ticket) = ticket {
-                    Box::pin(self.validator.accepted(ticket, &accepted)).await;
+                    Box::pin(self.validator.accepted(*ticket, &accepted)).await;
                 }
                 self.fanout.expect(&group_id, accepted.seq);
                 Ok(SubmitResponse { outcome: Some(Outcome::Accepted(accepted)) })
@@ -209,22 +209,22 @@ impl Api {
         }
     }
 
-    async fn validate(&self, parsed: &Parsed) -> Result<Option<Ticket>, GatewayError> {
+    async fn validate(&self, parsed: &Parsed) -> Result<Option<Box<Ticket>>, GatewayError> {
         let Some(public) = &parsed.message.public else { return Ok(None) };
         let handshake = Handshake {
             group_id: &parsed.message.group_id,
             epoch: parsed.message.epoch,
             kind: parsed.message.kind,
             message: public,
-            group_info: parsed.group_info.as_ref(),
+            group_info: parsed.group_info.as_deref(),
             welcome: parsed.welcome.as_deref(),
             after_void: parsed.submission.after_void,
         };
-        Box::pin(self.validator.check(handshake)).await
+        Ok(Box::pin(self.validator.check(handshake)).await?.map(Box::new))
     }
 }
 
-fn parse(author: ClientId, request: SubmitRequest) -> Result<Parsed, GatewayError> {
+fn parse(author: ClientId, request: SubmitRequest) -> Result<Box<Parsed>, GatewayError> {
     let SubmitRequest {
         message: bytes,
         welcome,
@@ -273,7 +273,7 @@ fn parse(author: ClientId, request: SubmitRequest) -> Result<Parsed, GatewayErro
                 welcome_refs = Some(refs);
             }
             if !group_info.is_empty() {
-                parsed_info = Some(group_info_after(&message, &group_info)?);
+                parsed_info = Some(Box::new(group_info_after(&message, &group_info)?));
             }
             Content::Commit(log::Commit { message: bytes, welcome, group_info, recipients })
         }
@@ -285,7 +285,7 @@ fn parse(author: ClientId, request: SubmitRequest) -> Result<Parsed, GatewayErro
         members_only: members_only && message.kind == MessageKind::Commit && message.public.is_none(),
         ..submission(&message.group_id, author.clone(), message.epoch, content)
     };
-    Ok(Parsed { message, group_info: parsed_info, welcome: welcome_refs, submission, author })
+    Ok(Box::new(Parsed { message, group_info: parsed_info, welcome: welcome_refs, submission, author }))
 }
 
 /// The GroupInfo that comes with a commit must describe the state after it, so that it can never replace a newer one.

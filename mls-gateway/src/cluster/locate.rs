@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, num::NonZeroUsize, sync::Arc};
 use group_log::GroupId;
 use lru::LruCache;
 use parking_lot::Mutex;
+use service_kit::cache::growing_cache;
 
 use super::read::Reader;
 use crate::{error::GatewayError, limits::LOCATIONS_MAX};
@@ -19,7 +20,7 @@ impl Locator {
     /// Asks through `reader`.
     pub fn new(reader: Arc<Reader>) -> Self {
         let bound = const { NonZeroUsize::new(LOCATIONS_MAX).expect("the bound is not zero") };
-        Self { reader, known: Mutex::new(LruCache::new(bound)) }
+        Self { reader, known: Mutex::new(growing_cache(bound)) }
     }
 
     /// The shard of a group that exists.

@@ -2,7 +2,7 @@
 //!
 //! Every command is idempotent by its content, so the same bytes may be submitted as often as it takes.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 /// What became of a command: one for which [`is_final`] holds.
@@ -10,7 +10,7 @@ pub(crate) use concordat_proto::ordering::v1::outcome::Outcome as Final;
 use concordat_proto::ordering::v1::{Command, command};
 use prost::Message;
 use service_kit::rng::Randomness;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
     modes::{Mode, Modes},
@@ -19,7 +19,10 @@ use super::{
 };
 use crate::{
     error::GatewayError,
-    limits::{ATTEMPT_TIMEOUT, COMMAND_BYTES_MAX, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, SUBMIT_DEADLINE},
+    limits::{
+        ATTEMPT_TIMEOUT, ATTEMPT_UNWATCHED, COMMAND_BYTES_MAX, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN,
+        SUBMIT_DEADLINE,
+    },
     metrics,
 };
 
@@ -131,13 +134,14 @@ impl Router {
             Way::To(node) => (node, &node.submissions, &node.address),
             Way::Through(node, leader) => (node, &node.passed_on, leader),
         };
-        let limit = ATTEMPT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
-        let attempt = tokio::select! {
-            attempt = queue.submit(lane.clone(), shard, command.clone(), limit) => attempt,
+        let given_up = pin!(async {
+            let begun = Instant::now();
+            sleep_until(deadline.min(begun + ATTEMPT_UNWATCHED)).await;
             // Whoever was asked hangs or is cut off: there is another leader, who knows or will learn what becomes of it, or another way.
-            () = self.is_left(shard, leader, matches!(way, Way::To(_))) => Attempt::Lost,
-        };
-        let outcome = match attempt {
+            let is_left = self.is_left(shard, leader, matches!(way, Way::To(_)));
+            let _ = Box::pin(timeout_at(deadline.min(begun + ATTEMPT_TIMEOUT), is_left)).await;
+        });
+        let outcome = match queue.submit(lane, shard, command, given_up).await {
             Attempt::Answered(outcome) => outcome,
             Attempt::Lost => return Err(Again::Lost),
             Attempt::NotSent => return Err(Again::NotSent),

@@ -1,12 +1,14 @@
 //! The one pipelined stream of submissions to a node: what is waiting goes out together in a batch, answers come in any order.
 
-use std::{collections::HashMap, error::Error, sync::Arc, time::Duration};
+use std::{collections::HashMap, error::Error, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::ordering::v1::{Outcome, Submission, SubmitRequest, SubmitResponse};
+use futures::future::{Either, select};
 use service_kit::clock::ticker;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    task::unconstrained,
     time::{sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -78,28 +80,35 @@ impl SubmitQueue {
         (Self { queue, count, bytes }, AbortOnDropHandle::new(task))
     }
 
-    /// Submits an encoded command and waits for the answer, `limit` at most. Also waits for room in the queue, where those of a `lane` stay
-    /// in order, and lanes take turns.
-    pub(super) async fn submit(&self, lane: Bytes, shard: u32, command: Bytes, limit: Duration) -> Attempt {
-        let mut queued = false;
-        let attempt = async {
-            let permits = self.permits(command.len()).await?;
-            let (answer, answered) = oneshot::channel();
-            self.queue.send(Pending { lane, shard, command, answer, _permits: permits }).ok()?;
-            queued = true;
-            answered.await.ok()
+    /// Submits an encoded command and waits for the answer, until it is `given_up`. Also waits for room in the queue, where those of a `lane`
+    /// stay in order, and lanes take turns.
+    pub(super) async fn submit(
+        &self,
+        lane: &Bytes,
+        shard: u32,
+        command: &Bytes,
+        mut given_up: impl Future<Output = ()> + Unpin,
+    ) -> Attempt {
+        let Either::Left((Some(permits), _)) = select(pin!(self.permits(command.len())), &mut given_up).await
+        else {
+            return Attempt::NotSent;
         };
-        match timeout(limit, attempt).await {
-            Ok(Some(attempt)) => attempt,
-            _ if queued => Attempt::Lost,
-            _ => Attempt::NotSent,
+        let (answer, answered) = oneshot::channel();
+        let (lane, command) = (lane.clone(), command.clone());
+        if self.queue.send(Pending { lane, shard, command, answer, _permits: permits }).is_err() {
+            return Attempt::NotSent;
+        }
+        match select(answered, given_up).await {
+            Either::Left((Ok(attempt), _)) => attempt,
+            _ => Attempt::Lost,
         }
     }
 
     async fn permits(&self, bytes: usize) -> Option<[OwnedSemaphorePermit; 2]> {
         let bytes = u32::try_from(bytes.clamp(1, NODE_IN_FLIGHT_BYTES_MAX)).ok()?;
-        let count = Arc::clone(&self.count).acquire_owned().await.ok()?;
-        Some([count, Arc::clone(&self.bytes).acquire_many_owned(bytes).await.ok()?])
+        // Were it to yield although there is room, the next submission of its group could overtake it.
+        let count = unconstrained(Arc::clone(&self.count).acquire_owned()).await.ok()?;
+        Some([count, unconstrained(Arc::clone(&self.bytes).acquire_many_owned(bytes)).await.ok()?])
     }
 }
 

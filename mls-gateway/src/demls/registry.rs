@@ -11,6 +11,7 @@ use concordat_proto::log::v1 as pb;
 use group_log::GroupId;
 use lru::LruCache;
 use parking_lot::Mutex;
+use service_kit::cache::growing_cache;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -67,7 +68,7 @@ impl Registry {
             times,
             keeping,
             groups: Mutex::default(),
-            kinds: Mutex::new(LruCache::new(most)),
+            kinds: Mutex::new(growing_cache(most)),
             unsettled: Mutex::default(),
             digests: watch::Sender::new(()),
             sweeping: Mutex::default(),

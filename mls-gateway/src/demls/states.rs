@@ -128,7 +128,7 @@ impl States {
                 return Err(CommitInvalid { kind, detail }.into());
             }
             let hidden = state.hidden_proposals;
-            match check(state, handshake, public.clone()) {
+            match check(state, handshake, (**public).clone()) {
                 Ok(checked) => {
                     let author = state.author(&checked);
                     match checked {

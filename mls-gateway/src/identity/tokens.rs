@@ -17,7 +17,7 @@ use jsonwebtoken::{
 use lru::LruCache;
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
-use service_kit::{clock::ticker, shutdown::read_again, text};
+use service_kit::{cache::growing_cache, clock::ticker, shutdown::read_again, text};
 use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -99,7 +99,7 @@ impl TokenKeys {
         }
         let keys = RwLock::new(keys);
         let bound = const { NonZeroUsize::new(TOKENS_REMEMBERED).expect("the bound is not zero") };
-        let known = Mutex::new(LruCache::new(bound));
+        let known = Mutex::new(growing_cache(bound));
         let shared = Arc::new(Shared { audience: audience.to_owned(), keys, known });
         let task = tokio::spawn(reload(Arc::clone(&shared), path.to_owned(), bytes, every));
         Ok(Self { shared, _reload: AbortOnDropHandle::new(task) })

@@ -211,7 +211,7 @@ pub struct MessageIn {
     /// Who says to have made it.
     pub sender: Sender,
     /// The message itself, if it is a PublicMessage; a PrivateMessage stays closed, and so does one with proposals that are not known here.
-    pub public: Option<MlsMessage>,
+    pub public: Option<Box<MlsMessage>>,
     /// It is a DMLSMessage: an MLSMessage followed by `opaque dmls_epoch<V>`. What that claims decides nothing here.
     pub dmls: bool,
 }
@@ -247,7 +247,7 @@ pub fn message(bytes: &Bytes) -> Result<MessageIn, ParseError> {
                 }
                 _ => return Err(wrong_type(WHAT, "a public or private message", "another")),
             };
-            let public = sender.is_some().then_some(body);
+            let public = sender.is_some().then(|| Box::new(body));
             (group_id, epoch, kind_of(content_type), sender_of(sender), public, rest)
         }
     };

@@ -201,7 +201,7 @@ impl PublicState {
         match message(bytes).map(|read| read.public) {
             Ok(Some(public)) => {
                 // One that does not validate was accepted by a gateway that could not see the group; members ignore it.
-                if let Ok(Checked::Proposal(proposal)) = self.check(MessageKind::Proposal, public) {
+                if let Ok(Checked::Proposal(proposal)) = self.check(MessageKind::Proposal, *public) {
                     self.add_proposal(*proposal);
                 }
             }
@@ -212,7 +212,7 @@ impl PublicState {
     /// The state after an accepted commit, unless it cannot be seen from outside.
     pub(crate) fn after_commit(mut self, bytes: &Bytes) -> Option<Self> {
         let public = message(bytes).ok()?.public?;
-        let Ok(Checked::Commit(staged)) = self.check(MessageKind::Commit, public) else { return None };
+        let Ok(Checked::Commit(staged)) = self.check(MessageKind::Commit, *public) else { return None };
         self.merge(*staged);
         Some(self)
     }

@@ -1,6 +1,6 @@
-//! The proposals of one shard. A few go to Raft one by one, as they come. When many are under way they go in rounds: what comes while a
-//! round is being decided makes the next one, so that an append, a sync, a message to a peer and an answer serve many. No timer is
-//! waited for where the network is fast; where it is slow, rounds overlap ([`limits::ROUND_MAX`]).
+//! The proposals of one shard. A few go to Raft as they come. When many are under way they go in rounds: what comes while a round is being
+//! decided makes the next one, so that an append, a sync, a message to a peer and an answer serve many. No timer is waited for where the
+//! network is fast; where it is slow, rounds overlap ([`patience`]).
 
 use std::{
     mem,
@@ -8,6 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use concordat_proto::ordering::v1::{NotLeader, Outcome, Unknown, outcome::Outcome as Answer};
@@ -80,23 +81,28 @@ impl<L: Log> Proposals<L> {
         Arc::new(Self { log, under_way: Arc::default(), waiting: Mutex::default() })
     }
 
-    /// Proposes, now or with the next round.
-    pub(crate) async fn propose(self: &Arc<Self>, proposal: Proposal) {
+    /// Proposes what came together, now or with the next round.
+    pub(crate) async fn propose(self: &Arc<Self>, mut proposals: Vec<Proposal>) {
         {
             let mut waiting = self.waiting.lock();
             match &mut *waiting {
-                Some(waiting) => return waiting.push(proposal),
-                None if self.under_way.load(Ordering::Relaxed) < limits::PROPOSED_SINGLY => {}
+                Some(waiting) => return waiting.append(&mut proposals),
+                None if self.under_way.load(Ordering::Relaxed) + proposals.len()
+                    <= limits::PROPOSED_SINGLY => {}
                 None => {
-                    *waiting = Some(vec![proposal]);
+                    *waiting = Some(proposals);
                     drop(tokio::spawn(self.clone().run()));
                     return;
                 }
             }
         }
-        let Proposal { proposed, sink, token } = proposal;
-        let single = Arc::new(Single { sink, _share: Share::of(&self.under_way, 1) });
-        self.log.write(proposed, Responder::new(single, token)).await;
+        match <[Proposal; 1]>::try_from(proposals) {
+            Ok([Proposal { proposed, sink, token }]) => {
+                let single = Arc::new(Single { sink, _share: Share::of(&self.under_way, 1) });
+                self.log.write(proposed, Responder::new(single, token)).await;
+            }
+            Err(several) => drop(self.begin(several).await),
+        }
     }
 
     /// Rounds, until nothing waits for one.
@@ -115,7 +121,7 @@ impl<L: Log> Proposals<L> {
             let begun = Instant::now();
             let decided = self.begin(round).await;
             // Either way the next round may begin.
-            let _ = timeout_at(begun + limits::ROUND_MAX, decided).await;
+            let _ = timeout_at(begun + patience(self.under_way.load(Ordering::Relaxed)), decided).await;
         }
     }
 
@@ -140,6 +146,13 @@ impl<L: Log> Proposals<L> {
         });
         decided
     }
+}
+
+/// How long the next round waits for the one before, with so many proposals under way. While the nodes are busy with those, an earlier round
+/// would only wait elsewhere, and cost as much as a full one.
+fn patience(under_way: usize) -> Duration {
+    let work = limits::ROUND_WAIT_EACH.saturating_mul(u32::try_from(under_way).unwrap_or(u32::MAX));
+    work.clamp(limits::ROUND_WAIT_MIN, limits::ROUND_WAIT_MAX)
 }
 
 async fn answer(

@@ -16,7 +16,12 @@ use super::{
     identity::{PeerIdentity, Role},
     metrics,
 };
-use crate::{clock::SharedClock, clock::ticker, limits::CONNECTION_AGE_SECONDS, shutdown::read_again, text};
+use crate::{
+    clock::{SharedClock, ticker},
+    limits::CONNECTION_AGE_SECONDS,
+    shutdown::read_again,
+    text,
+};
 
 /// Where credentials are, as PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]

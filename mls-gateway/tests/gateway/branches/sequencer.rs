@@ -48,7 +48,7 @@ impl relay_server::Relay for Liar {
         let own = pb::Reached { gateway_id, ..pb::Reached::default() };
         let reach = pb::Reach { gateways: vec![own] };
         let message = |message| Ok(pb::LinkMessage { message: Some(message) });
-        let ticks = tokio_stream::wrappers::IntervalStream::new(tokio::time::interval(RELAY_HEARTBEAT));
+        let ticks = tokio_stream::wrappers::IntervalStream::new(service_kit::clock::ticker(RELAY_HEARTBEAT));
         let hello = stream::once(async move { message(Message::Hello(hello)) });
         let alive = ticks.map(move |_| message(Message::Reach(reach.clone())));
         Ok(Response::new(hello.chain(alive).boxed()))

@@ -1,7 +1,7 @@
 //! Admits submissions of all streams: decides what can be decided here and now, and proposes the rest.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque},
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
@@ -51,6 +51,9 @@ pub(crate) struct Admission {
     proposals: OnceLock<Vec<Arc<Proposals>>>,
 }
 
+/// What is to be proposed together, by shard.
+type Admitted = BTreeMap<ShardId, Vec<Proposal>>;
+
 impl Admission {
     /// For a node. Begins the task that decides what had to wait.
     pub(crate) fn open(node: Arc<Node>) -> Arc<Self> {
@@ -82,14 +85,32 @@ impl Admission {
         Some(overloaded(&format!("this node can not write: {error}")))
     }
 
-    /// Takes one submission. It is answered through `outbox`, now or later. Fails if another submission under way has its id: the stream can
-    /// not go on, because answers would be ambiguous.
+    /// Takes the submissions of one request. They are answered through `outbox`, now or later. Fails if one has the id of another that is under
+    /// way: the stream can not go on, because answers would be ambiguous.
     pub(crate) async fn take(
+        &self,
+        outbox: &Arc<Outbox>,
+        submissions: Vec<Submission>,
+        caller: &Caller,
+    ) -> Result<(), Refused> {
+        let (mut admitted, mut taken, now) = (Admitted::new(), Ok(()), Instant::now());
+        for submission in submissions {
+            taken = self.take_one(outbox, submission, caller, now, &mut admitted).await;
+            if taken.is_err() {
+                break;
+            }
+        }
+        self.propose(admitted).await;
+        taken
+    }
+
+    async fn take_one(
         &self,
         outbox: &Arc<Outbox>,
         submission: Submission,
         caller: &Caller,
         now: Instant,
+        admitted: &mut Admitted,
     ) -> Result<(), Refused> {
         let Submission { id, shard, command } = submission;
         if command.len() > limits::COMMAND_BYTES {
@@ -111,7 +132,7 @@ impl Admission {
                     Some(leader) => {
                         _ = tokio::spawn(pass_on(leader, submission, self.node.timing.submission))
                     }
-                    None => self.decide(submission).await,
+                    None => self.decide(submission, admitted).await,
                 }
             }
             Err(NotTaken::Full(message)) => outbox.refuse(id, overloaded(message)),
@@ -132,15 +153,15 @@ impl Admission {
         let submission = Submission { id: 0, shard, command };
         let caller = Caller { vouched: Vouched::for_all(), is_cut_off: false };
         let decided = async {
-            self.take(&outbox, submission, &caller, Instant::now()).await.ok()?;
+            self.take(&outbox, vec![submission], &caller).await.ok()?;
             answers.next().await?.ok()?.outcomes.pop()?.outcome
         };
         let decided = timeout(self.node.timing.submission, decided).await;
         decided.ok().flatten().unwrap_or_else(|| unknown("not decided in time"))
     }
 
-    /// Answers a submission from what is applied here, lets it wait, or proposes it.
-    async fn decide(&self, submission: Waiting) {
+    /// Answers a submission from what is applied here, lets it wait, or admits it.
+    async fn decide(&self, submission: Waiting, admitted: &mut Admitted) {
         let look = self.look_at(&submission);
         if let Look::Propose(shard) | Look::Competes(shard, _) = look
             && !rules::hold(shard, self.node.rules)
@@ -155,12 +176,12 @@ impl Admission {
             }
         }
         let outcome = match look {
-            Look::Propose(shard) => {
+            Look::Propose(_) => {
                 let sink = submission.outbox.clone();
-                return self.propose(shard, submission, sink).await;
+                return self.admit(submission, sink, admitted);
             }
-            Look::Competes(shard, epoch) => match self.commits.enter(epoch, submission) {
-                Entered::First(sink, submission) => return self.propose(shard, submission, sink).await,
+            Look::Competes(_, epoch) => match self.commits.enter(epoch, submission) {
+                Entered::First(sink, submission) => return self.admit(submission, sink, admitted),
                 Entered::Waits => return,
                 Entered::Full(submission) => {
                     let full = overloaded("too many commits wait for the same epoch of one group");
@@ -215,22 +236,28 @@ impl Admission {
         }
     }
 
-    async fn propose(&self, shard: &SharedShard, submission: Waiting, sink: Sink) {
+    fn admit(&self, submission: Waiting, sink: Sink, admitted: &mut Admitted) {
         let (at_ms, token) = (self.node.clock.now_ms(), submission.token);
         let proposed = match submission.read {
             Ok(read) => Proposed::known(at_ms, submission.command, read),
             Err(_) => Proposed::new(at_ms, submission.command),
         };
-        match self.proposals(shard) {
-            Some(proposals) => proposals.propose(Proposal { proposed, sink, token }).await,
-            None => sink.complete(token, None),
+        admitted.entry(submission.shard).or_default().push(Proposal { proposed, sink, token });
+    }
+
+    async fn propose(&self, admitted: Admitted) {
+        for (shard, together) in admitted {
+            match self.proposals(shard) {
+                Some(proposals) => proposals.propose(together).await,
+                None => together.into_iter().for_each(|one| one.sink.complete(one.token, None)),
+            }
         }
     }
 
-    fn proposals(&self, shard: &SharedShard) -> Option<&Arc<Proposals>> {
+    fn proposals(&self, shard: ShardId) -> Option<&Arc<Proposals>> {
         let shards = self.node.shards.get()?;
         let proposals = self.proposals.get_or_init(|| shards.iter().cloned().map(Proposals::new).collect());
-        proposals.get(usize::try_from(shard.id()).ok()?)
+        proposals.get(usize::try_from(shard).ok()?)
     }
 
     /// The node that leads a shard, if it is another one.
@@ -243,11 +270,13 @@ impl Admission {
 async fn decide_again(admission: Weak<Admission>, mut waited: mpsc::UnboundedReceiver<VecDeque<Waiting>>) {
     while let Some(waited) = waited.recv().await {
         let Some(admission) = admission.upgrade() else { return };
+        let mut admitted = Admitted::new();
         for submission in waited {
             if !submission.outbox.is_closed() {
-                admission.decide(submission).await;
+                admission.decide(submission, &mut admitted).await;
             }
         }
+        admission.propose(admitted).await;
     }
 }
 

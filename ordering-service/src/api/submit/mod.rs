@@ -90,11 +90,8 @@ async fn read(
             request.submissions.iter().for_each(|submission| outbox.refuse(submission.id, outcome.clone()));
             continue;
         }
-        let now = Instant::now();
-        for submission in request.submissions {
-            site.count(submission.shard);
-            admission.take(outbox, submission, caller, now).await.map_err(ApiError::from)?;
-        }
+        request.submissions.iter().for_each(|submission| site.count(submission.shard));
+        admission.take(outbox, request.submissions, caller).await.map_err(ApiError::from)?;
     }
 }
 

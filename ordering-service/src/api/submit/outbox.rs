@@ -1,7 +1,7 @@
 //! One submit stream's submissions: those under way, and the answers that wait for the network.
 
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::VecDeque,
     pin::Pin,
     sync::{
         Arc,
@@ -11,6 +11,7 @@ use std::{
 };
 
 use concordat_proto::ordering::v1::{Outcome, SubmissionOutcome, SubmitResponse};
+use foldhash::{HashMap, HashSet};
 use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message;

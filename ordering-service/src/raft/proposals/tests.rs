@@ -99,10 +99,16 @@ impl Test {
     /// Proposes commands with these bytes. Their tokens are the same numbers.
     async fn propose(&self, commands: impl IntoIterator<Item = u8>) {
         for command in commands {
-            let proposed = Proposed::new(0, Bytes::from(vec![command]));
-            let proposal = Proposal { proposed, sink: self.answers.clone(), token: command.into() };
-            self.proposals.propose(proposal).await;
+            self.propose_together([command]).await;
         }
+    }
+
+    async fn propose_together(&self, commands: impl IntoIterator<Item = u8>) {
+        let proposal = |command: u8| {
+            let proposed = Proposed::new(0, Bytes::from(vec![command]));
+            Proposal { proposed, sink: self.answers.clone(), token: command.into() }
+        };
+        self.proposals.propose(commands.into_iter().map(proposal).collect()).await;
     }
 
     /// Lets all tasks run that can.
@@ -159,7 +165,7 @@ async fn rounds_overlap_where_the_network_is_slow() {
     for number in 100..105 {
         test.propose([number]).await;
         // The clock goes on by itself when nothing else can run.
-        tokio::time::sleep(limits::ROUND_MAX + Duration::from_millis(1)).await;
+        tokio::time::sleep(limits::ROUND_WAIT_MAX + Duration::from_millis(1)).await;
     }
     assert_eq!(test.log.commands(), [[100], [101], [102], [103], [104]]);
     (0..5).for_each(|round| test.log.decide(round));
@@ -193,4 +199,24 @@ fn a_proposal_counts_until_it_is_answered() {
     test.log.singles.lock().clear();
     assert_eq!(test.proposals.under_way.load(Ordering::Relaxed), 0);
     assert_eq!(*test.answers.0.lock(), [(2, Some(0)), (1, None)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_few_that_come_together_stay_together_and_wait_for_nothing() {
+    let test = Test::new(Paper::default());
+    test.propose_together([1, 2]).await;
+    test.propose_together([3, 4]).await;
+    assert_eq!(test.log.commands(), [[1, 2], [3, 4]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_waits_longer_behind_a_large_one_but_not_for_ever() {
+    let test = Test::new(Paper::default());
+    test.propose_together(0..200).await;
+    test.settle().await;
+    test.propose([200]).await;
+    tokio::time::sleep(2 * limits::ROUND_WAIT_MIN).await;
+    assert_eq!(test.log.commands().len(), 1);
+    tokio::time::sleep(limits::ROUND_WAIT_MAX).await;
+    assert_eq!(test.log.commands()[1], [200]);
 }

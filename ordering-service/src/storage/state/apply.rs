@@ -57,6 +57,7 @@ pub(crate) fn apply(state: &ShardState, entries: &[Committed]) -> Result<Vec<Out
     let mut position = before.clone();
     let mut counts = Counts::default();
     let mut batch = Batch::new(state)?;
+    batch.reserve(entries.len());
     let mut outcomes = Vec::with_capacity(entries.len());
     for Committed { entry, wanted } in entries {
         if entry.log_id.index < position.next_index() {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use group_log::Head;
 use rocksdb::WriteBatch;
 
@@ -19,12 +20,15 @@ use super::{
 };
 use crate::storage::{error::StorageError, wire::DecodeError};
 
+/// What RocksDB adds to a row of a batch, generously.
+const ROW_OVERHEAD_BYTES: usize = 16;
+
 /// One batch of changes of a shard's state.
 pub(crate) struct Batch<'a> {
     pub(crate) state: &'a ShardState,
     pub(crate) rows: Rows<'a>,
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
-    groups: BTreeMap<Bytes, Known>,
+    groups: HashMap<Bytes, Known>,
     /// Read once.
     rules: OnceCell<u32>,
     inboxes: BTreeMap<Bytes, u64>,
@@ -37,6 +41,11 @@ impl<'a> Batch<'a> {
         let rows = state.rows()?;
         let (changes, groups, inboxes) = Default::default();
         Ok(Batch { state, rows, changes, groups, rules: OnceCell::new(), inboxes, dropped: 0 })
+    }
+
+    /// Makes room for changes of so many groups.
+    pub(crate) fn reserve(&mut self, groups: usize) {
+        self.groups.reserve(groups);
     }
 
     /// The value of a row.
@@ -160,17 +169,9 @@ impl<'a> Batch<'a> {
         self.groups.get(group).cloned().or_else(|| self.state.known(group))
     }
 
-    /// Changes what is remembered of a group, whose head is this now.
-    pub(crate) fn change(&mut self, group: &Bytes, head: Head, change: impl FnOnce(&mut Known)) {
-        let known = match self.groups.entry(group.clone()) {
-            btree_map::Entry::Occupied(changed) => changed.into_mut(),
-            btree_map::Entry::Vacant(free) => {
-                let known = self.state.known(group);
-                free.insert(known.unwrap_or(Known { head, only_forward: false, joined: None }))
-            }
-        };
-        known.head = head;
-        change(known);
+    /// What is remembered of a group from now on.
+    pub(crate) fn remember(&mut self, group: &Bytes, known: Known) {
+        self.groups.insert(group.clone(), known);
     }
 
     /// A Welcome has come into a client's inbox.
@@ -189,8 +190,9 @@ impl<'a> Batch<'a> {
     }
 
     /// Everything for one write, and what has moved on.
-    pub(crate) fn finish(self) -> (WriteBatch, BTreeMap<Bytes, Known>, Vec<Advanced>) {
-        let mut batch = WriteBatch::default();
+    pub(crate) fn finish(self) -> (WriteBatch, HashMap<Bytes, Known>, Vec<Advanced>) {
+        let rows = self.changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        let mut batch = WriteBatch::with_capacity_bytes(rows.map(|bytes| bytes + ROW_OVERHEAD_BYTES).sum());
         for (key, value) in &self.changes {
             match value {
                 Some(value) => batch.put_cf(&self.rows.state, key, value),

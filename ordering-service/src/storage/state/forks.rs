@@ -114,7 +114,8 @@ fn store(
                 PayloadRef::Mark
             }
         };
-        groups::store(batch, group, change, place, origin)?;
+        let past = batch.known(group).map(|known| known.past).unwrap_or_default();
+        groups::store(batch, group, change, place, origin, past)?;
     }
     for (id, recorded) in recorded {
         batch.put(&RowKey::Recorded { group, id: &id.0 }, recorded.encode());

@@ -20,6 +20,7 @@ use super::{
     place::PayloadRef,
     prune,
     rows::{RecordRow, WelcomeRow},
+    shard::{Known, Past},
     voids,
 };
 use crate::storage::{error::StorageError, limits::ENDS_AND_BEGINS};
@@ -45,18 +46,16 @@ pub(super) fn submit(
         Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
     };
     let group = submission.group_id.to_bytes();
-    let known = batch.known(&group);
-    let head = match &known {
-        Some(known) => Some(known.head),
-        None => batch.head(&group)?,
+    let (head, mut past) = match batch.known(&group) {
+        Some(Known { head, past }) => (Some(head), past),
+        None => (batch.head(&group)?, Past::default()),
     };
     if has_branches(head.as_ref(), &submission.content) {
         return forks::submit(batch, submission, facts.as_ref(), origin);
     }
     let is_commit = matches!(submission.content, Content::Commit(_));
     let is_create = matches!(submission.content, Content::Create(_));
-    let only_forward = known.is_some_and(|known| known.only_forward);
-    let reopened = if is_commit && !only_forward { voids::reopened(batch, &group)? } else { None };
+    let reopened = if is_commit && !past.only_forward { voids::reopened(batch, &group)? } else { None };
     if let (Some(reopened), Some(head)) = (reopened, &head)
         && let Err(error) = reopened.admits(head, submission.epoch, after_void)
     {
@@ -85,11 +84,8 @@ pub(super) fn submit(
         if let (Some(_), Some((epoch, commit))) = (reopened, &change.commit_ending) {
             batch.put(&RowKey::Commit { group: &group, epoch: *epoch }, commit.encode());
         }
-        let head = change.head;
-        store(batch, &group, change, PayloadRef::Submission { index: origin.index }, origin)?;
-        if is_create || (is_commit && reopened.is_none()) {
-            batch.change(&group, head, |known| known.only_forward = true);
-        }
+        past.only_forward |= is_create || (is_commit && reopened.is_none());
+        store(batch, &group, change, PayloadRef::Submission { index: origin.index }, origin, past)?;
     }
     let outcome = match decision {
         // Counted, and told to nobody.
@@ -126,6 +122,7 @@ pub(super) fn store(
     change: Change,
     place: PayloadRef,
     origin: Origin,
+    mut past: Past,
 ) -> Result<(), StorageError> {
     let Change { head, seq, record, commit_ending, recent_put, recent_delete, turn_order, welcomes } = change;
     if let Some((epoch, commit)) = commit_ending
@@ -149,13 +146,13 @@ pub(super) fn store(
         }
     }
     // Whoever creates a group, is welcomed, or commits is in it or comes in.
-    let joined = batch.known(group).and_then(|known| known.joined);
-    let mut joins = None;
     if matches!(record.kind, EntryKind::Create | EntryKind::Commit)
-        && (joined != record.author || !welcomes.is_empty())
+        && (past.joined != record.author || !welcomes.is_empty())
         && batch.rules()? >= BY_CLIENT
     {
-        joins.clone_from(&record.author);
+        // A copy of its own does not keep a whole request alive.
+        past.joined =
+            record.author.as_ref().and_then(|author| ClientId::new(author.as_bytes().to_vec()).ok());
         for client in record.author.iter().chain(welcomes.iter().map(|note| &note.client_id)) {
             let key = RowKey::Joined { client: client.as_bytes(), group };
             if batch.get(&key)?.is_none() {
@@ -182,11 +179,7 @@ pub(super) fn store(
     }
     let has_group_info = head.group_info_seq == seq;
     batch.put(&RowKey::Record { group, seq }, RecordRow { place, has_group_info, record }.encode());
-    batch.change(group, head, |known| {
-        if let Some(author) = joins {
-            known.joined = ClientId::new(Bytes::copy_from_slice(author.as_bytes())).ok();
-        }
-    });
+    batch.remember(group, Known { head, past });
     Ok(())
 }
 

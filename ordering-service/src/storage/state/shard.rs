@@ -13,6 +13,7 @@ use group_log::{ClientId, Head};
 use lru::LruCache;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{ReadOptions, WriteBatch};
+use service_kit::cache::growing_cache;
 
 use super::{
     keys::{RowKey, trailing_number},
@@ -60,6 +61,12 @@ pub(crate) struct ShardState {
 #[derive(Clone, Debug)]
 pub(crate) struct Known {
     pub(crate) head: Head,
+    pub(crate) past: Past,
+}
+
+/// What is known of a group's earlier entries. By default nothing: then it is looked up.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Past {
     /// It has never gone back to an earlier epoch.
     pub(crate) only_forward: bool,
     /// A client of which it is stored that it came into the group.
@@ -109,7 +116,7 @@ impl ShardState {
             metrics: ApplyMetrics::of(shard),
             current: RwLock::new(Arc::new(current)),
             position: Mutex::new(position),
-            groups: Mutex::new(LruCache::new(NonZeroUsize::new(head_cache).unwrap_or(NonZeroUsize::MIN))),
+            groups: Mutex::new(growing_cache(NonZeroUsize::new(head_cache).unwrap_or(NonZeroUsize::MIN))),
             distrusts_leaders: AtomicBool::new(false),
             durable_before,
             flushing: Mutex::new(()),

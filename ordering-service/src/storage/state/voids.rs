@@ -21,6 +21,7 @@ use super::{
     place::PayloadRef,
     prune::withdraw_welcomes,
     reader::{ShardReader, get_as},
+    shard::Past,
 };
 use crate::storage::error::StorageError;
 
@@ -66,9 +67,7 @@ fn go_back(batch: &mut Batch<'_>, group: &Bytes, void: Void, origin: Origin) -> 
     let content = log::Content { content: Some(Content::Voided(voided.into())) };
     batch.put(&RowKey::Mark { group, seq: change.seq }, content.encode_to_vec());
     batch.put(&RowKey::Reopened { group }, reopened.encode());
-    let head = change.head;
-    groups::store(batch, group, change, PayloadRef::Mark, origin)?;
-    batch.change(group, head, |known| known.only_forward = false);
+    groups::store(batch, group, change, PayloadRef::Mark, origin, Past::default())?;
     Ok(())
 }
 
