@@ -71,8 +71,8 @@ simulate: ready ## Clusters on simulated machines, in which things go wrong as a
 	$(CARGO) build $(if $(FAST),--locked --workspace --bin simulate $(OPTIMIZED),$(PROGRAMS))
 	$(TARGET_DIR)/debug/simulate $(if $(SEED),--seed $(SEED) $(if $(WITHOUT),--without $(WITHOUT)),--seeds $(or $(SEEDS),200)) $(ARGS)
 
-# With the code of the servers optimized a seed takes a third of the time.
-OPTIMIZED := $(foreach crate,ordering-service concordat-gateway service-kit,--config profile.dev.package.$(crate).opt-level=1)
+# With the code of the servers optimized a seed takes half the time.
+OPTIMIZED := $(foreach crate,ordering-service concordat-gateway testbed,--config profile.dev.package.$(crate).opt-level=1 --config profile.dev.package.$(crate).debug=false)
 
 .PHONY: bugs
 bugs: ready ## Plant bugs in a copy of the code, and say after how many seeds the simulation finds each; ARGS="vote-forgotten wrong-winner"

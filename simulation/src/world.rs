@@ -67,7 +67,7 @@ const SYNCED_WITHIN: Duration = Duration::from_millis(500);
 const CHANGED_WITHIN: Duration = Duration::from_secs(300);
 
 /// An operator takes a node that has not answered within this time for dead, and asks another one.
-const ASKED_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const ASKED_AGAIN_AFTER: Duration = Duration::from_secs(4);
 
 /// How a process ends without being asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

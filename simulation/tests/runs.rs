@@ -31,7 +31,7 @@ fn nodes_that_answer_before_they_have_stored_are_found() {
 
 /// A case ends well, whatever its timing.
 fn holds(case: &str) {
-    let output = run(&["--case", case, "--seeds", "2", "--first"]);
+    let output = run(&["--case", case, "--seeds", "4", "--first"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 

@@ -4,7 +4,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -19,22 +19,36 @@ use crate::limits::{
 };
 
 /// The shortest round trip to a node that was measured.
-pub(crate) struct Distance(AtomicU64);
+pub(crate) struct Distance {
+    micros: AtomicU64,
+    /// The last question got no answer in time.
+    is_unanswered: AtomicBool,
+}
 
 impl Default for Distance {
     /// Unknown.
     fn default() -> Self {
-        Self(AtomicU64::new(u64::MAX))
+        Self { micros: u64::MAX.into(), is_unanswered: false.into() }
     }
 }
 
 impl Distance {
     fn note(&self, took: Duration) {
-        self.0.fetch_min(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.micros.fetch_min(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     fn micros(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.micros.load(Ordering::Relaxed)
+    }
+
+    /// Whether nothing gets to the node, whatever comes from it. HTTP/2 does not notice that: it pings only when nothing comes.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        self.is_unanswered.load(Ordering::Relaxed)
+    }
+
+    /// A call to the node was answered in time, or was not.
+    pub(crate) fn asked(&self, is_answered: bool) {
+        self.is_unanswered.store(!is_answered, Ordering::Relaxed);
     }
 
     /// For sorting: nodes within the same millisecond are equally near, and those of which nothing is known are farthest.
@@ -57,6 +71,7 @@ pub(crate) async fn measure(distance: Arc<Distance>, mut client: NodeClient) {
     loop {
         let begun = Instant::now();
         let answered = timeout(CONNECT_TIMEOUT, client.locate(request.clone())).await;
+        distance.asked(answered.is_ok());
         let pause = match answered {
             Ok(Ok(_)) => {
                 // The first one waits for the connection.

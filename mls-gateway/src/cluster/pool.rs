@@ -101,9 +101,15 @@ impl Pool {
         let queue = |to| SubmitQueue::start(to, address.to_owned(), client.clone(), Arc::clone(&self.site));
         let (submissions, submit_task) = queue(Leads::ThisNode);
         let (passed_on, pass_on_task) = queue(Leads::Another);
-        let watching = watch_quorum(Arc::downgrade(self), address.to_owned(), client.clone(), self.gateway);
-        let watch_task = tokio::spawn(watching);
         let distance = Arc::default();
+        let watching = watch_quorum(
+            Arc::downgrade(self),
+            address.to_owned(),
+            client.clone(),
+            Arc::clone(&distance),
+            self.gateway,
+        );
+        let watch_task = tokio::spawn(watching);
         let measure_task = tokio::spawn(distance::measure(Arc::clone(&distance), client.clone()));
         let node = Arc::new(OrderingNode {
             address: address.to_owned(),
@@ -190,16 +196,23 @@ async fn watch_quorum(
     pool: std::sync::Weak<Pool>,
     address: String,
     mut client: NodeClient,
+    distance: Arc<Distance>,
     gateway: Option<GatewayId>,
 ) {
     let gateway_id = gateway.map(|id| Bytes::copy_from_slice(&id.0)).unwrap_or_default();
     loop {
         let request = WatchQuorumRequest { gateway_id: gateway_id.clone() };
         if let Ok(Ok(response)) = timeout(CONNECT_TIMEOUT, client.watch_quorum(request)).await {
+            distance.asked(true);
             let mut states = response.into_inner();
             // A node sends one every 100 ms: silence means that it hangs or that the link is cut.
             while let Ok(Ok(Some(mut state))) = timeout(QUORUM_REPORT_TTL, states.message()).await {
                 let Some(pool) = pool.upgrade() else { return };
+                if distance.is_unanswered() {
+                    // Its quorum is of no use here.
+                    pool.board.out_of_reach(&address);
+                    break;
+                }
                 pool.learn(std::mem::take(&mut state.members));
                 for leader in pool.board.report(&address, state, Instant::now()) {
                     pool.node(&leader);

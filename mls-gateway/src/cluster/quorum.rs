@@ -120,6 +120,11 @@ impl QuorumBoard {
         self.state.lock().reports.remove(from);
     }
 
+    /// Nothing gets to a node: it counts as silent, however lately it was heard.
+    pub(crate) fn out_of_reach(&self, address: &str) {
+        self.state.lock().heard.remove(address);
+    }
+
     /// Looks which leaders have fallen silent, or are heard again: to be called often. That is news as a new leader is.
     pub fn listen(&self, now: Instant) {
         let mut board = self.state.lock();

@@ -121,8 +121,8 @@ impl Reach {
         let mut client = peer.fast();
         let answer = peer.ask(limit, client.ping(PingRequest { hello: peer.hello() })).await?;
         self.answered.lock().insert(peer.node_id(), sent);
-        // Nodes of before tell no time.
-        if answer.now_ms > 0 {
+        // Nodes of before tell no time. An answer is late if this machine was paused: nobody knows when it was given.
+        if answer.now_ms > 0 && sent.elapsed() <= limit {
             clocks.told(peer.node_id(), answer.now_ms, sent.elapsed());
         }
         self.note(peer.node_id(), sent, &answer.led);
