@@ -37,6 +37,7 @@ pub(crate) const TRUSTED: &[&str] = &[
     "openraft",
     "ordering_service",
     "service_kit",
+    "simulation",
 ];
 
 /// How far all others are shown.

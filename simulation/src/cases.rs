@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use crate::{
     machine,
-    wire::{Party, Way},
-    world::{End, GATEWAYS, World},
+    wire::{GATEWAYS, LOCAL, Party, Way},
+    world::{End, World},
 };
 
 const GATEWAY: Party = GATEWAYS + 1;
@@ -35,6 +35,8 @@ pub enum Case {
     AllNodesReplaced,
     /// A new node reads its snapshot over a slow link, while the log goes on.
     SlowSnapshot,
+    /// A node next to the leader is down, and its machine refuses connections.
+    NeighbourDown,
     /// All machines stand still for a night.
     Night,
 }
@@ -70,6 +72,13 @@ impl Case {
                 let slow = Way { delay: Duration::from_millis(60), jitter: Duration::ZERO };
                 wire.set_way(party, Party::try_from(new)?, Some(slow));
                 world.replace_node(others[0], new).await?;
+            }
+            Self::NeighbourDown => {
+                let neighbour = Party::try_from(others[0])?;
+                wire.set_way(party, neighbour, Some(LOCAL));
+                wire.set_way(neighbour, party, Some(LOCAL));
+                world.end_node(others[0], End::Killed)?;
+                sleep(Duration::from_secs(1)).await;
             }
             Self::Night => machine::stand_still(Duration::from_secs(8 * 3600)),
         }

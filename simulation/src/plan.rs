@@ -8,8 +8,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     machine::{Room, Syncs},
-    wire::{Party, Way, site_of},
-    world::{Common, End, GATEWAYS, World},
+    wire::{CLIENTS, GATEWAYS, Party, Way, site_of},
+    world::{Common, End, World},
 };
 
 /// Faults of one run at most.
@@ -262,12 +262,8 @@ impl Planned {
                 wire.mend(from, to);
             }
             Fault::Isolate(party) => {
-                let others: Vec<Party> = world
-                    .parties()
-                    .into_iter()
-                    .chain([crate::world::CLIENTS])
-                    .filter(|p| *p != party)
-                    .collect();
+                let others: Vec<Party> =
+                    world.parties().into_iter().chain([CLIENTS]).filter(|p| *p != party).collect();
                 for other in &others {
                     wire.cut(party, *other);
                     wire.cut(*other, party);

@@ -241,6 +241,7 @@ fn attempt(args: &Args, seed: u64, without: &BTreeSet<usize>) -> Result<String, 
 
 /// Leaves out every fault without which the seed fails as well.
 fn shrunk(args: &Args, seed: u64, mut why: String) -> String {
+    println!("seed {seed} fails: looking for the faults that it needs");
     let mut without = BTreeSet::new();
     for number in 0..story::faults(seed) {
         without.insert(number);

@@ -38,16 +38,23 @@ const WINDOW_BYTES: usize = 256 * 1024;
 const PACKET_BYTES: usize = 64 * 1024;
 /// Between two attempts to reach somebody who is silent.
 const KNOCK_AGAIN: Duration = Duration::from_secs(1);
+/// A server that dials another one more often within a second does so without a pause.
+const KNOCKS_MAX: u32 = 500;
 /// What waited at a cut comes within this time after it was mended.
 const SENT_AGAIN: Duration = Duration::from_secs(1);
 
 /// Somebody with an address. Stays the same when hosts are started again.
 pub type Party = u32;
 
+/// Clients and operators.
+pub const CLIENTS: Party = 0;
+/// Gateways have greater numbers, nodes smaller ones.
+pub const GATEWAYS: Party = 256;
+
 /// Where a party stands: clients at site 0, the first node and the first gateway at site 1, and so on. A node that takes the place of another
 /// has the same last digit.
 pub fn site_of(party: Party) -> u32 {
-    party % 256 % 10
+    party % GATEWAYS % 10
 }
 
 /// Within a site.
@@ -81,6 +88,8 @@ struct State {
     links: BTreeMap<(u32, u32), Way>,
     usual: Way,
     cut: BTreeSet<(Party, Party)>,
+    /// In which second one party dialed another one last, and how often.
+    knocks: BTreeMap<(Party, Party), (u64, u32)>,
     standing: BTreeMap<Party, Standing>,
     listeners: BTreeMap<String, Listener>,
     /// The two directions of a connection have numbers that differ in the last bit.
@@ -161,6 +170,7 @@ impl Wire {
             links: BTreeMap::new(),
             usual,
             cut: BTreeSet::new(),
+            knocks: BTreeMap::new(),
             standing: BTreeMap::new(),
             listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
@@ -406,6 +416,9 @@ impl State {
             return self.schedule(machine::now() + KNOCK_AGAIN, Event::Knock(knock));
         }
         let Knock { from, life, address, told } = knock;
+        let (second, knocks) = (machine::now().as_secs(), self.knocks.entry((from, to)).or_default());
+        *knocks = (second, if knocks.0 == second { knocks.1 + 1 } else { 1 });
+        assert!(from == CLIENTS || knocks.1 <= KNOCKS_MAX, "party {from} dials {address} without a pause");
         let back = self.arrival(to, from);
         let accepted = match (self.listeners.get(&address), self.standing.get(&to)) {
             (Some(listener), Some(Standing::Runs(there))) => Some((listener.accepted.clone(), *there)),

@@ -43,13 +43,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     machine::{Host, Room, Syncs, copy_disk},
-    wire::{Party, Wire, ip_of, site_of},
+    wire::{CLIENTS, GATEWAYS, Party, Wire, ip_of, site_of},
 };
 
-/// Clients and operators.
-pub const CLIENTS: Party = 0;
-/// The first gateway. Nodes have smaller numbers.
-pub(crate) const GATEWAYS: Party = 256;
 /// Where gateways listen for clients, and for one another.
 const API_PORT: u16 = 7400;
 const RELAY_PORT: u16 = 7402;

@@ -65,3 +65,8 @@ fn a_node_that_reads_a_snapshot_slowly_catches_up() {
 fn machines_that_stood_still_for_a_night_go_on_at_once() {
     holds("night");
 }
+
+#[test]
+fn a_leader_pauses_before_it_dials_a_dead_node_again() {
+    holds("neighbour-down");
+}

@@ -196,6 +196,11 @@ impl Group {
             ));
         }
         core.count_retained(&rows)?;
+        let usage = Usage::new();
+        // A promise without a seat: the cluster may have registered this gateway just before it ended, and would wait for it for ever.
+        if promise.seat == Seat::Out && promise.position > 0 {
+            usage.want();
+        }
         Ok(Self {
             id,
             shard: promise.shard,
@@ -208,7 +213,7 @@ impl Group {
             mode: watch::Sender::new(Mode::Suspect),
             live: watch::Sender::new(false),
             failed: Mutex::new(None),
-            usage: Usage::new(),
+            usage,
             keeping,
         })
     }

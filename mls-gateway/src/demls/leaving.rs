@@ -50,6 +50,8 @@ async fn let_go(registry: &Registry, group: &Arc<Group>, idle: Duration) -> Resu
         return Ok(());
     }
     match core.promise.seat {
+        // Its registration is under way, and may hold already.
+        Seat::Out if group.usage.is_wanted() => Ok(()),
         Seat::Out => {
             drop(core);
             registry.forget(group, idle)

@@ -118,7 +118,7 @@ impl Reporter<'_> {
         }
         let Some(registration) = promise.seat.registration() else {
             if self.group.usage.is_wanted() {
-                self.register().await?;
+                self.register(times).await?;
             }
             return Ok(None);
         };
@@ -153,7 +153,7 @@ impl Reporter<'_> {
         Ok(acknowledged < promised || marks || epoch.is_some_and(|epoch| epoch < head.epoch))
     }
 
-    async fn register(&self) -> Result<(), GatewayError> {
+    async fn register(&self, times: &Times) -> Result<(), GatewayError> {
         let Some(promise) = self.group.promise().await? else { return Ok(()) };
         let (gateway, position) = (self.group.rows.store().gateway_id(), promise.position);
         // It is told how many registrations have ended if that is not so.
@@ -165,7 +165,10 @@ impl Reporter<'_> {
                 }
                 Final::Refused(refused) => match departures_in(&refused).filter(|now| *now > departures) {
                     Some(now) => departures = now,
-                    None => return Err(GatewayError::Refused(refused)),
+                    None => {
+                        self.group.usage.give_up(times.idle);
+                        return Err(GatewayError::Refused(refused));
+                    }
                 },
                 other => return unexpected(other),
             }

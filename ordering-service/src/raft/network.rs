@@ -14,6 +14,7 @@ use openraft::{
     },
 };
 use service_kit::rng::Randomness;
+use tokio::time::sleep;
 
 use super::{
     peer::{Peer, PeerError, Peers},
@@ -184,7 +185,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let peer = self.peer()?;
             let lane =
                 peer.stream().open_lane(peer.clone(), self.network.shard, self.network.timing.peer_request);
-            let lane = lane.await.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
+            let lane = lane.await;
+            if lane.is_err() {
+                // openraft pauses only when a request is taken from `input`: it would dial again at once, thousands of times a second.
+                sleep(self.network.timing.ping).await;
+            }
+            let lane = lane.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
             let answers = lane.run(input, self.network.timing.append_progress);
             let this = &*self;
             Ok(answers.map(move |r| r.map_err(|error| this.error(error, RPCTypes::AppendEntries))).boxed())
@@ -219,6 +225,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => {
+                if let Err(error) = &sent {
+                    tracing::info!(shard = self.network.shard, "a snapshot was not sent, and is tried again: {error}");
+                }
                 let vote = sent.map_err(|error| self.error(error, RPCTypes::InstallSnapshot))?;
                 Ok(SnapshotResponse::new(vote))
             }

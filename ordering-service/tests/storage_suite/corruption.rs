@@ -5,9 +5,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ordering_service::storage::StorageError;
+use futures::TryStreamExt;
+use openraft::storage::RaftStateMachine;
+use ordering_service::storage::{Storage, StorageError};
 
-use crate::support::{SHARD, all, append_stored, apply, crash_copy, entries, history, open, try_open};
+use crate::support::{
+    SHARD, all, append_stored, apply, crash_copy, entries, history, open, options, try_open,
+};
 
 fn files(directory: &Path, folder: &str, extension: &str) -> Vec<PathBuf> {
     let mut files: Vec<_> = fs::read_dir(directory.join(folder))
@@ -166,4 +170,24 @@ async fn a_flipped_bit_in_a_table_is_an_error_and_never_a_wrong_answer() {
         }
     }
     assert!(noticed > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_finds_damage_while_it_sends_a_snapshot_stops() {
+    let directory = tempfile::tempdir().unwrap();
+    {
+        let storage = open(directory.path());
+        let (mut shard, history) = (storage.shard(SHARD).unwrap(), history(4, 10, 500));
+        append_stored(&mut shard.log, history.clone()).await;
+        apply(&mut shard.state_machine, history).await;
+    }
+    let (options, fatal) = options();
+    let storage = Storage::open(directory.path(), options).unwrap();
+    let snapshot = storage.shard(SHARD).unwrap().state_machine.get_current_snapshot().await.unwrap().unwrap();
+    let mut bytes = written(directory.path());
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(newest_log(directory.path()), bytes).unwrap();
+    assert!(snapshot.snapshot.chunks().try_collect::<Vec<_>>().await.is_err());
+    assert!(matches!(fatal.lock()[..], [StorageError::Corrupt { .. }]));
 }

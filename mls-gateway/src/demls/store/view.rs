@@ -49,7 +49,7 @@ impl GroupRows {
     }
 
     /// Notes a promise. It binds once it is synced.
-    pub(crate) fn set_promise(&self, promise: &Promise) -> Result<(), StoreError> {
+    pub fn set_promise(&self, promise: &Promise) -> Result<(), StoreError> {
         Ok(self.store.db.put(prefix(GROUP, &self.group), promise.encode())?)
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use group_log::{GroupId, fork::GatewayId};
-use mls_gateway::demls::Times;
+use mls_gateway::demls::{GroupRows, Times};
 use tokio::time::sleep;
 use tonic::Code;
 
@@ -149,4 +149,28 @@ async fn what_was_let_go_does_not_fork_until_it_is_registered_again() {
     cluster.set(|state| state.no_quorum = true);
     // That takes longer than a group lives here that nobody uses: whoever waits for an answer does.
     provisional(submit(&mut calls, commit).await);
+}
+
+#[tokio::test]
+async fn a_gateway_that_ended_before_it_heard_of_its_registration_holds_nobody_up() {
+    let cluster = FakeCluster::start(3).await;
+    let mut sites = in_front_of(cluster.addresses(), 2, |_, _| true, times()).await;
+    let (mut there, mut alice) = (sites[0].client(b"alice"), Member::new("alice"));
+    let first = create(&mut there, &mut alice).await;
+    drop(subscribe(&mut sites[1].client(b"alice")).await);
+    sites[1].registered(&cluster).await;
+    sites[1].is_counted_on().await;
+    let store = sites[1].gateway().demls().unwrap().store().clone();
+    sites[1].kill().await;
+    // Its disk is as it was before the answer came.
+    let rows = GroupRows::new(store, GroupId::new(GROUP.to_vec()).unwrap());
+    let mut promise = rows.promise().unwrap().unwrap();
+    promise.seat = Default::default();
+    rows.set_promise(&promise).unwrap();
+    rows.store().sync().unwrap();
+    drop(rows);
+    sites[1].restart().await;
+    let seq = accepted(submit(&mut there, made_in(&first, alice.update())).await).seq;
+    until("it is stable", async || cluster.get(|state| state.forks.groups[GROUP].fork.state().stable >= seq))
+        .await;
 }

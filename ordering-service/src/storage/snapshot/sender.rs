@@ -46,7 +46,13 @@ pub(super) fn stream(state: Arc<ShardState>, keep: Arc<dyn Send + Sync>) -> Snap
     let report = chunks.clone();
     let spawned = thread::Builder::new().name("snapshot-sender".into()).spawn(move || {
         let _keep = keep;
+        let generation = state.current();
         if let Err(error) = read(&state, &chunks) {
+            // A leader with damaged data would try for ever, and keep a sound node from sending the snapshot. Rows of a generation that was
+            // replaced meanwhile may be gone without any damage.
+            if matches!(error, StorageError::Corrupt { .. }) && Arc::ptr_eq(&generation, &state.current()) {
+                state.queue.fail(&error);
+            }
             // Whoever no longer listens need not be told.
             let _ = chunks.blocking_send(Err(error));
         }
