@@ -18,7 +18,7 @@ mod placement;
 mod quorum;
 mod raft;
 mod retention;
-pub mod rules;
+mod rules;
 mod settings;
 mod vouch;
 mod watchers;
@@ -35,4 +35,4 @@ pub mod storage;
 pub mod types;
 
 pub use cluster::admit::admit;
-pub use raft::identity::Cluster;
+pub use raft::{identity::Cluster, shard::Progress};

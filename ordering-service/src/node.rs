@@ -33,9 +33,8 @@ use crate::{
         shards::{ShardParts, Shards, SharedShards, StartError},
         timing::Timing,
     },
-    rules,
     storage::{Storage, space::FreeSpace},
-    types::{NodeId, NodeInfo, ShardId},
+    types::{NEWEST_RULES, NodeId, NodeInfo, ShardId},
     watchers::Watchers,
 };
 
@@ -106,7 +105,7 @@ impl Seams {
             network: service_kit::net::tcp_network(),
             security: Security::InsecureDev,
             free_space: None,
-            rules: rules::NEWEST,
+            rules: NEWEST_RULES,
         }
     }
 

@@ -10,9 +10,6 @@ use concordat_proto::ordering::v1::{Command, UseRules, command};
 
 use crate::{consensus::propose, node::Node, raft::shard::Shard};
 
-/// The newest rules that this version knows.
-pub const NEWEST: u32 = 4;
-
 /// Whether at least these rules hold in a shard. They never stop to.
 pub(crate) fn hold(shard: &Shard, rules: u32) -> bool {
     let known = || shard.rules.load(Ordering::Relaxed) >= rules;

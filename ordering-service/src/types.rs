@@ -16,6 +16,9 @@ pub type ShardId = u32;
 /// The directory shard: group id -> shard, and KeyPackages.
 pub(crate) const DIRECTORY: ShardId = 0;
 
+/// The newest rules for what is replicated that this version knows.
+pub const NEWEST_RULES: u32 = 4;
+
 /// What the membership of a shard says about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeInfo {

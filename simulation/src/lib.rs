@@ -1,9 +1,9 @@
 //! Whole clusters in one process: the shipping nodes, gateways and clients on simulated machines, where every event follows from a seed.
 //!
 //! [`machine`] gives them threads that take turns, clocks and disks, [`wire`] a network. [`world`] starts and ends them, [`plan`] draws what
-//! goes wrong, [`cases`] has trouble that is written out,
-//! [`rules`] watches what must always hold, [`people`] talk over real clients, and [`story`] is a run from its beginning to the
-//! check of everything that clients were told. Nothing in a node, a gateway or a client knows that it is simulated.
+//! goes wrong, [`cases`] has trouble that is written out, and [`rules`] watches what must always hold. [`people`] talk over real clients,
+//! [`policies`] takes turns, and [`story`] is a run from its beginning to the check of everything that clients were told. Nothing in a node, a
+//! gateway or a client knows that it is simulated.
 
 #![cfg(target_os = "linux")]
 

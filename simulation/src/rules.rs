@@ -3,16 +3,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use mls_gateway::demls::GroupRows;
-use ordering_service::{node::Node, storage::LogId};
-use tokio::time::sleep;
+use ordering_service::{Progress, node::Node, storage::LogId};
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, time::sleep};
 
 use crate::{machine, world::World};
 
-/// How often everything is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-
-/// Memory and the disks of gateways are looked at only once in so many times, because that takes long.
-const COUNTED_EVERY: u64 = 25;
+/// How often memory and the disks of gateways are looked at, which takes long.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Tasks of one process at most. Each connection, stream, group and submission under way has a few.
 const TASKS_MAX: usize = 2_000;
@@ -20,77 +18,76 @@ const TASKS_MAX: usize = 2_000;
 /// What all processes of a run together allocate at most, those that are over included: nobody frees what is theirs.
 const BYTES_MAX: u64 = 256 << 20;
 
+/// A term, and the node that got the vote.
+type Vote = Option<(u64, u64)>;
+
 /// What was seen of the cluster so far.
 #[derive(Default)]
-pub struct Rules {
+pub struct Rules(Mutex<Seen>);
+
+#[derive(Default)]
+struct Seen {
     /// The entry that was applied at each place of a shard's log.
     applied: BTreeMap<(u32, u64), LogId>,
-    /// The newest vote of each node for each shard: the term, and the node that got it.
-    votes: BTreeMap<(u64, u32), Option<(u64, u64)>>,
+    /// Where each node stood in each shard after its last step.
+    nodes: BTreeMap<(u64, u32), (Vote, Progress)>,
 }
 
 impl Rules {
-    /// Watches all nodes for good. Panics when one of the rules is broken.
-    pub async fn watch(mut self, world: &World) {
-        for look in 0_u64.. {
-            for node in world.node_ids().into_iter().filter_map(|id| world.node(id)) {
-                self.look(&node);
-            }
-            let most = world.tasks().into_iter().max().unwrap_or(0);
-            assert!(most <= TASKS_MAX, "a process has {most} tasks");
-            if look % COUNTED_EVERY == 0 {
-                promises_are_kept(world);
-                let bytes = machine::memory();
-                assert!(bytes <= BYTES_MAX, "all processes have {bytes} bytes");
-            }
-            sleep(LOOK_EVERY).await;
+    /// Called in a process whenever it has done all that it can do at this moment. Panics when a rule is broken.
+    pub fn after_step(&self, node: Option<&Node>) {
+        let tasks = Handle::current().metrics().num_alive_tasks();
+        assert!(tasks <= TASKS_MAX, "a process has {tasks} tasks");
+        let Some(node) = node else { return };
+        for shard in node.shards.get().into_iter().flat_map(|shards| shards.iter()) {
+            let Ok(vote) = node.storage.vote(shard.id()) else { continue };
+            // Read before the lock is taken: a host may end wherever it waits.
+            let (vote, progress) =
+                (vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id)), shard.progress());
+            self.0.lock().check(node.identity.node_id, shard.id(), vote, progress);
         }
     }
+}
 
-    fn look(&mut self, node: &Node) {
-        let id = node.identity.node_id;
-        for shard in node.shards.get().into_iter().flat_map(|shards| shards.iter()) {
-            let (view, raft) = (shard.view(), shard.metrics());
-            if let Ok(vote) = node.storage.vote(shard.id()) {
-                let now = vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id));
-                let before = self.votes.insert((id, shard.id()), now).flatten();
-                let shard = shard.id();
-                assert!(
-                    before <= now,
-                    "node {id} has forgotten a vote for shard {shard}: {before:?}, now {now:?}"
-                );
-            }
-            if view.leader == Some(id) {
-                let shard = shard.id();
-                let before = |entry: &&LogId| {
-                    let leader = entry.committed_leader_id();
-                    (leader.term, leader.node_id) < (view.term, id)
-                };
-                let agreed = self.applied.range((shard, 0)..=(shard, u64::MAX)).map(|(_, entry)| entry);
-                let needed = agreed.rev().find(before).map(|entry| entry.index);
-                let last = raft.last_log_index;
-                assert!(
-                    last >= needed,
-                    "node {id} leads shard {shard} without entry {needed:?}, up to {last:?}"
-                );
-            }
-            let Some(applied) = raft.last_applied else { continue };
-            let first = *self.applied.entry((shard.id(), applied.index)).or_insert(applied);
-            assert_eq!(
-                first,
-                applied,
-                "node {id} has applied another entry {} of shard {} than others",
-                applied.index,
-                shard.id()
-            );
+impl Seen {
+    fn check(&mut self, node: u64, shard: u32, vote: Vote, progress: Progress) {
+        let before = self.nodes.insert((node, shard), (vote, progress));
+        if before == Some((vote, progress)) {
+            return;
+        }
+        let voted = before.and_then(|(vote, _)| vote);
+        assert!(voted <= vote, "node {node} has forgotten a vote for shard {shard}: {voted:?}, now {vote:?}");
+        let Progress { leads_in, last, applied } = progress;
+        if let Some(term) = leads_in {
+            let is_earlier = |entry: &&LogId| {
+                let leader = entry.committed_leader_id();
+                (leader.term, leader.node_id) < (term, node)
+            };
+            let mut agreed = self.applied.range((shard, 0)..=(shard, u64::MAX)).map(|(_, entry)| entry);
+            let needed = agreed.rfind(is_earlier).map(|entry| entry.index);
             assert!(
-                raft.last_log_index >= Some(applied.index),
-                "node {id} has applied entry {} of shard {}, and its log ends at {:?}",
-                applied.index,
-                shard.id(),
-                raft.last_log_index
+                last >= needed,
+                "node {node} leads shard {shard} without entry {needed:?}, up to {last:?}"
             );
         }
+        if let Some(applied @ LogId { index, .. }) = applied {
+            let first = *self.applied.entry((shard, index)).or_insert(applied);
+            assert_eq!(first, applied, "node {node} has applied another entry of shard {shard} than others");
+            assert!(
+                last >= Some(index),
+                "node {node} has applied {index} of shard {shard}, and has {last:?}"
+            );
+        }
+    }
+}
+
+/// Watches for good what no single process shows. Panics when a rule is broken.
+pub async fn watch(world: &World) {
+    loop {
+        promises_are_kept(world);
+        let bytes = machine::memory();
+        assert!(bytes <= BYTES_MAX, "all processes have {bytes} bytes");
+        sleep(LOOK_EVERY).await;
     }
 }
 

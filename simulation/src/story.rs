@@ -21,7 +21,7 @@ use crate::{
     people::People,
     plan::{self, Fault, Planned},
     policies::Policies,
-    rules::{Rules, is_stable},
+    rules::{Rules, is_stable, watch},
     unordered::Unordered,
     wire::{LOCAL, Way, Wire},
     world::{Common, End, World},
@@ -136,7 +136,13 @@ async fn tell(Story { seed, without, syncs, case }: Story) -> anyhow::Result<Out
         shortens_logs: case.is_some() || rng.random_ratio(1, POLICIES_ONE_IN),
     };
     let wire = Wire::begin(seed::rng(seed, 2), way)?;
-    let world = Arc::new(World::new(wire, PathBuf::new(), common.clone()));
+    let rules = Rules::default();
+    let world = Arc::new(World::new(
+        wire,
+        PathBuf::new(),
+        common.clone(),
+        Arc::new(move |node| rules.after_step(node)),
+    ));
     for id in 1..=nodes {
         world.start_node(id)?;
     }
@@ -202,7 +208,7 @@ async fn live_through(
 ) -> anyhow::Result<(Summaries, usize)> {
     let watched = Arc::clone(world);
     let mut watching = JoinSet::new();
-    watching.spawn(async move { Rules::default().watch(&watched).await });
+    watching.spawn(async move { watch(&watched).await });
     let supervised = Arc::clone(world);
     watching.spawn(async move {
         if let Err(error) = supervised.supervise().await {

@@ -21,9 +21,9 @@ use mls_gateway::{
 use ordering_service::{
     config::{Compaction, Config, Keeping, Profile},
     node::Node,
-    rules::NEWEST,
     server::{Seams, Server},
     storage::space::FreeSpace,
+    types::NEWEST_RULES,
 };
 use parking_lot::Mutex;
 use rand::Rng;
@@ -36,7 +36,7 @@ use testbed::{
     wait::{eventually, until},
 };
 use tokio::{
-    runtime::{Builder, Handle},
+    runtime::Builder,
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -95,11 +95,15 @@ pub struct Common {
     pub shortens_logs: bool,
 }
 
+/// Called in every process after each of its steps, with the node if it is one.
+pub type AfterStep = Arc<dyn Fn(Option<&Node>) + Send + Sync>;
+
 /// A simulated cluster.
 pub struct World {
     wire: Wire,
     dir: PathBuf,
     common: Common,
+    after_step: AfterStep,
     dialer: Dialer,
     /// Knows every node that there ever was.
     client: OrderingClient,
@@ -125,7 +129,6 @@ struct Process {
     gateway: Arc<OnceLock<GatewayId>>,
     /// What it keeps of them, as long as it runs.
     store: Arc<OnceLock<Weak<Store>>>,
-    runtime: Arc<OnceLock<Handle>>,
     stop: CancellationToken,
     /// It ends because its storage has failed.
     failed: CancellationToken,
@@ -138,11 +141,11 @@ struct Process {
 
 impl World {
     /// Nobody is there yet. To be called by whoever is to be the clients.
-    pub fn new(wire: Wire, dir: PathBuf, common: Common) -> Self {
+    pub fn new(wire: Wire, dir: PathBuf, common: Common, after_step: AfterStep) -> Self {
         let dialer = Dialer::over(wire.join(CLIENTS));
         let (nodes, gateways, ailing, lost) = <_>::default();
         let client = OrderingClient::through(dialer.clone(), Vec::new());
-        Self { wire, dir, common, dialer, client, nodes, gateways, ailing, lost }
+        Self { wire, dir, common, after_step, dialer, client, nodes, gateways, ailing, lost }
     }
 
     /// The network.
@@ -185,8 +188,11 @@ impl World {
             ..Config::local(id, process.dir.clone())
         };
         // At first some are of an older version, until they are restarted.
-        let rules =
-            if process.lives == 1 && rng.random_ratio(1, 6) { rng.random_range(0..NEWEST) } else { NEWEST };
+        let rules = if process.lives == 1 && rng.random_ratio(1, 6) {
+            rng.random_range(0..NEWEST_RULES)
+        } else {
+            NEWEST_RULES
+        };
         let seams =
             Seams { network, free_space: Some(Arc::new(Disk(process.host))), rules, ..Seams::system() };
         let (node, stop, damaged) = (process.node.clone(), process.stop.clone(), process.damaged);
@@ -267,7 +273,6 @@ impl World {
             node: Arc::default(),
             gateway: before.map(|process| process.gateway.clone()).unwrap_or_default(),
             store: Arc::default(),
-            runtime: Arc::default(),
             stop: CancellationToken::new(),
             failed: CancellationToken::new(),
             stopped: CancellationToken::new(),
@@ -285,13 +290,12 @@ impl World {
         work: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<()> {
         let (wire, work): (_, BoxFuture<'static, ()>) = (self.wire.clone(), Box::pin(work));
+        let (check, node) = (self.after_step.clone(), process.node.clone());
+        let after_step = move || check(node.get().and_then(Weak::upgrade).as_deref());
         let run = move || {
             process.host.enter();
-            match Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => {
-                    let _ = process.runtime.set(runtime.handle().clone());
-                    runtime.block_on(work);
-                }
+            match Builder::new_current_thread().enable_all().on_thread_park(after_step).build() {
+                Ok(runtime) => runtime.block_on(work),
                 Err(error) => panic!("no runtime: {error}"),
             }
             wire.left(process.party, false);
@@ -352,16 +356,6 @@ impl World {
     pub fn is_sound(&self) -> bool {
         let is_sound = |node: &Process| node.is_up && !node.host.is_over() && !node.failed.is_cancelled();
         self.nodes.lock().values().all(is_sound)
-    }
-
-    /// How many tasks each process has.
-    pub fn tasks(&self) -> Vec<usize> {
-        let (nodes, gateways) = (self.nodes.lock(), self.gateways.lock());
-        let up = nodes
-            .values()
-            .chain(gateways.values())
-            .filter(|process| process.is_up && !process.host.is_over());
-        up.filter_map(|process| Some(process.runtime.get()?.metrics().num_alive_tasks())).collect()
     }
 
     /// Ends a node's process and flips a byte in one of the files of its log or its database. An operator has to put another one in its place.

@@ -22,7 +22,7 @@ use super::{compaction::Compaction, wire};
 use crate::{
     storage::{
         ShardReader, Snapshot, StateMachine,
-        types::{Membership, StoredMembership, TypeConfig, Vote},
+        types::{LogId, Membership, StoredMembership, TypeConfig, Vote},
     },
     types::{NodeId, NodeInfo, ShardId},
 };
@@ -65,6 +65,16 @@ pub struct LeaderView {
     pub leader_site: String,
     /// If this node leads: when a quorum last answered.
     pub led_quorum_at: Option<Instant>,
+}
+
+/// How far a node is in a shard, at one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    /// The term in which it leads, if it does.
+    pub leads_in: Option<u64>,
+    /// The last index of its log.
+    pub last: Option<u64>,
+    pub applied: Option<LogId>,
 }
 
 impl Shard {
@@ -130,6 +140,14 @@ impl Shard {
         for (id, info) in self.server.borrow_watched().membership_config.nodes() {
             all.entry(*id).or_insert_with(|| info.clone());
         }
+    }
+
+    pub fn progress(&self) -> Progress {
+        let metrics = self.raft.metrics();
+        let raft = metrics.borrow_watched();
+        let leads_in = (raft.state == ServerState::Leader && raft.current_leader == Some(raft.id))
+            .then_some(raft.vote.leader_id.term);
+        Progress { leads_in, last: raft.last_log_index, applied: raft.last_applied }
     }
 
     pub fn metrics(&self) -> RaftMetrics<TypeConfig> {
