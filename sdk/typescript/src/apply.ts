@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf"
 import { type Group as GroupRecord, type Message, MessageSchema, OutgoingSchema, Status } from "../gen/concordat/client/v1/state_pb.js"
 import type { Entry } from "../gen/concordat/log/v1/log_pb.js"
 import { isEqual, nameOf } from "./bytes.js"
-import { follow } from "./chain.js"
+import { follow, PAST_EPOCHS } from "./chain.js"
 import type { MlsEngine, MlsGroup } from "./engine.js"
 import { ConcordatError } from "./error.js"
 import type { ChatMessage, Told } from "./events.js"
@@ -50,6 +50,7 @@ async function apply(draft: Draft, entry: Entry): Promise<void> {
   const content = entry.content?.content
   switch (content?.case) {
     case "create":
+      record.pastEpochs = content.value.policy?.pastEpochs ?? PAST_EPOCHS
       if (isPending(record, content.value.groupInfo)) joined(draft, entry.epoch)
       break
     case "commit":
@@ -63,6 +64,7 @@ async function apply(draft: Draft, entry: Entry): Promise<void> {
       break
     case "policyChange":
       record.pastEpochs = content.value.policy?.pastEpochs ?? record.pastEpochs
+      if (draft.mls) draft.mls = draft.engine.load(draft.mls.save(), record.pastEpochs)
       break
     case "close":
       end(draft, Status.CLOSED, entry.author)

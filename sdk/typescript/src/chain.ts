@@ -17,7 +17,8 @@ export interface Position {
 }
 
 const START = new Uint8Array(32)
-const PAST_EPOCHS = 5
+/** For how many epochs after their own application messages are accepted in a group that has chosen nothing. */
+export const PAST_EPOCHS = 5
 const TAGS = { create: 1, proposal: 2, commit: 3, application: 4, policyChange: 5, close: 6, voided: 10 } as const
 
 class Parts {

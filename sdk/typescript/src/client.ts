@@ -5,6 +5,7 @@ import type { Transport } from "@connectrpc/connect"
 import { GroupSchema, type Identity, IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
 import { GroupKind, type PendingWelcome } from "../gen/concordat/log/v1/log_pb.js"
 import { fromHex, hex, isEqual, nameOf, randomBytes, toBytes } from "./bytes.js"
+import { PAST_EPOCHS } from "./chain.js"
 import { Directory } from "./directory.js"
 import type { MlsEngine } from "./engine.js"
 import { ConcordatError, toConcordatError } from "./error.js"
@@ -16,7 +17,6 @@ import { tsMls } from "./ts-mls.js"
 
 const FORMAT = 1
 const DAY_MS = 24 * 3600_000
-const PAST_EPOCHS = 5
 
 export interface ClientOptions {
   /** The client's id, 1 to 128 bytes: what its token or certificate says. One id is one device. */

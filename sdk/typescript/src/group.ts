@@ -16,7 +16,7 @@ import { type Accepted, type ContentSchema, type Entry, EntrySchema, GroupKind }
 import { applyAll, askToLeave, type Draft, end, held, isFollowed, isMember, toChatMessage, unbuild, wentBack } from "./apply.js"
 import { build, encryptNext } from "./build.js"
 import { fromHex, hex, isEqual, nameOf, toBytes } from "./bytes.js"
-import type { Position } from "./chain.js"
+import { PAST_EPOCHS, type Position } from "./chain.js"
 import type { Client } from "./client.js"
 import type { MlsGroup } from "./engine.js"
 import { ConcordatError, toConcordatError } from "./error.js"
@@ -27,8 +27,6 @@ import { findBack, isVoid } from "./voids.js"
 
 const PAGE_ENTRIES = 64
 const ATTEMPTS = 64
-/** For how many epochs after their own application messages are accepted in a group that has chosen nothing. */
-const PAST_EPOCHS = 5
 /** Reasons for which this client has to come back by an external commit. */
 const LOST_THREAD = ["PRUNED", "STUCK", "VOIDED"]
 /** The last commit came without a GroupInfo. That passes: the next one brings one, or the last one is void. */

@@ -168,3 +168,21 @@ test("a group ends for another one, and everybody comes into that", async () => 
   const kept = fromBinary(GroupSchema, (await ann.client.store.get(`group/${group.id}`)) as Uint8Array)
   assert.equal(kept.state.length, 0, "what was needed to come in is deleted")
 })
+
+test("whoever created a group reads a message that was on its way for several epochs", async () => {
+  let meanwhile: (() => Promise<void>) | undefined
+  const weather: Interceptor = (next) => async (request) => {
+    if (request.method.name === "Submit") await meanwhile?.()
+    return next(request)
+  }
+  const [founder, late] = [await meet("founder"), await meet("late", { weather })]
+  const group = await founder.client.create()
+  await group.invite("late")
+  const { group: lates } = await late.next("joined")
+  meanwhile = async () => {
+    meanwhile = undefined
+    for (let epoch = 0; epoch < 3; epoch++) await group.update()
+  }
+  await lates.send("sorry, I am late")
+  await founder.next("message", ({ sender }) => sender === "late")
+})
