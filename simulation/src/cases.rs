@@ -8,8 +8,8 @@ use testbed::{load::Load, wait::until};
 use tokio::time::sleep;
 
 use crate::{
-    machine,
-    wire::{GATEWAYS, LOCAL, Party, Way},
+    machine::{self, Syncs},
+    wire::{GATEWAYS, LOCAL, Party},
     world::{End, World},
 };
 
@@ -33,7 +33,7 @@ pub enum Case {
     GatewayNotHeard,
     /// All nodes that the gateway was given are replaced, the leader last and unheard.
     AllNodesReplaced,
-    /// A new node reads its snapshot over a slow link, while the log goes on.
+    /// A new node stores its snapshot on a slow disk, while the log goes on.
     SlowSnapshot,
     /// A node next to the leader is down, and its machine refuses connections.
     NeighbourDown,
@@ -67,12 +67,7 @@ impl Case {
                 wire.cut(party, GATEWAY);
                 world.replace_node(leader, leader + 10).await?;
             }
-            Self::SlowSnapshot => {
-                let new = others[0] + 10;
-                let slow = Way { delay: Duration::from_millis(60), jitter: Duration::ZERO };
-                wire.set_way(party, Party::try_from(new)?, Some(slow));
-                world.replace_node(others[0], new).await?;
-            }
+            Self::SlowSnapshot => slow_snapshot(world, leader, others[0]).await?,
             Self::NeighbourDown => {
                 let neighbour = Party::try_from(others[0])?;
                 wire.set_way(party, neighbour, Some(LOCAL));
@@ -84,4 +79,22 @@ impl Case {
         }
         Ok(load.progress(ANSWERS, SERVED_WITHIN).await?)
     }
+}
+
+/// One snapshot is enough for the node that replaces `old`: the log behind it is still there.
+async fn slow_snapshot(world: &World, leader: u64, old: u64) -> anyhow::Result<()> {
+    let (new, patience) = (old + 10, 20 * SERVED_WITHIN);
+    let raft = |id| Some(world.node(id)?.shards.get()?.get(1)?.metrics());
+    until("the leader's log to lose its beginning", patience, || raft(leader)?.purged).await?;
+    let catches_up = async {
+        until("the new node to join", patience, || raft(new)).await?;
+        let host = world.host(new).context("the new node has ended")?;
+        host.set_disk(Duration::from_millis(600), Syncs::Sound);
+        let installed = until("its snapshot", patience, || raft(new)?.last_applied).await?;
+        let purged = raft(leader).and_then(|raft| raft.purged);
+        world.mend_disk(host);
+        anyhow::ensure!(purged <= Some(installed), "the new node needs a second snapshot");
+        Ok(())
+    };
+    tokio::try_join!(world.replace_node(old, new), catches_up).map(drop)
 }
