@@ -33,7 +33,7 @@ pub enum Case {
     GatewayNotHeard,
     /// All nodes that the gateway was given are replaced, the leader last and unheard.
     AllNodesReplaced,
-    /// A new node stores its snapshot on a slow disk, while the log goes on.
+    /// A new node stores its snapshot on a slow disk, while the log goes on. Then it loses its power.
     SlowSnapshot,
     /// A node next to the leader is down, and its machine refuses connections.
     NeighbourDown,
@@ -96,5 +96,7 @@ async fn slow_snapshot(world: &World, leader: u64, old: u64) -> anyhow::Result<(
         anyhow::ensure!(purged <= Some(installed), "the new node needs a second snapshot");
         Ok(())
     };
-    tokio::try_join!(world.replace_node(old, new), catches_up).map(drop)
+    tokio::try_join!(world.replace_node(old, new), catches_up)?;
+    world.end_node(new, End::PowerLost)?;
+    Ok(world.start_again(new)?)
 }
