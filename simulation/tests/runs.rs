@@ -70,3 +70,9 @@ fn machines_that_stood_still_for_a_night_go_on_at_once() {
 fn a_leader_pauses_before_it_dials_a_dead_node_again() {
     holds("neighbour-down");
 }
+
+/// Among the faults of this seed, one kills a node in the very moment in which another one has started it.
+#[test]
+fn a_node_that_is_killed_as_it_starts_does_not_live_on() {
+    assert!(told("1122").starts_with("seed 1122: 8 faults"));
+}

@@ -523,7 +523,11 @@ void machine_begin(uint64_t seed) {
   databases = machine_boot(1);
 }
 
-void machine_enter(int32_t host) { self->host = host; }
+void machine_enter(int32_t host) {
+  self->host = host;
+  /* It may have been ended before its first thread had a turn. */
+  if (hosts[host].over) end_here();
+}
 
 void machine_halt(int32_t host) {
   int kept = 0;
