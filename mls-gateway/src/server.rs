@@ -270,6 +270,13 @@ impl Gateway {
     }
 }
 
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        // Streams live in the tasks of their connections, which outlive the server's.
+        self.drain.begin();
+    }
+}
+
 fn serve(
     incoming: Incoming,
     api: Api,
@@ -342,9 +349,8 @@ fn start_demls(
     let peers = listen_to_peers(&relay, &registry, &parts.peers, network, &address);
     tasks.extend(peers.map_err(StartError::Peer)?);
     if let Some(incoming) = parts.relay {
-        let api = RelayApi::new(relay, Arc::clone(&registry), address);
-        let (served, drain) =
-            (serve_relay(incoming, api, mesh, parts.gatekeeper, drain.clone()), drain.clone());
+        let api = RelayApi::new(relay, Arc::clone(&registry), address, drain.clone());
+        let (served, drain) = (serve_relay(incoming, api, mesh, parts.gatekeeper), drain.clone());
         tasks.push(spawn(async move { log_end("the relay", served.await, &drain) }));
     }
     Ok(registry)

@@ -55,12 +55,14 @@ pub(crate) struct RelayApi {
     address: String,
     /// A link that is older is ended, so that its listener opens it anew over a new connection.
     link_age: Duration,
+    /// Links end with it. Otherwise a gateway that has stopped would still be heard, and keep its storage open.
+    drain: Drain,
 }
 
 impl RelayApi {
     /// What `relay` and `registry` know, at a gateway that others reach at `address` (host:port).
-    pub(crate) fn new(relay: Arc<Relay>, registry: Arc<Registry>, address: String) -> Self {
-        Self { relay, registry, address, link_age: Duration::MAX }
+    pub(crate) fn new(relay: Arc<Relay>, registry: Arc<Registry>, address: String, drain: Drain) -> Self {
+        Self { relay, registry, address, link_age: Duration::MAX, drain }
     }
 }
 
@@ -70,8 +72,8 @@ pub(crate) async fn serve(
     api: RelayApi,
     mesh: Option<Exchange>,
     gatekeeper: Gatekeeper,
-    drain: Drain,
 ) -> io::Result<()> {
+    let stop = api.drain.begun();
     // By then the connection's end was announced, so the next link goes over another one.
     let link_age = incoming.connection_age();
     let service = RelayServer::new(RelayApi { link_age, ..api })
@@ -86,10 +88,7 @@ pub(crate) async fn serve(
         .max_connection_age(incoming.connection_age())
         .add_service(InterceptedService::new(service, only_gateways))
         .add_optional_service(mesh);
-    served
-        .serve_with_incoming_shutdown(incoming, async move { drain.begun().await })
-        .await
-        .map_err(io::Error::other)
+    served.serve_with_incoming_shutdown(incoming, stop).await.map_err(io::Error::other)
 }
 
 impl RelayApi {
@@ -177,7 +176,7 @@ impl RelayService for RelayApi {
         let hello = request.into_inner().hello.unwrap_or_default();
         let listener = self.relay.check_peer(&hello.gateway_id, &hello.cluster_id).inspect_err(refused)?;
         let (messages, told) = mpsc::channel(LINK_MESSAGES_MAX);
-        tokio::spawn(tell(self.clone(), listener, messages));
+        tokio::spawn(self.drain.token().run_until_cancelled_owned(tell(self.clone(), listener, messages)));
         Ok(Response::new(Box::pin(ReceiverStream::new(told).take_until(sleep(self.link_age)))))
     }
 
