@@ -1,9 +1,11 @@
 //! The names of all metrics of the gateway, and the only place that records them. Group ids and client ids are never labels.
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
 use group_log::fork::Mode;
-use metrics::{Gauge, counter, gauge, histogram};
+use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+
+use crate::mls::MessageKind;
 
 service_kit::metrics! {
     SUBMISSIONS = Counter "concordat_gateway_submissions_total", "Submissions by kind and outcome";
@@ -103,12 +105,18 @@ pub(crate) fn mode_name(mode: Mode) -> &'static str {
     }
 }
 
-pub(crate) fn submission(kind: &'static str, outcome: &'static str) {
-    counter!(SUBMISSIONS, "kind" => kind, "outcome" => outcome).increment(1);
+pub(crate) fn submission(kind: MessageKind, outcome: &'static str) {
+    // Nearly all are accepted: their counters are looked up once.
+    static ACCEPTED: [OnceLock<Counter>; 3] = [const { OnceLock::new() }; 3];
+    let counter = || counter!(SUBMISSIONS, "kind" => kind.name(), "outcome" => outcome);
+    match ACCEPTED.get(kind as usize).filter(|_| outcome == "accepted") {
+        Some(kept) => kept.get_or_init(counter).increment(1),
+        None => counter().increment(1),
+    }
 }
 
-pub(crate) fn ordered(took: Duration) {
-    histogram!(ORDERING_SECONDS).record(took);
+pub(crate) fn ordering_time() -> Histogram {
+    histogram!(ORDERING_SECONDS)
 }
 
 pub(crate) fn retry(cause: &'static str) {

@@ -1,14 +1,9 @@
 //! Quotas: how much each client may submit, and how much each group may take. Refused at once, before anything else is done, so that
 //! a flood costs this gateway little and others nothing.
 
-use std::{
-    collections::{HashMap, hash_map::Entry},
-    hash::Hash,
-    num::NonZeroUsize,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::hash_map::Entry, hash::Hash, num::NonZeroUsize, sync::Arc, time::Duration};
 
+use foldhash::HashMap;
 use group_log::{ClientId, GroupId};
 use lru::LruCache;
 use parking_lot::Mutex;

@@ -1,6 +1,6 @@
 //! Submissions, one by one and in a stream, on the same path: read, validate, order.
 
-use std::{collections::HashMap, pin::pin};
+use std::pin::pin;
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -12,6 +12,7 @@ use concordat_proto::{
     log::v1::{self as log, Reason, content::Content},
     ordering::v1::GroupSubmission,
 };
+use foldhash::HashMap;
 use futures::{StreamExt, stream::FuturesUnordered};
 use group_log::{ClientId, GroupId, limits::MAX_COMMIT_BYTES};
 use prost::Message;
@@ -113,7 +114,7 @@ impl Api {
         parsed: Box<Parsed>,
         turn: Option<Queued>,
     ) -> Result<SubmitResponse, GatewayError> {
-        let kind = parsed.message.kind.name();
+        let kind = parsed.message.kind;
         let result = self.submit_in_turn(parsed, turn).await;
         metrics::submission(
             kind,

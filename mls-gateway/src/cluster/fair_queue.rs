@@ -1,8 +1,9 @@
 //! A queue in which those who wait take turns by group: one that sends much waits for itself, not others for it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 
 /// What waits, by lane. A lane keeps its order; lanes with something in them take turns. As long as its user lets it grow.
 pub(super) struct FairQueue<T> {
@@ -14,7 +15,7 @@ pub(super) struct FairQueue<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self { lanes: HashMap::new(), turns: VecDeque::new(), length: 0 }
+        Self { lanes: HashMap::default(), turns: VecDeque::new(), length: 0 }
     }
 }
 
@@ -29,7 +30,7 @@ impl<T> FairQueue<T> {
 
     /// Adds to the end of a lane.
     pub(super) fn push(&mut self, lane: Bytes, item: T) {
-        let items = self.lanes.entry(lane.clone()).or_default();
+        let items = self.lanes.entry(lane.clone()).or_insert_with(|| VecDeque::with_capacity(1));
         if items.is_empty() {
             self.turns.push_back(lane);
         }

@@ -37,6 +37,7 @@ pub struct Router {
     pool: Arc<Pool>,
     modes: Arc<Modes>,
     rng: Randomness,
+    ordering_time: ::metrics::Histogram,
 }
 
 /// Why an attempt has to be repeated.
@@ -51,7 +52,7 @@ enum Again {
 impl Router {
     /// Routes over `pool`, refusing at once what `modes` says is unavailable.
     pub fn new(pool: Arc<Pool>, modes: Arc<Modes>, rng: Randomness) -> Self {
-        Self { pool, modes, rng }
+        Self { pool, modes, rng, ordering_time: metrics::ordering_time() }
     }
 
     /// Submits a command and returns its final outcome. Fails after [`SUBMIT_DEADLINE`] at the latest, and at once if the shard is
@@ -65,7 +66,7 @@ impl Router {
         let started = Instant::now();
         let result =
             self.route(shard, lane(command), command.encode_to_vec().into(), started + SUBMIT_DEADLINE).await;
-        metrics::ordered(started.elapsed());
+        self.ordering_time.record(started.elapsed());
         result
     }
 

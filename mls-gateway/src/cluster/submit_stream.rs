@@ -1,9 +1,10 @@
 //! The one pipelined stream of submissions to a node: what is waiting goes out together in a batch, answers come in any order.
 
-use std::{collections::HashMap, error::Error, pin::pin, sync::Arc};
+use std::{error::Error, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::ordering::v1::{Outcome, Submission, SubmitRequest, SubmitResponse};
+use foldhash::HashMap;
 use futures::future::{Either, select};
 use service_kit::clock::ticker;
 use tokio::{
@@ -123,7 +124,7 @@ async fn run(
     while let Some(first) = incoming.recv().await {
         let waiting = FairQueue::default();
         let mut stream =
-            Pipeline { leads, load: load.as_ref(), waiting, in_flight: HashMap::new(), next_id: 1 };
+            Pipeline { leads, load: load.as_ref(), waiting, in_flight: HashMap::default(), next_id: 1 };
         stream.wait(first);
         let ended = stream.run(client.clone(), &site, &mut incoming).await;
         stream.give_up();
