@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // A panic is the report.
 #![cfg(target_os = "linux")]
 
+#[path = "demls/common/mod.rs"]
 mod common;
 
 use std::collections::BTreeSet;

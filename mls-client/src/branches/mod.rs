@@ -11,7 +11,6 @@ mod join;
 mod process;
 mod repair;
 mod send;
-mod stable;
 mod work;
 
 pub(crate) use self::{

@@ -6,7 +6,6 @@ mod commands;
 mod dimls;
 mod groups;
 mod handover;
-mod proof;
 mod screen;
 mod session;
 mod show;

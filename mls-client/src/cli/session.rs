@@ -1,21 +1,29 @@
 //! One client for the time of a command, or of several that were handed over.
+//!
+//! Whose token or certificate is shown: somebody else's is named here, where it can be said better than by a gateway that takes it for true.
 
 use std::{
+    fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex as StdMutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
 use anyhow::{Context, anyhow, bail};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use concordat_proto::log::v1::Reason;
 use futures::{FutureExt, future::join_all};
 use mls_client::{
     CallError, Client, ClientId, Error, GroupId, GrpcTransport, Identity, Options, Randomness, Running,
-    Security, Status, Store,
+    Security, Status, Store, SystemClock,
     dimls::{DgroupId, Records},
     transport::Transport,
 };
-use service_kit::channel::hopeless;
+use serde::Deserialize;
+use service_kit::{
+    channel::hopeless,
+    tls::{Credentials, Files, Role},
+};
 use tokio::{
     sync::{Mutex, mpsc},
     time::{Instant, sleep, timeout},
@@ -23,7 +31,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use super::{args::Args, dimls::Dgroups, proof, screen::Screen, show};
+use super::{args::Args, dimls::Dgroups, screen::Screen, show};
 
 /// How long a command goes on trying to reach a gateway that it has reached before.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -79,7 +87,7 @@ impl Session {
     pub(super) fn over(args: &Args, state: &Path, store: Store) -> anyhow::Result<Session> {
         let identity = Identity::load(&store)?.ok_or(Error::NoIdentity)?;
         let security = args.security()?;
-        proof::check(&security, identity.client_id())?;
+        check(&security, identity.client_id())?;
         let transport = Arc::new(GrpcTransport::secured(&args.gateway, identity.client_id(), &security)?);
         let options = Options { patience: PATIENCE, ..Options::default() };
         let client = Client::new(store, transport.clone(), options, Randomness::from_os())?;
@@ -307,4 +315,59 @@ pub(super) fn client_ids(names: &[String]) -> anyhow::Result<Vec<ClientId>> {
         ClientId::new(name.clone()).with_context(|| format!("`{}` is no name", show::text(name.as_bytes())))
     };
     names.iter().map(id).collect()
+}
+
+#[derive(Deserialize)]
+struct Claims {
+    sub: String,
+}
+
+/// Refuses what is for another client than `me`. What cannot be read is for the gateway to judge.
+pub(super) fn check(security: &Security, me: &ClientId) -> anyhow::Result<()> {
+    let refuse = |what: &str, file: &std::path::Path, whose: &[u8]| {
+        bail!(
+            "the {what} in {} is {}'s, but the state file is {}'s: choose the other's {what}, or another file with --state",
+            file.display(),
+            show::name(whose),
+            show::name(me.as_bytes())
+        )
+    };
+    if let Some(file) = &security.token
+        && let Ok(token) = fs::read_to_string(file)
+        && let Some(subject) = subject(&token)
+        && subject.as_bytes() != me.as_bytes()
+    {
+        return refuse("token", file, subject.as_bytes());
+    }
+    if let (Some((certificate, key)), Some(ca)) = (&security.certificate, &security.ca) {
+        let files = Files { certificate: certificate.clone(), key: key.clone(), ca: ca.clone() };
+        let credentials =
+            Credentials::load("client", files, SystemClock::shared(), Duration::from_secs(3600))?;
+        if let Some(Role::Client(name)) = credentials.identity().map(|identity| identity.role)
+            && name != me.as_bytes()
+        {
+            return refuse("certificate", certificate, &name);
+        }
+    }
+    Ok(())
+}
+
+/// Whom a token is for, as it says itself.
+fn subject(token: &str) -> Option<String> {
+    let claims = URL_SAFE_NO_PAD.decode(token.trim().split('.').nth(1)?).ok()?;
+    Some(serde_json::from_slice::<Claims>(&claims).ok()?.sub)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_says_whose_it_is() {
+        let token = format!("e30.{}.sig\n", URL_SAFE_NO_PAD.encode(br#"{"sub":"bob","exp":1}"#));
+        assert_eq!(subject(&token).as_deref(), Some("bob"));
+        for bad in ["", "a.b", "a.!.c", "e30.e30.x"] {
+            assert_eq!(subject(bad), None, "{bad}");
+        }
+    }
 }

@@ -1,19 +1,27 @@
 //! Changing a group: a commit is stored before it is sent, and pursued until the log has it or it has nothing left to do.
+//!
+//! What a caller wants to change in a group.
+//!
+//! Groups whose members take turns: a commit is sent when its time has come, and not again and again until then.
 
+use bytes::Bytes;
 use concordat_proto::{
     convert::AFTER_VOID,
-    gateway::v1::{CreateGroupRequest, SubmitRequest, submit_response::Outcome},
-    log::v1::{self as pb, Reason},
+    gateway::v1::{CreateGroupRequest, SubmitRequest, submit_response::Outcome, subscribe_response::Event},
+    log::{
+        v1 as pb,
+        v1::{Reason, content::Content},
+    },
 };
-use futures::{FutureExt, future::BoxFuture};
+use futures::{FutureExt, StreamExt, future::BoxFuture};
 use group_log::{ClientId, GroupId, StateId};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{Change, Client, counters::Tally, invite::Invited};
+use super::{Client, counters::Tally, invite::Invited, messages::is_ahead};
 use crate::{
     branches,
     error::Error,
-    group::Intent,
+    group::{Intent, Invitee},
     store::{GroupRecord, Pending, PendingKind, Resolution},
     transport::CallError,
     wire,
@@ -323,4 +331,104 @@ pub(super) fn is_elsewhere(error: &CallError) -> bool {
 /// The entry that a refused commit has to name.
 fn after_void(error: &CallError) -> Option<u64> {
     error.facts.get(AFTER_VOID).filter(|_| error.reason == Some(Reason::WentBack))?.parse().ok()
+}
+
+/// A change of a group's members, to be made by one commit.
+///
+/// ```
+/// # use mls_client::{Change, ClientId};
+/// # let (ann, bob) = (ClientId::new("ann").unwrap(), ClientId::new("bob").unwrap());
+/// let change = Change::new().invite(ann).remove(bob);
+/// ```
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Change(pub(super) Intent);
+
+impl Change {
+    /// No change yet. What other members have proposed is committed along.
+    pub fn new() -> Self {
+        Change(Intent { proposals: true, ..Intent::default() })
+    }
+
+    /// Adds a client. If it is a member when the commit is made, there is nothing to do.
+    #[must_use]
+    pub fn invite(self, client: ClientId) -> Self {
+        self.invite_with(client, Bytes::new())
+    }
+
+    /// Adds a client with a KeyPackage that is at hand: from [`Client::claim_key_package`](super::Client::claim_key_package), or handed
+    /// over by the client itself. So somebody can be added while no quorum is there to claim one from.
+    #[must_use]
+    pub fn invite_with(mut self, client: ClientId, key_package: impl Into<Bytes>) -> Self {
+        let key_package = key_package.into().into();
+        self.0.add.push(Invitee { client_id: (&client).into(), key_package });
+        self
+    }
+
+    /// Removes a member. If it is gone when the commit is made, there is nothing to do.
+    #[must_use]
+    pub fn remove(mut self, client: ClientId) -> Self {
+        self.0.remove.push((&client).into());
+        self
+    }
+
+    /// Renews this client's own keys, which heals the group after a compromise of this client (RFC 9420 section 16.6).
+    #[must_use]
+    pub fn update(mut self) -> Self {
+        self.0.update = true;
+        self
+    }
+}
+
+fn is_others_turn(error: &CallError) -> bool {
+    error.reason == Some(Reason::NotYourTurn)
+}
+
+impl Client {
+    /// Submits the commit that leads to `state` until it has an answer. In another member's turn it is kept here until its own has come,
+    /// or until the log says that it will not, for as long as the client's patience lasts. Nothing if whoever follows the log has seen
+    /// meanwhile what became of it.
+    pub(super) async fn submit_in_turn(
+        &self,
+        group: &GroupId,
+        state: StateId,
+        request: &SubmitRequest,
+    ) -> Result<Option<Result<Outcome, CallError>>, Error> {
+        let deadline = Instant::now() + self.options().patience;
+        loop {
+            let submit = || self.transport().submit(request.clone());
+            match self.persist_unless(submit, |error| is_others_turn(error) || is_ahead(error)).await {
+                Err(error) if is_others_turn(&error) && Instant::now() < deadline => {
+                    Tally::count(&self.tally().retried);
+                    let own = Instant::now() + error.retry_after.unwrap_or(self.options().first_pause);
+                    self.wait_for_turn(group, own.min(deadline)).await?;
+                }
+                answer => return Ok(Some(answer)),
+            }
+            if self.record(group)?.pending_to(state).is_none() {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Until `own`, or until a commit or another policy is in the log: then turns are other ones, and this commit may have lost.
+    async fn wait_for_turn(&self, group: &GroupId, own: Instant) -> Result<(), Error> {
+        let watch = async {
+            let mut log = self.subscribe(group).await?;
+            while let Some(response) = log.next().await {
+                if let Some(Event::Entry(entry)) = response?.event
+                    && let Some(Content::Commit(_) | Content::PolicyChange(_)) =
+                        entry.content.and_then(|c| c.content)
+                {
+                    return Ok(());
+                }
+            }
+            Err(Error::from(CallError::lost("the gateway ended the stream")))
+        };
+        if let Ok(Err(error)) = timeout_at(own, watch).await {
+            // The clock is enough, if nobody commits before.
+            tracing::debug!(%error, "the log is not watched while a commit waits for its turn");
+            sleep_until(own).await;
+        }
+        Ok(())
+    }
 }

@@ -1,14 +1,11 @@
 //! The facade: one client with its groups, its gateway and its state file.
 
-mod awaited;
-mod change;
 mod comeback;
 mod commits;
 mod counters;
 mod create;
 mod dimls;
 mod follow;
-mod in_turn;
 mod inbox;
 mod invite;
 mod key_packages;
@@ -44,8 +41,7 @@ use tokio::{
 
 use self::counters::Tally;
 pub use self::{
-    change::Change,
-    commits::Committed,
+    commits::{Change, Committed},
     counters::Counters,
     create::NewGroup,
     invite::{Invited, NotInvited},

@@ -14,7 +14,6 @@ pub(crate) mod groups;
 pub(crate) mod hexed;
 mod identity;
 pub(crate) mod messages;
-mod names;
 pub(crate) mod namespace;
 pub(crate) mod outbox;
 mod records;

@@ -3,9 +3,9 @@
 mod error;
 mod grpc;
 pub(crate) mod line;
-mod security;
 
 use bytes::Bytes;
+pub use concordat_proto::gateway::v1::Mode;
 use concordat_proto::{
     gateway::v1::{
         AckWelcomesRequest, ChangeListenRequest, ChangeListenResponse, ClaimKeyPackageRequest,
@@ -27,8 +27,7 @@ use futures::{
 };
 use tonic::Status;
 
-pub use self::{error::CallError, grpc::GrpcTransport, security::Security};
-pub use concordat_proto::gateway::v1::Mode;
+pub use self::{error::CallError, grpc::GrpcTransport, line::Security};
 
 /// The answer of a call that is under way.
 pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;

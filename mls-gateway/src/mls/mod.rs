@@ -5,7 +5,6 @@ mod credential;
 mod key_package;
 mod parse;
 mod public_state;
-mod tree;
 mod unknown;
 
 pub use credential::client_of;

@@ -1,4 +1,7 @@
 //! Reads MLSMessages (RFC 9420 section 6) and says exactly what is wrong with those that cannot be read.
+//!
+//! Who is in a ratchet tree (RFC 9420 section 12.4.3.3), as it stands there: read without cryptography, so of every cipher suite and at
+//! any time. What it says is its author's word; `public_state.rs` holds it against signatures and hashes where those are known.
 
 use std::collections::BTreeSet;
 
@@ -6,6 +9,7 @@ use bytes::Bytes;
 use concordat_proto::log::v1::{Reason, WelcomeRecipient};
 use group_log::{
     ClientId, GroupId,
+    key_package::LeafNode,
     limits::{
         MAX_CLIENT_ID_BYTES, MAX_COMMIT_BYTES, MAX_KEY_PACKAGE_REF_BYTES, MAX_MESSAGE_BYTES,
         MAX_WELCOME_RECIPIENTS,
@@ -15,11 +19,12 @@ use mls_rs::{
     MlsMessage, MlsMessageDescription,
     extension::ExtensionType,
     group::{ContentType, Sender as MlsSender},
-    mls_rs_codec::{self, MlsDecode},
+    mls_rs_codec,
+    mls_rs_codec::MlsDecode,
 };
-use tls_codec::{Deserialize, VLBytes};
+use tls_codec::{Deserialize, Error, VLBytes};
 
-use super::{tree, unknown};
+use super::{credential::client_of, unknown};
 use crate::limits::DMLS_EPOCH_BYTES;
 
 /// MLS 1.0 on the wire.
@@ -311,7 +316,7 @@ pub fn group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
     };
     let context = info.group_context();
     let tree = info.extensions().get(ExtensionType::RATCHET_TREE);
-    let members = tree.map(|tree| tree::members(&tree.extension_data)).transpose();
+    let members = tree.map(|tree| members(&tree.extension_data)).transpose();
     Ok(GroupInfoIn {
         group_id: check_group_id(WHAT, context.group_id.clone())?,
         epoch: context.epoch,
@@ -439,4 +444,35 @@ fn check_group_id(what: &'static str, id: Vec<u8>) -> Result<GroupId, ParseError
 
 fn wrong_type(what: &'static str, expected: &'static str, got: impl Into<String>) -> ParseError {
     ParseError::new(what, Problem::Type { expected, got: got.into() })
+}
+
+const LEAF: u8 = 1;
+const PARENT: u8 = 2;
+
+/// The clients in the extension `ratchet_tree`. A leaf that names no client belongs to nobody here.
+pub(super) fn members(extension: &[u8]) -> Result<BTreeSet<ClientId>, Error> {
+    let mut rest = extension;
+    let nodes = VLBytes::tls_deserialize(&mut rest)?;
+    if !rest.is_empty() {
+        return Err(Error::TrailingData);
+    }
+    let (mut rest, mut members) = (nodes.as_slice(), BTreeSet::new());
+    while !rest.is_empty() {
+        if u8::tls_deserialize(&mut rest)? == 0 {
+            continue;
+        }
+        match u8::tls_deserialize(&mut rest)? {
+            LEAF => {
+                let leaf = LeafNode::read(&mut rest)?;
+                members.extend(client_of(&leaf.credential).and_then(|client| ClientId::new(client).ok()));
+            }
+            PARENT => {
+                for _part in ["encryption key", "parent hash", "unmerged leaves"] {
+                    VLBytes::tls_deserialize(&mut rest)?;
+                }
+            }
+            other => return Err(Error::DecodingError(format!("no node is of type {other}"))),
+        }
+    }
+    Ok(members)
 }

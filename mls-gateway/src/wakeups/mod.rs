@@ -7,7 +7,6 @@
 //! Without a quorum nobody can be asked. Then a gateway wakes whoever gets something on its branch, on its own account and rarely.
 
 mod agenda;
-mod dial;
 mod hosts;
 mod push;
 mod seal;

@@ -8,4 +8,3 @@ pub(crate) mod read;
 pub(crate) mod submit;
 pub(crate) mod subscribe;
 mod wakeups;
-pub(crate) mod watch;

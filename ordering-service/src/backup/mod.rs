@@ -9,16 +9,14 @@ mod manifest;
 mod restore;
 mod save;
 mod serve;
-mod shelf;
 
 use std::{io, path::Path};
 
 pub use self::{
     manifest::{Manifest, ShardFile},
     restore::restore,
-    save::save,
+    save::{keep_newest, save, stamp},
     serve::{BackupStream, serve},
-    shelf::{keep_newest, stamp},
 };
 use crate::storage::{StorageError, Summary};
 

@@ -10,6 +10,5 @@ pub(crate) mod proposals;
 pub(crate) mod reach;
 pub(crate) mod shard;
 pub(crate) mod shards;
-pub(crate) mod snapshot_out;
 pub(crate) mod timing;
 pub(crate) mod wire;

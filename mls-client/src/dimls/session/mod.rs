@@ -6,7 +6,6 @@
 mod apply;
 mod commit;
 mod join;
-mod lost;
 mod receive;
 mod tick;
 mod view;

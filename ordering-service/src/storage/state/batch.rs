@@ -14,9 +14,8 @@ use rocksdb::WriteBatch;
 use super::{
     heads,
     keys::RowKey,
-    observer::Advanced,
     rows::{decode_number, encode_number},
-    shard::{Known, Rows, ShardState},
+    shard::{Advanced, Known, Rows, ShardState},
 };
 use crate::storage::{error::StorageError, wire::DecodeError};
 

@@ -14,7 +14,6 @@ mod inbox;
 mod key_packages;
 pub(crate) mod keys;
 pub(crate) mod machine;
-mod observer;
 mod payload;
 pub(crate) mod place;
 mod prune;
@@ -28,6 +27,6 @@ mod wakeups;
 
 pub use branches::{KnownGateway, OpenCollection};
 pub use machine::{SnapshotBuilder, StateMachine};
-pub use observer::{Advanced, ApplyObserver, NoObserver};
 pub use reader::{GroupInfo, ShardReader};
+pub use shard::{Advanced, ApplyObserver, NoObserver};
 pub use wakeups::Sleepers;

@@ -1,4 +1,6 @@
 //! What the state machine, its readers and its snapshots share: the generation in force, the position, the newest heads.
+//!
+//! Who wants to know what was applied.
 
 use std::{
     num::NonZeroUsize,
@@ -17,7 +19,6 @@ use service_kit::cache::growing_cache;
 
 use super::{
     keys::{RowKey, trailing_number},
-    observer::ApplyObserver,
     rows::decode_number,
 };
 use crate::{
@@ -380,4 +381,37 @@ impl Referrer for ShardState {
         }
         self.database.write_unlogged(batch)
     }
+}
+
+/// Something that has moved on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Advanced {
+    Group {
+        group_id: Bytes,
+        /// Number of its newest entry.
+        seq: u64,
+    },
+    Inbox {
+        client_id: Bytes,
+        /// Position of its newest Welcome.
+        position: u64,
+    },
+}
+
+/// Told about everything that was applied, after readers can see it. Must return quickly: the next batch waits.
+pub trait ApplyObserver: Send + Sync + 'static {
+    /// Entries up to `last_applied` are applied. Each group and each inbox is named once, with its newest place.
+    fn applied(&self, shard: ShardId, last_applied: u64, advanced: &[Advanced]);
+
+    /// A snapshot took the place of the whole state: anything may have moved.
+    fn installed(&self, shard: ShardId, last_applied: u64);
+}
+
+/// Wants to know nothing.
+pub struct NoObserver;
+
+impl ApplyObserver for NoObserver {
+    fn applied(&self, _shard: ShardId, _last_applied: u64, _advanced: &[Advanced]) {}
+
+    fn installed(&self, _shard: ShardId, _last_applied: u64) {}
 }

@@ -32,9 +32,8 @@ use tempfile::TempDir;
 
 use super::{
     apply::{Committed, apply},
-    observer::{Advanced, ApplyObserver},
     reader::ShardReader,
-    shard::ShardState,
+    shard::{Advanced, ApplyObserver, ShardState},
 };
 use crate::{
     storage::{LogEntry, LogId, SnapshotHandle, Storage, StorageOptions, log::medium::LogWrite},

@@ -3,10 +3,6 @@
 //! A submission that changes nothing leaves the same log behind, and the rules are a function of the log; so after trying every
 //! submission at a log, only those that change it are followed further. Nothing is left out by that.
 
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
-
-mod support;
-
 use std::collections::BTreeMap;
 
 use group_log::{
@@ -14,7 +10,8 @@ use group_log::{
     Submission,
     hash::{commit_state_id, create_state_id},
 };
-use support::{
+
+use crate::support::{
     application, commit, create_as, group, made_in,
     oracle::{Expected, Oracle, Path},
     policy, proposal, submission,

@@ -1,16 +1,16 @@
 //! What is given up of a log breaks no promise about what was decided, and leaves the rest readable and checkable.
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
-
-mod support;
 
 use std::convert::Infallible;
 
 use group_log::{
     ChainHash, ChainVerifier, Commit, Content, Cursor, CursorError, Decision, GroupKind, MemoryLog, Policy,
-    Pruned, Retention, Submission, limits::DEDUPE_WINDOW, limits::MAX_PRUNED_AT_ONCE, prunable, prune,
+    Pruned, Retention, Submission,
+    limits::{DEDUPE_WINDOW, MAX_PRUNED_AT_ONCE},
+    prunable, prune,
 };
 use proptest::prelude::*;
-use support::{application, bytes, commit, create, create_as, proposal, seeded, submission};
+
+use crate::support::{application, bytes, commit, create, create_as, proposal, seeded, submission};
 
 /// A commit that publishes a GroupInfo, as clients do.
 fn published(message: &str) -> Content {

@@ -1,21 +1,19 @@
 //! Forward secrecy, from the side of an attacker who gets everything that a member keeps on disk and has recorded the traffic.
-#![allow(clippy::unwrap_used)] // A panic is the report.
-
-mod common;
 
 use std::path::PathBuf;
 
-use common::{
-    independent,
-    recorder::{MASK, Recorder},
-    *,
-};
 use demls::{
     BranchStates, DemlsError, DmlsGroup, DmlsMessage, ExternalJoin, Processed,
     states::{RecordChange, RecordName, Records, SqliteRecords, StateChange},
 };
 use openmls::prelude::*;
 use rusqlite::Connection;
+
+use crate::common::{
+    independent,
+    recorder::{MASK, Recorder},
+    *,
+};
 
 /// Handshakes in the clear: the ratchets of encrypted ones would stop the attacker too, and it is the puncture that must.
 const POLICY: WireFormatPolicy = PURE_PLAINTEXT_WIRE_FORMAT_POLICY;

@@ -1,13 +1,11 @@
 //! A client notices a log that no honest server can have.
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
-
-mod support;
 
 use group_log::{
     ChainError, ChainVerifier, Entry, MemoryLog, StateId,
     hash::{chain_hash, commit_state_id},
 };
-use support::{commit, create, submission};
+
+use crate::support::{commit, create, submission};
 
 #[test]
 fn a_gap_is_named() {
@@ -26,7 +24,7 @@ fn forged(log: &MemoryLog, epoch: u64, state_id: StateId) -> Entry {
         chain: head.chain,
         epoch,
         state_id,
-        author: Some(support::client("eve")),
+        author: Some(crate::support::client("eve")),
         content: commit("e"),
     };
     entry.chain = chain_hash(&head.chain, &(&entry).into());

@@ -1,7 +1,5 @@
 //! Certificates, keys and CAs are read from files as people have them.
 
-#![allow(clippy::unwrap_used)] // A panic in a test is its report.
-
 use std::{fs, time::Duration};
 
 use concordat_certs::{Authority, Issued, Lifetime};

@@ -1,7 +1,4 @@
 //! What holds for every history: random ones, over and over.
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
-
-mod support;
 
 use std::collections::BTreeMap;
 
@@ -12,7 +9,8 @@ use group_log::{
     verify_entry,
 };
 use proptest::{collection::vec, prelude::*};
-use support::{
+
+use crate::support::{
     application, commit, commit_adding, create, create_as, made_in, policy, proposal, seeded, submission,
 };
 
@@ -308,7 +306,7 @@ fn a_welcome_waits_once_for_each_client() {
     let (_, change) = group_log::apply(&log, &adding, Offer::default()).unwrap();
     let change = change.unwrap();
     let names: Vec<_> = change.welcomes.iter().map(|note| note.client_id.clone()).collect();
-    assert_eq!(names, [support::client("dan"), support::client("eve")]);
+    assert_eq!(names, [crate::support::client("dan"), crate::support::client("eve")]);
     assert!(change.welcomes.iter().all(|note| note.key_package_refs.len() == 1));
     assert_eq!((change.head.group_info_seq, change.head.group_info_epoch), (2, 1));
 }
@@ -354,7 +352,7 @@ fn hashes_are_what_the_documentation_says() {
     let part = |bytes: &[u8]| [&(bytes.len() as u64).to_be_bytes()[..], bytes].concat();
     let hash = |parts: &[&[u8]]| <[u8; 32]>::from(Sha256::digest(parts.concat()));
     let state_0 = hash(&[&part(b"concordat create v1"), &part(b"g"), &5u64.to_be_bytes(), &part(b"info")]);
-    assert_eq!(group_log::hash::create_state_id(&support::group("g"), 5, b"info"), StateId(state_0));
+    assert_eq!(group_log::hash::create_state_id(&crate::support::group("g"), 5, b"info"), StateId(state_0));
     let state_1 = hash(&[&part(b"concordat commit v1"), &state_0, &part(b"commit")]);
     assert_eq!(group_log::hash::commit_state_id(&StateId(state_0), b"commit"), StateId(state_1));
     let chain_1 = hash(&[
@@ -380,7 +378,7 @@ fn hashes_are_what_the_documentation_says() {
 fn ids_have_bounds_and_are_not_shown() {
     assert!(ClientId::new(Bytes::new()).is_err());
     assert!(ClientId::new(vec![0; 129]).is_err());
-    assert_eq!(format!("{:?}", support::client("secret")), "ClientId(6 bytes)");
+    assert_eq!(format!("{:?}", crate::support::client("secret")), "ClientId(6 bytes)");
     assert_eq!(format!("{:?}", application("secret")), "Application(6 bytes)");
     assert!(StateId::from_slice(&[0; 31]).is_err());
 }

@@ -1,5 +1,5 @@
 //! What the tests share: short ways to write submissions, and seeds.
-#![allow(dead_code, unreachable_pub, reason = "each test program uses its own part")]
+#![allow(unreachable_pub, reason = "modules of one test program")]
 
 pub mod oracle;
 

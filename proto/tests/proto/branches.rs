@@ -1,5 +1,4 @@
 //! What is said about branches goes to the wire and comes back as it was; what can not be comes back as an error that names the field.
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 use bytes::Bytes;
 use concordat_proto::{

@@ -1,5 +1,4 @@
 //! What goes to the wire comes back as it was; what can not be comes back as an error that names the field.
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 use bytes::Bytes;
 use concordat_proto::{convert::WireError, log::v1 as wire, ordering::v1::GroupSubmission};

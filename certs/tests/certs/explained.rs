@@ -1,7 +1,5 @@
 //! Whoever does not get through to a server is told why, soon, and in words that say what to do.
 
-#![allow(clippy::unwrap_used)] // A panic in a test is its report.
-
 use std::{fs, time::Duration};
 
 use concordat_certs::{Authority, Issued, Lifetime};

@@ -1,16 +1,13 @@
 //! Turns: every sequence of commits, waits and changes of the order up to a depth, against a naive oracle; and what must hold for all
 //! of them.
 
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
-
-mod support;
-
 use group_log::{
     Content, Decision, GroupKind, Head, Limits, MemoryLog, Offer, Policy, Refusal, Submission, Turn, Turns,
     limits::{MAX_TURN_MEMBERS, MAX_TURN_MS, MIN_TURN_MS, TURNS_AHEAD},
 };
 use proptest::{collection::vec, prelude::*};
-use support::{client, commit, create, create_as, policy, seeded, submission};
+
+use crate::support::{client, commit, create, create_as, policy, seeded, submission};
 
 const TURN_MS: u32 = 100;
 const CLIENTS: [&str; 3] = ["ann", "bob", "cyn"];

@@ -1,11 +1,9 @@
 //! DeMLS groups at work: creating, joining, committing, forking, late messages.
-#![allow(clippy::unwrap_used)] // A panic is the report.
 
-mod common;
-
-use common::*;
 use demls::{DemlsError, DmlsGroup, DmlsMessage, Processed};
 use openmls::prelude::*;
+
+use crate::common::*;
 
 #[test]
 fn every_supported_ciphersuite_carries_a_group_through_its_life() {

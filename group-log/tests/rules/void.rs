@@ -1,7 +1,4 @@
 //! Every sequence of submissions and reports up to a depth: a log that went back decides like one in which it never happened.
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
-
-mod support;
 
 use group_log::{
     ChainVerifier, ClientId, Content, Decision, GroupKind, Head, MemoryLog, Offer, Policy, Refusal,
@@ -9,7 +6,8 @@ use group_log::{
     limits::{MAX_REPORTERS, MAX_VOIDED_ENTRIES},
     void::{Answer, Objection, Reopened, Report, Reports, Voided, needed},
 };
-use support::{application, client, commit, commit_adding, create, create_as, submission};
+
+use crate::support::{application, client, commit, commit_adding, create, create_as, submission};
 
 const MEMBERS: [&str; 3] = ["ann", "bob", "cyn"];
 

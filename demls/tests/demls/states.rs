@@ -1,9 +1,5 @@
 //! The states of a group on disk: shared, atomic, routed, measured.
-#![allow(clippy::unwrap_used)] // A panic is the report.
 
-mod common;
-
-use common::*;
 use demls::{
     BranchStates, DmlsGroup, DmlsMessage, StateId,
     limits::MAX_PUNCTURE_BYTES,
@@ -12,6 +8,8 @@ use demls::{
     },
 };
 use openmls::prelude::*;
+
+use crate::common::*;
 
 fn open(records: &MemoryRecords) -> BranchStates {
     BranchStates::open(records, GroupId::from_slice(GROUP_ID)).unwrap()

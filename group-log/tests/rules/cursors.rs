@@ -1,10 +1,8 @@
 //! Reading continues exactly where it stopped, or says why it can not.
-#![allow(clippy::unwrap_used, reason = "a panic is the report")]
-
-mod support;
 
 use group_log::{ChainHash, Cursor, CursorError, MemoryLog, StateId};
-use support::{application, commit, create, submission};
+
+use crate::support::{application, commit, create, submission};
 
 fn log(second: &str) -> MemoryLog {
     let mut log = MemoryLog::new();

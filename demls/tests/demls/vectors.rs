@@ -1,13 +1,14 @@
 //! The test vectors are what the program writes, and what a second derivation straight from HKDF finds.
-#![allow(clippy::unwrap_used)] // A panic is the report.
 
-mod common;
-#[path = "../examples/vectors.rs"]
+#[path = "../../examples/vectors.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod generator;
 
-use common::independent::{bits, copath, derive_secret, expand_with_label, extract, node, output, path};
 use serde_json::Value;
+
+use crate::common::independent::{
+    bits, copath, derive_secret, expand_with_label, extract, node, output, path,
+};
 
 fn vectors() -> Value {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(generator::FILE);
