@@ -2,7 +2,7 @@
 //! contended group does not fill the log with commits that lose.
 
 use std::{
-    collections::{HashMap, VecDeque, hash_map::Entry},
+    collections::{VecDeque, hash_map::Entry},
     sync::Arc,
 };
 
@@ -11,6 +11,7 @@ use concordat_proto::{
     log::v1::Refused,
     ordering::v1::{Outcome, command::Command},
 };
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

@@ -4,10 +4,11 @@
 //! proposals together. They travel with the entries. A node that finds the log as the leader expected it takes them; otherwise it computes
 //! its own, as it does for a part of them all the same: a leader that once computed something else is believed no more.
 
-use std::{collections::HashSet, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use concordat_proto::ordering::v1::{GroupSubmission, command::Command};
+use foldhash::{HashSet, HashSetExt};
 use group_log::{
     ChainHash, ClientId, Content, EntryId, GroupKind, Head, Record,
     hash::{Expected, Next},
