@@ -6,6 +6,8 @@
 
 FROM rust:1.91-bookworm AS build
 ARG REVISION=unknown
+# With yes the services are built by a profile of their work (scripts/pgo.sh): they are faster, and this takes several times as long.
+ARG PGO=no
 # RocksDB's bindings are generated with libclang; Python writes the notices.
 RUN apt-get update \
     && apt-get install -y --no-install-recommends libclang-dev=1:14.0-* python3=3.11.* \
@@ -21,6 +23,10 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     cargo build --release --locked -p ordering-service -p mls-gateway -p mls-client \
     && mkdir /out \
     && cp /target/release/ordering-service /target/release/mls-gateway /target/release/mls-client /out/ \
+    && if [ "${PGO}" = yes ]; then \
+        CARGO_TARGET_DIR=/target CONCORDAT_REVISION="${REVISION}" scripts/pgo.sh \
+        && cp /target/pgo/ordering-service /target/pgo/mls-gateway /out/; \
+    fi \
     && scripts/notices.py /notices \
     && cp LICENSE* /notices/
 

@@ -8,7 +8,7 @@ SHELL := /bin/bash
 
 export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --print)
 export ROCKSDB_STATIC := 1
-build deb bench: ROCKSDB := --release
+build deb bench pgo: ROCKSDB := --release
 build deb bench: export ROCKSDB_LIB_DIR = $(shell scripts/rocksdb.sh --release --print)
 
 CARGO ?= cargo
@@ -51,6 +51,10 @@ demo-netsplit: ready ## Only the second act of the demo: three sites, whose netw
 .PHONY: build
 build: ready ## Build the programs, optimized: they are in target/release
 	$(CARGO) build --release --locked -p ordering-service -p mls-gateway -p mls-client -p concordat-certs $(ARGS)
+
+.PHONY: pgo
+pgo: ready ## Build both services by a profile of their work, as releases are: faster, and slow to build. They are in target/pgo
+	scripts/pgo.sh
 
 .PHONY: programs
 programs: ready ## Build all programs, for tests and demos: they are in target/debug

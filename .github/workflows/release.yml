@@ -26,7 +26,7 @@ jobs:
           # Names of images are in small letters.
           echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}:$version" >>"$GITHUB_ENV"
       - name: Build the image
-        run: docker build --build-arg "VERSION=$VERSION" --build-arg "REVISION=$GITHUB_SHA" --tag "$IMAGE" .
+        run: docker build --build-arg PGO=yes --build-arg "VERSION=$VERSION" --build-arg "REVISION=$GITHUB_SHA" --tag "$IMAGE" .
       - name: Take the programs out of it
         run: |
           name=concordat-$VERSION-x86_64-linux
