@@ -535,7 +535,12 @@ impl World {
         let address = node_address(new);
         self.change("add the new node", old, async |admin| admin.add_learner(address.clone()).await).await?;
         self.change("promote the new node", old, async |admin| admin.promote(new).await).await?;
-        self.change("remove the old node", old, async |admin| admin.remove(old).await).await?;
+        let remove = async |admin: AdminClient| match admin.remove(old).await {
+            // An earlier call was carried out, and its answer was lost.
+            Err(error) if error.to_string().contains("a node of this cluster") => Ok(()),
+            answer => answer,
+        };
+        self.change("remove the old node", old, remove).await?;
         self.stop_node(old).await?;
         self.nodes.lock().remove(&old);
         Ok(())
