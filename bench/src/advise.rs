@@ -32,7 +32,7 @@ pub(crate) struct Options {
     /// The group has to go on in every part of a split network.
     #[arg(long)]
     survives_splits: bool,
-    /// Results of `bench topology` (JSON). By default the newest in <target>/bench.
+    /// Results of `bench topology` (JSON). By default the newest in `target/bench`.
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
 }

@@ -53,7 +53,7 @@ pub(crate) struct Common {
     /// Where the servers keep their data while they run. Must be on the disk that is to be measured.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Where the results go. By default <target>/bench.
+    /// Where the results go. By default `target/bench`.
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 }

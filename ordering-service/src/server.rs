@@ -238,7 +238,7 @@ impl Running {
     }
 
     /// Stops in order: out of the cluster, if Kubernetes wants fewer nodes; not ready, leadership handed over, streams ended, storage flushed
-    /// and closed. Takes at most [`limits::LEAVE_TIMEOUT`] and [`limits::SHUTDOWN_TIMEOUT`] three times. When it returns the data directory can be opened again, unless somebody keeps a part
+    /// and closed. Takes at most `limits::LEAVE_TIMEOUT` and `limits::SHUTDOWN_TIMEOUT` three times. When it returns the data directory can be opened again, unless somebody keeps a part
     /// of the node.
     pub async fn stop(mut self) {
         scale::leave(&self.node).await;

@@ -1,7 +1,7 @@
 //! Tracing output: readable lines by default, one JSON object a line for collectors. Always on stderr; stdout belongs to results.
 //!
 //! Group ids, client ids and message bytes are in no line. What this project prints leaves them out; what it is linked with does not know
-//! of them, and prints at its finer levels whatever passes through: HTTP/2 its frames, MLS its messages. So only [`TRUSTED`] crates are
+//! of them, and prints at its finer levels whatever passes through: HTTP/2 its frames, MLS its messages. So only `TRUSTED` crates are
 //! shown below `warn`, however far the filter is opened.
 
 use std::{
@@ -79,7 +79,7 @@ static REFILTER: OnceLock<Refilter> = OnceLock::new();
 type Refilter = Box<dyn Fn(&str) -> Result<(), TelemetryError> + Send + Sync>;
 
 /// Sets up tracing for this process: `json` (the flag) or the environment chooses JSON; `default_filter` applies without
-/// [`FILTER_VARIABLE`]. What neither of them can bring to light is said at [`TRUSTED`].
+/// `FILTER_VARIABLE`. What neither of them can bring to light is said at `TRUSTED`.
 pub fn init(json: bool, default_filter: &str) -> Result<(), TelemetryError> {
     let filter = filter(env::var(FILTER_VARIABLE).ok(), default_filter)?;
     let lines = fmt::layer().with_writer(stderr).with_ansi(stderr().is_terminal());

@@ -9,7 +9,7 @@ use std::{
 
 use crate::limits::TEXT_FILE_BYTES;
 
-/// The bytes of a file, which must not be longer than [`TEXT_FILE_BYTES`].
+/// The bytes of a file, which must not be longer than `TEXT_FILE_BYTES`.
 ///
 /// # Errors
 /// It can not be read, or is too long.

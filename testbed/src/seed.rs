@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 /// Name of the environment variable that fixes the seed.
 pub(crate) const SEED_VARIABLE: &str = "CONCORDAT_SEED";
 
-/// The seed of this run: [`SEED_VARIABLE`] if it is set, else drawn. Printed with the command that repeats the run.
+/// The seed of this run: `SEED_VARIABLE` if it is set, else drawn. Printed with the command that repeats the run.
 pub fn seed(test: &str) -> u64 {
     let seed = match env::var(SEED_VARIABLE) {
         Ok(text) => {

@@ -1,8 +1,8 @@
 //! Devices that do not listen are woken when something arrives for them.
 //!
-//! The gateway that brings something into a log makes a note of it ([`agenda`]) and goes on. A moment later a task of its own ([`waker`]) looks
+//! The gateway that brings something into a log makes a note of it (`agenda`) and goes on. A moment later a task of its own (`waker`) looks
 //! who is in the group, and asks the cluster who of them listens at no gateway and can be woken. Whoever takes a wake-up there first posts it
-//! ([`push`]), and until the device has come nobody does so again. If this gateway is lost meanwhile, another one does what it had taken.
+//! (`push`), and until the device has come nobody does so again. If this gateway is lost meanwhile, another one does what it had taken.
 //!
 //! Without a quorum nobody can be asked. Then a gateway wakes whoever gets something on its branch, on its own account and rarely.
 

@@ -35,7 +35,7 @@ impl SnapshotHandle {
         SnapshotHandle(Kind::Received(staged))
     }
 
-    /// Streams the snapshot in chunks of about [`SNAPSHOT_CHUNK_BYTES`](crate::storage::limits::SNAPSHOT_CHUNK_BYTES).
+    /// Streams the snapshot in chunks of about `SNAPSHOT_CHUNK_BYTES`.
     ///
     /// The rows are those of the moment of this call, so the stream may cover more than the metadata that came with the
     /// handle. The receiver's [`SnapshotReceiver::finish`] says what it covers.

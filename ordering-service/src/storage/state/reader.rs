@@ -114,7 +114,7 @@ impl ShardReader {
         Ok(is_for_good.then_some(Outcome { outcome: Some(answer) }))
     }
 
-    /// Entries of a group after `after_seq`, in order. Stops after `max_entries` (at most [`PAGE_ENTRIES`]), or when the next
+    /// Entries of a group after `after_seq`, in order. Stops after `max_entries` (at most `PAGE_ENTRIES`), or when the next
     /// would exceed `max_bytes` (but gives at least one). Empty if there is none, or no such group. [`StorageError::Pruned`] if the
     /// next was given up.
     pub fn entries(
