@@ -1,6 +1,8 @@
-//! SHA-256 (FIPS 180-4) of eight messages at a time, one in each lane of a vector register; and of one alone, in the same words.
+//! SHA-256 (FIPS 180-4) of many messages at a time, one in each lane of a vector register.
+//!
+//! [`pulp`] compiles this once for each kind of register. That holds only for what is inlined: hence the attributes, and no closures.
 
-use std::array;
+use pulp::{Arch, Simd, WithSimd};
 
 const START: [u32; 8] =
     [0x6a09_e667, 0xbb67_ae85, 0x3c6e_f372, 0xa54f_f53a, 0x510e_527f, 0x9b05_688c, 0x1f83_d9ab, 0x5be0_cd19];
@@ -19,38 +21,70 @@ const ROUNDS: [u32; 64] = [
 
 const BLOCK: usize = 64;
 
-/// One word of a message, or one of each of several messages.
-trait Word: Copy {
-    fn plus(self, other: Self) -> Self;
-    fn plus_constant(self, constant: u32) -> Self;
-    fn xor(self, other: Self) -> Self;
-    fn and(self, other: Self) -> Self;
-    fn right<const BY: i32>(self) -> Self;
-    fn left<const BY: i32>(self) -> Self;
+/// As many words as the widest registers hold.
+const LANES_MAX: usize = 16;
 
-    /// `LEFT` is 32 less `BY`.
+/// One word of each message.
+#[derive(Clone, Copy)]
+struct Word<S: Simd>(S, S::u32s);
+
+impl<S: Simd> Word<S> {
     #[inline(always)]
-    fn rotated<const BY: i32, const LEFT: i32>(self) -> Self {
-        self.right::<BY>().xor(self.left::<LEFT>())
+    fn splat(simd: S, word: u32) -> Self {
+        Word(simd, simd.splat_u32s(word))
+    }
+
+    #[inline(always)]
+    fn plus(self, other: Self) -> Self {
+        Word(self.0, self.0.add_u32s(self.1, other.1))
+    }
+
+    #[inline(always)]
+    fn xor(self, other: Self) -> Self {
+        Word(self.0, self.0.xor_u32s(self.1, other.1))
+    }
+
+    #[inline(always)]
+    fn and(self, other: Self) -> Self {
+        Word(self.0, self.0.and_u32s(self.1, other.1))
+    }
+
+    #[inline(always)]
+    fn right(self, by: u32) -> Self {
+        Word(self.0, self.0.wrapping_dyn_shr_u32s(self.1, self.0.splat_u32s(by)))
+    }
+
+    #[inline(always)]
+    fn rotated(self, by: u32) -> Self {
+        let left = self.0.wrapping_dyn_shl_u32s(self.1, self.0.splat_u32s(32 - by));
+        Word(self.0, self.0.or_u32s(self.right(by).1, left))
+    }
+
+    #[inline(always)]
+    fn bytes_swapped(self) -> Self {
+        let even = Word::splat(self.0, 0x00ff_00ff);
+        self.and(even).rotated(8).xor(self.rotated(24).and(even))
     }
 }
 
+/// Takes in the block that is in the first 16 `words`.
 #[inline(always)]
-fn compress<W: Word>(state: &mut [W; 8], mut words: [W; 16]) {
+fn compress<S: Simd>(simd: S, state: &mut [Word<S>; 8], words: &mut [Word<S>; 64]) {
+    for at in 16..64 {
+        let (early, late) = (words[at - 15], words[at - 2]);
+        let early = early.rotated(7).xor(early.rotated(18)).xor(early.right(3));
+        let late = late.rotated(17).xor(late.rotated(19)).xor(late.right(10));
+        words[at] = words[at - 16].plus(early).plus(words[at - 7]).plus(late);
+    }
     let [mut a, mut b, mut c, mut d, mut e, mut f, mut g, mut h] = *state;
-    for (sixteen, constants) in ROUNDS.chunks_exact(16).enumerate() {
-        for at in 0..16 {
-            if sixteen > 0 {
-                let (early, late) = (words[(at + 1) % 16], words[(at + 14) % 16]);
-                let early = early.rotated::<7, 25>().xor(early.rotated::<18, 14>()).xor(early.right::<3>());
-                let late = late.rotated::<17, 15>().xor(late.rotated::<19, 13>()).xor(late.right::<10>());
-                words[at] = words[at].plus(early).plus(words[(at + 9) % 16]).plus(late);
-            }
-            let mixed = e.rotated::<6, 26>().xor(e.rotated::<11, 21>()).xor(e.rotated::<25, 7>());
+    // Four at a time are unrolled, which saves moving the words from register to register.
+    for (words, constants) in words.as_chunks::<4>().0.iter().zip(ROUNDS.as_chunks::<4>().0) {
+        for at in 0..4 {
+            let mixed = e.rotated(6).xor(e.rotated(11)).xor(e.rotated(25));
             let chosen = e.and(f.xor(g)).xor(g);
-            let first = h.plus(mixed).plus(chosen).plus(words[at].plus_constant(constants[at]));
-            let mixed = a.rotated::<2, 30>().xor(a.rotated::<13, 19>()).xor(a.rotated::<22, 10>());
-            let majority = a.and(b).xor(c.and(a.xor(b)));
+            let first = h.plus(words[at]).plus(Word::splat(simd, constants[at])).plus(chosen).plus(mixed);
+            let mixed = a.rotated(2).xor(a.rotated(13)).xor(a.rotated(22));
+            let majority = a.xor(b).and(b.xor(c)).xor(b);
             (h, g, f, e) = (g, f, e, d.plus(first));
             (d, c, b, a) = (c, b, a, first.plus(mixed).plus(majority));
         }
@@ -60,35 +94,48 @@ fn compress<W: Word>(state: &mut [W; 8], mut words: [W; 16]) {
     }
 }
 
-impl Word for u32 {
-    #[inline(always)]
-    fn plus(self, other: Self) -> Self {
-        self.wrapping_add(other)
+/// A padded message, and where its hash belongs.
+type Lane<'a> = (&'a [[u8; BLOCK]], &'a mut [u8; 32]);
+
+/// Hashes as many messages as a register has lanes, or fewer. The last is the longest.
+#[inline(always)]
+fn hash<S: Simd>(simd: S, lanes: &mut [Lane<'_>]) {
+    let (mut state, mut words) = ([Word::splat(simd, 0); 8], [Word::splat(simd, 0); 64]);
+    for (word, start) in state.iter_mut().zip(START) {
+        *word = Word::splat(simd, start);
     }
+    let mut by_word = [[0; LANES_MAX]; 16];
+    for at in 0..lanes.last().map_or(0, |(blocks, _)| blocks.len()) {
+        for (lane, (blocks, _)) in (0..LANES_MAX).zip(&*lanes) {
+            let Some(block) = blocks.get(at) else { continue };
+            for (word, bytes) in by_word.iter_mut().zip(block.as_chunks().0) {
+                word[lane] = u32::from_le_bytes(*bytes);
+            }
+        }
+        for (word, each) in words.iter_mut().zip(by_word) {
+            *word = Word(simd, pulp::cast_lossy(each)).bytes_swapped();
+        }
+        compress(simd, &mut state, &mut words);
+        for (lane, (blocks, hash)) in lanes.iter_mut().enumerate() {
+            if blocks.len() == at + 1 {
+                for (bytes, word) in hash.as_chunks_mut().0.iter_mut().zip(&state) {
+                    *bytes = pulp::bytemuck::cast_slice::<_, u32>(&[word.1])[lane].to_be_bytes();
+                }
+            }
+        }
+    }
+}
+
+struct ByLength<'a>(Vec<Lane<'a>>);
+
+impl WithSimd for ByLength<'_> {
+    type Output = ();
 
     #[inline(always)]
-    fn plus_constant(self, constant: u32) -> Self {
-        self.wrapping_add(constant)
-    }
-
-    #[inline(always)]
-    fn xor(self, other: Self) -> Self {
-        self ^ other
-    }
-
-    #[inline(always)]
-    fn and(self, other: Self) -> Self {
-        self & other
-    }
-
-    #[inline(always)]
-    fn right<const BY: i32>(self) -> Self {
-        self >> BY
-    }
-
-    #[inline(always)]
-    fn left<const BY: i32>(self) -> Self {
-        self << BY
+    fn with_simd<S: Simd>(mut self, simd: S) {
+        for lanes in self.0.rchunks_mut(S::U32_LANES) {
+            hash(simd, lanes);
+        }
     }
 }
 
@@ -100,130 +147,15 @@ fn pad(message: &mut Vec<u8>) {
     message.extend_from_slice(&bits.to_be_bytes());
 }
 
-fn word(block: &[u8; BLOCK], at: usize) -> u32 {
-    u32::from_be_bytes(array::from_fn(|byte| block[4 * at + byte]))
-}
-
-fn encode(state: [u32; 8]) -> [u8; 32] {
-    let mut hash = [0; 32];
-    for (bytes, word) in hash.chunks_exact_mut(4).zip(state) {
-        bytes.copy_from_slice(&word.to_be_bytes());
-    }
-    hash
-}
-
-/// The hash of one message.
-pub(super) fn one(mut message: Vec<u8>) -> [u8; 32] {
-    pad(&mut message);
-    let mut state = START;
-    for block in message.as_chunks().0 {
-        compress(&mut state, array::from_fn(|at| word(block, at)));
-    }
-    encode(state)
-}
-
-/// The hash of each message. Gives the messages back if the processor has no wide registers.
-#[cfg(not(target_arch = "x86_64"))]
-pub(super) fn side_by_side(messages: Vec<Vec<u8>>) -> Result<Vec<[u8; 32]>, Vec<Vec<u8>>> {
-    Err(messages)
-}
-
-#[cfg(target_arch = "x86_64")]
-pub(super) use self::avx2::side_by_side;
-
-#[cfg(target_arch = "x86_64")]
-mod avx2 {
-    use std::{arch::x86_64::__m256i, array};
-
-    use pulp::{cast, x86::V3};
-
-    use super::{BLOCK, START, Word, compress, encode, pad, word};
-
-    const LANES: usize = 8;
-
-    #[derive(Clone, Copy)]
-    struct Wide(V3, __m256i);
-
-    impl Word for Wide {
-        #[inline(always)]
-        fn plus(self, other: Self) -> Self {
-            Wide(self.0, self.0.avx2._mm256_add_epi32(self.1, other.1))
-        }
-
-        #[inline(always)]
-        fn plus_constant(self, constant: u32) -> Self {
-            self.plus(Wide::splat(self.0, constant))
-        }
-
-        #[inline(always)]
-        fn xor(self, other: Self) -> Self {
-            Wide(self.0, self.0.avx2._mm256_xor_si256(self.1, other.1))
-        }
-
-        #[inline(always)]
-        fn and(self, other: Self) -> Self {
-            Wide(self.0, self.0.avx2._mm256_and_si256(self.1, other.1))
-        }
-
-        #[inline(always)]
-        fn right<const BY: i32>(self) -> Self {
-            Wide(self.0, self.0.avx2._mm256_srli_epi32::<BY>(self.1))
-        }
-
-        #[inline(always)]
-        fn left<const BY: i32>(self) -> Self {
-            Wide(self.0, self.0.avx2._mm256_slli_epi32::<BY>(self.1))
-        }
-    }
-
-    impl Wide {
-        #[inline(always)]
-        fn splat(simd: V3, word: u32) -> Self {
-            Wide(simd, simd.avx._mm256_set1_epi32(word as i32))
-        }
-    }
-
-    /// The hash of each message. Gives the messages back if the processor has no wide registers.
-    pub(in super::super) fn side_by_side(mut messages: Vec<Vec<u8>>) -> Result<Vec<[u8; 32]>, Vec<Vec<u8>>> {
-        let Some(simd) = V3::try_new() else { return Err(messages) };
-        messages.iter_mut().for_each(pad);
-        // Those of one length end together.
-        let mut order: Vec<usize> = (0..messages.len()).collect();
-        order.sort_unstable_by_key(|at| messages[*at].len());
-        let mut hashes = vec![[0; 32]; messages.len()];
-        for places in order.chunks(LANES) {
-            let lanes = array::from_fn(|lane| places.get(lane).map_or(&[][..], |at| &messages[*at]));
-            let found = simd.vectorize(
-                #[inline(always)]
-                || hash(simd, lanes),
-            );
-            for (at, hash) in places.iter().zip(found) {
-                hashes[*at] = hash;
-            }
-        }
-        Ok(hashes)
-    }
-
-    #[inline(always)]
-    fn hash(simd: V3, lanes: [&[u8]; LANES]) -> [[u8; 32]; LANES] {
-        let (mut state, mut hashes) = (START.map(|word| Wide::splat(simd, word)), [[0; 32]; LANES]);
-        let longest = lanes.iter().map(|lane| lane.len()).max().unwrap_or(0);
-        for begin in (0..longest).step_by(BLOCK) {
-            let blocks: [&[u8; BLOCK]; LANES] = lanes
-                .map(|lane| lane.get(begin..).and_then(|rest| rest.first_chunk()).unwrap_or(&[0; BLOCK]));
-            let words = array::from_fn(
-                #[inline(always)]
-                |at| Wide(simd, cast(blocks.map(|block| word(block, at)))),
-            );
-            compress(&mut state, words);
-            for (lane, hash) in
-                hashes.iter_mut().enumerate().filter(|(at, _)| lanes[*at].len() == begin + BLOCK)
-            {
-                *hash = encode(state.map(|word| cast::<_, [u32; LANES]>(word.1)[lane]));
-            }
-        }
-        hashes
-    }
+/// The hash of each message, computed in these registers.
+pub(super) fn each(registers: Arch, mut messages: Vec<Vec<u8>>) -> Vec<[u8; 32]> {
+    messages.iter_mut().for_each(pad);
+    let mut hashes = vec![[0; 32]; messages.len()];
+    let mut lanes: Vec<_> = messages.iter().map(|message| message.as_chunks().0).zip(&mut hashes).collect();
+    // Those of one length end together.
+    lanes.sort_unstable_by_key(|(blocks, _)| blocks.len());
+    registers.dispatch(ByLength(lanes));
+    hashes
 }
 
 #[cfg(test)]
@@ -233,16 +165,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_gives_the_hash_of_the_standard() {
+    fn registers_of_every_width_give_the_hash_of_the_standard() {
         // Lengths around the ends of blocks, and messages that end before and after others in the same registers.
         let messages: Vec<Vec<u8>> =
             (0..300_usize).map(|n| (0..n * 7 % 290).map(|at| (at * n) as u8).collect()).collect();
         let expected: Vec<[u8; 32]> = messages.iter().map(|message| Sha256::digest(message).into()).collect();
-        assert_eq!(messages.iter().cloned().map(one).collect::<Vec<_>>(), expected);
-        for count in [1, 7, 8, 9, messages.len()] {
-            match side_by_side(messages[..count].to_vec()) {
-                Ok(hashes) => assert_eq!(hashes, expected[..count]),
-                Err(same) => assert_eq!(same, messages[..count]),
+        let all = [
+            Some(Arch::Scalar),
+            #[cfg(target_arch = "x86_64")]
+            pulp::x86::V3::try_new().map(Arch::V3),
+            Some(Arch::new()),
+        ];
+        for registers in all.into_iter().flatten() {
+            for count in [0, 1, 7, 8, 9, 15, 16, 17, messages.len()] {
+                assert_eq!(each(registers, messages[..count].to_vec()), expected[..count], "{registers:?}");
             }
         }
     }

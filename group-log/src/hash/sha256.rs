@@ -3,14 +3,16 @@
 //! | the processor has | one message | many messages |
 //! |---|---|---|
 //! | instructions for it | ring | ring, one by one |
+//! | AVX-512 | ring | sixteen side by side |
 //! | AVX2 | ring | eight side by side |
-//! | neither | ring | ring, one by one |
+//! | none of them | ring | ring, one by one |
 //!
 //! Every way gives the same hashes.
 
 use std::{env, sync::LazyLock};
 
-use ring::digest::{Context, Digest, SHA256, digest};
+use pulp::Arch;
+use ring::digest::{Context, Digest, SHA256};
 
 use super::lanes;
 
@@ -20,14 +22,14 @@ pub const INSTRUCTIONS_VARIABLE: &str = "CONCORDAT_SHA_INSTRUCTIONS";
 static ARE_OFF: LazyLock<bool> =
     LazyLock::new(|| env::var_os(INSTRUCTIONS_VARIABLE).is_some_and(|value| value == "off"));
 
-fn has_instructions() -> bool {
-    #[cfg(target_arch = "x86_64")]
-    let has = std::arch::is_x86_feature_detected!("sha");
-    #[cfg(target_arch = "aarch64")]
-    let has = std::arch::is_aarch64_feature_detected!("sha2");
-    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-    let has = false;
-    has && !*ARE_OFF
+#[cfg(target_arch = "x86_64")]
+fn has_only_wide_registers() -> bool {
+    (*ARE_OFF || !std::arch::is_x86_feature_detected!("sha")) && !matches!(Arch::new(), Arch::Scalar)
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn has_only_wide_registers() -> bool {
+    false
 }
 
 /// Hashes what it is given piece by piece.
@@ -52,23 +54,19 @@ impl Hasher {
     pub(super) fn finish(self) -> [u8; 32] {
         match self {
             Self::Ring(context) => of_ring(&context.finish()),
-            Self::Gathered(all) => lanes::one(all),
+            Self::Gathered(all) => lanes::each(Arch::Scalar, vec![all])[0],
         }
     }
 }
 
 /// Whether so many messages are hashed faster by [`each`], although they have to be copied for it.
 pub(super) fn gains_by_gathering(messages: usize) -> bool {
-    messages > 1 && !has_instructions()
+    messages > 2 && has_only_wide_registers()
 }
 
 /// The hash of each message.
 pub(super) fn each(messages: Vec<Vec<u8>>) -> Vec<[u8; 32]> {
-    lanes::side_by_side(messages).unwrap_or_else(|messages| messages.into_iter().map(one).collect())
-}
-
-fn one(message: Vec<u8>) -> [u8; 32] {
-    if *ARE_OFF { lanes::one(message) } else { of_ring(&digest(&SHA256, &message)) }
+    lanes::each(Arch::new(), messages)
 }
 
 fn of_ring(digest: &Digest) -> [u8; 32] {
