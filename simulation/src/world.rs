@@ -541,6 +541,7 @@ impl World {
             answer => answer,
         };
         self.change("remove the old node", old, remove).await?;
+        self.change("remove the old node again, as after a lost answer", old, remove).await?;
         self.stop_node(old).await?;
         self.nodes.lock().remove(&old);
         Ok(())

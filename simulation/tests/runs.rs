@@ -76,9 +76,3 @@ fn a_leader_pauses_before_it_dials_a_dead_node_again() {
 fn a_node_that_is_killed_as_it_starts_does_not_live_on() {
     assert!(told("1122").starts_with("seed 1122: 8 faults"));
 }
-
-/// In this seed the node that was asked loses its power before it answers.
-#[test]
-fn a_removal_whose_answer_is_lost_holds() {
-    assert!(told("2068").starts_with("seed 2068: 8 faults"));
-}
