@@ -11,6 +11,9 @@ export ROCKSDB_STATIC := 1
 build deb bench pgo: ROCKSDB := --release
 build deb bench: export ROCKSDB_LIB_DIR = $(shell scripts/rocksdb.sh --release --print)
 
+# More than there are cores: most tests wait for servers of their own.
+export RUST_TEST_THREADS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 3)))
+
 CARGO ?= cargo
 # Extra arguments: `make demo ARGS="--quick --seed 7"`, `make test ARGS="-p group-log"`.
 ARGS ?=

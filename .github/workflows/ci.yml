@@ -31,3 +31,6 @@ jobs:
           key: tools-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
           restore-keys: tools-${{ runner.os }}-
       - run: .ci/run
+        env:
+          # No later run gets what the compiler would keep.
+          CARGO_INCREMENTAL: 0
