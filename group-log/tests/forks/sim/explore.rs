@@ -38,15 +38,6 @@ impl Found {
             panic!("{error}\ntrace {trace:?}\n{world}");
         }
     }
-
-    /// The violation, for searches that switch a rule off.
-    pub fn expect(&self, kinds: &[&str]) {
-        let Some(Violation { error, trace, .. }) = &self.violation else {
-            panic!("nothing was found in {} worlds, down to depth {}", self.worlds, self.depth)
-        };
-        println!("{error}\nafter {trace:?}");
-        assert!(kinds.iter().any(|kind| error.starts_with(kind)), "expected one of {kinds:?}, got {error}");
-    }
 }
 
 fn fingerprint(world: &World) -> u64 {
