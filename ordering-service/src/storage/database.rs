@@ -20,7 +20,7 @@ use std::{
 use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType, DBWithThreadMode,
-    ErrorKind, LogLevel, MultiThreaded, Options, WriteBatch, WriteOptions,
+    ErrorKind, LogLevel, LruCacheOptions, MultiThreaded, Options, WriteBatch, WriteOptions,
 };
 use tokio::sync::watch;
 
@@ -45,6 +45,12 @@ const STATE_MEMTABLES_MAX: i32 = 2 * STATE_MEMTABLES_FLUSHED;
 const STATE_FILES_MERGED: i32 = 16;
 const MAX_OPEN_FILES: i32 = 2048;
 
+/// The least that a part of the block cache holds. The filter of a file is one block of up to a few MiB: if it does not fit into its part, it is
+/// read from the file again for every row that is looked up. By itself RocksDB makes parts of 1 MiB.
+const CACHE_PART_BYTES: usize = 16 * 1024 * 1024;
+/// The cache has at most two to the power of this many parts, each with a lock of its own.
+const CACHE_PART_BITS_MAX: u32 = 6;
+
 /// A file is compacted when so many of so many rows in a row are deletions, or this part of all its rows.
 const DELETIONS_TRIGGER: usize = 4096;
 const DELETIONS_WINDOW: usize = 16 * 1024;
@@ -66,7 +72,7 @@ impl Database {
     /// Opens what is there, or creates an empty one unless it is `known` that there was one. Keeps `cache_bytes` of blocks in memory.
     pub(crate) fn open(directory: &Path, known: bool, cache_bytes: usize) -> Result<Self, StorageError> {
         let path = directory.join("db");
-        let cache = Cache::new_lru_cache(cache_bytes);
+        let cache = block_cache(cache_bytes);
         let mut options = database_options();
         let mut families: Vec<String> = Vec::new();
         options.create_if_missing(!known);
@@ -200,6 +206,14 @@ pub(crate) fn shards_and_generations(names: &[String]) -> BTreeMap<ShardId, Vec<
     shards
 }
 
+fn block_cache(bytes: usize) -> Cache {
+    let bits = (bytes / CACHE_PART_BYTES).checked_ilog2().unwrap_or(0).min(CACHE_PART_BITS_MAX);
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(bytes);
+    options.set_num_shard_bits(bits.cast_signed());
+    Cache::new_lru_cache_opts(&options)
+}
+
 fn database_options() -> Options {
     let mut options = Options::default();
     options.create_missing_column_families(true);
@@ -265,4 +279,34 @@ fn opening(path: &Path, error: rocksdb::Error) -> StorageError {
         return StorageError::Corrupt { what: path.display().to_string(), detail: text };
     }
     StorageError::database(&what, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::{PerfContext, PerfMetric, PerfStatsLevel, perf::set_perf_stats};
+
+    use super::*;
+
+    #[test]
+    fn the_filter_of_a_large_file_is_not_read_again_for_every_row() {
+        const FAMILY: &str = "state.1.0";
+        let directory = tempfile::tempdir().unwrap();
+        // The smallest cache that can be set, and a filter of 600 kB.
+        let database = Database::open(directory.path(), false, 8 << 20).unwrap();
+        database.create(FAMILY).unwrap();
+        let (family, mut batch) = (database.need(FAMILY).unwrap(), WriteBatch::default());
+        (0..480_000_u64).for_each(|row| batch.put_cf(&family, (2 * row).to_be_bytes(), []));
+        database.write_unlogged(batch).unwrap();
+        // Filters of the newest files are held in memory in any case.
+        database.rocks().compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
+        let look_up = |row: u64| database.rocks().get_cf(&family, (2 * row + 1).to_be_bytes()).unwrap();
+        assert_eq!(look_up(0), None);
+
+        set_perf_stats(PerfStatsLevel::EnableCount);
+        let mut counts = PerfContext::default();
+        counts.reset();
+        assert!((1..=20).all(|row| look_up(row).is_none()));
+        let read = counts.metric(PerfMetric::BlockReadByte);
+        assert!(read < 100_000, "{read} bytes were read for 20 rows that are not there");
+    }
 }
