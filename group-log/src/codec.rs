@@ -54,9 +54,12 @@ pub(crate) struct Writer(Vec<u8>);
 
 impl Writer {
     pub(crate) fn new(version: u8) -> Self {
-        let mut bytes = Vec::with_capacity(ROOM);
-        bytes.push(version);
-        Writer(bytes)
+        Writer::behind(Vec::with_capacity(ROOM), version)
+    }
+
+    /// Goes on behind what is in `bytes`.
+    pub(crate) fn behind(bytes: Vec<u8>, version: u8) -> Self {
+        Writer(bytes).byte(version)
     }
 
     pub(crate) fn byte(mut self, value: u8) -> Self {

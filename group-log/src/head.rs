@@ -125,9 +125,18 @@ impl Head {
 impl Record {
     /// For storage. About 80 bytes and the author; 110 for an application message of a past epoch.
     pub fn encode(&self) -> Vec<u8> {
+        self.write(Writer::new(VERSION))
+    }
+
+    /// Appends [`Record::encode`] to `bytes`.
+    pub fn encode_into(&self, bytes: &mut Vec<u8>) {
+        *bytes = self.write(Writer::behind(std::mem::take(bytes), VERSION));
+    }
+
+    fn write(&self, writer: Writer) -> Vec<u8> {
         let id_is_state = self.id == EntryId::from(self.state_id);
         let moved = self.state_after != self.state_id;
-        let writer = Writer::new(VERSION)
+        let writer = writer
             .byte(self.kind.tag())
             .int(self.epoch)
             .int(self.epoch_after)

@@ -5,6 +5,13 @@ use std::{ops::RangeInclusive, time::Duration};
 /// Entries kept in memory for replication and apply, over all shards, in bytes.
 pub(crate) const LOG_CACHE_BYTES: usize = 16 * 1024 * 1024;
 
+/// Entries of a shard that stay in memory behind the batch that was applied last, for subscribers. Older ones are read from the log's files.
+/// Few, so that new entries get memory that is still in the processor's caches.
+pub(crate) const APPLIED_ENTRIES_CACHED: u64 = 256;
+
+/// Changed rows of a shard that are gathered before the database gets them, in bytes.
+pub(crate) const UNWRITTEN_BYTES: usize = 384 * 1024;
+
 /// Blocks of the database kept in memory, with the filters and indexes of its files, over all shards, in bytes. Those of a million groups
 /// fill three quarters of it; where filters do not fit, groups are created a third slower and a node takes several times as long to start
 /// (docs/performance.md).

@@ -1,4 +1,4 @@
-//! The end of one shard's log in memory: what is not yet on the disk, and as much of the rest as fits.
+//! The end of one shard's log in memory: what is not yet on the disk, and of the rest what is not applied yet or was just now, as far as it fits.
 
 use std::{
     collections::VecDeque,
@@ -216,6 +216,13 @@ impl ShardLog {
         let freed = state.drop_front(stored_before, excess);
         self.cached.fetch_sub(freed, Ordering::Relaxed);
         freed
+    }
+
+    /// Drops the stored entries before `index` from memory.
+    pub(crate) fn release(&self, index: u64) {
+        let mut state = self.state.lock();
+        let before = index.min(state.stored_before);
+        self.cached.fetch_sub(state.drop_front(before, usize::MAX), Ordering::Relaxed);
     }
 
     pub(crate) fn cached_bytes(&self) -> usize {

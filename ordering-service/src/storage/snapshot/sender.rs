@@ -76,6 +76,7 @@ fn read(state: &ShardState, chunks: &mpsc::Sender<Chunk>) -> Result<(), StorageE
     let rocks = state.database.rocks();
     // Everything below is read as it is at this moment. What is forgotten later stays in the log meanwhile.
     let _pin = state.log.pin();
+    rows.write_out()?;
     let moment = rocks.snapshot();
     let reading = |error| rows.error(error);
 

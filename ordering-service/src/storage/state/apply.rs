@@ -22,6 +22,7 @@ use super::{
 use crate::{
     storage::{
         error::StorageError,
+        limits::APPLIED_ENTRIES_CACHED,
         log::codec::encode_position,
         metrics::ApplyMetrics,
         types::{LogEntry, StoredMembership},
@@ -56,8 +57,7 @@ pub(crate) fn apply(state: &ShardState, entries: &[Committed]) -> Result<Vec<Out
     let before = state.position();
     let mut position = before.clone();
     let mut counts = Counts::default();
-    let mut batch = Batch::new(state)?;
-    batch.reserve(entries.len());
+    let mut batch = Batch::for_entries(state, entries.len())?;
     let mut outcomes = Vec::with_capacity(entries.len());
     for Committed { entry, wanted } in entries {
         if entry.log_id.index < position.next_index() {
@@ -79,6 +79,7 @@ pub(crate) fn apply(state: &ShardState, entries: &[Committed]) -> Result<Vec<Out
     state.observer.applied(state.shard, last_applied, &advanced);
     counts.report(&state.metrics);
     state.metrics.batch(begin.elapsed(), dropped);
+    state.log.release(before.next_index().saturating_sub(APPLIED_ENTRIES_CACHED));
     Ok(outcomes)
 }
 

@@ -1,32 +1,33 @@
 //! Changes of the state that are not written yet, over the rows that are. Commands of one batch see one another's changes.
 
 use std::{
-    cell::OnceCell,
-    collections::{BTreeMap, btree_map},
-    iter::Peekable,
+    cell::{OnceCell, RefCell},
+    collections::{BTreeMap, BTreeSet},
 };
 
 use bytes::Bytes;
-use foldhash::HashMap;
+use foldhash::{HashMap, HashMapExt};
 use group_log::Head;
-use rocksdb::WriteBatch;
 
 use super::{
+    changes::{Change, Changes},
     heads,
     keys::RowKey,
-    rows::{decode_number, encode_number},
+    rows::decode_number,
     shard::{Advanced, Known, Rows, ShardState},
 };
 use crate::storage::{error::StorageError, wire::DecodeError};
 
-/// What RocksDB adds to a row of a batch, generously.
-const ROW_OVERHEAD_BYTES: usize = 16;
+/// What most entries change: a record with its key, and a part of a head.
+const ENTRY_BYTES: usize = 192;
 
 /// One batch of changes of a shard's state.
 pub(crate) struct Batch<'a> {
     pub(crate) state: &'a ShardState,
     pub(crate) rows: Rows<'a>,
-    changes: BTreeMap<Vec<u8>, Option<Bytes>>,
+    changes: Changes,
+    /// The keys of `changes`, as far as they were there when a range was last asked for.
+    ordered: RefCell<BTreeSet<Vec<u8>>>,
     groups: HashMap<Bytes, Known>,
     /// Read once.
     rules: OnceCell<u32>,
@@ -38,20 +39,21 @@ pub(crate) struct Batch<'a> {
 impl<'a> Batch<'a> {
     pub(crate) fn new(state: &'a ShardState) -> Result<Self, StorageError> {
         let rows = state.rows()?;
-        let (changes, groups, inboxes) = Default::default();
-        Ok(Batch { state, rows, changes, groups, rules: OnceCell::new(), inboxes, dropped: 0 })
+        let (changes, ordered, groups, inboxes) = Default::default();
+        Ok(Batch { state, rows, changes, ordered, groups, rules: OnceCell::new(), inboxes, dropped: 0 })
     }
 
-    /// Makes room for changes of so many groups.
-    pub(crate) fn reserve(&mut self, groups: usize) {
-        self.groups.reserve(groups);
+    /// The same, with room for what so many entries change.
+    pub(crate) fn for_entries(state: &'a ShardState, entries: usize) -> Result<Self, StorageError> {
+        let changes = Changes::with_capacity(entries + entries / 4 + 1, ENTRY_BYTES);
+        Ok(Batch { changes, groups: HashMap::with_capacity(entries), ..Batch::new(state)? })
     }
 
     /// The value of a row.
     pub(crate) fn get(&self, key: &RowKey<'_>) -> Result<Option<Bytes>, StorageError> {
         let key = key.encode();
         match self.changes.get(&key) {
-            Some(changed) => Ok(changed.clone()),
+            Some((_, value)) => Ok(value.map(Bytes::copy_from_slice)),
             None => self.rows.get(&key),
         }
     }
@@ -87,26 +89,39 @@ impl<'a> Batch<'a> {
         self.rules = rules.into();
     }
 
-    pub(crate) fn put(&mut self, key: &RowKey<'_>, value: impl Into<Bytes>) {
-        self.changes.insert(key.encode(), Some(value.into()));
+    pub(crate) fn put(&mut self, key: &RowKey<'_>, value: impl AsRef<[u8]>) {
+        self.put_with(key, |out| out.extend_from_slice(value.as_ref()));
+    }
+
+    /// Puts a row whose value is what `value` appends to a buffer.
+    pub(crate) fn put_with(&mut self, key: &RowKey<'_>, value: impl FnOnce(&mut Vec<u8>)) {
+        self.changes.put(|out| key.put(out), value);
     }
 
     pub(crate) fn put_number(&mut self, key: &RowKey<'_>, number: u64) {
-        self.put(key, encode_number(number));
+        self.put(key, number.to_be_bytes());
     }
 
     pub(crate) fn delete(&mut self, key: &RowKey<'_>) {
-        self.changes.insert(key.encode(), None);
+        self.changes.delete(|out| key.put(out));
     }
 
     /// Puts the row with these bytes as its key.
-    pub(crate) fn put_key(&mut self, key: Vec<u8>, value: impl Into<Bytes>) {
-        self.changes.insert(key, Some(value.into()));
+    pub(crate) fn put_key(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.changes.put(|out| out.extend(key), |out| out.extend(value));
     }
 
     /// Deletes the row with these bytes as its key.
     pub(crate) fn delete_key(&mut self, key: Vec<u8>) {
-        self.changes.insert(key, None);
+        self.changes.delete(|out| out.extend(key));
+    }
+
+    /// Changes of the rows from `start` to before `end`, in order.
+    fn changed(&self, start: &[u8], end: &[u8]) -> Vec<Change<'_>> {
+        let mut ordered = self.ordered.borrow_mut();
+        let known = ordered.len();
+        ordered.extend(self.changes.keys_after(known).map(<[u8]>::to_vec));
+        ordered.range(start.to_vec()..end.to_vec()).filter_map(|key| self.changes.get(key)).collect()
     }
 
     /// Keys from `start` to `last`, in order, at most `max` of them.
@@ -118,17 +133,19 @@ impl<'a> Batch<'a> {
     ) -> Result<Vec<Vec<u8>>, StorageError> {
         let (start, mut end) = (start.encode(), last.encode());
         end.push(0);
-        let mut changed = self.changes.range(start.clone()..end.clone()).peekable();
+        let mut changed = self.changed(&start, &end).into_iter().peekable();
+        let present = |(key, value): Change<'_>| value.map(|_| key.to_vec());
         let mut keys = Vec::new();
         self.rows.scan(&start, end, usize::MAX, |key, _| {
-            take_changed_before(&mut changed, key, &mut keys);
-            let is_changed = changed.peek().is_some_and(|(changed, _)| changed.as_slice() == key);
-            if !is_changed {
+            while let Some(before) = changed.next_if(|(changed, _)| *changed < key) {
+                keys.extend(present(before));
+            }
+            if changed.peek().is_none_or(|(changed, _)| *changed != key) {
                 keys.push(key.to_vec());
             }
             Ok(keys.len() < max)
         })?;
-        keys.extend(changed.filter(|(_, value)| value.is_some()).map(|(key, _)| key.clone()));
+        keys.extend(changed.filter_map(present));
         keys.truncate(max);
         Ok(keys)
     }
@@ -146,9 +163,9 @@ impl<'a> Batch<'a> {
             found.insert(key.to_vec(), Bytes::copy_from_slice(value));
             Ok(true)
         })?;
-        for (key, value) in self.changes.range(start..end) {
+        for (key, value) in self.changed(&start, &end) {
             match value {
-                Some(value) => found.insert(key.clone(), value.clone()),
+                Some(value) => found.insert(key.to_vec(), Bytes::copy_from_slice(value)),
                 None => found.remove(key),
             };
         }
@@ -189,37 +206,13 @@ impl<'a> Batch<'a> {
     }
 
     /// Everything for one write, and what has moved on.
-    pub(crate) fn finish(self) -> (WriteBatch, HashMap<Bytes, Known>, Vec<Advanced>) {
-        let rows = self.changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        let mut batch = WriteBatch::with_capacity_bytes(rows.map(|bytes| bytes + ROW_OVERHEAD_BYTES).sum());
-        for (key, value) in &self.changes {
-            match value {
-                Some(value) => batch.put_cf(&self.rows.state, key, value),
-                None => batch.delete_cf(&self.rows.state, key),
-            }
-        }
+    pub(crate) fn finish(self) -> (Changes, HashMap<Bytes, Known>, Vec<Advanced>) {
         let mut advanced = Vec::with_capacity(self.groups.len() + self.inboxes.len());
         for (group, known) in &self.groups {
             advanced.push(Advanced::Group { group_id: group.clone(), seq: known.head.seq });
         }
         let inboxes = self.inboxes.into_iter();
         advanced.extend(inboxes.map(|(client_id, position)| Advanced::Inbox { client_id, position }));
-        (batch, self.groups, advanced)
-    }
-}
-
-/// Takes the changed keys that come before `key`, if they are not deleted. Leaves one that equals `key`, unless it is behind.
-fn take_changed_before(
-    changed: &mut Peekable<btree_map::Range<'_, Vec<u8>, Option<Bytes>>>,
-    key: &[u8],
-    keys: &mut Vec<Vec<u8>>,
-) {
-    while let Some((changed_key, value)) = changed.peek()
-        && changed_key.as_slice() < key
-    {
-        if value.is_some() {
-            keys.push(changed_key.to_vec());
-        }
-        changed.next();
+        (self.changes, self.groups, advanced)
     }
 }

@@ -178,7 +178,8 @@ pub(super) fn store(
         batch.put(&RowKey::Head { group }, head.encode());
     }
     let has_group_info = head.group_info_seq == seq;
-    batch.put(&RowKey::Record { group, seq }, RecordRow { place, has_group_info, record }.encode());
+    batch
+        .put_with(&RowKey::Record { group, seq }, |out| RecordRow { place, has_group_info, record }.put(out));
     batch.remember(group, Known { head, past });
     Ok(())
 }

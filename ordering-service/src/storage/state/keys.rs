@@ -128,7 +128,15 @@ pub(crate) enum RowKey<'a> {
 impl RowKey<'_> {
     /// The bytes of the key.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let key = |tag: u8| KeyBytes(Vec::with_capacity(64)).byte(tag);
+        let mut bytes = Vec::with_capacity(64);
+        self.put(&mut bytes);
+        bytes
+    }
+
+    /// Appends the bytes of the key.
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        let begun = KeyBytes(out);
+        let key = move |tag: u8| begun.byte(tag);
         match *self {
             RowKey::Position => key(POSITION),
             RowKey::Base => key(BASE),
@@ -168,8 +176,7 @@ impl RowKey<'_> {
             RowKey::Noted => key(NOTED),
             RowKey::Unstable { group } => key(UNSTABLE).name(group),
             RowKey::Rules => key(RULES),
-        }
-        .0
+        };
     }
 }
 
@@ -239,15 +246,15 @@ pub(crate) fn trailing_name(key: &[u8], fixed: usize) -> Result<Bytes, DecodeErr
     }
 }
 
-struct KeyBytes(Vec<u8>);
+struct KeyBytes<'a>(&'a mut Vec<u8>);
 
-impl KeyBytes {
-    fn byte(mut self, byte: u8) -> Self {
+impl KeyBytes<'_> {
+    fn byte(self, byte: u8) -> Self {
         self.0.push(byte);
         self
     }
 
-    fn bytes(mut self, bytes: &[u8]) -> Self {
+    fn bytes(self, bytes: &[u8]) -> Self {
         self.0.extend_from_slice(bytes);
         self
     }

@@ -4,6 +4,7 @@
 mod apply;
 mod batch;
 mod branches;
+mod changes;
 mod directory;
 mod epochs;
 mod expected;

@@ -82,7 +82,9 @@ fn give_up(batch: &mut Batch<'_>, group: &Bytes, seq: u64, origin: Origin) -> Re
                 .bad_row("the place of an entry that is given up", "it is on a branch, or gone"));
         }
     }
-    batch.put(&RowKey::Record { group, seq }, RecordRow { place: PayloadRef::Pruned, ..row }.encode());
+    batch.put_with(&RowKey::Record { group, seq }, |out| {
+        RecordRow { place: PayloadRef::Pruned, ..row }.put(out)
+    });
     Ok(())
 }
 

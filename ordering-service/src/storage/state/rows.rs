@@ -17,14 +17,11 @@ pub(crate) struct RecordRow {
 }
 
 impl RecordRow {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let record = self.record.encode();
-        // A place of 8 bytes, as nearly all are.
-        let mut bytes = Vec::with_capacity(8 + 1 + record.len());
-        self.place.put(&mut bytes);
+    /// Appends the row.
+    pub(crate) fn put(&self, bytes: &mut Vec<u8>) {
+        self.place.put(bytes);
         bytes.put_byte(self.has_group_info.into());
-        bytes.extend_from_slice(&record);
-        bytes
+        self.record.encode_into(bytes);
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RowError> {

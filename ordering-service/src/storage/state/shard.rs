@@ -13,11 +13,12 @@ use std::{
 use bytes::Bytes;
 use group_log::{ClientId, Head};
 use lru::LruCache;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use rocksdb::{ReadOptions, WriteBatch};
 use service_kit::cache::growing_cache;
 
 use super::{
+    changes::Changes,
     keys::{RowKey, trailing_number},
     rows::decode_number,
 };
@@ -25,6 +26,7 @@ use crate::{
     storage::{
         database::{Database, Family, Generation, payload_key},
         error::StorageError,
+        limits::UNWRITTEN_BYTES,
         log::{
             cache::ShardLog,
             codec::{decode_entry, decode_position},
@@ -36,6 +38,9 @@ use crate::{
     },
     types::{Proposed, ShardId},
 };
+
+/// What RocksDB adds to a row of a batch, generously.
+const ROW_OVERHEAD_BYTES: usize = 16;
 
 /// One shard's state.
 pub(crate) struct ShardState {
@@ -80,6 +85,9 @@ pub(crate) struct Current {
     pub(crate) base_family: String,
     /// Payloads up to and with this log index came with a snapshot.
     pub(crate) base: Option<u64>,
+    /// The newest changes, of whole batches. Many rows in the order of their keys cost the database a fraction of what they cost as they come.
+    /// Like its memtables they are lost in a crash, and applied again.
+    unwritten: RwLock<Changes>,
 }
 
 /// Up to where the state is applied.
@@ -172,11 +180,11 @@ impl ShardState {
     /// Makes a batch visible, and what it changed.
     pub(crate) fn commit(
         &self,
-        batch: WriteBatch,
+        changes: Changes,
         position: Position,
         groups: impl IntoIterator<Item = (Bytes, Known)>,
     ) -> Result<(), StorageError> {
-        self.database.write_unlogged(batch)?;
+        self.rows()?.change(&changes)?;
         {
             let mut cache = self.groups.lock();
             for (group, known) in groups {
@@ -197,6 +205,7 @@ impl ShardState {
         let current = self.current();
         let position = self.position();
         if self.durable_before.load(Ordering::Acquire) < position.next_index() {
+            self.rows()?.write_out()?;
             self.database.flush(&current.state_family)?;
             self.durable_before.fetch_max(position.next_index(), Ordering::AcqRel);
         }
@@ -223,6 +232,8 @@ impl ShardState {
     pub(crate) fn switch(&self, generation: Generation) -> Result<(), StorageError> {
         let old = {
             let _no_flush = self.flushing.lock();
+            // Those who still read the old generation must have nothing to write to it when it is gone.
+            self.rows()?.write_out()?;
             let (current, position) = load(&self.database, self.shard, generation)?;
             self.durable_before.store(position.next_index(), Ordering::Release);
             let old = std::mem::replace(&mut *self.current.write(), Arc::new(current));
@@ -235,6 +246,15 @@ impl ShardState {
     }
 }
 
+impl Drop for ShardState {
+    /// The database flushes what it has when it is closed, so that an orderly stop needs no replay.
+    fn drop(&mut self) {
+        if let Err(error) = self.rows().and_then(|rows| rows.write_out()) {
+            tracing::warn!(shard = self.shard, %error, "the newest entries are applied again at the next start");
+        }
+    }
+}
+
 fn load(
     database: &Database,
     shard: ShardId,
@@ -244,6 +264,7 @@ fn load(
         state_family: generation.state_family(shard),
         base_family: generation.base_family(shard),
         base: None,
+        unwritten: RwLock::default(),
     };
     let state = database.need(&current.state_family)?;
     let get = |key: RowKey<'_>| {
@@ -273,8 +294,41 @@ pub(crate) struct Rows<'a> {
 impl Rows<'_> {
     /// The value of one row.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        if let Some((_, value)) = self.current.unwritten.read().get(key) {
+            return Ok(value.map(Bytes::copy_from_slice));
+        }
         let row = self.shard.database.rocks().get_cf(&self.state, key);
         Ok(row.map_err(|error| self.error(error))?.map(Bytes::from))
+    }
+
+    /// Makes changes visible, all at once.
+    fn change(&self, changes: &Changes) -> Result<(), StorageError> {
+        let mut unwritten = self.current.unwritten.write();
+        unwritten.extend(changes);
+        let is_full = unwritten.bytes() >= UNWRITTEN_BYTES;
+        drop(unwritten);
+        if is_full { self.write_out() } else { Ok(()) }
+    }
+
+    /// Gives the database all that was changed until now: for whoever reads more than single rows from it, or flushes it.
+    pub(crate) fn write_out(&self) -> Result<(), StorageError> {
+        // Single rows are read meanwhile; only other changes wait.
+        let unwritten = self.current.unwritten.upgradable_read();
+        if unwritten.is_empty() {
+            return Ok(());
+        }
+        let sorted = unwritten.sorted();
+        let mut batch =
+            WriteBatch::with_capacity_bytes(unwritten.bytes() + sorted.len() * ROW_OVERHEAD_BYTES);
+        for (key, value) in sorted {
+            match value {
+                Some(value) => batch.put_cf(&self.state, key, value),
+                None => batch.delete_cf(&self.state, key),
+            }
+        }
+        self.shard.database.write_unlogged(batch)?;
+        RwLockUpgradableReadGuard::upgrade(unwritten).clear(4 * UNWRITTEN_BYTES);
+        Ok(())
     }
 
     /// Rows from `start` to before `end`, in order, at most `max` of them.
@@ -285,6 +339,7 @@ impl Rows<'_> {
         max: usize,
         mut row: impl FnMut(&[u8], &[u8]) -> Result<bool, StorageError>,
     ) -> Result<(), StorageError> {
+        self.write_out()?;
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(end);
         let mut rows = self.shard.database.rocks().raw_iterator_cf_opt(&self.state, options);

@@ -11,6 +11,7 @@ mod inbox;
 mod key_packages;
 mod pruning;
 mod turns;
+mod unwritten;
 mod voids;
 mod wakeups;
 
