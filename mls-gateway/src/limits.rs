@@ -21,6 +21,8 @@ pub const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Only an attempt that takes longer than this watches for another leader. Most are answered before.
 pub(crate) const ATTEMPT_UNWATCHED: Duration = Duration::from_millis(25);
+/// One frame of HTTP/2 that a client may send. Each is written by a call of its own, and by default they end after 16 KiB.
+pub(crate) const CLIENT_FRAME_BYTES: u32 = 64 * 1024;
 /// Unanswered submissions of one SubmitStream; the stream is not read any further while it has that many.
 pub const STREAM_IN_FLIGHT_MAX: usize = 256;
 /// Answers of one SubmitStream that wait for a slow client.

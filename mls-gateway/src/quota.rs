@@ -72,15 +72,11 @@ pub struct Meter {
     pub(crate) client_groups: Counts<ClientId>,
     pub(crate) group_subscriptions: Counts<GroupId>,
     /// Submissions under way: what waits for the cluster in the name of one group leaves room for the others.
-    group_in_flight: Counts<GroupId>,
-    group_in_flight_bytes: Counts<GroupId>,
+    group_in_flight: Counts<GroupId, 2>,
 }
 
 /// A submission that is under way, until this is dropped.
-#[derive(Debug)]
-pub struct UnderWay {
-    _held: [Held<GroupId>; 2],
-}
+pub type UnderWay = Held<GroupId, 2>;
 
 impl Meter {
     /// Measures by `clock`.
@@ -99,30 +95,24 @@ impl Meter {
             claims: Table::new("the client's quota of claims", [("KeyPackages", quotas.client_claims)]),
             client_streams: Counts::new(
                 "the client's quota of open streams",
-                quotas.client_streams,
+                [("", quotas.client_streams)],
                 QUOTA_STREAMS_RETRY_AFTER,
             ),
             client_groups: Counts::new(
                 "the client's quota of followed groups",
-                LISTEN_GROUPS_MAX,
+                [("", LISTEN_GROUPS_MAX)],
                 QUOTA_STREAMS_RETRY_AFTER,
             ),
             group_subscriptions: Counts::new(
                 "the group's quota of open subscriptions",
-                quotas.group_subscriptions,
+                [("", quotas.group_subscriptions)],
                 QUOTA_STREAMS_RETRY_AFTER,
             ),
             group_in_flight: Counts::new(
                 "the group's quota of submissions under way",
-                quotas.group_in_flight,
+                [("", quotas.group_in_flight), (" bytes", quotas.group_in_flight_bytes)],
                 QUOTA_IN_FLIGHT_RETRY_AFTER,
             ),
-            group_in_flight_bytes: Counts::new(
-                "the group's quota of submissions under way",
-                quotas.group_in_flight_bytes,
-                QUOTA_IN_FLIGHT_RETRY_AFTER,
-            )
-            .in_unit(" bytes"),
         }
     }
 
@@ -134,9 +124,9 @@ impl Meter {
 
     /// Takes one entry of so many bytes from a group's quota. It is under way until what is returned is dropped.
     pub fn group(&self, group: &GroupId, bytes: usize) -> Result<UnderWay, GatewayError> {
-        let held = [self.group_in_flight.hold(group)?, self.group_in_flight_bytes.hold_some(group, bytes)?];
+        let held = self.group_in_flight.hold_some(group, [1, bytes])?;
         self.groups.take(group, [1, bytes as u64], self.clock.now_ms())?;
-        Ok(UnderWay { _held: held })
+        Ok(held)
     }
 
     /// Takes one call from a client's quota of reads.
@@ -237,62 +227,59 @@ impl Bucket {
     }
 }
 
-/// Counts by holder, up to a limit for each. Only those who hold something are remembered.
-pub struct Counts<K: Hash + Eq> {
+/// Counts `N` things by holder, up to a limit for each. Only those who hold something are remembered.
+pub struct Counts<K: Hash + Eq, const N: usize = 1> {
     what: &'static str,
-    unit: &'static str,
-    limit: usize,
+    /// Each with its unit.
+    limits: [(&'static str, usize); N],
     retry_after: Duration,
-    open: Arc<Mutex<HashMap<K, usize>>>,
+    open: Arc<Mutex<HashMap<K, [usize; N]>>>,
 }
 
 /// A part of the holder's; given back when it is dropped.
 #[derive(Debug)]
-pub struct Held<K: Hash + Eq> {
+pub struct Held<K: Hash + Eq, const N: usize = 1> {
     key: K,
-    amount: usize,
-    open: Arc<Mutex<HashMap<K, usize>>>,
+    amounts: [usize; N],
+    open: Arc<Mutex<HashMap<K, [usize; N]>>>,
 }
 
-impl<K: Hash + Eq + Clone> Counts<K> {
-    fn new(what: &'static str, limit: usize, retry_after: Duration) -> Self {
-        Self { what, unit: "", limit, retry_after, open: Arc::default() }
-    }
-
-    /// The same, in this unit.
-    fn in_unit(self, unit: &'static str) -> Self {
-        Self { unit, ..self }
+impl<K: Hash + Eq + Clone, const N: usize> Counts<K, N> {
+    fn new(what: &'static str, limits: [(&'static str, usize); N], retry_after: Duration) -> Self {
+        Self { what, limits, retry_after, open: Arc::default() }
     }
 
     /// One more for `key`.
-    pub fn hold(&self, key: &K) -> Result<Held<K>, GatewayError> {
-        self.hold_some(key, 1)
+    pub fn hold(&self, key: &K) -> Result<Held<K, N>, GatewayError> {
+        self.hold_some(key, [1; N])
     }
 
     /// So much more for `key`. Whoever holds nothing may hold any amount at once.
-    pub(crate) fn hold_some(&self, key: &K, amount: usize) -> Result<Held<K>, GatewayError> {
+    pub(crate) fn hold_some(&self, key: &K, amounts: [usize; N]) -> Result<Held<K, N>, GatewayError> {
         let mut open = self.open.lock();
-        let count = open.entry(key.clone());
-        let before = if let Entry::Occupied(count) = &count { *count.get() } else { 0 };
-        let after = before.saturating_add(amount);
-        if after > self.limit && (before > 0 || self.limit == 0) {
-            metrics::refusal("quota");
-            let limit = format!("{}{} at a time", self.limit, self.unit);
-            return Err(GatewayError::Quota { what: self.what, limit, retry_after: self.retry_after });
+        let counts = open.entry(key.clone());
+        let mut after = if let Entry::Occupied(counts) = &counts { *counts.get() } else { [0; N] };
+        for ((count, amount), (unit, limit)) in after.iter_mut().zip(amounts).zip(self.limits) {
+            let before = std::mem::replace(count, count.saturating_add(amount));
+            if *count > limit && (before > 0 || limit == 0) {
+                metrics::refusal("quota");
+                let limit = format!("{limit}{unit} at a time");
+                return Err(GatewayError::Quota { what: self.what, limit, retry_after: self.retry_after });
+            }
         }
-        count.insert_entry(after);
-        Ok(Held { key: key.clone(), amount, open: Arc::clone(&self.open) })
+        counts.insert_entry(after);
+        Ok(Held { key: key.clone(), amounts, open: Arc::clone(&self.open) })
     }
 }
 
-impl<K: Hash + Eq> Drop for Held<K> {
+impl<K: Hash + Eq, const N: usize> Drop for Held<K, N> {
     fn drop(&mut self) {
         let mut open = self.open.lock();
         // Mostly it is all that its holder has.
-        if let Some((key, count)) = open.remove_entry(&self.key)
-            && count > self.amount
+        if let Some((key, counts)) = open.remove_entry(&self.key)
+            && counts != self.amounts
         {
-            open.insert(key, count - self.amount);
+            open.insert(key, std::array::from_fn(|at| counts[at].saturating_sub(self.amounts[at])));
         }
     }
 }

@@ -28,8 +28,8 @@ use crate::{
     fanout::Fanout,
     identity::{Authenticator, TrustMetadata},
     limits::{
-        CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, DIRECTORY_SHARD, KEEP_ALIVE_INTERVAL,
-        KEEP_ALIVE_TIMEOUT, MODE_TICK, SHUTDOWN_DEADLINE, STREAMS_PER_CONNECTION_MAX,
+        CLIENT_FRAME_BYTES, CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, DIRECTORY_SHARD,
+        KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, MODE_TICK, SHUTDOWN_DEADLINE, STREAMS_PER_CONNECTION_MAX,
     },
     mesh::{DimlsApi, DimlsParts, Exchange, KeepError},
     metrics,
@@ -310,6 +310,7 @@ fn serve(
             .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL * 10))
             .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT * 5))
             .http2_adaptive_window(Some(true))
+            .max_frame_size(CLIENT_FRAME_BYTES)
             .max_connection_age(incoming.connection_age())
             .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
             // Browsers speak HTTP/1.1 where there is no TLS.

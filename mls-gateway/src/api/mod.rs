@@ -29,12 +29,17 @@ use concordat_proto::{
     log::v1::Accepted,
     ordering::v1::{Command, GroupSubmission, command},
 };
-use futures::{Stream, StreamExt, future::ready, stream};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::{Either, ready},
+    stream,
+};
 use group_log::{ClientId, GroupId};
 use service_kit::{clock::SharedClock, rng::Randomness, shutdown::Drain};
 use tokio::time::sleep;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::wakeups::News;
 use crate::{
     access::Access,
     cluster::{Cluster, Final, modes::Mode},
@@ -141,10 +146,14 @@ impl Api {
     }
 
     /// Brings a command to the quorum of a shard: by oneself, or through another gateway if only that reaches it.
-    pub(crate) async fn bring(&self, shard: u32, command: &Command) -> Result<Final, GatewayError> {
+    pub(crate) fn bring<'a>(
+        &'a self,
+        shard: u32,
+        command: &Command,
+    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
         match &self.demls {
-            Some(registry) => registry.paths().submit(shard, command).await,
-            None => self.cluster.router.submit(shard, command).await,
+            Some(registry) => Either::Left(registry.paths().submit(shard, command)),
+            None => Either::Right(self.cluster.router.submit(shard, command)),
         }
     }
 
@@ -154,16 +163,20 @@ impl Api {
         self.order_in(shard, submission, group_id).await
     }
 
-    /// The same, for a group that lives in this shard.
-    async fn order_in(
-        &self,
+    /// The same, for a group that lives in this shard. No `async fn`: that would keep room for the submission while it waits.
+    fn order_in<'a>(
+        &'a self,
         shard: u32,
         submission: GroupSubmission,
-        group_id: &GroupId,
-    ) -> Result<Final, GatewayError> {
+        group_id: &'a GroupId,
+    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
         let news = self.news_in(&submission);
         let command = Command { command: Some(command::Command::Group(submission)) };
-        let outcome = self.bring(shard, &command).await?;
+        self.bring(shard, &command).map(move |outcome| self.ordered(outcome?, news, group_id))
+    }
+
+    /// Acts on what became of a submission.
+    fn ordered(&self, outcome: Final, news: Option<News>, group_id: &GroupId) -> Result<Final, GatewayError> {
         let refused = match outcome {
             Final::Refused(refused) => refused,
             Final::Reconciling(_) => return Err(GatewayError::Reconciling),

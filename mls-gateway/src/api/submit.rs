@@ -1,6 +1,6 @@
 //! Submissions, one by one and in a stream, on the same path: read, validate, order.
 
-use std::pin::pin;
+use std::{future::poll_fn, pin::pin};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -41,6 +41,13 @@ pub(super) struct Parsed {
     pub(super) author: ClientId,
 }
 
+impl Parsed {
+    /// Frees the box now, and not when the answer has come.
+    fn into_submission(self: Box<Self>) -> GroupSubmission {
+        self.submission
+    }
+}
+
 impl Api {
     pub(super) async fn submit_one(
         &self,
@@ -75,6 +82,8 @@ impl Api {
         tokio::pin!(stop, closed);
         while open || !in_flight.is_empty() {
             tokio::select! {
+                // What was read is passed on while it is in the processor's cache, and the rare events are looked at when there is time.
+                biased;
                 Some(answer) = in_flight.next(), if !in_flight.is_empty() => {
                     if answers.send(Ok(answer)).await.is_err() {
                         return;
@@ -82,13 +91,13 @@ impl Api {
                 }
                 request = requests.message(), if open && in_flight.len() < STREAM_IN_FLIGHT_MAX => match request {
                     Ok(Some(SubmitStreamRequest { id, request })) => {
-                        let parsed = parse(author.clone(), request.unwrap_or_default());
+                        let parsed = parse(author.clone(), request.unwrap_or_default()).map_err(Box::new);
                         let turn = parsed.as_ref().ok().map(|p| turns.take(&p.message.group_id));
                         let api = &self;
                         in_flight.push(async move {
                             let result = match parsed {
                                 Ok(parsed) => api.submit_parsed(parsed, turn).await,
-                                Err(error) => Err(error),
+                                Err(error) => Err(*error),
                             };
                             answer(id, result)
                         });
@@ -148,7 +157,7 @@ impl Api {
         if self.may_be_for_demls(&parsed) && Box::pin(self.is_for_demls(&parsed)).await? {
             return Box::pin(self.submit_demls(*parsed, turn)).await;
         }
-        let turn = match turn {
+        let mut turn = match turn {
             Some(turn) => Some(turn.come().await),
             None => None,
         };
@@ -160,19 +169,21 @@ impl Api {
         let _under_way = self.meter.group(&group_id, bytes)?;
         let ticket = self.validate(&parsed).await?;
         parsed.submission.members_only |= ticket.as_deref().is_some_and(Ticket::changes_members_only);
-        let author = parsed.author;
+        let author = parsed.author.clone();
         self.is_own(&author, leave, ticket.as_deref())?;
         if let Some(successor) = ticket.as_deref().and_then(Ticket::successor) {
             Box::pin(self.can_follow(successor)).await?;
             parsed.submission.ends_group = true;
         }
-        let mut ordering = pin!(self.order_in(shard, parsed.submission, &group_id));
-        // Polled once before the next in turn may start: by then this one is in the queue to its leader, if that is known.
-        let first = futures::poll!(&mut ordering);
-        drop(turn);
-        let outcome = match first {
-            std::task::Poll::Ready(outcome) => outcome,
-            std::task::Poll::Pending => ordering.await,
+        let outcome = {
+            let mut ordering = pin!(self.order_in(shard, parsed.into_submission(), &group_id));
+            poll_fn(|context| {
+                // Polled once before the next in turn may start: by then this one is in the queue to its leader, if that is known.
+                let polled = ordering.as_mut().poll(context);
+                turn = None;
+                polled
+            })
+            .await
         };
         if leave == Leave::IfShown {
             Box::pin(self.may_learn(&group_id, &author, &outcome)).await?;

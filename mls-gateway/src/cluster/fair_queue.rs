@@ -1,21 +1,22 @@
 //! A queue in which those who wait take turns by group: one that sends much waits for itself, not others for it.
 
-use std::collections::VecDeque;
+use std::collections::{VecDeque, hash_map::Entry};
 
 use bytes::Bytes;
 use foldhash::HashMap;
 
 /// What waits, by lane. A lane keeps its order; lanes with something in them take turns. As long as its user lets it grow.
 pub(super) struct FairQueue<T> {
-    lanes: HashMap<Bytes, VecDeque<T>>,
-    /// Lanes with something in them, each once, in the order of their turns.
-    turns: VecDeque<Bytes>,
+    /// What waits behind the first of each lane that has a turn. Mostly nothing, which takes no allocation.
+    behind: HashMap<Bytes, VecDeque<T>>,
+    /// The first of each lane, in the order of their turns.
+    turns: VecDeque<(Bytes, T)>,
     length: usize,
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self { lanes: HashMap::default(), turns: VecDeque::new(), length: 0 }
+        Self { behind: HashMap::default(), turns: VecDeque::new(), length: 0 }
     }
 }
 
@@ -30,27 +31,26 @@ impl<T> FairQueue<T> {
 
     /// Adds to the end of a lane.
     pub(super) fn push(&mut self, lane: Bytes, item: T) {
-        let items = self.lanes.entry(lane.clone()).or_insert_with(|| VecDeque::with_capacity(1));
-        if items.is_empty() {
-            self.turns.push_back(lane);
+        match self.behind.entry(lane) {
+            Entry::Occupied(mut behind) => behind.get_mut().push_back(item),
+            Entry::Vacant(free) => {
+                self.turns.push_back((free.key().clone(), item));
+                free.insert(VecDeque::new());
+            }
         }
-        items.push_back(item);
         self.length += 1;
     }
 
     /// Takes the first of the lane whose turn it is, if it `fits`; otherwise it stays that lane's turn.
     pub(super) fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<T> {
-        let items = self.lanes.get_mut(self.turns.front()?)?;
-        if !fits(items.front()?) {
-            return None;
-        }
-        let item = items.pop_front()?;
+        self.turns.front().filter(|(_, first)| fits(first))?;
+        let (lane, item) = self.turns.pop_front()?;
         self.length -= 1;
-        let is_empty = items.is_empty();
-        let lane = self.turns.pop_front()?;
-        match is_empty {
-            true => _ = self.lanes.remove(&lane),
-            false => self.turns.push_back(lane),
+        if let Entry::Occupied(mut behind) = self.behind.entry(lane) {
+            match behind.get_mut().pop_front() {
+                Some(next) => self.turns.push_back((behind.key().clone(), next)),
+                None => drop(behind.remove()),
+            }
         }
         Some(item)
     }
@@ -75,7 +75,7 @@ mod tests {
         lanes.push(QUIET, 5001);
         assert_eq!(lanes.len(), 1002);
         assert_eq!(all(&mut lanes)[..5], [0, 5000, 1, 5001, 2]);
-        assert!(lanes.is_empty() && lanes.lanes.is_empty() && lanes.turns.is_empty());
+        assert!(lanes.is_empty() && lanes.behind.is_empty() && lanes.turns.is_empty());
     }
 
     #[test]

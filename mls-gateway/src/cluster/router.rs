@@ -56,25 +56,30 @@ impl Router {
     }
 
     /// Submits a command and returns its final outcome. Fails after [`SUBMIT_DEADLINE`] at the latest, and at once if the shard is
-    /// unavailable.
-    pub async fn submit(&self, shard: u32, command: &Command) -> Result<Final, GatewayError> {
-        let length = command.encoded_len();
-        if length > COMMAND_BYTES_MAX {
-            let expected = format!("at most {COMMAND_BYTES_MAX} bytes in all");
-            return Err(GatewayError::bad_field("request", expected, length));
+    /// unavailable. What is returned keeps only the command's bytes.
+    pub fn submit<'a>(
+        &'a self,
+        shard: u32,
+        command: &Command,
+    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
+        let (lane, command) = (lane(command), Bytes::from(command.encode_to_vec()));
+        async move {
+            if command.len() > COMMAND_BYTES_MAX {
+                let expected = format!("at most {COMMAND_BYTES_MAX} bytes in all");
+                return Err(GatewayError::bad_field("request", expected, command.len()));
+            }
+            let started = Instant::now();
+            let result = self.route(shard, &lane, &command, started + SUBMIT_DEADLINE).await;
+            self.ordering_time.record(started.elapsed());
+            result
         }
-        let started = Instant::now();
-        let result =
-            self.route(shard, lane(command), command.encode_to_vec().into(), started + SUBMIT_DEADLINE).await;
-        self.ordering_time.record(started.elapsed());
-        result
     }
 
     async fn route(
         &self,
         shard: u32,
-        lane: Bytes,
-        command: Bytes,
+        lane: &Bytes,
+        command: &Bytes,
         deadline: Instant,
     ) -> Result<Final, GatewayError> {
         let mut pause = RETRY_PAUSE_MIN;
@@ -85,7 +90,7 @@ impl Router {
                 return Err(if in_doubt { GatewayError::OutcomeUnknown } else { GatewayError::NoQuorum });
             }
             let mut changes = self.pool.board().changes();
-            let again = match self.attempt(shard, &lane, &command, deadline).await {
+            let again = match self.attempt(shard, lane, command, deadline).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(again) => again,
             };
@@ -118,7 +123,7 @@ impl Router {
                     Again::Overloaded { .. } => std::future::pending().await,
                 }
             };
-            let _ = timeout_at(wake, news).await;
+            let _ = Box::pin(timeout_at(wake, news)).await;
             pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
     }
@@ -139,8 +144,8 @@ impl Router {
             let begun = Instant::now();
             sleep_until(deadline.min(begun + ATTEMPT_UNWATCHED)).await;
             // Whoever was asked hangs or is cut off: there is another leader, who knows or will learn what becomes of it, or another way.
-            let is_left = self.is_left(shard, leader, matches!(way, Way::To(_)));
-            let _ = Box::pin(timeout_at(deadline.min(begun + ATTEMPT_TIMEOUT), is_left)).await;
+            let (until, directly) = (deadline.min(begun + ATTEMPT_TIMEOUT), matches!(way, Way::To(_)));
+            let _ = Box::pin(timeout_at(until, self.is_left(shard, leader, directly))).await;
         });
         let outcome = match queue.submit(lane, shard, command, given_up).await {
             Attempt::Answered(outcome) => outcome,

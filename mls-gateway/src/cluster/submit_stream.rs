@@ -221,7 +221,8 @@ impl Pipeline<'_> {
         while let Ok(pending) = incoming.try_recv() {
             self.wait(pending);
         }
-        let (mut submissions, mut bytes) = (Vec::new(), 0);
+        let (mut submissions, mut bytes) =
+            (Vec::with_capacity(self.waiting.len().min(BATCH_SUBMISSIONS_MAX)), 0);
         while submissions.len() < BATCH_SUBMISSIONS_MAX {
             let fits = |next: &Pending| bytes == 0 || bytes + next.command.len() <= BATCH_BYTES_MAX;
             let Some(pending) = self.waiting.pop_if(fits) else { break };

@@ -3,6 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use concordat_proto::ordering::v1::Command;
+use futures::future::Either;
+use prost::Message;
 use service_kit::clock::ticker;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
@@ -50,11 +52,15 @@ impl Paths {
     }
 
     /// Brings a command to a quorum that is reached, and gives its final outcome.
-    pub async fn submit(&self, shard: u32, command: &Command) -> Result<Final, GatewayError> {
+    pub fn submit<'a>(
+        &'a self,
+        shard: u32,
+        command: &Command,
+    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
         if self.is_direct(shard) || !self.relay.reaches_quorum(shard) {
-            self.submit_directly(shard, command).await
+            Either::Left(self.cluster.router.submit(shard, command))
         } else {
-            Box::pin(self.relay.forward(shard, command)).await
+            Either::Right(Box::pin(self.relay.forward(shard, command.encode_to_vec().into())))
         }
     }
 

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use concordat_proto::{
     log::v1 as log,
-    ordering::v1::{Command, Outcome},
+    ordering::v1::Outcome,
     relay::v1::{self as pb, relay_client::RelayClient, sequence_response},
 };
 use group_log::{GroupId, fork::GatewayId};
@@ -133,9 +133,8 @@ impl Relay {
     }
 
     /// Passes a command on to a gateway that reaches the quorum of a shard, and gives its final outcome.
-    pub async fn forward(&self, shard: u32, command: &Command) -> Result<Final, GatewayError> {
-        let request =
-            pb::ForwardRequest { shard, command: command.encode_to_vec().into(), hops_left: RELAY_HOPS_MAX };
+    pub async fn forward(&self, shard: u32, command: Bytes) -> Result<Final, GatewayError> {
+        let request = pb::ForwardRequest { shard, command, hops_left: RELAY_HOPS_MAX };
         let outcome = match self.pass_on(request).await {
             Ok(outcome) => outcome,
             Err(status) => {
