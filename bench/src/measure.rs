@@ -13,7 +13,7 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout_at},
 };
 
 use crate::{
@@ -94,7 +94,10 @@ pub(crate) async fn closed_loop(
         server_cpu: after.0.saturating_sub(before.0),
         client_cpu: after.1.saturating_sub(before.1),
     };
-    while let Some(ended) = clients.join_next().await {
+    // One deadline for all: a timer for each append would take the servers' processor time.
+    let (deadline, late) =
+        (Instant::now() + APPEND_DEADLINE, || format!("no answer within {APPEND_DEADLINE:?}"));
+    while let Some(ended) = timeout_at(deadline, clients.join_next()).await.with_context(late)? {
         let (latencies, refused) = ended??;
         measured.refused += refused;
         measured.accepted += latencies.len() as u64;
@@ -115,8 +118,7 @@ async fn client(
     let (mut latencies, mut refused) = (Vec::new(), 0);
     while !stop.load(Ordering::Relaxed) {
         let started = Instant::now();
-        let appended = timeout(APPEND_DEADLINE, append(&mut slot, &payload)).await;
-        let refusals = appended.with_context(|| format!("no answer within {APPEND_DEADLINE:?}"))??;
+        let refusals = append(&mut slot, &payload).await?;
         let ended = Instant::now();
         if started >= begin && ended < end {
             refused += refusals;

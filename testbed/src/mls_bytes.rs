@@ -11,9 +11,13 @@ pub enum ContentType {
     Commit = 3,
 }
 
+/// What a PrivateMessage has beside its header, group id and ciphertext, at most.
+const PRIVATE_FRAMING_BYTES: usize = 48;
+
 /// A PrivateMessage with `ciphertext`. Nobody can decrypt it.
 pub fn private_message(group_id: &[u8], epoch: u64, content: ContentType, ciphertext: &[u8]) -> Bytes {
     let mut message = header(2);
+    message.reserve_exact(group_id.len() + ciphertext.len() + PRIVATE_FRAMING_BYTES);
     put_vector(&mut message, group_id);
     message.put_u64(epoch);
     message.put_u8(content as u8);

@@ -1,8 +1,11 @@
 //! Three ordering nodes on loopback, with or without a gateway.
 
 use std::{
-    collections::HashMap,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Poll, ready},
 };
 
 use anyhow::{Context, bail};
@@ -10,19 +13,21 @@ use bytes::Bytes;
 use concordat_proto::{
     log::v1::{Commit, Content, Create, GroupKind, content::Content as Kind},
     ordering::v1::{
-        Command, GroupSubmission, Submission, SubmissionOutcome, SubmitRequest, command::Command as Wrapped,
-        ordering_client::OrderingClient, outcome::Outcome,
+        Command, GroupSubmission, Submission, SubmissionOutcome, SubmitRequest, SubmitResponse,
+        command::Command as Wrapped, ordering_client::OrderingClient, outcome::Outcome,
     },
 };
+use futures::stream::poll_fn;
 use group_log::hash::INSTRUCTIONS_VARIABLE;
 use prost::Message;
 use testbed::{Cluster, ClusterOptions, mls_bytes::group_info};
-use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::mpsc;
+use tonic::Streaming;
 
 use super::{
     Append, Setup, Slot,
     gateway::{GatewaySlot, Submissions},
+    waiting::Waiting,
 };
 use crate::limits::{BATCH, CONNECTIONS, STREAM_QUEUE};
 
@@ -109,67 +114,48 @@ impl Concordat {
 
 /// A submit stream to one node. Clones share it.
 #[derive(Debug, Clone)]
-pub(crate) struct Stream(mpsc::Sender<Item>);
-
-#[derive(Debug)]
-struct Item {
-    shard: u32,
-    command: Bytes,
-    answer: oneshot::Sender<Outcome>,
+pub(crate) struct Stream {
+    submissions: mpsc::Sender<Submission>,
+    waiting: Arc<Waiting<Outcome>>,
 }
 
 impl Stream {
     /// Opens a stream to `address` (host:port).
     pub(crate) async fn open(address: &str) -> anyhow::Result<Self> {
         let client = OrderingClient::connect(format!("http://{address}")).await;
-        let client = client.with_context(|| format!("connecting to {address}"))?;
-        let (items, queue) = mpsc::channel(STREAM_QUEUE);
-        tokio::spawn(run(client, queue));
-        Ok(Self(items))
+        let mut client = client.with_context(|| format!("connecting to {address}"))?;
+        let (submissions, mut queue) = mpsc::channel(STREAM_QUEUE);
+        // What waits goes in one request.
+        let requests = poll_fn(move |context| {
+            let mut request = SubmitRequest::default();
+            let taken = ready!(queue.poll_recv_many(context, &mut request.submissions, BATCH));
+            Poll::Ready((taken > 0).then_some(request))
+        });
+        let answers = client.submit(requests).await.with_context(|| format!("submitting to {address}"))?;
+        let waiting = Arc::new(Waiting::new());
+        tokio::spawn(tell(answers.into_inner(), waiting.clone()));
+        Ok(Self { submissions, waiting })
     }
 
     /// Submits a command and waits for what becomes of it.
     pub(crate) async fn submit(&self, shard: u32, command: Bytes) -> anyhow::Result<Outcome> {
-        let (answer, answered) = oneshot::channel();
-        self.0.send(Item { shard, command, answer }).await.ok().context("the stream has ended")?;
+        let (id, answered) = self.waiting.begin()?;
+        self.submissions
+            .send(Submission { id, shard, command })
+            .await
+            .ok()
+            .context("the stream has ended")?;
         answered.await.context("the stream ended before the answer")
     }
 }
 
-async fn run(mut client: OrderingClient<tonic::transport::Channel>, mut queue: mpsc::Receiver<Item>) {
-    let (requests, outgoing) = mpsc::channel(STREAM_QUEUE);
-    let Ok(answers) = client.submit(ReceiverStream::new(outgoing)).await else { return };
-    let mut answers = answers.into_inner();
-    let (mut waiting, mut next_id, mut batch) = (HashMap::new(), 0, Vec::new());
-    loop {
-        tokio::select! {
-            taken = queue.recv_many(&mut batch, BATCH) => {
-                if taken == 0 {
-                    return;
-                }
-                let submissions = batch.drain(..).map(|Item { shard, command, answer }| {
-                    next_id += 1;
-                    waiting.insert(next_id, answer);
-                    Submission { id: next_id, shard, command }
-                });
-                if requests.send(SubmitRequest { submissions: submissions.collect(), ..SubmitRequest::default() }).await.is_err() {
-                    return;
-                }
-            }
-            response = answers.message() => {
-                // Dropping what waits tells everybody that the stream has ended.
-                let Ok(Some(response)) = response else { return };
-                for SubmissionOutcome { id, outcome } in response.outcomes {
-                    if let Some(waiting) = waiting.remove(&id)
-                        && let Some(outcome) = outcome.and_then(|outcome| outcome.outcome)
-                    {
-                        // Whoever gave up need not be told.
-                        let _ = waiting.send(outcome);
-                    }
-                }
-            }
+async fn tell(mut answers: Streaming<SubmitResponse>, waiting: Arc<Waiting<Outcome>>) {
+    while let Ok(Some(response)) = answers.message().await {
+        for SubmissionOutcome { id, outcome } in response.outcomes {
+            waiting.answer(id, outcome.and_then(|outcome| outcome.outcome));
         }
     }
+    waiting.end();
 }
 
 /// A client of one group.

@@ -1,13 +1,13 @@
 //! Through a gateway: the public API's stream of submissions, with MLS messages as clients send them.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
-        CreateGroupRequest, SubmitRequest, SubmitStreamRequest, gateway_client::GatewayClient,
-        submit_response, submit_stream_response::Result as Answer,
+        CreateGroupRequest, SubmitRequest, SubmitStreamRequest, SubmitStreamResponse,
+        gateway_client::GatewayClient, submit_response, submit_stream_response::Result as Answer,
     },
     log::v1::GroupKind,
 };
@@ -15,11 +15,11 @@ use testbed::{
     mls_bytes::{ContentType, group_info, private_message},
     raw::name_client,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, transport::Channel};
+use tonic::{Request, Streaming, transport::Channel};
 
-use super::Append;
+use super::{Append, waiting::Waiting};
 use crate::limits::STREAM_QUEUE;
 
 /// A connection to a gateway with one stream of submissions. Clones share it.
@@ -29,24 +29,27 @@ pub(crate) struct Submissions(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     client: GatewayClient<Channel>,
-    items: mpsc::Sender<Item>,
+    requests: mpsc::Sender<SubmitStreamRequest>,
+    waiting: Arc<Waiting<Answer>>,
 }
-
-type Item = (SubmitRequest, oneshot::Sender<Answer>);
 
 impl Submissions {
     /// Connects to `address` (host:port).
     pub(crate) async fn open(address: &str) -> anyhow::Result<Self> {
         let client = GatewayClient::connect(format!("http://{address}")).await;
-        let client = client.with_context(|| format!("connecting to {address}"))?;
-        let (items, queue) = mpsc::channel(STREAM_QUEUE);
-        tokio::spawn(run(client.clone(), queue));
-        Ok(Self(Arc::new(Inner { client, items })))
+        let mut client = client.with_context(|| format!("connecting to {address}"))?;
+        let (requests, queue) = mpsc::channel(STREAM_QUEUE);
+        let answers = client.submit_stream(named(ReceiverStream::new(queue))).await;
+        let answers = answers.with_context(|| format!("submitting to {address}"))?;
+        let waiting = Arc::new(Waiting::new());
+        tokio::spawn(tell(answers.into_inner(), waiting.clone()));
+        Ok(Self(Arc::new(Inner { client, requests, waiting })))
     }
 
     async fn submit(&self, request: SubmitRequest) -> anyhow::Result<Answer> {
-        let (answer, answered) = oneshot::channel();
-        self.0.items.send((request, answer)).await.ok().context("the stream has ended")?;
+        let (id, answered) = self.0.waiting.begin()?;
+        let room = self.0.requests.reserve().await.context("the stream has ended")?;
+        room.send(SubmitStreamRequest { id, request: Some(request) });
         answered.await.context("the stream ended before the answer")
     }
 }
@@ -58,33 +61,11 @@ pub(crate) fn named<T>(message: T) -> Request<T> {
     request
 }
 
-async fn run(mut client: GatewayClient<Channel>, mut queue: mpsc::Receiver<Item>) {
-    let (requests, outgoing) = mpsc::channel(STREAM_QUEUE);
-    let Ok(answers) = client.submit_stream(named(ReceiverStream::new(outgoing))).await else { return };
-    let mut answers = answers.into_inner();
-    let (mut waiting, mut next_id) = (HashMap::new(), 0);
-    loop {
-        tokio::select! {
-            item = queue.recv() => {
-                let Some((request, answer)) = item else { return };
-                next_id += 1;
-                waiting.insert(next_id, answer);
-                if requests.send(SubmitStreamRequest { id: next_id, request: Some(request) }).await.is_err() {
-                    return;
-                }
-            }
-            response = answers.message() => {
-                // Dropping what waits tells everybody that the stream has ended.
-                let Ok(Some(response)) = response else { return };
-                if let Some(waiting) = waiting.remove(&response.id)
-                    && let Some(result) = response.result
-                {
-                    // Whoever gave up need not be told.
-                    let _ = waiting.send(result);
-                }
-            }
-        }
+async fn tell(mut answers: Streaming<SubmitStreamResponse>, waiting: Arc<Waiting<Answer>>) {
+    while let Ok(Some(response)) = answers.message().await {
+        waiting.answer(response.id, response.result);
     }
+    waiting.end();
 }
 
 /// A client of one group.

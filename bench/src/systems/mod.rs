@@ -8,6 +8,7 @@ mod etcd;
 mod floor;
 mod gateway;
 mod jetstream;
+mod waiting;
 
 use std::{fmt, path::PathBuf};
 
