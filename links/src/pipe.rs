@@ -92,8 +92,9 @@ async fn deliver(
         direction.arrive(due, &mut timer).await?;
         match piece {
             Piece::Bytes(bytes, _permit) => {
-                gone = gone || to.write_all(&bytes).await.is_err();
+                // First, so that whoever has read them finds them counted.
                 direction.count(bytes.len());
+                gone = gone || to.write_all(&bytes).await.is_err();
             }
             Piece::End(end) => {
                 if end == End::Finished {
