@@ -25,6 +25,10 @@ impl<'a, C: OpenMlsCrypto> Kdf<'a, C> {
         Kdf { crypto, hash }
     }
 
+    pub(crate) fn hash(&self) -> HashType {
+        self.hash
+    }
+
     /// KDF.Nh: the size of its secrets, in bytes.
     pub fn nh(&self) -> usize {
         self.hash.size()
@@ -43,12 +47,8 @@ impl<'a, C: OpenMlsCrypto> Kdf<'a, C> {
         context: &[u8],
         length: usize,
     ) -> Result<Secret, CryptoError> {
-        self.expand(secret, &kdf_label(label, context, length)?, length)
-    }
-
-    /// The same, with the bytes of a [`kdf_label`] for `length`.
-    pub(crate) fn expand(&self, secret: &[u8], info: &[u8], length: usize) -> Result<Secret, CryptoError> {
-        Ok(Secret::from_slice(self.crypto.hkdf_expand(self.hash, secret, info, length)?.as_slice()))
+        let info = kdf_label(label, context, length)?;
+        Ok(Secret::from_slice(self.crypto.hkdf_expand(self.hash, secret, &info, length)?.as_slice()))
     }
 
     /// DeriveSecret(secret, label): ExpandWithLabel with an empty context and KDF.Nh bytes.

@@ -8,8 +8,12 @@ mod encoding;
 #[cfg(test)]
 mod tests;
 
-use openmls_traits::{crypto::OpenMlsCrypto, types::CryptoError};
-use zeroize::{ZeroizeOnDrop, Zeroizing};
+use openmls_traits::{
+    crypto::OpenMlsCrypto,
+    types::{CryptoError, HashType},
+};
+use ring::hmac;
+use zeroize::ZeroizeOnDrop;
 
 use super::{
     kdf::{Kdf, kdf_label},
@@ -108,9 +112,9 @@ impl Pprf {
     pub fn evaluate<C: OpenMlsCrypto>(&self, kdf: &Kdf<'_, C>, input: &[u8]) -> Result<Secret, PprfError> {
         self.check_length(input)?;
         let (mut secret, depth) = self.deepest_secret(input)?;
-        let tree = Tree::new(kdf)?;
+        let tree = Tree::new(kdf.hash())?;
         for level in depth..8 * self.nh {
-            secret = tree.child(&secret, bit(input, level))?;
+            secret = tree.children(&secret)(bit(input, level));
         }
         Ok(kdf.derive_secret(secret.as_slice(), "pprf")?)
     }
@@ -129,11 +133,12 @@ impl Pprf {
     /// The leaf of an input, and what is beside its path.
     fn walk<C: OpenMlsCrypto>(&self, kdf: &Kdf<'_, C>, input: &[u8]) -> Result<(Secret, Copath), PprfError> {
         let (mut secret, depth) = self.deepest_secret(input)?;
-        let tree = Tree::new(kdf)?;
+        let tree = Tree::new(kdf.hash())?;
         let mut siblings = Vec::with_capacity(8 * self.nh - depth);
         for level in depth..8 * self.nh {
-            siblings.push(tree.child(&secret, 1 - bit(input, level))?);
-            secret = tree.child(&secret, bit(input, level))?;
+            let child = tree.children(&secret);
+            siblings.push(child(1 - bit(input, level)));
+            secret = child(bit(input, level));
         }
         Ok((secret, Copath { depth, siblings }))
     }
@@ -217,19 +222,29 @@ fn bit(input: &[u8], level: usize) -> usize {
     usize::from(input[level / 8] >> (7 - level % 8) & 1)
 }
 
-/// Derives nodes from their parents. What is the same for all of them is put together once.
-struct Tree<'a, C> {
-    kdf: &'a Kdf<'a, C>,
-    sides: [Zeroizing<Vec<u8>>; 2],
+/// Derives nodes from their parents. A walk takes hundreds of them, which is most of what DeMLS costs beyond MLS. So they are not asked of
+/// the crypto provider one by one: siblings share the half of HMAC's work that depends on the key alone, and ring hashes faster than the
+/// usual provider where the processor has no instructions for it.
+struct Tree {
+    hmac: hmac::Algorithm,
+    /// What HKDF-Expand authenticates for its first block, which is all of a child: the `KDFLabel` of a side, and the counter.
+    sides: [Vec<u8>; 2],
 }
 
-impl<'a, C: OpenMlsCrypto> Tree<'a, C> {
-    fn new(kdf: &'a Kdf<'a, C>) -> Result<Self, CryptoError> {
-        let side = |side| kdf_label("tree", side, kdf.nh());
-        Ok(Tree { kdf, sides: [side(b"left")?, side(b"right")?] })
+impl Tree {
+    fn new(hash: HashType) -> Result<Self, CryptoError> {
+        let hmac = match hash {
+            HashType::Sha2_256 => hmac::HMAC_SHA256,
+            HashType::Sha2_384 => hmac::HMAC_SHA384,
+            HashType::Sha2_512 => hmac::HMAC_SHA512,
+        };
+        let side = |side| kdf_label("tree", side, hash.size()).map(|label| [&label[..], &[1]].concat());
+        Ok(Tree { hmac, sides: [side(b"left")?, side(b"right")?] })
     }
 
-    fn child(&self, node: &Secret, bit: usize) -> Result<Secret, CryptoError> {
-        self.kdf.expand(node.as_slice(), &self.sides[bit], self.kdf.nh())
+    /// The children of a node, by their bits.
+    fn children(&self, node: &Secret) -> impl Fn(usize) -> Secret + use<'_> {
+        let key = hmac::Key::new(self.hmac, node.as_slice());
+        move |bit| Secret::from_slice(hmac::sign(&key, &self.sides[bit]).as_ref())
     }
 }

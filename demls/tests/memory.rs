@@ -5,8 +5,6 @@
 #[path = "demls/common/mod.rs"]
 mod common;
 
-use std::collections::BTreeSet;
-
 use common::{
     memory::Wanted,
     recorder::{MASK, Recorder},
@@ -14,9 +12,11 @@ use common::{
 };
 use demls::{
     BranchStates, DmlsGroup, DmlsMessage, Processed,
+    kdf::Kdf,
     states::{MemoryRecords, StateChange},
 };
 use openmls::prelude::*;
+use openmls_rust_crypto::RustCrypto;
 use zeroize::Zeroize;
 
 const POLICY: WireFormatPolicy = PURE_CIPHERTEXT_WIRE_FORMAT_POLICY;
@@ -24,26 +24,25 @@ const POLICY: WireFormatPolicy = PURE_CIPHERTEXT_WIRE_FORMAT_POLICY;
 /// Secrets that DeMLS derives, masked.
 type Masked = Vec<[u8; 32]>;
 
-/// What was derived in a PPRF, from the root down. (The secret tree of MLS uses the same labels.)
-fn in_pprf(recorder: &Recorder, root: &[u8; 32]) -> Masked {
-    let mut known = BTreeSet::from([*root]);
-    let derived = recorder.derived.lock().unwrap();
-    let nodes = derived.iter().filter(|one| matches!(one.label.as_deref(), Some("tree" | "pprf")));
-    for node in nodes {
-        if node.from.is_some_and(|from| known.contains(&from)) {
-            known.insert(node.masked);
-        }
+/// Of a PPRF: the nodes on the path of an input with its output at the end, and the nodes beside that path.
+fn walked(root: &[u8; 32], input: &[u8; 32]) -> (Masked, Masked) {
+    let crypto = RustCrypto::default();
+    let kdf = Kdf::new(&crypto, HashType::Sha2_256);
+    // What is not masked is on the stack, or overwrites itself.
+    let derive = |node: &[u8; 32], label, context: &[u8]| {
+        let derived = kdf.expand_with_label(&node.map(|byte| byte ^ MASK), label, context, 32).unwrap();
+        std::array::from_fn(|byte| derived.as_slice()[byte] ^ MASK)
+    };
+    let (mut node, mut path, mut copath) = (*root, Masked::new(), Masked::new());
+    for level in 0..256 {
+        let goes_left = (input[level / 8] ^ MASK) & (0x80 >> (level % 8)) == 0;
+        let (on, beside) = if goes_left { ("left", "right") } else { ("right", "left") };
+        copath.push(derive(&node, "tree", beside.as_bytes()));
+        node = derive(&node, "tree", on.as_bytes());
+        path.push(node);
     }
-    known.remove(root);
-    known.into_iter().collect()
-}
-
-/// Those of these nodes of a PPRF that lead to an output: something was derived from them, or they are one.
-fn on_path(recorder: &Recorder, nodes: &Masked) -> Masked {
-    let derived = recorder.derived.lock().unwrap();
-    let outputs = derived.iter().filter(|one| one.label.as_deref() == Some("pprf")).map(|one| one.masked);
-    let leading: BTreeSet<_> = derived.iter().filter_map(|one| one.from).chain(outputs).collect();
-    nodes.iter().filter(|node| leading.contains(*node)).copied().collect()
+    path.push(derive(&node, "pprf", b""));
+    (path, copath)
 }
 
 /// What was derived under this label, from the derivation with the number `from` on.
@@ -88,16 +87,14 @@ fn no_secret_of_a_processed_commit_and_none_of_a_deleted_state_stays_in_memory()
     let own = alice.commit(&mut a, &[]);
     let staged = process(&crypto, &mut b, &own.message);
     // One walk evaluates, and derives what is beside the path for the merge to keep.
-    let path = on_path(&crypto, &in_pprf(&crypto, &root[0]));
+    let (path, copath) = walked(&root[0], &derived(&crypto, "child_init", before)[0]);
+    assert_eq!(derived(&crypto, "pprf", before), path[256..], "control: it is the path that was walked");
     let confirmation = derived(&crypto, "conf", before);
     assert_eq!((path.len(), in_memory(&path)), (256 + 1, 0), "evaluated, and not kept");
     assert_eq!((confirmation.len(), in_memory(&confirmation)), (1, 0));
 
     let mut merged = b.merge(&crypto, staged).unwrap();
     let settled = alice.settle(a, own);
-    let on_path: BTreeSet<_> = path.iter().copied().collect();
-    let mut copath = in_pprf(&crypto, &root[0]);
-    copath.retain(|secret| !on_path.contains(secret));
     assert_eq!((copath.len(), in_memory(&copath)), (256, 256), "control: it is kept for other commits");
     let punctured: Masked = path.iter().chain(&root).chain(&confirmation).copied().collect();
     assert_eq!(in_memory(&punctured), 0, "punctured");

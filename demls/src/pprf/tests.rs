@@ -129,9 +129,9 @@ fn nothing_that_a_punctured_function_keeps_is_on_the_punctured_path() {
         let mut pprf = pprf(3);
         let input = [0x5a; 32];
         let mut path = vec![Secret::from_slice(&[3; 32])];
-        let tree = Tree::new(kdf).unwrap();
+        let tree = Tree::new(HASH).unwrap();
         for level in 0..256 {
-            path.push(tree.child(&path[level], bit(&input, level)).unwrap());
+            path.push(tree.children(&path[level])(bit(&input, level)));
         }
         path.push(pprf.evaluate(kdf, &input).unwrap());
         pprf.puncture(kdf, &input).unwrap();
@@ -165,6 +165,18 @@ fn the_most_significant_bit_of_the_first_byte_chooses_the_child_of_the_root() {
         let output = kdf.derive_secret(secret.as_slice(), "pprf").unwrap();
         assert_eq!(pprf(9).evaluate(kdf, &input).unwrap(), output);
     });
+}
+
+#[test]
+fn children_are_what_the_crypto_provider_would_derive_with_every_hash() {
+    let crypto = RustCrypto::default();
+    for hash in [HashType::Sha2_256, HashType::Sha2_384, HashType::Sha2_512] {
+        let (kdf, tree) = (Kdf::new(&crypto, hash), Tree::new(hash).unwrap());
+        let node = Secret::from_slice(&vec![7; kdf.nh()]);
+        let expected = ["left", "right"]
+            .map(|side| kdf.expand_with_label(node.as_slice(), "tree", side.as_bytes(), kdf.nh()).unwrap());
+        assert_eq!([0, 1].map(tree.children(&node)), expected, "{hash:?}");
+    }
 }
 
 #[test]

@@ -23,8 +23,6 @@ pub struct Derived {
     pub label: Option<String>,
     /// Masked with [`MASK`], so that the record is no copy of the secret.
     pub masked: [u8; 32],
-    /// What it was expanded from (or the salt of an extraction), masked alike; nothing if that had another length.
-    pub from: Option<[u8; 32]>,
 }
 
 /// What recorded secrets are XORed with.
@@ -36,9 +34,9 @@ impl Recorder {
         &self.inner
     }
 
-    fn record(&self, label: Option<&str>, prk: &[u8], output: &SecretVLBytes) {
+    fn record(&self, label: Option<&str>, output: &SecretVLBytes) {
         if let Some(output) = masked(output.as_slice()) {
-            let derived = Derived { label: label.map(str::to_owned), masked: output, from: masked(prk) };
+            let derived = Derived { label: label.map(str::to_owned), masked: output };
             self.derived.lock().unwrap().push(derived);
         }
     }
@@ -75,7 +73,7 @@ impl OpenMlsCrypto for Recorder {
     }
     fn hkdf_extract(&self, hash: HashType, salt: &[u8], ikm: &[u8]) -> Result<SecretVLBytes, CryptoError> {
         let output = self.here().hkdf_extract(hash, salt, ikm)?;
-        self.record(None, salt, &output);
+        self.record(None, &output);
         Ok(output)
     }
     fn hmac(&self, hash: HashType, key: &[u8], message: &[u8]) -> Result<SecretVLBytes, CryptoError> {
@@ -90,7 +88,7 @@ impl OpenMlsCrypto for Recorder {
         len: usize,
     ) -> Result<SecretVLBytes, CryptoError> {
         let output = self.here().hkdf_expand(hash, prk, info, len)?;
-        self.record(label(info), prk, &output);
+        self.record(label(info), &output);
         Ok(output)
     }
     fn hash(&self, hash: HashType, data: &[u8]) -> Result<Vec<u8>, CryptoError> {
