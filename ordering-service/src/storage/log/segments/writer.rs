@@ -27,6 +27,8 @@ pub(super) struct Writer {
     pub(super) end: u64,
     /// Bytes of the file that were written before, the zeros behind the last block included.
     prepared: u64,
+    /// Bytes of the last blocks, as a moving average.
+    usual_block: usize,
     /// Bytes that a segment should have.
     limit: u64,
     /// Number of the last block.
@@ -88,7 +90,21 @@ impl Writer {
         let Start { file, segment, limit, end, number, ended, fresh } = from;
         let block = BlockBuilder::new();
         let (prepared, synced, begun, full) = (end, number, !fresh, ended);
-        Writer { file, segment, end, prepared, limit, number, synced, ended, fresh, begun, full, block }
+        Writer {
+            file,
+            segment,
+            end,
+            prepared,
+            usual_block: 0,
+            limit,
+            number,
+            synced,
+            ended,
+            fresh,
+            begun,
+            full,
+            block,
+        }
     }
 
     /// Writes the block that has gathered, which stays as it is. Gives the place where it begins.
@@ -100,6 +116,7 @@ impl Writer {
         self.end += self.block.bytes() as u64;
         self.number += 1;
         self.begun = true;
+        self.usual_block = (self.usual_block * 7 + self.block.bytes()) / 8;
         if self.end > self.prepared {
             self.prepare();
         }
@@ -107,10 +124,11 @@ impl Writer {
     }
 
     /// Writes zeros behind a small block. The sync of a block that is written over them has only data to write, while one that makes the
-    /// file longer waits for the file system's journal, too: small blocks are synced one by one, and large ones bear that.
+    /// file longer waits for the file system's journal, too: small blocks are synced one by one, and large ones bear that. Among
+    /// large ones a small one prepares nothing: the next would use it up at once, and every byte would go to the disk twice.
     fn prepare(&mut self) {
         self.prepared = self.end;
-        if self.block.bytes() > PREPARE_BLOCK_BYTES {
+        if self.usual_block.max(self.block.bytes()) > PREPARE_BLOCK_BYTES {
             return;
         }
         // Not needed: if the disk refuses it, it will refuse a block, and that is an error.

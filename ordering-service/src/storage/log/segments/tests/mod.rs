@@ -277,3 +277,21 @@ fn every_byte_of_the_log_is_some_shards() {
     let prepared = crate::storage::limits::PREPARED_BYTES as u64;
     assert!(one + two <= files && one + two + prepared >= files, "{bytes:?} of {files}");
 }
+
+#[test]
+fn space_is_prepared_while_blocks_are_small_and_not_for_a_small_one_among_large_ones() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = SegmentMedium::open(directory.path(), DISK, 1 << 24).unwrap();
+    let (entries, mut indexes) = (Pair::new(), 0..);
+    let mut prepared_after = |size| {
+        let entry = entries.entry(1, indexes.next().unwrap(), size);
+        log.write(&[(1, LogWrite::Append(vec![entry]))]).unwrap();
+        let writer = log.writer.lock();
+        writer.file.metadata().unwrap().len() - writer.end
+    };
+    assert!(prepared_after(100) > 0);
+    for _ in 0..3 {
+        assert_eq!([prepared_after(300_000), prepared_after(100)], [0, 0]);
+    }
+    assert!((0..40).any(|_| prepared_after(100) > 0));
+}
