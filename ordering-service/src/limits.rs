@@ -32,6 +32,8 @@ pub(crate) const ROUND_WAIT_EACH: Duration = Duration::from_micros(100);
 pub(crate) const ROUND_WAIT_MIN: Duration = Duration::from_millis(2);
 /// ... and at most so long.
 pub(crate) const ROUND_WAIT_MAX: Duration = Duration::from_millis(10);
+/// When a large round is decided, the next waits at most so long for those who were just answered.
+pub(crate) const ROUND_GATHER: Duration = Duration::from_millis(1);
 /// How often the age of the submissions that are under way is looked at.
 pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// What an overloaded node asks clients to wait.
@@ -125,6 +127,8 @@ pub(crate) const LANES_PER_STREAM: usize = 1_024;
 pub(crate) const PEER_QUEUE: usize = 64;
 /// What was committed is told to a follower with the next entries, or alone after this time.
 pub(crate) const COMMIT_NOTICE: Duration = Duration::from_millis(1);
+/// The same after more than [`PROPOSED_SINGLY`] entries at once: the next round is near, and takes longer to put together.
+pub(crate) const COMMIT_NOTICE_BUSY: Duration = Duration::from_millis(5);
 /// Entries of one append request between nodes.
 pub(crate) const REPLICATION_ENTRIES: u64 = 2_048;
 /// Entries that one write to the log takes.
@@ -151,6 +155,8 @@ pub(crate) const RECONNECT_MIN: Duration = Duration::from_millis(20);
 pub(crate) const RECONNECT_MAX: Duration = Duration::from_secs(1);
 /// One frame of HTTP/2 that a node takes. Each is written by a call of its own, and by default a batch would be cut into pieces of 16 KiB.
 pub(crate) const FRAME_BYTES: u32 = 256 << 10;
+/// A frame of this size or more is worth being split, so that its message is copied only once.
+pub(crate) const PREFIX_FIRST_BYTES: usize = 8 << 10;
 /// HTTP/2 pings on connections between nodes.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection between nodes without an answer to an HTTP/2 ping for this long is closed.

@@ -20,9 +20,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, service::interceptor::InterceptedService, transport::Server as Grpc};
 use tonic_health::server::HealthReporter;
+use tower::util::MapRequestLayer;
 
 use crate::{
-    api::{admin::AdminApi, ordering::OrderingApi, peers::PeersApi, submit::Admission},
+    api::{admin::AdminApi, ordering::OrderingApi, peers::PeersApi, prefix::prefix_first, submit::Admission},
     branches,
     cluster::{
         admit,
@@ -212,6 +213,7 @@ impl Running {
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
             .max_encoding_message_size(limits::PEER_MESSAGE_BYTES);
         let serving = grpc(&listeners.peers)
+            .layer(MapRequestLayer::new(prefix_first))
             .add_service(InterceptedService::new(peers, only(&node, &[RoleKind::Node])))
             .serve_with_incoming_shutdown(listeners.peers, end.clone().cancelled_owned());
         self.tasks.spawn(async move { log_end("peers", serving.await) });
@@ -223,6 +225,7 @@ impl Running {
         let admin =
             AdminServer::new(AdminApi::new(node)).max_decoding_message_size(limits::API_REQUEST_BYTES);
         let router = grpc(&listeners.api)
+            .layer(MapRequestLayer::new(prefix_first))
             .add_service(health)
             .add_service(InterceptedService::new(ordering, gateways))
             .add_service(InterceptedService::new(admin, operators));

@@ -9,7 +9,7 @@ use futures::future::{Either, select};
 use service_kit::clock::ticker;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    task::unconstrained,
+    task::{unconstrained, yield_now},
     time::{sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -187,7 +187,7 @@ impl Pipeline<'_> {
         mut answers: Streaming<SubmitResponse>,
         incoming: &mut mpsc::UnboundedReceiver<Pending>,
     ) -> Ended {
-        let mut sweep = ticker(ATTEMPT_TIMEOUT);
+        let (mut sweep, mut is_busy) = (ticker(ATTEMPT_TIMEOUT), false);
         loop {
             tokio::select! {
                 answer = answers.message() => match answer {
@@ -199,7 +199,12 @@ impl Pipeline<'_> {
                     let Ok(room) = room else {
                         return Ended::Broken(Status::unavailable("the connection is closed"));
                     };
+                    if is_busy {
+                        // The first submission of a read wakes this task ahead of those that bring the others.
+                        yield_now().await;
+                    }
                     room.send(self.batch(incoming));
+                    is_busy = self.in_flight.len() > 1;
                 }
                 next = incoming.recv(), if self.waiting.is_empty() => match next {
                     Some(pending) => self.wait(pending),

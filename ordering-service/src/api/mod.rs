@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod find;
 pub(crate) mod ordering;
 pub(crate) mod peers;
+pub(crate) mod prefix;
 pub(crate) mod read;
 pub(crate) mod submit;
 pub(crate) mod subscribe;

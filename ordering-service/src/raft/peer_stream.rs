@@ -164,6 +164,8 @@ struct Session<S> {
     sent: Option<Option<LogId>>,
     /// A notice of what was committed, which waits for entries to go with, and until when.
     notice: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
+    /// How long the next notice does so.
+    notice_waits: Duration,
     ended: bool,
 }
 
@@ -188,6 +190,7 @@ impl Lane {
             deadline: Instant::now() + progress_limit,
             sent: None,
             notice: None,
+            notice_waits: limits::COMMIT_NOTICE,
             ended: false,
         };
         futures::stream::unfold(session, |mut session| async move {
@@ -231,11 +234,13 @@ where
         // What was sent before proves that the logs match up to here: this says only that more is committed. Entries that come
         // soon say so, too; their answer stands for both.
         if request.entries.is_empty() && self.sent.as_ref() == Some(&request.prev_log_id) {
-            let at = self.notice.take().map_or_else(|| Instant::now() + limits::COMMIT_NOTICE, |(_, at)| at);
+            let at = self.notice.take().map_or_else(|| Instant::now() + self.notice_waits, |(_, at)| at);
             self.notice = Some((request, at));
             return Ok(());
         }
         self.notice = None;
+        let is_busy = request.entries.len() > limits::PROPOSED_SINGLY;
+        self.notice_waits = if is_busy { limits::COMMIT_NOTICE_BUSY } else { limits::COMMIT_NOTICE };
         self.send(request).await
     }
 

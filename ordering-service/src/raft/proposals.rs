@@ -1,6 +1,6 @@
 //! The proposals of one shard. A few go to Raft as they come. When many are under way they go in rounds: what comes while a round is being
-//! decided makes the next one, so that an append, a sync, a message to a peer and an answer serve many. No timer is waited for where the
-//! network is fast; where it is slow, rounds overlap ([`patience`]).
+//! decided makes the next one, so that an append, a sync, a message to a peer and an answer serve many. Where the network is slow, rounds
+//! overlap ([`patience`]); where it is fast, they are kept from falling apart ([`Proposals::gather`]).
 
 use std::{
     mem,
@@ -19,8 +19,8 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout_at},
+    sync::{Notify, oneshot},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::shard::{Shard, SharedShard};
@@ -74,11 +74,13 @@ pub(crate) struct Proposals<L = SharedShard> {
     under_way: Arc<AtomicUsize>,
     /// What waits for the next round, once there are rounds. Bounded by what may be under way at a node.
     waiting: Mutex<Option<Vec<Proposal>>>,
+    /// Told when more wait.
+    came: Notify,
 }
 
 impl<L: Log> Proposals<L> {
     pub(crate) fn new(log: L) -> Arc<Self> {
-        Arc::new(Self { log, under_way: Arc::default(), waiting: Mutex::default() })
+        Arc::new(Self { log, under_way: Arc::default(), waiting: Mutex::default(), came: Notify::new() })
     }
 
     /// Proposes what came together, now or with the next round.
@@ -86,7 +88,10 @@ impl<L: Log> Proposals<L> {
         {
             let mut waiting = self.waiting.lock();
             match &mut *waiting {
-                Some(waiting) => return waiting.append(&mut proposals),
+                Some(waiting) => {
+                    waiting.append(&mut proposals);
+                    return self.came.notify_one();
+                }
                 None if self.under_way.load(Ordering::Relaxed) + proposals.len()
                     <= limits::PROPOSED_SINGLY => {}
                 None => {
@@ -118,11 +123,25 @@ impl<L: Log> Proposals<L> {
                     }
                 }
             };
-            let begun = Instant::now();
+            let (begun, size) = (Instant::now(), round.len());
             let decided = self.begin(round).await;
-            // Either way the next round may begin.
-            let _ = timeout_at(begun + patience(self.under_way.load(Ordering::Relaxed)), decided).await;
+            let until = begun + patience(self.under_way.load(Ordering::Relaxed));
+            if timeout_at(until, decided).await.is_ok() && size > limits::PROPOSED_SINGLY {
+                self.gather(size - size / 4).await;
+            }
         }
+    }
+
+    /// Waits a moment until so many wait for the next round. Those who were just answered come back one after another: without this the first
+    /// would get a round of their own, which costs nearly as much as a full one.
+    async fn gather(&self, count: usize) {
+        let gathered = async {
+            while self.waiting.lock().as_ref().map_or(0, Vec::len) < count {
+                self.came.notified().await;
+            }
+        };
+        // Either way the next round may begin.
+        let _ = timeout(limits::ROUND_GATHER, gathered).await;
     }
 
     /// Begins a round. What is returned completes when all of it is decided.

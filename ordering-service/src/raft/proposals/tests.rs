@@ -220,3 +220,37 @@ async fn a_round_waits_longer_behind_a_large_one_but_not_for_ever() {
     tokio::time::sleep(limits::ROUND_WAIT_MAX).await;
     assert_eq!(test.log.commands()[1], [200]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn those_of_a_large_round_who_come_back_one_after_another_share_the_next() {
+    let test = Test::new(Paper::default());
+    test.propose_together(0..40).await;
+    test.settle().await;
+    test.log.decide(0);
+    test.settle().await;
+    assert_eq!(test.answers.0.lock().len(), 40, "answers wait for nothing");
+    for command in 0..30 {
+        assert_eq!(test.log.commands().len(), 1);
+        test.propose([command]).await;
+        test.settle().await;
+    }
+    assert_eq!(test.log.commands()[1], Vec::from_iter(0..30));
+    assert!(test.log.singles.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_comes_alone_after_a_large_round_waits_only_a_moment_and_only_once() {
+    let test = Test::new(Paper::default());
+    test.propose_together(0..40).await;
+    test.settle().await;
+    test.log.decide(0);
+    test.settle().await;
+    test.propose([100]).await;
+    tokio::time::sleep(limits::ROUND_GATHER).await;
+    test.settle().await;
+    assert_eq!(test.log.commands()[1], [100]);
+    test.log.decide(1);
+    test.settle().await;
+    test.propose([101]).await;
+    assert_eq!(test.log.singles.lock().len(), 1);
+}
