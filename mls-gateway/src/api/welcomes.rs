@@ -53,7 +53,7 @@ impl Inbox {
                 self.is_behind = !found.is_empty();
                 return Ok(self.take(found));
             }
-            let (_, arriving) = self.live.get_or_insert_with(|| {
+            let (following, arriving) = self.live.get_or_insert_with(|| {
                 let (batches, arriving) = mpsc::channel(INBOX_BATCHES_MAX);
                 let (client_id, places) = (self.who.client.clone(), self.places.clone());
                 let sink = Arc::new(Sink { client_id, open: Mutex::new((places, batches)) });
@@ -66,6 +66,8 @@ impl Inbox {
                         return Ok(found);
                     }
                 }
+                // Another try would end at once, too, and this task would never let go of its thread.
+                None if following.is_over() => return Err(GatewayError::Stopping),
                 // This client was so slow that its queue was full: it is followed anew from where it is.
                 None => self.live = None,
             }

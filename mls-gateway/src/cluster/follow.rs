@@ -90,6 +90,13 @@ pub struct FollowGuard {
     orders: mpsc::UnboundedSender<Order>,
 }
 
+impl FollowGuard {
+    /// Nothing is followed any more, nor will be: the runtime is ending.
+    pub fn is_over(&self) -> bool {
+        self.orders.is_closed()
+    }
+}
+
 impl Drop for FollowGuard {
     fn drop(&mut self) {
         let _ = self.orders.send(Order::Unfollow(self.id));
