@@ -188,9 +188,28 @@ impl Api {
                 GatewayError::bad_field("page_token", "next_page_token of the answer before", error)
             })?),
         };
-        let joined = self.cluster.reader.groups(client, after, max).await?;
+        // A device takes this for all of its groups, so a node that lags must not answer from what it has. Without a quorum nothing better
+        // can be had.
+        let has_quorum = || self.cluster.modes.unavailable().is_empty();
+        let linearizable = has_quorum();
+        match self.list(client, after.clone(), max, linearizable).await {
+            Err(GatewayError::Unreachable(_)) if linearizable && !has_quorum() => {
+                self.list(client, after, max, false).await
+            }
+            page => page,
+        }
+    }
+
+    async fn list(
+        &self,
+        client: &ClientId,
+        after: Option<ClientGroup>,
+        max: u32,
+        linearizable: bool,
+    ) -> Result<ListGroupsResponse, GatewayError> {
+        let joined = self.cluster.reader.groups(client, after, max, linearizable).await?;
         let last = joined.last().map(ClientGroup::encode_to_vec).unwrap_or_default();
-        let groups = stream::iter(joined).map(|group| self.listed(client, group.group_id));
+        let groups = stream::iter(joined).map(|group| self.listed(client, group.group_id, linearizable));
         let groups: Vec<_> = groups.buffered(LISTED_GROUPS_AT_ONCE).try_collect().await?;
         Ok(ListGroupsResponse {
             groups: groups.into_iter().flatten().collect(),
@@ -199,8 +218,13 @@ impl Api {
     }
 
     /// A group that the client came into, if it is still there.
-    async fn listed(&self, client: &ClientId, id: Bytes) -> Result<Option<ListedGroup>, GatewayError> {
-        let answer = self.cluster.reader.head(&group_id(id.clone())?, false, true).await?;
+    async fn listed(
+        &self,
+        client: &ClientId,
+        id: Bytes,
+        linearizable: bool,
+    ) -> Result<Option<ListedGroup>, GatewayError> {
+        let answer = self.cluster.reader.head(&group_id(id.clone())?, linearizable, true).await?;
         let is_member = match mls::group_info(&answer.group_info) {
             Ok(info) => info.members.is_none_or(|members| members.contains(client)),
             Err(_) => false,

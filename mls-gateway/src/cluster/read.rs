@@ -141,8 +141,10 @@ impl Reader {
         client_id: &ClientId,
         after: Option<pb::ClientGroup>,
         max_groups: u32,
+        linearizable: bool,
     ) -> Result<Vec<pb::ClientGroup>, GatewayError> {
-        let request = pb::ListGroupsRequest { client_id: client_id.to_bytes(), after, max_groups };
+        let request =
+            pb::ListGroupsRequest { client_id: client_id.to_bytes(), after, max_groups, linearizable };
         let answer =
             self.ask(request, |mut client, request| async move { client.list_groups(request).await }).await?;
         Ok(answer.groups)

@@ -2,6 +2,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::mpsc,
+    thread,
     time::Duration,
 };
 
@@ -16,13 +18,13 @@ use concordat_proto::{
 use group_log::{ClientId, Content, Create, GroupId, GroupKind, MemoryLog, Policy, Submission};
 use mls_gateway::identity::CLIENT_KEY;
 use service_kit::status::StatusFacts;
-use tokio::io::copy_bidirectional;
+use tokio::{io::copy_bidirectional, runtime::Builder};
 use tonic::{Code, Status, Streaming, transport::Endpoint};
 
 use crate::{
     support::{
-        Client, accepted, assert_refused, client, create_request, fake::FakeCluster, gateway, gateway_with,
-        member::Member, real::RealCluster, soon, submit, until,
+        Client, PATIENCE, accepted, assert_refused, client, create_request, fake::FakeCluster, gateway,
+        gateway_with, member::Member, pair, real::RealCluster, soon, submit, until,
     },
     welcomes::invite,
 };
@@ -334,6 +336,49 @@ async fn a_client_that_has_lost_its_list_finds_the_groups_that_it_is_in() {
     assert!(listed(&mut bobs, 0).await.0.contains(&b"left"[..]));
     accepted(submit(&mut alices, alice.commit(&[], &[1])).await);
     assert_eq!(listed(&mut bobs, 0).await.0, all, "it was removed from the last one");
+}
+
+#[tokio::test]
+async fn a_node_that_lags_does_not_answer_for_a_clients_groups_unless_there_is_no_quorum() {
+    let cluster = FakeCluster::start(1).await;
+    let gateway = gateway(&cluster.addresses()).await;
+    let (mut alices, mut bobs) = (client(&gateway, b"alice"), client(&gateway, b"bob"));
+    let names = |name: &'static str| BTreeSet::from([Bytes::from(name)]);
+    let (mut alice, _) = pair(&mut alices, b"left").await;
+    cluster.set(|state| state.stale = Some(state.logs.clone()));
+    accepted(submit(&mut alices, alice.commit(&[], &[1])).await);
+    pair(&mut alices, b"joined").await;
+    assert_eq!(listed(&mut bobs, 0).await.0, names("joined"));
+
+    // The first call is made before the gateway believes it, the second after that.
+    cluster.set(|state| state.no_quorum = true);
+    assert_eq!(listed(&mut bobs, 0).await.0, names("left"));
+    assert_eq!(listed(&mut bobs, 0).await.0, names("left"));
+}
+
+/// A runtime that ends drops its tasks while others still run. Which come first is left to chance: hence many streams, and several rounds.
+#[test]
+fn open_streams_do_not_keep_a_runtime_from_ending() {
+    for _ in 0..10 {
+        let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
+        let open = runtime.block_on(async {
+            let cluster = cluster_with(&[1], 8).await;
+            let gateway = gateway(&cluster.addresses()).await;
+            let mut devices = Vec::new();
+            for name in 0..50 {
+                let (groups, welcomes) = (vec![from_start(1)], Some(InboxCursor::default()));
+                let request = ListenRequest { groups, welcomes, ..ListenRequest::default() };
+                let mut device =
+                    Device(client(&gateway, &[name]).listen(request).await.unwrap().into_inner());
+                device.all().await;
+                devices.push(device);
+            }
+            (gateway, devices, cluster)
+        });
+        let (ended, end) = mpsc::channel();
+        thread::spawn(move || ended.send(drop((open, runtime))));
+        end.recv_timeout(PATIENCE).expect("a task goes on without ever waiting");
+    }
 }
 
 #[tokio::test]

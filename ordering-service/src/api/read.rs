@@ -127,6 +127,11 @@ pub(crate) async fn groups(
     let after = request.after.unwrap_or_default();
     let shards = node.readable()?.iter().skip(1).filter(|shard| shard.id() >= after.shard);
     let shards: Vec<SharedShard> = shards.cloned().collect();
+    if request.linearizable {
+        for shard in &shards {
+            linearize(node, shard).await?;
+        }
+    }
     blocking(move || {
         let mut groups = Vec::new();
         for shard in shards {

@@ -4,8 +4,8 @@ use crate::support::{Cluster, SHARD, commit, encode, id, until};
 use concordat_proto::{
     log::v1::KeyPackage,
     ordering::v1::{
-        AssignGroup, GetKeyPackageStatusRequest, LocateRequest, UploadKeyPackages, WatchQuorumRequest,
-        command::Command as Wrapped, outcome::Outcome,
+        AssignGroup, GetKeyPackageStatusRequest, ListGroupsRequest, LocateRequest, UploadKeyPackages,
+        WatchQuorumRequest, command::Command as Wrapped, outcome::Outcome,
     },
 };
 use service_kit::status::reason;
@@ -40,6 +40,12 @@ async fn without_a_quorum_a_linearizable_read_fails_and_a_local_one_does_not() {
     let error = cluster.head(1, "alone", true).await.unwrap_err();
     assert_eq!(reason(&error).as_deref(), Some("NO_QUORUM"));
     assert_eq!(cluster.head(1, "alone", false).await.unwrap().seq, 3);
+    let mut client = cluster.ordering(1).await;
+    let groups =
+        |linearizable| ListGroupsRequest { client_id: id("bob"), linearizable, ..Default::default() };
+    let error = client.list_groups(groups(true)).await.unwrap_err();
+    assert_eq!(reason(&error).as_deref(), Some("NO_QUORUM"));
+    assert_eq!(client.list_groups(groups(false)).await.unwrap().get_ref().groups, []);
     let state = cluster.node(1).node().quorum.latest();
     assert!(state.shards.iter().all(|shard| !shard.has_quorum), "{state:?}");
     cluster.stop().await;

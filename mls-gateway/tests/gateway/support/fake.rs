@@ -51,6 +51,8 @@ pub struct State {
     pub forger: Option<usize>,
     /// This node never shows more than so many entries of a group.
     pub laggard: Option<(usize, u64)>,
+    /// The logs as the nodes have applied them, if they lag: for lists of groups and GroupInfos.
+    pub stale: Option<BTreeMap<Bytes, MemoryLog>>,
     /// Commands that reached the rules.
     pub applied: usize,
     /// Group follows that each node has begun.
@@ -59,6 +61,18 @@ pub struct State {
     pub read_entries: usize,
     /// Clients that listen nowhere, and where they can be woken.
     pub sleepers: BTreeMap<Bytes, log::PushSubscription>,
+}
+
+impl State {
+    fn seen(&self, linearizable: bool) -> Result<&BTreeMap<Bytes, MemoryLog>, Status> {
+        match &self.stale {
+            Some(_) if linearizable && self.no_quorum => {
+                Err(StatusBuilder::new(Code::Unavailable, "NO_QUORUM", "no quorum").build())
+            }
+            Some(stale) if !linearizable => Ok(stale),
+            _ => Ok(&self.logs),
+        }
+    }
 }
 
 pub struct FakeCluster {
@@ -328,7 +342,7 @@ impl Ordering for FakeNode {
         let request = request.into_inner();
         let head = self.shared.head(&request.group_id)?;
         let state = self.shared.state();
-        let Some(log) = state.logs.get(&request.group_id) else {
+        let Some(log) = state.seen(request.linearizable)?.get(&request.group_id) else {
             // DeMLS: nobody asks for the GroupInfo in these tests.
             let answer = pb::GetHeadResponse { head: Some(head), shard: DATA_SHARD, ..Default::default() };
             return Ok(Response::new(answer));
@@ -367,9 +381,14 @@ impl Ordering for FakeNode {
 
     async fn list_groups(
         &self,
-        _: Request<pb::ListGroupsRequest>,
+        request: Request<pb::ListGroupsRequest>,
     ) -> Result<Response<pb::ListGroupsResponse>, Status> {
-        Ok(Response::new(pb::ListGroupsResponse::default()))
+        let (state, request) = (self.shared.state(), request.into_inner());
+        let after = request.after.unwrap_or_default().group_id;
+        // Everybody came into every group.
+        let ids = state.seen(request.linearizable)?.keys().filter(|id| **id > after).cloned();
+        let groups = ids.map(|group_id| pb::ClientGroup { shard: DATA_SHARD, group_id }).collect();
+        Ok(Response::new(pb::ListGroupsResponse { groups }))
     }
 
     async fn get_key_package_status(

@@ -33,7 +33,7 @@ use tonic::{
 };
 
 /// Nothing in these tests takes this long unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Fails the test with a message instead of hanging.
 pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
