@@ -27,13 +27,13 @@ pub(crate) const RESPONSE_BYTES: usize = 4 << 20;
 /// So many proposals of a shard go to Raft as they come; when more are under way they go in rounds.
 pub(crate) const PROPOSED_SINGLY: usize = 24;
 /// A round of proposals waits so long for the one before it to be decided, for each proposal that is under way, ...
-pub(crate) const ROUND_WAIT_EACH: Duration = Duration::from_micros(100);
+pub(crate) const ROUND_WAIT_EACH: Duration = Duration::from_micros(200);
 /// ... but at least so long, ...
 pub(crate) const ROUND_WAIT_MIN: Duration = Duration::from_millis(2);
 /// ... and at most so long.
-pub(crate) const ROUND_WAIT_MAX: Duration = Duration::from_millis(10);
-/// When a large round is decided, the next waits at most so long for those who were just answered.
-pub(crate) const ROUND_GATHER: Duration = Duration::from_millis(1);
+pub(crate) const ROUND_WAIT_MAX: Duration = Duration::from_millis(20);
+/// When a large round is decided, the next waits for those who were just answered as long as that one took, but at most so long.
+pub(crate) const ROUND_GATHER_MAX: Duration = Duration::from_millis(10);
 /// How often the age of the submissions that are under way is looked at.
 pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// What an overloaded node asks clients to wait.

@@ -20,7 +20,7 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep_until, timeout},
 };
 
 use super::shard::{Shard, SharedShard};
@@ -125,23 +125,33 @@ impl<L: Log> Proposals<L> {
             };
             let (begun, size) = (Instant::now(), round.len());
             let decided = self.begin(round).await;
-            let until = begun + patience(self.under_way.load(Ordering::Relaxed));
-            if timeout_at(until, decided).await.is_ok() && size > limits::PROPOSED_SINGLY {
-                self.gather(size - size / 4).await;
+            let overdue = async {
+                sleep_until(begun + patience(self.under_way.load(Ordering::Relaxed))).await;
+                // Were rounds to end here, those who come back from this one would not be gathered.
+                self.until_waiting(1).await;
+            };
+            tokio::select! {
+                biased;
+                _ = decided => self.gather(size, begun.elapsed()).await,
+                () = overdue => {}
             }
         }
     }
 
-    /// Waits a moment until so many wait for the next round. Those who were just answered come back one after another: without this the first
-    /// would get a round of their own, which costs nearly as much as a full one.
-    async fn gather(&self, count: usize) {
-        let gathered = async {
-            while self.waiting.lock().as_ref().map_or(0, Vec::len) < count {
-                self.came.notified().await;
-            }
-        };
-        // Either way the next round may begin.
-        let _ = timeout(limits::ROUND_GATHER, gathered).await;
+    /// After a large round, waits until as many wait for the next. Those who were just answered come back one after another: without this the
+    /// first would get a round of their own, which costs nearly as much as a full one. The slower the processors, the longer that takes: so
+    /// the wait is bounded by the time that the round `took`.
+    async fn gather(&self, size: usize, took: Duration) {
+        if size > limits::PROPOSED_SINGLY {
+            // Either way the next round may begin.
+            let _ = timeout(took.min(limits::ROUND_GATHER_MAX), self.until_waiting(size)).await;
+        }
+    }
+
+    async fn until_waiting(&self, count: usize) {
+        while self.waiting.lock().as_ref().map_or(0, Vec::len) < count {
+            self.came.notified().await;
+        }
     }
 
     /// Begins a round. What is returned completes when all of it is decided.

@@ -221,36 +221,56 @@ async fn a_round_waits_longer_behind_a_large_one_but_not_for_ever() {
     assert_eq!(test.log.commands()[1], [200]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn those_of_a_large_round_who_come_back_one_after_another_share_the_next() {
+/// A round of 40 that was decided after this time.
+async fn after_a_large_round(took: Duration) -> Test {
     let test = Test::new(Paper::default());
     test.propose_together(0..40).await;
     test.settle().await;
+    tokio::time::sleep(took).await;
     test.log.decide(0);
     test.settle().await;
     assert_eq!(test.answers.0.lock().len(), 40, "answers wait for nothing");
-    for command in 0..30 {
-        assert_eq!(test.log.commands().len(), 1);
-        test.propose([command]).await;
-        test.settle().await;
-    }
-    assert_eq!(test.log.commands()[1], Vec::from_iter(0..30));
-    assert!(test.log.singles.lock().is_empty());
+    test
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_comes_alone_after_a_large_round_waits_only_a_moment_and_only_once() {
+async fn those_of_a_large_round_who_come_back_one_after_another_share_the_next_however_long_it_took() {
+    for took in [limits::ROUND_WAIT_MIN, 2 * limits::ROUND_WAIT_MAX] {
+        let test = after_a_large_round(took).await;
+        for command in 0..40 {
+            assert_eq!(test.log.commands().len(), 1);
+            test.propose([command]).await;
+            test.settle().await;
+        }
+        assert_eq!(test.log.commands()[1], Vec::from_iter(0..40));
+        assert!(test.log.singles.lock().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_comes_alone_after_a_large_round_waits_no_longer_than_that_took_and_only_once() {
+    let (tick, quick) = (Duration::from_millis(1), Duration::from_millis(3));
+    for (took, waits) in [(quick, quick), (Duration::from_secs(1), limits::ROUND_GATHER_MAX)] {
+        let test = after_a_large_round(took).await;
+        test.propose([100]).await;
+        tokio::time::sleep(waits - tick).await;
+        assert_eq!(test.log.commands().len(), 1);
+        tokio::time::sleep(tick).await;
+        test.settle().await;
+        assert_eq!(test.log.commands()[1], [100]);
+        test.log.decide(1);
+        test.settle().await;
+        test.propose([101]).await;
+        assert_eq!(test.log.singles.lock().len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_that_is_never_decided_holds_nobody_up_who_comes_later() {
     let test = Test::new(Paper::default());
     test.propose_together(0..40).await;
-    test.settle().await;
-    test.log.decide(0);
-    test.settle().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
     test.propose([100]).await;
-    tokio::time::sleep(limits::ROUND_GATHER).await;
     test.settle().await;
     assert_eq!(test.log.commands()[1], [100]);
-    test.log.decide(1);
-    test.settle().await;
-    test.propose([101]).await;
-    assert_eq!(test.log.singles.lock().len(), 1);
 }
