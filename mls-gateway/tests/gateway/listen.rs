@@ -376,7 +376,10 @@ fn open_streams_do_not_keep_a_runtime_from_ending() {
             (gateway, devices, cluster)
         });
         let (ended, end) = mpsc::channel();
-        thread::spawn(move || ended.send(drop((open, runtime))));
+        thread::spawn(move || {
+            drop((open, runtime));
+            ended.send(())
+        });
         end.recv_timeout(PATIENCE).expect("a task goes on without ever waiting");
     }
 }
