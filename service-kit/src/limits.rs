@@ -42,6 +42,12 @@ pub(crate) const TRUST_DOMAIN_BYTES_MAX: usize = 255;
 /// How often a call is made again that the server has not looked at, each time on another connection.
 pub(crate) const TRANSPARENT_RETRIES_MAX: u32 = 5;
 
+/// Calls that were given up and that a connection remembers, since their answers may still come ...
+pub(crate) const GIVEN_UP_CALLS_MAX: usize = 16_384;
+
+/// ... and for how long.
+pub(crate) const GIVEN_UP_CALLS_TIME: Duration = Duration::from_secs(30);
+
 /// Bytes of a request that are kept until it is answered, so that it can be sent again. What is longer and was begun is not.
 pub(crate) const REPLAY_BYTES_MAX: usize = 8 << 20;
 

@@ -43,7 +43,7 @@ use self::{
     trouble::{Trouble, Watched},
 };
 use crate::{
-    limits::TRANSPARENT_RETRIES_MAX,
+    limits::{GIVEN_UP_CALLS_MAX, GIVEN_UP_CALLS_TIME, TRANSPARENT_RETRIES_MAX},
     net::{Connector, SharedNetwork},
 };
 
@@ -59,6 +59,11 @@ impl Channel {
     pub fn lazy(endpoint: &Endpoint, network: SharedNetwork) -> Self {
         let trouble = Trouble::default();
         let watched = Arc::new(Watched { network, trouble: trouble.clone() });
+        // To h2 the late answer to a call that it has forgotten is an error, and after 1024 of them it ends the connection for everybody.
+        let endpoint = endpoint
+            .clone()
+            .http2_max_concurrent_reset_streams(GIVEN_UP_CALLS_MAX)
+            .http2_reset_stream_duration(GIVEN_UP_CALLS_TIME);
         Self { inner: endpoint.connect_with_connector_lazy(Connector::new(watched)), trouble }
     }
 }
