@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use concordat_proto::{
-    gateway::v1::{BeginGroupRequest, GetGroupInfoRequest, SubmitRequest, WatchWelcomesRequest},
+    gateway::v1::{
+        BeginGroupRequest, GetGroupInfoRequest, GetHeadRequest, SubmitRequest, WatchWelcomesRequest,
+    },
     log::v1::{Application, PendingWelcome, WelcomeRecipient},
 };
 use mls_rs::{
@@ -107,8 +109,10 @@ async fn a_group_ends_with_a_reinit_and_one_other_follows_it() {
     bobs_group.clear_pending_commit();
     let last = last_commit(&mut alices_group, NEXT);
     let seq = accepted(submit(&mut alices, last.clone()).await).seq;
-    let (entries, head) = Events::open(&mut bobs, GROUP, None).await.caught_up().await;
-    assert_eq!((entries.len() as u64, entries.last().unwrap().ends_group, head.closed), (seq, true, true));
+    let entries = Events::open(&mut bobs, GROUP, None).await.entries(seq as usize).await;
+    let head = GetHeadRequest { group_id: Bytes::from_static(GROUP), linearizable: true };
+    let head = bobs.get_head(head).await.unwrap().into_inner().head.unwrap();
+    assert_eq!((head.seq, entries.last().unwrap().ends_group, head.closed), (seq, true, true));
 
     // Whoever was slower learns the winner, and nobody goes on.
     assert_eq!(superseded(submit(&mut bobs, bobs_own).await).winner.unwrap().seq, seq);
@@ -196,7 +200,7 @@ async fn a_message_for_one_member_alone_is_ordered_like_any_other() {
     };
     let request = |message| SubmitRequest { message, ..SubmitRequest::default() };
     let seq = accepted(submit(&mut calls, request(targeted(0))).await).seq;
-    let (entries, _) = Events::open(&mut calls, GROUP, None).await.caught_up().await;
+    let entries = Events::open(&mut calls, GROUP, None).await.entries(seq as usize).await;
     let carried = entries[seq as usize - 1].content.clone().unwrap().content.unwrap();
     let expected = Application { message: targeted(0) };
     assert_eq!(carried, concordat_proto::log::v1::content::Content::Application(expected));
