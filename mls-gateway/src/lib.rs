@@ -13,6 +13,7 @@ mod access;
 mod api;
 mod cluster;
 mod fanout;
+mod grpc;
 mod validation;
 mod wire;
 

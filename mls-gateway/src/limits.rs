@@ -21,7 +21,7 @@ pub const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Only an attempt that takes longer than this watches for another leader. Most are answered before.
 pub(crate) const ATTEMPT_UNWATCHED: Duration = Duration::from_millis(25);
-/// One frame of HTTP/2 that a client may send. Each is written by a call of its own, and by default they end after 16 KiB.
+/// One frame of HTTP/2 that a client or another gateway may send. Each is written by a call of its own, and by default they end after 16 KiB.
 pub(crate) const CLIENT_FRAME_BYTES: u32 = 64 * 1024;
 /// Unanswered submissions of one SubmitStream; the stream is not read any further while it has that many.
 pub const STREAM_IN_FLIGHT_MAX: usize = 256;
@@ -372,3 +372,8 @@ pub(crate) const QUOTA_IN_FLIGHT_RETRY_AFTER: Duration = Duration::from_millis(2
 /// How long calls under way may take to end when the process stops.
 pub(crate) const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 10_000;
+/// What a client or another gateway may send ahead on one stream, in bytes.
+pub(crate) const CLIENT_STREAM_WINDOW: u32 = 1024 * 1024;
+/// The same for all streams of one connection, in bytes. h2 ends a connection on which it holds more small frames than one for each 512
+/// bytes of this: it has to be enough for a request on every stream, from the first moment on.
+pub(crate) const CLIENT_CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;

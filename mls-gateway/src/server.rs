@@ -14,7 +14,6 @@ use service_kit::{
 };
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::transport::Server;
 use tonic_web::GrpcWebLayer;
 use tower_http::cors::CorsLayer;
 
@@ -26,10 +25,10 @@ use crate::{
         Keeping, Paths, Registry, Relay, RelayApi, Store, StoreError, Times, listen_to_peers, serve_relay,
     },
     fanout::Fanout,
+    grpc,
     identity::{Authenticator, TrustMetadata},
     limits::{
-        CLIENT_FRAME_BYTES, CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, DIRECTORY_SHARD,
-        KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, MODE_TICK, SHUTDOWN_DEADLINE, STREAMS_PER_CONNECTION_MAX,
+        CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, DIRECTORY_SHARD, MODE_TICK, SHUTDOWN_DEADLINE,
     },
     mesh::{DimlsApi, DimlsParts, Exchange, KeepError},
     metrics,
@@ -306,13 +305,7 @@ fn serve(
             begun.await;
             health.set_not_serving::<GatewayServer<Api>>().await;
         };
-        let served = Server::builder()
-            .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL * 10))
-            .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT * 5))
-            .http2_adaptive_window(Some(true))
-            .max_frame_size(CLIENT_FRAME_BYTES)
-            .max_connection_age(incoming.connection_age())
-            .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        let served = grpc::server(&incoming)
             // Browsers speak HTTP/1.1 where there is no TLS.
             .accept_http1(true)
             .layer(cors)

@@ -13,7 +13,7 @@ use service_kit::{
     tls::{Gatekeeper, RoleKind},
 };
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Request, service::interceptor::InterceptedService, transport::Server};
+use tonic::{Request, service::interceptor::InterceptedService};
 
 use super::{
     DimlsApi, Exchange,
@@ -21,8 +21,9 @@ use super::{
     store::MeshStore,
 };
 use crate::{
+    grpc,
     identity::{Authenticator, TrustMetadata},
-    limits::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SHUTDOWN_DEADLINE, STREAMS_PER_CONNECTION_MAX},
+    limits::SHUTDOWN_DEADLINE,
     metrics,
     quota::{Meter, Quotas},
 };
@@ -149,15 +150,6 @@ impl MeshGateway {
     }
 }
 
-/// A server for these connections.
-fn server(incoming: &Incoming) -> Server {
-    Server::builder()
-        .max_connection_age(incoming.connection_age())
-        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL * 10))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT * 5))
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-}
-
 fn serve_clients(
     incoming: Incoming,
     api: DimlsApi,
@@ -173,7 +165,7 @@ fn serve_clients(
     Ok(spawn(async move {
         health.set_serving::<DimlsGroupsServer<DimlsApi>>().await;
         let begun = drain.begun();
-        let served = server(&incoming)
+        let served = grpc::server(&incoming)
             .add_service(service)
             .add_service(health_service)
             .add_service(reflection)
@@ -198,7 +190,7 @@ fn serve_gateways(
     spawn(async move {
         let begun = drain.begun();
         let served =
-            server(&incoming).add_service(service).serve_with_incoming_shutdown(incoming, begun).await;
+            grpc::server(&incoming).add_service(service).serve_with_incoming_shutdown(incoming, begun).await;
         ended("the API for other gateways", served, &drain);
         drop(hold);
     })

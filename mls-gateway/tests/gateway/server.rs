@@ -1,9 +1,13 @@
 //! The process around the API: its end, its health, its admin endpoints.
 
 use bytes::Bytes;
-use concordat_proto::gateway::v1::subscribe_response::Event;
+use concordat_proto::gateway::v1::{GetHeadRequest, subscribe_response::Event};
+use futures::future::join_all;
 use group_log::ChainHash;
-use mls_gateway::server::{Gateway, Parts, StartError};
+use mls_gateway::{
+    quota::Rate,
+    server::{Gateway, Parts, StartError},
+};
 use service_kit::{net::tcp_network, rng::Randomness};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::{Code, Status};
@@ -16,8 +20,8 @@ use tonic_reflection::pb::v1::{
 };
 
 use crate::support::{
-    Events, accepted, assert_refused, channel, client, create_request, fake::FakeCluster, member::Member,
-    soon, submit,
+    Events, accepted, assert_refused, channel, client, create_request, fake::FakeCluster, gateway_with,
+    member::Member, soon, submit,
 };
 
 const GROUP: &[u8] = b"group";
@@ -132,6 +136,24 @@ async fn health_readiness_and_metrics_tell_how_it_is() {
     let service = "concordat.gateway.v1.Gateway".to_owned();
     let answer = health.check(HealthCheckRequest { service }).await.unwrap().into_inner();
     assert_eq!(answer.status(), ServingStatus::Serving);
+}
+
+/// As a server does that comes back and asks for all of its groups. On one thread, so that the requests have all come before one is read.
+#[tokio::test]
+async fn a_burst_of_small_requests_on_a_new_connection_is_answered() {
+    const CALLS: u64 = 1000;
+    let cluster = FakeCluster::start(1).await;
+    let reads = Rate { per_second: CALLS, burst: 2 * CALLS };
+    let gateway = gateway_with(&cluster.addresses(), |parts| parts.quotas.client_reads = reads).await;
+    let mut calls = client(&gateway, b"alice");
+    calls.create_group(create_request(Member::new("alice").create(GROUP))).await.unwrap();
+    let heads = (0..CALLS).map(|_| async {
+        let request = GetHeadRequest { group_id: Bytes::from_static(GROUP), ..GetHeadRequest::default() };
+        calls.clone().get_head(request).await
+    });
+    for head in soon("all answers", join_all(heads)).await {
+        assert_eq!(head.unwrap().into_inner().head.unwrap().seq, 1);
+    }
 }
 
 #[tokio::test]

@@ -30,12 +30,13 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
+use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{Relay, repair::known};
 use crate::{
     demls::{Group, GroupError, Registry, group::Digest, read_log},
     error::GatewayError,
+    grpc,
     limits::{
         BRANCH_IDS_MAX, BRANCH_PAGE_BYTES, LOG_BATCH_ENTRIES, RELAY_DIGEST_PAUSE, RELAY_DIGESTS_MAX,
         RELAY_HEARTBEAT, RELAY_HOPS_MAX, RELAY_MESSAGE_BYTES_MAX,
@@ -83,9 +84,9 @@ pub(crate) async fn serve(
         gatekeeper.admit(request.extensions(), &[RoleKind::Gateway]).map(|_| request)
     };
     let mesh = mesh.map(|mesh| InterceptedService::new(mesh.into_service(link_age), only_gateways.clone()));
-    let served = Server::builder()
-        .http2_adaptive_window(Some(true))
-        .max_connection_age(incoming.connection_age())
+    let served = grpc::server(&incoming)
+        // Links have heartbeats of their own.
+        .http2_keepalive_interval(None)
         .add_service(InterceptedService::new(service, only_gateways))
         .add_optional_service(mesh);
     served.serve_with_incoming_shutdown(incoming, stop).await.map_err(io::Error::other)
