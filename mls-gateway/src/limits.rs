@@ -25,8 +25,6 @@ pub(crate) const ATTEMPT_UNWATCHED: Duration = Duration::from_millis(25);
 pub(crate) const CLIENT_FRAME_BYTES: u32 = 64 * 1024;
 /// Unanswered submissions of one SubmitStream; the stream is not read any further while it has that many.
 pub const STREAM_IN_FLIGHT_MAX: usize = 256;
-/// Answers of one SubmitStream that wait for a slow client.
-pub(crate) const STREAM_ANSWERS_MAX: usize = 64;
 
 // --- The pipelined stream to a node ---
 
@@ -42,8 +40,6 @@ pub const GROUP_IN_FLIGHT_MAX: usize = NODE_IN_FLIGHT_MAX / 4;
 pub(crate) const NODE_IN_FLIGHT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bytes of unanswered submissions of one group at one gateway.
 pub(crate) const GROUP_IN_FLIGHT_BYTES_MAX: usize = NODE_IN_FLIGHT_BYTES_MAX / 4;
-/// Batches that wait for the transport.
-pub(crate) const NODE_BATCHES_QUEUED_MAX: usize = 4;
 /// Nodes that a gateway keeps connections to. Addresses beyond that are not learnt.
 pub(crate) const NODES_MAX: usize = 64;
 /// The shard that holds the directory of groups and KeyPackages.

@@ -147,8 +147,9 @@ impl NodeLoad {
     }
 }
 
-pub(crate) fn batch(entries: usize) {
-    histogram!(BATCH_ENTRIES).record(entries as f64);
+/// Takes the number of submissions in each batch.
+pub(crate) fn batch_entries() -> Histogram {
+    histogram!(BATCH_ENTRIES)
 }
 
 pub(crate) fn validation(result: Validation) {

@@ -1,6 +1,11 @@
 //! Submissions, one by one and in a stream, on the same path: read, validate, order.
 
-use std::{future::poll_fn, pin::pin};
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::Arc,
+    task::{Poll, ready},
+};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -13,20 +18,22 @@ use concordat_proto::{
     ordering::v1::GroupSubmission,
 };
 use foldhash::HashMap;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{
+    FutureExt, StreamExt,
+    stream::{self, FuturesUnordered},
+};
 use group_log::{ClientId, GroupId, limits::MAX_COMMIT_BYTES};
 use prost::Message;
 use service_kit::status::encode;
-use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tokio::{sync::oneshot, task::coop};
+use tonic::Streaming;
 
 use super::{Answers, Api, groups::submission};
 use crate::{
     access::rules::Leave,
     cluster::Final,
     error::GatewayError,
-    limits::{STREAM_ANSWERS_MAX, STREAM_IN_FLIGHT_MAX},
+    limits::STREAM_IN_FLIGHT_MAX,
     metrics,
     mls::{self, GroupInfoIn, MessageIn, MessageKind, ParseError, Problem},
     validation::{Handshake, Ticket},
@@ -59,62 +66,71 @@ impl Api {
     }
 
     /// Every submission of a stream on its own, except that those for one group are handed to the cluster in the order they came in.
+    /// The work is done by whoever takes the answers, so a client that takes none is not read from.
     pub(super) fn submit_many(
         &self,
         author: ClientId,
-        requests: Streaming<SubmitStreamRequest>,
+        mut requests: Streaming<SubmitStreamRequest>,
     ) -> Answers<SubmitStreamResponse> {
-        let (answers, answered) = mpsc::channel(STREAM_ANSWERS_MAX);
-        tokio::spawn(self.clone().run_stream(author, requests, answers));
-        Box::pin(ReceiverStream::new(answered))
+        let api = Arc::new(self.clone());
+        // The gateway's end waits among the submissions. Without it the set would yield whenever it has polled a lone one.
+        let mut under_way = FuturesUnordered::from_iter([self.drain.begun().map(|()| None).right_future()]);
+        let (mut turns, mut in_flight, mut input) = (StreamQueue::default(), 0, Input::Open);
+        Box::pin(stream::poll_fn(move |context| {
+            loop {
+                // What was read is passed on while it is in the processor's cache.
+                while let Poll::Ready(Some(done)) = under_way.poll_next_unpin(context) {
+                    if let Some(answer) = done {
+                        in_flight -= 1;
+                        return Poll::Ready(Some(Ok(answer)));
+                    } else if input == Input::Open {
+                        input = Input::Stopped;
+                    }
+                }
+                match input {
+                    Input::Open if in_flight < STREAM_IN_FLIGHT_MAX => {}
+                    _ if in_flight > 0 => return Poll::Pending,
+                    Input::Stopped => {
+                        input = Input::Ended;
+                        return Poll::Ready(Some(Err(GatewayError::Stopping.into())));
+                    }
+                    _ => return Poll::Ready(None),
+                }
+                // A flood that is refused at once never waits for anything, and would keep the thread.
+                let budget = ready!(coop::poll_proceed(context));
+                match ready!(requests.poll_next_unpin(context)) {
+                    Some(Ok(request)) => {
+                        under_way.push(api.answer(&author, request, &mut turns).map(Some).left_future());
+                        in_flight += 1;
+                    }
+                    Some(Err(_)) => return Poll::Ready(None),
+                    None => input = Input::Ended,
+                }
+                budget.made_progress();
+            }
+        }))
     }
 
-    async fn run_stream(
-        self,
-        author: ClientId,
-        mut requests: Streaming<SubmitStreamRequest>,
-        answers: mpsc::Sender<Result<SubmitStreamResponse, Status>>,
-    ) {
-        let mut in_flight = FuturesUnordered::new();
-        let mut turns = StreamQueue::default();
-        let mut open = true;
-        let (stop, closed) = (self.drain.begun(), answers.closed());
-        tokio::pin!(stop, closed);
-        while open || !in_flight.is_empty() {
-            tokio::select! {
-                // What was read is passed on while it is in the processor's cache, and the rare events are looked at when there is time.
-                biased;
-                Some(answer) = in_flight.next(), if !in_flight.is_empty() => {
-                    if answers.send(Ok(answer)).await.is_err() {
-                        return;
-                    }
-                }
-                request = requests.message(), if open && in_flight.len() < STREAM_IN_FLIGHT_MAX => match request {
-                    Ok(Some(SubmitStreamRequest { id, request })) => {
-                        let parsed = parse(author.clone(), request.unwrap_or_default()).map_err(Box::new);
-                        let turn = parsed.as_ref().ok().map(|p| turns.take(&p.message.group_id));
-                        let api = &self;
-                        in_flight.push(async move {
-                            let result = match parsed {
-                                Ok(parsed) => api.submit_parsed(parsed, turn).await,
-                                Err(error) => Err(*error),
-                            };
-                            answer(id, result)
-                        });
-                    }
-                    Ok(None) => open = false,
-                    Err(_) => return,
-                },
-                () = &mut stop, if open => {
-                    // What is under way is still answered; what the client sends from now on is for another gateway.
-                    open = false;
-                    turns.stopping = true;
-                }
-                () = &mut closed => return,
-            }
-        }
-        if turns.stopping {
-            let _ = answers.send(Err(GatewayError::Stopping.into())).await;
+    /// One submission of a stream, which takes its turn now.
+    fn answer(
+        self: &Arc<Self>,
+        author: &ClientId,
+        SubmitStreamRequest { id, request }: SubmitStreamRequest,
+        turns: &mut StreamQueue,
+    ) -> impl Future<Output = SubmitStreamResponse> + use<> {
+        let parsed = parse(author.clone(), request.unwrap_or_default()).map_err(Box::new);
+        let turn = parsed.as_ref().ok().map(|parsed| turns.take(&parsed.message.group_id));
+        let api = Arc::clone(self);
+        async move {
+            let result = match parsed {
+                Ok(parsed) => api.submit_parsed(parsed, turn).await,
+                Err(error) => Err(*error),
+            };
+            let result = match result {
+                Ok(response) => submit_stream_response::Result::Response(response),
+                Err(error) => submit_stream_response::Result::Error(encode(&error.into())),
+            };
+            SubmitStreamResponse { id, result: Some(result) }
         }
     }
 
@@ -314,19 +330,19 @@ fn group_info_after(commit: &MessageIn, bytes: &Bytes) -> Result<GroupInfoIn, Pa
     Ok(info)
 }
 
-fn answer(id: u64, result: Result<SubmitResponse, GatewayError>) -> SubmitStreamResponse {
-    let result = match result {
-        Ok(response) => submit_stream_response::Result::Response(response),
-        Err(error) => submit_stream_response::Result::Error(encode(&error.into())),
-    };
-    SubmitStreamResponse { id, result: Some(result) }
+/// Whether a stream of submissions is read on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Input {
+    Open,
+    Ended,
+    /// What is under way is still answered; what the client sends from now on is for another gateway.
+    Stopped,
 }
 
 /// Whose turn it is among the submissions of one stream for one group.
 #[derive(Default)]
 struct StreamQueue {
     last: HashMap<GroupId, oneshot::Receiver<()>>,
-    stopping: bool,
 }
 
 pub(super) struct Queued {

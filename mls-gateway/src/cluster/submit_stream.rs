@@ -1,26 +1,30 @@
 //! The one pipelined stream of submissions to a node: what is waiting goes out together in a batch, answers come in any order.
 
-use std::{error::Error, pin::pin, sync::Arc};
+use std::{error::Error, mem, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::ordering::v1::{Outcome, Submission, SubmitRequest, SubmitResponse};
 use foldhash::HashMap;
-use futures::future::{Either, select};
+use futures::{
+    Stream,
+    future::{Either, select},
+    stream,
+};
+use parking_lot::Mutex;
 use service_kit::clock::ticker;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
     task::{unconstrained, yield_now},
     time::{sleep, timeout},
 };
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status, Streaming, metadata::MetadataValue};
 
 use super::{fair_queue::FairQueue, pool::NodeClient};
 use crate::{
     limits::{
-        ATTEMPT_TIMEOUT, BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, NODE_BATCHES_QUEUED_MAX,
-        NODE_IN_FLIGHT_BYTES_MAX, NODE_IN_FLIGHT_MAX, RECONNECT_PAUSE,
+        ATTEMPT_TIMEOUT, BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, NODE_IN_FLIGHT_BYTES_MAX,
+        NODE_IN_FLIGHT_MAX, RECONNECT_PAUSE,
     },
     metrics,
 };
@@ -50,15 +54,20 @@ pub(super) enum Leads {
 
 /// Submissions to one node. Bounded in number ([`NODE_IN_FLIGHT_MAX`]) and bytes ([`NODE_IN_FLIGHT_BYTES_MAX`]).
 pub(super) struct SubmitQueue {
-    // Never holds more than the permits allow.
-    queue: mpsc::UnboundedSender<Pending>,
+    waiting: Arc<Waiting>,
     count: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
 
+/// What has not been given to a stream yet. Never more than the permits allow.
+struct Waiting {
+    lanes: Mutex<FairQueue<Pending>>,
+    /// Told when something comes into empty lanes, and when a stream has ended.
+    changed: Notify,
+    load: Option<metrics::NodeLoad>,
+}
+
 struct Pending {
-    /// Submissions of one lane stay in order; lanes take turns.
-    lane: Bytes,
     shard: u32,
     command: Bytes,
     answer: oneshot::Sender<Attempt>,
@@ -74,11 +83,12 @@ impl SubmitQueue {
         client: NodeClient,
         site: Arc<str>,
     ) -> (Self, AbortOnDropHandle<()>) {
-        let (queue, incoming) = mpsc::unbounded_channel();
-        let task = tokio::spawn(run(leads, address, client, site, incoming));
+        let load = (leads == Leads::ThisNode).then(|| metrics::NodeLoad::of(&address));
+        let waiting = Arc::new(Waiting { lanes: Mutex::default(), changed: Notify::new(), load });
+        let task = tokio::spawn(run(leads, address, client, site, Arc::clone(&waiting)));
         let count = Arc::new(Semaphore::new(NODE_IN_FLIGHT_MAX));
         let bytes = Arc::new(Semaphore::new(NODE_IN_FLIGHT_BYTES_MAX));
-        (Self { queue, count, bytes }, AbortOnDropHandle::new(task))
+        (Self { waiting, count, bytes }, AbortOnDropHandle::new(task))
     }
 
     /// Submits an encoded command and waits for the answer, until it is `given_up`. Also waits for room in the queue, where those of a `lane`
@@ -95,10 +105,8 @@ impl SubmitQueue {
             return Attempt::NotSent;
         };
         let (answer, answered) = oneshot::channel();
-        let (lane, command) = (lane.clone(), command.clone());
-        if self.queue.send(Pending { lane, shard, command, answer, _permits: permits }).is_err() {
-            return Attempt::NotSent;
-        }
+        self.waiting
+            .push(lane.clone(), Pending { shard, command: command.clone(), answer, _permits: permits });
         match select(answered, given_up).await {
             Either::Left((Ok(attempt), _)) => attempt,
             _ => Attempt::Lost,
@@ -113,155 +121,174 @@ impl SubmitQueue {
     }
 }
 
-async fn run(
-    leads: Leads,
-    address: String,
-    client: NodeClient,
-    site: Arc<str>,
-    mut incoming: mpsc::UnboundedReceiver<Pending>,
-) {
-    let load = (leads == Leads::ThisNode).then(|| metrics::NodeLoad::of(&address));
-    while let Some(first) = incoming.recv().await {
-        let waiting = FairQueue::default();
-        let mut stream =
-            Pipeline { leads, load: load.as_ref(), waiting, in_flight: HashMap::default(), next_id: 1 };
-        stream.wait(first);
-        let ended = stream.run(client.clone(), &site, &mut incoming).await;
-        stream.give_up();
-        match ended {
-            Ended::NoMoreSubmissions => return,
-            Ended::Broken(status) => {
-                tracing::debug!(node = address, code = ?status.code(), "the submit stream has ended");
-                sleep(RECONNECT_PAUSE).await;
+impl Waiting {
+    fn push(&self, lane: Bytes, pending: Pending) {
+        let mut lanes = self.lanes.lock();
+        let was_empty = lanes.is_empty();
+        lanes.push(lane, pending);
+        drop(lanes);
+        if was_empty {
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// Until something waits, or it `is_over`.
+    async fn until_any(&self, is_over: impl Fn() -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if !self.lanes.lock().is_empty() || is_over() {
+                return;
             }
+            changed.await;
+        }
+    }
+
+    fn record(&self, in_flight: usize) {
+        if let Some(load) = &self.load {
+            load.set(in_flight, self.lanes.lock().len());
         }
     }
 }
 
-enum Ended {
-    NoMoreSubmissions,
-    Broken(Status),
+/// One stream after the other, whenever something waits.
+async fn run(leads: Leads, address: String, mut client: NodeClient, site: Arc<str>, waiting: Arc<Waiting>) {
+    loop {
+        waiting.until_any(|| false).await;
+        let mut open = Open::new(Arc::clone(&waiting));
+        let status = open.run(leads, &mut client, &site).await;
+        drop(open);
+        tracing::debug!(node = address, code = ?status.code(), "the submit stream has ended");
+        sleep(RECONNECT_PAUSE).await;
+    }
 }
 
-struct Pipeline<'a> {
-    leads: Leads,
-    load: Option<&'a metrics::NodeLoad>,
-    waiting: FairQueue<Pending>,
+/// One stream. The transport's own task takes batches whenever it has room: each task that a submission passes costs time.
+struct Pipeline {
+    waiting: Arc<Waiting>,
+    /// Absent when the stream has ended. Locked before the lanes.
+    sent: Mutex<Option<Sent>>,
+    batch_entries: ::metrics::Histogram,
+}
+
+#[derive(Default)]
+struct Sent {
     in_flight: HashMap<u64, Pending>,
-    next_id: u64,
+    last_id: u64,
 }
 
-impl Pipeline<'_> {
-    async fn run(
-        &mut self,
-        mut client: NodeClient,
-        site: &str,
-        incoming: &mut mpsc::UnboundedReceiver<Pending>,
-    ) -> Ended {
-        let (batches, outgoing) = mpsc::channel(NODE_BATCHES_QUEUED_MAX);
+impl Pipeline {
+    /// The requests of the stream. The first names the `site`.
+    fn batches(self: Arc<Self>, site: String) -> impl Stream<Item = SubmitRequest> {
+        stream::unfold((self, site, false), |(this, site, is_busy)| async move {
+            this.waiting.until_any(|| this.sent.lock().is_none()).await;
+            if is_busy {
+                // The first submission of a read wakes this task ahead of those that bring the others.
+                yield_now().await;
+            }
+            let (submissions, in_flight) = this.batch()?;
+            Some((SubmitRequest { submissions, site }, (this, String::new(), in_flight > 1)))
+        })
+    }
+
+    /// Everything that waits, up to the bounds of a batch, and how many are in flight with it. Nothing if the stream has ended.
+    fn batch(&self) -> Option<(Vec<Submission>, usize)> {
+        let mut sent = self.sent.lock();
+        let Sent { in_flight, last_id } = sent.as_mut()?;
+        let mut lanes = self.waiting.lanes.lock();
+        let (mut submissions, mut bytes) = (Vec::with_capacity(lanes.len().min(BATCH_SUBMISSIONS_MAX)), 0);
+        while submissions.len() < BATCH_SUBMISSIONS_MAX {
+            let fits = |next: &Pending| bytes == 0 || bytes + next.command.len() <= BATCH_BYTES_MAX;
+            let Some(pending) = lanes.pop_if(fits) else { break };
+            bytes += pending.command.len();
+            *last_id += 1;
+            submissions.push(Submission {
+                id: *last_id,
+                shard: pending.shard,
+                command: pending.command.clone(),
+            });
+            in_flight.insert(*last_id, pending);
+        }
+        drop(lanes);
+        self.batch_entries.record(submissions.len() as f64);
+        self.waiting.record(in_flight.len());
+        Some((submissions, in_flight.len()))
+    }
+
+    fn change_in_flight(&self, change: impl FnOnce(&mut HashMap<u64, Pending>)) {
+        if let Some(sent) = &mut *self.sent.lock() {
+            change(&mut sent.in_flight);
+            self.waiting.record(sent.in_flight.len());
+        }
+    }
+}
+
+/// The side of a stream that takes the answers. When it is dropped the stream ends, and everybody who waits is told.
+struct Open {
+    pipeline: Arc<Pipeline>,
+    never_connected: bool,
+}
+
+impl Open {
+    fn new(waiting: Arc<Waiting>) -> Self {
+        let (sent, batch_entries) = (Mutex::new(Some(Sent::default())), metrics::batch_entries());
+        Self { pipeline: Arc::new(Pipeline { waiting, sent, batch_entries }), never_connected: false }
+    }
+
+    /// Returns why the stream has ended.
+    async fn run(&mut self, leads: Leads, client: &mut NodeClient, site: &str) -> Status {
         // The first batch goes along with the call, so that a node which answers only when spoken to is not waited for.
-        let first = SubmitRequest { site: site.to_owned(), ..self.batch(incoming) };
-        let _ = batches.try_send(first);
-        let mut request = Request::new(ReceiverStream::new(outgoing));
-        if self.leads == Leads::Another {
+        let mut request = Request::new(Arc::clone(&self.pipeline).batches(site.to_owned()));
+        if leads == Leads::Another {
             request.metadata_mut().insert(PASS_ON_KEY, MetadataValue::from_static("1"));
         }
-        let opened = timeout(ATTEMPT_TIMEOUT, client.submit(request)).await;
-        let answers = match opened {
-            Ok(Ok(response)) => response.into_inner(),
+        match timeout(ATTEMPT_TIMEOUT, client.submit(request)).await {
+            Ok(Ok(response)) => self.take_answers(response.into_inner()).await,
             Ok(Err(status)) => {
-                if never_connected(&status) {
-                    let unsent: Vec<_> = self.in_flight.drain().map(|(_, pending)| pending).collect();
-                    unsent.into_iter().for_each(|pending| self.wait(pending));
-                }
-                return Ended::Broken(status);
+                self.never_connected = never_connected(&status);
+                status
             }
-            Err(_) => return Ended::Broken(Status::deadline_exceeded("the node did not open the stream")),
-        };
-        self.pump(batches, answers, incoming).await
+            Err(_) => Status::deadline_exceeded("the node did not open the stream"),
+        }
     }
 
-    async fn pump(
-        &mut self,
-        batches: mpsc::Sender<SubmitRequest>,
-        mut answers: Streaming<SubmitResponse>,
-        incoming: &mut mpsc::UnboundedReceiver<Pending>,
-    ) -> Ended {
-        let (mut sweep, mut is_busy) = (ticker(ATTEMPT_TIMEOUT), false);
+    async fn take_answers(&self, mut answers: Streaming<SubmitResponse>) -> Status {
+        let mut sweep = ticker(ATTEMPT_TIMEOUT);
         loop {
             tokio::select! {
                 answer = answers.message() => match answer {
-                    Ok(Some(answer)) => self.settle(answer),
-                    Ok(None) => return Ended::Broken(Status::unavailable("the node has ended the stream")),
-                    Err(status) => return Ended::Broken(status),
-                },
-                room = batches.reserve(), if !self.waiting.is_empty() => {
-                    let Ok(room) = room else {
-                        return Ended::Broken(Status::unavailable("the connection is closed"));
-                    };
-                    if is_busy {
-                        // The first submission of a read wakes this task ahead of those that bring the others.
-                        yield_now().await;
-                    }
-                    room.send(self.batch(incoming));
-                    is_busy = self.in_flight.len() > 1;
-                }
-                next = incoming.recv(), if self.waiting.is_empty() => match next {
-                    Some(pending) => self.wait(pending),
-                    None => return Ended::NoMoreSubmissions,
+                    Ok(Some(answer)) => self.pipeline.change_in_flight(|in_flight| settle(in_flight, answer)),
+                    Ok(None) => return Status::unavailable("the node has ended the stream"),
+                    Err(status) => return status,
                 },
                 // Nobody waits any more for what was not answered in time; its place is given to others.
-                _ = sweep.tick() => self.in_flight.retain(|_, pending| !pending.answer.is_closed()),
-            }
-            self.record(self.in_flight.len(), self.waiting.len() + incoming.len());
-        }
-    }
-
-    fn wait(&mut self, pending: Pending) {
-        self.waiting.push(pending.lane.clone(), pending);
-    }
-
-    /// Everything that waits, up to the bounds of a batch.
-    fn batch(&mut self, incoming: &mut mpsc::UnboundedReceiver<Pending>) -> SubmitRequest {
-        while let Ok(pending) = incoming.try_recv() {
-            self.wait(pending);
-        }
-        let (mut submissions, mut bytes) =
-            (Vec::with_capacity(self.waiting.len().min(BATCH_SUBMISSIONS_MAX)), 0);
-        while submissions.len() < BATCH_SUBMISSIONS_MAX {
-            let fits = |next: &Pending| bytes == 0 || bytes + next.command.len() <= BATCH_BYTES_MAX;
-            let Some(pending) = self.waiting.pop_if(fits) else { break };
-            bytes += pending.command.len();
-            let id = self.next_id;
-            self.next_id += 1;
-            submissions.push(Submission { id, shard: pending.shard, command: pending.command.clone() });
-            self.in_flight.insert(id, pending);
-        }
-        metrics::batch(submissions.len());
-        SubmitRequest { submissions, site: String::new() }
-    }
-
-    fn settle(&mut self, response: SubmitResponse) {
-        for answer in response.outcomes {
-            if let (Some(pending), Some(outcome)) = (self.in_flight.remove(&answer.id), answer.outcome) {
-                let _ = pending.answer.send(Attempt::Answered(Box::new(outcome)));
+                _ = sweep.tick() => {
+                    self.pipeline.change_in_flight(|in_flight| in_flight.retain(|_, one| !one.answer.is_closed()));
+                }
             }
         }
     }
+}
 
-    fn give_up(&mut self) {
-        for (_, pending) in self.in_flight.drain() {
-            let _ = pending.answer.send(Attempt::Lost);
+impl Drop for Open {
+    fn drop(&mut self) {
+        let Pipeline { waiting, sent, .. } = &*self.pipeline;
+        let sent = sent.lock().take().unwrap_or_default();
+        for pending in sent.in_flight.into_values() {
+            let _ = pending.answer.send(if self.never_connected { Attempt::NotSent } else { Attempt::Lost });
         }
-        while let Some(pending) = self.waiting.pop_if(|_| true) {
+        let mut unsent = mem::take(&mut *waiting.lanes.lock());
+        while let Some(pending) = unsent.pop_if(|_| true) {
             let _ = pending.answer.send(Attempt::NotSent);
         }
-        self.record(0, 0);
+        waiting.record(0);
+        waiting.changed.notify_waiters();
     }
+}
 
-    fn record(&self, in_flight: usize, queued: usize) {
-        if let Some(load) = self.load {
-            load.set(in_flight, queued);
+fn settle(in_flight: &mut HashMap<u64, Pending>, response: SubmitResponse) {
+    for answer in response.outcomes {
+        if let (Some(pending), Some(outcome)) = (in_flight.remove(&answer.id), answer.outcome) {
+            let _ = pending.answer.send(Attempt::Answered(Box::new(outcome)));
         }
     }
 }

@@ -17,6 +17,7 @@ mod quotas;
 mod reach;
 mod secured;
 mod server;
+mod submit_stream;
 mod subscribe;
 mod successor;
 mod support;
