@@ -83,7 +83,7 @@ OPTIMIZED := $(foreach crate,ordering-service concordat-gateway testbed,--config
 
 .PHONY: bugs
 bugs: ready ## Plant bugs in a copy of the code, and say after how many seeds the simulation finds each; ARGS="vote-forgotten wrong-winner"
-	CARGO="$(CARGO)" CARGO_ARGS="$(OPTIMIZED)" simulation/bugs/run $(ARGS)
+	CARGO="$(CARGO)" CARGO_ARGS="$(OPTIMIZED)" testing/simulation/bugs/run $(ARGS)
 
 .PHONY: deb
 deb: ready ## Make the Debian package with all programs and the units for systemd; installs cargo-deb if it is missing

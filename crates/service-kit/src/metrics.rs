@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn every_process_says_what_it_was_built_from_and_what_it_uses() {
         let text = render(&recorder().unwrap());
-        let page = include_str!("../../docs/metrics.md");
+        let page = include_str!("../../../docs/metrics.md");
         for name in [
             BUILD_INFO,
             "process_cpu_seconds_total",

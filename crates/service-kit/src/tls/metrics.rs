@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_documented() {
-        let page = include_str!("../../../docs/metrics.md");
+        let page = include_str!("../../../../docs/metrics.md");
         for (name, ..) in DESCRIPTIONS {
             assert!(page.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");
         }

@@ -87,7 +87,7 @@ async fn secured(names: &mut BTreeSet<String>) {
 
 /// What the chart's dashboards and alerts name, with the file.
 fn named() -> Vec<(String, String)> {
-    let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../helm/concordat");
+    let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../helm/concordat");
     let mut named = Vec::new();
     for folder in ["dashboards", "alerts"] {
         for file in fs::read_dir(chart.join(folder)).unwrap() {
