@@ -41,7 +41,7 @@ pub struct Config {
     /// How long a leader waits for gateways.
     pub waits: Waits,
     /// What is kept of groups' logs.
-    pub keeping: Keeping,
+    pub keeping: RetentionConfig,
     /// Where leaders belong.
     pub placing: Placing,
     /// For which clients each gateway may speak; without any, all speak for all.
@@ -79,7 +79,7 @@ impl Config {
             block_cache_bytes: BLOCK_CACHE_BYTES,
             segment_bytes: SEGMENT_BYTES,
             waits: Waits::default(),
-            keeping: Keeping::default(),
+            keeping: RetentionConfig::default(),
             placing: Placing::default(),
             gateway_clients: Vec::new(),
             settings: String::new(),
@@ -89,7 +89,7 @@ impl Config {
 
 /// What is kept, and how often that is looked at.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Keeping {
+pub struct RetentionConfig {
     /// How long entries are kept of groups that choose nothing. These, and the most, of the node that leads a shard are in force.
     pub limits: Retention,
     /// How long they are kept at most, whatever a group chooses.
@@ -98,15 +98,18 @@ pub struct Keeping {
     pub look_every: Duration,
 }
 
-impl Default for Keeping {
+/// The former name of [`RetentionConfig`].
+pub type Keeping = RetentionConfig;
+
+impl Default for RetentionConfig {
     /// Everything is kept.
     fn default() -> Self {
         let everything = Retention::default();
-        Keeping { limits: everything, most: everything, look_every: limits::RETENTION_INTERVAL }
+        RetentionConfig { limits: everything, most: everything, look_every: limits::RETENTION_INTERVAL }
     }
 }
 
-impl Keeping {
+impl RetentionConfig {
     /// The configuration limits every group.
     pub(crate) fn is_limited(&self) -> bool {
         !self.limits.is_forever() || !self.most.is_forever()

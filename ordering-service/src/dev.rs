@@ -42,7 +42,7 @@ impl DevCluster {
         Self::start_with(dir, nodes, data_shards, Seams::system(), |_| {}).await
     }
 
-    /// The same with other seams, and with configurations adjusted by `adjust`.
+    /// Starts a cluster with other seams, and with configurations adjusted by `adjust`.
     pub async fn start_with(
         dir: &Path,
         nodes: u64,
@@ -53,7 +53,7 @@ impl DevCluster {
         Self::start_each(dir, nodes, data_shards, |_| seams.clone(), adjust).await
     }
 
-    /// The same with seams of its own for each node.
+    /// Starts a cluster with seams of its own for each node.
     pub async fn start_each(
         dir: &Path,
         nodes: u64,

@@ -40,31 +40,31 @@ pub struct Hub {
 
 #[derive(Default)]
 struct Part {
-    groups: HashMap<Bytes, Vec<Follower>>,
-    inboxes: HashMap<Bytes, Vec<Follower>>,
+    groups: HashMap<Bytes, Vec<Subscriber>>,
+    inboxes: HashMap<Bytes, Vec<Subscriber>>,
 }
 
 #[derive(Clone)]
-struct Follower {
-    marks: Arc<Marks>,
+struct Subscriber {
+    dirty: Arc<DirtySet>,
     id: u64,
 }
 
 /// The ids of one stream that have something new.
 #[derive(Default)]
-pub struct Marks {
-    state: Mutex<MarkState>,
+pub struct DirtySet {
+    state: Mutex<DirtyIds>,
     marked: Notify,
 }
 
 #[derive(Default)]
-struct MarkState {
+struct DirtyIds {
     queue: VecDeque<u64>,
     queued: HashSet<u64>,
 }
 
-impl Marks {
-    /// Marks an id. Marking it twice is marking it once.
+impl DirtySet {
+    /// DirtySet an id. Marking it twice is marking it once.
     pub fn mark(&self, id: u64) {
         let mut state = self.state.lock();
         if state.queued.insert(id) {
@@ -84,7 +84,7 @@ impl Marks {
         }
     }
 
-    /// The same, if there is one already.
+    /// The id that was marked first, without waiting for one.
     pub fn take(&self) -> Option<u64> {
         let mut state = self.state.lock();
         let id = state.queue.pop_front()?;
@@ -106,22 +106,22 @@ impl Default for Hub {
 
 impl Hub {
     /// From now on every change of `key` marks `id`.
-    pub fn follow(&self, topic: Topic, key: Bytes, marks: &Arc<Marks>, id: u64) {
-        let follower = Follower { marks: marks.clone(), id };
-        self.part(&key).lock().table(topic).entry(key).or_default().push(follower);
+    pub fn follow(&self, topic: Topic, key: Bytes, dirty: &Arc<DirtySet>, id: u64) {
+        let subscriber = Subscriber { dirty: dirty.clone(), id };
+        self.part(&key).lock().table(topic).entry(key).or_default().push(subscriber);
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ends what [`Hub::follow`] began.
-    pub fn unfollow(&self, topic: Topic, key: &Bytes, marks: &Arc<Marks>, id: u64) {
+    pub fn unfollow(&self, topic: Topic, key: &Bytes, dirty: &Arc<DirtySet>, id: u64) {
         let mut part = self.part(key).lock();
         let table = part.table(topic);
-        let Some(followers) = table.get_mut(key) else { return };
-        let Some(at) = followers.iter().position(|f| f.id == id && Arc::ptr_eq(&f.marks, marks)) else {
+        let Some(subscribers) = table.get_mut(key) else { return };
+        let Some(at) = subscribers.iter().position(|f| f.id == id && Arc::ptr_eq(&f.dirty, dirty)) else {
             return;
         };
-        followers.swap_remove(at);
-        if followers.is_empty() {
+        subscribers.swap_remove(at);
+        if subscribers.is_empty() {
             table.remove(key);
         }
         self.count.fetch_sub(1, Ordering::Relaxed);
@@ -137,9 +137,9 @@ impl Hub {
         if self.count() == 0 {
             return;
         }
-        if let Some(followers) = self.part(key).lock().table(topic).get(key) {
-            for follower in followers {
-                follower.marks.mark(follower.id);
+        if let Some(subscribers) = self.part(key).lock().table(topic).get(key) {
+            for subscriber in subscribers {
+                subscriber.dirty.mark(subscriber.id);
             }
         }
     }
@@ -148,8 +148,8 @@ impl Hub {
     pub(crate) fn all_changed(&self) {
         for part in &self.parts {
             let part = part.lock();
-            for follower in part.groups.values().chain(part.inboxes.values()).flatten() {
-                follower.marks.mark(follower.id);
+            for subscriber in part.groups.values().chain(part.inboxes.values()).flatten() {
+                subscriber.dirty.mark(subscriber.id);
             }
         }
     }
@@ -195,7 +195,7 @@ impl ApplyObserver for Hub {
 }
 
 impl Part {
-    fn table(&mut self, topic: Topic) -> &mut HashMap<Bytes, Vec<Follower>> {
+    fn table(&mut self, topic: Topic) -> &mut HashMap<Bytes, Vec<Subscriber>> {
         match topic {
             Topic::Group => &mut self.groups,
             Topic::Inbox => &mut self.inboxes,
@@ -212,33 +212,33 @@ mod tests {
     #[test]
     fn a_change_marks_its_followers_once_until_they_look() {
         let hub = Hub::default();
-        let marks = Arc::new(Marks::default());
+        let dirty = Arc::new(DirtySet::default());
         let key = Bytes::from_static(b"group");
         hub.changed(Topic::Group, &key);
-        hub.follow(Topic::Group, key.clone(), &marks, 3);
+        hub.follow(Topic::Group, key.clone(), &dirty, 3);
         hub.changed(Topic::Group, &key);
         hub.changed(Topic::Group, &key);
         hub.changed(Topic::Group, b"another");
         hub.changed(Topic::Inbox, &key);
-        assert_eq!(marks.next().now_or_never(), Some(3));
-        assert_eq!(marks.next().now_or_never(), None);
+        assert_eq!(dirty.next().now_or_never(), Some(3));
+        assert_eq!(dirty.next().now_or_never(), None);
         hub.all_changed();
-        assert_eq!(marks.next().now_or_never(), Some(3));
+        assert_eq!(dirty.next().now_or_never(), Some(3));
         assert!(hub.is_followed(Topic::Group, &key) && !hub.is_followed(Topic::Inbox, &key));
-        hub.unfollow(Topic::Group, &key, &marks, 3);
+        hub.unfollow(Topic::Group, &key, &dirty, 3);
         assert!(!hub.is_followed(Topic::Group, &key));
         hub.changed(Topic::Group, &key);
-        assert_eq!(marks.next().now_or_never(), None);
+        assert_eq!(dirty.next().now_or_never(), None);
         assert_eq!(hub.count(), 0);
     }
 
     #[test]
     fn marks_come_in_the_order_of_the_first_change() {
-        let marks = Marks::default();
+        let dirty = DirtySet::default();
         for id in [5, 1, 5, 9] {
-            marks.mark(id);
+            dirty.mark(id);
         }
-        let order: Vec<_> = std::iter::from_fn(|| marks.take()).collect();
+        let order: Vec<_> = std::iter::from_fn(|| dirty.take()).collect();
         assert_eq!(order, [5, 1, 9]);
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster that agrees on the order of every group's log: Raft over RocksDB.
+//! The cluster that agrees on the order of every group's log: Raft, with its log in segment files and its state in RocksDB.
 //!
 //! A process is one [`server::Running`] node. `raft` replicates, [`storage`] keeps, `api` serves gateways, operators and peers,
 //! `cluster` forms clusters and changes them, `placement` judges where leaders belong, `quorum` tells whether a quorum answers. [`dev`]
@@ -10,15 +10,16 @@
 mod api;
 mod branches;
 mod cluster;
+mod command;
 mod consensus;
 mod error;
+mod feature_level;
 mod hub;
 mod limits;
 mod placement;
 mod quorum;
 mod raft;
 mod retention;
-mod rules;
 mod settings;
 mod vouch;
 mod watchers;

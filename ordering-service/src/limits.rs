@@ -127,7 +127,7 @@ pub(crate) const LANES_PER_STREAM: usize = 1_024;
 pub(crate) const PEER_QUEUE: usize = 64;
 /// What was committed is told to a follower with the next entries, or alone after this time.
 pub(crate) const COMMIT_NOTICE: Duration = Duration::from_millis(1);
-/// The same after more than [`PROPOSED_SINGLY`] entries at once: the next round is near, and takes longer to put together.
+/// The delay of a commit notice after more than [`PROPOSED_SINGLY`] entries at once: the next round is near, and takes longer to put together.
 pub(crate) const COMMIT_NOTICE_BUSY: Duration = Duration::from_millis(5);
 /// Entries of one append request between nodes.
 pub(crate) const REPLICATION_ENTRIES: u64 = 2_048;

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::Keeping,
+    config::RetentionConfig,
     consensus::propose,
     error::ApiError,
     limits, metrics,
@@ -43,7 +43,7 @@ struct Rest {
 
 impl Rest {
     /// Whether this look is left out.
-    fn skips(&mut self, keeping: &Keeping) -> bool {
+    fn skips(&mut self, keeping: &RetentionConfig) -> bool {
         if keeping.is_limited() || self.looks_left == 0 {
             return false;
         }
@@ -124,7 +124,7 @@ async fn look(node: &Arc<Node>, shard: &SharedShard, idle: bool) -> Result<Optio
 
 fn judge<E>(
     page: Vec<(Bytes, Head, Pruned)>,
-    keeping: &Keeping,
+    keeping: &RetentionConfig,
     now_ms: u64,
     mut made_at: impl FnMut(&Bytes, u64) -> Result<Option<u64>, E>,
 ) -> Result<Looked, E> {

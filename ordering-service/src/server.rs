@@ -200,8 +200,8 @@ impl Running {
         self.tasks.spawn(observed.run(self.readiness.part("raft"), end.clone()));
 
         // Whoever is silent for longer than it takes to replace a leader is away.
-        let (lengths, patience) = (node.config.compaction.clone(), node.timing.election_max * 2);
-        self.tasks.spawn(compaction::run(node.shards.clone(), lengths, patience, end.clone()));
+        let (lengths, away_after) = (node.config.compaction.clone(), node.timing.election_max * 2);
+        self.tasks.spawn(compaction::run(node.shards.clone(), lengths, away_after, end.clone()));
         self.tasks.spawn(branches::run(node.clone(), end.clone()));
         self.tasks.spawn(retention::run(node.clone(), end.clone()));
         self.tasks.spawn(leaders::run(node.clone(), end.clone()));

@@ -6,7 +6,7 @@ use group_log::Retention;
 use service_kit::settings::{SettingsError, address, addresses, check_address, need, positive, printed};
 
 use crate::{
-    config::{Config, Join, Keeping, LeaderPlacement, Placing, Preference, Waits},
+    config::{Config, Join, LeaderPlacement, Placing, Preference, RetentionConfig, Waits},
     limits,
     raft::{
         compaction::{Compaction, SNAPSHOT_EVERY},
@@ -158,7 +158,7 @@ impl Settings {
                 positive("collect_ms", self.collect_ms.unwrap_or(millis(limits::COLLECT_FOR)))?,
                 self.evict_after_hours,
             ),
-            keeping: Keeping {
+            keeping: RetentionConfig {
                 limits: retention(self.retain_entries, self.retain_hours),
                 most: retention(self.retain_entries_max, self.retain_hours_max),
                 look_every: Duration::from_secs(positive(

@@ -115,9 +115,9 @@ pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
         return Some(format!("no leader is known for shard {}", shard.id()));
     }
     // Longer than a suspicion takes, so that a busy moment takes no node out of service.
-    let patience = node.timing.alive_within().as_millis();
+    let timeout_ms = node.timing.alive_within().as_millis();
     let quorums = node.quorum.latest().shards;
-    let lost = quorums.iter().find(|shard| u128::from(shard.quorum_age_ms) > patience);
+    let lost = quorums.iter().find(|shard| u128::from(shard.quorum_age_ms) > timeout_ms);
     lost.map(|shard| match shard.quorum_age_ms {
         u64::MAX => format!("no quorum of shard {} has answered yet", shard.shard),
         age => format!("no quorum of shard {} has answered for {} s", shard.shard, age / 1000),

@@ -58,7 +58,7 @@ impl Proposed {
         Self { at_ms, command, hashes: Bytes::new(), read: None }
     }
 
-    /// The same, with the hashes that a leader expects.
+    /// Attaches the hashes that the leader expects.
     pub(crate) fn expecting(self, hashes: Bytes) -> Self {
         Self { hashes, ..self }
     }

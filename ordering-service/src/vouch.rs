@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 use service_kit::{net::PeerInfo, tls::Role};
 use tonic::Extensions;
 
-use crate::error::refused;
+use crate::{
+    command::{Principal, Spec},
+    error::refused,
+};
 
 /// Stands for any characters in the ids of clients, and for all gateways that are named nowhere.
 const ANY: &str = "*";
@@ -105,23 +108,16 @@ impl Vouched {
         }
     }
 
-    /// The same for the client of a command, if it has one.
+    /// Whether the caller may submit a command: it speaks for all of its clients, and the command is not reserved for nodes.
     pub(crate) fn check_command(&self, command: &Command) -> Result<(), Refused> {
-        match command {
-            Command::Group(submission) => self.check(&submission.author),
-            Command::UploadKeyPackages(upload) => self.check(&upload.client_id),
-            Command::ClaimKeyPackage(claim) => self.check(&claim.claimer),
-            Command::AckWelcomes(ack) => self.check(&ack.client_id),
-            Command::ReportCommit(report) => self.check(&report.client_id),
-            Command::RegisterWakeup(register) => self.check(&register.client_id),
-            Command::ForgetWakeup(forget) => self.check(&forget.client_id),
-            // Whom it names beside them is woken by another gateway.
-            Command::TakeWakeups(take) => take.client_ids.iter().try_for_each(|client| self.check(client)),
-            Command::NoteWakeups(note) => {
-                note.woken.iter().chain(&note.came).try_for_each(|client| self.check(client))
+        match Spec::of(command).principal {
+            Principal::Node => {
+                let message =
+                    "only nodes of the cluster give this command: use the API for operators instead";
+                Err(refused(Reason::PermissionDenied, message))
             }
-            // Reports bring what other gateways have accepted, too; all others name no client.
-            _ => Ok(()),
+            Principal::Gateway => Ok(()),
+            Principal::Clients(some, more) => some.iter().chain(more).try_for_each(|id| self.check(id)),
         }
     }
 }
@@ -194,6 +190,11 @@ mod tests {
                 }),
                 Command::NoteWakeups(NoteWakeups { woken: vec![client.clone()], ..Default::default() }),
                 Command::NoteWakeups(NoteWakeups { came: vec![client.clone()], ..Default::default() }),
+                Command::ClaimKeyPackages(concordat_proto::ordering::v1::ClaimKeyPackages {
+                    client_ids: vec![Bytes::from_static(b"else")],
+                    claimer: client.clone(),
+                    ..Default::default()
+                }),
                 Command::ClaimKeyPackage(concordat_proto::ordering::v1::ClaimKeyPackage {
                     // Whoever is added may be anybody's client.
                     client_id: Bytes::from_static(b"else"),

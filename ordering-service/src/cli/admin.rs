@@ -31,7 +31,7 @@ use super::{
 };
 
 /// How long one of several servers may take to answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An operator's call to a running node.
 #[derive(Debug, Args)]
@@ -192,10 +192,10 @@ async fn connect_to_any(network: &SharedNetwork, servers: &[String]) -> anyhow::
         if servers.len() == 1 {
             return Ok(client);
         }
-        match timeout(PATIENCE, client.get_status(GetStatusRequest {})).await {
+        match timeout(STATUS_TIMEOUT, client.get_status(GetStatusRequest {})).await {
             Ok(Ok(_)) => return Ok(client),
             Ok(Err(status)) => silent.push(format!("{server}: {}", told(status))),
-            Err(_) => silent.push(format!("{server}: no answer within {PATIENCE:?}")),
+            Err(_) => silent.push(format!("{server}: no answer within {STATUS_TIMEOUT:?}")),
         }
     }
     anyhow::bail!("no node answers\n{}", silent.join("\n"))

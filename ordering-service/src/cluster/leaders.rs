@@ -44,12 +44,12 @@ pub(super) async fn hand_over(
     }
     // From here on the leader takes no more entries. A target that has not got all of them soon is not elected, and until somebody else is
     // the shard has no leader: so this does not begin before the target follows closely.
-    let patience = deadline.min(Instant::now() + limits::TRANSFER_CATCH_UP);
+    let catch_up_deadline = deadline.min(Instant::now() + limits::TRANSFER_CATCH_UP);
     while missing_of(shard, to).is_none_or(|missing| missing > limits::TRANSFER_LAG) {
         if shard.view().leader != Some(node.identity.node_id) {
             return Ok(Answer::NotLeader);
         }
-        if Instant::now() > patience {
+        if Instant::now() > catch_up_deadline {
             let lag = lag(shard, to).map_or("all".into(), |lag| lag.to_string());
             return Err(refuse(format!("it lacks {lag} entries; try again when it has caught up")));
         }

@@ -41,11 +41,11 @@ impl Compaction {
     }
 }
 
-/// Looks after the logs of all shards until `end`. A node that has not answered for as long as `patience` is not waited for.
+/// Looks after the logs of all shards until `end`. A node that has not answered for as long as `away_after` is not waited for.
 pub(crate) async fn run(
     shards: SharedShards,
     compaction: Compaction,
-    patience: Duration,
+    away_after: Duration,
     end: CancellationToken,
 ) {
     let mut ticks = ticker(limits::PURGE_INTERVAL);
@@ -56,7 +56,7 @@ pub(crate) async fn run(
         }
         for shard in shards.get().into_iter().flat_map(|shards| shards.iter()) {
             // It has stopped: whoever needs it says so.
-            let _ = shard.purge(&compaction, patience).await;
+            let _ = shard.purge(&compaction, away_after).await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The proposals of one shard. A few go to Raft as they come. When many are under way they go in rounds: what comes while a round is being
 //! decided makes the next one, so that an append, a sync, a message to a peer and an answer serve many. Where the network is slow, rounds
-//! overlap ([`patience`]); where it is fast, they are kept from falling apart ([`Proposals::gather`]).
+//! overlap ([`round_timeout`]); where it is fast, they are kept from falling apart ([`Proposals::gather`]).
 
 use std::{
     mem,
@@ -126,7 +126,7 @@ impl<L: Log> Proposals<L> {
             let (begun, size) = (Instant::now(), round.len());
             let decided = self.begin(round).await;
             let overdue = async {
-                sleep_until(begun + patience(self.under_way.load(Ordering::Relaxed))).await;
+                sleep_until(begun + round_timeout(self.under_way.load(Ordering::Relaxed))).await;
                 // Were rounds to end here, those who come back from this one would not be gathered.
                 self.until_waiting(1).await;
             };
@@ -179,7 +179,7 @@ impl<L: Log> Proposals<L> {
 
 /// How long the next round waits for the one before, with so many proposals under way. While the nodes are busy with those, an earlier round
 /// would only wait elsewhere, and cost as much as a full one.
-fn patience(under_way: usize) -> Duration {
+fn round_timeout(under_way: usize) -> Duration {
     let work = limits::ROUND_WAIT_EACH.saturating_mul(u32::try_from(under_way).unwrap_or(u32::MAX));
     work.clamp(limits::ROUND_WAIT_MIN, limits::ROUND_WAIT_MAX)
 }

@@ -49,8 +49,8 @@ pub struct Shard {
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
     /// The last log entry that was on disk when the node started.
     started_with: Option<u64>,
-    /// The newest rules that are known to hold here; see [`crate::rules`].
-    pub(crate) rules: AtomicU32,
+    /// The shard is known to be at least at this level; see [`crate::feature_level`].
+    pub(crate) feature_level: AtomicU32,
 }
 
 /// What a node knows about who leads a shard.
@@ -81,8 +81,8 @@ impl Shard {
     /// Wraps a running Raft group.
     pub fn new(id: ShardId, raft: Raft, reader: ShardReader) -> Self {
         let started_with = raft.metrics().borrow_watched().last_log_index;
-        let (server, data, rules) = (raft.server_metrics(), raft.data_metrics(), AtomicU32::new(0));
-        Self { id, server, data, raft, reader, started_with, rules }
+        let (server, data, feature_level) = (raft.server_metrics(), raft.data_metrics(), AtomicU32::new(0));
+        Self { id, server, data, raft, reader, started_with, feature_level }
     }
 
     pub fn id(&self) -> ShardId {
@@ -242,13 +242,13 @@ impl Shard {
     }
 
     /// Lets go of the beginning of the log if that is due; [`Compaction`] says when.
-    pub async fn purge(&self, compaction: &Compaction, patience: Duration) -> Result<(), Stopped> {
+    pub async fn purge(&self, compaction: &Compaction, away_after: Duration) -> Result<(), Stopped> {
         let upto = {
             let metrics = self.raft.metrics();
             let raft = metrics.borrow_watched();
             let answers = |node: &NodeId| {
                 let heard = raft.heartbeat.as_ref().and_then(|heard| heard.get(node).copied().flatten());
-                heard.is_some_and(|at| openraft::Instant::elapsed(&at.into_inner()) < patience)
+                heard.is_some_and(|at| openraft::Instant::elapsed(&at.into_inner()) < away_after)
             };
             let others = raft.replication.iter().flatten().filter(|(node, _)| answers(node));
             let slowest = others.map(|(_, matched)| matched.map_or(0, |matched| matched.index)).min();

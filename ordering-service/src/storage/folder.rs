@@ -9,7 +9,7 @@ use std::{
 
 use rustix::fs::{FlockOperation, fcntl_lock};
 
-use super::{error::StorageError, marker::Marker};
+use super::{error::StorageError, marker::DiskIdentity};
 
 /// All that a node keeps. The marker comes last: without it the others are no data.
 const OWN: [&str; 4] = ["db", "log", "synced", MARKER];
@@ -17,12 +17,12 @@ const MARKER: &str = "marker";
 
 /// Whose data is in a directory; nothing if there is none. A directory whose marker is lost or unreadable holds somebody's.
 pub(crate) fn occupant(directory: &Path) -> Option<String> {
-    match Marker::read(directory) {
-        Ok(Some(Marker { node_id, cluster: Some(cluster), .. })) => {
+    match DiskIdentity::read(directory) {
+        Ok(Some(DiskIdentity { node_id, cluster: Some(cluster), .. })) => {
             Some(format!("node {node_id} of cluster {}", cluster.cluster_id))
         }
         // It was begun and never used.
-        Ok(Some(Marker { cluster: None, .. })) => None,
+        Ok(Some(DiskIdentity { cluster: None, .. })) => None,
         Ok(None) if OWN.iter().all(|name| !directory.join(name).exists()) => None,
         Ok(None) | Err(_) => Some("a node that can not be told".into()),
     }

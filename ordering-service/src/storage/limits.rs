@@ -142,7 +142,7 @@ pub(crate) const WAKEUPS_TAKEN: usize = 256;
 pub(crate) const WAKEUPS_NOTED: usize = 1024;
 
 /// How long whoever takes a wake-up may take over it the first time, in milliseconds. It doubles each time that nobody has done it.
-pub(crate) const WAKEUP_PATIENCE_MS: u64 = 30_000;
+pub(crate) const WAKEUP_TIMEOUT_MS: u64 = 30_000;
 
 /// A wake-up is given up when it was taken so often and never done: with the doubled times after about an hour.
 pub(crate) const WAKEUP_TRIES: u32 = 7;
@@ -188,6 +188,3 @@ pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(5);
 
 /// Pause between two looks at a database that another process holds.
 pub(crate) const LOCK_RETRY: Duration = Duration::from_millis(50);
-
-/// Since these rules a commit can end its group, and a create can come with a Welcome.
-pub(crate) const ENDS_AND_BEGINS: u32 = 3;

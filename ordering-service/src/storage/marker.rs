@@ -23,27 +23,27 @@ const MAGIC: &[u8; 8] = b"concorda";
 
 /// Whose data a directory holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marker {
+pub struct DiskIdentity {
     /// The node that the data belongs to.
     pub node_id: NodeId,
     /// Drawn when the storage was created. A wiped disk gets another one.
     pub disk_id: [u8; 16],
     /// The cluster, once the node belongs to one.
-    pub cluster: Option<ClusterMark>,
+    pub cluster: Option<ClusterIdentity>,
 }
 
 /// The cluster that a node belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterMark {
+pub struct ClusterIdentity {
     /// Drawn when the cluster was formed.
     pub cluster_id: String,
     /// Data shards beside the directory. Fixed when the cluster was formed.
     pub data_shards: u32,
 }
 
-impl Marker {
+impl DiskIdentity {
     /// Reads the marker of a data directory. `None` if there is none.
-    pub(crate) fn read(directory: &Path) -> Result<Option<Marker>, StorageError> {
+    pub(crate) fn read(directory: &Path) -> Result<Option<DiskIdentity>, StorageError> {
         let path = directory.join(FILE);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -74,19 +74,19 @@ impl Marker {
     }
 }
 
-fn decode(bytes: Bytes, directory: &Path) -> Result<Marker, StorageError> {
+fn decode(bytes: Bytes, directory: &Path) -> Result<DiskIdentity, StorageError> {
     let path = directory.join(FILE);
     let corrupt = |detail: String| StorageError::Corrupt { what: path.display().to_string(), detail };
-    let fields = |bytes: Bytes| -> Result<(u32, Marker), DecodeError> {
+    let fields = |bytes: Bytes| -> Result<(u32, DiskIdentity), DecodeError> {
         let mut fields = Fields::new(bytes);
         fields.array::<8>("magic")?;
         let format = fields.int32("format")?;
-        let marker = Marker {
+        let marker = DiskIdentity {
             node_id: fields.int("node id")?,
             disk_id: fields.array("disk id")?,
             cluster: match fields.flag("cluster")? {
                 false => None,
-                true => Some(ClusterMark {
+                true => Some(ClusterIdentity {
                     cluster_id: fields.text("cluster id")?,
                     data_shards: fields.int32("data shards")?,
                 }),
@@ -129,21 +129,21 @@ pub(crate) fn replace_file(directory: &Path, name: &str, bytes: &[u8]) -> Result
 mod tests {
     use super::*;
 
-    fn marker() -> Marker {
-        Marker {
+    fn marker() -> DiskIdentity {
+        DiskIdentity {
             node_id: 7,
             disk_id: [9; 16],
-            cluster: Some(ClusterMark { cluster_id: "c1".into(), data_shards: 2 }),
+            cluster: Some(ClusterIdentity { cluster_id: "c1".into(), data_shards: 2 }),
         }
     }
 
     #[test]
     fn a_marker_comes_back_as_it_was_written() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(Marker::read(directory.path()).unwrap(), None);
-        for marker in [Marker { cluster: None, ..marker() }, marker()] {
+        assert_eq!(DiskIdentity::read(directory.path()).unwrap(), None);
+        for marker in [DiskIdentity { cluster: None, ..marker() }, marker()] {
             marker.write(directory.path()).unwrap();
-            assert_eq!(Marker::read(directory.path()).unwrap(), Some(marker));
+            assert_eq!(DiskIdentity::read(directory.path()).unwrap(), Some(marker));
         }
     }
 
@@ -155,12 +155,15 @@ mod tests {
             let mut bad = good.clone();
             bad[at] ^= 0x10;
             fs::write(directory.path().join(FILE), bad).unwrap();
-            assert!(matches!(Marker::read(directory.path()), Err(StorageError::Corrupt { .. })), "byte {at}");
+            assert!(
+                matches!(DiskIdentity::read(directory.path()), Err(StorageError::Corrupt { .. })),
+                "byte {at}"
+            );
         }
         for len in 0..good.len() {
             fs::write(directory.path().join(FILE), &good[..len]).unwrap();
             assert!(
-                matches!(Marker::read(directory.path()), Err(StorageError::Corrupt { .. })),
+                matches!(DiskIdentity::read(directory.path()), Err(StorageError::Corrupt { .. })),
                 "length {len}"
             );
         }
@@ -175,6 +178,6 @@ mod tests {
         let checksum = crc32fast::hash(&bytes);
         bytes.put_int32(checksum);
         fs::write(directory.path().join(FILE), bytes).unwrap();
-        assert!(matches!(Marker::read(directory.path()), Err(StorageError::Format { found: 9, .. })));
+        assert!(matches!(DiskIdentity::read(directory.path()), Err(StorageError::Format { found: 9, .. })));
     }
 }

@@ -33,13 +33,13 @@ use self::{
     },
     space::{FileSystem, Room},
     state::shard::ShardState,
-    synced::SyncedMark,
+    synced::SyncWatermark,
     types::Membership,
 };
 pub use self::{
     error::StorageError,
     log::store::LogStore,
-    marker::{ClusterMark, Marker},
+    marker::{ClusterIdentity, DiskIdentity},
     options::StorageOptions,
     snapshot::{Snapshot, SnapshotHandle, SnapshotMeta, SnapshotReceiver, SnapshotStream, Summary},
     state::{
@@ -59,7 +59,7 @@ struct Inner {
     sweeper: Arc<Sweeper>,
     pipeline: Pipeline,
     shards: Mutex<BTreeMap<ShardId, Arc<ShardState>>>,
-    marker: Mutex<Marker>,
+    marker: Mutex<DiskIdentity>,
     room: Room,
     medium: Arc<dyn Medium>,
     database: Arc<Database>,
@@ -87,7 +87,8 @@ impl Storage {
         fs::create_dir_all(path).map_err(|error| StorageError::file("creating", path, &error))?;
         let marker = claim(path, &options)?;
         // First the database, whose lock keeps other processes out.
-        let database = Arc::new(Database::open(path, SyncedMark::exists(path), options.block_cache_bytes)?);
+        let database =
+            Arc::new(Database::open(path, SyncWatermark::exists(path), options.block_cache_bytes)?);
         let medium = SegmentMedium::open(path, marker.disk_id, options.segment_bytes)?;
         let medium = (options.wrap_medium)(Arc::new(medium));
         let pipeline = Pipeline::start(medium.clone(), options.log_cache_bytes, options.on_fatal)?;
@@ -110,14 +111,14 @@ impl Storage {
     }
 
     /// Whose data this is.
-    pub fn marker(&self) -> Marker {
+    pub fn marker(&self) -> DiskIdentity {
         self.0.marker.lock().clone()
     }
 
     /// Remembers, synced, which cluster the node belongs to. Once: the same again changes nothing, another cluster fails.
     pub fn set_cluster(&self, cluster_id: &str, data_shards: u32) -> Result<(), StorageError> {
         let mut marker = self.0.marker.lock();
-        let asked = ClusterMark { cluster_id: cluster_id.to_owned(), data_shards };
+        let asked = ClusterIdentity { cluster_id: cluster_id.to_owned(), data_shards };
         match &marker.cluster {
             Some(found) if *found == asked => Ok(()),
             Some(found) => Err(StorageError::ForeignCluster {
@@ -127,7 +128,7 @@ impl Storage {
                 asked_shards: data_shards,
             }),
             None => {
-                let new = Marker { cluster: Some(asked), ..marker.clone() };
+                let new = DiskIdentity { cluster: Some(asked), ..marker.clone() };
                 new.write(&self.0.directory)?;
                 *marker = new;
                 Ok(())
@@ -311,12 +312,12 @@ impl Inner {
 
 /// The node that the data in `path` belongs to; None for an empty directory.
 pub(crate) fn stored_node_id(path: &Path) -> Result<Option<NodeId>, StorageError> {
-    Ok(Marker::read(path)?.map(|marker| marker.node_id))
+    Ok(DiskIdentity::read(path)?.map(|marker| marker.node_id))
 }
 
 /// Reads the marker and checks whose data it is, or writes one into an empty directory.
-fn claim(path: &Path, options: &StorageOptions) -> Result<Marker, StorageError> {
-    match Marker::read(path)? {
+fn claim(path: &Path, options: &StorageOptions) -> Result<DiskIdentity, StorageError> {
+    match DiskIdentity::read(path)? {
         Some(marker) if marker.node_id == options.node_id => Ok(marker),
         Some(marker) => Err(StorageError::ForeignNode {
             path: path.display().to_string(),
@@ -328,7 +329,8 @@ fn claim(path: &Path, options: &StorageOptions) -> Result<Marker, StorageError> 
             detail: "it is missing beside a database or a log".into(),
         }),
         None => {
-            let marker = Marker { node_id: options.node_id, disk_id: options.new_disk_id, cluster: None };
+            let marker =
+                DiskIdentity { node_id: options.node_id, disk_id: options.new_disk_id, cluster: None };
             marker.write(path)?;
             Ok(marker)
         }

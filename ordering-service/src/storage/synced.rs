@@ -26,7 +26,7 @@ const FILE: &str = "synced";
 const SLOT_BYTES: usize = 512;
 
 /// The file that remembers the newest synced write.
-pub(crate) struct SyncedMark {
+pub(crate) struct SyncWatermark {
     path: PathBuf,
     file: File,
     state: Mutex<State>,
@@ -38,7 +38,7 @@ struct State {
     dirty: bool,
 }
 
-impl SyncedMark {
+impl SyncWatermark {
     /// Creates the file.
     pub(crate) fn create(directory: &Path) -> Result<(), StorageError> {
         let mut bytes = vec![0; 2 * SLOT_BYTES];
@@ -70,7 +70,7 @@ impl SyncedMark {
             return Err(StorageError::Corrupt { what: path.display().to_string(), detail });
         };
         let state = State { number, synced_at: Instant::now(), dirty: false };
-        Ok((SyncedMark { path, file, state: Mutex::new(state) }, number))
+        Ok((SyncWatermark { path, file, state: Mutex::new(state) }, number))
     }
 
     /// A sync that covers everything up to `number` has returned.
@@ -125,23 +125,23 @@ mod tests {
     #[test]
     fn the_newest_number_survives_and_a_torn_slot_costs_one() {
         let directory = tempfile::tempdir().unwrap();
-        SyncedMark::create(directory.path()).unwrap();
-        let (mark, number) = SyncedMark::open(directory.path()).unwrap();
+        SyncWatermark::create(directory.path()).unwrap();
+        let (mark, number) = SyncWatermark::open(directory.path()).unwrap();
         assert_eq!(number, 0);
         for number in 1..=7 {
             mark.record(number).unwrap();
         }
         mark.record(3).unwrap();
-        assert_eq!(SyncedMark::open(directory.path()).unwrap().1, 7);
+        assert_eq!(SyncWatermark::open(directory.path()).unwrap().1, 7);
 
         let path = directory.path().join(FILE);
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[SLOT_BYTES + 3] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
-        assert_eq!(SyncedMark::open(directory.path()).unwrap().1, 6);
+        assert_eq!(SyncWatermark::open(directory.path()).unwrap().1, 6);
 
         bytes[3] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
-        assert!(matches!(SyncedMark::open(directory.path()), Err(StorageError::Corrupt { .. })));
+        assert!(matches!(SyncWatermark::open(directory.path()), Err(StorageError::Corrupt { .. })));
     }
 }

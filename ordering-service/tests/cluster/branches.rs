@@ -143,12 +143,16 @@ async fn branches_are_collected_until_every_gateway_that_is_there_has_reported()
     let lost = entry(first, commit("lost"), by(3));
     let reported = cluster.submit(SHARD, report(A, &[won.clone(), more.clone()])).await;
     assert!(matches!(reported, Outcome::BranchesReported(ref r) if (r.new_entries, r.collection) == (2, 1)));
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // Well past the time after which the collection would close if nobody were waited for.
     let impatient = submission(Some(first), 0, commit("impatient"), by(1));
-    assert!(
-        matches!(cluster.submit(SHARD, impatient.clone()).await, Outcome::Reconciling(_)),
-        "B is waited for"
-    );
+    let end = tokio::time::Instant::now() + 5 * cluster.node(leader).node().config.waits.collect_at_least;
+    until("the shortest collection is over", async || {
+        let is_over = tokio::time::Instant::now() > end;
+        let outcome = cluster.submit(SHARD, impatient.clone()).await;
+        assert!(matches!(outcome, Outcome::Reconciling(_)), "B is waited for");
+        is_over
+    })
+    .await;
     cluster.submit(SHARD, report(B, std::slice::from_ref(&lost))).await;
     until_seq(&cluster, 4).await;
 

@@ -87,7 +87,7 @@ async fn the_quorum_watch_tells_of_a_lost_quorum_and_of_its_return() {
     let watch = cluster.ordering(1).await.watch_quorum(WatchQuorumRequest::default()).await.unwrap();
     let mut states = watch.into_inner();
     let wait_for = async |states: &mut tonic::Streaming<_>, wanted: bool| {
-        let deadline = tokio::time::Instant::now() + crate::support::PATIENCE;
+        let deadline = tokio::time::Instant::now() + crate::support::TIMEOUT;
         loop {
             assert!(tokio::time::Instant::now() < deadline, "has_quorum never became {wanted}");
             let state: concordat_proto::ordering::v1::QuorumState = states.message().await.unwrap().unwrap();

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::support::{
-    Cluster, PATIENCE, SHARD, Subscriber, commit, create, create_with, encode, id, policy, published, until,
+    Cluster, SHARD, Subscriber, TIMEOUT, commit, create, create_with, encode, id, policy, published, until,
 };
 
 const KEPT: u64 = 20;
@@ -62,7 +62,7 @@ async fn read_once_caught_up(
     node: u64,
     request: ReadEntriesRequest,
 ) -> ReadEntriesResponse {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match cluster.ordering(node).await.read_entries(request.clone()).await {
             Ok(page) => return page.into_inner(),

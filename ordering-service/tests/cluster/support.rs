@@ -35,14 +35,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, transport::Channel};
 
 /// Nothing in a test takes this long unless it hangs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The first data shard.
 pub(crate) const SHARD: u32 = 1;
 
-/// Waits for a condition, and panics with what it was when patience runs out.
+/// Waits for a condition, and panics with what it was at the timeout.
 pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds().await {
         assert!(Instant::now() < deadline, "never happened: {what}");
         sleep(Duration::from_millis(20)).await;
@@ -124,7 +124,7 @@ impl Cluster {
 
     /// Who leads a shard, as a node with a quorum sees it.
     pub(crate) async fn leader(&self, shard: u32) -> u64 {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for node in self.running() {
                 let state = node.node().quorum.latest();
@@ -143,7 +143,7 @@ impl Cluster {
 
     /// Submits until somebody decides: follows leaders, and sends the same bytes again whenever the outcome is unknown.
     pub(crate) async fn submit(&self, shard: u32, command: Bytes) -> Outcome {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             assert!(Instant::now() < deadline, "a submission was never decided");
             let leader = self.leader(shard).await;
@@ -339,7 +339,7 @@ impl Subscriber {
     }
 
     pub(crate) async fn next(&mut self) -> (u64, Response) {
-        let response = tokio::time::timeout(PATIENCE, self.responses.message()).await;
+        let response = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
         let response = response.expect("in time").unwrap().expect("the stream lives");
         (response.id, response.response.unwrap())
     }

@@ -28,7 +28,9 @@ use super::{
     outbox::{Answers, NodeLoad, NotTaken, Outbox},
 };
 use crate::{
+    command::{ShardKind, Spec},
     error::{malformed, refused, too_large},
+    feature_level::{self, ENDS_AND_BEGINS},
     limits,
     node::Node,
     raft::{
@@ -37,9 +39,7 @@ use crate::{
         shard::SharedShard,
         shards::Shards,
     },
-    rules,
-    storage::limits::ENDS_AND_BEGINS,
-    types::{DIRECTORY, Proposed, ShardId},
+    types::{Proposed, ShardId},
     vouch::Vouched,
 };
 
@@ -164,11 +164,11 @@ impl Admission {
     async fn decide(&self, submission: Waiting, admitted: &mut Admitted) {
         let look = self.look_at(&submission);
         if let Look::Propose(shard) | Look::Competes(shard, _) = look
-            && !rules::hold(shard, self.node.rules)
+            && !feature_level::is_active(shard, self.node.rules)
         {
             // Rare, and large.
-            Box::pin(rules::renew(&self.node, shard)).await;
-            if !rules::hold(shard, ENDS_AND_BEGINS) && brings_welcome(&submission) {
+            Box::pin(feature_level::raise(&self.node, shard)).await;
+            if !feature_level::is_active(shard, ENDS_AND_BEGINS) && brings_welcome(&submission) {
                 let message = "some servers of the cluster are older than this call: update them, or create the group alone and add \
                                the others by a commit";
                 let refusal = answer(Answer::Refused(refused(Reason::UnknownCommand, message)));
@@ -202,15 +202,6 @@ impl Admission {
             Ok(command) => &**command,
             Err(refusal) => return Look::refuse(refusal.clone()),
         };
-        if let Kind::CloseCollection(_)
-        | Kind::EvictGateway(_)
-        | Kind::NoteGateways(_)
-        | Kind::PruneGroup(_)
-        | Kind::UseRules(_) = command
-        {
-            let message = "only nodes of the cluster give this command: use the API for operators instead";
-            return Look::refuse(refused(Reason::PermissionDenied, message));
-        }
         let shard = match shard_for(shards, submission.shard, command) {
             Ok(shard) => shard,
             Err(refusal) => return Look::refuse(refusal),
@@ -329,25 +320,17 @@ fn is_commit(group: &GroupSubmission) -> bool {
     matches!(group.content.as_ref().and_then(|c| c.content.as_ref()), Some(Content::Commit(_)))
 }
 
-/// Commands of the directory belong to shard 0, all others to a data shard.
+/// The shard that a submission names, if its command belongs there.
 fn shard_for<'a>(shards: &'a Shards, shard: ShardId, command: &Kind) -> Result<&'a SharedShard, Refused> {
-    let of_directory = matches!(
-        command,
-        Kind::AssignGroup(_)
-            | Kind::UploadKeyPackages(_)
-            | Kind::ClaimKeyPackage(_)
-            | Kind::ClaimKeyPackages(_)
-            | Kind::RegisterWakeup(_)
-            | Kind::ForgetWakeup(_)
-            | Kind::TakeWakeups(_)
-            | Kind::NoteWakeups(_)
-    );
-    if of_directory == (shard == DIRECTORY)
-        && let Some(shard) = shards.get(shard)
-    {
+    let kind = Spec::of(command).shard;
+    if let Some(shard) = shards.get(shard).filter(|_| kind.includes(shard)) {
         return Ok(shard);
     }
-    let expected = if of_directory { "0".to_owned() } else { format!("1 to {}", shards.data_shards()) };
+    let expected = match kind {
+        ShardKind::Directory => "0".to_owned(),
+        ShardKind::Data => format!("1 to {}", shards.data_shards()),
+        ShardKind::Any => format!("0 to {}", shards.data_shards()),
+    };
     let message = format!(
         "this command belongs to shard {expected}, but came for shard {shard}: locate the group first"
     );

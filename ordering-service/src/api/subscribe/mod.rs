@@ -22,7 +22,7 @@ use self::follow::{Follow, Next, Page};
 use crate::{
     consensus::linearize,
     error::{ApiError, malformed},
-    hub::Marks,
+    hub::DirtySet,
     limits,
     node::{Node, blocking},
     vouch::Vouched,
@@ -42,7 +42,7 @@ pub(crate) fn serve(
     let subscriber = Subscriber {
         node,
         vouched,
-        marks: Arc::default(),
+        dirty: Arc::default(),
         follows: HashMap::new(),
         unconfirmed: Vec::new(),
         confirming: None,
@@ -83,7 +83,7 @@ struct Subscriber {
     node: Arc<Node>,
     /// Whose inboxes it may follow.
     vouched: Vouched,
-    marks: Arc<Marks>,
+    dirty: Arc<DirtySet>,
     follows: HashMap<u64, Follow>,
     /// Readers that are ahead of this node: a quorum has to say how far the logs go.
     unconfirmed: Vec<u64>,
@@ -96,7 +96,7 @@ struct Subscriber {
 impl Subscriber {
     async fn run(mut self, requests: Streaming<SubscribeRequest>) {
         let mut requests = requests.fuse();
-        let (stop, out, marks) = (self.node.stop.clone(), self.out.clone(), self.marks.clone());
+        let (stop, out, dirty) = (self.node.stop.clone(), self.out.clone(), self.dirty.clone());
         loop {
             let served = tokio::select! {
                 () = stop.cancelled() => {
@@ -110,7 +110,7 @@ impl Subscriber {
                     Err(_) => return,
                 },
                 Some((ids, confirmed)) = next(&mut self.confirming) => self.confirmed(ids, confirmed).await,
-                first = marks.next() => self.visit(first).await,
+                first = dirty.next() => self.visit(first).await,
             };
             if let Err(status) = served {
                 let _ = self.out.send(Err(status)).await;
@@ -165,9 +165,9 @@ impl Subscriber {
             Err(error) => return send(&self.out, id, Page::end(error).responses).await,
         };
         // Registered before the first read, so that no change is missed in between.
-        self.node.hub.follow(follow.topic(), follow.key.clone(), &self.marks, id);
+        self.node.hub.follow(follow.topic(), follow.key.clone(), &self.dirty, id);
         self.follows.insert(id, follow);
-        self.marks.mark(id);
+        self.dirty.mark(id);
         Ok(())
     }
 
@@ -189,7 +189,7 @@ impl Subscriber {
 
     fn unfollow(&mut self, id: u64) {
         if let Some(follow) = self.follows.remove(&id) {
-            self.node.hub.unfollow(follow.topic(), &follow.key, &self.marks, id);
+            self.node.hub.unfollow(follow.topic(), &follow.key, &self.dirty, id);
         }
     }
 
@@ -197,22 +197,22 @@ impl Subscriber {
     async fn visit(&mut self, first: u64) -> Result<(), Status> {
         // A set: what is marked again in this very moment would be read twice from the same place.
         let ids: BTreeSet<u64> = std::iter::once(first)
-            .chain(std::iter::from_fn(|| self.marks.take()))
+            .chain(std::iter::from_fn(|| self.dirty.take()))
             .take(PAGES_PER_VISIT)
             .collect();
         let work: Vec<(u64, Follow)> = ids
             .into_iter()
             .filter_map(|id| self.follows.get(&id).map(|follow| (id, follow.clone())))
             .collect();
-        let (node, marks) = (self.node.clone(), self.marks.clone());
-        let pages = blocking(move || Ok(read_pages(&node, &marks, work))).await?;
+        let (node, dirty) = (self.node.clone(), self.dirty.clone());
+        let pages = blocking(move || Ok(read_pages(&node, &dirty, work))).await?;
         for (id, page) in pages {
             self.node.metrics.entries_sent.increment(page.entries);
             match page.next {
                 Next::Wait(follow) => drop(self.follows.insert(id, follow)),
                 Next::More(follow) => {
                     self.follows.insert(id, follow);
-                    self.marks.mark(id);
+                    self.dirty.mark(id);
                 }
                 Next::Confirm => self.confirm(id),
                 Next::End => self.unfollow(id),
@@ -244,7 +244,7 @@ impl Subscriber {
             match &refusal {
                 None => {
                     follow.confirmed = true;
-                    self.marks.mark(id);
+                    self.dirty.mark(id);
                 }
                 Some(refusal) => {
                     self.unfollow(id);
@@ -260,7 +260,7 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         for (id, follow) in &self.follows {
-            self.node.hub.unfollow(follow.topic(), &follow.key, &self.marks, *id);
+            self.node.hub.unfollow(follow.topic(), &follow.key, &self.dirty, *id);
         }
     }
 }
@@ -291,12 +291,12 @@ async fn linearize_all(node: &Arc<Node>) -> Result<(), ApiError> {
 }
 
 /// Reads page after page until enough is read for one visit; what is left keeps its mark.
-fn read_pages(node: &Arc<Node>, marks: &Marks, work: Vec<(u64, Follow)>) -> Vec<(u64, Page)> {
+fn read_pages(node: &Arc<Node>, dirty: &DirtySet, work: Vec<(u64, Follow)>) -> Vec<(u64, Page)> {
     let mut pages = Vec::with_capacity(work.len());
     let mut bytes = 0;
     for (id, follow) in work {
         if bytes >= limits::ENTRIES_BYTES {
-            marks.mark(id);
+            dirty.mark(id);
             continue;
         }
         let page = follow.read(node);

@@ -86,7 +86,7 @@ impl LogPipeline {
     pub fn log(&self, shard: ShardId) -> Result<LogStore, StorageError> {
         let queue = self.pipeline.queue().clone();
         let log = queue.open_log(shard, &self.medium)?;
-        let sweep = Arc::new(super::sweeper::MarkOnly { queue: queue.clone() });
+        let sweep = Arc::new(super::sweeper::RecordPurgeOnly { queue: queue.clone() });
         Ok(LogStore { log, queue, sweep, _keep: self.pipeline.clone() })
     }
 }

@@ -43,11 +43,11 @@ pub(crate) trait Referrer: Send + Sync + 'static {
 }
 
 /// Only moves the mark.
-pub(crate) struct MarkOnly {
+pub(crate) struct RecordPurgeOnly {
     pub(crate) queue: Arc<Queue>,
 }
 
-impl Sweep for MarkOnly {
+impl Sweep for RecordPurgeOnly {
     fn purged(&self, shard: ShardId, upto: LogId) {
         self.queue.enqueue(shard, LogWrite::Purged(upto));
     }

@@ -71,7 +71,7 @@ impl SnapshotReceiver {
         self.finish_as(None)
     }
 
-    /// The same; the state becomes that of `members`, if any are given, instead of the sender's.
+    /// Finishes the snapshot. `members`, if given, replace the sender's membership.
     pub(crate) fn finish_as(
         mut self,
         members: Option<Membership>,

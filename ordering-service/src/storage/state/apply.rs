@@ -20,6 +20,7 @@ use super::{
     voids, wakeups,
 };
 use crate::{
+    command::{ShardKind, Spec},
     storage::{
         error::StorageError,
         limits::APPLIED_ENTRIES_CACHED,
@@ -27,7 +28,7 @@ use crate::{
         metrics::ApplyMetrics,
         types::{LogEntry, StoredMembership},
     },
-    types::{DIRECTORY, Proposed},
+    types::Proposed,
 };
 
 /// Where a command comes from.
@@ -130,14 +131,16 @@ fn command(
             return Ok(("malformed", refused(Reason::Malformed, message), false));
         }
     };
-    let in_directory = batch.state.shard == DIRECTORY;
-    let (name, for_directory) = place(&command, in_directory);
-    if in_directory != for_directory {
-        let message = match for_directory {
-            true => "this command is for the directory shard: send it to shard 0",
-            false => "this command is for a data shard: ask where the group lives, and send it there",
+    let Spec { name, shard, since, .. } = Spec::of(&command);
+    if !shard.includes(batch.state.shard) {
+        let message = match shard {
+            ShardKind::Directory => "this command is for the directory shard: send it to shard 0",
+            _ => "this command is for a data shard: ask where the group lives, and send it there",
         };
         return Ok((name, refused(Reason::WrongShard, message), false));
+    }
+    if since > 0 && batch.rules()? < since {
+        return Ok((name, unknown_command(), false));
     }
     let (answer, referenced) = match command {
         Kind::Group(submission) => groups::submit(batch, submission, origin)?,
@@ -168,32 +171,6 @@ fn use_rules(batch: &mut Batch<'_>, newer: UseRules) -> Result<Answer, StorageEr
     let rules = batch.rules()?.max(newer.rules);
     batch.set_rules(rules);
     Ok(Answer::RulesUsed(RulesUsed { rules }))
-}
-
-/// A name for metrics, and whether the command belongs to the directory shard. Some belong to either.
-fn place(command: &Kind, in_directory: bool) -> (&'static str, bool) {
-    match command {
-        Kind::Group(_) => ("group", false),
-        Kind::AckWelcomes(_) => ("ack_welcomes", false),
-        Kind::AssignGroup(_) => ("assign_group", true),
-        Kind::UploadKeyPackages(_) => ("upload_key_packages", true),
-        Kind::ClaimKeyPackage(_) => ("claim_key_package", true),
-        Kind::ClaimKeyPackages(_) => ("claim_key_packages", true),
-        Kind::ReportBranches(_) => ("report_branches", false),
-        Kind::CloseCollection(_) => ("close_collection", false),
-        Kind::AckPosition(_) => ("ack_position", false),
-        Kind::RegisterGateway(_) => ("register_gateway", false),
-        Kind::ReleaseGateway(_) => ("release_gateway", false),
-        Kind::EvictGateway(_) => ("evict_gateway", false),
-        Kind::NoteGateways(_) => ("note_gateways", false),
-        Kind::PruneGroup(_) => ("prune_group", false),
-        Kind::ReportCommit(_) => ("report_commit", false),
-        Kind::RegisterWakeup(_) => ("register_wakeup", true),
-        Kind::ForgetWakeup(_) => ("forget_wakeup", true),
-        Kind::TakeWakeups(_) => ("take_wakeups", true),
-        Kind::NoteWakeups(_) => ("note_wakeups", true),
-        Kind::UseRules(_) => ("use_rules", in_directory),
-    }
 }
 
 /// What every version answers to commands that it does not know, and newer ones before their rules hold.

@@ -43,7 +43,7 @@ impl<'a> Batch<'a> {
         Ok(Batch { state, rows, changes, ordered, groups, rules: OnceCell::new(), inboxes, dropped: 0 })
     }
 
-    /// The same, with room for what so many entries change.
+    /// An empty batch with room for what so many entries change.
     pub(crate) fn for_entries(state: &'a ShardState, entries: usize) -> Result<Self, StorageError> {
         let changes = Changes::with_capacity(entries + entries / 4 + 1, ENTRY_BYTES);
         Ok(Batch { changes, groups: HashMap::with_capacity(entries), ..Batch::new(state)? })

@@ -23,7 +23,7 @@ use super::{
     shard::{Known, Past},
     voids,
 };
-use crate::storage::{error::StorageError, limits::ENDS_AND_BEGINS};
+use crate::{feature_level::ENDS_AND_BEGINS, storage::error::StorageError};
 
 /// Since these rules it is kept which groups a client came into (`concordat.ordering.v1.UseRules`).
 const BY_CLIENT: u32 = 1;

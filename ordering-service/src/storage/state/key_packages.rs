@@ -5,7 +5,7 @@
 //! with them the references of the KeyPackages they got, so that uploading one of those again does not make it claimable
 //! again. Beyond that window a repeated claim is a new claim.
 //!
-//! What a KeyPackage is good for is read from itself ([`info`]). Before the rules [`BY_AGE`] hold, nobody looks.
+//! What a KeyPackage is good for is read from itself ([`info`]). Below the feature level [`KEY_PACKAGE_LIFETIMES`] it is ignored.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use concordat_proto::{
 };
 
 use super::{
-    apply::{Origin, unknown_command},
+    apply::Origin,
     batch::Batch,
     keys::RowKey,
     rows::{
@@ -28,6 +28,7 @@ use super::{
         encode_key_packages,
     },
 };
+use crate::feature_level::KEY_PACKAGE_LIFETIMES;
 use crate::storage::{
     error::StorageError,
     limits::{
@@ -35,9 +36,6 @@ use crate::storage::{
         KEY_PACKAGES_PER_CLIENT, KEY_PACKAGES_PER_UPLOAD, LAST_RESORTS_PER_CLIENT,
     },
 };
-
-/// Since these rules the directory looks at lifetimes and cipher suites (`concordat.ordering.v1.UseRules`).
-const BY_AGE: u32 = 1;
 
 /// Value of a reference row: the KeyPackage is stored, or was handed out.
 const STORED: &[u8] = &[1];
@@ -74,7 +72,7 @@ pub(super) fn info(package: &KeyPackage) -> KeyPackageInfo {
 
 /// What counts as the present, in seconds since 1970: by the first rules nothing ever ends.
 fn now(batch: &Batch<'_>, origin: Origin) -> Result<u64, StorageError> {
-    Ok(if batch.rules()? >= BY_AGE { origin.at_ms / 1000 } else { 0 })
+    Ok(if batch.rules()? >= KEY_PACKAGE_LIFETIMES { origin.at_ms / 1000 } else { 0 })
 }
 
 /// Stores KeyPackages. One whose reference is known is skipped. All or none.
@@ -143,9 +141,6 @@ pub(super) fn claim_several(
     claim: ClaimKeyPackages,
     origin: Origin,
 ) -> Result<Outcome, StorageError> {
-    if batch.rules()? < BY_AGE {
-        return Ok(unknown_command());
-    }
     let ClaimKeyPackages { client_ids, claim_id, claimer, cipher_suites, version, all_or_none } = claim;
     let refused = check_several(&client_ids, &cipher_suites).or_else(|| check_claim(&claim_id, &claimer));
     if let Some(refused) = refused {

@@ -13,7 +13,7 @@ use group_log::{
 use prost::Message;
 
 use super::{
-    apply::{Origin, unknown_command},
+    apply::Origin,
     batch::Batch,
     groups::{self, GroupView},
     keys::RowKey,
@@ -25,18 +25,12 @@ use super::{
 };
 use crate::storage::error::StorageError;
 
-/// The rules since which commits can be voided.
-const SINCE: u32 = 2;
-
 /// Takes in that a member cannot process a commit.
 pub(super) fn report(
     batch: &mut Batch<'_>,
     command: ReportCommit,
     origin: Origin,
 ) -> Result<Outcome, StorageError> {
-    if batch.rules()? < SINCE {
-        return Ok(unknown_command());
-    }
     let (group, report) = match convert::report(command) {
         Ok((group, report)) => (group.to_bytes(), report),
         Err(error) => return Ok(Outcome::Refused(Refused::from(&error))),

@@ -25,7 +25,7 @@ use super::{
 use crate::storage::{
     error::StorageError,
     limits::{
-        WAKEUP_AGAIN_DOUBLINGS, WAKEUP_AGAIN_MS, WAKEUP_AGE_MS, WAKEUP_ENDPOINT_BYTES, WAKEUP_PATIENCE_MS,
+        WAKEUP_AGAIN_DOUBLINGS, WAKEUP_AGAIN_MS, WAKEUP_AGE_MS, WAKEUP_ENDPOINT_BYTES, WAKEUP_TIMEOUT_MS,
         WAKEUP_TRIES, WAKEUPS_NOTED, WAKEUPS_PER_CLIENT, WAKEUPS_TAKEN,
     },
     wire::{DecodeError, Fields, Put},
@@ -94,7 +94,7 @@ impl Stage {
         if tries >= WAKEUP_TRIES {
             return (Stage::Quiet, false);
         }
-        let until_ms = now_ms.saturating_add(WAKEUP_PATIENCE_MS << tries);
+        let until_ms = now_ms.saturating_add(WAKEUP_TIMEOUT_MS << tries);
         (Stage::Due { taker: taker.clone(), until_ms, tries: tries + 1, in_vain }, true)
     }
 
@@ -197,14 +197,8 @@ impl WakeupsRow {
     }
 }
 
-/// Since these rules clients can be woken (`concordat.ordering.v1.UseRules`).
-const SINCE: u32 = 4;
-
 /// Carries out a command about wake-ups.
 pub(super) fn command(batch: &mut Batch<'_>, command: Kind, origin: Origin) -> Result<Outcome, StorageError> {
-    if batch.rules()? < SINCE {
-        return Ok(unknown_command());
-    }
     match command {
         Kind::RegisterWakeup(command) => register(batch, command, origin),
         Kind::ForgetWakeup(command) => forget(batch, command),

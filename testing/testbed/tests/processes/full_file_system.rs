@@ -14,11 +14,7 @@ use concordat_proto::{
 };
 use group_log::GroupId;
 use prost::Message;
-use testbed::{
-    Cluster, ClusterOptions,
-    ordering::{Attempt, OrderingClient},
-    wait::eventually,
-};
+use testbed::{Cluster, ClusterOptions, ordering::Attempt, wait::eventually};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const SIZE_MIB: u64 = 900;
@@ -77,7 +73,7 @@ async fn a_node_without_room_refuses_writes_and_stays_readable() {
     let dir = Some(disk.0.join("cluster"));
     let cluster =
         Cluster::start(ClusterOptions { nodes: 1, dir, ..ClusterOptions::default() }).await.unwrap();
-    let client = OrderingClient::new(cluster.ordering_addresses());
+    let client = cluster.ordering_client().unwrap();
     let group = GroupId::new("a group").unwrap();
     let shard = client.assign(&group, 1, DEADLINE).await.unwrap();
     let create = Content::Create(log::Create {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     block::Effect,
     content::Content,
-    format::{Marks, Record, Slot},
+    format::{Record, ShardMeta, Slot},
     index::Lists,
 };
 use crate::types::ShardId;
@@ -26,7 +26,7 @@ pub(super) struct Catalog {
 
 #[derive(Debug, Default)]
 struct Shard {
-    marks: Marks,
+    marks: ShardMeta,
     /// By the index of their first row.
     extents: BTreeMap<u64, Extent>,
 }
@@ -72,17 +72,17 @@ impl Catalog {
         Catalog { active, ..Catalog::default() }
     }
 
-    pub(super) fn set_marks(&mut self, marks: BTreeMap<ShardId, Marks>) {
+    pub(super) fn set_marks(&mut self, marks: BTreeMap<ShardId, ShardMeta>) {
         for (shard, marks) in marks {
             self.shards.entry(shard).or_default().marks = marks;
         }
     }
 
-    pub(super) fn all_marks(&self) -> BTreeMap<ShardId, Marks> {
+    pub(super) fn all_marks(&self) -> BTreeMap<ShardId, ShardMeta> {
         self.shards.iter().map(|(shard, of)| (*shard, of.marks)).collect()
     }
 
-    pub(super) fn marks(&self, shard: ShardId) -> Marks {
+    pub(super) fn marks(&self, shard: ShardId) -> ShardMeta {
         self.shards.get(&shard).map(|of| of.marks).unwrap_or_default()
     }
 
@@ -143,7 +143,7 @@ impl Catalog {
         }
     }
 
-    fn marks_of(&mut self, shard: ShardId) -> &mut Marks {
+    fn marks_of(&mut self, shard: ShardId) -> &mut ShardMeta {
         &mut self.shards.entry(shard).or_default().marks
     }
 

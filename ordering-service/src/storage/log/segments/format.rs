@@ -64,7 +64,7 @@ impl Seal {
 
 /// What is known of a shard beside its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Marks {
+pub(super) struct ShardMeta {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
     pub(super) purged: Option<LogId>,
@@ -83,7 +83,7 @@ pub(super) struct Header {
     /// Its end is marked once it is written no more.
     pub(super) has_end: bool,
     /// The marks of every shard when the segment was begun.
-    pub(super) marks: BTreeMap<ShardId, Marks>,
+    pub(super) marks: BTreeMap<ShardId, ShardMeta>,
 }
 
 impl Header {
@@ -133,7 +133,7 @@ impl Header {
     }
 }
 
-fn put_marks(marks: &Marks, out: &mut Vec<u8>) {
+fn put_marks(marks: &ShardMeta, out: &mut Vec<u8>) {
     out.put_string(&marks.vote.as_ref().map(encode_vote).unwrap_or_default());
     out.put_string(&marks.committed.as_ref().map(encode_log_id).unwrap_or_default());
     out.put_string(&marks.purged.as_ref().map(encode_log_id).unwrap_or_default());
@@ -142,7 +142,7 @@ fn put_marks(marks: &Marks, out: &mut Vec<u8>) {
     out.put_int(marks.generation);
 }
 
-fn take_all_marks(bytes: Bytes) -> Result<BTreeMap<ShardId, Marks>, DecodeError> {
+fn take_all_marks(bytes: Bytes) -> Result<BTreeMap<ShardId, ShardMeta>, DecodeError> {
     fn optional<T>(
         bytes: Bytes,
         decode: impl Fn(Bytes) -> Result<T, DecodeError>,
@@ -159,7 +159,7 @@ fn take_all_marks(bytes: Bytes) -> Result<BTreeMap<ShardId, Marks>, DecodeError>
         let is_forgotten = fields.flag("forgotten")?;
         let forgotten = Some(fields.int("forgotten")?).filter(|_| is_forgotten);
         let generation = fields.int("generation")?;
-        all.insert(shard, Marks { vote, committed, purged, forgotten, generation });
+        all.insert(shard, ShardMeta { vote, committed, purged, forgotten, generation });
     }
     fields.end()?;
     Ok(all)

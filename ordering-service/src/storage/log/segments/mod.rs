@@ -10,7 +10,7 @@
 //! the ranges of rows in every segment ([`catalog`](self::catalog)) and the places of the rows in the newest one. Rows of older ones are
 //! found through their indexes, and every row is checked against its checksum when it is read.
 //!
-//! Blocks of changes are numbered. The number of the newest synced one is kept outside ([`SyncedMark`]) and in every later block, so that
+//! Blocks of changes are numbered. The number of the newest synced one is kept outside ([`SyncWatermark`]) and in every later block, so that
 //! a tail that was never synced, which is cut off, can be told from one that was, whose loss is an error ([`open`](self::open)).
 
 mod block;
@@ -47,7 +47,7 @@ use crate::{
         error::StorageError,
         limits::{BLOCK_BYTES, READ_SLOTS},
         metrics,
-        synced::SyncedMark,
+        synced::SyncWatermark,
         types::LogEntry,
     },
     types::ShardId,
@@ -63,7 +63,7 @@ pub(crate) struct SegmentMedium {
     /// Locked before `shared`.
     writer: Mutex<Writer>,
     shared: RwLock<Shared>,
-    synced: SyncedMark,
+    synced: SyncWatermark,
     pins: Pins,
 }
 
@@ -92,7 +92,7 @@ impl SegmentMedium {
     ) -> Result<Self, StorageError> {
         let segment_bytes = segment_bytes.min(MAX_SEGMENT_BYTES);
         let files = Files::new(directory.join("log"), disk_id);
-        let mark = SyncedMark::exists(directory).then(|| SyncedMark::open(directory)).transpose()?;
+        let mark = SyncWatermark::exists(directory).then(|| SyncWatermark::open(directory)).transpose()?;
         let (catalog, writer) = open::open(&files, mark.as_ref().map(|(_, number)| *number), segment_bytes)?;
         let synced = match mark {
             Some((mark, _)) => mark,
@@ -101,8 +101,8 @@ impl SegmentMedium {
                 return Err(StorageError::Corrupt { what, detail: "it is missing beside a log".into() });
             }
             None => {
-                SyncedMark::create(directory)?;
-                SyncedMark::open(directory)?.0
+                SyncWatermark::create(directory)?;
+                SyncWatermark::open(directory)?.0
             }
         };
         synced.record(writer.number)?;

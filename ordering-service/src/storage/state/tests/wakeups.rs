@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     storage::limits::{
-        WAKEUP_AGAIN_MS, WAKEUP_AGE_MS, WAKEUP_PATIENCE_MS, WAKEUP_TRIES, WAKEUPS_PER_CLIENT, WAKEUPS_TAKEN,
+        WAKEUP_AGAIN_MS, WAKEUP_AGE_MS, WAKEUP_TIMEOUT_MS, WAKEUP_TRIES, WAKEUPS_PER_CLIENT, WAKEUPS_TAKEN,
     },
     types::DIRECTORY,
 };
@@ -98,7 +98,7 @@ fn what_a_lost_gateway_has_taken_is_done_by_others_a_bounded_number_of_times() {
     let mut tries = 0;
     while is_taken(&mut machine, tries as u8) {
         assert!(!is_taken(&mut machine, 99) && overdue(&machine).is_empty(), "it has time");
-        machine.at_ms += WAKEUP_PATIENCE_MS << tries;
+        machine.at_ms += WAKEUP_TIMEOUT_MS << tries;
         tries += 1;
         assert_eq!(overdue(&machine), ids(&["bob"]));
     }
@@ -106,10 +106,10 @@ fn what_a_lost_gateway_has_taken_is_done_by_others_a_bounded_number_of_times() {
     assert!(overdue(&machine).is_empty());
     assert!(is_taken(&mut machine, 1), "the next news is tried again");
     // Who was given up does not decide any more.
-    machine.at_ms += WAKEUP_PATIENCE_MS;
+    machine.at_ms += WAKEUP_TIMEOUT_MS;
     assert!(is_taken(&mut machine, 2));
     machine.apply_one(note(1, &["bob"], &[]));
-    assert!(!overdue(&Machine { at_ms: machine.at_ms + WAKEUP_PATIENCE_MS * 2, ..machine }).is_empty());
+    assert!(!overdue(&Machine { at_ms: machine.at_ms + WAKEUP_TIMEOUT_MS * 2, ..machine }).is_empty());
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn a_crash_while_a_segment_is_ended_loses_nothing() {
     fs::remove_file(&files[1]).unwrap();
     let whole = fs::read(&files[0]).unwrap();
     assert_eq!(whole.len() as u64, end + BLOCK_HEADER_BYTES as u64);
-    crate::storage::synced::SyncedMark::create(pair.directory.path()).unwrap();
+    crate::storage::synced::SyncWatermark::create(pair.directory.path()).unwrap();
     for (arrived, zeros) in
         [(0, 0), (1, 0), (BLOCK_HEADER_BYTES - 1, 30), (BLOCK_HEADER_BYTES, 30), (BLOCK_HEADER_BYTES, 0)]
     {

@@ -171,7 +171,7 @@ fn a_segment_that_is_gone_or_another_disks_is_refused() {
 fn damage_is_noticed_though_the_evidence_lags() {
     // After a loss of power the mark may be a second old: later blocks know better.
     let copy = copy(SAMPLE.directory.path());
-    crate::storage::synced::SyncedMark::create(copy.path()).unwrap();
+    crate::storage::synced::SyncWatermark::create(copy.path()).unwrap();
     let path = segment_files(copy.path()).pop().unwrap();
     let whole = written(&path);
     // All but the last block were synced before it was written.

@@ -1,0 +1,40 @@
+//! Feature levels: versions of the replicated rules.
+//!
+//! During a rolling upgrade, nodes of two versions apply the same commands and must reach the same state. So a version that decides
+//! something differently keeps the old behaviour until the leader has heard from every member that it knows the new level, and has
+//! written that to the log (`concordat.ordering.v1.UseRules`). The newest level is [`NEWEST_RULES`](crate::types::NEWEST_RULES).
+
+use std::sync::atomic::Ordering;
+
+use concordat_proto::ordering::v1::{Command, UseRules, command};
+
+use crate::{consensus::propose, node::Node, raft::shard::Shard};
+
+/// KeyPackages are handed out only within their lifetime, and one of last resort is kept for each cipher suite.
+pub(crate) const KEY_PACKAGE_LIFETIMES: u32 = 1;
+/// Commits that no member can process are voided.
+pub(crate) const VOIDS: u32 = 2;
+/// A commit can end its group, and a create can come with a Welcome.
+pub(crate) const ENDS_AND_BEGINS: u32 = 3;
+/// Clients can be woken.
+pub(crate) const WAKEUPS: u32 = 4;
+
+/// Whether a shard is at `level` or above. The level never decreases.
+pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {
+    let known = || shard.feature_level.load(Ordering::Relaxed) >= level;
+    known() || {
+        shard.feature_level.store(shard.reader().rules().unwrap_or_default(), Ordering::Relaxed);
+        known()
+    }
+}
+
+/// Raises a shard that this node leads to the newest level that this node knows, if every member knows it.
+pub(crate) async fn raise(node: &Node, shard: &Shard) {
+    let membership = shard.reader().membership();
+    let me = node.identity.node_id;
+    if membership.nodes().all(|(id, _)| *id == me || node.reach.rules(*id) >= node.rules) {
+        let newer = command::Command::UseRules(UseRules { rules: node.rules });
+        // On failure the shard stays at its level, and the next submission tries again.
+        let _ = propose(node, shard, Command { command: Some(newer) }).await;
+    }
+}
