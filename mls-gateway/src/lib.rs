@@ -14,6 +14,7 @@ mod api;
 mod cluster;
 mod fanout;
 mod grpc;
+mod readiness;
 mod validation;
 mod wire;
 

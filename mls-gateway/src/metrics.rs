@@ -46,7 +46,11 @@ service_kit::metrics! {
     MESH_SKIPPED = Counter "concordat_gateway_mesh_skipped_streams_total", "Times that a stream went on without items that no gateway had any more";
     MESH_BYTES = Gauge "concordat_gateway_mesh_stored_bytes", "Items of DiMLS groups that are kept, in bytes";
     MESH_LINKS = Gauge "concordat_gateway_mesh_links", "Other gateways from which items of DiMLS groups are pulled now";
-    WAKEUPS = Counter "concordat_gateway_wakeups_total", "Wake-ups of devices, by what became of them (posted, gone, refused, failed, not_ordered, dropped)";
+    FOREIGN_NODES = Gauge "concordat_gateway_foreign_nodes", "Ordering nodes that answer, belong to another cluster, and are ignored";
+    ID_SHARED = Gauge "concordat_gateway_id_shared", "1 while another process uses this gateway's id, else 0";
+    DISK_FREE_BYTES = Gauge "concordat_gateway_disk_free_bytes", "Bytes free on the data directory's disk";
+    STORAGE_USABLE = Gauge "concordat_gateway_storage_usable", "0 while the disk is full or writes fail, else 1";
+    WAKEUPS = Counter "concordat_gateway_wakeups_total", "Wake-ups of devices, by what became of them (posted, gone, refused, failed, deferred, not_ordered, dropped)";
 }
 
 /// Registers what comes late or never while all is well, with zero: a counter that first appears with its first event shows no increase,
@@ -65,7 +69,7 @@ pub fn begin() {
     for from in ["client", "gateway"] {
         counter!(MESH_ITEMS, "from" => from).increment(0);
     }
-    for outcome in ["posted", "gone", "refused", "failed", "not_ordered", "dropped"] {
+    for outcome in ["posted", "gone", "refused", "failed", "deferred", "not_ordered", "dropped"] {
         counter!(WAKEUPS, "outcome" => outcome).increment(0);
     }
     for held in ["one", "two"] {
@@ -286,6 +290,18 @@ pub(crate) fn mesh_bytes(bytes: u64) {
 /// What became of a wake-up, or of one place where a device was to be woken.
 pub(crate) fn wakeup(outcome: &'static str) {
     counter!(WAKEUPS, "outcome" => outcome).increment(1);
+}
+
+pub(crate) fn identity(foreign_nodes: usize, is_id_shared: bool) {
+    gauge!(FOREIGN_NODES).set(foreign_nodes as f64);
+    gauge!(ID_SHARED).set(f64::from(is_id_shared));
+}
+
+pub(crate) fn storage(free_bytes: Option<u64>, is_usable: bool) {
+    if let Some(bytes) = free_bytes {
+        gauge!(DISK_FREE_BYTES).set(bytes as f64);
+    }
+    gauge!(STORAGE_USABLE).set(f64::from(is_usable));
 }
 
 /// A link to another gateway is up for as long as this is held.

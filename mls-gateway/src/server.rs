@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 use concordat_proto::{FILE_DESCRIPTOR_SET, gateway::v1::gateway_server::GatewayServer};
 use service_kit::{
     admin::{self, Readiness},
-    clock::{SharedClock, SystemClock, ticker},
+    clock::{SharedClock, SystemClock},
     metrics::{RecorderError, recorder},
     net::{Incoming, SharedNetwork},
     rng::Randomness,
@@ -20,19 +20,18 @@ use tower_http::cors::CorsLayer;
 use crate::{
     access::Access,
     api::Api,
-    cluster::{Cluster, modes::Mode},
+    cluster::{Cluster, Identity},
     demls::{
         Keeping, Paths, Registry, Relay, RelayApi, Store, StoreError, Times, listen_to_peers, serve_relay,
     },
     fanout::Fanout,
     grpc,
     identity::{Authenticator, TrustMetadata},
-    limits::{
-        CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, DIRECTORY_SHARD, MODE_TICK, SHUTDOWN_DEADLINE,
-    },
+    limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SHUTDOWN_DEADLINE},
     mesh::{DimlsApi, DimlsParts, Exchange, KeepError},
     metrics,
     quota::{Meter, Quotas},
+    readiness::{watch_cluster, watch_storage},
     validation::Validator,
     wakeups::{Waker, WakeupParts, Wakeups},
     web::{Pages, cors},
@@ -64,6 +63,8 @@ pub enum StartError {
 pub struct Parts {
     /// host:port of ordering nodes, at least one; those that they name as leaders are learnt.
     pub ordering: Vec<String>,
+    /// The cluster that it belongs to, if it is told. Data of another one are set aside.
+    pub cluster_id: Option<String>,
     /// The site that it stands at, as the nodes' memberships name theirs; empty if it does not say.
     pub site: String,
     /// Where clients connect.
@@ -129,6 +130,7 @@ impl Parts {
     pub fn new(ordering: Vec<String>, incoming: Incoming, network: SharedNetwork, rng: Randomness) -> Self {
         Self {
             ordering,
+            cluster_id: None,
             site: String::new(),
             incoming,
             admin: None,
@@ -167,15 +169,24 @@ impl Gateway {
         service_kit::tls::describe();
         let (drain, readiness) = (Drain::new(), Readiness::new());
         let store = match &parts.demls {
-            Some(demls) => Some(Arc::new(Store::open(&demls.data_dir, &parts.rng)?)),
+            Some(demls) => {
+                Some(Arc::new(Store::open_for(&demls.data_dir, parts.cluster_id.as_deref(), &parts.rng)?))
+            }
             None => None,
         };
-        let gateway_id = store.as_ref().map(|store| store.gateway_id());
+        let identity = Some(Identity {
+            gateway: store.as_ref().map(|store| store.gateway_id()),
+            cluster_id: parts.cluster_id.or_else(|| store.as_ref()?.cluster()),
+            started_ms: parts.clock.now_ms(),
+        });
         let network = Arc::clone(&parts.network);
         let (rng, site) = (&parts.rng, &parts.site);
-        let cluster = Arc::new(Cluster::connect(&parts.ordering, parts.network, rng, gateway_id, site));
+        let cluster = Arc::new(Cluster::connect(&parts.ordering, parts.network, rng, identity, site));
         let (fanout, sweeper) = Fanout::start(Arc::clone(&cluster));
-        let mut tasks = vec![sweeper];
+        let mut tasks = vec![sweeper, spawn(watch_cluster(&readiness, Arc::clone(&cluster), drain.clone()))];
+        if let Some(demls) = &parts.demls {
+            tasks.push(spawn(watch_storage(&readiness, demls.data_dir.clone(), store.clone())));
+        }
         let gateways =
             parts.demls.as_ref().and_then(|demls| demls.network.clone()).unwrap_or(network.clone());
         let streams = match parts.dimls {
@@ -219,7 +230,6 @@ impl Gateway {
         let (address, admin_address) =
             (parts.incoming.local_addr(), parts.admin.as_ref().map(Incoming::local_addr));
         tasks.push(serve(parts.incoming, api.clone(), dimls, cors(parts.pages), drain.clone())?);
-        tasks.push(spawn(watch_readiness(readiness.clone(), api.clone(), drain.clone())));
         if let Some(admin) = parts.admin {
             let (readiness, drain) = (readiness.clone(), drain.clone());
             tasks.push(spawn(async move {
@@ -337,7 +347,7 @@ fn start_demls(
     let (paths, looking) = Paths::start(Arc::clone(cluster), Arc::clone(&relay), parts.times.quorum_ttl);
     let registry = Registry::start(Arc::clone(&store), paths, parts.times, parts.keeping)?;
     tasks.push(looking);
-    tasks.push(spawn(bind(store, cluster.board.cluster_id(), bound, drain.clone())));
+    tasks.push(spawn(bind(store, cluster.binding.cluster_id(), bound, drain.clone())));
     let address = parts.relay.as_ref().map(|relay| relay.local_addr().to_string()).unwrap_or_default();
     let network = parts.network.as_ref().unwrap_or(network);
     let peers = listen_to_peers(&relay, &registry, &parts.peers, network, &address);
@@ -350,53 +360,21 @@ fn start_demls(
     Ok(registry)
 }
 
-/// Ties the storage to the cluster that the nodes belong to. With another one's data a gateway does not go on.
+/// Records in the storage which cluster the gateway belongs to, then tells the relay.
 async fn bind(
     store: Arc<Store>,
     mut cluster_id: watch::Receiver<Option<String>>,
     bound: watch::Sender<Option<String>>,
     drain: Drain,
 ) {
-    loop {
-        let Ok(Some(id)) = cluster_id.wait_for(Option::is_some).await.map(|id| id.clone()) else { return };
-        let (named, binding) = (id.clone(), Arc::clone(&store));
-        match tokio::task::spawn_blocking(move || binding.bind(&named)).await {
-            Ok(Ok(())) => _ = bound.send_replace(Some(id)),
-            Ok(Err(error)) => {
-                tracing::error!(%error, "this gateway can not go on");
-                return drain.begin();
-            }
-            Err(_) => return,
+    let Ok(Some(id)) = cluster_id.wait_for(Option::is_some).await.map(|id| id.clone()) else { return };
+    match tokio::task::spawn_blocking(move || store.bind(&id).map(|()| id)).await {
+        Ok(Ok(id)) => _ = bound.send_replace(Some(id)),
+        Ok(Err(error)) => {
+            tracing::error!(%error, "this gateway can not go on");
+            drain.begin();
         }
-        if cluster_id.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Two parts, because losing the quorum does not make a gateway useless: it still answers reads, serves DeMLS groups, and tells its clients
-/// what is going on. `cluster` is ready from the first quorum on; `leaders` as long as there is a way to the leader of every shard.
-async fn watch_readiness(readiness: Readiness, api: Api, drain: Drain) {
-    let (cluster, leaders) = (readiness.part("cluster"), readiness.part("leaders"));
-    cluster.set_not_ready("no ordering node has reported a quorum yet");
-    let modes = &api.cluster.modes;
-    let mut first = modes.watch(DIRECTORY_SHARD);
-    let watching = async {
-        // Fails only when nobody watches the modes any more.
-        let _ = first.wait_for(|mode| *mode == Mode::Ordered).await;
-        cluster.set_ready();
-        let mut ticks = ticker(MODE_TICK);
-        loop {
-            match &modes.unavailable()[..] {
-                [] => leaders.set_ready(),
-                shards => leaders.set_not_ready(format!("no way to the leaders of the shards {shards:?}")),
-            }
-            ticks.tick().await;
-        }
-    };
-    tokio::select! {
-        () = watching => {}
-        () = drain.begun() => cluster.set_not_ready("stopping"),
+        Err(_) => {}
     }
 }
 

@@ -31,6 +31,11 @@ service_kit::settings! {
         /// host:port of the ordering API of a node; several are better. Separate them by commas in the environment.
         #[arg(long, env = "CONCORDAT_ORDERING", value_delimiter = ',', num_args = 1.., value_name = "HOST:PORT")]
         pub ordering: Option<Vec<String>>,
+        /// The cluster that this gateway belongs to, as `ordering-service admin status` shows it; nodes of any other are ignored. Without it
+        /// the gateway stays with the first cluster that it served. Naming another one moves it there, as after a restore: it sets its DeMLS
+        /// data aside and takes a new id.
+        #[arg(long, env = "CONCORDAT_CLUSTER_ID", value_name = "ID")]
+        pub cluster_id: Option<String>,
         /// The site that the gateway stands at, as the nodes' memberships name theirs. Leaders move towards the sites that commits come
         /// from, and new groups go to shards that are led from here.
         #[arg(long, env = "CONCORDAT_SITE", value_name = "NAME")]
@@ -127,6 +132,8 @@ pub struct Config {
     pub admin_listen: String,
     /// host:port of ordering nodes, at least one.
     pub ordering: Vec<String>,
+    /// The cluster that the gateway belongs to, if it is told.
+    pub cluster_id: Option<String>,
     /// The site that the gateway stands at; empty if that is not set.
     pub site: String,
     /// Where the gateway keeps what it must not forget.
@@ -264,6 +271,12 @@ impl Settings {
         if ordering.is_empty() {
             return Err(SettingsError::value("ordering", "host:port of at least one node", "nothing"));
         }
+        let cluster_id = self.cluster_id.filter(|id| !id.is_empty()).map(|id| id.to_ascii_lowercase());
+        if let Some(id) =
+            cluster_id.as_ref().filter(|id| id.len() != 32 || !id.bytes().all(|b| b.is_ascii_hexdigit()))
+        {
+            return Err(SettingsError::value("cluster_id", "32 hexadecimal digits", format_args!("{id:?}")));
+        }
         let site = self.site.unwrap_or_default();
         if site.len() > NAME_BYTES {
             return Err(SettingsError::value("site", format!("at most {NAME_BYTES} bytes"), site.len()));
@@ -302,6 +315,7 @@ impl Settings {
         let profile =
             profile.map_err(|_| SettingsError::value("profile", "lan, region or wan", "another name"))?;
         Ok(Config {
+            cluster_id,
             relay_listen: self.relay_listen,
             relay,
             mesh_peers,

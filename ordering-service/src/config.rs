@@ -30,6 +30,8 @@ pub struct Config {
     pub join: Option<Join>,
     /// On Kubernetes, with `join`: the StatefulSet that says how many nodes there are to be.
     pub stateful_set: Option<String>,
+    /// How long a stop is put off at most while the quorum depends on this node.
+    pub stop_hold: Duration,
     /// How far apart the nodes are.
     pub timing: Profile,
     /// When logs are compacted.
@@ -74,6 +76,7 @@ impl Config {
             admin_listen: None,
             join: None,
             stateful_set: None,
+            stop_hold: Duration::ZERO,
             timing: Profile::Lan,
             compaction: Compaction::default(),
             block_cache_bytes: BLOCK_CACHE_BYTES,

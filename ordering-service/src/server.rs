@@ -23,10 +23,13 @@ use tonic_health::server::HealthReporter;
 use tower::util::MapRequestLayer;
 
 use crate::{
-    api::{admin::AdminApi, ordering::OrderingApi, peers::PeersApi, prefix::prefix_first, submit::Admission},
+    api::{
+        admin::AdminApi, callers::of_own_cluster, ordering::OrderingApi, peers::PeersApi,
+        prefix::prefix_first, submit::Admission,
+    },
     branches,
     cluster::{
-        admit,
+        admit, hold,
         leaders::{self, hand_over_all},
         scale,
     },
@@ -222,6 +225,7 @@ impl Running {
             .max_decoding_message_size(limits::API_REQUEST_BYTES)
             .max_encoding_message_size(limits::API_REQUEST_BYTES);
         let (gateways, operators) = (only(&node, &[RoleKind::Gateway]), only(&node, &[RoleKind::Operator]));
+        let gateways = of_own_cluster(node.identity.clone(), gateways);
         let admin =
             AdminServer::new(AdminApi::new(node)).max_decoding_message_size(limits::API_REQUEST_BYTES);
         let router = grpc(&listeners.api)
@@ -241,10 +245,11 @@ impl Running {
     }
 
     /// Stops in order: out of the cluster, if Kubernetes wants fewer nodes; not ready, leadership handed over, streams ended, storage flushed
-    /// and closed. Takes at most `limits::LEAVE_TIMEOUT` and `limits::SHUTDOWN_TIMEOUT` three times. When it returns the data directory can be opened again, unless somebody keeps a part
+    /// and closed. Takes at most `limits::LEAVE_TIMEOUT`, `Config::stop_hold`, and `limits::SHUTDOWN_TIMEOUT` three times. When it returns the data directory can be opened again, unless somebody keeps a part
     /// of the node.
     pub async fn stop(mut self) {
         scale::leave(&self.node).await;
+        hold::until_dispensable(&self.node).await;
         self.node.drain.cancel();
         self.readiness.part("raft").set_not_ready("stopping");
         if timeout(limits::SHUTDOWN_TIMEOUT, hand_over_all(&self.node)).await.is_err() {

@@ -52,6 +52,10 @@ service_kit::settings! {
         /// the cluster before they stop.
         #[arg(long, env = "CONCORDAT_STATEFUL_SET", value_name = "NAME")]
         pub stateful_set: Option<String>,
+        /// When told to stop while the quorum depends on this node, keep serving for up to so many seconds, until enough other nodes are
+        /// ready. With --stateful-set it does not wait when all nodes are being stopped [default: 0].
+        #[arg(long, env = "CONCORDAT_STOP_HOLD_SECONDS", value_name = "SECONDS")]
+        pub stop_hold_seconds: Option<u64>,
         /// How far apart the nodes are: lan (round trips of at most 2 ms), region (30 ms) or wan (200 ms). The same at every node
         /// [default: lan].
         #[arg(long, env = "CONCORDAT_TIMING")]
@@ -143,6 +147,7 @@ impl Settings {
             node_id: self.node_id.map(|id| positive("node_id", id)).transpose()?,
             join,
             stateful_set: self.stateful_set,
+            stop_hold: Duration::from_secs(self.stop_hold_seconds.unwrap_or(0)),
             data_dir: need("data_dir", "a directory", self.data_dir)?,
             listen: address("listen", self.listen)?,
             peer_listen: address("peer_listen", self.peer_listen)?,

@@ -8,6 +8,7 @@ use std::{
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tonic::metadata::AsciiMetadataValue;
 
 use crate::{error::ApiError, limits};
 
@@ -18,6 +19,8 @@ pub struct Watchers(Mutex<HashMap<GatewayId, Seen>>);
 struct Seen {
     streams: usize,
     last: Instant,
+    /// The process that used the id last.
+    process: Option<AsciiMetadataValue>,
 }
 
 /// A gateway watches for as long as this lives.
@@ -36,7 +39,7 @@ impl Watchers {
             let (what, limit) = ("gateways that watch this node", limits::GATEWAYS_PER_NODE);
             return Err(ApiError::Overloaded { what, limit });
         }
-        let seen = known.entry(id).or_insert_with(|| Seen { streams: 0, last: now });
+        let seen = known.entry(id).or_insert_with(|| Seen { streams: 0, last: now, process: None });
         seen.streams += 1;
         Ok(Watching { watchers: self.clone(), id })
     }
@@ -54,6 +57,15 @@ impl Watchers {
 impl Seen {
     fn is_here(&self, now: Instant) -> bool {
         self.streams > 0 || now.saturating_duration_since(self.last) < limits::GATEWAY_GRACE
+    }
+}
+
+impl Watching {
+    /// Notes which process uses the id, and returns the one that did before; itself if none did. Gateways find their clones by that.
+    pub(crate) fn swap_process(&self, process: &AsciiMetadataValue) -> AsciiMetadataValue {
+        let mut known = self.watchers.0.lock();
+        let before = known.get_mut(&self.id).and_then(|seen| seen.process.replace(process.clone()));
+        before.unwrap_or_else(|| process.clone())
     }
 }
 

@@ -190,7 +190,11 @@ async fn ask(
     match answer.status() {
         StatusCode::OK => {}
         StatusCode::NOT_FOUND => return Ok(None),
-        status => return Err(io::Error::other(format!("the Kubernetes API answers {status} to {url}"))),
+        status => {
+            let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+            let kind = if is_refused { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other };
+            return Err(io::Error::new(kind, format!("the Kubernetes API answers {status} to {url}")));
+        }
     }
     let body = to_bytes(Body::new(answer.into_body()), ANSWER_BYTES).await.map_err(io::Error::other)?;
     Ok(Some(serde_json::from_slice(&body)?))

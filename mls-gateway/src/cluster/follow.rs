@@ -79,7 +79,7 @@ enum Order {
 
 /// Starts and ends following. Clones share the stream.
 #[derive(Clone)]
-pub struct Follower {
+pub struct Upstream {
     orders: mpsc::UnboundedSender<Order>,
     next_id: Arc<AtomicU64>,
 }
@@ -103,7 +103,7 @@ impl Drop for FollowGuard {
     }
 }
 
-impl Follower {
+impl Upstream {
     /// Starts the task that owns the stream.
     pub(super) fn start(pool: Arc<Pool>) -> (Self, AbortOnDropHandle<()>) {
         // One order per follow and unfollow; both are bounded by whoever follows.
@@ -238,13 +238,15 @@ impl Task {
                     }
                 }
                 now = ticks.tick() => {
+                    let dropped = self.followed.iter().filter(|(_, f)| matches!(f, Followed::Group(g) if g.take_resend()));
+                    self.again.extend(dropped.map(|(id, _)| *id));
                     for id in std::mem::take(&mut self.again) {
                         self.ask(id);
                     }
                     if self.followed.is_empty() {
                         return Switch::Idle;
                     }
-                    if !self.pool.board().is_current(&node.address, now) {
+                    if !self.pool.is_usable(node) || !self.pool.board().is_current(&node.address, now) {
                         return Switch::Because("no_quorum");
                     }
                     if self.followed.values().any(|f| matches!(f, Followed::Group(g) if g.is_lagging(now))) {

@@ -48,6 +48,8 @@ struct Seen {
     mismatches: u32,
     /// What it delivered could not be used.
     distrusted: bool,
+    /// The sink has dropped what it delivered.
+    resend: bool,
 }
 
 impl FollowedGroup {
@@ -67,6 +69,16 @@ impl FollowedGroup {
     /// What was delivered can not be used: another node is to be followed.
     pub fn distrust(&self) {
         self.node.lock().distrusted = true;
+    }
+
+    /// What was delivered is lost through no fault of the node: it is asked for again, from the sink's cursor.
+    pub fn request_resend(&self) {
+        self.node.lock().resend = true;
+    }
+
+    /// Whether a resend was requested since the last call.
+    pub(super) fn take_resend(&self) -> bool {
+        std::mem::take(&mut self.node.lock().resend)
     }
 
     /// Another node is followed from now on.

@@ -9,15 +9,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::ordering::v1::{WatchQuorumRequest, ordering_client::OrderingClient};
+use concordat_proto::ordering::v1::{QuorumState, WatchQuorumRequest, ordering_client::OrderingClient};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
 use service_kit::{channel::Channel, net::SharedNetwork};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::transport::Endpoint;
+use tonic::{Request, Response, Streaming, service::interceptor::InterceptedService, transport::Endpoint};
 
 use super::{
+    binding::{Binding, NameCluster},
+    clones::{CHECK_IN_INTERVAL, Clones},
     distance::{self, Distance},
     quorum::QuorumBoard,
     submit_stream::{Leads, SubmitQueue},
@@ -27,8 +29,11 @@ use crate::limits::{
     KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL, RECONNECT_PAUSE,
 };
 
-/// A client of one node's ordering API.
-pub(crate) type NodeClient = OrderingClient<Channel>;
+/// A client of one node's ordering API, whose calls name this gateway's cluster.
+pub(crate) type NodeClient = OrderingClient<InterceptedService<Channel, NameCluster>>;
+
+/// A gateway that may hold branches: its id, and who else uses that.
+pub(super) type Watcher = (GatewayId, Arc<Clones>);
 
 pub struct OrderingNode {
     /// host:port of its ordering API.
@@ -46,8 +51,8 @@ pub struct OrderingNode {
 pub struct Pool {
     network: SharedNetwork,
     board: Arc<QuorumBoard>,
-    /// Who listens to the nodes, if it is a gateway that may hold branches.
-    gateway: Option<GatewayId>,
+    binding: Arc<Binding>,
+    watcher: Option<Watcher>,
     /// Where the gateway stands; empty if it does not say.
     site: Arc<str>,
     /// The nodes that it was given to begin with.
@@ -59,19 +64,30 @@ pub struct Pool {
 
 impl Pool {
     /// A pool that begins with the nodes at these addresses, connects through `network` and reports to `board`, of a gateway at `site`.
-    pub fn new(
+    pub(super) fn new(
         configured: &[String],
         network: SharedNetwork,
         board: Arc<QuorumBoard>,
-        gateway: Option<GatewayId>,
+        binding: Arc<Binding>,
+        watcher: Option<Watcher>,
         site: &str,
     ) -> Arc<Self> {
         let (nodes, preferred) = (Mutex::default(), AtomicUsize::new(0));
         let configured = configured.to_vec();
-        let pool =
-            Arc::new(Self { network, board, gateway, site: site.into(), configured, nodes, preferred });
+        let pool = Arc::new(Self {
+            network,
+            board,
+            binding,
+            watcher,
+            site: site.into(),
+            configured,
+            nodes,
+            preferred,
+        });
         for address in &pool.configured {
-            pool.node(address);
+            if pool.node(address).is_none() {
+                pool.binding.unreachable(address);
+            }
         }
         pool
     }
@@ -91,25 +107,29 @@ impl Pool {
             tracing::warn!(address, limit = NODES_MAX, "a node is ignored: too many are known");
             return None;
         }
-        let client = match self.open(address) {
-            Ok(client) => client,
+        let channel = match self.open(address) {
+            Ok(channel) => channel,
             Err(error) => {
                 tracing::warn!(address, %error, "a node is ignored: its address is not usable; expected host:port");
                 return None;
             }
         };
+        let client =
+            OrderingClient::with_interceptor(channel.clone(), NameCluster(Arc::clone(&self.binding)))
+                .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
         let queue = |to| SubmitQueue::start(to, address.to_owned(), client.clone(), Arc::clone(&self.site));
         let (submissions, submit_task) = queue(Leads::ThisNode);
         let (passed_on, pass_on_task) = queue(Leads::Another);
         let distance = Arc::default();
-        let watching = watch_quorum(
-            Arc::downgrade(self),
-            address.to_owned(),
-            client.clone(),
-            Arc::clone(&distance),
-            self.gateway,
-        );
-        let watch_task = tokio::spawn(watching);
+        let watch = QuorumWatch {
+            pool: Arc::downgrade(self),
+            address: address.to_owned(),
+            client: OrderingClient::new(channel),
+            distance: Arc::clone(&distance),
+            watcher: self.watcher.clone(),
+        };
+        let watch_task = tokio::spawn(watch.run());
         let measure_task = tokio::spawn(distance::measure(Arc::clone(&distance), client.clone()));
         let node = Arc::new(OrderingNode {
             address: address.to_owned(),
@@ -140,7 +160,12 @@ impl Pool {
         }
     }
 
-    /// Every node, those in touch with a quorum first, among them the nearest, and of those that are equally near the one that answered
+    /// Whether calls may go to the node: it is not known to belong to another cluster.
+    pub(super) fn is_usable(&self, node: &OrderingNode) -> bool {
+        self.binding.is_usable(&node.address)
+    }
+
+    /// Every usable node, those in touch with a quorum first, among them the nearest, and of those that are equally near the one that answered
     /// last.
     pub(crate) fn by_preference(&self) -> Vec<Arc<OrderingNode>> {
         let mut nodes: Vec<Arc<OrderingNode>> = self.nodes.lock().values().cloned().collect();
@@ -149,6 +174,7 @@ impl Pool {
         }
         let first = self.preferred.load(Ordering::Relaxed) % nodes.len();
         nodes.rotate_left(first);
+        nodes.retain(|node| self.is_usable(node));
         let now = Instant::now();
         nodes.sort_by_key(|node| (!self.board.is_current(&node.address, now), node.distance.rank()));
         nodes
@@ -177,7 +203,7 @@ impl Pool {
         }
     }
 
-    fn open(&self, address: &str) -> Result<NodeClient, tonic::transport::Error> {
+    fn open(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -185,43 +211,75 @@ impl Pool {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(CLUSTER_STREAM_WINDOW)
             .initial_connection_window_size(CLUSTER_CONNECTION_WINDOW);
-        Ok(OrderingClient::new(Channel::lazy(&endpoint, Arc::clone(&self.network)))
-            .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX))
+        Ok(Channel::lazy(&endpoint, Arc::clone(&self.network)))
     }
 }
 
 /// Listens to what one node says about its quorum, for as long as the pool lives.
-async fn watch_quorum(
+struct QuorumWatch {
     pool: std::sync::Weak<Pool>,
     address: String,
-    mut client: NodeClient,
+    /// Names no cluster: nodes of any cluster answer, and say which is theirs.
+    client: OrderingClient<Channel>,
     distance: Arc<Distance>,
-    gateway: Option<GatewayId>,
-) {
-    let gateway_id = gateway.map(|id| Bytes::copy_from_slice(&id.0)).unwrap_or_default();
-    loop {
-        let request = WatchQuorumRequest { gateway_id: gateway_id.clone() };
-        if let Ok(Ok(response)) = timeout(CONNECT_TIMEOUT, client.watch_quorum(request)).await {
-            distance.asked(true);
-            let mut states = response.into_inner();
-            // A node sends one every 100 ms: silence means that it hangs or that the link is cut.
-            while let Ok(Ok(Some(mut state))) = timeout(QUORUM_REPORT_TTL, states.message()).await {
-                let Some(pool) = pool.upgrade() else { return };
-                if distance.is_unanswered() {
-                    // Its quorum is of no use here.
-                    pool.board.out_of_reach(&address);
-                    break;
+    watcher: Option<Watcher>,
+}
+
+impl QuorumWatch {
+    async fn run(self) {
+        loop {
+            if let Some(response) = self.open().await {
+                self.distance.asked(true);
+                let is_tracked = Clones::is_tracked(response.metadata());
+                tokio::select! {
+                    () = self.listen(response.into_inner()) => {}
+                    () = self.check_in(), if is_tracked => {}
                 }
+            }
+            let Some(pool) = self.pool.upgrade() else { return };
+            pool.board.forget(&self.address);
+            pool.binding.unreachable(&self.address);
+            drop(pool);
+            sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    async fn open(&self) -> Option<Response<Streaming<QuorumState>>> {
+        let mut request = Request::new(WatchQuorumRequest::default());
+        if let Some((id, clones)) = &self.watcher {
+            request.get_mut().gateway_id = Bytes::copy_from_slice(&id.0);
+            clones.introduce(request.metadata_mut());
+        }
+        timeout(CONNECT_TIMEOUT, self.client.clone().watch_quorum(request)).await.ok()?.ok()
+    }
+
+    async fn listen(&self, mut states: Streaming<QuorumState>) {
+        // A node sends one every 100 ms: silence means that it hangs or that the link is cut.
+        while let Ok(Ok(Some(mut state))) = timeout(QUORUM_REPORT_TTL, states.message()).await {
+            let Some(pool) = self.pool.upgrade() else { return };
+            if self.distance.is_unanswered() {
+                // Its quorum is of no use here.
+                return pool.board.out_of_reach(&self.address);
+            }
+            let is_usable = pool.binding.report(&self.address, &state, Instant::now());
+            if !pool.binding.is_foreign(&self.address) {
                 pool.learn(std::mem::take(&mut state.members));
-                for leader in pool.board.report(&address, state, Instant::now()) {
+            }
+            if is_usable {
+                for leader in pool.board.report(&self.address, state, Instant::now()) {
                     pool.node(&leader);
                 }
             }
         }
-        let Some(pool) = pool.upgrade() else { return };
-        pool.board.forget(&address);
-        drop(pool);
-        sleep(RECONNECT_PAUSE).await;
+    }
+
+    /// Looks for clones, and never returns.
+    async fn check_in(&self) {
+        loop {
+            sleep(CHECK_IN_INTERVAL).await;
+            if let (Some(response), Some((_, clones))) = (self.open().await, &self.watcher) {
+                clones.checked_in(response.metadata(), Instant::now());
+            }
+        }
     }
 }

@@ -19,7 +19,6 @@ use crate::{
 pub struct QuorumBoard {
     state: Mutex<State>,
     changed: watch::Sender<()>,
-    cluster_id: watch::Sender<Option<String>>,
 }
 
 #[derive(Default)]
@@ -60,24 +59,11 @@ struct Leader {
 
 impl QuorumBoard {
     pub fn new() -> Arc<Self> {
-        Arc::new(Self {
-            state: Mutex::default(),
-            changed: watch::Sender::new(()),
-            cluster_id: watch::Sender::new(None),
-        })
+        Arc::new(Self { state: Mutex::default(), changed: watch::Sender::new(()) })
     }
 
     /// Takes in a node's report. Returns the addresses of the leaders it names.
     pub fn report(&self, from: &str, state: QuorumState, now: Instant) -> Vec<String> {
-        if !state.cluster_id.is_empty() {
-            self.cluster_id.send_if_modified(|known| {
-                let is_new = known.as_ref() != Some(&state.cluster_id);
-                if is_new {
-                    *known = Some(state.cluster_id.clone());
-                }
-                is_new
-            });
-        }
         let shards: BTreeMap<u32, ShardQuorum> =
             state.shards.into_iter().filter(|s| s.shard < SHARDS_MAX).map(|s| (s.shard, s)).collect();
         let mut board = self.state.lock();
@@ -214,11 +200,6 @@ impl QuorumBoard {
         for proof in self.state.lock().proofs.values_mut() {
             proof.excused = (proof.excused + deaf).min(DEAFNESS_EXCUSED_MAX);
         }
-    }
-
-    /// The cluster that the nodes belong to, once one has said so.
-    pub fn cluster_id(&self) -> watch::Receiver<Option<String>> {
-        self.cluster_id.subscribe()
     }
 
     /// The node at `address` is in touch with a quorum of every shard that anybody is in touch with.

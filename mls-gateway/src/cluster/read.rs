@@ -185,7 +185,7 @@ impl Reader {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let deadline = Instant::now() + READ_DEADLINE;
-        let mut last = "none is known".to_owned();
+        let mut last = "none of this gateway's cluster is known".to_owned();
         // Round after round: an election may be going on, or a connection being made again.
         while Instant::now() < deadline {
             for node in self.pool.by_preference() {

@@ -187,7 +187,8 @@ impl Router {
     /// name one or refuse without harm.
     fn way(&self, shard: u32) -> Option<Way> {
         let board = self.pool.board();
-        if let Some(leader) = board.leader(shard).and_then(|address| self.pool.node(&address)) {
+        let leader = board.leader(shard).and_then(|address| self.pool.node(&address));
+        if let Some(leader) = leader.filter(|leader| self.pool.is_usable(leader)) {
             let around = board.is_silent(&leader.address).then(|| self.pool.in_touch(shard, &leader.address));
             return Some(match around.flatten() {
                 Some(other) => Way::Through(other, leader.address.clone()),

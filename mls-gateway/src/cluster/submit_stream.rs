@@ -18,7 +18,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Request, Status, Streaming, metadata::MetadataValue};
+use tonic::{Code, Request, Status, Streaming, metadata::MetadataValue};
 
 use super::{fair_queue::FairQueue, pool::NodeClient};
 use crate::{
@@ -225,13 +225,14 @@ impl Pipeline {
 /// The side of a stream that takes the answers. When it is dropped the stream ends, and everybody who waits is told.
 struct Open {
     pipeline: Arc<Pipeline>,
-    never_connected: bool,
+    /// The node is known not to have read anything of it.
+    is_unread: bool,
 }
 
 impl Open {
     fn new(waiting: Arc<Waiting>) -> Self {
         let (sent, batch_entries) = (Mutex::new(Some(Sent::default())), metrics::batch_entries());
-        Self { pipeline: Arc::new(Pipeline { waiting, sent, batch_entries }), never_connected: false }
+        Self { pipeline: Arc::new(Pipeline { waiting, sent, batch_entries }), is_unread: false }
     }
 
     /// Returns why the stream has ended.
@@ -244,7 +245,8 @@ impl Open {
         match timeout(ATTEMPT_TIMEOUT, client.submit(request)).await {
             Ok(Ok(response)) => self.take_answers(response.into_inner()).await,
             Ok(Err(status)) => {
-                self.never_connected = never_connected(&status);
+                // A node of another cluster refuses the call before it reads any of it.
+                self.is_unread = never_connected(&status) || status.code() == Code::FailedPrecondition;
                 status
             }
             Err(_) => Status::deadline_exceeded("the node did not open the stream"),
@@ -274,7 +276,7 @@ impl Drop for Open {
         let Pipeline { waiting, sent, .. } = &*self.pipeline;
         let sent = sent.lock().take().unwrap_or_default();
         for pending in sent.in_flight.into_values() {
-            let _ = pending.answer.send(if self.never_connected { Attempt::NotSent } else { Attempt::Lost });
+            let _ = pending.answer.send(if self.is_unread { Attempt::NotSent } else { Attempt::Lost });
         }
         let mut unsent = mem::take(&mut *waiting.lanes.lock());
         while let Some(pending) = unsent.pop_if(|_| true) {

@@ -166,12 +166,33 @@ pub(super) async fn follow(
         }
         if let Err(error) = write(&group, &paths, entries).await {
             tracing::warn!(%error, "entries of a log are not taken in");
-            metrics::log_mismatch();
-            followed.distrust();
-            begin_again(&group, &sink);
+            if matches!(error, GatewayError::Storage(_)) {
+                suspend_until_writable(&group).await;
+                begin_again(&group, &sink);
+                followed.request_resend();
+            } else {
+                if !matches!(error, GatewayError::Unreachable(_)) {
+                    metrics::log_mismatch();
+                }
+                followed.distrust();
+                begin_again(&group, &sink);
+            }
             sleep(DUTY_PAUSE).await;
         }
     }
+}
+
+/// Sends the group's clients to other gateways for as long as nothing can be stored, and so nothing delivered.
+async fn suspend_until_writable(group: &Group) {
+    if group.rows.store().write_failure().is_none() {
+        return;
+    }
+    let message = "this gateway cannot write to its disk; use another gateway, or try again";
+    let refused = concordat_proto::convert::refused(pb::Reason::NoQuorum, message, []);
+    *group.failed.lock() = Some(GatewayError::Refused(refused));
+    group.changed.send_replace(());
+    group.rows.store().writable().await;
+    *group.failed.lock() = None;
 }
 
 /// Without a node that is in touch with a quorum the log is asked of a gateway that knows one.

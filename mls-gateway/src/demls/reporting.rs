@@ -276,6 +276,7 @@ impl From<StoreError> for GatewayError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Follow(error) => GatewayError::LogMismatch(error.to_string()),
+            error @ StoreError::Malformed(_) => GatewayError::LogMismatch(error.to_string()),
             error => GatewayError::Storage(error.to_string()),
         }
     }

@@ -9,6 +9,7 @@ mod decoders;
 mod dimls;
 mod faults;
 mod groups;
+mod identity;
 mod key_packages;
 mod listen;
 mod members;

@@ -1,6 +1,7 @@
 //! What a node serves: gateways, operators, and its peers.
 
 pub(crate) mod admin;
+pub(crate) mod callers;
 pub(crate) mod find;
 pub(crate) mod ordering;
 pub(crate) mod peers;

@@ -27,6 +27,9 @@ use super::{
 };
 use crate::{error::ApiError, limits, node::Node, vouch::Vouched, watchers::Watching};
 
+/// The metadata key of `WatchQuorum` that names a gateway's process: the caller in a request, the previous caller in a response.
+const PROCESS_KEY: &str = "concordat-gateway-process";
+
 /// `concordat.ordering.v1.Ordering`.
 pub(crate) struct OrderingApi {
     node: Arc<Node>,
@@ -133,7 +136,13 @@ impl Ordering for OrderingApi {
         request: Request<WatchQuorumRequest>,
     ) -> Result<Response<Self::WatchQuorumStream>, Status> {
         let watching = gateway(&self.node, &request.get_ref().gateway_id)?;
-        Ok(Response::new(serve(self.node.clone(), watching).boxed()))
+        let process = request.metadata().get(PROCESS_KEY).filter(|name| name.len() <= limits::NAME_BYTES);
+        let before = watching.as_ref().zip(process).map(|(watching, process)| watching.swap_process(process));
+        let mut response = Response::new(serve(self.node.clone(), watching).boxed());
+        if let Some(before) = before {
+            response.metadata_mut().insert(PROCESS_KEY, before);
+        }
+        Ok(response)
     }
 }
 

@@ -252,7 +252,7 @@ impl Peers for PeersApi {
             led: led.collect(),
             gateways,
             round_trips: self.node.reach.own_round_trips(self.node.timing.alive_within()),
-            should_not_lead: self.node.should_not_lead(),
+            should_not_lead: self.node.should_not_lead() || crate::cluster::hold::is_catching_up(&self.node),
             now_ms: self.node.clock.own_ms(),
             rules: self.node.rules,
         }))

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::admin::{connect, told};
 
 /// How long one member may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What each member answered, or why it did not.
 pub(super) type Answers<T> = BTreeMap<u64, (NodeAddress, Result<T, String>)>;
@@ -39,9 +39,9 @@ pub(super) async fn ask<T: Send + 'static>(
         let (network, question) = (network.clone(), question.clone());
         asked.spawn(async move {
             let answer = async { question(connect(&network, &member.address).await?).await.map_err(told) };
-            let answer = match timeout(PATIENCE, answer).await {
+            let answer = match timeout(ANSWER_TIMEOUT, answer).await {
                 Ok(answer) => answer.map_err(|error| format!("{error:#}")),
-                Err(_) => Err(format!("no answer within {PATIENCE:?}")),
+                Err(_) => Err(format!("no answer within {ANSWER_TIMEOUT:?}")),
             };
             (node_id, (member, answer))
         });

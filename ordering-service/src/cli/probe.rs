@@ -11,7 +11,7 @@ use tokio::{
 };
 
 /// How long one answer may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of an answer that are read.
 const ANSWER_BYTES: u64 = 64 * 1024;
 
@@ -30,7 +30,7 @@ pub(super) async fn run(probe: Probe) -> anyhow::Result<()> {
     let path = if probe.ready { "/readyz" } else { "/livez" };
     let mut failures = Vec::new();
     for address in &probe.at {
-        let asked = timeout(PATIENCE, ask(address, path)).await;
+        let asked = timeout(ANSWER_TIMEOUT, ask(address, path)).await;
         match asked.context("no answer in time").and_then(|answer| answer) {
             Ok(()) => return Ok(()),
             Err(error) => failures.push(format!("{address}: {error:#}")),

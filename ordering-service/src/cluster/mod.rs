@@ -3,6 +3,7 @@
 pub(crate) mod admit;
 pub(crate) mod bootstrap;
 pub(crate) mod change;
+pub(crate) mod hold;
 pub(crate) mod leaders;
 pub(crate) mod scale;
 

@@ -120,7 +120,6 @@ impl Reach {
         let sent = Instant::now();
         let mut client = peer.fast();
         let answer = peer.ask(limit, client.ping(PingRequest { hello: peer.hello() })).await?;
-        self.answered.lock().insert(peer.node_id(), sent);
         // Nodes of before tell no time. An answer is late if this machine was paused: nobody knows when it was given.
         if answer.now_ms > 0 && sent.elapsed() <= limit {
             clocks.told(peer.node_id(), answer.now_ms, sent.elapsed());
@@ -129,6 +128,8 @@ impl Reach {
         let gateways = answer.gateways.iter().filter_map(|id| id.as_ref().try_into().ok().map(GatewayId));
         self.gateways.lock().insert(peer.node_id(), gateways.take(GATEWAYS_PER_NODE).collect());
         self.stands(peer.node_id(), sent.elapsed(), &answer);
+        // Last: whoever sees that the peer has answered also sees what it said.
+        self.answered.lock().insert(peer.node_id(), sent);
         Ok(())
     }
 

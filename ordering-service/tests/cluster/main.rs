@@ -11,6 +11,7 @@ mod operating;
 mod reads;
 mod retention;
 mod services;
+mod stopping;
 mod submit;
 mod subscribe;
 mod support;

@@ -6,15 +6,16 @@
 mod synced;
 mod view;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use group_log::{
     DecodeError, GroupId, ReadError,
     fork::{FollowError, GatewayId},
 };
 use parking_lot::Mutex;
-use rocksdb::{DB, DBRecoveryMode, Direction, IteratorMode, Options, WriteBatch};
+use rocksdb::{DB, DBRecoveryMode, Direction, IteratorMode, Options, WriteBatch, checkpoint::Checkpoint};
 use service_kit::rng::Randomness;
+use tokio::sync::watch;
 
 use synced::SyncedMark;
 pub use view::GroupRows;
@@ -35,6 +36,8 @@ pub struct Store {
     id: GatewayId,
     cluster: Mutex<Option<String>>,
     synced: SyncedMark,
+    /// Why the last write failed, until a probe succeeds.
+    write_failure: watch::Sender<Option<String>>,
 }
 
 impl Store {
@@ -71,7 +74,59 @@ impl Store {
                 (id, None)
             }
         };
-        Ok(Self { db, id, cluster: Mutex::new(cluster), synced })
+        Ok(Self { db, id, cluster: Mutex::new(cluster), synced, write_failure: watch::Sender::new(None) })
+    }
+
+    /// Opens the storage for a gateway that is told its cluster. Data of another cluster are moved to the folder `former-GATEWAY_ID` in
+    /// `directory`, and the gateway starts empty under a new id: its copies may be ahead of a restored log, and its promises were made to
+    /// the other cluster. Blocks.
+    pub fn open_for(
+        directory: &Path,
+        cluster_id: Option<&str>,
+        rng: &Randomness,
+    ) -> Result<Self, StoreError> {
+        let mut store = Self::open(directory, rng)?;
+        match (store.cluster(), cluster_id) {
+            (Some(former), Some(cluster_id)) if former != cluster_id => {
+                let kept = store.set_aside(directory)?;
+                store.start_over(GatewayId(rng.bytes()), cluster_id)?;
+                tracing::warn!(
+                    from = former,
+                    to = cluster_id,
+                    former_data = %kept.display(),
+                    "this gateway has moved to another cluster under a new id; evict its former id there"
+                );
+            }
+            _ => {}
+        }
+        Ok(store)
+    }
+
+    /// Makes a durable copy of the database, out of hard links, that is a data directory of its own.
+    fn set_aside(&self, directory: &Path) -> Result<PathBuf, StoreError> {
+        let id = u128::from_be_bytes(self.id.0);
+        let kept = directory.join(format!("former-{id:032x}"));
+        let io = |error: std::io::Error| StoreError::Database(format!("{}: {error}", kept.display()));
+        // Left by a move that was interrupted before it deleted anything.
+        if kept.exists() {
+            std::fs::remove_dir_all(&kept).map_err(io)?;
+        }
+        Checkpoint::new(&self.db)?.create_checkpoint(&kept)?;
+        std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(io)?;
+        Ok(kept)
+    }
+
+    /// Deletes every group and takes another identity, atomically.
+    fn start_over(&mut self, id: GatewayId, cluster_id: &str) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::default();
+        for kind in OF_A_GROUP {
+            batch.delete_range([kind], [kind + 1]);
+        }
+        batch.put(MARKER, encode_marker(id, Some(cluster_id)));
+        self.write(batch)?;
+        self.sync()?;
+        (self.id, *self.cluster.get_mut()) = (id, Some(cluster_id.to_owned()));
+        Ok(())
     }
 
     /// Who this gateway is. A wiped disk is another gateway.
@@ -97,7 +152,7 @@ impl Store {
             }
             None => {}
         }
-        self.db.put(MARKER, encode_marker(self.id, Some(cluster_id)))?;
+        self.put(MARKER, &encode_marker(self.id, Some(cluster_id)))?;
         self.sync()?;
         *cluster = Some(cluster_id.to_owned());
         Ok(())
@@ -106,8 +161,39 @@ impl Store {
     /// Makes every write so far durable. Blocks for as long as the disk takes.
     pub fn sync(&self) -> Result<(), StoreError> {
         let newest = self.db.latest_sequence_number();
-        self.db.flush_wal(true)?;
-        self.synced.record(newest).map_err(|error| StoreError::Database(error.to_string()))
+        self.written(self.db.flush_wal(true))?;
+        self.written(self.synced.record(newest))
+    }
+
+    /// Why writes fail, if they do.
+    pub(crate) fn write_failure(&self) -> Option<String> {
+        self.write_failure.borrow().clone()
+    }
+
+    /// Returns once writes no longer fail.
+    pub(crate) async fn writable(&self) {
+        // Fails only when the sender is gone, and `self` holds it.
+        let _ = self.write_failure.subscribe().wait_for(Option::is_none).await;
+    }
+
+    /// Finds out whether writes succeed again: RocksDB resumes by itself once a full disk has room. Blocks.
+    pub(crate) fn probe(&self) {
+        let cluster = self.cluster.lock();
+        if self.put(MARKER, &encode_marker(self.id, cluster.as_deref())).and_then(|()| self.sync()).is_ok() {
+            self.write_failure.send_replace(None);
+        }
+    }
+
+    /// Remembers a failed write.
+    fn written(&self, result: Result<(), impl ToString>) -> Result<(), StoreError> {
+        result.map_err(|error| {
+            self.write_failure.send_replace(Some(error.to_string()));
+            StoreError::Database(error.to_string())
+        })
+    }
+
+    fn put(&self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        self.written(self.db.put(key, value))
     }
 
     /// Every group that something is stored of.
@@ -129,7 +215,7 @@ impl Store {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
-        Ok(self.db.write(batch)?)
+        self.written(self.db.write(batch))
     }
 
     /// Rows whose key begins with `prefix`, from `from` on.
@@ -157,7 +243,7 @@ pub enum StoreError {
     #[error("the data has format {got}, this gateway reads {expected}; use the version that wrote it")]
     Format { expected: u32, got: u32 },
     #[error(
-        "the data belongs to cluster {expected}, but the nodes belong to {got}; choose another --data-dir"
+        "the data belongs to cluster {expected}, but the nodes belong to {got}; move the gateway with --cluster-id"
     )]
     ForeignCluster { expected: String, got: String },
     #[error(
@@ -166,6 +252,9 @@ pub enum StoreError {
     Damaged { what: &'static str, detail: String },
     #[error("the copy of the log here begins with entry {oldest}; read what comes before from a node")]
     NotKept { oldest: u64 },
+    /// An entry that a node or another gateway showed cannot be decoded.
+    #[error("an entry of the log that was shown is malformed ({0})")]
+    Malformed(String),
     /// The log that was shown does not follow from the one that is stored.
     #[error(transparent)]
     Follow(#[from] FollowError),

@@ -35,6 +35,39 @@ fn data_of_another_cluster_is_refused() {
 }
 
 #[test]
+fn a_gateway_that_is_moved_to_another_cluster_starts_empty_and_keeps_its_former_data() {
+    let dir = TempDir::new().unwrap();
+    let open_for = |cluster| Store::open_for(dir.path(), cluster, &Randomness::from_os()).unwrap();
+    let store = Arc::new(open_for(None));
+    store.bind("old").unwrap();
+    GroupRows::new(Arc::clone(&store), group(1)).set_promise(&Promise::default()).unwrap();
+    let former_id = store.gateway_id();
+    drop(store);
+    assert_eq!(open_for(Some("old")).groups().unwrap(), [group(1)]);
+
+    let new_id = open_for(Some("new")).gateway_id();
+    assert_ne!(new_id, former_id);
+    for cluster in [Some("new"), None] {
+        let store = open_for(cluster);
+        assert_eq!((store.gateway_id(), store.cluster().as_deref()), (new_id, Some("new")));
+        assert_eq!(store.groups().unwrap(), []);
+    }
+    let kept = dir.path().join(format!("former-{:032x}", u128::from_be_bytes(former_id.0)));
+    let former = Store::open(&kept, &Randomness::from_os()).unwrap();
+    assert_eq!((former.gateway_id(), former.groups().unwrap()), (former_id, vec![group(1)]));
+}
+
+#[test]
+fn a_failed_write_is_remembered_until_a_probe_succeeds() {
+    let dir = TempDir::new().unwrap();
+    let store = open(&dir).unwrap();
+    assert!(store.written(Err("No space left on device")).is_err());
+    assert!(store.write_failure().unwrap().contains("No space"));
+    store.probe();
+    assert_eq!(store.write_failure(), None);
+}
+
+#[test]
 fn a_database_of_something_else_is_refused() {
     let dir = TempDir::new().unwrap();
     let mut options = Options::default();

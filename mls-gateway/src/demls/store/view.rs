@@ -50,7 +50,7 @@ impl GroupRows {
 
     /// Notes a promise. It binds once it is synced.
     pub fn set_promise(&self, promise: &Promise) -> Result<(), StoreError> {
-        Ok(self.store.db.put(prefix(GROUP, &self.group), promise.encode())?)
+        self.store.put(&prefix(GROUP, &self.group), &promise.encode())
     }
 
     /// Forgets the group, at once and with everything. Where the disk fails before the next sync, it may be there again.
@@ -67,8 +67,8 @@ impl GroupRows {
 
     /// Takes in the next entry of the log, if the rules say that it follows. Returns its leaves, if they are known.
     pub fn append(&self, stored: &StoredEntry) -> Result<LogEntry, StoreError> {
-        let damaged = |error: convert::WireError| StoreError::damaged("the log shown", error);
-        let entry = convert::log_entry(stored.entry.clone(), stored.bodies.clone()).map_err(damaged)?;
+        let malformed = |error: convert::WireError| StoreError::Malformed(error.to_string());
+        let entry = convert::log_entry(stored.entry.clone(), stored.bodies.clone()).map_err(malformed)?;
         let change = follow(self, &self.group, &entry)??;
         let mut batch = WriteBatch::default();
         self.put_change(&mut batch, &change);
