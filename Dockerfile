@@ -38,9 +38,10 @@ LABEL org.opencontainers.image.title="Concordat" \
       org.opencontainers.image.licenses="Apache-2.0 OR MIT" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
-# The system's CAs are for clients that check a gateway's public certificate.
+# The system's CAs check push services, identity providers and gateways' public certificates. Not pinned: a new version withdraws roots.
+# hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates=20230311* libstdc++6=12.2.0-* \
+    && apt-get install -y --no-install-recommends ca-certificates libstdc++6=12.2.0-* \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin concordat \
     && install -d -o 10001 -g 10001 /data

@@ -21,7 +21,7 @@ fail() {
 has() {
   command -v "$1" >/dev/null 2>&1 && return 0
   [[ $all == no ]] || fail "$1 is missing; run scripts/chart-tools.sh"
-  echo "chart: skipped, because $1 is missing: $2 (scripts/chart-tools.sh installs it)"
+  echo "chart: SKIPPED, because $1 is missing: $2 (scripts/chart-tools.sh installs it)"
   skipped=$((skipped + 1))
   return 1
 }
@@ -75,7 +75,7 @@ if has helm "lint, templates, refusals"; then
     elif [[ $all == yes ]]; then
       fail "the programs are not built, so their settings cannot be checked; run make chart"
     else
-      echo "chart: skipped, because the programs are not built: whether they take the chart's settings (make chart builds them)"
+      echo "chart: SKIPPED, because the programs are not built: whether they take the chart's settings (make chart builds them)"
       skipped=$((skipped + 1))
     fi
   fi

@@ -49,9 +49,10 @@ if [[ ! -x $bin/promtool ]]; then
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
   chmod 755 "$work"
-  # Only the program: the package's service is not wanted.
-  (cd "$work" && { apt-get download -q prometheus || { apt-get update -q && apt-get download -q prometheus; }; }) >&2
-  dpkg-deb -x "$work"/prometheus_*.deb "$work/files"
+  # Only the program: the package's service is not wanted. From Debian 13 on promtool is a package of its own.
+  download() { apt-get download -q promtool 2>/dev/null || apt-get download -q prometheus; }
+  (cd "$work" && { download || { apt-get update -q && download; }; }) >&2
+  dpkg-deb -x "$work"/*.deb "$work/files"
   mv "$work/files/usr/bin/promtool" "$bin/promtool"
 fi
 

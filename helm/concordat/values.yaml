@@ -50,9 +50,15 @@ nodes:
   restore:
     claim: ""
     folder: ""
+  # Makes a new cluster out of the volume claim of one stopped node, when a majority is gone for good. Set replicas to 1 meanwhile.
+  recover:
+    claim: ""
   # Nodes ask the Kubernetes API how many of them there are to be, and leave the cluster before they go for good.
   shrink:
     enabled: true
+  # A node whose pod is deleted while the quorum depends on it, as by an upgrade while another node is down, keeps serving for up to so
+  # many seconds; 0 never waits. Needs shrink.enabled, by which nodes tell an upgrade from an uninstallation.
+  stopHoldSeconds: 86400
   # Where other sites reach the nodes: pod NAME is NAME.domain. Empty if nobody outside this Kubernetes cluster has to.
   advertiseDomain: ""
   # One service of this kind for each pod, for nodes that other sites reach.
@@ -123,6 +129,30 @@ gateways:
     # Local shows gateways who connects, Cluster hides it. Local if empty and networkPolicy.clients is set.
     externalTrafficPolicy: ""
     annotations: {}
+  # An Ingress ends TLS, so clients behind it need tokens. It has to speak gRPC over TLS to the gateways: the chart sets the annotations
+  # of ingress-nginx for that; add those of any other controller.
+  ingress:
+    enabled: false
+    className: ""
+    host: ""
+    # The secret with the certificate for host; the controller's default if empty.
+    tlsSecret: ""
+    annotations: {}
+  # A route of the Gateway API.
+  route:
+    enabled: false
+    # GRPCRoute ends TLS, so clients need tokens. TLSRoute passes it through, with client certificates.
+    kind: GRPCRoute
+    # For clusters whose Gateway API has the kind in another version.
+    apiVersion: gateway.networking.k8s.io/v1
+    parentRefs: []
+    hostnames: []
+    annotations: {}
+    # How a GRPCRoute checks the gateways' certificate: a ConfigMap with the key ca.crt (tls.caBundle.configMap if empty), and a name in
+    # the certificate (that of the service if empty).
+    backendTLS:
+      caConfigMap: ""
+      hostname: ""
   persistence:
     size: 10Gi
     storageClass: ""
@@ -164,6 +194,10 @@ backups:
   schedule: "0 3 * * *"
   # How many there are on the volume.
   keep: 7
+  # A job that takes longer, its copy included, is ended and counts as failed: it would keep all later ones from starting.
+  deadlineSeconds: 14400
+  # Alerts fire when the newest backup is older. Somewhat more than the schedule's interval.
+  maxAgeHours: 26
   # A container that copies /backups elsewhere after each backup, to an object store for one: image, command, args, env, envFrom.
   copy: {}
 
@@ -197,6 +231,11 @@ tls:
     operator: ""
     # For `helm test`, which is left out without it.
     client: ""
+  # The CAs to trust (PEM), in a ConfigMap or a Secret, instead of the ca.crt beside each certificate. Needed to replace a CA under
+  # cert-manager, which writes only the current one there. trust-manager makes such ConfigMaps.
+  caBundle: { configMap: "", secret: "", key: ca.crt }
+  # Certificate revocation lists (PEM), in a ConfigMap or a Secret. Changes are read without a restart.
+  crl: { configMap: "", secret: "", key: crl.pem }
 
 networkPolicy:
   enabled: true
@@ -224,6 +263,13 @@ monitoring:
     # Labels that Grafana's sidecar looks for.
     labels:
       grafana_dashboard: "1"
+
+# Nodes and gateways send traces by OTLP.
+tracing:
+  # The collector, such as http://otel-collector.monitoring:4318; no traces if empty. Network policies allow its port.
+  endpoint: ""
+  # More OTEL_* variables, as containers take them.
+  env: []
 
 podSecurityContext:
   runAsNonRoot: true

@@ -273,3 +273,78 @@ tests:
               summary: old refuses its new certificate, key or CA
               description: It goes on with the old ones, until they end.
               runbook: docs/operations.md
+  - name: backups that stop, that go on with one node missing them, and that never begin
+    interval: 5m
+    input_series:
+      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="stopped",node_id="1"}', values: '60x330' }
+      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="well",node_id="1"}', values: '60x280 84000x49' }
+      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="well",node_id="2"}', values: '0x330' }
+      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="never",node_id="1"}', values: '0x330' }
+    alert_rule_test:
+      - { eval_time: 25h, alertname: ConcordatBackupOld, exp_alerts: [] }
+      - { eval_time: 25h, alertname: ConcordatBackupMissing, exp_alerts: [] }
+      - eval_time: 27h
+        alertname: ConcordatBackupOld
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: stopped }
+            exp_annotations:
+              summary: The newest backup is too old
+              description: Scheduled backups fail, hang or do not start. Look at the newest backup job.
+              runbook: docs/operations.md
+      - eval_time: 27h
+        alertname: ConcordatBackupMissing
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: never }
+            exp_annotations:
+              summary: The cluster has never been backed up
+              description: No node knows of a backup of this cluster. Schedule backups, or look at why they fail.
+              runbook: docs/operations.md
+  - name: a gateway's disk
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_disk_free_bytes{pod="g"}', values: '5000000000-10000000x100' }
+      - { series: 'concordat_gateway_disk_free_bytes{pod="h"}', values: '5000000000-1000x100' }
+      - { series: 'concordat_gateway_storage_usable{pod="g"}', values: '1x90 0x10' }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: ConcordatGatewayDiskFilling, exp_alerts: [] }
+      - eval_time: 60m
+        alertname: ConcordatGatewayDiskFilling
+        exp_alerts:
+          - exp_labels: { severity: warning, pod: g }
+            exp_annotations:
+              summary: The disk of gateway g is full within a day
+              description: With less than 64 MiB free a gateway is not ready. Enlarge the volume.
+              runbook: docs/operations.md
+      - { eval_time: 90m, alertname: ConcordatGatewayDiskFull, exp_alerts: [] }
+      - eval_time: 95m
+        alertname: ConcordatGatewayDiskFull
+        exp_alerts:
+          - exp_labels: { severity: critical, pod: g }
+            exp_annotations:
+              summary: The disk of gateway g is full or fails
+              description: The gateway is not ready, and cannot serve DeMLS and DiMLS groups once writes fail.
+              runbook: docs/operations.md
+  - name: nodes of another cluster, and a clone
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_foreign_nodes{pod="g"}', values: '0x4 1x10' }
+      - { series: 'concordat_gateway_id_shared{pod="g"}', values: '0x4 1x10' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: ConcordatForeignNode, exp_alerts: [] }
+      - { eval_time: 4m, alertname: ConcordatGatewayCloned, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: ConcordatForeignNode
+        exp_alerts:
+          - exp_labels: { severity: warning, pod: g }
+            exp_annotations:
+              summary: Gateway g reaches nodes of another cluster
+              description: It ignores them. Stop the old cluster's nodes, or move the gateway to the restored cluster.
+              runbook: docs/operations.md
+      - eval_time: 10m
+        alertname: ConcordatGatewayCloned
+        exp_alerts:
+          - exp_labels: { severity: critical, pod: g }
+            exp_annotations:
+              summary: Gateway g shares its id with another
+              description: A data directory was copied. Branches of DeMLS groups can be lost until the clone starts with an empty one.
+              runbook: docs/operations.md

@@ -18,6 +18,9 @@ def pods(objects):
     for o in objects:
         if o["kind"] in ("StatefulSet", "Deployment", "Job"):
             yield o, o["spec"]["template"]["metadata"]["labels"], o["spec"]["template"]["spec"]
+        elif o["kind"] == "CronJob":
+            template = o["spec"]["jobTemplate"]["spec"]["template"]
+            yield o, template["metadata"]["labels"], template["spec"]
         elif o["kind"] == "Pod":
             yield o, o["metadata"]["labels"], o["spec"]
 
@@ -112,7 +115,42 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
         services = [o for o in named(objects, "Service", "") if "-node-" in o["metadata"]["name"]]
         check(len(services) in (0, node["spec"]["replicas"]), at + f"{len(services)} services of single nodes")
         grace = node["spec"]["template"]["spec"]["terminationGracePeriodSeconds"]
-        check(grace >= 45, at + f"nodes are given only {grace} s to hand over")
+        hold = int(environment.get("CONCORDAT_STOP_HOLD_SECONDS", 0))
+        check(grace - hold >= 45, at + f"nodes are given only {grace - hold} s to hand over")
+        check((hold > 0) == ("CONCORDAT_STATEFUL_SET" in environment and name != "recovered"), at + f"nodes hold for {hold} s")
+        for probe in ("startupProbe", "livenessProbe"):
+            given = node["spec"]["template"]["spec"]["containers"][0][probe]["terminationGracePeriodSeconds"]
+            check(given == grace - hold, at + f"a node that fails its {probe} is waited for {given} s")
+
+    # Whoever shows a certificate trusts the bundle and the revocation list, if there are any.
+    for owner, _, spec in pods(objects):
+        who = at + owner["metadata"]["name"]
+        for container in spec["containers"] + spec.get("initContainers", []):
+            environment = {e["name"]: e.get("value", "") for e in container.get("env", [])}
+            mounted = {mount["mountPath"] for mount in container["volumeMounts"]}
+            ca, crl = environment.get("CONCORDAT_TLS_CA", environment.get("CONCORDAT_CA")), environment.get("CONCORDAT_TLS_CRL")
+            check(not ca or ca.startswith("/ca-bundle/") == (name in ("all-on", "recovered")), who + f" trusts {ca}")
+            check("CONCORDAT_TLS_CA" not in environment or bool(crl) == (name == "all-on"), who + f" has the revocation list {crl}")
+            check(all(file.rsplit("/", 1)[0] in mounted for file in (ca, crl) if file), who + " does not mount what it trusts")
+            if owner["kind"] == "StatefulSet" and ca:
+                check(("OTEL_EXPORTER_OTLP_ENDPOINT" in environment) == (name == "all-on"), who + ": traces")
+    for backup in [o for o in objects if o["kind"] == "CronJob"]:
+        check(backup["spec"]["jobTemplate"]["spec"].get("activeDeadlineSeconds"), at + "a backup may hang for ever")
+
+    # Ingress and routes lead to the clients' service.
+    ports = {(o["metadata"]["name"], port["port"]) for o in named(objects, "Service", "") for port in o["spec"]["ports"]}
+    for o in objects:
+        if o["kind"] == "Ingress":
+            service = o["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]
+            check((service["name"], service["port"]["number"]) in ports, at + f"the Ingress leads to {service}")
+        if o["kind"].endswith("Route"):
+            backend = o["spec"]["rules"][0]["backendRefs"][0]
+            check((backend["name"], backend["port"]) in ports, at + f"the route leads to {backend}")
+            policies = named(objects, "BackendTLSPolicy", "")
+            check(len(policies) == (o["kind"] == "GRPCRoute"), at + f"{len(policies)} policies for TLS to the gateways")
+            expected = [p["spec"]["validation"]["hostname"] for p in policies] or o["spec"]["hostnames"]
+            certified = named(objects, "Certificate", "-gateway")[0]["spec"]["dnsNames"]
+            check(set(expected) <= set(certified), at + f"the gateways' certificate is not for {expected}")
 
     # `helm test` is there wherever there are gateways and a certificate for it.
     tests = [o for o in objects if o["metadata"].get("annotations", {}).get("helm.sh/hook") == "test"]
@@ -159,7 +197,8 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
     check(len(monitors) == (name == "all-on"), at + "service monitors")
     for o in objects:
         if o["kind"] == "PrometheusRule":
-            check(o["spec"]["groups"] == alerts["groups"], at + "the alerts are not those of alerts/concordat.yaml")
+            expected = json.dumps(alerts["groups"]).replace("> 26 * 3600", "> 170 * 3600").replace('"26h"', '"170h"')
+            check(expected.count("170") == 2 and o["spec"]["groups"] == json.loads(expected), at + "the alerts are not those of alerts/concordat.yaml")
         if o["kind"] == "ConfigMap" and o["metadata"]["name"].endswith("-dashboards"):
             check(len(o["data"]) == 3, at + "expected three dashboards")
             for text in o["data"].values():

@@ -104,6 +104,23 @@ groups:
           summary: One submission in twenty is not decided
           description: Nodes are overloaded, or lose their quorum while they decide.
           runbook: docs/operations.md
+      # The chart puts backups.maxAgeHours in the place of the 26 hours of these two.
+      - alert: ConcordatBackupOld
+        expr: time() - (max by (namespace, job) (concordat_ordering_last_backup_timestamp_seconds) > 0) > 26 * 3600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The newest backup is too old
+          description: Scheduled backups fail, hang or do not start. Look at the newest backup job.
+          runbook: docs/operations.md
+      - alert: ConcordatBackupMissing
+        expr: max by (namespace, job) (concordat_ordering_last_backup_timestamp_seconds) == 0
+        for: 26h
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster has never been backed up
+          description: No node knows of a backup of this cluster. Schedule backups, or look at why they fail.
+          runbook: docs/operations.md
   - name: concordat-gateway
     rules:
       - alert: ConcordatGatewayUnavailable
@@ -136,6 +153,38 @@ groups:
         annotations:
           summary: Gateway {{ $labels.pod }} holds branches that the log does not record
           description: It reaches a quorum of every shard, and still the branches of {{ $value }} groups were not brought together for a quarter of an hour.
+          runbook: docs/operations.md
+      - alert: ConcordatGatewayDiskFilling
+        expr: predict_linear(concordat_gateway_disk_free_bytes[1h], 24 * 3600) < 67108864
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: The disk of gateway {{ $labels.pod }} is full within a day
+          description: With less than 64 MiB free a gateway is not ready. Enlarge the volume.
+          runbook: docs/operations.md
+      - alert: ConcordatGatewayDiskFull
+        expr: concordat_gateway_storage_usable == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The disk of gateway {{ $labels.pod }} is full or fails
+          description: The gateway is not ready, and cannot serve DeMLS and DiMLS groups once writes fail.
+          runbook: docs/operations.md
+      - alert: ConcordatForeignNode
+        expr: concordat_gateway_foreign_nodes > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: Gateway {{ $labels.pod }} reaches nodes of another cluster
+          description: It ignores them. Stop the old cluster's nodes, or move the gateway to the restored cluster.
+          runbook: docs/operations.md
+      - alert: ConcordatGatewayCloned
+        expr: concordat_gateway_id_shared == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Gateway {{ $labels.pod }} shares its id with another
+          description: A data directory was copied. Branches of DeMLS groups can be lost until the clone starts with an empty one.
           runbook: docs/operations.md
   - name: concordat-tls
     rules:

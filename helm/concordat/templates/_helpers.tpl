@@ -132,10 +132,18 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- printf "spiffe://%s/concordat/%s/%s" $domain .role $name -}}
 {{- end -}}
 
+{{/* Where pods find the CAs that they trust. */}}
+{{- define "concordat.caFile" -}}
+{{- ternary "/ca-bundle/ca.crt" "/tls/ca.crt" (not (empty (or .Values.tls.caBundle.configMap .Values.tls.caBundle.secret))) -}}
+{{- end -}}
+
 {{- define "concordat.tlsEnv" -}}
 - { name: CONCORDAT_TLS_CERT, value: /tls/tls.crt }
 - { name: CONCORDAT_TLS_KEY, value: /tls/tls.key }
-- { name: CONCORDAT_TLS_CA, value: /tls/ca.crt }
+- { name: CONCORDAT_TLS_CA, value: {{ include "concordat.caFile" . }} }
+{{- if or .Values.tls.crl.configMap .Values.tls.crl.secret }}
+- { name: CONCORDAT_TLS_CRL, value: /crl/crl.pem }
+{{- end }}
 {{- end -}}
 
 {{- define "concordat.tlsVolume" -}}
@@ -143,10 +151,44 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   secret:
     secretName: {{ include "concordat.secretName" . }}
     defaultMode: 0440
+{{- include "concordat.fileVolume" (dict "name" "ca-bundle" "value" "tls.caBundle" "from" .root.Values.tls.caBundle "path" "ca.crt") }}
+{{- include "concordat.fileVolume" (dict "name" "crl" "value" "tls.crl" "from" .root.Values.tls.crl "path" "crl.pem") }}
 {{- end -}}
 
+{{/* A volume with one file, .path, out of the ConfigMap or Secret that .from names, if it names one. */}}
+{{- define "concordat.fileVolume" -}}
+{{- $items := list (dict "key" .from.key "path" .path) }}
+{{- if and .from.configMap .from.secret }}{{ fail (printf "%s names a configMap and a secret: name one of them" .value) }}{{ end }}
+{{- with .from.configMap }}
+- {{ toJson (dict "name" $.name "configMap" (dict "name" . "items" $items)) }}
+{{- end }}
+{{- with .from.secret }}
+- {{ toJson (dict "name" $.name "secret" (dict "secretName" . "items" $items)) }}
+{{- end }}
+{{- end -}}
+
+{{/* Whole volumes: Kubernetes does not update files that are mounted by subPath. */}}
 {{- define "concordat.tlsMount" -}}
 - { name: tls, mountPath: /tls, readOnly: true }
+{{- range $name, $from := dict "ca-bundle" .Values.tls.caBundle "crl" .Values.tls.crl }}
+{{- if or $from.configMap $from.secret }}
+- { name: {{ $name }}, mountPath: /{{ $name }}, readOnly: true }
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "concordat.tracingEnv" -}}
+{{- with .Values.tracing.endpoint -}}
+- { name: OTEL_EXPORTER_OTLP_ENDPOINT, value: {{ quote . }} }
+{{- end }}
+{{- with .Values.tracing.env }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{/* Seconds that a stopping node waits at most while the quorum depends on it. */}}
+{{- define "concordat.stopHold" -}}
+{{- ternary (int .Values.nodes.stopHoldSeconds) 0 .Values.nodes.shrink.enabled -}}
 {{- end -}}
 
 {{/* Spread over zones and machines; .component, .spread and .root. */}}
@@ -165,12 +207,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 {{- end -}}
 
-{{/* What a pod needs to ask the Kubernetes API, as far as the account of its pod may. */}}
+{{/* What a pod needs to ask the Kubernetes API, as far as the account of its pod may; with a token that lasts for .seconds, if given. */}}
 {{- define "concordat.kubernetesVolume" -}}
 - name: kubernetes
   projected:
     sources:
-      - serviceAccountToken: { path: token }
+      - serviceAccountToken: { path: token{{ with .seconds }}, expirationSeconds: {{ . }}{{ end }} }
       - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: ca.crt }] }
       - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
 {{- end -}}
@@ -203,12 +245,12 @@ containers: {{- toYaml (list .) | nindent 2 }}
       {{- if eq .role "client" }}
       - { name: CONCORDAT_CERT, value: /tls/tls.crt }
       - { name: CONCORDAT_KEY, value: /tls/tls.key }
-      - { name: CONCORDAT_CA, value: /tls/ca.crt }
+      - { name: CONCORDAT_CA, value: {{ include "concordat.caFile" .root }} }
       {{- else }}
       {{- include "concordat.tlsEnv" .root | nindent 6 }}
-      # Any node that is ready; and where none is, one of a few by its name.
+      # Any node that is ready; and where that fails, one of the first five by its name.
       - name: CONCORDAT_SERVER
-        value: "{{ include "concordat.fullname" .root }}-ordering.{{ .root.Release.Namespace }}.svc.{{ .root.Values.clusterDomain }}:7100,{{ include "concordat.nodeAddresses" (dict "root" .root "port" 7100 "count" 3) }}"
+        value: "{{ include "concordat.fullname" .root }}-ordering.{{ .root.Release.Namespace }}.svc.{{ .root.Values.clusterDomain }}:7100,{{ include "concordat.nodeAddresses" (dict "root" .root "port" 7100 "count" 5) }}"
       {{- end }}
       {{- with .env }}{{ toYaml . | nindent 6 }}{{ end }}
     securityContext: {{- toYaml .root.Values.securityContext | nindent 6 }}

@@ -23,6 +23,8 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      # A job that hangs would block all later ones without ever failing.
+      activeDeadlineSeconds: {{ int .deadlineSeconds }}
       template:
         metadata:
           labels:

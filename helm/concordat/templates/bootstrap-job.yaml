@@ -37,7 +37,7 @@ template:
       app.kubernetes.io/component: operator
   spec:
     {{- $set := list (dict "name" "CONCORDAT_STATEFUL_SET" "value" (printf "%s-node" (include "concordat.fullname" .))) }}
-    {{- $volume := include "concordat.kubernetesVolume" . | fromYamlArray }}
+    {{- $volume := include "concordat.kubernetesVolume" dict | fromYamlArray }}
     {{- $mount := include "concordat.kubernetesMount" . | fromYamlArray }}
     {{- include "concordat.jobPod" (dict "root" . "name" "bootstrap" "role" "operator" "restartPolicy" "OnFailure" "command" $command "account" (include "concordat.bootstrapAccount" .) "env" $set "volumes" $volume "mounts" $mount) | nindent 4 }}
 {{- end }}

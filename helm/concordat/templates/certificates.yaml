@@ -10,6 +10,7 @@
 {{- with .Values.nodes.advertiseDomain }}{{ $nodeNames = append $nodeNames (printf "*.%s" .) }}{{ end }}
 {{- $gatewayNames := concat (list (printf "%s.%s" $full $ns) (printf "%s.%s.svc" $full .Release.Namespace) (printf "*.%s-gateways.%s" $full $ns)) .Values.tls.gatewayDnsNames }}
 {{- with .Values.gateways.advertiseDomain }}{{ $gatewayNames = append $gatewayNames (printf "*.%s" .) }}{{ end }}
+{{- with .Values.gateways.route }}{{ if and .enabled (eq .kind "TLSRoute") }}{{ $gatewayNames = concat $gatewayNames .hostnames | uniq }}{{ end }}{{ end }}
 {{- $roles := dict "node" $nodeNames "gateway" $gatewayNames "operator" (list) "client" (list) }}
 {{- range $role, $names := $roles }}
 ---

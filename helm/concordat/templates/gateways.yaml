@@ -98,6 +98,7 @@ spec:
             - { name: CONCORDAT_SITE, value: {{ .Values.site | quote }} }
             - { name: CONCORDAT_PROFILE, value: {{ default "lan" .Values.nodes.settings.timing | quote }} }
             - { name: CONCORDAT_LOG, value: {{ .Values.log | quote }} }
+            {{- with include "concordat.tracingEnv" . }}{{ nindent 12 . }}{{ end }}
             {{- include "concordat.tlsEnv" . | nindent 12 }}
             {{- with .Values.gateways.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:

@@ -38,7 +38,8 @@ metadata:
     {{- include "concordat.labels" . | nindent 4 }}
     {{- with .Values.monitoring.prometheusRule.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
-  {{- .Files.Get "alerts/concordat.yaml" | nindent 2 }}
+  {{- $hours := int .Values.backups.maxAgeHours }}
+  {{- .Files.Get "alerts/concordat.yaml" | replace "> 26 * 3600" (printf "> %d * 3600" $hours) | replace "for: 26h" (printf "for: %dh" $hours) | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.dashboards.enabled }}
 ---

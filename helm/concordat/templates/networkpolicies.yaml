@@ -8,7 +8,13 @@
 {{- $kubernetes := dict "ports" (list (dict "port" 443) (dict "port" 6443) (dict "port" 8443) (dict "port" 16443)) }}
 {{- with .Values.networkPolicy.kubernetes }}{{ $_ := set $kubernetes "to" . }}{{ end }}
 {{- $kubernetes = toYaml (list $kubernetes) }}
-{{- $always := toYaml (prepend .Values.networkPolicy.egress (dict "ports" $dns)) }}
+{{- $always := prepend .Values.networkPolicy.egress (dict "ports" $dns) }}
+{{- with .Values.tracing.endpoint }}
+{{- $url := urlParse . }}
+{{- $port := regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (ternary 443 80 (eq $url.scheme "https")) }}
+{{- $always = append $always (dict "ports" (list (dict "port" (int $port)))) }}
+{{- end }}
+{{- $always = toYaml $always }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

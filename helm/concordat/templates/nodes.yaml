@@ -1,5 +1,11 @@
 {{- include "concordat.defaults" . }}
 {{- $name := printf "%s-node" (include "concordat.fullname" .) }}
+{{- $hold := include "concordat.stopHold" . | int }}
+{{- $grace := int .Values.nodes.terminationGracePeriodSeconds }}
+{{- $source := or .Values.nodes.restore.claim .Values.nodes.recover.claim }}
+{{- $fill := ternary "recover" "restore" (empty .Values.nodes.restore.claim) }}
+{{- if and .Values.nodes.restore.claim .Values.nodes.recover.claim }}{{ fail "nodes.restore and nodes.recover both name a claim: choose one" }}{{ end }}
+{{- if hasPrefix (printf "data-%s-" $name) .Values.nodes.recover.claim }}{{ fail "nodes.recover.claim is a volume of this release: recover into a release with another name" }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -33,6 +39,8 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # With this a pod that is deleted during an upgrade comes back upgraded: that is how an upgrade repairs a node that others wait for.
+    rollingUpdate: { partition: 0 }
   minReadySeconds: 5
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -54,7 +62,7 @@ spec:
       serviceAccountName: {{ include "concordat.serviceAccount" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ .Values.nodes.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ add $grace $hold }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -73,14 +81,14 @@ spec:
       topologySpreadConstraints:
         {{- include "concordat.topologySpread" (dict "root" . "component" "node" "spread" .Values.nodes.topologySpread) | nindent 8 }}
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- with .Values.nodes.restore.claim }}
-      {{- if ne (int $.Values.nodes.replicas) 1 }}{{ fail "nodes.restore fills the first node of a new cluster: set nodes.replicas=1, and more when it is ready" }}{{ end }}
+      {{- if $source }}
+      {{- if ne (int $.Values.nodes.replicas) 1 }}{{ fail (printf "nodes.%s fills the first node of a new cluster: set nodes.replicas=1, and more when it is ready" $fill) }}{{ end }}
       initContainers:
-        - name: restore
+        - name: {{ $fill }}
           image: {{ include "concordat.image" $ }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           # What a node has written since is not touched.
-          command: [sh, -c, 'test -e /data/marker || exec ordering-service restore --from "$0" --data-dir /data', {{ printf "/backups/%s" $.Values.nodes.restore.folder | quote }}]
+          command: [sh, -c, 'test -e /data/marker || exec ordering-service {{ $fill }} --from "$0" --data-dir /data', {{ printf "/backups/%s" (ternary $.Values.nodes.restore.folder "" (eq $fill "restore")) | quote }}]
           env:
             {{- include "concordat.advertise" $ | nindent 12 }}
             - { name: CONCORDAT_SITE, value: {{ $.Values.site | quote }} }
@@ -104,7 +112,11 @@ spec:
             {{- if .Values.nodes.shrink.enabled }}
             - { name: CONCORDAT_STATEFUL_SET, value: {{ $name }} }
             {{- end }}
+            {{- if $hold }}
+            - { name: CONCORDAT_STOP_HOLD_SECONDS, value: {{ quote $hold }} }
+            {{- end }}
             - { name: CONCORDAT_LOG, value: {{ .Values.log | quote }} }
+            {{- with include "concordat.tracingEnv" . }}{{ nindent 12 . }}{{ end }}
             {{- include "concordat.tlsEnv" . | nindent 12 }}
             {{- with .Values.nodes.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
@@ -116,11 +128,14 @@ spec:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 2
             failureThreshold: 150
+            terminationGracePeriodSeconds: {{ $grace }}
           livenessProbe:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A node that hangs is not given the time of one that holds the quorum.
+            terminationGracePeriodSeconds: {{ $grace }}
           readinessProbe:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 2
@@ -144,10 +159,11 @@ spec:
         - name: tmp
           emptyDir: { sizeLimit: 64Mi }
         {{- if .Values.nodes.shrink.enabled }}
-        {{- include "concordat.kubernetesVolume" . | nindent 8 }}
+        {{- /* Tokens are renewed daily, but not for a pod that is terminating. */}}
+        {{- include "concordat.kubernetesVolume" (dict "seconds" (and $hold (add $hold 90000))) | nindent 8 }}
         {{- end }}
         {{- include "concordat.tlsVolume" (dict "root" . "role" "node") | nindent 8 }}
-        {{- with .Values.nodes.restore.claim }}
+        {{- with $source }}
         - name: backups
           persistentVolumeClaim: { claimName: {{ . }}, readOnly: true }
         {{- end }}

@@ -23,10 +23,13 @@ gateways:
   advertiseDomain: gateways.harbour.example
   perPodService: { enabled: true }
   autoscaling: { enabled: true, minReplicas: 3, maxReplicas: 100 }
+  ingress: { enabled: true, className: nginx, host: mls.example, tlsSecret: public-tls, annotations: { nginx.ingress.kubernetes.io/proxy-body-size: 1g } }
+  route: { enabled: true, parentRefs: [{ name: public }], hostnames: [mls.example] }
   service: { type: LoadBalancer, port: 443, annotations: { example.com/lb: nlb } }
 backups:
   claim: backups
-  schedule: "@daily"
+  schedule: "@weekly"
+  maxAgeHours: 170
   copy:
     image: rclone/rclone
     args: [sync, /backups, "store:concordat-backups"]
@@ -34,7 +37,8 @@ backups:
 operator:
   extraVolumes: [{ name: backups, persistentVolumeClaim: { claimName: backups } }]
   extraVolumeMounts: [{ name: backups, mountPath: /backups }]
-tls: { issuer: { name: ca, kind: AWSPCAClusterIssuer, group: awspca.cert-manager.io }, privateKey: { algorithm: RSA, size: 3072 }, trustDomain: concordat.example, gatewayDnsNames: [mls.example] }
+tracing: { endpoint: "http://collector.monitoring:4318", env: [{ name: OTEL_TRACES_SAMPLER, value: always_on }] }
+tls: { caBundle: { configMap: cas }, crl: { secret: revoked, key: list }, issuer: { name: ca, kind: AWSPCAClusterIssuer, group: awspca.cert-manager.io }, privateKey: { algorithm: RSA, size: 3072 }, trustDomain: concordat.example, gatewayDnsNames: [mls.example] }
 networkPolicy:
   clients: [{ ipBlock: { cidr: 10.0.0.0/8 } }]
   monitoring: [{ namespaceSelector: { matchLabels: { name: monitoring } } }]
