@@ -12,6 +12,7 @@ mod branches;
 mod cluster;
 mod command;
 mod consensus;
+mod disk_pressure;
 mod error;
 mod feature_level;
 mod hub;

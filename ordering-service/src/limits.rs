@@ -210,6 +210,14 @@ pub(crate) const TRANSFER_LAG: u64 = 1_000;
 pub(crate) const TRANSFER_CATCH_UP: Duration = Duration::from_secs(5);
 /// Parts of a backup that wait for the network.
 pub(crate) const BACKUP_QUEUE: usize = 4;
+/// `admin backup` gives up on a node that sends nothing for so long.
+pub(crate) const BACKUP_RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node gives up on a receiver that takes nothing for so long. It may be syncing a large file.
+pub(crate) const BACKUP_SEND_TIMEOUT: Duration = Duration::from_secs(300);
+/// On a file system without locks, an unfinished backup counts as abandoned at this age.
+pub(crate) const BACKUP_UNLOCKED_AGE: Duration = Duration::from_secs(12 * 3600);
+/// Names that a backup tries, one a second, while other runs take them first.
+pub(crate) const BACKUP_NAME_ATTEMPTS: u32 = 10;
 /// Bytes of a backup's manifest.
 pub(crate) const MANIFEST_BYTES: u64 = 1 << 20;
 /// Bytes of a backup that are read from its files at once.
@@ -221,7 +229,10 @@ pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 /// Looks that are left out where the configuration keeps everything and no group was found that chose otherwise: with the default pause
 /// between them, an hour's.
 pub(crate) const RETENTION_IDLE_LOOKS: u32 = 59;
-/// Groups that one such look reads at once.
+/// Checks that pass before the Raft log is purged for deleted entries. A node that was away for less still catches up from the log, and
+/// needs no snapshot.
+pub(crate) const ERASE_DELAY_CHECKS: usize = 2;
+/// Groups that one look reads at once.
 pub(crate) const RETENTION_GROUPS: usize = 1_024;
 /// Pause before the next groups are read: a million take less than two minutes, and no processor for themselves.
 pub(crate) const RETENTION_PAUSE: Duration = Duration::from_millis(100);

@@ -39,6 +39,7 @@ service_kit::metrics! {
     GATEWAYS_HOLDING_STABLE = Gauge "concordat_ordering_gateways_holding_stable", "Registered gateways, connected or not, whose acknowledgement keeps something in a group's log from becoming Stable.";
     PRUNED_TOTAL = Counter "concordat_ordering_entries_pruned_total", "Entries given up by retention, at the proposal of this node.";
     RETENTION_HELD = Gauge "concordat_ordering_retention_held_groups", "Groups longer than the limit of entries of which nothing may be given up, in a shard that this node leads.";
+    LAST_BACKUP_TIMESTAMP_SECONDS = Gauge "concordat_ordering_last_backup_timestamp_seconds", "When the newest verified backup of this cluster that this node knows of was begun, in seconds since 1970; 0 if it knows none.";
     LEADER_MOVES_TOTAL = Counter "concordat_raft_leader_moves_total", "Leaderships that this node has moved to where they belong, or failed to, by reason and outcome.";
     EXPECTED_COMMIT_SECONDS = Gauge "concordat_raft_expected_commit_seconds", "What the network alone makes a commit take in a shard that this node leads, as the mean over where submissions come from.";
     BEST_COMMIT_SECONDS = Gauge "concordat_raft_best_commit_seconds", "The same with the best voter of the shard as its leader; below the expected one, a move would pay if it is by much and lasts.";

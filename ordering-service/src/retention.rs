@@ -1,8 +1,11 @@
 //! Retention: the leader of a shard walks over its groups, and proposes to give up what is older or longer than the limits allow: those of
 //! its configuration, and those that a group chose for itself. What really goes is decided when the proposal is applied
-//! ([`group_log::prune`]). Every node removes from its disk what went.
+//! ([`group_log::prune`]). Every node then erases from its disk what went ([`erase`]).
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use concordat_proto::ordering::v1::{Command, GroupPruned, PruneGroup, command, outcome::Outcome as Answer};
@@ -88,8 +91,39 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
     }
 }
 
-/// Gives up what is due, unless the shard is `idle`, and what went before from the disk. Whether groups have limits; nothing if not all were
-/// looked at.
+/// Has deleted entries erased from this node's disk, until `stop`. Payloads lie in the Raft log, which is otherwise purged only when it has
+/// grown by many entries: on a quiet cluster, never.
+pub(crate) async fn erase(node: Arc<Node>, stop: CancellationToken) {
+    let mut ticks = ticker(node.config.keeping.look_every.min(limits::RETENTION_INTERVAL));
+    let mut seen: HashMap<u32, VecDeque<Option<u64>>> = HashMap::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            _ = ticks.tick() => {}
+        }
+        for shard in node.shards.get().into_iter().flat_map(|shards| shards.iter().skip(1)) {
+            let (storage, reader) = (node.storage.clone(), shard.reader().clone());
+            let checked = blocking(move || {
+                storage.sweep(reader.shard())?;
+                Ok(reader.last_to_erase()?)
+            });
+            let seen = seen.entry(shard.id()).or_default();
+            match checked.await {
+                Ok(last) => seen.push_back(last),
+                Err(error) => {
+                    tracing::warn!(shard = shard.id(), "deleted entries can not be erased: {error}")
+                }
+            }
+            if seen.len() > limits::ERASE_DELAY_CHECKS
+                && let Some(Some(index)) = seen.pop_front()
+            {
+                shard.purge_soon(index);
+            }
+        }
+    }
+}
+
+/// Gives up what is due, unless the shard is `idle`. Whether groups have limits; nothing if not all were looked at.
 async fn look(node: &Arc<Node>, shard: &SharedShard, idle: bool) -> Result<Option<bool>, ApiError> {
     let leads = || shard.view().leader == Some(node.identity.node_id);
     let (mut after, mut held, mut limited, mut all) = (None, 0, false, false);
@@ -117,8 +151,6 @@ async fn look(node: &Arc<Node>, shard: &SharedShard, idle: bool) -> Result<Optio
     if !idle {
         node.metrics.shard(metrics::RETENTION_HELD, shard.id()).set(held as f64);
     }
-    let (storage, shard) = (node.storage.clone(), shard.id());
-    blocking(move || Ok(storage.sweep(shard)?)).await?;
     Ok(all.then_some(limited))
 }
 

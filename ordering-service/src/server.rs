@@ -27,7 +27,7 @@ use crate::{
         admin::AdminApi, callers::of_own_cluster, ordering::OrderingApi, peers::PeersApi,
         prefix::prefix_first, submit::Admission,
     },
-    branches,
+    backup, branches,
     cluster::{
         admit, hold,
         leaders::{self, hand_over_all},
@@ -43,7 +43,7 @@ use crate::{
     raft::{compaction, shards::StartError},
     retention,
     status::why_not_ready,
-    storage::{Storage, StorageOptions, stored_node_id},
+    storage::{Storage, StorageError, StorageOptions, stored_node_id},
     types::NodeId,
 };
 
@@ -180,6 +180,7 @@ impl Running {
 
     async fn run(&mut self, listeners: Listeners) {
         let (node, end) = (self.node.clone(), self.end.clone());
+        backup::age::load(&node);
         let nodes = node.clone();
         let reach = node.reach.clone().run(
             node.peers.clone(),
@@ -204,9 +205,16 @@ impl Running {
 
         // Whoever is silent for longer than it takes to replace a leader is away.
         let (lengths, away_after) = (node.config.compaction.clone(), node.timing.election_max * 2);
-        self.tasks.spawn(compaction::run(node.shards.clone(), lengths, away_after, end.clone()));
+        self.tasks.spawn(compaction::run(
+            node.shards.clone(),
+            node.reach.clone(),
+            lengths,
+            away_after,
+            end.clone(),
+        ));
         self.tasks.spawn(branches::run(node.clone(), end.clone()));
         self.tasks.spawn(retention::run(node.clone(), end.clone()));
+        self.tasks.spawn(retention::erase(node.clone(), end.clone()));
         self.tasks.spawn(leaders::run(node.clone(), end.clone()));
         if let Some(join) = node.config.join.clone() {
             self.tasks.spawn(admit::ask(node.clone(), join, end.clone()));
@@ -274,11 +282,14 @@ impl Running {
         }
     }
 
-    /// Ends when the node can not go on: its storage failed.
+    /// Ends when the node can not go on: its storage failed, or its cluster is at a feature level that it does not know.
     pub async fn failed(&self) -> String {
         let mut ticks = ticker(limits::EXPIRY_INTERVAL);
         loop {
             ticks.tick().await;
+            if let Some(error @ StorageError::NewerLevel { .. }) = self.node.storage.failure() {
+                return error.to_string();
+            }
             let shards = self.node.shards.get().into_iter().flat_map(|shards| shards.iter());
             if let Some(message) = shards.filter_map(|shard| shard.metrics().running_state.err()).next() {
                 return message.to_string();

@@ -9,8 +9,9 @@ use concordat_proto::{
         AddLearnerRequest, AddLearnerResponse, BootstrapRequest, BootstrapResponse, DrainRequest,
         DrainResponse, EvictGatewayRequest, EvictGatewayResponse, ExamineRequest, ExamineResponse,
         GetStatusRequest, GetStatusResponse, ListGatewaysRequest, ListGatewaysResponse, PromoteRequest,
-        PromoteResponse, RemoveRequest, RemoveResponse, SetLogFilterRequest, SetLogFilterResponse,
-        TransferLeaderRequest, TransferLeaderResponse, admin_server::Admin,
+        PromoteResponse, RecordBackupRequest, RecordBackupResponse, RemoveRequest, RemoveResponse,
+        SetLogFilterRequest, SetLogFilterResponse, TransferLeaderRequest, TransferLeaderResponse,
+        admin_server::Admin,
     },
     raft::v1::{Voters, administer_request::Change},
 };
@@ -23,18 +24,19 @@ use crate::{
     consensus::linearize,
     error::ApiError,
     limits,
-    node::Node,
+    node::{Node, blocking},
     status,
 };
 
 /// `concordat.ordering.v1.Admin`.
 pub(crate) struct AdminApi {
     node: Arc<Node>,
+    recording: tokio::sync::Mutex<()>,
 }
 
 impl AdminApi {
     pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node }
+        Self { node, recording: tokio::sync::Mutex::default() }
     }
 
     async fn in_every_shard(&self, change: Change) -> Result<(), ApiError> {
@@ -130,6 +132,16 @@ impl Admin for AdminApi {
         _: Request<concordat_proto::ordering::v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         Ok(Response::new(backup::serve(self.node.clone())?))
+    }
+
+    async fn record_backup(
+        &self,
+        request: Request<RecordBackupRequest>,
+    ) -> Result<Response<RecordBackupResponse>, Status> {
+        let _one_at_a_time = self.recording.lock().await;
+        let node = self.node.clone();
+        blocking(move || backup::age::record(&node, request.get_ref())).await?;
+        Ok(Response::new(RecordBackupResponse {}))
     }
 
     async fn get_status(&self, _: Request<GetStatusRequest>) -> Result<Response<GetStatusResponse>, Status> {

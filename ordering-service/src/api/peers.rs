@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{submit::Admission, wakeups::listening_here};
 use crate::{
     cluster::{admit, change},
+    disk_pressure,
     error::ApiError,
     limits,
     node::Node,
@@ -255,6 +256,7 @@ impl Peers for PeersApi {
             should_not_lead: self.node.should_not_lead() || crate::cluster::hold::is_catching_up(&self.node),
             now_ms: self.node.clock.own_ms(),
             rules: self.node.rules,
+            disk_full: disk_pressure::is_full(&self.node),
         }))
     }
 }
@@ -315,9 +317,7 @@ impl ReplicationStream {
         let append =
             request.append.ok_or(Malformed("an append without a request")).map_err(ApiError::from)?;
         let append = wire::append_in(append).map_err(ApiError::from)?;
-        if !append.entries.is_empty() {
-            self.node.storage.writable().map_err(ApiError::from)?;
-        }
+        disk_pressure::check_append(&self.node, &append).map_err(ApiError::from)?;
         if !self.open.contains_key(&request.lane) {
             if self.open.len() >= limits::LANES_PER_STREAM {
                 self.open.retain(|_, lane| !lane.is_closed());

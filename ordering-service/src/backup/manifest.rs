@@ -62,8 +62,8 @@ impl Manifest {
         }
     }
 
-    /// Reads the manifest of a backup, and every file that it names.
-    pub fn verified(folder: &Path) -> Result<Self, BackupError> {
+    /// Reads the manifest of a backup, and nothing else.
+    pub(super) fn read(folder: &Path) -> Result<Self, BackupError> {
         let path = folder.join(FILE);
         let mut text = String::new();
         let read = File::open(&path).and_then(|file| file.take(MANIFEST_BYTES).read_to_string(&mut text));
@@ -71,6 +71,18 @@ impl Manifest {
         let manifest: Self =
             toml::from_str(&text).map_err(|error| BackupError::Damaged(format!("{FILE}: {error}")))?;
         manifest.check()?;
+        Ok(manifest)
+    }
+
+    /// Whether every file is there with its length. Their content is not read.
+    pub(super) fn has_files(&self, folder: &Path) -> bool {
+        let bytes = |shard| fs::metadata(folder.join(ShardFile::name(shard))).ok().map(|file| file.len());
+        self.shards.iter().all(|file| bytes(file.shard) == Some(file.bytes))
+    }
+
+    /// Reads the manifest of a backup, and every file that it names.
+    pub fn verified(folder: &Path) -> Result<Self, BackupError> {
+        let manifest = Self::read(folder)?;
         for file in &manifest.shards {
             file.verify(folder)?;
         }
@@ -89,6 +101,11 @@ impl Manifest {
         };
         write().map_err(BackupError::io("writing", &path))
     }
+}
+
+/// Whether a backup can have a file of this name.
+pub(super) fn is_own(name: &str) -> bool {
+    name == FILE || (name.starts_with("shard-") && name.ends_with(".snapshot"))
 }
 
 impl ShardFile {

@@ -5,20 +5,30 @@
 //! | `shard-N.snapshot` | the snapshot of shard N, the bytes that a node that catches up would be sent, with their checksum |
 //! | `manifest.toml` | what belongs to the backup; written last |
 
+pub(crate) mod age;
 mod manifest;
+mod partial;
+mod recover;
 mod restore;
+mod rotation;
 mod save;
 mod serve;
 
-use std::{io, path::Path};
+use std::{io, path::Path, time::Duration};
 
 pub use self::{
     manifest::{Manifest, ShardFile},
-    restore::restore,
-    save::{keep_newest, save, stamp},
+    partial::{discard, name_of as partial_name},
+    recover::{inspect, is_made_of, recover},
+    restore::{check_vacant, restore},
+    rotation::{keep_newest, remove_abandoned, stamp},
+    save::save,
     serve::{BackupStream, serve},
 };
 use crate::storage::{StorageError, Summary};
+
+/// What is in a backup, shard by shard.
+pub type Contents = (Manifest, Vec<Summary>);
 
 /// Why a backup was not made, or not restored.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +40,8 @@ pub enum BackupError {
     Storage(#[from] StorageError),
     #[error("the node ended the backup: {0}")]
     Node(#[from] tonic::Status),
+    #[error("the node sent nothing for {} s", .0.as_secs())]
+    Silent(Duration),
     #[error("the backup can not be used: {0}")]
     Damaged(String),
     #[error("{0} exists already: name one that does not")]
@@ -48,7 +60,7 @@ impl BackupError {
 }
 
 /// Reads a whole backup and says what is in it, shard by shard: it could be restored.
-pub fn contents(folder: &Path) -> Result<(Manifest, Vec<Summary>), BackupError> {
+pub fn contents(folder: &Path) -> Result<Contents, BackupError> {
     let manifest = Manifest::verified(folder)?;
     let summaries = manifest.shards.iter().map(|file| Ok(Summary::of(restore::chunks(folder, file.shard)?)?));
     let summaries = summaries.collect::<Result<_, BackupError>>()?;

@@ -49,10 +49,8 @@ pub async fn restore(
 ) -> Result<Restored, BackupError> {
     let manifest = Manifest::verified(backup)?;
     let unfinished = data_dir.join(UNFINISHED);
-    // An attempt that was cut short while it replaced what was there need not ask again.
-    let is_begun = unfinished.join("marker").exists() && !data_dir.join("marker").exists();
-    if let Some(occupant) = occupant(data_dir).filter(|_| !is_begun && !may_delete) {
-        return Err(BackupError::Occupied { path: data_dir.display().to_string(), occupant });
+    if !may_delete {
+        check_vacant(data_dir)?;
     }
     let clear = || match fs::remove_dir_all(&unfinished) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -72,6 +70,14 @@ pub async fn restore(
         let _ = clear();
     }
     restored
+}
+
+/// Fails if a node has data in the directory.
+pub fn check_vacant(data_dir: &Path) -> Result<(), BackupError> {
+    let occupied = |occupant| Err(BackupError::Occupied { path: data_dir.display().to_string(), occupant });
+    // An attempt that was cut short while it replaced what was there need not ask again.
+    let is_begun = data_dir.join(UNFINISHED).join("marker").exists() && !data_dir.join("marker").exists();
+    occupant(data_dir).filter(|_| !is_begun).map_or(Ok(()), occupied)
 }
 
 /// Begins a node's storage with everything that is in the backup. Gives the id of its cluster.

@@ -25,7 +25,7 @@ pub fn serve(node: Arc<Node>) -> Result<BackupStream, ApiError> {
             () = node.stop.cancelled() => Err(Status::unavailable("the node is stopping: back up another node")),
         };
         if let Err(status) = sent {
-            let _ = out.send(Err(status)).await;
+            let _ = out.send_timeout(Err(status), limits::BACKUP_SEND_TIMEOUT).await;
         }
     });
     Ok(ReceiverStream::new(parts))
@@ -34,7 +34,10 @@ pub fn serve(node: Arc<Node>) -> Result<BackupStream, ApiError> {
 async fn send_all(node: &Node, out: &mpsc::Sender<Result<BackupResponse, Status>>) -> Result<(), Status> {
     let send = async |part| {
         let gone = |_| Status::cancelled("nobody takes the backup any more");
-        out.send(Ok(BackupResponse { part: Some(part) })).await.map_err(gone)
+        // While a snapshot is read, nothing leaves the disk: a receiver that hangs must not hold it for ever.
+        out.send_timeout(Ok(BackupResponse { part: Some(part) }), limits::BACKUP_SEND_TIMEOUT)
+            .await
+            .map_err(gone)
     };
     let shards = node.shards()?;
     let cluster_id = node.identity.cluster().map(|cluster| cluster.id).unwrap_or_default();

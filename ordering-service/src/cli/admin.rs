@@ -31,12 +31,12 @@ use super::{
 };
 
 /// How long one of several servers may take to answer.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An operator's call to a running node.
 #[derive(Debug, Args)]
 pub(super) struct Admin {
-    /// host:port of any node's API (its --listen address). Of several, the first one that answers is asked.
+    /// host:port of any node's API (its --listen address). Of several, the first one that answers is asked; `backup` tries each in turn.
     #[arg(
         long,
         env = "CONCORDAT_SERVER",
@@ -74,7 +74,7 @@ enum Call {
         #[arg(long, default_value_t = 2)]
         data_shards: u32,
     },
-    /// Copy everything that was accepted so far to a folder on this machine, synced, while the cluster goes on.
+    /// Copy everything that was accepted so far to a folder on this machine, synced and verified, while the cluster goes on.
     Backup(backup::Destination),
     /// Show a node's view of the cluster.
     Status {
@@ -211,7 +211,10 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
             return Ok(());
         }
     }
-    let mut client = connect_to_any(&network, &admin.server).await?;
+    let mut client = match admin.call {
+        Call::Backup(destination) => return backup::run(&network, &admin.server, destination).await,
+        _ => connect_to_any(&network, &admin.server).await?,
+    };
     match admin.call {
         Call::Bootstrap { nodes, data_shards, .. } => {
             let count = nodes.len();
@@ -221,7 +224,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
                 answer.into_inner().cluster_id
             );
         }
-        Call::Backup(destination) => backup::run(&mut client, destination).await?,
+        Call::Backup(_) => unreachable!("it chooses its server itself"),
         Call::Status { output } => {
             let status = status(&mut client).await?;
             match output {

@@ -3,21 +3,37 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::Context;
 use clap::Args;
-use concordat_proto::ordering::v1::{BackupRequest, admin_client::AdminClient};
+use concordat_proto::ordering::v1::{
+    BackupRequest, GetStatusRequest, RecordBackupRequest, admin_client::AdminClient,
+};
+use futures::future::BoxFuture;
 use service_kit::{
     channel::Channel,
     clock::{SystemClock, WallClock},
+    net::SharedNetwork,
+    shutdown::signal,
 };
-use tokio::task::spawn_blocking;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
 
-use super::{admin::told, output::Output, table};
+use super::{
+    admin::{STATUS_TIMEOUT, connect, told},
+    members::{ask, members},
+    output::Output,
+    progress::Progress,
+    table,
+};
 use crate::{
-    backup::{Manifest, contents, keep_newest, save, stamp},
-    storage::Summary,
+    backup::{BackupError, Contents, contents, keep_newest, partial_name, remove_abandoned, save, stamp},
+    limits::{BACKUP_NAME_ATTEMPTS, BACKUP_RECEIVE_TIMEOUT},
+    storage::StorageError,
 };
 
 /// Where a backup goes.
@@ -27,39 +43,135 @@ pub(super) struct Destination {
     /// The folder; it must not exist yet.
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// A folder of backups, such as the root of a volume: each gets a folder in it, named for the moment. Read again and checked before it
-    /// counts.
+    /// A folder of backups, such as the root of a volume: each gets a folder in it, named for the moment. What killed runs left there is
+    /// deleted first.
     #[arg(long, env = "CONCORDAT_BACKUPS", value_name = "DIR")]
     into: Option<PathBuf>,
-    /// With --into: keep so many backups, and delete older ones once the new one is checked.
+    /// With --into: keep so many backups of this cluster, and delete its older ones once the new one is verified.
     #[arg(long, env = "CONCORDAT_BACKUPS_KEPT", value_name = "NUMBER", requires = "into", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
 }
 
-pub(super) async fn run(client: &mut AdminClient<Channel>, destination: Destination) -> anyhow::Result<()> {
-    let (to, into) = match (destination.to, destination.into) {
-        (Some(to), _) => (to, None),
-        (None, Some(into)) => (into.join(stamp(SystemClock.now_ms())), Some(into)),
-        (None, None) => anyhow::bail!("name a folder with --to or --into"),
-    };
-    let parts = client.backup(BackupRequest {}).await.map_err(told)?.into_inner();
-    let manifest = save(parts, &to).await?;
+pub(super) async fn run(
+    network: &SharedNetwork,
+    servers: &[String],
+    destination: Destination,
+) -> anyhow::Result<()> {
+    let into = destination.into.as_deref().filter(|_| destination.to.is_none());
     if let Some(into) = into {
-        let (manifest, shards) =
-            checked(&to).await.with_context(|| format!("{} was saved and can not be used", to.display()))?;
+        fs::create_dir_all(into).with_context(|| format!("creating {}", into.display()))?;
+        for (leftover, removed) in remove_abandoned(into)? {
+            match removed {
+                Ok(()) => println!("removed the unfinished {}", leftover.display()),
+                Err(error) => eprintln!("the unfinished {} stays: {error}", leftover.display()),
+            }
+        }
+    }
+    let Saved { mut client, folder, begun, contents: (manifest, shards) } = tokio::select! {
+        saved = save_from_any(network, servers, &destination) => saved?,
+        // Dropping the attempt deletes what it has written.
+        signal = signal() => anyhow::bail!("{} received: no backup was made", signal?),
+    };
+    if let Err(error) = record(network, &mut client, &manifest.cluster_id, begun).await {
+        eprintln!("the metric of the last backup may be out of date: {error:#}");
+    }
+    if into.is_some() {
         print!("{}", table::backup(&manifest, &shards));
-        let kept = destination.keep.map(|keep| keep as usize);
-        for gone in kept.map(|keep| keep_newest(&into, keep, &to)).transpose()?.unwrap_or_default() {
-            println!("deleted {}", gone.display());
+    }
+    if let (Some(into), Some(keep)) = (into, destination.keep) {
+        let rotated = keep_newest(into, &manifest.cluster_id, keep as usize, &folder)?;
+        rotated.deleted.iter().for_each(|gone| println!("deleted {}", gone.display()));
+        for other in rotated.others {
+            println!("left alone, being no complete backup of this cluster: {}", other.display());
         }
     }
     let bytes: u64 = manifest.shards.iter().map(|file| file.bytes).sum();
     println!(
         "cluster {} is saved in {}: {} shards, {bytes} bytes",
         manifest.cluster_id,
-        to.display(),
+        folder.display(),
         manifest.shards.len()
     );
+    Ok(())
+}
+
+/// A backup that is complete and verified.
+struct Saved {
+    /// Of the node that gave it.
+    client: AdminClient<Channel>,
+    folder: PathBuf,
+    begun: Instant,
+    contents: Contents,
+}
+
+async fn save_from_any(
+    network: &SharedNetwork,
+    servers: &[String],
+    destination: &Destination,
+) -> anyhow::Result<Saved> {
+    let mut failures = Vec::new();
+    for (tried, server) in (1..).zip(servers.iter().map(|server| server.trim())) {
+        let why = match save_from(connect(network, server).await?, server, destination).await {
+            Ok(saved) => return Ok(saved),
+            Err(BackupError::Node(status)) => told(status),
+            Err(
+                error @ (BackupError::Silent(_)
+                | BackupError::Damaged(_)
+                | BackupError::Storage(StorageError::BadSnapshot(_))),
+            ) => error.into(),
+            // No other node can help with what is wrong on this machine.
+            Err(error) => return Err(error.into()),
+        };
+        if tried < servers.len() {
+            eprintln!("{server} gave no backup, trying the next node: {why}");
+        }
+        failures.push(format!("{server}: {why}"));
+    }
+    anyhow::bail!("no node gave a backup: {}", failures.join("; "))
+}
+
+async fn save_from(
+    mut client: AdminClient<Channel>,
+    server: &str,
+    destination: &Destination,
+) -> Result<Saved, BackupError> {
+    let mut attempts = 1;
+    loop {
+        let stamped = || destination.into.clone().unwrap_or_default().join(stamp(SystemClock.now_ms()));
+        let (folder, begun) = (destination.to.clone().unwrap_or_else(stamped), Instant::now());
+        let _progress = Progress::start(format!("backing up {server}"), Some(partial_name(&folder)));
+        let call = async { Ok(client.backup(BackupRequest {}).await?.into_inner()) };
+        match save(call, &folder).await {
+            // Another run began in the same second.
+            Err(BackupError::Exists(_)) if destination.to.is_none() && attempts < BACKUP_NAME_ATTEMPTS => {
+                attempts += 1;
+                sleep(Duration::from_secs(1)).await;
+            }
+            saved => return saved.map(|contents| Saved { client, folder, begun, contents }),
+        }
+    }
+}
+
+/// Tells the node that gave the backup, and then the other members, so that the metric outlives any one of them.
+async fn record(
+    network: &SharedNetwork,
+    client: &mut AdminClient<Channel>,
+    cluster_id: &str,
+    begun: Instant,
+) -> anyhow::Result<()> {
+    let age_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let request = RecordBackupRequest { cluster_id: cluster_id.to_owned(), age_ms };
+    timeout(BACKUP_RECEIVE_TIMEOUT, client.record_backup(request.clone())).await?.map_err(told)?;
+    let status =
+        timeout(STATUS_TIMEOUT, client.get_status(GetStatusRequest {})).await?.map_err(told)?.into_inner();
+    let mut others = members(&status);
+    others.remove(&status.node_id);
+    let tell = move |mut client: AdminClient<Channel>| -> BoxFuture<'static, _> {
+        let request = request.clone();
+        Box::pin(async move { client.record_backup(request).await })
+    };
+    // A member that is away misses it. The alert goes by the newest time that any node has.
+    ask(network, others, tell).await;
     Ok(())
 }
 
@@ -87,7 +199,8 @@ pub(super) async fn verify(args: Verify) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn checked(folder: &Path) -> anyhow::Result<(Manifest, Vec<Summary>)> {
+async fn checked(folder: &Path) -> anyhow::Result<Contents> {
+    let _progress = Progress::start(format!("reading {}", folder.display()), None);
     let folder = fs::canonicalize(folder).with_context(|| format!("no backup is at {}", folder.display()))?;
     Ok(spawn_blocking(move || contents(&folder)).await.context("reading ended early")??)
 }

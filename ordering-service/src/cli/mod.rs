@@ -7,6 +7,8 @@ mod health;
 mod members;
 mod output;
 mod probe;
+mod progress;
+mod recover;
 mod restore;
 mod serve;
 mod shrink;
@@ -43,6 +45,9 @@ enum Command {
     Serve(Box<serve::Serve>),
     /// Make the first node of a new cluster out of a backup (see `admin backup`). The other nodes start empty, with --join.
     Restore(restore::Restore),
+    /// When the majority of a cluster is gone for good: make a backup, or the first node of a new cluster, out of the data of one stopped
+    /// node. Says what may be missing.
+    Recover(recover::Recover),
     /// Read a backup whole, and say what is in it, without restoring it. Fails if it could not be restored.
     Verify(backup::Verify),
     /// Ask a node or a gateway on this machine whether it lives, or is ready; fails if not. For health checks of containers.
@@ -59,6 +64,7 @@ pub fn run(cli: Cli) -> BoxFuture<'static, anyhow::Result<()>> {
     match cli.command {
         Command::Serve(serve) => Box::pin(serve::run(*serve)),
         Command::Restore(restore) => Box::pin(restore::run(restore)),
+        Command::Recover(recover) => Box::pin(recover::run(recover)),
         Command::Verify(verify) => Box::pin(backup::verify(verify)),
         Command::Probe(probe) => Box::pin(probe::run(probe)),
         Command::Admin(admin) => Box::pin(admin::run(admin)),

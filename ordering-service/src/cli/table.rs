@@ -9,7 +9,7 @@ use concordat_proto::ordering::v1::{
 use super::health::Health;
 use crate::{
     backup::{Manifest, stamp},
-    storage::Summary,
+    storage::{Summary, salvage::Salvaged},
 };
 
 /// The status of a node: one line a shard, then one line a member.
@@ -99,6 +99,45 @@ pub(super) fn backup(manifest: &Manifest, shards: &[Summary]) -> String {
     }));
     write_rows(&mut text, &rows);
     text.push_str("it is complete and can be restored\n");
+    text
+}
+
+/// What a stopped node holds, and what it may lack. Its state has an entry of `newest_ms`, if that is known.
+pub(super) fn salvaged(found: &Salvaged, newest_ms: u64) -> String {
+    let time = |ms: u64| if ms > 0 { stamp(ms) } else { "unknown".into() };
+    let mut text = format!("node {} of cluster {} holds\n", found.node_id, found.cluster_id);
+    let mut rows =
+        vec![["shard", "term", "last index", "unconfirmed", "last command", "voters"].map(String::from)];
+    rows.extend(found.shards.iter().map(|of| {
+        let [shard, term, index, unconfirmed] =
+            [of.shard.into(), of.last_term, of.last_index, of.unconfirmed].map(|n: u64| n.to_string());
+        let voters: Vec<String> = of.voters.iter().map(u64::to_string).collect();
+        [shard, term, index, unconfirmed, time(of.newest_ms), voters.join(",")]
+    }));
+    write_rows(&mut text, &rows);
+    let newest_ms = found.shards.iter().map(|shard| shard.newest_ms).fold(newest_ms, u64::max);
+    if found.shards.iter().all(|shard| shard.voters == [found.node_id]) {
+        text.push_str("it was the only voter: nothing is missing, unless other voters were added after this state of its disk\n");
+    } else {
+        text.push_str(&format!(
+            "may be missing: what the other nodes accepted without this one, in each shard after its last command (the newest: {}). \
+             If other disks are left, take the one with the highest term, then the highest last index\n",
+            time(newest_ms)
+        ));
+    }
+    let unconfirmed: u64 = found.shards.iter().map(|shard| shard.unconfirmed).sum();
+    if unconfirmed > 0 {
+        text.push_str(&format!(
+            "kept: {unconfirmed} log entries that the node did not know to be committed. Their senders may have been told either \
+             that they are accepted or that the outcome is unknown\n"
+        ));
+    }
+    if found.groups_relisted > 0 {
+        text.push_str(&format!(
+            "repaired: {} groups that the node's directory did not list yet\n",
+            found.groups_relisted
+        ));
+    }
     text
 }
 

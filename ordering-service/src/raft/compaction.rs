@@ -3,12 +3,12 @@
 //! openraft could let go of their beginnings by itself. But it does not wait for a node that reads a snapshot: once that is done, the log behind
 //! it may be gone, and the next snapshot begins. Over a slow link, or under load, that would never end. So openraft is told.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use service_kit::clock::ticker;
 use tokio_util::sync::CancellationToken;
 
-use super::shards::SharedShards;
+use super::{reach::Reach, shards::SharedShards};
 use crate::limits;
 
 /// Entries that a shard's log grows by between two snapshots, by default.
@@ -44,6 +44,7 @@ impl Compaction {
 /// Looks after the logs of all shards until `end`. A node that has not answered for as long as `away_after` is not waited for.
 pub(crate) async fn run(
     shards: SharedShards,
+    reach: Arc<Reach>,
     compaction: Compaction,
     away_after: Duration,
     end: CancellationToken,
@@ -54,9 +55,10 @@ pub(crate) async fn run(
             () = end.cancelled() => return,
             _ = ticks.tick() => {}
         }
+        let full = reach.full_disks(away_after);
         for shard in shards.get().into_iter().flat_map(|shards| shards.iter()) {
             // It has stopped: whoever needs it says so.
-            let _ = shard.purge(&compaction, away_after).await;
+            let _ = shard.purge(&compaction, away_after, &full).await;
         }
     }
 }

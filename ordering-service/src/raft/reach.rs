@@ -47,6 +47,8 @@ struct Standing {
     should_not_lead: bool,
     /// The newest rules that it knows.
     rules: u32,
+    /// Its disk is below the reserve.
+    disk_full: bool,
 }
 
 /// At `at`, this leader had a quorum in this term.
@@ -141,6 +143,7 @@ impl Reach {
         standing.others = others.map(|trip| (trip.node_id, Duration::from_micros(trip.micros))).collect();
         standing.should_not_lead = answer.should_not_lead;
         standing.rules = answer.rules;
+        standing.disk_full = answer.disk_full;
     }
 
     fn note(&self, leader: NodeId, sent: Instant, led: &[LedShard]) {
@@ -202,6 +205,13 @@ impl Reach {
     /// The node asked for no leadership when it last answered.
     pub fn should_not_lead(&self, node: NodeId) -> bool {
         self.standing.lock().get(&node).is_some_and(|standing| standing.should_not_lead)
+    }
+
+    /// The nodes that said within `limit` that their disks are full.
+    pub(crate) fn full_disks(&self, limit: Duration) -> BTreeSet<NodeId> {
+        let full: BTreeSet<NodeId> =
+            self.standing.lock().iter().filter(|(_, of)| of.disk_full).map(|(node, _)| *node).collect();
+        if full.is_empty() { full } else { &full & &self.reachable(limit) }
     }
 
     /// The newest rules that the node knows, as it last said.

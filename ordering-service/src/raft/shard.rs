@@ -1,8 +1,11 @@
 //! One Raft group of a node: openraft, and the storage that it writes.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::AtomicU32},
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -51,6 +54,8 @@ pub struct Shard {
     started_with: Option<u64>,
     /// The shard is known to be at least at this level; see [`crate::feature_level`].
     pub(crate) feature_level: AtomicU32,
+    /// The log holds deleted messages up to this index; 0 for none.
+    erase_upto: AtomicU64,
 }
 
 /// What a node knows about who leads a shard.
@@ -82,7 +87,7 @@ impl Shard {
     pub fn new(id: ShardId, raft: Raft, reader: ShardReader) -> Self {
         let started_with = raft.metrics().borrow_watched().last_log_index;
         let (server, data, feature_level) = (raft.server_metrics(), raft.data_metrics(), AtomicU32::new(0));
-        Self { id, server, data, raft, reader, started_with, feature_level }
+        Self { id, server, data, raft, reader, started_with, feature_level, erase_upto: AtomicU64::new(0) }
     }
 
     pub fn id(&self) -> ShardId {
@@ -241,9 +246,21 @@ impl Shard {
         }
     }
 
-    /// Lets go of the beginning of the log if that is due; [`Compaction`] says when.
-    pub async fn purge(&self, compaction: &Compaction, away_after: Duration) -> Result<(), Stopped> {
-        let upto = {
+    /// Has the log purged up to `index` however short it is, because it holds deleted messages.
+    pub(crate) fn purge_soon(&self, index: u64) {
+        self.erase_upto.fetch_max(index, Ordering::Relaxed);
+    }
+
+    /// Purges the beginning of the log if that is due; [`Compaction`] says when. A leader waits for followers that have answered within
+    /// `away_after`, but it keeps no deleted messages for those whose disks are `full`: they may never take them.
+    pub(crate) async fn purge(
+        &self,
+        compaction: &Compaction,
+        away_after: Duration,
+        full: &BTreeSet<NodeId>,
+    ) -> Result<(), Stopped> {
+        let erase_upto = Some(self.erase_upto.load(Ordering::Relaxed)).filter(|index| *index > 0);
+        let (upto, needs_snapshot) = {
             let metrics = self.raft.metrics();
             let raft = metrics.borrow_watched();
             let answers = |node: &NodeId| {
@@ -251,10 +268,17 @@ impl Shard {
                 heard.is_some_and(|at| openraft::Instant::elapsed(&at.into_inner()) < away_after)
             };
             let others = raft.replication.iter().flatten().filter(|(node, _)| answers(node));
-            let slowest = others.map(|(_, matched)| matched.map_or(0, |matched| matched.index)).min();
-            let purged = raft.purged.map(|purged| purged.index);
-            raft.snapshot.and_then(|last| compaction.purge_upto(last.index, purged, slowest))
+            let others = others.map(|(node, matched)| (node, matched.map_or(0, |matched| matched.index)));
+            let slowest = others.clone().map(|(_, index)| index).min();
+            let with_room = others.filter(|(node, _)| !full.contains(node)).map(|(_, index)| index);
+            let (snapshot, purged) = (raft.snapshot.map(|id| id.index), raft.purged.map(|id| id.index));
+            let for_length = snapshot.and_then(|last| compaction.purge_upto(last, purged, slowest));
+            let for_erasure = erase_upto.map(|index| with_room.fold(index, u64::min)).min(snapshot);
+            (for_length.max(for_erasure.filter(|index| Some(*index) > purged)), snapshot < erase_upto)
         };
+        if needs_snapshot {
+            self.raft.trigger().snapshot().await.map_err(|why| self.stopped(why))?;
+        }
         match upto {
             Some(upto) => self.raft.trigger().purge_log(upto).await.map_err(|why| self.stopped(why)),
             None => Ok(()),

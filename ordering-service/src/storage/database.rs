@@ -20,13 +20,14 @@ use std::{
 use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType, DBWithThreadMode,
-    ErrorKind, LogLevel, LruCacheOptions, MultiThreaded, Options, WriteBatch, WriteOptions,
+    ErrorKind, LiveFile, LogLevel, LruCacheOptions, MultiThreaded, Options, WriteBatch, WriteOptions,
 };
 use tokio::sync::watch;
 
 use super::{
     error::StorageError,
     limits::{LOCK_RETRY, LOCK_WAIT},
+    space::has_room_for_copy,
 };
 use crate::types::ShardId;
 
@@ -153,6 +154,46 @@ impl Database {
         self.rocks
             .write_opt(batch, &options)
             .map_err(|error| StorageError::database("writing the state", error))
+    }
+
+    /// Deletes rows, given in the order of their keys, and rewrites the files that hold them, so that their bytes leave the disk. One file's
+    /// range of keys at a time, which needs little free space. False if even that is lacking for some.
+    pub(crate) fn erase(&self, name: &str, keys: &[[u8; 8]]) -> Result<bool, StorageError> {
+        if keys.is_empty() {
+            return Ok(true);
+        }
+        let family = self.need(name)?;
+        let files = || {
+            let all =
+                self.rocks.live_files().map_err(|error| StorageError::database("listing files", error))?;
+            Ok::<Vec<_>, StorageError>(
+                all.into_iter().filter(|file| file.column_family_name == name).collect(),
+            )
+        };
+        let mut ends: Vec<Vec<u8>> =
+            files()?.into_iter().filter(|file| file.level > 0).filter_map(|file| file.end_key).collect();
+        ends.sort_unstable();
+        let range_of = |key: &[u8; 8]| ends.partition_point(|end| end[..] < key[..]);
+        let mut is_complete = true;
+        for keys in keys.chunk_by(|a, b| range_of(a) == range_of(b)) {
+            let (first, last) = (&keys[0][..], &keys[keys.len() - 1][..]);
+            // Files of level 0 overlap one another, and are merged together.
+            let is_merged = |file: &LiveFile| {
+                file.level == 0
+                    || (file.start_key.as_deref() <= Some(last) && file.end_key.as_deref() >= Some(first))
+            };
+            let bytes = files()?.into_iter().filter(is_merged).map(|file| file.size as u64).sum();
+            if !has_room_for_copy(self.rocks.path(), bytes) {
+                is_complete = false;
+                continue;
+            }
+            let mut batch = WriteBatch::default();
+            keys.iter().for_each(|key| batch.delete_cf(&family, key));
+            self.write_unlogged(batch)?;
+            self.flush(name)?;
+            self.rocks.compact_range_cf(&family, Some(first), Some(last));
+        }
+        Ok(is_complete)
     }
 
     /// Bytes of the files of a column family.

@@ -3,7 +3,7 @@
 use std::{fmt, io, path::Path};
 
 use super::wire::DecodeError;
-use crate::types::NodeId;
+use crate::types::{NEWEST_RULES, NodeId};
 
 /// A failure of this node's storage.
 ///
@@ -25,6 +25,11 @@ pub enum StorageError {
          remove the node with that one and add it again with an empty data directory, or make a backup with that one and restore it"
     )]
     Format { path: String, found: u32, supported: u32 },
+    #[error(
+        "the cluster's replicated rules are at feature level {found}, and this program knows only levels up to {NEWEST_RULES}: run a newer \
+         version. A downgrade is possible only until all nodes have run the newer one"
+    )]
+    NewerLevel { found: u64 },
     #[error(
         "{what} is corrupt ({detail}): do not restart the node on this data. Remove the node from the cluster, and add it \
          again with an empty data directory under a node id that was never used"
@@ -72,6 +77,11 @@ impl StorageError {
         } else {
             StorageError::Io { what: what.to_owned(), detail }
         }
+    }
+
+    /// Fails for a feature level that this program does not know: it would decide commands differently from the other nodes.
+    pub(crate) fn check_level(found: u64) -> Result<(), Self> {
+        if found > NEWEST_RULES.into() { Err(StorageError::NewerLevel { found }) } else { Ok(()) }
     }
 
     /// A stored row does not decode.

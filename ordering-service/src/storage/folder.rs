@@ -31,7 +31,7 @@ pub(crate) fn occupant(directory: &Path) -> Option<String> {
 /// Moves the data in `from` to `to`, in the place of what a node has there. A crash on the way leaves a directory that no node starts
 /// on; doing it again is always right.
 pub fn replace(from: &Path, to: &Path) -> Result<(), StorageError> {
-    let _lock = lock(to)?;
+    let _lock = lock(to, FlockOperation::NonBlockingLockExclusive)?;
     let failed = |action, path: &Path| {
         let path = path.to_owned();
         move |error: io::Error| StorageError::file(action, &path, &error)
@@ -58,15 +58,24 @@ pub fn replace(from: &Path, to: &Path) -> Result<(), StorageError> {
     fs::remove_dir_all(from).map_err(failed("removing", from))
 }
 
+/// Keeps nodes from starting on the data in a directory while it is read. Works on a read-only file system.
+pub(crate) fn lock_shared(directory: &Path) -> Result<Option<File>, StorageError> {
+    lock(directory, FlockOperation::NonBlockingLockShared)
+}
+
 /// Keeps nodes from starting on the data in a directory, as RocksDB does it.
-fn lock(directory: &Path) -> Result<Option<File>, StorageError> {
+fn lock(directory: &Path, operation: FlockOperation) -> Result<Option<File>, StorageError> {
     let path = directory.join("db").join("LOCK");
-    let file = match File::options().write(true).open(&path) {
+    let file = match File::options()
+        .read(true)
+        .write(operation == FlockOperation::NonBlockingLockExclusive)
+        .open(&path)
+    {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(StorageError::file("opening", &path, &error)),
     };
-    match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
+    match fcntl_lock(&file, operation) {
         Ok(()) => Ok(Some(file)),
         Err(_) => Err(StorageError::Invalid(format!(
             "a node runs on the data in {}: stop it first",

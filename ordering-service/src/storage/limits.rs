@@ -67,6 +67,15 @@ pub(crate) const RECLAIM_GAIN_BYTES: u64 = 1024;
 /// The active segment is closed early to reclaim what is dead in it, if it has this many bytes.
 pub(crate) const RECLAIM_ACTIVE_BYTES: u64 = 4 * 1024 * 1024;
 
+/// A file is rewritten only if so much stays free beside the copy, in bytes.
+pub(crate) const REWRITE_MARGIN_BYTES: u64 = 16 * 1024 * 1024;
+
+/// After erasing deleted entries took longer than this, the shard's next round waits ...
+pub(crate) const ERASE_LONG_ROUND: Duration = Duration::from_secs(1);
+
+/// ... so many times as long. Where deletions are spread over many files, that bounds the share of the disk's time.
+pub(crate) const ERASE_PAUSE_FACTOR: u32 = 4;
+
 /// One block of a segment that is rewritten, in bytes.
 pub(crate) const REWRITE_BLOCK_BYTES: usize = 1024 * 1024;
 
@@ -153,7 +162,7 @@ pub(crate) const WAKEUP_AGAIN_MS: u64 = 600_000;
 /// How often it doubles.
 pub(crate) const WAKEUP_AGAIN_DOUBLINGS: u32 = 7;
 
-/// Bytes kept free on the disk. Below it, writes are refused while reads go on.
+/// Bytes kept free on the disk. Below it, submissions are refused, while elections, reads and deletions go on.
 pub(crate) const DISK_RESERVE_BYTES: u64 = 512 * 1024 * 1024;
 
 /// How long a measurement of free space is believed, in milliseconds.

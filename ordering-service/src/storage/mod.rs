@@ -11,6 +11,7 @@ pub mod log;
 pub mod marker;
 pub mod metrics;
 pub mod options;
+pub mod salvage;
 pub mod snapshot;
 pub mod space;
 pub mod state;
@@ -191,8 +192,8 @@ impl Storage {
         SnapshotReceiver::new(self.0.state(shard)?, self.0.clone())
     }
 
-    /// Writes may begin: nothing has failed, and there is room on the disk. Ask before proposing and before accepting entries
-    /// from a leader; what has begun is always finished.
+    /// Writes may begin: nothing has failed, and there is room on the disk. Ask before taking a submission or a
+    /// snapshot; what has begun is always finished.
     pub fn writable(&self) -> Result<(), StorageError> {
         match self.failure() {
             Some(error) => Err(StorageError::Stopped(Box::new(error))),

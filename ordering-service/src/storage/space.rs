@@ -1,12 +1,20 @@
 //! Room on the disk. Writes are refused while there is a reserve left, because a disk that is full in the middle of a write
 //! needs a restart.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-use super::{error::StorageError, limits::FREE_SPACE_CHECK_MS, metrics};
+use super::{
+    error::StorageError,
+    limits::{FREE_SPACE_CHECK_MS, REWRITE_MARGIN_BYTES},
+    metrics,
+};
 
 /// Measures a disk.
 pub trait FreeSpace: Send + Sync + 'static {
@@ -22,6 +30,11 @@ impl FreeSpace for FileSystem {
         let stat = rustix::fs::statvfs(&self.0)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
+}
+
+/// Whether `bytes` can be written below `directory` without exhausting the disk. If it can not be measured, the write will tell.
+pub(crate) fn has_room_for_copy(directory: &Path, bytes: u64) -> bool {
+    FileSystem(directory.to_owned()).free_bytes().map_or(true, |free| free >= bytes + REWRITE_MARGIN_BYTES)
 }
 
 /// Remembers a measurement for a moment, so that asking costs nothing.

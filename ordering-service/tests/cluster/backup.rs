@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use concordat_proto::{
     log::v1::Entry,
-    ordering::v1::{BackupRequest, GetStatusRequest},
+    ordering::v1::{BackupRequest, GetStatusRequest, RecordBackupRequest},
 };
 use ordering_service::{
     backup::{BackupError, Manifest, restore, save},
@@ -13,13 +13,25 @@ use ordering_service::{
     server::Seams,
     types::NodeInfo,
 };
-use service_kit::rng::Randomness;
+use service_kit::{
+    clock::{SystemClock, WallClock},
+    rng::Randomness,
+};
 
 use crate::support::{Cluster, until};
 
-async fn back_up(cluster: &Cluster, through: u64, to: &Path) -> Result<Manifest, BackupError> {
-    let parts = cluster.admin(through).await.backup(BackupRequest {}).await.unwrap().into_inner();
-    save(parts, to).await
+pub(crate) async fn back_up(cluster: &Cluster, through: u64, to: &Path) -> Result<Manifest, BackupError> {
+    let mut admin = cluster.admin(through).await;
+    let call = async { Ok(admin.backup(BackupRequest {}).await?.into_inner()) };
+    Ok(save(call, to).await?.0)
+}
+
+/// Runs the program. Gives what it printed, as an error if it failed.
+async fn program(args: &[&str]) -> Result<String, String> {
+    let mut program = tokio::process::Command::new(env!("CARGO_BIN_EXE_ordering-service"));
+    let output = program.args(args).output().await.unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    if output.status.success() { Ok(said) } else { Err(said) }
 }
 
 /// Addresses on which a node of the new cluster can be started.
@@ -124,4 +136,72 @@ async fn a_damaged_backup_is_refused_before_anything_is_written() {
     let manifest = fs::read_to_string(folder.join("manifest.toml")).unwrap();
     fs::write(folder.join("manifest.toml"), manifest.replace("data_shards = 1", "data_shards = 2")).unwrap();
     assert!(refused().await.contains("shards 0 to 2"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scheduled_backup_tries_every_node_cleans_up_and_spares_other_clusters() {
+    let (mut cluster, other, empty) =
+        (Cluster::start(3).await, Cluster::start(1).await, Cluster::empty(1).await);
+    let folder = tempfile::tempdir().unwrap();
+    let named = |name: &str| folder.path().join(name);
+    let [of_other, own, killed] =
+        ["2001-01-01T000000Z", "2002-01-01T000000Z", "2003-01-01T000000Z.partial"].map(named);
+    back_up(&other, 1, &of_other).await.unwrap();
+    back_up(&cluster, 1, &own).await.unwrap();
+    fs::create_dir(&killed).unwrap();
+    fs::write(killed.join("shard-1.snapshot"), "half").unwrap();
+
+    let servers = format!("{},{}", empty.node(1).addresses().api, cluster.node(2).addresses().api);
+    let into = folder.path().to_str().unwrap();
+    let args = &["admin", "--insecure-dev", "--server", &servers, "backup", "--into", into, "--keep", "1"];
+    let said = program(args).await.unwrap();
+    assert!(said.contains("trying the next node") && said.contains("is saved in"), "{said}");
+    assert!(of_other.exists() && !own.exists() && !killed.exists(), "{said}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+
+    // A node that did not give the backup knows of it, also after a restart. Other tests in this process may reset the gauge.
+    let recorded = fs::read_to_string(cluster.node(3).node().config.data_dir.join("last-backup")).unwrap();
+    let seconds = recorded.trim().rsplit_once(' ').unwrap().1.parse::<u64>().unwrap() / 1000;
+    assert!(seconds.abs_diff(SystemClock.now_ms() / 1000) < 600, "{recorded}");
+    let foreign = RecordBackupRequest { cluster_id: "another".into(), age_ms: 0 };
+    assert!(cluster.admin(3).await.record_backup(foreign).await.is_err());
+    cluster.stop_node(3).await;
+    until("the metric is there after a restart", async || {
+        cluster.start_node(3).await;
+        let metrics = service_kit::metrics::recorder().unwrap().render();
+        cluster.stop_node(3).await;
+        metrics.contains(&format!("last_backup_timestamp_seconds{{node_id=\"3\"}} {seconds}"))
+    })
+    .await;
+    for cluster in [cluster, other, empty] {
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_node_of_a_cluster_becomes_a_new_cluster_in_place() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.group_with("group", 10).await;
+    let expected = cluster.entries(1, "group", 11).await;
+    let (node, addresses) = (cluster.node(1).node(), cluster.node(1).addresses());
+    let (old_cluster, data_dir) =
+        (node.identity.cluster().unwrap().id, node.config.data_dir.display().to_string());
+    let [api, peers] = [addresses.api, addresses.peers].map(|address| address.to_string());
+    let look = ["recover", "--from", &data_dir];
+    assert!(program(&look).await.unwrap_err().contains("stop it first"));
+    for node_id in [3, 2, 1] {
+        cluster.stop_node(node_id).await;
+    }
+    assert!(program(&look).await.unwrap().contains("may be missing"));
+    let in_place =
+        [&look[..], &["--data-dir", &data_dir, "--advertise", &api, "--advertise-peer", &peers]].concat();
+    assert!(program(&in_place).await.unwrap_err().contains("--yes"));
+    let said = program(&[&in_place[..], &["--yes"]].concat()).await.unwrap();
+    assert!(said.contains("may be missing") && !Path::new(&data_dir).join("recovered").exists(), "{said}");
+
+    cluster.start_node(1).await;
+    assert_ne!(cluster.node(1).node().identity.cluster().unwrap().id, old_cluster);
+    assert_eq!(cluster.entries(1, "group", 11).await, expected);
+    cluster.group_with("afterwards", 3).await;
+    cluster.stop().await;
 }

@@ -5,6 +5,7 @@
 mod backup;
 mod bad_input;
 mod branches;
+mod full_disks;
 mod joining;
 mod membership;
 mod operating;

@@ -7,12 +7,14 @@ use concordat_proto::ordering::v1::{
 };
 use group_log::Retention;
 use ordering_service::{
-    dev::{local_config, node_address, start_node},
+    dev::{DevCluster, local_config, node_address, start_node},
     server::Seams,
+    types::NEWEST_RULES,
 };
 use service_kit::clock::{SystemClock, WallClock};
+use tokio::time::timeout;
 
-use crate::support::{Cluster, SHARD, create, published, until};
+use crate::support::{Cluster, SHARD, Submitter, TIMEOUT, create, published, until};
 
 /// Why a node is not ready, once it is not.
 async fn refusal(cluster: &Cluster, node: u64) -> String {
@@ -129,4 +131,27 @@ async fn a_leader_whose_clock_is_an_hour_ahead_goes_by_the_others() {
         cluster.admin(1).await.get_status(GetStatusRequest {}).await.unwrap().into_inner().clock_ahead_ms;
     assert!(ahead.abs_diff(HOUR as i64) < HOUR / 60, "{ahead}");
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_meets_a_newer_feature_level_stops_and_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    // It announces and proposes a level that this program can not apply, as a newer leader would.
+    let seams = Seams { rules: NEWEST_RULES + 1, ..Seams::system() };
+    let nodes = DevCluster::start_with(dir.path(), 1, 1, seams, |_| {}).await.unwrap();
+    let mut cluster = Cluster::of(dir, nodes);
+    let mut stream = Submitter::open(cluster.ordering(1).await).await.unwrap();
+    assert!(!matches!(stream.try_submit(SHARD, create("group")).await, Some(Outcome::Accepted(_))));
+    drop(stream);
+    let expected = format!("feature level {}", NEWEST_RULES + 1);
+    let why = timeout(TIMEOUT, cluster.node(1).failed()).await.unwrap();
+    assert!(why.contains(&expected), "{why}");
+    cluster.stop_node(1).await;
+
+    let config = local_config(cluster.path(), 1).unwrap();
+    let why = match start_node(cluster.path(), config, Seams::system()).await {
+        Ok(node) => timeout(TIMEOUT, node.failed()).await.unwrap(),
+        Err(error) => error.to_string(),
+    };
+    assert!(why.contains(&expected), "{why}");
 }

@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::support::{
-    Cluster, SHARD, Subscriber, TIMEOUT, commit, create, create_with, encode, id, policy, published, until,
+    Cluster, SHARD, Subscriber, TIMEOUT, commit, create, create_with, encode, id, is_on_disk, policy,
+    published, until,
 };
 
 const KEPT: u64 = 20;
@@ -246,5 +247,21 @@ async fn only_nodes_give_up_entries() {
     let refused = cluster.submit(SHARD, prune).await;
     assert!(matches!(refused, Outcome::Refused(refused) if refused.reason() == Reason::PermissionDenied));
     assert_eq!(left(&cluster, 1, "kept").await.len(), 6);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_quiet_cluster_even_one_small_deleted_entry_leaves_every_disk() {
+    let cluster = Cluster::start_with(3, keep_few).await;
+    group_with(&cluster, "long", KEPT).await;
+    let (deleted, kept) = (b"a commit that ends 0", b"a commit that ends 1");
+    let data_dir = |node| &cluster.node(node).node().config.data_dir;
+    until("it is on every disk", async || (1..=3).all(|node| is_on_disk(data_dir(node), deleted))).await;
+    cluster.submit(SHARD, published("long", KEPT)).await;
+    for node in 1..=3 {
+        until("it is erased", async || !is_on_disk(data_dir(node), deleted)).await;
+        assert!(is_on_disk(data_dir(node), kept));
+        assert_eq!(left(&cluster, node, "long").await.len() as u64, KEPT);
+    }
     cluster.stop().await;
 }

@@ -203,6 +203,17 @@ impl Cluster {
     }
 }
 
+/// Whether a file below `folder` holds these bytes.
+pub(crate) fn is_on_disk(folder: &Path, bytes: &[u8]) -> bool {
+    std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).any(|path| match path.is_dir() {
+        true => is_on_disk(&path, bytes),
+        // A file that has just gone may live on under another name.
+        false => {
+            std::fs::read(&path).map_or(true, |file| file.windows(bytes.len()).any(|part| part == bytes))
+        }
+    })
+}
+
 pub(crate) fn url(node: &Running) -> String {
     format!("http://{}", node.addresses().api)
 }

@@ -6,6 +6,7 @@ mod crash;
 mod durability;
 mod openraft_suite;
 mod purge;
+mod recover;
 mod retention;
 mod snapshot;
 mod support;

@@ -35,6 +35,13 @@ fn size(path: &Path) -> u64 {
     entries.map(of).sum()
 }
 
+/// Whether a file of the log or of the database holds these bytes.
+fn is_on_disk(path: &Path, bytes: &[u8]) -> bool {
+    let files = ["db", "log"].into_iter().flat_map(|folder| std::fs::read_dir(path.join(folder)).unwrap());
+    let mut contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
+    contents.any(|file| file.windows(bytes.len()).any(|part| part == bytes))
+}
+
 fn rows_on_disk(path: &Path, family: &str) -> usize {
     let path = path.join("db");
     let options = rocksdb::Options::default();
@@ -74,9 +81,12 @@ async fn what_came_with_a_snapshot_can_be_given_up_too() {
     let last = history.len() as u64 - 1;
     let source = open(from.path());
     let mut sender = source.shard(SHARD).unwrap();
-    add(&mut sender, history).await;
+    add(&mut sender, history.clone()).await;
     let snapshot = sender.state_machine.get_current_snapshot().await.unwrap().unwrap();
     let target = open(to.path());
+    // It had some of the entries in its own log before, beside a larger one of another shard.
+    append_stored(&mut target.shard(SHARD).unwrap().log, history[..10].to_vec()).await;
+    append_stored(&mut target.shard(0).unwrap().log, vec![entry(0, vec![0; 100_000].into())]).await;
     let mut receiver = target.receive_snapshot(SHARD).unwrap();
     let mut chunks = snapshot.snapshot.chunks();
     while let Some(chunk) = futures::StreamExt::next(&mut chunks).await {
@@ -95,6 +105,7 @@ async fn what_came_with_a_snapshot_can_be_given_up_too() {
     target.wait_swept();
     assert_eq!(shard.reader.entries(GROUP, 20, 100, usize::MAX).unwrap().len(), 11);
     drop((shard, target));
+    assert!(!is_on_disk(to.path(), b"commit 3 x") && is_on_disk(to.path(), b"commit 23 x"));
     assert_eq!(rows_on_disk(to.path(), &format!("base.{SHARD}.1")), 11);
 }
 
@@ -142,4 +153,28 @@ async fn a_crash_after_any_step_leaves_a_log_without_a_hole() {
         assert_eq!(readable(&storage).unwrap(), 11, "{name}");
         assert_eq!(storage.kept_rows(SHARD).unwrap().len(), 12, "{name}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_could_not_be_erased_during_a_backup_is_erased_after_a_crash() {
+    let directory = tempfile::tempdir().unwrap();
+    // More than the snapshot reads ahead, so that it stays open.
+    let history = history(1, 30, 300_000);
+    let last = history.len() as u64 - 1;
+    let storage = open(directory.path());
+    let mut shard = storage.shard(SHARD).unwrap();
+    add(&mut shard, history).await;
+    let mut backup = storage.snapshot(SHARD).unwrap();
+    futures::StreamExt::next(&mut backup).await.unwrap().unwrap();
+    add(&mut shard, vec![prune(last + 1, 2)]).await;
+    shard.log.purge(log_id(last)).await.unwrap();
+    storage.wait_swept();
+    let crashed = crash_copy(directory.path());
+    assert!(is_on_disk(crashed.path(), b"commit 0 x"));
+
+    let storage = open(crashed.path());
+    storage.sweep(SHARD).unwrap();
+    storage.wait_swept();
+    assert!(!is_on_disk(crashed.path(), b"commit 0 x"));
+    assert_eq!(readable(&storage).unwrap(), 29);
 }

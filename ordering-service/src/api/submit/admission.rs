@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     command::{ShardKind, Spec},
+    disk_pressure,
     error::{malformed, refused, too_large},
     feature_level::{self, ENDS_AND_BEGINS},
     limits,
@@ -79,10 +80,13 @@ impl Admission {
         self.node.metrics.waiting.set(self.commits.waiting() as f64);
     }
 
-    /// Why nothing can be taken now, if so: the disk is full, or the storage failed.
+    /// Why nothing can be taken now, if so: disks are full, or the storage failed.
     pub(crate) fn closed(&self) -> Option<Outcome> {
-        let error = self.node.storage.writable().err()?;
-        Some(overloaded(&format!("this node can not write: {error}")))
+        if let Err(error) = self.node.storage.writable() {
+            return Some(overloaded(&format!("this node can not write: {error}")));
+        }
+        let message = "there is no quorum without a node whose disk is full: free space or enlarge the disks";
+        disk_pressure::quorum_lacks_room(&self.node).then(|| overloaded(message))
     }
 
     /// Takes the submissions of one request. They are answered through `outbox`, now or later. Fails if one has the id of another that is under

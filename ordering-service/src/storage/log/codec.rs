@@ -81,11 +81,15 @@ pub fn decode_entry(bytes: Bytes) -> Result<LogEntry, DecodeError> {
 
 /// Bytes of memory that an entry counts for.
 pub(crate) fn entry_bytes(entry: &LogEntry) -> usize {
-    let payload = match &entry.payload {
+    command_bytes(entry) + crate::storage::limits::ENTRY_OVERHEAD_BYTES
+}
+
+/// Bytes of an entry's command; 0 for Raft's own entries.
+pub(crate) fn command_bytes(entry: &LogEntry) -> usize {
+    match &entry.payload {
         EntryPayload::Normal(proposed) => proposed.command.len() + proposed.hashes.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    };
-    payload + crate::storage::limits::ENTRY_OVERHEAD_BYTES
+    }
 }
 
 /// A vote's binary form.

@@ -81,6 +81,12 @@ pub trait Medium: Send + Sync + 'static {
     /// Nothing refers to these rows, which are purged. Durable when it returns. Not for the thread that writes: it may take long.
     fn forget(&self, shard: ShardId, indexes: &[u64]) -> Result<(), StorageError>;
 
+    /// Forgets rows whose bytes must leave the disk, however little space that frees. They have when [`Medium::reclaim`] is done; a restart
+    /// before that may keep them, so the caller asks again then.
+    fn erase(&self, shard: ShardId, indexes: &[u64]) -> Result<(), StorageError> {
+        self.forget(shard, indexes)
+    }
+
     /// One step of giving back to the disk what forgotten rows took. Called by whoever calls [`Medium::forget`], never by two at once.
     fn reclaim(&self) -> Result<Reclaim, StorageError>;
 
@@ -97,6 +103,8 @@ pub enum Reclaim {
     More,
     /// There is more to do after the next write.
     AfterWrite,
+    /// The rest can not be done now: a snapshot is being read, or there is no room for a copy.
+    Later,
 }
 
 /// Keeps what is forgotten readable.

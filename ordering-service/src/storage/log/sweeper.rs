@@ -3,11 +3,16 @@
 //! Purging must never outrun what is durable: first the state that covers the purged entries is flushed, then the mark is
 //! written and synced, and only then are rows forgotten that nothing refers to, and their room reclaimed. A crash in between leaves
 //! rows, never a hole.
+//!
+//! Rows that retention deleted are erased: their files are rewritten even if that frees little. The state lists them until that is done,
+//! so a crash only makes it happen again.
 
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     sync::Arc,
     thread::{self, JoinHandle},
+    time::Instant,
 };
 
 use parking_lot::{Condvar, Mutex};
@@ -17,7 +22,11 @@ use super::{
     writer::Queue,
 };
 use crate::{
-    storage::{error::StorageError, limits::SWEEP_ROWS, types::LogId},
+    storage::{
+        error::StorageError,
+        limits::{ERASE_LONG_ROUND, ERASE_PAUSE_FACTOR, SWEEP_ROWS},
+        types::LogId,
+    },
     types::ShardId,
 };
 
@@ -37,6 +46,15 @@ pub(crate) trait Referrer: Send + Sync + 'static {
 
     /// Rows up to and with `upto` that nothing refers to: the first of them, at most `max`.
     fn unreferenced(&self, upto: u64, max: usize) -> Result<Vec<u64>, StorageError>;
+
+    /// The index of the last command that is applied.
+    fn applied(&self) -> u64;
+
+    /// Rows in `range` that the commands up to the index `by` have deleted: the first of them, at most `max`. No crash undoes those commands.
+    fn deleted(&self, range: RangeInclusive<u64>, by: u64, max: usize) -> Result<Vec<u64>, StorageError>;
+
+    /// Erases those of these deleted rows that a snapshot brought. False if there is no room to do it for all.
+    fn erase_elsewhere(&self, indexes: &[u64]) -> Result<bool, StorageError>;
 
     /// These rows are gone.
     fn forgotten(&self, indexes: &[u64]) -> Result<(), StorageError>;
@@ -73,6 +91,8 @@ struct State {
     referrers: BTreeMap<ShardId, Arc<dyn Referrer>>,
     /// Up to where all rows of a shard were removed, because they are kept elsewhere.
     removed: BTreeMap<ShardId, u64>,
+    /// Until when no deleted rows of a shard are erased, after a long round.
+    resting: BTreeMap<ShardId, Instant>,
     busy: bool,
     closing: bool,
 }
@@ -170,22 +190,56 @@ impl Shared {
                 return Ok(());
             }
             if rows.is_empty() {
-                return self.reclaim(shard, upto);
+                break;
             }
             self.medium.forget(shard, &rows)?;
             referrer.forgotten(&rows)?;
         }
+        let begun = Instant::now();
+        if self.state.lock().resting.get(&shard).is_some_and(|until| begun < *until) {
+            return self.reclaim(shard, upto).map(drop);
+        }
+        if self.erase(shard, upto, referrer)? && begun.elapsed() > ERASE_LONG_ROUND {
+            self.state.lock().resting.insert(shard, Instant::now() + begun.elapsed() * ERASE_PAUSE_FACTOR);
+        }
+        Ok(())
     }
 
-    fn reclaim(&self, shard: ShardId, upto: LogId) -> Result<(), StorageError> {
+    /// One round: all rows that are deleted by now are marked first, so that each file is rewritten once. Whether there were any.
+    fn erase(&self, shard: ShardId, upto: LogId, referrer: &dyn Referrer) -> Result<bool, StorageError> {
+        let by = referrer.applied();
+        let each_page = |visit: &mut dyn FnMut(&[u64]) -> Result<(), StorageError>| {
+            let mut from = 0;
+            while !self.state.lock().closing {
+                let rows = referrer.deleted(from..=upto.index, by, SWEEP_ROWS)?;
+                let Some(last) = rows.last() else { break };
+                from = last + 1;
+                visit(&rows)?;
+            }
+            Ok::<_, StorageError>(from > 0)
+        };
+        let mut is_complete = true;
+        let found = each_page(&mut |rows| {
+            is_complete &= referrer.erase_elsewhere(rows)?;
+            self.medium.erase(shard, rows)
+        })?;
+        if self.reclaim(shard, upto)? && found && is_complete {
+            each_page(&mut |rows| referrer.forgotten(rows))?;
+        }
+        Ok(found)
+    }
+
+    /// Whether everything was reclaimed.
+    fn reclaim(&self, shard: ShardId, upto: LogId) -> Result<bool, StorageError> {
         while !self.state.lock().closing {
             match self.medium.reclaim()? {
-                Reclaim::Done => break,
+                Reclaim::Done => return Ok(true),
+                Reclaim::Later => break,
                 Reclaim::More => {}
                 // Any write will do, also one that says nothing new.
                 Reclaim::AfterWrite => self.queue.durable_blocking(shard, LogWrite::Purged(upto))?,
             }
         }
-        Ok(())
+        Ok(false)
     }
 }

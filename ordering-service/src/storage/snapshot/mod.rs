@@ -6,12 +6,21 @@ mod receiver;
 mod sender;
 mod summary;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 
 pub use self::{receiver::SnapshotReceiver, sender::SnapshotStream, summary::Summary};
-use super::{error::StorageError, state::shard::ShardState, types::TypeConfig};
+use super::{
+    error::StorageError,
+    state::{
+        keys::{RowKey, RowKind, row_kind},
+        rows::decode_number,
+        shard::ShardState,
+    },
+    types::TypeConfig,
+};
 
 /// The last entry that a snapshot covers, and the membership at that point.
 pub type SnapshotMeta = SnapshotMetaOf<TypeConfig>;
@@ -73,11 +82,52 @@ impl SnapshotHandle {
     }
 }
 
+/// Tells a snapshot of a newer feature level from a damaged one. Rows of unknown kinds may come before the row with the level, so they
+/// count as damage only at the end.
+#[derive(Default)]
+struct RowCheck {
+    unknown: Option<String>,
+}
+
+impl RowCheck {
+    /// The kind of a row, if this version knows it.
+    fn check(&mut self, key: &[u8], value: &Bytes) -> Result<Option<RowKind>, StorageError> {
+        static LEVEL: LazyLock<Vec<u8>> = LazyLock::new(|| RowKey::Rules.encode());
+        if key == *LEVEL {
+            let level =
+                decode_number(value.clone()).map_err(|error| StorageError::BadSnapshot(error.to_string()))?;
+            StorageError::check_level(level)?;
+        }
+        Ok(row_kind(key).map_err(|error| self.unknown = Some(error.to_string())).ok())
+    }
+
+    fn finish(&mut self) -> Result<(), StorageError> {
+        self.unknown.take().map_or(Ok(()), |why| Err(StorageError::BadSnapshot(why)))
+    }
+}
+
 impl std::fmt::Debug for SnapshotHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match &self.0 {
             Kind::OfState { .. } => "SnapshotHandle(of this node's state)",
             Kind::Received(_) => "SnapshotHandle(received)",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::NEWEST_RULES;
+
+    #[test]
+    fn an_unknown_row_is_damage_unless_the_snapshot_is_of_a_newer_level() {
+        let level = |level: u32| Bytes::copy_from_slice(&u64::from(level).to_be_bytes());
+        let mut rows = RowCheck::default();
+        assert_eq!(rows.check(&[0xff], &Bytes::new()), Ok(None));
+        let newer = rows.check(&RowKey::Rules.encode(), &level(NEWEST_RULES + 1));
+        assert!(matches!(newer, Err(StorageError::NewerLevel { .. })));
+        assert!(rows.check(&RowKey::Rules.encode(), &level(NEWEST_RULES)).is_ok());
+        assert!(matches!(rows.finish(), Err(StorageError::BadSnapshot(_))));
     }
 }

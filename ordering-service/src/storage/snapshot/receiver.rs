@@ -8,7 +8,7 @@ use rocksdb::WriteBatch;
 use tokio::sync::oneshot;
 
 use super::{
-    SnapshotHandle, SnapshotMeta,
+    RowCheck, SnapshotHandle, SnapshotMeta,
     frames::{Frame, FrameReader},
 };
 use crate::storage::{
@@ -21,7 +21,7 @@ use crate::storage::{
     },
     metrics,
     state::{
-        keys::{RowKey, RowKind, row_kind},
+        keys::{RowKey, RowKind},
         rows::encode_number,
         shard::ShardState,
     },
@@ -33,6 +33,7 @@ pub struct SnapshotReceiver {
     frames: FrameReader,
     batch: WriteBatch,
     header: Option<(Option<LogId>, StoredMembership, Bytes)>,
+    rows: RowCheck,
     staged: Staged,
 }
 
@@ -49,7 +50,7 @@ impl SnapshotReceiver {
         let generation = create_next_generation(&state)?;
         let staged = Staged { state, keep, generation, installed: false };
         let (frames, batch) = (FrameReader::new(), WriteBatch::default());
-        Ok(SnapshotReceiver { frames, batch, header: None, staged })
+        Ok(SnapshotReceiver { frames, batch, header: None, rows: RowCheck::default(), staged })
     }
 
     /// Takes in the next chunk. After an error the snapshot can only be dropped.
@@ -77,6 +78,7 @@ impl SnapshotReceiver {
         members: Option<Membership>,
     ) -> Result<(SnapshotMeta, SnapshotHandle), StorageError> {
         std::mem::replace(&mut self.frames, FrameReader::new()).finish()?;
+        self.rows.finish()?;
         let Some((last_log_id, mut last_membership, mut position)) = self.header.take() else {
             return Err(StorageError::BadSnapshot("it has no header".into()));
         };
@@ -115,7 +117,12 @@ impl SnapshotReceiver {
                 self.header = Some((last, membership, position));
             }
             Frame::State { key, value } => {
-                if row_kind(&key).map_err(|error| bad_row(&error))? == RowKind::Local {
+                let kind = self.rows.check(&key, &value).inspect_err(|error| {
+                    if let StorageError::NewerLevel { .. } = error {
+                        state.queue.fail(error);
+                    }
+                })?;
+                if kind == Some(RowKind::Local) {
                     return bad("it holds a row that belongs to the sender only".into());
                 }
                 let family = state.database.need(&generation.state_family(state.shard))?;

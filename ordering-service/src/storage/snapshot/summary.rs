@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use openraft::EntryPayload;
 
-use super::frames::{Frame, FrameReader};
+use super::{
+    RowCheck,
+    frames::{Frame, FrameReader},
+};
 use crate::{
     storage::{
         error::StorageError,
@@ -37,13 +40,20 @@ impl Summary {
     /// Reads a whole snapshot.
     pub fn of(chunks: impl IntoIterator<Item = Result<Bytes, StorageError>>) -> Result<Self, StorageError> {
         let (mut frames, mut summary) = (FrameReader::new(), Self::default());
+        let mut rows = RowCheck::default();
         for chunk in chunks {
             frames.push(&chunk?);
             while let Some(frame) = frames.next()? {
+                if let Frame::State { key, value } = &frame
+                    && rows.check(key, value)?.is_none()
+                {
+                    continue;
+                }
                 summary.take(frame).map_err(|error| StorageError::BadSnapshot(error.to_string()))?;
             }
         }
         frames.finish()?;
+        rows.finish()?;
         Ok(summary)
     }
 

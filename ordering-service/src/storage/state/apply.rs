@@ -168,6 +168,7 @@ fn command(
 
 /// Newer rules hold from here on.
 fn use_rules(batch: &mut Batch<'_>, newer: UseRules) -> Result<Answer, StorageError> {
+    StorageError::check_level(newer.rules.into())?;
     let rules = batch.rules()?.max(newer.rules);
     batch.set_rules(rules);
     Ok(Answer::RulesUsed(RulesUsed { rules }))

@@ -1,7 +1,7 @@
 //! The state machine of a shard: heads and references of groups, inboxes, and in the directory shard the places of groups and
 //! their members' KeyPackages.
 
-mod apply;
+pub(crate) mod apply;
 mod batch;
 mod branches;
 mod changes;

@@ -18,7 +18,7 @@ use super::{
     epochs,
     groups::{self, GroupView},
     heads, inbox,
-    keys::{RowKey, trailing_name},
+    keys::{RowKey, trailing_name, trailing_number},
     payload::Payloads,
     place::PayloadRef,
     reader::{ShardReader, get_as},
@@ -146,6 +146,20 @@ impl ShardReader {
                 },
             )?;
             Ok(groups)
+        })
+    }
+
+    /// The highest index of a Raft log entry that retention has deleted, and that is not erased from the disk yet.
+    pub(crate) fn last_to_erase(&self) -> Result<Option<u64>, StorageError> {
+        self.read(|rows| {
+            let mut last = None;
+            let [start, end] = [0, u64::MAX].map(|index| RowKey::Dropped { index }.encode());
+            rows.scan(&start, end, usize::MAX, |key, _| {
+                last =
+                    Some(trailing_number(key).map_err(|error| rows.bad_row("a row that was let go", error))?);
+                Ok(true)
+            })?;
+            Ok(last)
         })
     }
 

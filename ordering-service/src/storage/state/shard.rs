@@ -4,6 +4,7 @@
 
 use std::{
     num::NonZeroUsize,
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -212,22 +213,6 @@ impl ShardState {
         Ok(position)
     }
 
-    /// Log entries up to `upto` that a command has let go of, at most `max`. They can be removed: no crash undoes the command.
-    fn dropped(&self, rows: &Rows<'_>, upto: u64, max: usize) -> Result<Vec<u64>, StorageError> {
-        let (mut indexes, mut last_command) = (Vec::new(), 0);
-        let end = RowKey::Dropped { index: upto.saturating_add(1) }.encode();
-        rows.scan(&RowKey::Dropped { index: 0 }.encode(), end, max, |key, value| {
-            let bad = |error| rows.bad_row("a row that was let go", error);
-            indexes.push(trailing_number(key).map_err(bad)?);
-            last_command = decode_number(Bytes::copy_from_slice(value)).map_err(bad)?.max(last_command);
-            Ok(true)
-        })?;
-        if !indexes.is_empty() {
-            self.make_durable(last_command)?;
-        }
-        Ok(indexes)
-    }
-
     /// Begins another generation, whose rows are complete and durable. The pointer to it is durable already.
     pub(crate) fn switch(&self, generation: Generation) -> Result<(), StorageError> {
         let old = {
@@ -279,6 +264,9 @@ fn load(
             Position { last_applied, membership: Arc::new(membership) }
         }
     };
+    if let Some(row) = get(RowKey::Rules)? {
+        StorageError::check_level(decode_number(row.into()).map_err(bad)?)?;
+    }
     let base = get(RowKey::Base)?.map(|row| decode_number(row.into()).map_err(bad)).transpose()?;
     Ok((Current { base, ..current }, position))
 }
@@ -413,22 +401,45 @@ impl Referrer for ShardState {
                 .push(trailing_number(key).map_err(|error| rows.bad_row("a row without referrer", error))?);
             Ok(true)
         })?;
-        if indexes.is_empty() { self.dropped(&rows, upto, max) } else { Ok(indexes) }
+        Ok(indexes)
+    }
+
+    fn applied(&self) -> u64 {
+        self.last_applied().map_or(0, |last| last.index)
+    }
+
+    fn deleted(&self, range: RangeInclusive<u64>, by: u64, max: usize) -> Result<Vec<u64>, StorageError> {
+        let rows = self.rows()?;
+        let (mut indexes, mut last_command) = (Vec::new(), 0);
+        let end = RowKey::Dropped { index: range.end().saturating_add(1) }.encode();
+        rows.scan(&RowKey::Dropped { index: *range.start() }.encode(), end, usize::MAX, |key, value| {
+            let bad = |error| rows.bad_row("a row that was let go", error);
+            let command = decode_number(Bytes::copy_from_slice(value)).map_err(bad)?;
+            if command <= by {
+                indexes.push(trailing_number(key).map_err(bad)?);
+                last_command = last_command.max(command);
+            }
+            Ok(indexes.len() < max)
+        })?;
+        if !indexes.is_empty() {
+            self.make_durable(last_command)?;
+        }
+        Ok(indexes)
+    }
+
+    fn erase_elsewhere(&self, indexes: &[u64]) -> Result<bool, StorageError> {
+        let current = self.current();
+        let brought = indexes.iter().filter(|index| Some(**index) <= current.base);
+        let keys: Vec<_> = brought.map(|index| payload_key(*index)).collect();
+        match self.database.erase(&current.base_family, &keys) {
+            // A snapshot has replaced the whole column family meanwhile.
+            Err(_) if !Arc::ptr_eq(&current, &self.current()) => Ok(true),
+            erased => erased,
+        }
     }
 
     fn forgotten(&self, indexes: &[u64]) -> Result<(), StorageError> {
         let rows = self.rows()?;
-        if let Some(base) = rows.current.base
-            && indexes.iter().any(|index| *index <= base)
-        {
-            let mut batch = WriteBatch::default();
-            for index in indexes.iter().filter(|index| **index <= base) {
-                batch.delete_cf(&rows.base, payload_key(*index));
-            }
-            self.database.write_unlogged(batch)?;
-            // Their removal must last before it is forgotten that they are to be removed.
-            self.database.flush(&rows.current.base_family)?;
-        }
         let mut batch = WriteBatch::default();
         for index in indexes {
             batch.delete_cf(&rows.state, RowKey::Unreferenced { index: *index }.encode());

@@ -22,6 +22,10 @@ pub(super) struct Catalog {
     pub(super) content: Content,
     /// Segments in which something died since they were last looked at.
     pub(super) dirty: BTreeSet<u64>,
+    /// Segments that hold deleted messages, and are rewritten however much of them is live.
+    pub(super) to_erase: BTreeSet<u64>,
+    /// Segments for whose copy there was no room.
+    pub(super) postponed: BTreeSet<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -166,6 +170,8 @@ impl Catalog {
             let Some(upto) = of.marks.forgotten else { continue };
             while let Some(first) = of.extents.first_entry().filter(|first| *first.key() <= upto) {
                 self.dirty.insert(first.get().segment);
+                // A snapshot replaced these rows, and later deletions reach only the snapshot's copy of them.
+                self.to_erase.insert(first.get().segment);
                 let extent = first.remove();
                 if extent.end > upto + 1 {
                     of.extents.insert(upto + 1, extent);
@@ -214,6 +220,13 @@ impl Catalog {
             self.insert_runs(segment, lists, list.shard);
         }
         self.set_closed(segment, lists);
+        self.reclaimed(segment);
+    }
+
+    /// A segment has lost its dead rows, which may have made room for the copies of others.
+    fn reclaimed(&mut self, segment: u64) {
+        self.to_erase.remove(&segment);
+        self.dirty.append(&mut self.postponed);
     }
 
     fn insert_runs(&mut self, segment: u64, lists: &Lists, shard: ShardId) {
@@ -237,6 +250,7 @@ impl Catalog {
             of.extents.retain(|_, extent| extent.segment != segment);
         }
         self.closed.remove(&segment);
+        self.reclaimed(segment);
     }
 
     pub(super) fn closed_bytes(&self, segment: u64) -> Option<u64> {

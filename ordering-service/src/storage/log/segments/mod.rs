@@ -31,6 +31,7 @@ use std::{collections::BTreeMap, fs::File, ops::Range, path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 
+pub(crate) use self::open::written_again;
 use self::{
     block::mark_of,
     catalog::Catalog,
@@ -323,7 +324,13 @@ impl Medium for SegmentMedium {
     }
 
     fn forget(&self, shard: ShardId, indexes: &[u64]) -> Result<(), StorageError> {
-        reclaim::forget(self, shard, indexes)
+        reclaim::forget(self, shard, indexes).map(drop)
+    }
+
+    fn erase(&self, shard: ShardId, indexes: &[u64]) -> Result<(), StorageError> {
+        let segments = reclaim::forget(self, shard, indexes)?;
+        self.shared.write().catalog.to_erase.extend(segments);
+        Ok(())
     }
 
     fn reclaim(&self) -> Result<Reclaim, StorageError> {

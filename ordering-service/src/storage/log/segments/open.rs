@@ -2,9 +2,12 @@
 //! an error.
 
 use std::{
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
     fs::{self, OpenOptions},
     io::{Seek, SeekFrom},
     os::unix::fs::FileExt,
+    path::Path,
     sync::Arc,
 };
 
@@ -53,6 +56,16 @@ pub(super) fn open(
             without_newest(files, *newest, closed, Tear { why, newest_synced }, synced, segment_bytes)
         }
     }
+}
+
+/// Tells, of the files in a log's folder, those that [`open`] or the writer may write to in place: the files of the last two segments. All
+/// others are only read, deleted or replaced by a rename.
+pub(crate) fn written_again(names: &[OsString]) -> impl Fn(&OsStr) -> bool + use<> {
+    let number = |name: &OsStr| name.to_str()?.split('.').next()?.parse::<u64>().ok();
+    let is_segment = |name: &&OsString| Path::new(name).extension().is_some_and(|kind| kind == SEGMENT);
+    let segments: BTreeSet<u64> = names.iter().filter(is_segment).filter_map(|name| number(name)).collect();
+    let first = segments.into_iter().nth_back(1);
+    move |name| number(name).is_none_or(|segment| Some(segment) >= first)
 }
 
 /// The very first segment.

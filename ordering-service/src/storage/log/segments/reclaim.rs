@@ -1,6 +1,6 @@
-//! Gives back to the disk what forgotten rows took. A closed segment without live rows is deleted; one with few is written again with
-//! only those, under a temporary name, synced, and put in its place. One at a time, by the sweeper's thread: the writer never waits for
-//! more than the exchange of the names.
+//! Gives back to the disk what forgotten rows took. A closed segment without live rows is deleted; one with few, or with rows that
+//! must be erased, is written again with only the live ones, under a temporary name, synced, and put in its place. One at a time, by the
+//! sweeper's thread: the writer never waits for more than the exchange of the names.
 //!
 //! Rows that are not purged yet count as live. If some of them are truncated meanwhile, what was written is thrown away.
 
@@ -24,6 +24,7 @@ use crate::{
         limits::{LIVE_PERCENT, RECLAIM_ACTIVE_BYTES, RECLAIM_GAIN_BYTES, REWRITE_BLOCK_BYTES},
         log::medium::Reclaim,
         metrics,
+        space::has_room_for_copy,
     },
     types::ShardId,
 };
@@ -39,7 +40,12 @@ struct Live {
     slot: Slot,
 }
 
-pub(super) fn forget(medium: &SegmentMedium, shard: ShardId, indexes: &[u64]) -> Result<(), StorageError> {
+/// Gives the segments that hold the rows.
+pub(super) fn forget(
+    medium: &SegmentMedium,
+    shard: ShardId,
+    indexes: &[u64],
+) -> Result<Vec<u64>, StorageError> {
     let mut by_segment = std::collections::BTreeMap::<u64, Vec<u64>>::new();
     {
         let shared = medium.shared.read();
@@ -54,14 +60,14 @@ pub(super) fn forget(medium: &SegmentMedium, shard: ShardId, indexes: &[u64]) ->
         indexes.iter().for_each(|index| dead.add(shard, *index));
         medium.files.write_dead(*segment, &dead)?;
     }
-    medium.shared.write().catalog.dirty.extend(by_segment.into_keys());
-    Ok(())
+    medium.shared.write().catalog.dirty.extend(by_segment.keys());
+    Ok(by_segment.into_keys().collect())
 }
 
 /// One step.
 pub(super) fn reclaim(medium: &SegmentMedium) -> Result<Reclaim, StorageError> {
     if medium.pins.any() || medium.writer.lock().fresh {
-        return Ok(Reclaim::Done);
+        return Ok(Reclaim::Later);
     }
     let (segment, extents, cuts, bytes) = {
         let mut shared = medium.shared.write();
@@ -69,6 +75,10 @@ pub(super) fn reclaim(medium: &SegmentMedium) -> Result<Reclaim, StorageError> {
         catalog.drop_forgotten();
         let active = catalog.active;
         let Some(segment) = catalog.dirty.iter().copied().find(|segment| *segment != active) else {
+            if !catalog.postponed.is_empty() {
+                catalog.dirty.append(&mut catalog.postponed);
+                return Ok(Reclaim::Later);
+            }
             drop(shared);
             return close_active(medium);
         };
@@ -105,7 +115,12 @@ fn look_into(
     if live.is_empty() && cuts.is_empty() {
         return delete(medium, segment, bytes).map_err(Fault::Failed);
     }
-    if live_bytes * 100 >= bytes * LIVE_PERCENT || live_bytes + RECLAIM_GAIN_BYTES >= bytes {
+    let is_worth_it = live_bytes * 100 < bytes * LIVE_PERCENT && live_bytes + RECLAIM_GAIN_BYTES < bytes;
+    if !is_worth_it && !medium.shared.read().catalog.to_erase.contains(&segment) {
+        return Ok(());
+    }
+    if !has_room_for_copy(&medium.files.directory, live_bytes) {
+        medium.shared.write().catalog.postponed.insert(segment);
         return Ok(());
     }
     let (content, written) = copy(&medium.files, segment, cuts, &live)?;
@@ -143,8 +158,26 @@ fn delete(medium: &SegmentMedium, segment: u64, bytes: u64) -> Result<(), Storag
     Ok(())
 }
 
-/// Asks for another active segment if most rows of this one are dead. Counts rows, because their places are the writer's.
+/// Asks for another active segment if this one has rows to erase, or most of its rows are dead. Counts rows, because their places are the
+/// writer's.
 fn close_active(medium: &SegmentMedium) -> Result<Reclaim, StorageError> {
+    let (segment, must_erase) = {
+        let catalog = &medium.shared.read().catalog;
+        // The writer may have closed a segment since the caller looked.
+        if catalog.dirty.iter().any(|segment| *segment != catalog.active) {
+            return Ok(Reclaim::More);
+        }
+        (catalog.active, catalog.to_erase.contains(&catalog.active))
+    };
+    if must_erase {
+        let mut writer = medium.writer.lock();
+        // The next segment reserves what this one has used.
+        if !has_room_for_copy(&medium.files.directory, writer.end) {
+            return Ok(Reclaim::Later);
+        }
+        writer.full |= writer.segment == segment;
+        return Ok(Reclaim::AfterWrite);
+    }
     if medium.writer.lock().end < RECLAIM_ACTIVE_BYTES {
         return Ok(Reclaim::Done);
     }

@@ -199,7 +199,7 @@ impl Pair {
     fn reclaim(&self) {
         loop {
             match self.segments().reclaim().unwrap() {
-                Reclaim::Done => break,
+                Reclaim::Done | Reclaim::Later => break,
                 Reclaim::More => {}
                 Reclaim::AfterWrite => {
                     self.write(&[(0, LogWrite::Vote(Vote::new(self.term, 1)))]);

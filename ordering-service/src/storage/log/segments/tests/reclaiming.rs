@@ -99,7 +99,7 @@ fn a_pin_keeps_what_is_forgotten_after_it() {
     let kept = pair.memory.kept(1).unwrap();
     pair.run(&Op::Forget { shard: 1, every: 1 });
     pair.run(&Op::ForgetAll { shard: 2 });
-    assert_eq!(pair.segments().reclaim().unwrap(), Reclaim::Done);
+    assert_eq!(pair.segments().reclaim().unwrap(), Reclaim::Later);
     for index in kept {
         let found = pair.segments().read(1, index..index + 1, usize::MAX).unwrap();
         assert_eq!(found, [pair.forgotten[&(1, index)].clone()]);
