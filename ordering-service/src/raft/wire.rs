@@ -106,11 +106,15 @@ pub(crate) fn disk_id_in(bytes: &[u8]) -> Result<[u8; 16], Malformed> {
 
 /// To the wire. The command's bytes are shared, not copied.
 pub(crate) fn append_out(request: AppendRequest) -> pb::AppendRequest {
+    // In openraft before 0.10.2 the stream of a leader that was just deposed can pair its old entries with the commit index of the next
+    // leader, and a follower would apply an entry that was replaced. An entry of the sender's own term is certain to be in the log that it
+    // sends, and a leader commits nothing before one of those.
+    let leader_commit = request.leader_commit.filter(|commit| commit.leader_id == request.vote.leader_id);
     pb::AppendRequest {
         vote: Some(vote_out(&request.vote)),
         prev_log_id: request.prev_log_id.as_ref().map(log_id_out),
         entries: request.entries.into_iter().map(entry_out).collect(),
-        leader_commit: request.leader_commit.as_ref().map(log_id_out),
+        leader_commit: leader_commit.as_ref().map(log_id_out),
     }
 }
 
@@ -204,6 +208,20 @@ mod tests {
         assert_eq!(back.prev_log_id, request.prev_log_id);
         assert_eq!(back.entries, request.entries);
         assert_eq!(back.leader_commit, request.leader_commit);
+    }
+
+    #[test]
+    fn a_leader_never_sends_the_commit_index_of_another_leader() {
+        for (term, node_id, is_sent) in [(3, 2, true), (2, 2, false), (3, 1, false), (4, 1, false)] {
+            let vote = Vote::new_committed(term, node_id);
+            let request = AppendRequest {
+                vote,
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: Some(log_id(3)),
+            };
+            assert_eq!(append_out(request).leader_commit.is_some(), is_sent, "{vote}");
+        }
     }
 
     #[test]
