@@ -23,6 +23,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Message bytes are sliced out of the frame they came in, not copied.
     tonic_prost_build::configure()
         .bytes(".")
+        // Few submissions have one, and each is moved several times.
+        .boxed(".concordat.ordering.v1.GroupSubmission.roster")
         .codec_path("crate::codec::SizedCodec")
         .compile_fds(descriptors)?;
     Ok(())

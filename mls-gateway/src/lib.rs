@@ -1,7 +1,7 @@
 //! The gateway: what messengers talk to.
 //!
-//! A call is read and authenticated (`api`, [`identity`]), metered ([`quota`]) and let in if the group is the caller's (`access`), a public
-//! handshake is validated (`validation`), a submission is brought to the leader of its group's shard (`cluster`), and what the cluster accepts is
+//! A call is authenticated, metered and decoded (`api`, [`identity`], [`quota`]). `delivery` opens its group and does the rest: the call is let
+//! in if the group is the caller's (`access`), a public handshake is validated (`validation`), a submission is brought to the leader of its group's shard (`cluster`), and what the cluster accepts is
 //! fanned out to every subscriber (`fanout`). Of `mls` groups the gateway keeps nothing that it could not read again from the cluster; DeMLS
 //! groups it carries on without a quorum ([`demls`]), together with other gateways, and DiMLS groups without any cluster ([`mesh`]). Devices that do not
 //! listen are woken ([`wakeups`]).
@@ -12,6 +12,7 @@
 mod access;
 mod api;
 mod cluster;
+mod delivery;
 mod fanout;
 mod grpc;
 mod readiness;

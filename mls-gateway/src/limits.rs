@@ -106,6 +106,8 @@ pub(crate) const PUBLIC_STATES_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub(crate) const CATCH_UP_ENTRIES_MAX: u64 = 4096;
 /// Entries that validation looks back to find the proposals of the current epoch.
 pub(crate) const LOOK_BACK_ENTRIES_MAX: u64 = 8192;
+/// Bytes of handshakes that it keeps while it does so.
+pub(crate) const LOOK_BACK_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Entries in one page that validation reads.
 pub(crate) const CATCH_UP_PAGE: u32 = 256;
 /// Inputs of at least this many bytes are validated on a thread of their own.
@@ -163,6 +165,8 @@ pub(crate) const DMLS_EPOCH_BYTES: std::ops::RangeInclusive<usize> = 32..=64;
 pub(crate) const LEAF_INDEX_MAX: u32 = 1 << 16;
 /// DeMLS groups that a gateway serves at the same time.
 pub(crate) const DEMLS_GROUPS_MAX: usize = 20_000;
+/// With so many groups, one that a client is only invited to is not taken up.
+pub(crate) const DEMLS_GROUPS_INVITED_MAX: usize = DEMLS_GROUPS_MAX / 2;
 /// With so many groups the gateway is crowded.
 pub(crate) const DEMLS_GROUPS_CROWDED: usize = DEMLS_GROUPS_MAX / 10 * 9;
 /// A DeMLS group that nobody has used for so long is let go. A client that comes after that needs a quorum first.
@@ -347,14 +351,14 @@ pub(crate) const TOKENS_REMEMBERED: usize = 65_536;
 pub(crate) const ROSTERS_MAX: usize = 65_536;
 /// Members of all remembered groups together.
 pub(crate) const ROSTER_MEMBERS_MAX: usize = 2_000_000;
-/// Clients that are no members of a group, and how far they may read in it.
-pub(crate) const FAREWELLS_REMEMBERED: usize = 16_384;
+/// Former members of groups, and how far they may read.
+pub(crate) const REMOVALS_REMEMBERED: usize = 16_384;
 /// Entries that are read to find the members of a group that shows no ratchet tree.
 pub(crate) const ROSTER_LOG_ENTRIES_MAX: u64 = 1_000_000;
-/// Entries that are looked at to find the one that removed a client.
-pub(crate) const FAREWELL_ENTRIES_MAX: u64 = 4096;
-/// Bytes of GroupInfos that are kept while that entry is looked for.
-pub(crate) const FAREWELL_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The largest request to be added that a client which is no member brings into a log, in bytes.
+pub(crate) const JOIN_REQUEST_BYTES_MAX: usize = 16 * 1024;
+/// Signature keys that a node is asked about at once.
+pub(crate) const KEYS_CHECKED_AT_ONCE: usize = 1024;
 
 /// Clients and groups whose quotas are remembered, each.
 pub(crate) const QUOTAS_REMEMBERED: usize = 65_536;

@@ -70,6 +70,7 @@ pub struct Meter {
     pub(crate) client_streams: Counts<ClientId>,
     /// Groups that clients follow, on however many streams.
     pub(crate) client_groups: Counts<ClientId>,
+    pub(crate) client_demls_groups: Counts<ClientId>,
     pub(crate) group_subscriptions: Counts<GroupId>,
     /// Submissions under way: what waits for the cluster in the name of one group leaves room for the others.
     group_in_flight: Counts<GroupId, 2>,
@@ -101,6 +102,11 @@ impl Meter {
             client_groups: Counts::new(
                 "the client's quota of followed groups",
                 [("", LISTEN_GROUPS_MAX)],
+                QUOTA_STREAMS_RETRY_AFTER,
+            ),
+            client_demls_groups: Counts::new(
+                "the client's quota of DeMLS groups",
+                [("", crate::limits::DEMLS_GROUPS_MAX / 10)],
                 QUOTA_STREAMS_RETRY_AFTER,
             ),
             group_subscriptions: Counts::new(

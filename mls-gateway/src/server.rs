@@ -18,9 +18,10 @@ use tonic_web::GrpcWebLayer;
 use tower_http::cors::CorsLayer;
 
 use crate::{
-    access::Access,
+    access::{Access, Rosters},
     api::Api,
     cluster::{Cluster, Identity},
+    delivery::Delivery,
     demls::{
         Keeping, Paths, Registry, Relay, RelayApi, Store, StoreError, Times, listen_to_peers, serve_relay,
     },
@@ -201,8 +202,7 @@ impl Gateway {
             _ => None,
         };
         let validator = Arc::new(Validator::new(Arc::clone(&cluster.reader) as _));
-        let access =
-            parts.members_only.then(|| Arc::new(Access::new(Arc::clone(&validator), Arc::clone(&fanout))));
+        let rosters = Rosters::new(Arc::clone(&cluster.reader), Arc::clone(&validator), Arc::clone(&fanout));
         let meter = Arc::new(Meter::new(parts.quotas, Arc::clone(&parts.clock)));
         let dimls = DimlsApi {
             store: streams,
@@ -210,23 +210,23 @@ impl Gateway {
             meter: Arc::clone(&meter),
             drain: drain.clone(),
         };
-        let api = Api {
-            validator,
-            access,
+        let delivery = Arc::new(Delivery {
             cluster,
+            validator,
             fanout,
-            listeners: Arc::default(),
+            rosters,
             demls,
+            access: if parts.members_only { Access::MembersOnly } else { Access::Everybody },
             meter,
             wakeups: parts.wakeups.as_ref().map(Wakeups::new),
-            authenticator: parts.authenticator,
             clock: parts.clock,
             rng: parts.rng,
             drain: drain.clone(),
-        };
-        if let (Some(wakeups), Some(parts)) = (api.wakeups.clone(), parts.wakeups) {
-            tasks.push(spawn(Waker::new(api.clone(), wakeups, parts)?.run()));
+        });
+        if let (Some(wakeups), Some(parts)) = (delivery.wakeups.clone(), parts.wakeups) {
+            tasks.push(spawn(Waker::new(Arc::clone(&delivery), wakeups, parts)?.run()));
         }
+        let api = Api { delivery, listeners: Arc::default(), authenticator: parts.authenticator };
         let (address, admin_address) =
             (parts.incoming.local_addr(), parts.admin.as_ref().map(Incoming::local_addr));
         tasks.push(serve(parts.incoming, api.clone(), dimls, cors(parts.pages), drain.clone())?);

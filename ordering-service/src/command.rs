@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concordat_proto::ordering::v1::command::Command;
 
 use crate::{
-    feature_level::{KEY_PACKAGE_LIFETIMES, VOIDS, WAKEUPS},
+    feature_level::{KEY_PACKAGE_LIFETIMES, ROSTERS, VOIDS, WAKEUPS},
     types::{DIRECTORY, ShardId},
 };
 
@@ -52,6 +52,7 @@ impl<'a> Spec<'a> {
             C::Group(c) => ("group", Data, 0, client(&c.author)),
             C::AckWelcomes(c) => ("ack_welcomes", Data, 0, client(&c.client_id)),
             C::ReportCommit(c) => ("report_commit", Data, VOIDS, client(&c.client_id)),
+            C::SetJoinRequests(c) => ("set_join_requests", Data, ROSTERS, client(&c.client_id)),
             C::AssignGroup(_) => ("assign_group", Directory, 0, Gateway),
             C::UploadKeyPackages(c) => ("upload_key_packages", Directory, 0, client(&c.client_id)),
             // The owners of the KeyPackages may be clients of any gateway.

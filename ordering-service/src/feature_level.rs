@@ -18,6 +18,8 @@ pub(crate) const VOIDS: u32 = 2;
 pub(crate) const ENDS_AND_BEGINS: u32 = 3;
 /// Clients can be woken.
 pub(crate) const WAKEUPS: u32 = 4;
+/// Groups have a roster, a ReInit reserves its group id, and a full inbox drops the Welcomes of whoever sent the most.
+pub(crate) const ROSTERS: u32 = 5;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

@@ -65,7 +65,7 @@ pub struct NodeMetrics {
     pub entries_sent: Counter,
 }
 
-const OUTCOMES: [&str; 24] = [
+const OUTCOMES: [&str; 25] = [
     "accepted",
     "superseded",
     "refused",
@@ -90,6 +90,7 @@ const OUTCOMES: [&str; 24] = [
     "wakeups_changed",
     "wakeups_taken",
     "wakeups_noted",
+    "join_requests_set",
 ];
 
 impl NodeMetrics {
@@ -185,6 +186,7 @@ fn outcome_index(outcome: &Outcome) -> usize {
         Some(Kind::WakeupsChanged(_)) => 21,
         Some(Kind::WakeupsTaken(_)) => 22,
         Some(Kind::WakeupsNoted(_)) => 23,
+        Some(Kind::JoinRequestsSet(_)) => 24,
     }
 }
 

@@ -172,7 +172,8 @@ fn shard_of(number: u64) -> u32 {
 }
 
 async fn assign(stream: &Stream, number: u64) -> anyhow::Result<()> {
-    let command = AssignGroup { group_id: name(number).into(), shard: shard_of(number) };
+    let command =
+        AssignGroup { group_id: name(number).into(), shard: shard_of(number), ..Default::default() };
     let command = Command { command: Some(Wrapped::AssignGroup(command)) }.encode_to_vec();
     match stream.submit(0, command.into()).await? {
         Outcome::GroupAssigned(_) => Ok(()),

@@ -92,6 +92,14 @@ impl LeafNode {
     }
 }
 
+/// The signature key in an MLSMessage with a KeyPackage.
+pub fn signature_key(message: &[u8]) -> Result<Vec<u8>, Error> {
+    // Two versions, the wire format and the cipher suite come first.
+    let rest = &mut message.get(8..).ok_or(Error::EndOfStream)?;
+    let (_init_key, _encryption_key) = (bytes(rest)?, bytes(rest)?);
+    bytes(rest)
+}
+
 fn bytes(rest: &mut &[u8]) -> Result<Vec<u8>, Error> {
     VLBytes::tls_deserialize(rest).map(Vec::from)
 }

@@ -25,6 +25,7 @@ pub mod fork;
 pub mod hash;
 pub mod key_package;
 pub mod limits;
+pub mod roster;
 pub mod void;
 
 pub use chain::{ChainError, ChainVerifier, verify_entry};

@@ -66,6 +66,15 @@ pub const MAX_REPORTERS: u32 = 256;
 /// Entries that may follow a commit that is voided.
 pub const MAX_VOIDED_ENTRIES: u64 = 1024;
 
+/// Members on a group's roster. A ratchet tree of so many does not fit into a commit.
+pub const MAX_ROSTER_MEMBERS: u32 = 20_000;
+
+/// Requests to be added that a group can allow in one epoch.
+pub const MAX_JOIN_REQUESTS: u32 = 32;
+
+/// Proposals of external senders in one epoch.
+pub const MAX_EXTERNAL_PROPOSALS: u32 = 1024;
+
 /// Entries that one command gives up.
 pub const MAX_PRUNED_AT_ONCE: u64 = 512;
 

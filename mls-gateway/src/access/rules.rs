@@ -1,66 +1,105 @@
-//! Who may do what in a group. Pure: the membership and the act are given, and the answer follows.
-//!
-//! Where the gateway sees a group's ratchet tree (in public handshakes or in published GroupInfos), the members are the identities in
-//! its leaves. Where it does not, they are its creator, whom accepted commits welcomed, and who joined by an external commit;
-//! nobody leaves such a group in the gateway's eyes. `docs/security.md` says what that is worth.
+//! Who may do what in a group. Pure: the standing and the act are given, and the answer follows.
 
-use crate::mls::Sender;
+use group_log::roster::Sender;
 
-/// The relation to a group of a client that is no member now.
+use crate::{error::GatewayError, metrics};
+
+/// What a client is to a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// It was one until the entry with this number, which removed it.
-    Removed { until: u64 },
-    /// Nothing shows that it ever was one.
+    Member,
+    /// It was in the group. It may read the log up to the entry `until`, which is 0 if its removal is not known.
+    Former {
+        until: u64,
+    },
+    /// Nothing shows that it ever was in the group.
     Stranger,
 }
 
-/// What somebody wants to do in a group.
+/// What a client submits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Act {
-    /// Submit a commit; `is_past` if its epoch is over.
     Commit {
         sender: Sender,
-        /// Its epoch is over, so that it can not be accepted any more.
+        /// Its epoch is over, so that it cannot be accepted any more.
         is_past: bool,
     },
-    Propose {
-        sender: Sender,
-    },
+    Propose(Sender),
     Send,
-    /// Close the group or change its policy.
-    Govern,
-    Read,
-    /// See the head or the GroupInfo.
-    See,
 }
 
-/// How far somebody may go.
+/// What a group lets those do who are no members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Leave {
-    /// All the way.
-    Full,
-    /// If the handshake validates against the group's tree: then whoever made it knew what only members are shown.
-    IfValid,
-    /// Nothing can come of it any more, and what became of it is told if the client may read that.
-    IfShown,
-    /// No answer may show an entry after this one.
-    UpTo(u64),
-    None,
+pub(crate) struct Doors {
+    /// Only members were shown the GroupInfo of its epoch. Not so after a removal: it is part of the commit that removes.
+    pub group_info_is_secret: bool,
+    /// Its members take requests to be added.
+    pub takes_join_requests: bool,
 }
 
-/// Whether a client of this standing may do this.
-pub(crate) fn leave(act: Act, standing: Standing) -> Leave {
+/// On which condition a submission goes on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Permission {
+    Full,
+    /// The handshake has to be verified against the group's tree.
+    IfVerified,
+    /// Nothing can come of it any more, and what became of it is told if the client may read that.
+    IfReadable,
+}
+
+/// Why a client is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Denial {
+    #[error("this client is not a member of the group: a member has to add it")]
+    Stranger,
+    #[error(
+        "this client was removed from the group; it may read the log up to entry {0}, and come back by being added"
+    )]
+    Removed(u64),
+    #[error(
+        "the last commit removed a member, who has seen this GroupInfo too, so it lets nobody in: ask a member to add this client, or for \
+         the GroupInfo after its next commit"
+    )]
+    GroupInfoWasSeen,
+    #[error(
+        "this group takes no requests to join: ask a member to add this client, or to allow them (SetJoinRequests)"
+    )]
+    NoJoinRequests,
+}
+
+impl Standing {
+    /// What a client of this standing is told where only members may go on.
+    pub(crate) fn denial(self) -> Denial {
+        match self {
+            Self::Former { until } if until > 0 => Denial::Removed(until),
+            _ => Denial::Stranger,
+        }
+    }
+}
+
+impl From<Denial> for GatewayError {
+    fn from(denial: Denial) -> Self {
+        metrics::refusal("not_a_member");
+        GatewayError::denied(denial.to_string())
+    }
+}
+
+/// Whether a client of this standing may submit this.
+pub(crate) fn authorize(act: Act, standing: Standing, doors: Doors) -> Result<Permission, Denial> {
     match (standing, act) {
-        // Whoever has a GroupInfo, which only members can see here, may come in by it (RFC 9420 section 12.4.3.2). Its leaf must be
-        // the client's, and members see who came.
-        (_, Act::Commit { sender: Sender::NewMemberCommit, is_past: false }) => Leave::IfValid,
-        // An external sender is named in the group's context, and who asks to be added speaks for himself (RFC 9420 section 12.1.8).
-        (_, Act::Propose { sender: Sender::Outsider }) => Leave::IfValid,
-        (Standing::Removed { until }, Act::Read) => Leave::UpTo(until),
+        (Standing::Member, _) => Ok(Permission::Full),
         // After a lost reply: what became of the commit, which may have lost to the one that removed its author.
-        (_, Act::Commit { is_past: true, .. }) => Leave::IfShown,
-        (Standing::Removed { .. } | Standing::Stranger, _) => Leave::None,
+        (_, Act::Commit { is_past: true, .. }) => Ok(Permission::IfReadable),
+        // The group's context names the key of an external sender, whichever client submits for it (RFC 9420 section 12.1.8).
+        (_, Act::Propose(Sender::External)) => Ok(Permission::IfVerified),
+        // Whoever has a GroupInfo that only members were shown was given it by one of them (RFC 9420 section 12.4.3.2).
+        (Standing::Stranger, Act::Commit { sender: Sender::NewMemberCommit, .. }) => {
+            doors.group_info_is_secret.then_some(Permission::IfVerified).ok_or(Denial::GroupInfoWasSeen)
+        }
+        (Standing::Stranger, Act::Propose(Sender::NewMemberProposal)) => {
+            doors.takes_join_requests.then_some(Permission::IfVerified).ok_or(Denial::NoJoinRequests)
+        }
+        (Standing::Former { .. } | Standing::Stranger, _) => Err(standing.denial()),
     }
 }
 
@@ -68,42 +107,39 @@ pub(crate) fn leave(act: Act, standing: Standing) -> Leave {
 mod tests {
     use super::*;
 
-    const SENDERS: [Sender; 3] = [Sender::Member, Sender::NewMemberCommit, Sender::Outsider];
+    const JOIN: Act = Act::Commit { sender: Sender::NewMemberCommit, is_past: false };
+    const ASK: Act = Act::Propose(Sender::NewMemberProposal);
+    const EXTERNAL: Act = Act::Propose(Sender::External);
 
-    fn acts() -> Vec<Act> {
-        let mut acts = vec![Act::Send, Act::Govern, Act::Read, Act::See];
-        for sender in SENDERS {
-            acts.extend([true, false].map(|is_past| Act::Commit { sender, is_past }));
-            acts.push(Act::Propose { sender });
-        }
-        acts
+    /// Everything that a client of this standing can bring into the log.
+    fn writes(standing: Standing, group_info_is_secret: bool, takes_join_requests: bool) -> Vec<Act> {
+        let senders = [Sender::Member, Sender::NewMemberCommit, Sender::NewMemberProposal, Sender::External];
+        let handshakes = senders.into_iter().flat_map(|sender| {
+            [
+                Act::Commit { sender, is_past: true },
+                Act::Commit { sender, is_past: false },
+                Act::Propose(sender),
+            ]
+        });
+        let doors = Doors { group_info_is_secret, takes_join_requests };
+        let writes = |act: &Act| match authorize(*act, standing, doors) {
+            Ok(Permission::Full) => panic!("{standing:?} may {act:?} without a condition"),
+            permission => permission == Ok(Permission::IfVerified),
+        };
+        handshakes.chain([Act::Send]).filter(writes).collect()
     }
 
     #[test]
-    fn strangers_may_do_nothing_but_bring_themselves_in() {
-        for act in acts() {
-            let expected = match act {
-                Act::Commit { sender: Sender::NewMemberCommit, is_past: false }
-                | Act::Propose { sender: Sender::Outsider } => Leave::IfValid,
-                Act::Commit { is_past: true, .. } => Leave::IfShown,
-                _ => Leave::None,
-            };
-            assert_eq!(leave(act, Standing::Stranger), expected, "{act:?}");
-        }
+    fn a_stranger_comes_in_only_where_the_group_has_opened_a_door() {
+        assert_eq!(writes(Standing::Stranger, false, false), [EXTERNAL]);
+        assert_eq!(writes(Standing::Stranger, true, false), [JOIN, EXTERNAL]);
+        assert_eq!(writes(Standing::Stranger, false, true), [ASK, EXTERNAL]);
     }
 
     #[test]
-    fn who_was_removed_reads_up_to_that_and_learns_what_became_of_its_commits() {
-        let standing = Standing::Removed { until: 9 };
-        for act in acts() {
-            let expected = match act {
-                Act::Commit { sender: Sender::NewMemberCommit, is_past: false }
-                | Act::Propose { sender: Sender::Outsider } => Leave::IfValid,
-                Act::Read => Leave::UpTo(9),
-                Act::Commit { is_past: true, .. } => Leave::IfShown,
-                _ => Leave::None,
-            };
-            assert_eq!(leave(act, standing), expected, "{act:?}");
+    fn no_door_is_open_for_who_was_removed() {
+        for until in [0, 9] {
+            assert_eq!(writes(Standing::Former { until }, true, true), [EXTERNAL]);
         }
     }
 }

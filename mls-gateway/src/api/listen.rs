@@ -1,6 +1,6 @@
 //! All groups of a device on one stream, and its Welcomes.
 //!
-//! Each group is followed as by a subscription of its own ([`Following`]), so the promises are the same. Those that have something to
+//! Each group is followed as by a subscription of its own ([`Subscription`]), so the promises are the same. Those that have something to
 //! deliver take turns: at most [`LISTEN_TURNS`] look for it at the same time, each delivers one page at most, and lines up again.
 //! Nothing moves unless the client reads, so a slow one costs nobody but itself.
 
@@ -29,8 +29,9 @@ use service_kit::{net::Heard, status::encode};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
-use super::{Answers, Api, following::Following, subscribe::Who, welcomes::Inbox};
+use super::{Answers, Api, subscribe::Who, welcomes::Inbox};
 use crate::{
+    delivery::Subscription,
     error::GatewayError,
     limits::{LISTEN_GROUPS_MAX, LISTEN_ID_BYTES, LISTEN_OPENING_MAX, LISTEN_TURNS},
     metrics,
@@ -202,7 +203,7 @@ struct Listened {
 struct Telling {
     number: u64,
     serial: u64,
-    following: Box<Following>,
+    following: Box<Subscription>,
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -370,7 +371,9 @@ async fn open(device: Arc<Device>, serial: u64, group: ListenGroup) -> Step {
     let _permit = device.opening.acquire().await;
     // A copy of the id, so that the request is not kept.
     let group_id = Bytes::copy_from_slice(&group_id);
-    match Following::open(&device.who, group_id, cursor, &known_branch_entries).await {
+    match Subscription::open(&device.who.api, &device.who.client, &group_id, cursor, &known_branch_entries)
+        .await
+    {
         Ok(following) => {
             let turn = Telling { number, serial, following: Box::new(following), permit: None };
             Step::Group(turn, Vec::new())
@@ -386,7 +389,7 @@ async fn look(device: Arc<Device>, mut turn: Telling) -> Step {
             turn.permit = Arc::clone(&device.turns).acquire_owned().await.ok();
         }
         // On the heap, and only for as long as something is looked for: a quiet group takes little room.
-        match Box::pin(turn.following.next(&device.who)).await {
+        match Box::pin(turn.following.next(&device.who.api, &device.who.client)).await {
             Ok(events) if events.is_empty() => turn.permit = None,
             Ok(events) => return Step::Group(turn, events),
             Err(error) => return Step::Ended { number: turn.number, serial: turn.serial, error },

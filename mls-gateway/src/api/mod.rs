@@ -1,19 +1,14 @@
-//! The public API (`concordat.gateway.v1`), one file per concern. What all of them share is here.
+//! The public API (`concordat.gateway.v1`): it authenticates, decodes, and calls `delivery`. What streams need has a file of its own.
 
-mod demls;
-mod following;
-mod groups;
 mod key_packages;
 mod listen;
-mod members;
-mod read;
-mod report;
 mod submit;
 mod subscribe;
 mod wakeups;
 mod welcomes;
 
 use std::{
+    ops::Deref,
     pin::Pin,
     sync::{
         Arc,
@@ -22,35 +17,17 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use concordat_proto::{
-    convert,
-    gateway::v1::{self as pb, gateway_server::Gateway},
-    log::v1::Accepted,
-    ordering::v1::{Command, GroupSubmission, command},
-};
-use futures::{
-    FutureExt, Stream, StreamExt,
-    future::{Either, ready},
-    stream,
-};
-use group_log::{ClientId, GroupId};
-use service_kit::{clock::SharedClock, rng::Randomness, shutdown::Drain};
+use concordat_proto::gateway::v1::{self as pb, gateway_server::Gateway};
+use futures::{Stream, StreamExt, future::ready, stream};
+use group_log::ClientId;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::wakeups::News;
 use crate::{
-    access::Access,
-    cluster::{Cluster, Final, modes::Mode},
-    demls::Registry,
+    delivery::{Delivery, Submission},
     error::GatewayError,
-    fanout::Fanout,
     identity::{Authenticator, Caller, Principal},
     metrics,
-    quota::Meter,
-    validation::Validator,
-    wakeups::Wakeups,
 };
 
 pub(crate) use listen::Listeners;
@@ -58,21 +35,9 @@ pub(crate) use listen::Listeners;
 /// The gateway's service. Clones share everything.
 #[derive(Clone)]
 pub(crate) struct Api {
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) validator: Arc<Validator>,
-    pub(crate) fanout: Arc<Fanout>,
+    pub(crate) delivery: Arc<Delivery>,
     pub(crate) listeners: Arc<Listeners>,
-    /// DeMLS groups, if this gateway serves any.
-    pub(crate) demls: Option<Arc<Registry>>,
-    /// Who is a member of what; absent in development, where everybody may do everything.
-    pub(crate) access: Option<Arc<Access>>,
-    pub(crate) meter: Arc<Meter>,
-    /// Wakes devices, if the operator has allowed a push service.
-    pub(crate) wakeups: Option<Arc<Wakeups>>,
     pub(crate) authenticator: Arc<dyn Authenticator>,
-    pub(crate) clock: SharedClock,
-    pub(crate) rng: Randomness,
-    pub(crate) drain: Drain,
 }
 
 pub(crate) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -117,103 +82,14 @@ impl Api {
         let end = end.filter(move |_| ready(expired.load(Ordering::Relaxed)));
         Box::pin(answers.take_until(Box::pin(timer)).chain(end))
     }
-
-    /// Where a group lives. Fails at once if nothing can be ordered there now.
-    async fn available(&self, group_id: &GroupId) -> Result<u32, GatewayError> {
-        // Of a group that is kept here it is known without any node.
-        let kept = self.demls.as_ref().and_then(|registry| registry.get(group_id));
-        let shard = match kept {
-            Some(group) => group.shard,
-            None => self.cluster.locator.shard(group_id).await?,
-        };
-        self.check_mode(shard)?;
-        Ok(shard)
-    }
-
-    /// Fails if nothing can be ordered in a shard now.
-    fn check_mode(&self, shard: u32) -> Result<(), GatewayError> {
-        match self.cluster.modes.of(shard) {
-            Mode::Unavailable if self.reaches_through_another(shard) => Ok(()),
-            Mode::Unavailable => Err(GatewayError::NoQuorum),
-            Mode::Ordered | Mode::Suspect { .. } => Ok(()),
-        }
-    }
-
-    /// The quorum of a shard is reached through another gateway, and not by this one.
-    fn reaches_through_another(&self, shard: u32) -> bool {
-        let paths = self.demls.as_ref().map(|registry| registry.paths());
-        paths.is_some_and(|paths| !paths.is_direct(shard) && paths.relay.reaches_quorum(shard))
-    }
-
-    /// Brings a command to the quorum of a shard: by oneself, or through another gateway if only that reaches it.
-    pub(crate) fn bring<'a>(
-        &'a self,
-        shard: u32,
-        command: &Command,
-    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
-        match &self.demls {
-            Some(registry) => Either::Left(registry.paths().submit(shard, command)),
-            None => Either::Right(self.cluster.router.submit(shard, command)),
-        }
-    }
-
-    /// Brings something into a group's log. `Superseded` is for the caller to understand.
-    async fn order(&self, submission: GroupSubmission, group_id: &GroupId) -> Result<Final, GatewayError> {
-        let shard = self.available(group_id).await?;
-        self.order_in(shard, submission, group_id).await
-    }
-
-    /// The same, for a group that lives in this shard. No `async fn`: that would keep room for the submission while it waits.
-    fn order_in<'a>(
-        &'a self,
-        shard: u32,
-        submission: GroupSubmission,
-        group_id: &'a GroupId,
-    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
-        let news = self.news_in(&submission);
-        let command = Command { command: Some(command::Command::Group(submission)) };
-        self.bring(shard, &command).map(move |outcome| self.ordered(outcome?, news, group_id))
-    }
-
-    /// Acts on what became of a submission.
-    fn ordered(&self, outcome: Final, news: Option<News>, group_id: &GroupId) -> Result<Final, GatewayError> {
-        let refused = match outcome {
-            Final::Refused(refused) => refused,
-            Final::Reconciling(_) => return Err(GatewayError::Reconciling),
-            Final::Accepted(accepted) => {
-                self.tell_others(news, false);
-                return Ok(Final::Accepted(accepted));
-            }
-            outcome => return Ok(outcome),
-        };
-        let error = GatewayError::Refused(refused);
-        if error.reason() == concordat_proto::log::v1::Reason::WrongShard {
-            self.cluster.locator.forget(group_id);
-        }
-        Err(error)
-    }
-
-    /// The same, for what cannot lose a race.
-    async fn order_plain(
-        &self,
-        submission: GroupSubmission,
-        group_id: &GroupId,
-    ) -> Result<Accepted, GatewayError> {
-        match self.order(submission, group_id).await? {
-            Final::Accepted(accepted) => {
-                self.fanout.expect(group_id, accepted.seq);
-                if let Some(registry) = &self.demls {
-                    registry.expect(group_id, accepted.seq);
-                }
-                Ok(accepted)
-            }
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
-        }
-    }
 }
 
-fn group_id(bytes: Bytes) -> Result<GroupId, GatewayError> {
-    convert::group_id("group_id", bytes).map_err(GatewayError::bad_wire)
+impl Deref for Api {
+    type Target = Delivery;
+
+    fn deref(&self) -> &Delivery {
+        &self.delivery
+    }
 }
 
 #[tonic::async_trait]
@@ -223,7 +99,7 @@ impl Gateway for Api {
         request: Request<pb::CreateGroupRequest>,
     ) -> Result<Response<pb::CreateGroupResponse>, Status> {
         let author = self.client(&request)?;
-        Ok(Response::new(self.create(author, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.create_group(author, request.into_inner()).await?))
     }
 
     async fn begin_group(
@@ -231,7 +107,7 @@ impl Gateway for Api {
         request: Request<pb::BeginGroupRequest>,
     ) -> Result<Response<pb::BeginGroupResponse>, Status> {
         let author = self.client(&request)?;
-        Ok(Response::new(self.create_with_members(author, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.begin_group(author, request.into_inner()).await?))
     }
 
     async fn submit(
@@ -239,7 +115,9 @@ impl Gateway for Api {
         request: Request<pb::SubmitRequest>,
     ) -> Result<Response<pb::SubmitResponse>, Status> {
         let author = self.client(&request)?;
-        Ok(Response::new(self.submit_one(author, request.into_inner()).await?))
+        let submission = Submission::parse(author, request.into_inner())?;
+        #[warn(clippy::large_futures)]
+        Ok(Response::new(self.delivery.submit(submission, None).await?))
     }
 
     type SubmitStreamStream = Answers<pb::SubmitStreamResponse>;
@@ -295,7 +173,7 @@ impl Gateway for Api {
     ) -> Result<Response<pb::ListGroupsResponse>, Status> {
         let client = self.client(&request)?;
         self.meter.read(&client)?;
-        Ok(Response::new(self.groups_of(&client, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.list_groups(&client, request.into_inner()).await?))
     }
 
     async fn read_entries(
@@ -304,7 +182,7 @@ impl Gateway for Api {
     ) -> Result<Response<pb::ReadEntriesResponse>, Status> {
         let reader = self.client(&request)?;
         self.meter.read(&reader)?;
-        Ok(Response::new(self.read_page(reader, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.read_entries(&reader, request.into_inner()).await?))
     }
 
     async fn read_branch_entries(
@@ -313,7 +191,7 @@ impl Gateway for Api {
     ) -> Result<Response<pb::ReadBranchEntriesResponse>, Status> {
         let reader = self.client(&request)?;
         self.meter.read(&reader)?;
-        Ok(Response::new(self.read_branch(reader, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.read_branch_entries(&reader, request.into_inner()).await?))
     }
 
     async fn offer_branch_entries(
@@ -322,7 +200,7 @@ impl Gateway for Api {
     ) -> Result<Response<pb::OfferBranchEntriesResponse>, Status> {
         let reader = self.client(&request)?;
         self.meter.read(&reader)?;
-        Ok(Response::new(self.offer_branch(&reader, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.offer_branch_entries(&reader, request.into_inner()).await?))
     }
 
     async fn upload_branch_entries(
@@ -330,7 +208,7 @@ impl Gateway for Api {
         request: Request<pb::UploadBranchEntriesRequest>,
     ) -> Result<Response<pb::UploadBranchEntriesResponse>, Status> {
         let bringer = self.client(&request)?;
-        Ok(Response::new(self.upload_branch(bringer, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.upload_branch_entries(&bringer, request.into_inner()).await?))
     }
 
     async fn get_head(
@@ -339,7 +217,7 @@ impl Gateway for Api {
     ) -> Result<Response<pb::GetHeadResponse>, Status> {
         let reader = self.client(&request)?;
         self.meter.read(&reader)?;
-        Ok(Response::new(self.read_head(reader, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.get_head(&reader, request.into_inner()).await?))
     }
 
     async fn get_group_info(
@@ -348,7 +226,7 @@ impl Gateway for Api {
     ) -> Result<Response<pb::GetGroupInfoResponse>, Status> {
         let reader = self.client(&request)?;
         self.meter.read(&reader)?;
-        Ok(Response::new(self.read_group_info(reader, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.get_group_info(&reader, request.into_inner()).await?))
     }
 
     async fn report_commit(
@@ -356,7 +234,7 @@ impl Gateway for Api {
         request: Request<pb::ReportCommitRequest>,
     ) -> Result<Response<pb::ReportCommitResponse>, Status> {
         let member = self.client(&request)?;
-        Ok(Response::new(self.report(member, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.report_commit(member, request.into_inner()).await?))
     }
 
     async fn close_group(
@@ -364,7 +242,7 @@ impl Gateway for Api {
         request: Request<pb::CloseGroupRequest>,
     ) -> Result<Response<pb::CloseGroupResponse>, Status> {
         let author = self.client(&request)?;
-        Ok(Response::new(self.close(author, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.close_group(author, request.into_inner()).await?))
     }
 
     async fn set_policy(
@@ -372,7 +250,15 @@ impl Gateway for Api {
         request: Request<pb::SetPolicyRequest>,
     ) -> Result<Response<pb::SetPolicyResponse>, Status> {
         let author = self.client(&request)?;
-        Ok(Response::new(self.change_policy(author, request.into_inner()).await?))
+        Ok(Response::new(self.delivery.set_policy(author, request.into_inner()).await?))
+    }
+
+    async fn set_join_requests(
+        &self,
+        request: Request<pb::SetJoinRequestsRequest>,
+    ) -> Result<Response<pb::SetJoinRequestsResponse>, Status> {
+        let author = self.client(&request)?;
+        Ok(Response::new(self.delivery.set_join_requests(author, request.into_inner()).await?))
     }
 
     async fn upload_key_packages(

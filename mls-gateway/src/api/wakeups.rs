@@ -1,15 +1,13 @@
-//! Where a client can be woken, and what there is to wake others for.
+//! Where a client can be woken.
 
-use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
         ForgetWakeupRequest, ForgetWakeupResponse, ListWakeupsResponse, RegisterWakeupRequest,
         RegisterWakeupResponse,
     },
-    log::v1::{WelcomeRecipient, content::Content},
-    ordering::v1::{ForgetWakeup, GroupSubmission, RegisterWakeup, command},
+    ordering::v1::{ForgetWakeup, RegisterWakeup, command},
 };
-use group_log::{ClientId, GroupId};
+use group_log::ClientId;
 use service_kit::net::{Heard, PeerInfo};
 use tonic::Extensions;
 
@@ -20,13 +18,6 @@ use crate::{
     limits::{DIRECTORY_SHARD, WAKEUP_AUTH_BYTES, WAKEUP_ENDPOINT_BYTES_MAX},
     wakeups::{Told, public_key},
 };
-
-/// What is new for others once a submission is accepted.
-pub(super) struct News {
-    group: GroupId,
-    author: ClientId,
-    welcomed: Vec<ClientId>,
-}
 
 impl Api {
     pub(super) async fn register_wakeup_of(
@@ -91,34 +82,6 @@ impl Api {
         let wakeups = self.wakeups.as_ref()?;
         wakeups.came(client);
         Some(Told::new(wakeups.clone(), client.clone(), heard))
-    }
-
-    /// What others are told once this is accepted; nothing if nobody is woken here.
-    pub(super) fn news_in(&self, submission: &GroupSubmission) -> Option<News> {
-        self.wakeups.as_ref()?;
-        let in_commit: &[WelcomeRecipient] =
-            match submission.content.as_ref().and_then(|content| content.content.as_ref()) {
-                Some(Content::Commit(commit)) => &commit.recipients,
-                _ => &[],
-            };
-        let welcomed = in_commit.iter().chain(&submission.recipients);
-        let welcomed = welcomed.filter(|to| to.client_id != submission.author);
-        // Copies, so that the submission is not kept.
-        let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-        Some(News {
-            group: GroupId::new(copy(&submission.group_id)).ok()?,
-            author: ClientId::new(copy(&submission.author)).ok()?,
-            welcomed: welcomed.filter_map(|to| ClientId::new(copy(&to.client_id)).ok()).collect(),
-        })
-    }
-
-    /// It is accepted: in the log, or on a branch.
-    pub(super) fn tell_others(&self, news: Option<News>, on_branch: bool) {
-        let (Some(wakeups), Some(News { group, author, welcomed })) = (&self.wakeups, news) else { return };
-        wakeups.news(&group, Some(&author), welcomed);
-        if on_branch {
-            wakeups.is_on_branch(&group);
-        }
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) use followed::{FollowedGroup, GroupSink};
 pub(crate) use locate::{Locator, choose_shard};
 pub(crate) use pool::Pool;
 pub(crate) use quorum::QuorumBoard;
-pub(crate) use read::{LogReader, Reader};
+pub(crate) use read::{HeadAnswer, LogReader, Reader};
 pub(crate) use router::{Final, Router, is_final};
 
 use self::{binding::Binding, clones::Clones, modes::Modes};

@@ -10,7 +10,7 @@ use concordat_proto::{
 use futures::future::BoxFuture;
 use group_log::{ClientId, EntryId, GroupId, fork};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use super::pool::{NodeClient, Pool};
 use crate::{
@@ -160,6 +160,36 @@ impl Reader {
             .await
     }
 
+    /// A group's head, and what is asked for of its roster. Nodes that are older than rosters answer with the head alone.
+    pub async fn roster(
+        &self,
+        group_id: &GroupId,
+        query: pb::RosterQuery,
+        linearizable: bool,
+    ) -> Result<pb::GetHeadResponse, GatewayError> {
+        let (group_id, roster) = (group_id.to_bytes(), Some(query));
+        let request = pb::GetHeadRequest { group_id, linearizable, include_group_info: false, roster };
+        self.ask(request, |mut client, request| async move { client.get_head(request).await }).await
+    }
+
+    /// Whether each client that has uploaded KeyPackages has shown its key in one. A no is linearizable.
+    pub async fn keys_were_shown(&self, keys: Vec<pb::SignatureKey>) -> Result<bool, GatewayError> {
+        let call = |mut client: NodeClient, request| async move {
+            match client.check_signature_keys(request).await {
+                // Until the nodes are upgraded, leaves are added as they were before.
+                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(Default::default())),
+                answer => answer,
+            }
+        };
+        for linearizable in [false, true] {
+            let request = pb::CheckSignatureKeysRequest { keys: keys.clone(), linearizable };
+            if self.ask(request, call).await?.not_shown_by.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Where a client can be woken.
     pub async fn wakeups(
         &self,
@@ -217,8 +247,12 @@ impl LogReader for Reader {
         include_group_info: bool,
     ) -> BoxFuture<'a, Result<HeadAnswer, GatewayError>> {
         Box::pin(async move {
-            let request =
-                pb::GetHeadRequest { group_id: group_id.to_bytes(), linearizable, include_group_info };
+            let request = pb::GetHeadRequest {
+                group_id: group_id.to_bytes(),
+                linearizable,
+                include_group_info,
+                roster: None,
+            };
             let call = |mut client: NodeClient, request| async move { client.get_head(request).await };
             let answer: pb::GetHeadResponse = self.ask(request, call).await?;
             Ok(HeadAnswer {

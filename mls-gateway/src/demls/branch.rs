@@ -74,6 +74,7 @@ impl Group {
             parent: entry.parent,
             id: entry.id(),
             message: &message,
+            bytes,
             group_info: info.as_ref(),
             welcome: welcome.as_deref(),
         };
@@ -99,10 +100,24 @@ impl Group {
     /// Takes in entries that another gateway or a client brings, durably, whatever has become of them meanwhile. What they claim about
     /// members is ignored. Returns how many are new.
     pub async fn take_in(self: &Arc<Self>, entries: Vec<BranchEntry>) -> Result<u32, GroupError> {
+        self.take_in_if(entries, |_, _| async { Ok(()) }).await
+    }
+
+    /// Takes in entries as [`Group::take_in`] does, up to the first new one that `admit` refuses.
+    pub(crate) async fn take_in_if<E: From<GroupError>, F: Future<Output = Result<(), E>>>(
+        self: &Arc<Self>,
+        entries: Vec<BranchEntry>,
+        admit: impl Fn(BranchEntry, Looked) -> F,
+    ) -> Result<u32, E> {
         let mut new = 0;
         let mut refused = Ok(());
         for entry in entries {
-            match self.take_in_one(entry).await {
+            let take = async {
+                let Some((entry, looked)) = self.look_if_new(entry).await? else { return Ok(false) };
+                admit(entry.clone(), looked.clone()).await?;
+                Ok::<_, E>(self.insert(&mut *self.core.lock().await, entry, &looked)?)
+            };
+            match take.await {
                 Ok(is_new) => new += u32::from(is_new),
                 Err(error) => {
                     refused = Err(error);
@@ -111,22 +126,23 @@ impl Group {
             }
         }
         if new > 0 {
-            self.sync().await?;
+            self.sync().await.map_err(GroupError::from)?;
             self.told();
         }
         refused.map(|()| new)
     }
 
-    async fn take_in_one(self: &Arc<Self>, entry: BranchEntry) -> Result<bool, GroupError> {
+    async fn look_if_new(
+        self: &Arc<Self>,
+        entry: BranchEntry,
+    ) -> Result<Option<(BranchEntry, Looked)>, GroupError> {
         if self.has(&entry.id()).await? {
-            return Ok(false);
+            return Ok(None);
         }
         if !self.knows_state(&entry.parent).await? {
             return Err(BranchRefusal::UnknownParent { parent: entry.parent }.into());
         }
-        let (entry, looked) = self.look(entry).await?;
-        let mut core = self.core.lock().await;
-        self.insert(&mut core, entry, &looked)
+        self.look(entry).await.map(Some)
     }
 
     fn insert(&self, core: &mut Core, entry: BranchEntry, looked: &Looked) -> Result<bool, GroupError> {

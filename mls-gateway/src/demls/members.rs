@@ -7,7 +7,6 @@ use std::{
     sync::Arc,
 };
 
-use concordat_proto::{gateway::v1::BranchEvent, log::v1 as pb};
 use group_log::{
     ClientId, EntryId, StateId, View,
     fork::{BranchEntry, CommitFacts, ForkView, LeafId, Recorded},
@@ -18,13 +17,7 @@ use super::{
     states::Members,
     store::StoreError,
 };
-use crate::{
-    access::{denied, rules::Standing},
-    error::GatewayError,
-    limits::LEAF_INDEX_MAX,
-    mls::Membership,
-    wire::changes_members,
-};
+use crate::{limits::LEAF_INDEX_MAX, mls::Membership};
 
 impl Group {
     /// Who is in a state; nothing if its tree is not seen.
@@ -62,17 +55,8 @@ impl Group {
         Ok(everybody)
     }
 
-    /// A client is in the state `made_in`, and nothing that this gateway knows of to come after it has removed it.
-    pub(crate) async fn may_write(
-        self: &Arc<Self>,
-        client: &ClientId,
-        made_in: &StateId,
-    ) -> Result<bool, StoreError> {
-        Ok(self.is_in(client, &[*made_in]).await? && self.is_member_after(client, made_in).await?)
-    }
-
     /// A client is in one of the states that come after this one; if none does, in one that the group can go on from.
-    async fn is_member_after(
+    pub(crate) async fn is_member_after(
         self: &Arc<Self>,
         client: &ClientId,
         state: &StateId,
@@ -120,57 +104,30 @@ impl Group {
             at = entry.parent;
         }
     }
-}
 
-/// A client that reads a group, and how far.
-pub(crate) struct Reader {
-    group: Arc<Group>,
-    client: ClientId,
-}
-
-impl Reader {
-    /// Lets a client in that has read up to the entry `from` of the log: if it is a member, or was one there.
-    pub(crate) async fn admit(group: &Arc<Group>, client: ClientId, from: u64) -> Result<Self, GatewayError> {
-        let reader = Self { group: Arc::clone(group), client };
-        if !group.is_member(&reader.client).await? && !reader.was_member_at(from).await? {
-            return Err(denied(Standing::Stranger));
-        }
-        Ok(reader)
-    }
-
-    async fn was_member_at(&self, seq: u64) -> Result<bool, GatewayError> {
-        match self.group.rows.record(seq)? {
-            Some(record) => Ok(self.group.is_in(&self.client, &[record.state_after]).await?),
+    /// A client was in the state that the log had reached with the entry `seq`.
+    pub(crate) async fn was_member_at(
+        self: &Arc<Self>,
+        client: &ClientId,
+        seq: u64,
+    ) -> Result<bool, StoreError> {
+        match self.rows.record(seq)? {
+            Some(record) => self.is_in(client, &[record.state_after]).await,
             None => Ok(false),
         }
     }
 
-    /// After an entry of the log was passed on: fails if it was the last one for this reader.
-    pub(crate) async fn has_read(&self, entry: &pb::Entry) -> Result<(), GatewayError> {
-        let until = entry.seq;
-        if !changes_members(entry)
-            || self.was_member_at(until).await?
-            || self.group.is_member(&self.client).await?
-        {
-            return Ok(());
-        }
-        Err(denied(Standing::Removed { until }))
-    }
-
-    /// Whether the reader is shown where the log ends.
-    pub(crate) async fn sees_head(&self) -> Result<bool, GatewayError> {
-        Ok(self.group.is_member(&self.client).await?)
-    }
-
-    /// Whether the reader is shown an entry of a branch: one that was made in a state that it was in, or that leads to one.
-    pub(crate) async fn sees(&self, event: &BranchEvent) -> Result<bool, GatewayError> {
-        let Some(entry) = event.entry.clone() else { return Ok(false) };
-        let entry = BranchEntry::try_from(entry).map_err(GatewayError::bad_wire)?;
-        if self.group.is_in(&self.client, &[entry.parent]).await? {
+    /// Whether a client is shown an entry of a branch: one that was made in a state that it was in, or that leads to one.
+    pub(crate) async fn shows(
+        self: &Arc<Self>,
+        client: &ClientId,
+        entry: &BranchEntry,
+    ) -> Result<bool, StoreError> {
+        if self.is_in(client, &[entry.parent]).await? {
             return Ok(true);
         }
         let state = if entry.is_commit() { entry.id().as_state() } else { entry.parent };
-        Ok(self.group.is_member_after(&self.client, &state).await?)
+        self.is_member_after(client, &state).await
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use concordat_proto::log::v1 as pb;
-use group_log::GroupId;
+use group_log::{ClientId, GroupId};
 use lru::LruCache;
 use parking_lot::Mutex;
 use service_kit::cache::growing_cache;
@@ -27,8 +27,9 @@ use super::{
 use crate::{
     cluster::{FollowGuard, FollowedGroup, LogReader},
     error::GatewayError,
-    limits::{DEMLS_GROUPS_CROWDED, DEMLS_GROUPS_MAX, KINDS_MAX},
+    limits::{DEMLS_GROUPS_INVITED_MAX, DEMLS_GROUPS_MAX, KINDS_MAX},
     metrics,
+    quota::Held,
 };
 
 /// The groups, and what is needed to take up another.
@@ -49,6 +50,8 @@ pub struct Registry {
 struct Served {
     group: Arc<Group>,
     followed: Arc<FollowedGroup>,
+    /// In the quota of the client for whom it was taken up.
+    slot: Option<Held<ClientId>>,
     _following: FollowGuard,
     _tasks: [AbortOnDropHandle<()>; 3],
 }
@@ -99,9 +102,15 @@ impl Registry {
         self.groups.lock().get(id).map(|served| Arc::clone(&served.group))
     }
 
-    /// A DeMLS group, for a client: the cluster will be asked to count on this gateway for it.
-    pub async fn used(&self, id: &GroupId) -> Result<Arc<Group>, GatewayError> {
+    /// A DeMLS group, for a client: the cluster will be asked to count on this gateway for it. `slot` is held for as long as the group is
+    /// served here.
+    pub async fn used(&self, id: &GroupId, slot: Option<Held<ClientId>>) -> Result<Arc<Group>, GatewayError> {
         let group = self.open(id).await?;
+        if let Some(slot) = slot
+            && let Some(served) = self.groups.lock().get_mut(id)
+        {
+            served.slot.get_or_insert(slot);
+        }
         if let Some(failure) = group.failure() {
             return Err(failure);
         }
@@ -112,15 +121,15 @@ impl Registry {
     }
 
     /// A client of this gateway is being invited to a DeMLS group: the group is taken up in the background, so that the cluster counts on
-    /// this gateway for it by the time the client joins. Not if the gateway is crowded: invitations come unasked for.
+    /// this gateway for it by the time the client joins. Not if half of its room is taken: invitations come unasked for, and are in nobody's quota.
     pub fn invited(&self, id: &GroupId) {
-        if self.groups.lock().len() >= DEMLS_GROUPS_CROWDED {
+        if self.groups.lock().len() >= DEMLS_GROUPS_INVITED_MAX {
             return;
         }
         let (this, id) = (self.this.clone(), id.clone());
         tokio::spawn(async move {
             let Some(registry) = this.upgrade() else { return };
-            if let Err(error) = registry.used(&id).await {
+            if let Err(error) = registry.used(&id, None).await {
                 tracing::debug!(%error, "a group that a client is invited to is not taken up yet");
             }
         });
@@ -241,7 +250,8 @@ impl Registry {
             tokio::spawn(reporting::attend(Arc::clone(&group), paths(), self.times.clone())),
         ];
         let tasks = tasks.map(AbortOnDropHandle::new);
-        let served = Served { group: Arc::clone(&group), followed, _following: following, _tasks: tasks };
+        let served =
+            Served { group: Arc::clone(&group), followed, slot: None, _following: following, _tasks: tasks };
         groups.insert(id, served);
         Ok(group)
     }

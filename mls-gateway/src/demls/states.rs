@@ -11,6 +11,7 @@ use bytes::Bytes;
 use group_log::{
     ClientId, Content, EntryId, EntryKind, Record, StateId, View,
     fork::{BranchEntry, CommitFacts, ForkView, Recorded},
+    roster::{Handshakes, Sender},
 };
 use lru::LruCache;
 
@@ -20,18 +21,27 @@ use super::{
 };
 use crate::{
     limits::{MEMBERS_PER_GROUP_MAX, PROPOSAL_SEARCH_ENTRIES_MAX, REPLAY_COMMITS_MAX, STATES_PER_GROUP_MAX},
-    mls::{self, Checked, CommitInvalid, GroupInfoIn, MessageIn, ParseError, Problem, PublicState},
+    mls::{
+        self, Checked, CommitInvalid, Evidence, GroupInfoIn, MessageIn, MessageKind, Outline, ParseError,
+        Problem, PublicState,
+    },
 };
 
 /// What a handshake is, as far as it can be seen.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Looked {
     /// For a commit, what it does to the membership; empty where that is not known.
     pub facts: CommitFacts,
     /// For a commit, the leaves after it.
     pub leaves: Option<Leaves>,
-    /// The identity in the leaf that made it, if it was held against the tree.
-    pub author: Option<Vec<u8>>,
+    pub kind: MessageKind,
+    pub sender: Sender,
+    /// What is known of a handshake; nothing for an application message.
+    pub evidence: Option<Evidence>,
+    /// Whether commits are verified in the state that it was made in. Looked up only for a handshake that is not verified itself.
+    pub handshakes: Handshakes,
+    /// It comes with a GroupInfo that has the ratchet tree.
+    pub has_tree: bool,
 }
 
 /// Why a handshake is refused.
@@ -54,6 +64,7 @@ pub(crate) struct Handshake<'a> {
     pub parent: StateId,
     pub id: EntryId,
     pub message: &'a MessageIn,
+    pub bytes: &'a Bytes,
     /// With a commit: the GroupInfo after it.
     pub group_info: Option<&'a GroupInfoIn>,
     /// With a commit: the KeyPackageRefs of its Welcome.
@@ -112,44 +123,91 @@ impl States {
         Ok(Some(members))
     }
 
-    /// Holds a handshake against the state that it was made in.
+    /// Holds a message against the state that it was made in.
     pub(crate) fn look(&mut self, handshake: &Handshake<'_>) -> Result<Looked, LookError> {
-        let Some(public) = &handshake.message.public else { return Ok(Looked::default()) };
-        let kind = handshake.message.kind;
+        let MessageIn { kind, sender, .. } = *handshake.message;
+        let mut looked = Looked {
+            facts: CommitFacts::default(),
+            leaves: None,
+            kind,
+            sender,
+            evidence: None,
+            handshakes: Handshakes::Undecided,
+            has_tree: handshake.group_info.is_some_and(|info| info.members.is_some()),
+        };
+        if kind == MessageKind::Application {
+            return Ok(looked);
+        }
+        let (evidence, checked) = self.examine(handshake)?;
+        looked.evidence = Some(evidence);
+        let after = handshake.id.as_state();
+        match checked {
+            None => looked.handshakes = self.handshakes(&handshake.parent)?,
+            Some(Checked::Proposal(_)) => {}
+            Some(Checked::Commit(staged)) if staged.successor().is_some() => {
+                let problem =
+                    Problem::Unexpected("a DeMLS group has no ReInit: close it, and create another group");
+                return Err(ParseError::new("message", problem).into());
+            }
+            Some(Checked::Commit(staged)) => {
+                if let Some(before) = self.rows.leaves(&handshake.parent)?
+                    && let Some(facts) = before.facts(&staged.membership(), &after)
+                {
+                    (looked.leaves, looked.facts) = (before.after(&facts, &after), facts);
+                }
+            }
+        }
+        Ok(looked)
+    }
+
+    /// Verifies a handshake as far as that can be done.
+    fn examine(&mut self, handshake: &Handshake<'_>) -> Result<(Evidence, Option<Checked>), LookError> {
+        let Handshake { message, bytes, group_info, welcome, .. } = *handshake;
+        let without_state = || Ok((Evidence::without_state(bytes, group_info), None));
+        if message.public.is_none() && Outline::of(bytes).is_none() {
+            return without_state();
+        }
         // A state that has followed others may be poisoned; one that was just made from the nearest GroupInfo is not.
         let mut fresh = false;
-        let (staged, author) = loop {
-            let Some(is_new) = self.keep_state(&handshake.parent)? else { return Ok(Looked::default()) };
-            let Some(state) = self.kept.get(&handshake.parent) else { return Ok(Looked::default()) };
+        loop {
+            let Some(is_new) = self.keep_state(&handshake.parent)? else { return without_state() };
+            let Some(state) = self.kept.get(&handshake.parent) else { return without_state() };
             fresh |= is_new;
-            if state.epoch() != handshake.message.epoch {
-                let detail =
-                    format!("it is for epoch {}, its state is of {}", handshake.message.epoch, state.epoch());
-                return Err(CommitInvalid { kind, detail }.into());
+            if state.epoch() != message.epoch {
+                let detail = format!("it is for epoch {}, its state is of {}", message.epoch, state.epoch());
+                return Err(CommitInvalid::new(message.kind, detail).into());
             }
-            let hidden = state.hidden_proposals;
-            match check(state, handshake, (**public).clone()) {
-                Ok(checked) => {
-                    let author = state.author(&checked);
-                    match checked {
-                        Checked::Proposal(_) => return Ok(Looked { author, ..Looked::default() }),
-                        Checked::Commit(staged) => break (staged, author),
-                    }
+            let unverified = || Ok((state.examine(message.kind, bytes, group_info), None));
+            let Some(public) = message.public.as_deref() else { return unverified() };
+            match state.verify(message.kind, public.clone(), group_info, welcome) {
+                Ok(checked) => return Ok((Evidence::Verified(state.effect(&checked)), Some(checked))),
+                Err(LookError::Invalid(error)) if error.lacks_proposal && state.hidden_proposals => {
+                    return unverified();
                 }
-                Err(_) if hidden => return Ok(Looked::default()),
                 Err(error) if fresh => return Err(error),
                 Err(_) => {
                     self.kept.clear();
                     fresh = true;
                 }
             }
-        };
-        let unknown = Looked { author, ..Looked::default() };
-        let Some(before) = self.rows.leaves(&handshake.parent)? else { return Ok(unknown) };
-        let after = handshake.id.as_state();
-        let Some(facts) = before.facts(&staged.membership(), &after) else { return Ok(unknown) };
-        let leaves = before.after(&facts, &after);
-        Ok(Looked { facts, leaves, ..unknown })
+        }
+    }
+
+    /// Whether commits are verified in a state: they are after a member's public commit. Where none is found any more, nothing is let pass
+    /// for that.
+    fn handshakes(&self, state: &StateId) -> Result<Handshakes, StoreError> {
+        let mut at = *state;
+        for _ in 0..REPLAY_COMMITS_MAX {
+            let Some(source) = self.source(&at)? else { break };
+            let Some((commit, parent)) = source.commit else { return Ok(Handshakes::Undecided) };
+            match Outline::of(&commit) {
+                None => return Ok(Handshakes::Opaque),
+                Some(Outline { sender: Some(_), .. }) => break,
+                // External commits are public in every group.
+                Some(_) => at = parent,
+            }
+        }
+        Ok(Handshakes::Verified)
     }
 
     /// Takes in an entry of a branch.
@@ -308,32 +366,7 @@ impl States {
     }
 }
 
-/// The membership of the state that a new group begins in, and who that is, if its GroupInfo shows the tree.
-pub(crate) fn first_members(
-    info: GroupInfoIn,
-    state: &StateId,
-) -> Result<(CommitFacts, Option<BTreeSet<ClientId>>), ParseError> {
-    let Some(public) = PublicState::build(info)? else {
-        return Ok((CommitFacts::default(), None));
-    };
-    let adds = Leaves::first(state, public.occupied()).all();
-    let facts = CommitFacts { author: None, removes: Vec::new(), adds };
-    Ok((facts, Some(public.members())))
-}
-
-fn check(
-    state: &PublicState,
-    handshake: &Handshake<'_>,
-    public: mls_rs::MlsMessage,
-) -> Result<Checked, LookError> {
-    let mut checked = state.check(handshake.message.kind, public)?;
-    if let Checked::Commit(staged) = &mut checked {
-        if staged.successor().is_some() {
-            let problem =
-                Problem::Unexpected("a DeMLS group has no ReInit: close it, and create another group");
-            return Err(ParseError::new("message", problem).into());
-        }
-        staged.check_with(handshake.group_info, handshake.welcome)?;
-    }
-    Ok(checked)
+/// The membership of the state `id`, which a new group begins in.
+pub(crate) fn first_facts(state: &PublicState, id: &StateId) -> CommitFacts {
+    CommitFacts { author: None, removes: Vec::new(), adds: Leaves::first(id, state.occupied()).all() }
 }

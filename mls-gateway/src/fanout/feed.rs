@@ -130,15 +130,14 @@ impl Feed {
         self.changed.subscribe()
     }
 
-    /// The epoch after the newest entry here.
-    pub(super) fn epoch(&self) -> u64 {
-        self.inner.lock().head.epoch
-    }
-
-    /// The same and the newest void, while the group is followed and everything up to some head was delivered.
-    pub(super) fn live_epoch(&self) -> Option<(u64, u64)> {
+    /// Epoch, newest void and last entry, while the group is followed and everything up to some head was delivered.
+    pub(super) fn live_position(&self) -> Option<(u64, u64, u64)> {
         let inner = self.inner.lock();
-        (inner.live && inner.failed.is_none()).then_some((inner.head.epoch, inner.head.void_seq))
+        (inner.live && inner.failed.is_none()).then_some((
+            inner.head.epoch,
+            inner.head.void_seq,
+            inner.head.seq,
+        ))
     }
 
     /// Why the group cannot be followed, if it cannot.

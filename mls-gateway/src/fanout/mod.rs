@@ -124,13 +124,13 @@ impl Fanout {
         }
     }
 
-    /// The epoch that a followed group is in, and its newest entry that voided a commit; nothing if it is not followed here, or has not caught up. Whoever asks uses the group: it is
-    /// followed a while longer.
-    pub(crate) fn live_epoch(&self, group_id: &GroupId) -> Option<(u64, u64)> {
+    /// The epoch that a followed group is in, and the numbers of its newest void and its last entry; nothing if it is not followed here, or
+    /// has not caught up. Whoever asks uses the group: it is followed a while longer.
+    pub(crate) fn live_position(&self, group_id: &GroupId) -> Option<(u64, u64, u64)> {
         let mut feeds = self.feeds.lock();
         let followed = feeds.get_mut(group_id)?;
         followed.idle_since = None;
-        followed.feed.live_epoch()
+        followed.feed.live_position()
     }
 
     pub(crate) fn followed_groups(&self) -> usize {

@@ -79,15 +79,6 @@ impl Subscription {
         })
     }
 
-    pub(crate) fn group_id(&self) -> &GroupId {
-        &self.group_id
-    }
-
-    /// The epoch that the group has reached here: nothing that was told so far is newer.
-    pub(crate) fn epoch(&self) -> u64 {
-        self.feed.feed.epoch()
-    }
-
     /// The last entry that was told, and its chain hash if it is known.
     pub(crate) fn cursor(&self) -> (u64, Option<ChainHash>) {
         (self.seq, self.chain)

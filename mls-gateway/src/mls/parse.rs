@@ -14,6 +14,7 @@ use group_log::{
         MAX_CLIENT_ID_BYTES, MAX_COMMIT_BYTES, MAX_KEY_PACKAGE_REF_BYTES, MAX_MESSAGE_BYTES,
         MAX_WELCOME_RECIPIENTS,
     },
+    roster::Sender,
 };
 use mls_rs::{
     MlsMessage, MlsMessageDescription,
@@ -193,17 +194,6 @@ impl MessageKind {
     }
 }
 
-/// Who made a handshake, as it shows itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sender {
-    /// A leaf of the tree, or hidden in a private message.
-    Member,
-    /// An external commit: somebody who brings himself in.
-    NewMemberCommit,
-    /// Another sender who is no member: an external sender, or one that asks to be added.
-    Outsider,
-}
-
 /// What is visible of a submitted message.
 #[derive(Debug, Clone)]
 pub struct MessageIn {
@@ -282,7 +272,8 @@ fn sender_of(sender: Option<MlsSender>) -> Sender {
     match sender {
         None | Some(MlsSender::Member(_)) => Sender::Member,
         Some(MlsSender::NewMemberCommit) => Sender::NewMemberCommit,
-        Some(_) => Sender::Outsider,
+        Some(MlsSender::NewMemberProposal) => Sender::NewMemberProposal,
+        Some(_) => Sender::External,
     }
 }
 

@@ -9,7 +9,7 @@
 //! Lifetimes are for whoever adds a member to check (RFC 9420 section 7.3). A leaf that has outlived its own is a member all the same, and
 //! what was accepted once is valid for ever, so none of them is looked at here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use concordat_proto::log::v1::{Entry, Reason, content::Content};
@@ -25,13 +25,16 @@ use mls_rs::{
         CommitEffect, CommitMessageDescription, ProposalMessageDescription, ProposalSender, Sender,
         proposal::Proposal,
     },
-    mls_rules::ProposalInfo,
+    identity::SigningIdentity,
+    mls_rules::{ProposalInfo, ProposalSource},
 };
 use mls_rs_crypto_rustcrypto::RustCryptoProvider;
 
 use super::{
     credential::{Credentials, client_in},
+    evidence::{Add, Effect, Evidence, Leaf, Proposed, compare, leaves_by_client},
     key_package::reference_of,
+    outline::Outline,
     parse::{GroupInfoIn, MessageKind, ParseError, Problem, message},
 };
 use crate::wire::content;
@@ -59,11 +62,13 @@ pub struct CommitInvalid {
     pub kind: MessageKind,
     /// Which check failed.
     pub detail: String,
+    /// Its signature holds, and it refers to a proposal that is not known here.
+    pub lacks_proposal: bool,
 }
 
 impl CommitInvalid {
-    fn new(kind: MessageKind, detail: impl ToString) -> Self {
-        Self { kind, detail: detail.to_string() }
+    pub(crate) fn new(kind: MessageKind, detail: impl ToString) -> Self {
+        Self { kind, detail: detail.to_string(), lacks_proposal: false }
     }
 
     /// The machine-readable reason.
@@ -79,7 +84,8 @@ impl CommitInvalid {
 pub struct PublicState {
     group: ExternalGroup<Config>,
     leaves: usize,
-    /// A PrivateMessage proposal was accepted in this epoch: a commit may refer to what nobody here can read.
+    proposed: Proposed,
+    /// A private proposal, or one of an unknown type, was accepted in this epoch: a commit may refer to what nobody here can read.
     pub hidden_proposals: bool,
     /// Every accepted proposal of this epoch up to the known position is in.
     pub has_all_proposals: bool,
@@ -125,7 +131,14 @@ impl PublicState {
             group => group.map_err(|error| invalid("group_info", error))?,
         };
         let leaves = group.roster().member_identities_iter().count();
-        Ok(Some(Self { group, leaves, hidden_proposals: false, has_all_proposals: false, has_ended: false }))
+        Ok(Some(Self {
+            group,
+            leaves,
+            proposed: Proposed::default(),
+            hidden_proposals: false,
+            has_all_proposals: false,
+            has_ended: false,
+        }))
     }
 
     /// The epoch that it describes.
@@ -148,22 +161,58 @@ impl PublicState {
             .collect()
     }
 
-    /// The id that the credential names in the leaf that made a handshake which was checked here, or asks to be added by it; nothing for an
-    /// external sender.
-    pub fn author(&self, checked: &Checked) -> Option<Vec<u8>> {
-        let (group, leaf) = match checked {
-            Checked::Commit(staged) => (&staged.next, staged.commit.committer),
-            Checked::Proposal(proposal) => match proposal.sender {
-                ProposalSender::Member(leaf) => (&self.group, leaf),
-                _ => match &proposal.proposal {
-                    Proposal::Add(add) if proposal.sender == ProposalSender::NewMember => {
-                        return client_in(add.signing_identity());
-                    }
-                    _ => return None,
-                },
-            },
+    /// The leaves that are not blank, by index.
+    pub(crate) fn leaves(&self) -> BTreeMap<u32, Leaf> {
+        self.group
+            .roster()
+            .members_iter()
+            .map(|member| (member.index, leaf(&member.signing_identity)))
+            .collect()
+    }
+
+    /// What a handshake does that was checked here.
+    pub(crate) fn effect(&self, checked: &Checked) -> Effect {
+        match checked {
+            Checked::Commit(staged) => {
+                let proposals = staged.proposals().iter();
+                let adds = proposals.filter_map(|of| {
+                    add_of(&of.proposal, matches!(of.source, ProposalSource::ByReference(_)))
+                });
+                let membership = staged.membership();
+                let leaves = (membership.adds > 0 || !membership.removes.is_empty())
+                    .then(|| leaves_by_client(staged.next.roster().member_identities_iter().map(leaf)));
+                Effect {
+                    sender: Some(leaf_at(&staged.next, staged.commit.committer)),
+                    adds: adds.collect(),
+                    leaves,
+                }
+            }
+            Checked::Proposal(proposal) => {
+                let add = add_of(&proposal.proposal, false);
+                let sender = match proposal.sender {
+                    ProposalSender::Member(index) => Some(leaf_at(&self.group, index)),
+                    ProposalSender::NewMember => add.as_ref().map(|add| add.leaf.clone()),
+                    _ => None,
+                };
+                Effect { sender, adds: add.into_iter().collect(), leaves: None }
+            }
+        }
+    }
+
+    /// What can be told of a handshake that was made in this state and cannot be verified.
+    pub(crate) fn examine(&self, kind: MessageKind, message: &[u8], info: Option<&GroupInfoIn>) -> Evidence {
+        let claim = || info.and_then(|info| info.members.clone());
+        let Some(outline) = Outline::of(message) else { return Evidence::Private(claim()) };
+        let effect = match kind {
+            MessageKind::Commit => info
+                .and_then(|info| Self::build(info.clone()).ok().flatten())
+                .and_then(|after| compare(&self.leaves(), after.leaves(), &outline, &self.proposed)),
+            _ => Some(Effect {
+                sender: outline.sender.map(|index| leaf_at(&self.group, index)),
+                ..Effect::default()
+            }),
         };
-        client_in(&group.roster().member_with_index(leaf).ok()?.signing_identity)
+        effect.map_or_else(|| Evidence::Unexplained(claim()), Evidence::Plausible)
     }
 
     /// What it counts for in the cache, in bytes.
@@ -178,12 +227,37 @@ impl PublicState {
             Ok(Received::Commit(commit)) => Ok(Checked::Commit(Box::new(Staged { next, commit }))),
             Ok(Received::Proposal(proposal)) => Ok(Checked::Proposal(Box::new(proposal))),
             Ok(_) => Err(CommitInvalid::new(kind, "it is neither a commit nor a proposal")),
-            Err(error) => Err(CommitInvalid::new(kind, error)),
+            Err(error) => {
+                let lacks_proposal = matches!(error, MlsError::ProposalNotFound);
+                Err(CommitInvalid { lacks_proposal, ..CommitInvalid::new(kind, error) })
+            }
         }
+    }
+
+    /// Checks a handshake that was made in exactly this state, and the GroupInfo and the KeyPackageRefs of the Welcome that came with it.
+    pub(crate) fn verify<E: From<CommitInvalid> + From<ParseError>>(
+        &self,
+        kind: MessageKind,
+        message: MlsMessage,
+        info: Option<&GroupInfoIn>,
+        welcome_refs: Option<&[Vec<u8>]>,
+    ) -> Result<Checked, E> {
+        let mut checked = self.check(kind, message)?;
+        if let Checked::Commit(staged) = &mut checked {
+            info.map_or(Ok(()), |info| staged.check_group_info(info))?;
+            welcome_refs.map_or(Ok(()), |refs| staged.check_welcome(refs))?;
+        }
+        Ok(checked)
     }
 
     /// Takes in an accepted proposal.
     pub fn add_proposal(&mut self, proposal: ProposalMessageDescription) {
+        match &proposal.proposal {
+            Proposal::Add(add) => _ = self.proposed.leaves.insert(leaf(add.signing_identity())),
+            Proposal::Update(update) => _ = self.proposed.leaves.insert(leaf(update.signing_identity())),
+            Proposal::Remove(remove) => _ = self.proposed.removals.insert(remove.to_remove()),
+            _ => {}
+        }
         self.group.insert_proposal(proposal.cached_proposal());
     }
 
@@ -192,6 +266,7 @@ impl PublicState {
         self.has_ended = staged.successor().is_some();
         self.group = staged.next;
         self.leaves = self.group.roster().member_identities_iter().count();
+        self.proposed = Proposed::default();
         self.hidden_proposals = false;
         self.has_all_proposals = true;
     }
@@ -205,7 +280,10 @@ impl PublicState {
                     self.add_proposal(*proposal);
                 }
             }
-            Ok(None) | Err(_) => self.hidden_proposals = true,
+            Ok(None) | Err(_) => {
+                self.proposed.removals.extend(Outline::of(bytes).into_iter().flat_map(|seen| seen.removes));
+                self.hidden_proposals = true;
+            }
         }
     }
 
@@ -277,16 +355,6 @@ impl Staged {
         })
     }
 
-    /// Checks what came with this commit.
-    pub(crate) fn check_with(
-        &mut self,
-        info: Option<&GroupInfoIn>,
-        welcome_refs: Option<&[Vec<u8>]>,
-    ) -> Result<(), ParseError> {
-        info.map_or(Ok(()), |info| self.check_group_info(info))?;
-        welcome_refs.map_or(Ok(()), |refs| self.check_welcome(refs))
-    }
-
     /// Checks that a GroupInfo describes exactly the state after this commit and was signed by the committer, so that nobody joins
     /// or rebuilds from anything else.
     fn check_group_info(&mut self, info: &GroupInfoIn) -> Result<(), ParseError> {
@@ -321,6 +389,26 @@ impl Staged {
             format_args!("{} KeyPackageRefs, {both} of them added", welcomed.len()),
         ))
     }
+}
+
+fn leaf(identity: &SigningIdentity) -> Leaf {
+    let client = client_in(identity).and_then(|id| ClientId::new(id).ok());
+    Leaf { client, signature_key: Bytes::copy_from_slice(&identity.signature_key) }
+}
+
+/// The leaf with this index. One that is blank belongs to nobody.
+fn leaf_at(group: &ExternalGroup<Config>, index: u32) -> Leaf {
+    let member = group.roster().member_with_index(index);
+    member.map_or(Leaf { client: None, signature_key: Bytes::new() }, |member| leaf(&member.signing_identity))
+}
+
+fn add_of(proposal: &Proposal, was_proposed: bool) -> Option<Add> {
+    let Proposal::Add(add) = proposal else { return None };
+    Some(Add {
+        leaf: leaf(add.signing_identity()),
+        reference: reference_of(add.key_package()).ok(),
+        was_proposed,
+    })
 }
 
 fn invalid(what: &'static str, error: impl ToString) -> ParseError {

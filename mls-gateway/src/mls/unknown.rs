@@ -2,11 +2,11 @@
 //! application's own. What such a proposal means, and where it ends, only members know; who made the handshake for which epoch is read here
 //! all the same.
 
-use group_log::key_package::LeafNode;
+use group_log::{key_package::LeafNode, roster::Sender};
 use mls_rs::{group::proposal::Proposal, mls_rs_codec::MlsDecode};
 use tls_codec::{Deserialize, Error, VLBytes};
 
-use super::parse::{MessageKind, PUBLIC_MESSAGE, Sender};
+use super::parse::{MessageKind, PUBLIC_MESSAGE};
 
 /// Version and wire format.
 const HEADER_BYTES: usize = 4;
@@ -32,9 +32,9 @@ pub(super) fn read(message: &[u8]) -> Result<Option<Unknown<'_>>, Error> {
     let epoch = u64::tls_deserialize(&mut rest)?;
     let (sender, place_bytes) = match u8::tls_deserialize(&mut rest)? {
         1 => (Sender::Member, 4),
-        2 => (Sender::Outsider, 4),
+        2 => (Sender::External, 4),
         4 => (Sender::NewMemberCommit, 0),
-        _ => (Sender::Outsider, 0),
+        _ => (Sender::NewMemberProposal, 0),
     };
     rest = rest.get(place_bytes..).ok_or(Error::EndOfStream)?;
     let _authenticated_data = skip(&mut rest)?;

@@ -7,10 +7,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::Mutex as AsyncMutex;
 
-use crate::metrics;
-
 /// One `T` for each group, at most so many and so many bytes of them.
-pub(super) struct Cache<T> {
+pub(crate) struct Cache<T> {
     state: Mutex<State<T>>,
     max_groups: usize,
     max_bytes: usize,
@@ -27,20 +25,20 @@ struct Slot<T> {
 }
 
 impl<T: Default> Cache<T> {
-    pub(super) fn new(max_groups: usize, max_bytes: usize) -> Self {
+    pub(crate) fn new(max_groups: usize, max_bytes: usize) -> Self {
         let state = Mutex::new(State { slots: LruCache::unbounded(), bytes: 0 });
         Self { state, max_groups, max_bytes }
     }
 
     /// What is remembered of a group. Whoever holds it goes on with it even if it is forgotten meanwhile.
-    pub(super) fn slot(&self, group_id: &GroupId) -> Arc<AsyncMutex<T>> {
+    pub(crate) fn slot(&self, group_id: &GroupId) -> Arc<AsyncMutex<T>> {
         let mut state = self.state.lock();
         let slot = state.slots.get_or_insert(group_id.clone(), || Slot { value: Arc::default(), bytes: 0 });
         Arc::clone(&slot.value)
     }
 
-    /// A group takes so many bytes now. Forgets others if that is too much.
-    pub(super) fn account(&self, group_id: &GroupId, bytes: usize) {
+    /// A group takes so many bytes now. Forgets others if that is too much. Returns how many groups are left, and their bytes.
+    pub(crate) fn account(&self, group_id: &GroupId, bytes: usize) -> (usize, usize) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         if let Some(slot) = state.slots.peek_mut(group_id) {
@@ -50,7 +48,7 @@ impl<T: Default> Cache<T> {
             let Some((_, slot)) = state.slots.pop_lru() else { break };
             state.bytes = state.bytes.saturating_sub(slot.bytes);
         }
-        metrics::public_states(state.slots.len(), state.bytes);
+        (state.slots.len(), state.bytes)
     }
 }
 

@@ -9,9 +9,12 @@ use group_log::GroupId;
 use super::{Known, Position, Validator};
 use crate::{
     error::GatewayError,
-    limits::{BLOCKING_VALIDATION_BYTES, CATCH_UP_ENTRIES_MAX, CATCH_UP_PAGE, LOOK_BACK_ENTRIES_MAX},
+    limits::{
+        BLOCKING_VALIDATION_BYTES, CATCH_UP_ENTRIES_MAX, CATCH_UP_PAGE, LOOK_BACK_BYTES_MAX,
+        LOOK_BACK_ENTRIES_MAX,
+    },
     mls::{self, GroupInfoIn, ParseError, PublicState, is_self_remove},
-    wire::{content, group_info},
+    wire::{content, group_info, payload_bytes},
 };
 
 impl Validator {
@@ -70,7 +73,7 @@ impl Validator {
             && let Ok(info) = mls::group_info(&bytes)
         {
             position.state = self.build(info).await?.unwrap_or(None);
-            (position.fresh, position.anew) = (true, true);
+            position.fresh = true;
             known.generation += 1;
         }
         Ok(())
@@ -92,7 +95,7 @@ impl Validator {
             Some(Content::Commit(commit)) => {
                 known.generation += 1;
                 position.epoch = entry.epoch + 1;
-                (position.fresh, position.anew) = (false, false);
+                position.fresh = false;
                 position.state = position.state.take().and_then(|state| state.after_commit(&commit.message));
                 if let Some(info) = group_info(entry) {
                     *newest_info = Some((entry.epoch + 1, info.clone()));
@@ -113,20 +116,33 @@ impl Validator {
         let head = answer.head;
         known.generation += 1;
         known.position = None;
-        let state = match mls::group_info(&answer.group_info) {
-            Ok(info) => self.build(info).await?.unwrap_or(None),
-            Err(_) => None,
+        let info = mls::group_info(&answer.group_info).ok().filter(|info| info.members.is_some());
+        let fresh = info.is_some() && answer.group_info_epoch == head.epoch;
+        let state = match info {
+            Some(info) if fresh => self.build(info).await?.unwrap_or(None),
+            _ => self.replay(group_id, head.seq, linearizable).await?,
         };
-        let behind = answer.group_info_epoch < head.epoch;
-        let mut position = Position { seq: head.seq, epoch: head.epoch, state, fresh: !behind, anew: true };
-        if behind && let Some(state) = position.state.take() {
-            // The last committers published no GroupInfo: go on from the one there is, through their commits.
-            let epoch = answer.group_info_epoch;
-            let entries = self.look_back(group_id, head.seq, epoch, LOOK_BACK_ENTRIES_MAX).await?;
-            position.state = entries.and_then(|entries| state.replay(&entries));
-        }
-        known.position = Some(position);
+        known.position = Some(Position { seq: head.seq, epoch: head.epoch, state, fresh });
         Ok(())
+    }
+
+    /// The last committers published no tree: goes on from the newest one, through their commits, up to the entry `last`.
+    async fn replay(
+        &self,
+        group_id: &GroupId,
+        last: u64,
+        linearizable: bool,
+    ) -> Result<Option<PublicState>, GatewayError> {
+        let with_tree = |entry: &pb::Entry| {
+            mls::group_info(group_info(entry)?).ok().filter(|info| info.members.is_some())
+        };
+        let has_tree = |entry: &pb::Entry| with_tree(entry).is_some();
+        let found = self.look_back(group_id, last, LOOK_BACK_ENTRIES_MAX, linearizable, has_tree).await?;
+        let Some((info, handshakes)) = found.and_then(|(first, later)| Some((with_tree(&first)?, later)))
+        else {
+            return Ok(None);
+        };
+        Ok(self.build(info).await?.unwrap_or(None).and_then(|state| state.replay(&handshakes)))
     }
 
     /// Adds the proposals of the current epoch that were accepted before the state was built.
@@ -137,8 +153,9 @@ impl Validator {
     ) -> Result<(), GatewayError> {
         let Some(position) = known.position.as_mut() else { return Ok(()) };
         let Some(state) = position.state.as_mut().filter(|s| !s.has_all_proposals) else { return Ok(()) };
-        let (last, epoch) = (position.seq, position.epoch);
-        if let Some(entries) = self.look_back(group_id, last, epoch, LOOK_BACK_ENTRIES_MAX).await? {
+        if let Some((_, entries)) =
+            self.look_back(group_id, position.seq, LOOK_BACK_ENTRIES_MAX, true, is_commit).await?
+        {
             for entry in &entries {
                 if let Some(Content::Proposal(proposal)) = content(entry) {
                     state.take_in_proposal(&proposal.message);
@@ -158,36 +175,51 @@ impl Validator {
         group_id: &GroupId,
         head: &pb::Head,
     ) -> Result<Vec<Bytes>, GatewayError> {
-        let waiting = self.look_back(group_id, head.seq, head.epoch, CATCH_UP_PAGE.into()).await?;
-        let proposals = waiting.into_iter().flatten().filter_map(|entry| match content(&entry) {
-            Some(Content::Proposal(proposal)) if is_self_remove(&proposal.message) => {
-                Some(proposal.message.clone())
-            }
-            _ => None,
-        });
+        let waiting = self.look_back(group_id, head.seq, CATCH_UP_PAGE.into(), true, is_commit).await?;
+        let proposals =
+            waiting.into_iter().flat_map(|(_, later)| later).filter_map(|entry| match content(&entry) {
+                Some(Content::Proposal(proposal)) if is_self_remove(&proposal.message) => {
+                    Some(proposal.message.clone())
+                }
+                _ => None,
+            });
         Ok(proposals.collect())
     }
 
-    /// The handshakes after the one that began `epoch`, up to the entry `last`; nothing if that is `most` entries back or more.
+    /// Going back from the entry `last`: the first commit that `is_wanted`, or else the create, and the handshakes after it. Nothing if
+    /// that is `most` entries back or more, was deleted, or lies behind too many bytes.
     pub(super) async fn look_back(
         &self,
         group_id: &GroupId,
         last: u64,
-        epoch: u64,
         most: u64,
-    ) -> Result<Option<VecDeque<pb::Entry>>, GatewayError> {
+        linearizable: bool,
+        is_wanted: impl Fn(&pb::Entry) -> bool,
+    ) -> Result<Option<(pb::Entry, VecDeque<pb::Entry>)>, GatewayError> {
         let mut handshakes: VecDeque<pb::Entry> = VecDeque::new();
         // What is void lies between a commit and the entry that says so.
         let mut void_from = u64::MAX;
-        let mut end = last;
+        let (mut end, mut bytes) = (last, 0);
+        // What is looked for is mostly near the end.
+        let mut step = 4;
         while end > 0 && last - end < most {
-            let start = end.saturating_sub(CATCH_UP_PAGE.into());
+            let start = end.saturating_sub(step);
+            step = (step * 4).min(CATCH_UP_PAGE.into());
             let mut page = Vec::new();
             let mut after = start;
             while after < end {
-                // Linearizable, so that a node that lags does not hide a proposal.
-                let part = match self.log.entries(group_id, after, CATCH_UP_PAGE, true).await {
-                    // What was given up lies before the newest GroupInfo: the rest is enough.
+                let count = u32::try_from(end - after).unwrap_or(CATCH_UP_PAGE);
+                let part = match self.log.entries(group_id, after, count, linearizable).await {
+                    // The node that was asked lags behind the one that has the entry `last`.
+                    Ok(part) if part.is_empty() => self.log.entries(group_id, after, count, true).await,
+                    Err(error)
+                        if matches!(error.reason(), pb::Reason::CursorAhead | pb::Reason::GroupNotFound) =>
+                    {
+                        self.log.entries(group_id, after, count, true).await
+                    }
+                    part => part,
+                };
+                let part = match part {
                     Err(error) if error.oldest_kept().is_some_and(|oldest| after + 1 < oldest) => {
                         after = error.oldest_kept().map_or(end, |oldest| oldest - 1);
                         continue;
@@ -196,16 +228,19 @@ impl Validator {
                 };
                 let Some(newest) = part.last().map(|e| e.seq) else { break };
                 after = newest;
-                page.extend(part.into_iter().filter(|e| e.seq <= end));
+                let wanted =
+                    part.into_iter().filter(|e| !matches!(content(e), Some(Content::Application(_))));
+                page.extend(wanted.inspect(|entry| bytes += payload_bytes(entry)));
+                if bytes > LOOK_BACK_BYTES_MAX {
+                    return Ok(None);
+                }
             }
             for entry in page.into_iter().rev() {
                 match content(&entry) {
                     _ if entry.seq >= void_from => {}
                     Some(Content::Voided(voided)) => void_from = voided.commit_seq,
-                    Some(Content::Create(_)) => return Ok(Some(handshakes)),
-                    Some(Content::Commit(_)) if entry.epoch.saturating_add(1) == epoch => {
-                        return Ok(Some(handshakes));
-                    }
+                    Some(Content::Create(_)) => return Ok(Some((entry, handshakes))),
+                    Some(Content::Commit(_)) if is_wanted(&entry) => return Ok(Some((entry, handshakes))),
                     Some(Content::Commit(_) | Content::Proposal(_)) => handshakes.push_front(entry),
                     _ => {}
                 }
@@ -214,4 +249,8 @@ impl Validator {
         }
         Ok(None)
     }
+}
+
+fn is_commit(entry: &pb::Entry) -> bool {
+    matches!(content(entry), Some(Content::Commit(_)))
 }

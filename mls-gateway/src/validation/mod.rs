@@ -6,38 +6,34 @@
 //! brought up to date with a linearizable read, completed with the epoch's proposals, and, if it has followed commits, rebuilt from
 //! the newest GroupInfo (`catch_up.rs`; see `mls/public_state.rs` for why a followed state can be poisoned).
 //!
-//! What cannot be validated passes: private handshakes, groups whose GroupInfo has no ratchet tree, and commits that may refer to
-//! private proposals. Their members decide, as RFC 9420 has it.
+//! What cannot be verified is passed on with what is known of it ([`Evidence`]): private handshakes, groups whose tree is not published,
+//! proposals of unknown types, and commits that refer to a proposal which only members can read.
 
 mod cache;
 mod catch_up;
-mod roster;
+mod members;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use concordat_proto::log::v1 as pb;
 use group_log::GroupId;
-use mls_rs::MlsMessage;
 use tokio::time::timeout;
 
-use self::cache::Cache;
-pub(crate) use self::roster::Roster;
+pub(crate) use self::cache::Cache;
 use crate::{
     cluster::LogReader,
     error::GatewayError,
     limits::{MERGE_PATIENCE, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX},
     metrics::{self, Validation},
-    mls::{Checked, GroupInfoIn, MessageKind, PublicState},
+    mls::{Checked, Evidence, GroupInfoIn, MessageIn, Outline, PublicState},
 };
 
-/// A public handshake to validate, and what came with it.
+/// A handshake to validate, and what came with it.
 pub(crate) struct Handshake<'a> {
-    pub group_id: &'a GroupId,
-    /// The epoch that it was made in.
-    pub epoch: u64,
     /// A commit or a proposal.
-    pub kind: MessageKind,
-    pub message: &'a MlsMessage,
+    pub message: &'a MessageIn,
+    pub bytes: &'a Bytes,
     /// With a commit: the GroupInfo after it.
     pub group_info: Option<&'a GroupInfoIn>,
     /// With a commit: the KeyPackageRefs of its Welcome.
@@ -46,10 +42,17 @@ pub(crate) struct Handshake<'a> {
     pub after_void: u64,
 }
 
-/// What was validated, to be handed back when the cluster has accepted it. Dropped otherwise.
+/// What is known of a handshake that was not refused.
+#[derive(Default)]
+pub(crate) struct Validated {
+    /// Nothing if its epoch is over, or its group has ended.
+    pub evidence: Option<Evidence>,
+    /// If it was verified.
+    pub ticket: Option<Ticket>,
+}
+
+/// What was verified, to be handed back when the cluster has accepted it. Dropped otherwise.
 pub(crate) struct Ticket {
-    /// The identity in the leaf that made it; nothing if no leaf did.
-    author: Option<Vec<u8>>,
     group_id: GroupId,
     epoch: u64,
     generation: u64,
@@ -71,11 +74,6 @@ impl Ticket {
             Checked::Commit(staged) => staged.successor(),
             Checked::Proposal(_) => None,
         }
-    }
-
-    /// The identity in the leaf that made the handshake; nothing if no leaf did (an external sender, or one that asks to be added).
-    pub(crate) fn author(&self) -> Option<&[u8]> {
-        self.author.as_deref()
     }
 }
 
@@ -102,8 +100,6 @@ struct Position {
     state: Option<PublicState>,
     /// The state was built from the GroupInfo of this epoch and has followed no commit.
     fresh: bool,
-    /// Nothing better can be had: since it was begun anew from the newest GroupInfo, there was no commit.
-    anew: bool,
 }
 
 /// What has been done already for a handshake that does not validate.
@@ -120,43 +116,39 @@ impl Validator {
         Self { log, cache: Cache::new(PUBLIC_STATES_MAX, PUBLIC_STATES_BYTES_MAX) }
     }
 
-    pub(crate) fn log(&self) -> &dyn LogReader {
-        &*self.log
-    }
-
-    /// What is remembered of a group.
-    fn slot(&self, group_id: &GroupId) -> Arc<tokio::sync::Mutex<Known>> {
-        self.cache.slot(group_id)
-    }
-
     /// Accounts for what is remembered of a group now.
     fn settle(&self, group_id: &GroupId, known: &Known) {
         let state = known.position.as_ref().and_then(|p| p.state.as_ref());
-        self.cache.account(group_id, state.map_or(0, PublicState::estimated_bytes));
+        let (groups, bytes) = self.cache.account(group_id, state.map_or(0, PublicState::estimated_bytes));
+        metrics::public_states(groups, bytes);
     }
 
-    /// Validates a handshake. No ticket: there is nothing to validate it against, or it has lost its race already.
-    pub(crate) async fn check(&self, handshake: Handshake<'_>) -> Result<Option<Ticket>, GatewayError> {
-        let slot = self.cache.slot(handshake.group_id);
+    /// Validates a handshake as far as that can be done.
+    pub(crate) async fn check(&self, handshake: Handshake<'_>) -> Result<Validated, GatewayError> {
+        if handshake.message.public.is_none() && Outline::of(handshake.bytes).is_none() {
+            return Ok(unverified(None, &handshake).0);
+        }
+        let group_id = &handshake.message.group_id;
+        let slot = self.cache.slot(group_id);
         let mut known = slot.lock().await;
         let result = self.check_known(&mut known, &handshake).await;
-        self.settle(handshake.group_id, &known);
+        self.settle(group_id, &known);
         drop(known);
         metrics::validation(match &result {
             Ok((_, outcome)) => *outcome,
             Err(GatewayError::CommitInvalid(_) | GatewayError::Parse(_)) => Validation::Refused,
             Err(_) => Validation::Failed,
         });
-        result.map(|(ticket, _)| ticket)
+        result.map(|(validated, _)| validated)
     }
 
     async fn check_known(
         &self,
         known: &mut Known,
         handshake: &Handshake<'_>,
-    ) -> Result<(Option<Ticket>, Validation), GatewayError> {
-        let group_id = handshake.group_id;
-        let is_behind = |p: &Position| p.epoch < handshake.epoch || p.seq < handshake.after_void;
+    ) -> Result<(Validated, Validation), GatewayError> {
+        let MessageIn { group_id, epoch, kind, public, .. } = handshake.message;
+        let is_behind = |p: &Position| p.epoch < *epoch || p.seq < handshake.after_void;
         if known.position.as_ref().is_none_or(is_behind) {
             self.catch_up(known, group_id, false).await?;
             // The node that was asked may lag behind the one that accepted the previous commit.
@@ -166,41 +158,58 @@ impl Validator {
         }
         let mut effort = Effort::None;
         loop {
-            let Some(position) = &known.position else { return Ok((None, Validation::Unchecked)) };
-            if position.epoch < handshake.epoch {
-                return Err(GatewayError::EpochAhead { head_epoch: position.epoch, got: handshake.epoch });
+            let Some(position) = &known.position else { return Ok(unverified(None, handshake)) };
+            if position.epoch < *epoch {
+                return Err(GatewayError::EpochAhead { head_epoch: position.epoch, got: *epoch });
             }
-            if position.epoch > handshake.epoch {
-                return Ok((None, Validation::Stale));
+            if position.epoch > *epoch {
+                return Ok((Validated::default(), Validation::Stale));
             }
-            let Some(state) = position.state.as_ref().filter(|state| !state.has_ended) else {
-                return Ok((None, Validation::Unchecked));
+            let state = match &position.state {
+                Some(state) if state.has_ended => return Ok((Validated::default(), Validation::Unchecked)),
+                Some(state) => state,
+                None => return Ok(unverified(None, handshake)),
             };
-            let error = match check(state, handshake) {
-                Ok(checked) => {
-                    let author = state.author(&checked);
-                    let (group_id, epoch) = (group_id.clone(), position.epoch);
-                    let ticket = Ticket { author, group_id, epoch, generation: known.generation, checked };
-                    return Ok((Some(ticket), Validation::Passed));
+            let checked = public.as_deref().map(|message| {
+                state.verify::<GatewayError>(*kind, message.clone(), handshake.group_info, handshake.welcome)
+            });
+            let error = match checked.transpose() {
+                Ok(Some(checked)) => {
+                    let evidence = Some(Evidence::Verified(state.effect(&checked)));
+                    let ticket = Ticket {
+                        group_id: group_id.clone(),
+                        epoch: *epoch,
+                        generation: known.generation,
+                        checked,
+                    };
+                    return Ok((Validated { evidence, ticket: Some(ticket) }, Validation::Passed));
                 }
-                Err(error) => error,
+                Ok(None) => None,
+                Err(GatewayError::CommitInvalid(error)) if error.lacks_proposal && state.hidden_proposals => {
+                    None
+                }
+                Err(error) => Some(error),
             };
-            effort = match effort {
-                Effort::None => {
+            effort = match (effort, error) {
+                (Effort::None, _) => {
                     self.catch_up(known, group_id, true).await?;
                     self.complete_proposals(known, group_id).await?;
                     Effort::CaughtUp
                 }
-                Effort::CaughtUp if !position.fresh => {
+                (_, None) => return Ok(unverified(Some(state), handshake)),
+                (Effort::CaughtUp, Some(_)) if !position.fresh => {
                     metrics::validation_rebuild();
+                    let followed = known.position.take();
                     self.rebuild(known, group_id, true).await?;
+                    // Nothing better can be had: a state is not given up for none, or a bad commit would switch validation off.
+                    let is_lost = |now: &Position| now.state.is_none() && now.epoch == *epoch;
+                    if known.position.as_ref().is_some_and(is_lost) {
+                        known.position = followed;
+                    }
                     self.complete_proposals(known, group_id).await?;
                     Effort::Rebuilt
                 }
-                Effort::CaughtUp | Effort::Rebuilt if state.hidden_proposals => {
-                    return Ok((None, Validation::Unchecked));
-                }
-                Effort::CaughtUp | Effort::Rebuilt => return Err(error),
+                (Effort::CaughtUp | Effort::Rebuilt, Some(error)) => return Err(error),
             };
         }
     }
@@ -225,7 +234,7 @@ impl Validator {
                 known.generation += 1;
                 position.seq = accepted.seq;
                 position.epoch = accepted.epoch;
-                (position.fresh, position.anew) = (false, false);
+                position.fresh = false;
                 state.merge(*staged);
             }
             Checked::Commit(_) => {}
@@ -246,30 +255,22 @@ impl Validator {
     ) {
         let Some(mut state) = state else { return };
         state.has_all_proposals = true;
-        let bytes = state.estimated_bytes();
         let slot = self.cache.slot(group_id);
         let mut known = slot.lock().await;
         // The same create again, long after: what is known is newer.
         if known.position.is_none() && accepted.epoch == state.epoch() {
-            known.position = Some(Position {
-                seq: accepted.seq,
-                epoch: accepted.epoch,
-                state: Some(state),
-                fresh: true,
-                anew: true,
-            });
+            known.position =
+                Some(Position { seq: accepted.seq, epoch: accepted.epoch, state: Some(state), fresh: true });
             known.generation += 1;
-            drop(known);
-            self.cache.account(group_id, bytes);
+            self.settle(group_id, &known);
         }
     }
 }
 
-/// Holds a handshake, and what came with it, against the state that it was made in.
-fn check(state: &PublicState, handshake: &Handshake<'_>) -> Result<Checked, GatewayError> {
-    let mut checked = state.check(handshake.kind, handshake.message.clone())?;
-    if let Checked::Commit(staged) = &mut checked {
-        staged.check_with(handshake.group_info, handshake.welcome)?;
-    }
-    Ok(checked)
+fn unverified(state: Option<&PublicState>, handshake: &Handshake<'_>) -> (Validated, Validation) {
+    let evidence = match state {
+        Some(state) => state.examine(handshake.message.kind, handshake.bytes, handshake.group_info),
+        None => Evidence::without_state(handshake.bytes, handshake.group_info),
+    };
+    (Validated { evidence: Some(evidence), ticket: None }, Validation::Unchecked)
 }

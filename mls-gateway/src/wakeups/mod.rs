@@ -8,6 +8,7 @@
 
 mod agenda;
 mod hosts;
+mod news;
 mod push;
 mod seal;
 mod vapid;
@@ -22,6 +23,7 @@ use service_kit::net::Heard;
 use tokio::time::Instant;
 
 pub use hosts::{NoHost, PushHost, PushHosts};
+pub(crate) use news::News;
 pub use push::WakeupParts;
 pub(crate) use seal::public_key;
 pub use seal::{NoKey, WAKE_UP};

@@ -26,9 +26,8 @@ use super::{
     push::{Push, Woken},
 };
 use crate::{
-    access::Access,
-    api::Api,
     cluster::Final,
+    delivery::Delivery,
     error::GatewayError,
     limits::{
         ALONE_AGAIN, ALONE_REMEMBERED, DIRECTORY_SHARD, OVERDUE_INTERVAL, POSTS_AT_ONCE, SLEEPERS_MAX,
@@ -40,9 +39,8 @@ use crate::{
 
 /// Looks after what [`Wakeups`] was told.
 pub(crate) struct Waker {
-    api: Api,
+    delivery: Arc<Delivery>,
     wakeups: Arc<Wakeups>,
-    rosters: Arc<Access>,
     push: Arc<Push>,
     /// Takes that are being posted.
     room: Arc<Semaphore>,
@@ -53,19 +51,21 @@ pub(crate) struct Waker {
 }
 
 impl Waker {
-    pub(crate) fn new(api: Api, wakeups: Arc<Wakeups>, parts: WakeupParts) -> Result<Self, TlsError> {
-        let (validator, fanout) = (Arc::clone(&api.validator), Arc::clone(&api.fanout));
-        let rosters = api.access.clone().unwrap_or_else(|| Arc::new(Access::new(validator, fanout)));
-        let push = Arc::new(Push::new(parts, api.rng.fork(), Arc::clone(&api.clock))?);
+    pub(crate) fn new(
+        delivery: Arc<Delivery>,
+        wakeups: Arc<Wakeups>,
+        parts: WakeupParts,
+    ) -> Result<Self, TlsError> {
+        let push = Arc::new(Push::new(parts, delivery.rng.fork(), Arc::clone(&delivery.clock))?);
         let remembered = const { NonZeroUsize::new(ALONE_REMEMBERED).expect("the bound is not zero") };
         let (room, woken_alone) = (Arc::new(Semaphore::new(TAKEN_AT_ONCE)), LruCache::new(remembered));
-        Ok(Self { api, wakeups, rosters, push, room, woken_alone, untold: HashMap::new() })
+        Ok(Self { delivery, wakeups, push, room, woken_alone, untold: HashMap::new() })
     }
 
     /// Runs until the gateway stops, and then does what is left.
     pub(crate) async fn run(mut self) {
-        let _hold = self.api.drain.hold();
-        let stopping = self.api.drain.begun();
+        let _hold = self.delivery.drain.hold();
+        let stopping = self.delivery.drain.begun();
         tokio::pin!(stopping);
         let mut ticks = ticker(WAKE_TICK);
         let mut looked = Instant::now();
@@ -91,8 +91,7 @@ impl Waker {
 
     /// What was on a branch and is in the log now is news for those who were not on it.
     fn look_at_branches(&self) {
-        let Some(registry) = &self.api.demls else { return };
-        let mode = |group: &GroupId| registry.get(group).map(|group| group.mode());
+        let mode = |group: &GroupId| self.delivery.copy(group).map(|group| group.mode());
         let mut branched = self.wakeups.branched.lock();
         let ended: Vec<GroupId> = branched
             .iter()
@@ -125,7 +124,7 @@ impl Waker {
         let concerned: Vec<Bytes> = concerned.into_iter().collect();
         let parts: Vec<&[Bytes]> = concerned.chunks(SLEEPERS_MAX).collect();
         for part in if parts.is_empty() && with_overdue { vec![&[][..]] } else { parts } {
-            match self.api.cluster.reader.sleepers(part.to_vec()).await {
+            match self.delivery.cluster.reader.sleepers(part.to_vec()).await {
                 Ok(found) => self.wake(found).await,
                 // Nobody can be asked now.
                 Err(error) => {
@@ -145,12 +144,7 @@ impl Waker {
 
     /// The members of a group, without the one who needs not be told.
     async fn members_but(&self, group: GroupId, author: Option<ClientId>) -> Vec<Bytes> {
-        let copied = self.api.demls.as_ref().and_then(|registry| registry.get(&group));
-        let members = match copied {
-            Some(copied) => copied.everybody().await.map_err(GatewayError::from),
-            None => self.rosters.members(&group).await,
-        };
-        match members {
+        match self.delivery.members(&group).await {
             Ok(members) => {
                 self.wakeups.agenda.lock().looked_at(group, members.len(), Instant::now());
                 let others = members.iter().filter(|member| Some(*member) != author.as_ref());
@@ -171,7 +165,7 @@ impl Waker {
     async fn take_back(&mut self, came: Vec<(Bytes, Instant)>) {
         for part in came.chunks(SLEEPERS_MAX) {
             let ids = part.iter().map(|(client, _)| client.clone()).collect();
-            let woken: HashSet<Bytes> = match self.api.cluster.reader.sleepers(ids).await {
+            let woken: HashSet<Bytes> = match self.delivery.cluster.reader.sleepers(ids).await {
                 Ok(found) => found.woken.into_iter().collect(),
                 Err(_) => part.iter().map(|(client, _)| client.clone()).collect(),
             };
@@ -180,7 +174,7 @@ impl Waker {
                 continue;
             }
             let note = NoteWakeups { came: woken.into_iter().collect(), ..NoteWakeups::default() };
-            if order(&self.api, Kind::NoteWakeups(note)).await.is_ok() {
+            if order(&self.delivery, Kind::NoteWakeups(note)).await.is_ok() {
                 // Whoever had news for them since they came may have taken them for woken.
                 let late = part.into_iter().filter(|(_, at)| at.elapsed() > WAKE_PAUSE);
                 late.filter_map(|(client, _)| ClientId::new(client).ok()).for_each(|client| {
@@ -201,9 +195,9 @@ impl Waker {
             let part =
                 |clients: &mut Vec<Bytes>| clients.split_off(clients.len().saturating_sub(WAKEUPS_TAKEN_MAX));
             let (client_ids, others) = (part(&mut own), part(&mut others));
-            let taker = Bytes::copy_from_slice(&self.api.rng.bytes::<16>());
+            let taker = Bytes::copy_from_slice(&self.delivery.rng.bytes::<16>());
             let take = TakeWakeups { taker: taker.clone(), client_ids: client_ids.clone(), others };
-            match order(&self.api, Kind::TakeWakeups(take)).await {
+            match order(&self.delivery, Kind::TakeWakeups(take)).await {
                 Ok(Final::WakeupsTaken(taken)) => self.post(Some(taker), taken.clients).await,
                 Err(GatewayError::NoQuorum | GatewayError::Unreachable(_)) => {
                     self.wake_alone(client_ids).await
@@ -223,7 +217,7 @@ impl Waker {
             if self.woken_alone.get(&client).is_some_and(|at| now < *at + ALONE_AGAIN) {
                 continue;
             }
-            let Ok(wakeups) = self.api.cluster.reader.wakeups(&client, false).await else { continue };
+            let Ok(wakeups) = self.delivery.cluster.reader.wakeups(&client, false).await else { continue };
             self.woken_alone.put(client, now);
             let subscriptions = wakeups.into_iter().filter_map(|wakeup| wakeup.subscription).collect();
             found.push(ClientWakeups { client_id, subscriptions });
@@ -237,7 +231,8 @@ impl Waker {
             return;
         }
         let Ok(room) = Arc::clone(&self.room).acquire_owned().await else { return };
-        let (api, push, hold) = (self.api.clone(), Arc::clone(&self.push), self.api.drain.hold());
+        let (delivery, push, hold) =
+            (Arc::clone(&self.delivery), Arc::clone(&self.push), self.delivery.drain.hold());
         tokio::spawn(async move {
             let posting = stream::iter(clients).map(|client| push.wake(client));
             let done: Vec<Woken> = posting.buffer_unordered(POSTS_AT_ONCE).collect().await;
@@ -246,13 +241,13 @@ impl Waker {
             if let Some(taker) = taker.filter(|_| !woken.is_empty()) {
                 let note = NoteWakeups { taker, woken, came: Vec::new() };
                 // If nobody hears of it, they are woken once more.
-                let _ = order(&api, Kind::NoteWakeups(note)).await;
+                let _ = order(&delivery, Kind::NoteWakeups(note)).await;
             }
             for Woken { client_id, gone, .. } in done {
                 for endpoint in gone {
                     // If it fails, the push service says so again the next time.
                     let forget = ForgetWakeup { client_id: client_id.clone(), endpoint };
-                    let _ = order(&api, Kind::ForgetWakeup(forget)).await;
+                    let _ = order(&delivery, Kind::ForgetWakeup(forget)).await;
                 }
             }
             drop((room, hold));
@@ -261,8 +256,8 @@ impl Waker {
 }
 
 /// Brings a command to the directory.
-async fn order(api: &Api, command: Kind) -> Result<Final, GatewayError> {
-    match api.bring(DIRECTORY_SHARD, &Command { command: Some(command) }).await {
+async fn order(delivery: &Delivery, command: Kind) -> Result<Final, GatewayError> {
+    match delivery.bring(DIRECTORY_SHARD, &Command { command: Some(command) }).await {
         Ok(Final::Refused(refused)) => {
             metrics::wakeup("not_ordered");
             Err(GatewayError::Refused(refused))

@@ -1,6 +1,6 @@
 //! Inside a group only its members write and read, at every gateway, also at one that has just started.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -18,7 +18,7 @@ use crate::support::{
     member::{Member, tampered},
     outcome,
     real::RealCluster,
-    soon, submit,
+    soon, submit, until,
 };
 
 const GROUP: &[u8] = b"group";
@@ -307,7 +307,8 @@ async fn who_is_a_member_does_not_depend_on_anybodys_lifetime() {
     accepted(submit(&mut alices, add).await);
     alice.merge();
     bob.join(&welcome);
-    tokio::time::sleep(LIFETIME + Duration::from_secs(1)).await;
+    let over = SystemTime::now() + LIFETIME + Duration::from_secs(1);
+    until("the end of the lifetime", async || SystemTime::now() > over).await;
 
     // A gateway that has just started knows the group from its GroupInfo only.
     let west = strict(&cluster).await;
@@ -327,18 +328,36 @@ async fn who_is_a_member_does_not_depend_on_anybodys_lifetime() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_to_be_added_needs_no_member_to_say_so() {
-    let cluster = RealCluster::start().await;
-    let gateway = strict(&cluster).await;
-    let (mut alice, mut bob, mut carol) = (Member::new("alice"), Member::new("bob"), Member::new("carol"));
-    let mut alices = client(&gateway, b"alice");
-    group_of(&mut alices, &mut alice, &mut [&mut bob]).await;
-    let (asking, recipient) = carol.ask_to_join(GROUP, alice.epoch());
-    accepted(submit(&mut client(&gateway, b"carol"), asking.clone()).await);
-    alice.process_message(&asking.message);
-    let adding = SubmitRequest { recipients: vec![recipient], ..alice.update() };
-    accepted(submit(&mut alices, adding.clone()).await);
-    alice.merge();
-    carol.join(&adding.welcome);
-    assert_eq!(carol.authenticator(), alice.authenticator());
+async fn who_was_removed_stays_out_after_a_commit_without_a_tree_wherever_the_roster_began() {
+    for has_roster in [true, false] {
+        let cluster = RealCluster::start().await;
+        // A gateway without access control says nothing of members, as those that are older than rosters.
+        let first = gateway_with(&cluster.addresses(), |parts| parts.members_only = has_roster).await;
+        let (mut alice, mut bob, mut cat) = (Member::new("alice"), Member::new("bob"), Member::new("cat"));
+        let mut alices = client(&first, b"alice");
+        group_of(&mut alices, &mut alice, &mut [&mut bob, &mut cat]).await;
+        let remove = alice.commit(&[], &[1]);
+        accepted(submit(&mut alices, remove.clone()).await);
+        alice.merge();
+        let update = alice.update();
+        alice.merge();
+        accepted(submit(&mut alices, SubmitRequest { group_info: alice.group_info(false), ..update }).await);
+
+        let fresh = strict(&cluster).await;
+        let [mut alices, mut bobs, mut cats] =
+            ["alice", "bob", "cat"].map(|name| client(&fresh, name.as_bytes()));
+        is_kept_out(&mut bobs).await;
+        denied(
+            "an external commit",
+            bobs.submit(Member::new("bob").join_external(&alice.group_info(true))).await,
+        );
+        let remove = alice.commit(&[], &[2]);
+        let broken = SubmitRequest { message: tampered(&remove.message), ..remove.clone() };
+        assert_refused(&alices.submit(broken).await.unwrap_err(), Code::InvalidArgument, "INVALID_COMMIT");
+        let removal = accepted(submit(&mut alices, remove).await);
+        alice.merge();
+        accepted(submit(&mut alices, alice.say("after")).await);
+        assert_eq!(read(&mut cats, 2).await.unwrap().last().unwrap().seq, removal.seq);
+        is_kept_out(&mut cats).await;
+    }
 }

@@ -132,6 +132,11 @@ async fn a_group_ends_with_a_reinit_and_one_other_follows_it() {
     };
     assert!(matches!(commit.effect, CommitEffect::ReInit(_)));
 
+    // Its id is not for whoever hears of it first.
+    let squat = create_request(Member::new("mallory").create(NEXT));
+    let refused = client(&gateway, b"mallory").create_group(squat).await.unwrap_err();
+    assert_refused(&refused, Code::AlreadyExists, "GROUP_EXISTS");
+
     // Both are ready to begin the next group. One of them does.
     let (alices_next, bobs_next) = (
         alices_group.get_reinit_client(None, None).unwrap(),

@@ -8,12 +8,12 @@ use concordat_proto::{
     convert::gateway_id,
     log::v1::Refused,
     ordering::v1::{
-        FindSleepersRequest, FindSleepersResponse, GetHeadRequest, GetHeadResponse,
-        GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, GetWakeupsRequest, GetWakeupsResponse,
-        ListGroupsRequest, ListGroupsResponse, LocateRequest, LocateResponse, QuorumState,
-        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
-        ReadInboxRequest, ReadInboxResponse, SubmitRequest, SubscribeRequest, SubscribeResponse,
-        WatchQuorumRequest, ordering_server::Ordering,
+        CheckSignatureKeysRequest, CheckSignatureKeysResponse, FindSleepersRequest, FindSleepersResponse,
+        GetHeadRequest, GetHeadResponse, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
+        GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, LocateRequest,
+        LocateResponse, QuorumState, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
+        ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, SubmitRequest, SubscribeRequest,
+        SubscribeResponse, WatchQuorumRequest, ordering_server::Ordering,
     },
 };
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
@@ -104,6 +104,13 @@ impl Ordering for OrderingApi {
     ) -> Result<Response<GetKeyPackageStatusResponse>, Status> {
         self.vouched(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
         Ok(Response::new(read::key_package_status(&self.node, request.into_inner()).await?))
+    }
+
+    async fn check_signature_keys(
+        &self,
+        request: Request<CheckSignatureKeysRequest>,
+    ) -> Result<Response<CheckSignatureKeysResponse>, Status> {
+        Ok(Response::new(read::signature_keys(&self.node, request.into_inner()).await?))
     }
 
     async fn get_wakeups(

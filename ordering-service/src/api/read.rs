@@ -7,13 +7,13 @@ use concordat_proto::{
     convert::{self, WireError},
     log::v1::{InboxCursor, PendingWelcome, Refused, ShardPosition},
     ordering::v1::{
-        ClientGroup, GetHeadRequest, GetHeadResponse, GetKeyPackageStatusRequest,
-        GetKeyPackageStatusResponse, ListGroupsRequest, ListGroupsResponse, LocateRequest, LocateResponse,
-        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
-        ReadInboxRequest, ReadInboxResponse,
+        CheckSignatureKeysRequest, CheckSignatureKeysResponse, ClientGroup, GetHeadRequest, GetHeadResponse,
+        GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, ListGroupsRequest, ListGroupsResponse,
+        LocateRequest, LocateResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse,
+        ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, SignatureKey,
     },
 };
-use group_log::Head;
+use group_log::{Head, limits::MAX_WELCOME_RECIPIENTS};
 
 use super::find::{self, check_client_id, check_group_id};
 use crate::{
@@ -74,8 +74,18 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             true => shard.reader().group_info(&request.group_id)?,
             false => None,
         };
+        let head = shard.reader().log_head(&request.group_id, &head)?;
+        let members = match &request.roster {
+            Some(query) => shard.reader().roster(&request.group_id, &head, query)?,
+            None => Some(Default::default()),
+        };
+        let members =
+            members.ok_or(ApiError::Overloaded { what: "changes of a roster that is read", limit: 1 })?;
         Ok(GetHeadResponse {
-            head: Some(shard.reader().log_head(&request.group_id, &head)?),
+            head: Some(head),
+            roster: members.roster,
+            standing: members.standing,
+            creator: members.creator,
             shard: shard.id(),
             group_info_epoch: info.as_ref().map_or(0, |info| info.epoch),
             group_info: info.map(|info| info.message).unwrap_or_default(),
@@ -163,6 +173,27 @@ pub(crate) async fn key_package_status(
         has_last_resort: one_time < key_packages.len(),
         key_packages,
     })
+}
+
+/// Finds a client that has not shown the signature key which is claimed for it.
+pub(crate) async fn signature_keys(
+    node: &Arc<Node>,
+    request: CheckSignatureKeysRequest,
+) -> Result<CheckSignatureKeysResponse, ApiError> {
+    if request.keys.len() > MAX_WELCOME_RECIPIENTS {
+        return Err(too_large("keys", MAX_WELCOME_RECIPIENTS, request.keys.len()).into());
+    }
+    let directory = directory(node, request.linearizable).await?;
+    blocking(move || {
+        for SignatureKey { client_id, key } in request.keys {
+            check_client_id(&client_id)?;
+            if !directory.reader().has_shown_key(&client_id, &key)? {
+                return Ok(CheckSignatureKeysResponse { not_shown_by: client_id });
+            }
+        }
+        Ok(CheckSignatureKeysResponse::default())
+    })
+    .await
 }
 
 pub(super) async fn directory(node: &Arc<Node>, linearizable: bool) -> Result<SharedShard, ApiError> {

@@ -183,7 +183,11 @@ fn relist(storage: &Storage, shard: ShardId) -> Result<u64, StorageError> {
         let mut entries = Vec::new();
         for (group_id, ..) in page {
             if directory.locate(&group_id)?.is_none() {
-                let command = Some(command::Command::AssignGroup(AssignGroup { group_id, shard }));
+                let command = Some(command::Command::AssignGroup(AssignGroup {
+                    group_id,
+                    shard,
+                    ..Default::default()
+                }));
                 let proposed = Proposed::new(0, Command { command }.encode_to_vec().into());
                 log_id.index += 1;
                 entries.push(LogEntry { log_id, payload: EntryPayload::Normal(proposed) });

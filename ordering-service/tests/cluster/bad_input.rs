@@ -31,7 +31,8 @@ async fn submissions() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader(SHARD).await;
     let mut stream = Submitter::open(cluster.ordering(leader).await).await.unwrap();
-    let assign = encode(Wrapped::AssignGroup(AssignGroup { group_id: id("g"), shard: 1 }));
+    let assign =
+        encode(Wrapped::AssignGroup(AssignGroup { group_id: id("g"), shard: 1, ..Default::default() }));
     let cases = [
         (SHARD, Bytes::new(), Reason::UnknownCommand),
         (SHARD, Bytes::from_static(&[0xff; 40]), Reason::Malformed),
@@ -97,7 +98,8 @@ async fn reads_and_subscriptions() {
             linearizable: true,
         };
         check(client.read_entries(request).await.unwrap_err(), expected);
-        let request = GetHeadRequest { group_id, linearizable: false, include_group_info: true };
+        let request =
+            GetHeadRequest { group_id, linearizable: false, include_group_info: true, roster: None };
         check(client.get_head(request).await.unwrap_err(), expected);
     }
     for (seq, chain_hash, expected) in [

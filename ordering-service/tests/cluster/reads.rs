@@ -54,7 +54,7 @@ async fn without_a_quorum_a_linearizable_read_fails_and_a_local_one_does_not() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_directory_answers_on_every_node() {
     let cluster = Cluster::start(3).await;
-    let assign = AssignGroup { group_id: id("placed"), shard: SHARD };
+    let assign = AssignGroup { group_id: id("placed"), shard: SHARD, ..Default::default() };
     let outcome = cluster.submit(0, encode(Wrapped::AssignGroup(assign))).await;
     assert!(matches!(outcome, Outcome::GroupAssigned(a) if a.shard == SHARD));
     let key_packages = (0..3u8).map(|n| KeyPackage {

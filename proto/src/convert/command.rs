@@ -123,6 +123,7 @@ impl TryFrom<Kind> for GroupCommand {
             | Kind::ClaimKeyPackage(_)
             | Kind::ClaimKeyPackages(_)
             | Kind::ReportCommit(_)
+            | Kind::SetJoinRequests(_)
             | Kind::RegisterWakeup(_)
             | Kind::ForgetWakeup(_)
             | Kind::TakeWakeups(_)

@@ -22,6 +22,8 @@ impl From<Submission> for GroupSubmission {
             ends_group: false,
             welcome: Bytes::new(),
             recipients: Vec::new(),
+            sender: 0,
+            roster: None,
         }
     }
 }

@@ -9,6 +9,7 @@ mod content;
 mod cursor;
 mod entry;
 mod refusal;
+mod roster;
 mod void;
 
 pub use branch::{entry_id, facts_in, facts_out, gateway_id, in_order, leaf_id, leaf_ids, leaves, log_entry};

@@ -6,6 +6,7 @@ mod cursors;
 mod exhaustive;
 mod properties;
 mod retention;
+mod roster;
 mod support;
 mod turns;
 mod void;

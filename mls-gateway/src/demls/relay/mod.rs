@@ -35,7 +35,7 @@ use tonic::{
 pub(crate) use link::listen_to_peers;
 pub use reach::Reach;
 pub(crate) use repair::{named, with_bodies};
-pub(crate) use server::take_in;
+pub(crate) use server::branch_entries;
 pub(crate) use server::{RelayApi, serve};
 
 use crate::{

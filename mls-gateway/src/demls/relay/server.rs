@@ -201,7 +201,8 @@ impl RelayService for RelayApi {
         self.check(&request).inspect_err(refused)?;
         let pb::StoreRequest { group_id, entries } = request.into_inner();
         let group = self.held(group_id)?;
-        let new = take_in(&group, entries).await.map_err(Status::from).inspect_err(refused)?;
+        let new = async { Ok::<_, GatewayError>(group.take_in(branch_entries(entries)?).await?) };
+        let new = new.await.map_err(Status::from).inspect_err(refused)?;
         Ok(Response::new(pb::StoreResponse { new_entries: new }))
     }
 
@@ -253,14 +254,13 @@ impl RelayService for RelayApi {
     }
 }
 
-/// Takes in entries that came in one request.
-pub(crate) async fn take_in(group: &Arc<Group>, entries: Vec<log::BranchEntry>) -> Result<u32, GatewayError> {
+/// Reads the entries that came in one request.
+pub(crate) fn branch_entries(entries: Vec<log::BranchEntry>) -> Result<Vec<BranchEntry>, GatewayError> {
     if entries.len() > BRANCH_IDS_MAX {
         return Err(GatewayError::bad_field("entries", format!("at most {BRANCH_IDS_MAX}"), entries.len()));
     }
     let entries = entries.into_iter().map(BranchEntry::try_from).collect::<Result<Vec<_>, _>>();
-    let entries = entries.map_err(GatewayError::bad_wire)?;
-    Ok(group.take_in(entries).await?)
+    entries.map_err(GatewayError::bad_wire)
 }
 
 /// How often a request may still be passed on after this time.

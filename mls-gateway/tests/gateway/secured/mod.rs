@@ -1,9 +1,11 @@
 //! Every RPC of every service, over real TLS sockets, called by those who must not: nobody, somebody whose proof has expired, somebody
 //! of another CA, somebody in another role, somebody of another group, and a member that was removed. A new RPC without a row fails.
 
+mod dishonest;
 mod expiry;
 mod links;
 mod raw;
+mod room;
 mod story;
 mod table;
 mod vouched;
@@ -13,7 +15,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use concordat_certs::Lifetime;
-use concordat_proto::FILE_DESCRIPTOR_SET;
+use concordat_proto::{FILE_DESCRIPTOR_SET, log::v1::GroupKind};
 use prost::Message;
 use service_kit::tls::{Role, RoleKind};
 use tonic::Code;
@@ -115,9 +117,18 @@ async fn every_rpc_refuses_strangers_and_wrong_roles() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_rpc_about_a_group_refuses_strangers_and_removed_members() {
+async fn every_rpc_about_an_mls_group_is_for_its_members_only() {
+    every_rpc_against_every_standing(GroupKind::Mls).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_rpc_about_a_demls_group_is_for_its_members_only() {
+    every_rpc_against_every_standing(GroupKind::Demls).await;
+}
+
+async fn every_rpc_against_every_standing(kind: GroupKind) {
     let world = World::start().await;
-    let story = Story::tell(&world).await;
+    let story = Story::tell(&world, kind).await;
     for (row, place) in walk(&world) {
         let path = format!("{} at {place}", row.path());
         let Some(request) = row.foreign else {
@@ -142,16 +153,23 @@ async fn every_rpc_about_a_group_refuses_strangers_and_removed_members() {
         };
         let call = async |caller: Caller| world.call(&caller, row, &place, request(&story)).await;
         let denied = Outcome::Refused(Code::PermissionDenied, "PERMISSION_DENIED".into());
-        for name in ["mallory", "bob"] {
-            let outcome = call(world.client(name)).await;
-            assert_eq!(outcome, denied, "{path} called by {name}");
-        }
-        let outcome = call(world.client("ann")).await;
-        assert!(!outcome.is_refusal(), "{path} refused a member: {outcome:?}");
-        if row.server.takes_tokens() {
-            let token = |name| Caller::Token(world.tokens.sign(name, "concordat", 60).unwrap());
-            assert_eq!(call(token("mallory")).await, denied, "{path}");
-            assert!(!call(token("ann")).await.is_refusal(), "{path}");
+        // These speak of Ann's own name or of her DiMLS group, which the other members have no part in.
+        let in_her_name = ["/CreateGroup", "/BeginGroup", "/UploadKeyPackages"]
+            .iter()
+            .any(|method| row.path().ends_with(method));
+        let for_members = row.server == Server::Gateway && !in_her_name;
+        for (name, may) in
+            [("mallory", false), ("bob", false), ("ivy", for_members), ("rita", for_members), ("ann", true)]
+        {
+            for caller in
+                [world.client(name), Caller::Token(world.tokens.sign(name, "concordat", 600).unwrap())]
+            {
+                let outcome = call(caller).await;
+                assert!(
+                    if may { !outcome.is_refusal() } else { outcome == denied },
+                    "{path} called by {name}: {outcome:?}"
+                );
+            }
         }
     }
     world.stop().await;

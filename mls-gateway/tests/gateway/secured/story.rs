@@ -1,29 +1,27 @@
-//! Ann's groups: she is a member, Bob was one and was removed, and Mallory never was. And what anybody may ask about them.
+//! Ann's group: she is a member, Ivy is invited, Bob was removed, Rita was removed and added again, and Mallory never was in it. And what
+//! anybody may ask about it.
 
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
         BeginGroupRequest, CloseGroupRequest, CreateDgroupRequest, CreateGroupRequest, DimlsItem,
         GetGroupInfoRequest, GetHeadRequest, OfferBranchEntriesRequest, ReadBranchEntriesRequest,
-        ReadEntriesRequest, ReportCommitRequest, SetPolicyRequest, SubmitItemRequest, SubmitRequest,
-        SubmitStreamRequest, SubscribeItemsRequest, SubscribeRequest, UploadBranchEntriesRequest,
-        UploadKeyPackagesRequest, dimls_groups_client::DimlsGroupsClient, gateway_client::GatewayClient,
-        submit_response::Outcome,
+        ReadEntriesRequest, ReportCommitRequest, SetJoinRequestsRequest, SetPolicyRequest, SubmitItemRequest,
+        SubmitRequest, SubmitStreamRequest, SubscribeItemsRequest, SubscribeRequest,
+        UploadBranchEntriesRequest, UploadKeyPackagesRequest, dimls_groups_client::DimlsGroupsClient,
     },
     log::v1::{GroupKind, Policy},
 };
-use group_log::{ClientId, GroupId, dimls::Setup, hash};
+use group_log::{ClientId, dimls::Setup};
 use prost::Message;
 
-use super::{table::Server, world::World};
+use super::{room::Room, table::Server, world::World};
 use crate::support::member::Member;
-
-const ORDERED: &[u8] = b"ordered";
-const FORKING: &[u8] = b"forking";
 
 /// What has happened.
 pub struct Story {
-    ordered: SubmitRequest,
+    group_id: Bytes,
+    message: SubmitRequest,
     another: Bytes,
     with_members: BeginGroupRequest,
     key_package: Bytes,
@@ -32,33 +30,16 @@ pub struct Story {
 }
 
 impl Story {
-    /// Lets it happen.
-    pub async fn tell(world: &World) -> Self {
+    /// Lets it happen in a group of this kind.
+    pub async fn tell(world: &World, kind: GroupKind) -> Self {
         let ann = world.client("ann");
-        let mut calls = GatewayClient::new(world.channel(&ann, &world.places(Server::Gateway)[0]));
-        let mut member = Member::new("ann");
-        for (id, kind) in [(FORKING, GroupKind::Demls), (ORDERED, GroupKind::Mls)] {
-            let is_demls = kind == GroupKind::Demls;
-            let bob = Member::new("bob");
-            let group_info = member.create(id);
-            let mut state = hash::create_state_id(&GroupId::new(id.to_vec()).unwrap(), 0, &group_info);
-            let create = CreateGroupRequest { group_info, kind: kind.into(), policy: None };
-            calls.create_group(create).await.unwrap();
-            for step in 0..2 {
-                let package = [("bob", bob.key_package(false))];
-                let mut commit =
-                    if step == 0 { member.commit(&package, &[]) } else { member.commit(&[], &[1]) };
-                if is_demls {
-                    commit.message = [&commit.message[..], &[32], &[9; 32]].concat().into();
-                    commit.parent_state_id = state.to_bytes();
-                }
-                state = hash::commit_state_id(&state, &commit.message);
-                let outcome = calls.submit(commit).await.unwrap().into_inner().outcome;
-                assert!(matches!(outcome, Some(Outcome::Accepted(_))), "{outcome:?}");
-                member.merge();
-            }
-        }
-        let ordered = member.say("hello");
+        let (mut room, [mut member, ..]) = Room::of(world, kind, ["ann", "bob", "rita"]).await;
+        let remove = member.commit(&[], &[1, 2]);
+        room.commit(&mut member, &remove, &mut []).await;
+        let add =
+            member.commit(&["rita", "ivy"].map(|name| (name, Member::new(name).key_package(false))), &[]);
+        room.commit(&mut member, &add, &mut []).await;
+        let (group_id, message) = (room.id.clone(), room.made_in(&room.state, &member.say("hello")));
         let another = Member::new("ann").create(b"another");
         let mut founder = Member::new("ann");
         founder.create(b"with members");
@@ -77,16 +58,8 @@ impl Story {
             let create = CreateDgroupRequest { setup: setup.clone() };
             dgroup_id = mesh.create_dgroup(create).await.unwrap().into_inner().dgroup_id;
         }
-        Self { ordered, another, with_members, key_package, setup, dgroup_id }
+        Self { group_id, message, another, with_members, key_package, setup, dgroup_id }
     }
-}
-
-fn ordered() -> Bytes {
-    Bytes::from_static(ORDERED)
-}
-
-fn forking() -> Bytes {
-    Bytes::from_static(FORKING)
 }
 
 fn bytes(message: impl Message) -> Bytes {
@@ -102,53 +75,66 @@ pub fn begin_group(story: &Story) -> Bytes {
 }
 
 pub fn submit(story: &Story) -> Bytes {
-    bytes(story.ordered.clone())
+    bytes(story.message.clone())
 }
 
 pub fn submit_stream(story: &Story) -> Bytes {
-    bytes(SubmitStreamRequest { id: 1, request: Some(story.ordered.clone()) })
+    bytes(SubmitStreamRequest { id: 1, request: Some(story.message.clone()) })
 }
 
-pub fn subscribe(_: &Story) -> Bytes {
-    bytes(SubscribeRequest { group_id: ordered(), ..SubscribeRequest::default() })
+pub fn subscribe(story: &Story) -> Bytes {
+    bytes(SubscribeRequest { group_id: story.group_id.clone(), ..SubscribeRequest::default() })
 }
 
-pub fn read_entries(_: &Story) -> Bytes {
-    bytes(ReadEntriesRequest { group_id: ordered(), ..ReadEntriesRequest::default() })
+pub fn read_entries(story: &Story) -> Bytes {
+    bytes(ReadEntriesRequest { group_id: story.group_id.clone(), ..ReadEntriesRequest::default() })
 }
 
-pub fn read_branch_entries(_: &Story) -> Bytes {
-    bytes(ReadBranchEntriesRequest { group_id: forking(), ..ReadBranchEntriesRequest::default() })
+pub fn read_branch_entries(story: &Story) -> Bytes {
+    bytes(ReadBranchEntriesRequest {
+        group_id: story.group_id.clone(),
+        ..ReadBranchEntriesRequest::default()
+    })
 }
 
-pub fn offer_branch_entries(_: &Story) -> Bytes {
-    bytes(OfferBranchEntriesRequest { group_id: forking(), ..OfferBranchEntriesRequest::default() })
+pub fn offer_branch_entries(story: &Story) -> Bytes {
+    bytes(OfferBranchEntriesRequest {
+        group_id: story.group_id.clone(),
+        ..OfferBranchEntriesRequest::default()
+    })
 }
 
-pub fn upload_branch_entries(_: &Story) -> Bytes {
-    bytes(UploadBranchEntriesRequest { group_id: forking(), ..UploadBranchEntriesRequest::default() })
+pub fn upload_branch_entries(story: &Story) -> Bytes {
+    bytes(UploadBranchEntriesRequest {
+        group_id: story.group_id.clone(),
+        ..UploadBranchEntriesRequest::default()
+    })
 }
 
-pub fn get_head(_: &Story) -> Bytes {
-    bytes(GetHeadRequest { group_id: ordered(), linearizable: false })
+pub fn get_head(story: &Story) -> Bytes {
+    bytes(GetHeadRequest { group_id: story.group_id.clone(), linearizable: false })
 }
 
-pub fn get_group_info(_: &Story) -> Bytes {
-    bytes(GetGroupInfoRequest { group_id: ordered() })
+pub fn get_group_info(story: &Story) -> Bytes {
+    bytes(GetGroupInfoRequest { group_id: story.group_id.clone() })
 }
 
 /// No commit, so that the group stays as it is.
-pub fn report_commit(_: &Story) -> Bytes {
-    bytes(ReportCommitRequest { group_id: ordered(), commit_seq: 1 })
+pub fn report_commit(story: &Story) -> Bytes {
+    bytes(ReportCommitRequest { group_id: story.group_id.clone(), commit_seq: 1 })
 }
 
 /// In an epoch that is over, so that the group outlives a member that asks for it.
-pub fn close_group(_: &Story) -> Bytes {
-    bytes(CloseGroupRequest { group_id: ordered(), epoch: 0 })
+pub fn close_group(story: &Story) -> Bytes {
+    bytes(CloseGroupRequest { group_id: story.group_id.clone(), epoch: 0 })
 }
 
-pub fn set_policy(_: &Story) -> Bytes {
-    bytes(SetPolicyRequest { group_id: ordered(), epoch: 0, policy: Some(Policy::default()) })
+pub fn set_policy(story: &Story) -> Bytes {
+    bytes(SetPolicyRequest { group_id: story.group_id.clone(), epoch: 0, policy: Some(Policy::default()) })
+}
+
+pub fn set_join_requests(story: &Story) -> Bytes {
+    bytes(SetJoinRequestsRequest { group_id: story.group_id.clone(), per_epoch: 0 })
 }
 
 pub fn upload_key_packages(story: &Story) -> Bytes {

@@ -102,6 +102,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Ordering, "ReadInbox"),
     row(Server::Ordering, "ReadBranchEntries"),
     row(Server::Ordering, "GetKeyPackageStatus"),
+    row(Server::Ordering, "CheckSignatureKeys"),
     row(Server::Ordering, "ListGroups"),
     row(Server::Ordering, "GetWakeups"),
     row(Server::Ordering, "FindSleepers"),
@@ -138,6 +139,7 @@ pub const ROWS: &[Row] = &[
     foreign(Server::Gateway, "ReportCommit", story::report_commit),
     foreign(Server::Gateway, "CloseGroup", story::close_group),
     foreign(Server::Gateway, "SetPolicy", story::set_policy),
+    foreign(Server::Gateway, "SetJoinRequests", story::set_join_requests),
     foreign(Server::Gateway, "UploadKeyPackages", story::upload_key_packages),
     // Each group of a Listen call is judged by itself.
     row(Server::Gateway, "Listen"),

@@ -165,7 +165,7 @@ impl Shared {
                 state.forks.apply(for_group.unwrap())
             }
             command::Command::AssignGroup(_) => {
-                outcome::Outcome::GroupAssigned(pb::GroupAssigned { shard: DATA_SHARD })
+                outcome::Outcome::GroupAssigned(pb::GroupAssigned { shard: DATA_SHARD, ..Default::default() })
             }
             command::Command::Group(submission) => {
                 let submission = Submission::try_from(submission).unwrap();
@@ -359,6 +359,7 @@ impl Ordering for FakeNode {
             shard: DATA_SHARD,
             group_info,
             group_info_epoch,
+            ..Default::default()
         }))
     }
 
@@ -396,6 +397,13 @@ impl Ordering for FakeNode {
         _: Request<pb::GetKeyPackageStatusRequest>,
     ) -> Result<Response<pb::GetKeyPackageStatusResponse>, Status> {
         Ok(Response::new(pb::GetKeyPackageStatusResponse::default()))
+    }
+
+    async fn check_signature_keys(
+        &self,
+        _: Request<pb::CheckSignatureKeysRequest>,
+    ) -> Result<Response<pb::CheckSignatureKeysResponse>, Status> {
+        Ok(Response::new(pb::CheckSignatureKeysResponse::default()))
     }
 
     async fn get_wakeups(

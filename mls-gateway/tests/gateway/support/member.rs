@@ -96,12 +96,7 @@ impl Member {
         let mut recipients = Vec::new();
         let mut added = Vec::new();
         for (client, bytes) in add {
-            let MlsMessageBodyIn::KeyPackage(package) =
-                MlsMessageIn::tls_deserialize_exact(bytes).unwrap().extract()
-            else {
-                panic!("expected a KeyPackage")
-            };
-            let package = package.validate(self.provider.crypto(), ProtocolVersion::Mls10).unwrap();
+            let package = self.validated(bytes);
             let reference = package.hash_ref(self.provider.crypto()).unwrap();
             recipients.push(WelcomeRecipient {
                 client_id: Bytes::copy_from_slice(client.as_bytes()),
@@ -135,6 +130,24 @@ impl Member {
         let (message, _) =
             group.propose_self_update(&self.provider, &self.signer, LeafNodeParameters::default()).unwrap();
         SubmitRequest { message: message.to_bytes().unwrap().into(), ..SubmitRequest::default() }
+    }
+
+    /// Proposes to add a KeyPackage, and forgets that.
+    pub fn propose_add(&mut self, key_package: &[u8]) -> SubmitRequest {
+        let package = self.validated(key_package);
+        let group = self.group.as_mut().unwrap();
+        let (message, _) = group.propose_add_member(&self.provider, &self.signer, &package).unwrap();
+        group.clear_pending_proposals(self.provider.storage()).unwrap();
+        SubmitRequest { message: message.to_bytes().unwrap().into(), ..SubmitRequest::default() }
+    }
+
+    fn validated(&self, key_package: &[u8]) -> KeyPackage {
+        let MlsMessageBodyIn::KeyPackage(package) =
+            MlsMessageIn::tls_deserialize_exact(key_package).unwrap().extract()
+        else {
+            panic!("expected a KeyPackage")
+        };
+        package.validate(self.provider.crypto(), ProtocolVersion::Mls10).unwrap()
     }
 
     pub fn say(&mut self, text: &str) -> SubmitRequest {
@@ -309,4 +322,12 @@ pub fn tampered(commit: &Bytes) -> Bytes {
         }
     }
     panic!("every byte is structure")
+}
+
+/// A member's public commit with another signature.
+pub fn forged(commit: &Bytes) -> Bytes {
+    let mut bytes = commit.to_vec();
+    // It ends with signature<V>, confirmation_tag<V> and membership_tag<V>; the tags have 33 bytes each.
+    bytes[commit.len() - 2 * 33 - 40] ^= 1;
+    bytes.into()
 }

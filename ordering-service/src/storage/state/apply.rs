@@ -15,7 +15,7 @@ use super::{
     batch::Batch,
     branches, directory, expected, forks, groups, inbox, key_packages,
     keys::RowKey,
-    prune,
+    prune, roster,
     shard::{Position, ShardState},
     voids, wakeups,
 };
@@ -158,6 +158,7 @@ fn command(
         Kind::NoteGateways(note) => (branches::note_gateways(batch, note, origin)?, false),
         Kind::PruneGroup(command) => (prune::prune(batch, command, origin)?, false),
         Kind::ReportCommit(report) => (voids::report(batch, report, origin)?, false),
+        Kind::SetJoinRequests(set) => (roster::set_join_requests(batch, set)?, false),
         Kind::RegisterWakeup(_) | Kind::ForgetWakeup(_) | Kind::TakeWakeups(_) | Kind::NoteWakeups(_) => {
             (wakeups::command(batch, command, origin)?, false)
         }

@@ -7,11 +7,14 @@ use concordat_proto::{
 };
 
 use super::{batch::Batch, keys::RowKey};
-use crate::storage::{error::StorageError, limits::MAX_SHARDS};
+use crate::{
+    feature_level::ROSTERS,
+    storage::{error::StorageError, limits::MAX_SHARDS},
+};
 
 /// Assigns a group to the shard wanted, or answers the shard that it has already.
 pub(super) fn assign(batch: &mut Batch<'_>, assign: AssignGroup) -> Result<Outcome, StorageError> {
-    let AssignGroup { group_id, shard } = assign;
+    let AssignGroup { group_id, shard, predecessor } = assign;
     if let Err(error) = convert::group_id("group_id", group_id.clone()) {
         return Ok(Outcome::Refused(Refused::from(&error)));
     }
@@ -21,15 +24,25 @@ pub(super) fn assign(batch: &mut Batch<'_>, assign: AssignGroup) -> Result<Outco
         let facts = [("field", "shard".into()), ("expected", expected), ("got", shard.to_string())];
         return Ok(Outcome::Refused(convert::refused(Reason::Malformed, message, facts)));
     }
-    let key = RowKey::ShardOf { group: &group_id };
+    let (key, reservation) = (RowKey::ShardOf { group: &group_id }, RowKey::Predecessor { group: &group_id });
     let shard = match batch.get_number(&key, "the place of a group")? {
         Some(taken) => {
             u32::try_from(taken).map_err(|error| batch.rows.bad_row("the place of a group", error))?
         }
         None => {
             batch.put_number(&key, shard.into());
-            shard
+            let predecessor = match convert::group_id("predecessor", predecessor) {
+                Ok(predecessor) if batch.rules()? >= ROSTERS => predecessor.to_bytes(),
+                _ => Default::default(),
+            };
+            if !predecessor.is_empty() {
+                batch.put(&reservation, &predecessor);
+            }
+            return Ok(Outcome::GroupAssigned(GroupAssigned { shard, predecessor }));
         }
     };
-    Ok(Outcome::GroupAssigned(GroupAssigned { shard }))
+    Ok(Outcome::GroupAssigned(GroupAssigned {
+        shard,
+        predecessor: batch.get(&reservation)?.unwrap_or_default(),
+    }))
 }

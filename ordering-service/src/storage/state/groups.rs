@@ -19,6 +19,7 @@ use super::{
     payload::Payloads,
     place::PayloadRef,
     prune,
+    roster::{self, GroupRoster, Vouched},
     rows::{RecordRow, WelcomeRow},
     shard::{Known, Past},
     voids,
@@ -35,12 +36,12 @@ pub(super) fn submit(
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
     let (facts, after_void) = (submission.facts.take(), submission.after_void);
-    let ends_group = submission.ends_group;
+    let (ends_group, vouched) = (submission.ends_group, Vouched::take(batch, &mut submission)?);
     let recipients = match submission.welcome.is_empty() {
         true => Vec::new(),
         false => std::mem::take(&mut submission.recipients),
     };
-    let offer = Offer { at_ms: origin.at_ms, members_only: submission.members_only };
+    let mut offer = Offer { at_ms: origin.at_ms, members_only: submission.members_only };
     let submission = match Submission::try_from(submission) {
         Ok(submission) => submission,
         Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
@@ -66,6 +67,9 @@ pub(super) fn submit(
         Err(error) if follows_newer => return Ok((Outcome::Refused(Refused::from(&error)), false)),
         recipients => recipients.unwrap_or_default(),
     };
+    if let (true, Some(_), Some(head)) = (is_commit, &vouched, &head) {
+        offer.members_only |= GroupRoster { batch, group: &group }.is_turn_of_nobody(head, origin.at_ms)?;
+    }
     let is_checked = expected::is_checked(origin.index);
     let expected = origin.expected.filter(|_| !is_checked);
     let view = GroupView { batch, group: &group, head, expected };
@@ -81,6 +85,19 @@ pub(super) fn submit(
         _ => change,
     });
     if let Some(change) = change {
+        if let Some(vouched) = vouched {
+            let void_seq = reopened.map_or(0, |reopened| reopened.seq);
+            match (GroupRoster { batch, group: &group }).admit(
+                &submission,
+                vouched,
+                head.as_ref(),
+                &change,
+                void_seq,
+            )? {
+                Ok(update) => roster::store(batch, &group, update),
+                Err(refused) => return Ok((Outcome::Refused(refused), false)),
+            }
+        }
         if let (Some(_), Some((epoch, commit))) = (reopened, &change.commit_ending) {
             batch.put(&RowKey::Commit { group: &group, epoch: *epoch }, commit.encode());
         }
@@ -171,7 +188,7 @@ pub(super) fn store(
             place,
         };
         for note in welcomes {
-            inbox::deliver(batch, note.client_id.to_bytes(), origin.index, &row)?;
+            inbox::deliver(batch, note.client_id.to_bytes(), origin.index, &row, record.author.as_ref())?;
         }
     }
     if heads::is_stored(&record, &head) {

@@ -1,17 +1,30 @@
-//! Welcomes that wait for clients that are offline. Bounded for each client: the oldest give way, and are counted.
+//! Welcomes that wait for clients that are offline. Bounded for each client: those of whoever sent the most give way, the oldest
+//! first, and are counted. So nobody pushes out what others have sent.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, VecDeque},
+};
 
 use bytes::Bytes;
 use concordat_proto::{
     log::v1::Refused,
     ordering::v1::{AckWelcomes, WelcomesAcked, outcome::Outcome},
 };
+use group_log::ClientId;
 
 use super::{
     batch::Batch,
     keys::{RowKey, trailing_number},
     rows::{InboxRow, WelcomeRow},
 };
-use crate::storage::{error::StorageError, limits::INBOX_WELCOMES_PER_CLIENT};
+use crate::{
+    feature_level::ROSTERS,
+    storage::{error::StorageError, limits::INBOX_WELCOMES_PER_CLIENT},
+};
+
+/// Welcomes that a full inbox drops at once, so that it is not read through for each one that comes.
+const DROPPED_AT_ONCE: usize = INBOX_WELCOMES_PER_CLIENT as usize / 8;
 
 /// Puts a Welcome into a client's inbox. `position` is the log index that brought its commit into the log.
 pub(super) fn deliver(
@@ -19,6 +32,7 @@ pub(super) fn deliver(
     client: Bytes,
     position: u64,
     row: &WelcomeRow,
+    inviter: Option<&ClientId>,
 ) -> Result<(), StorageError> {
     let mut inbox = inbox(batch, &client)?;
     let key = RowKey::Welcome { client: &client, position };
@@ -29,7 +43,14 @@ pub(super) fn deliver(
         batch.put(&key, rows);
         return Ok(());
     }
-    if inbox.waiting >= INBOX_WELCOMES_PER_CLIENT
+    if batch.rules()? >= ROSTERS {
+        if inbox.waiting >= INBOX_WELCOMES_PER_CLIENT {
+            make_room(batch, &client, inbox.after)?;
+            inbox = self::inbox(batch, &client)?;
+        }
+        batch
+            .put(&RowKey::Inviter { client: &client, position }, inviter.map_or(&[][..], ClientId::as_bytes));
+    } else if inbox.waiting >= INBOX_WELCOMES_PER_CLIENT
         && let Some(oldest) = remove(batch, &client, inbox.after, u64::MAX, 1)?.first()
     {
         inbox.after = *oldest;
@@ -43,6 +64,30 @@ pub(super) fn deliver(
     batch.put(&RowKey::Welcome { client: &client, position }, rows);
     batch.put(&RowKey::Inbox { client: &client }, inbox.encode());
     batch.inbox_advanced(client, position);
+    Ok(())
+}
+
+/// Drops Welcomes that wait after a position, each time the oldest of the inviter that has the most.
+fn make_room(batch: &mut Batch<'_>, client: &Bytes, after: u64) -> Result<(), StorageError> {
+    let [first, last] =
+        [after.saturating_add(1), u64::MAX].map(|position| RowKey::Welcome { client, position });
+    // Who sent a Welcome is not kept at lower feature levels: each of those stands alone.
+    let mut by_inviter: BTreeMap<Result<Bytes, u64>, VecDeque<u64>> = BTreeMap::new();
+    for key in batch.keys(&first, &last, usize::MAX)? {
+        let position =
+            trailing_number(&key).map_err(|error| batch.rows.bad_row("a waiting Welcome", error))?;
+        let inviter = batch.get(&RowKey::Inviter { client, position })?.ok_or(position);
+        by_inviter.entry(inviter).or_default().push_back(position);
+    }
+    for dropped in 0..DROPPED_AT_ONCE {
+        let most = by_inviter.values_mut().max_by_key(|sent| (sent.len(), Reverse(sent.front().copied())));
+        // An inviter's only Welcome goes for lack of room alone.
+        let Some(oldest) = most.filter(|sent| dropped == 0 || sent.len() > 1).and_then(VecDeque::pop_front)
+        else {
+            break;
+        };
+        withdraw(batch, client, oldest)?;
+    }
     Ok(())
 }
 
@@ -63,11 +108,12 @@ pub(super) fn acknowledge(batch: &mut Batch<'_>, ack: AckWelcomes) -> Result<Out
     Ok(Outcome::WelcomesAcked(WelcomesAcked { left }))
 }
 
-/// Removes a Welcome whose commit is given up, if it still waits. Counted as dropped.
+/// Removes a Welcome, if it still waits. Counted as dropped.
 pub(super) fn withdraw(batch: &mut Batch<'_>, client: &Bytes, position: u64) -> Result<(), StorageError> {
     let key = RowKey::Welcome { client, position };
     if batch.get(&key)?.is_some() {
         batch.delete(&key);
+        batch.delete(&RowKey::Inviter { client, position });
         batch.dropped += 1;
         let mut inbox = inbox(batch, client)?;
         inbox.waiting = inbox.waiting.saturating_sub(1);
@@ -92,6 +138,7 @@ fn remove(
         let position =
             trailing_number(&key).map_err(|error| batch.rows.bad_row("a waiting Welcome", error))?;
         batch.delete(&RowKey::Welcome { client, position });
+        batch.delete(&RowKey::Inviter { client, position });
         removed.push(position);
     }
     Ok(removed)

@@ -22,10 +22,15 @@
 //! | 1b | group | what was pruned of the log |
 //! | 1c | group, seq | who cannot process the commit |
 //! | 1d | group | when it last went back to an earlier state |
+//! | 1e | group | its roster |
+//! | 1f | group, client | when the client was a member |
 //! | 20 | client, position | a Welcome that waits |
 //! | 21 | client | how many wait |
 //! | 22 | client, group | nothing: the client came into the group |
+//! | 23 | client, position | who sent the Welcome |
+//! | 24 | group, client | since which entry the client is a member |
 //! | 30 | group | the shard it lives in |
+//! | 31 | group | the group whose ReInit names it |
 //! | 40 | client | counts and numbers of its KeyPackages |
 //! | 41 | client, number | a KeyPackage to be handed out once |
 //! | 42 | client, reference | what became of a KeyPackage |
@@ -63,10 +68,15 @@ const TURN: u8 = 0x1a;
 const PRUNED: u8 = 0x1b;
 const REPORTS: u8 = 0x1c;
 const REOPENED: u8 = 0x1d;
+const ROSTER: u8 = 0x1e;
+const TENURE: u8 = 0x1f;
 const WELCOME: u8 = 0x20;
 const INBOX: u8 = 0x21;
 const JOINED: u8 = 0x22;
+const INVITER: u8 = 0x23;
+const SEAT: u8 = 0x24;
 const SHARD_OF: u8 = 0x30;
+const PREDECESSOR: u8 = 0x31;
 const KEY_PACKAGES: u8 = 0x40;
 const KEY_PACKAGE: u8 = 0x41;
 const KEY_PACKAGE_REF: u8 = 0x42;
@@ -104,7 +114,12 @@ pub(crate) enum RowKey<'a> {
     Pruned { group: &'a [u8] },
     Reports { group: &'a [u8], seq: u64 },
     Reopened { group: &'a [u8] },
+    Roster { group: &'a [u8] },
+    Tenure { group: &'a [u8], client: &'a [u8] },
+    Seat { group: &'a [u8], client: &'a [u8] },
     Welcome { client: &'a [u8], position: u64 },
+    Inviter { client: &'a [u8], position: u64 },
+    Predecessor { group: &'a [u8] },
     Inbox { client: &'a [u8] },
     Joined { client: &'a [u8], group: &'a [u8] },
     ShardOf { group: &'a [u8] },
@@ -158,6 +173,11 @@ impl RowKey<'_> {
             RowKey::Reports { group, seq } => key(REPORTS).name(group).int(seq),
             RowKey::Reopened { group } => key(REOPENED).name(group),
             RowKey::Welcome { client, position } => key(WELCOME).name(client).int(position),
+            RowKey::Inviter { client, position } => key(INVITER).name(client).int(position),
+            RowKey::Roster { group } => key(ROSTER).name(group),
+            RowKey::Tenure { group, client } => key(TENURE).name(group).name(client),
+            RowKey::Seat { group, client } => key(SEAT).name(group).name(client),
+            RowKey::Predecessor { group } => key(PREDECESSOR).name(group),
             RowKey::Inbox { client } => key(INBOX).name(client),
             RowKey::Joined { client, group } => key(JOINED).name(client).name(group),
             RowKey::ShardOf { group } => key(SHARD_OF).name(group),
@@ -203,7 +223,8 @@ pub(crate) fn row_kind(key: &[u8]) -> Result<RowKind, DecodeError> {
             &(HEAD | COMMIT | RECENT | FORK | RECORDED | CANDIDATE | MEMBER | REPORTED | MARK | TURN
             | PRUNED | REPORTS | REOPENED | WELCOME | INBOX | JOINED | SHARD_OF | KEY_PACKAGES
             | KEY_PACKAGE | KEY_PACKAGE_REF | CLAIM | CLAIM_ORDER | LAST_RESORT | WAKEUPS | WAKEUP_DUE
-            | OPEN | GROUP_OF | GATEWAY | OWED | NOTED | UNSTABLE | RULES),
+            | OPEN | GROUP_OF | GATEWAY | OWED | NOTED | UNSTABLE | RULES | ROSTER | TENURE | SEAT
+            | INVITER | PREDECESSOR),
         ) => Ok(RowKind::Plain),
         Some(&got) => Err(DecodeError::Value { what: "row tag", got: got.into() }),
         None => Err(DecodeError::Short { what: "row tag", needed: 1, left: 0 }),
@@ -327,6 +348,11 @@ mod tests {
             UNSTABLE => RowKey::Unstable { group: take_name(&mut rest) },
             RULES => RowKey::Rules,
             WELCOME => RowKey::Welcome { client: take_name(&mut rest), position: number() },
+            INVITER => RowKey::Inviter { client: take_name(&mut rest), position: number() },
+            ROSTER => RowKey::Roster { group: take_name(&mut rest) },
+            TENURE => RowKey::Tenure { group: take_name(&mut rest), client: take_name(&mut rest) },
+            SEAT => RowKey::Seat { group: take_name(&mut rest), client: take_name(&mut rest) },
+            PREDECESSOR => RowKey::Predecessor { group: take_name(&mut rest) },
             INBOX => RowKey::Inbox { client: take_name(&mut rest) },
             JOINED => RowKey::Joined { client: take_name(&mut rest), group: take_name(&mut rest) },
             SHARD_OF => RowKey::ShardOf { group: take_name(&mut rest) },
@@ -365,6 +391,11 @@ mod tests {
                 RowKey::Commit { group, epoch: number },
                 RowKey::Recent { group, id: &id },
                 RowKey::Welcome { client, position: number },
+                RowKey::Inviter { client, position: number },
+                RowKey::Roster { group },
+                RowKey::Tenure { group, client: &b },
+                RowKey::Seat { group, client: &b },
+                RowKey::Predecessor { group },
                 RowKey::Inbox { client },
                 RowKey::Joined { client, group: &b },
                 RowKey::ShardOf { group },

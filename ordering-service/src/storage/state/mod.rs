@@ -19,8 +19,10 @@ mod payload;
 pub(crate) mod place;
 mod prune;
 mod reader;
+mod roster;
 pub(crate) mod rows;
 pub(crate) mod shard;
+mod shown_keys;
 #[cfg(test)]
 mod tests;
 mod voids;

@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 use bytes::Bytes;
 use concordat_proto::{
     log::v1::{BranchEntry, CommitFacts, Content, WelcomeRecipient, content::Content as Kind},
-    ordering::v1::{Command, GroupSubmission, ReportBranches, command},
+    ordering::v1::{Command, GroupSubmission, ReportBranches, RosterChange, command},
 };
 use prost::Message;
 
@@ -56,6 +56,14 @@ impl<'a> Payloads<'a> {
             command::Command::Group(GroupSubmission { content: Some(content), facts, .. }) => {
                 Ok((content, facts))
             }
+            _ => Err(self.bad("it is no group submission")),
+        }
+    }
+
+    /// What the commit that came with this log entry does to the roster, if its gateway said so.
+    pub(super) fn roster_change(&self, index: u64) -> Result<Option<Box<RosterChange>>, StorageError> {
+        match self.command(index)? {
+            command::Command::Group(submission) => Ok(submission.roster),
             _ => Err(self.bad("it is no group submission")),
         }
     }

@@ -8,7 +8,7 @@ use concordat_proto::{
 };
 use group_log::{
     ClientId, EntryKind, GroupKind, Head,
-    void::{self, Effect, Reopened, Reports, Void, VoidView},
+    void::{self, Effect, Objection, Reopened, Reports, Void, VoidView},
 };
 use prost::Message;
 
@@ -21,6 +21,7 @@ use super::{
     place::PayloadRef,
     prune::withdraw_welcomes,
     reader::{ShardReader, get_as},
+    roster::{self, GroupRoster},
     shard::Past,
 };
 use crate::storage::error::StorageError;
@@ -37,6 +38,12 @@ pub(super) fn report(
     };
     let view = GroupView { batch, group: &group, head: batch.head(&group)?, expected: None };
     let (answer, effect) = void::report(&view, &report).map_err(|error| groups::damaged(batch, error))?;
+    if effect.is_some()
+        && let Some(removal) = (GroupRoster { batch, group: &group }).removal_after(report.commit)?
+    {
+        // Whoever was removed since would be a member again.
+        return Ok(void::Answer::Refused(Objection::InUse { seq: removal.seq }).into());
+    }
     match effect {
         Some(Effect::Reported(reports)) => {
             batch.put(&RowKey::Reports { group: &group, seq: report.commit }, reports.encode());
@@ -49,6 +56,8 @@ pub(super) fn report(
 
 fn go_back(batch: &mut Batch<'_>, group: &Bytes, void: Void, origin: Origin) -> Result<(), StorageError> {
     let Void { change, voided, reopened } = void;
+    let update = GroupRoster { batch, group }.void(voided.commit, &change)?;
+    roster::store(batch, group, update);
     // Nobody is welcomed to a state that is not the group's.
     for seq in voided.commit..change.seq {
         if let Some(row) = groups::record_row(batch, group, seq)?

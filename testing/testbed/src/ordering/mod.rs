@@ -114,7 +114,7 @@ impl OrderingClient {
         wanted: u32,
         deadline: std::time::Duration,
     ) -> Result<u32, NoAnswer> {
-        let command = AssignGroup { group_id: group.to_bytes(), shard: wanted };
+        let command = AssignGroup { group_id: group.to_bytes(), shard: wanted, ..Default::default() };
         let command = Command { command: Some(command::Command::AssignGroup(command)) };
         match self.submit(0, &command, deadline).await? {
             Outcome::GroupAssigned(assigned) => Ok(assigned.shard),
@@ -130,7 +130,12 @@ impl OrderingClient {
         linearizable: bool,
     ) -> Result<GetHeadResponse, Status> {
         let channel = self.0.state.lock().channel(address);
-        let message = GetHeadRequest { group_id: group.to_bytes(), linearizable, include_group_info: false };
+        let message = GetHeadRequest {
+            group_id: group.to_bytes(),
+            linearizable,
+            include_group_info: false,
+            roster: None,
+        };
         let mut request = Request::new(message);
         request.set_timeout(HTTP_DEADLINE);
         Wire::new(channel).get_head(request).await.map(tonic::Response::into_inner)

@@ -287,6 +287,7 @@ async fn every_bad_command_is_refused_with_its_reason() {
             0,
             Command {
                 command: Some(Kind::AssignGroup(AssignGroup {
+                    predecessor: Bytes::new(),
                     group_id: Bytes::from_static(b"new"),
                     shard: 99,
                 })),

@@ -4,7 +4,11 @@ use super::*;
 use crate::types::DIRECTORY;
 
 fn assign(group: &str, shard: u32) -> Bytes {
-    encode(Cmd::AssignGroup(AssignGroup { group_id: Bytes::copy_from_slice(group.as_bytes()), shard }))
+    encode(Cmd::AssignGroup(AssignGroup {
+        group_id: Bytes::copy_from_slice(group.as_bytes()),
+        shard,
+        ..Default::default()
+    }))
 }
 
 fn assigned(answer: &Answer) -> u32 {

@@ -1,4 +1,4 @@
-use concordat_proto::ordering::v1::AckWelcomes;
+use concordat_proto::ordering::v1::{AckWelcomes, UseRules};
 
 use super::*;
 use crate::storage::limits::INBOX_WELCOMES_PER_CLIENT;
@@ -63,4 +63,26 @@ fn a_full_inbox_drops_its_oldest_welcomes() {
     let waiting = positions(&machine, "bob", 0);
     assert_eq!(waiting, (31..=total).collect::<Vec<_>>());
     assert_eq!(left(&machine.apply_one(acknowledge("bob", 40))), INBOX_WELCOMES_PER_CLIENT as u32 - 10);
+}
+
+#[test]
+fn nobody_pushes_the_welcomes_of_others_out_of_an_inbox() {
+    let by = |author: &'static str, command: Bytes| match Command::decode(command).unwrap().command {
+        Some(Cmd::Group(submission)) => {
+            encode(Cmd::Group(GroupSubmission { author: author.into(), ..submission }))
+        }
+        _ => panic!("expected a submission"),
+    };
+    let mut machine = Machine::new(1);
+    machine.apply([create("g"), commit("g", 0, "before the upgrade", &["bob"])]);
+    machine.apply([encode(Cmd::UseRules(UseRules { rules: 5 })), commit("g", 1, "after it", &["bob"])]);
+    let genuine = positions(&machine, "bob", 0);
+    let epochs: Vec<u64> = (2..2 * INBOX_WELCOMES_PER_CLIENT).collect();
+    for (batch, author) in epochs.chunks(100).zip(["mal", "pal", "sal"].into_iter().cycle()) {
+        machine.apply(batch.iter().map(|epoch| by(author, commit("g", *epoch, "noise", &["bob"]))));
+    }
+    let waiting = positions(&machine, "bob", 0);
+    assert!(waiting.starts_with(&genuine) && waiting.len() as u64 <= INBOX_WELCOMES_PER_CLIENT);
+    assert_eq!(left(&machine.apply_one(acknowledge("bob", genuine[1]))) as usize, waiting.len() - 2);
+    assert_eq!(left(&machine.apply_one(acknowledge("bob", u64::MAX))), 0);
 }

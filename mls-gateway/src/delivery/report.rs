@@ -6,28 +6,33 @@ use concordat_proto::{
     convert::refused,
     gateway::v1::{ReportCommitRequest, ReportCommitResponse},
     log::v1::{Reason, content::Content},
-    ordering::v1::{Command, CommitReported, ReportCommit, command},
+    ordering::v1::{Command, CommitReported, Handshakes, ReportCommit, RosterQuery, command},
 };
-use group_log::{ClientId, GroupId, limits::MAX_VOIDED_ENTRIES};
+use group_log::{ClientId, GroupId, GroupKind, limits::MAX_VOIDED_ENTRIES, void::Objection};
 
-use super::{Api, group_id};
+use super::{Delivery, Group, group_id};
 use crate::{
+    access::Freshness,
     cluster::{Final, LogReader},
     error::GatewayError,
     limits::CATCH_UP_PAGE,
     wire::content,
 };
 
-impl Api {
-    pub(super) async fn report(
+impl Delivery {
+    pub(crate) async fn report_commit(
         &self,
         member: ClientId,
         request: ReportCommitRequest,
     ) -> Result<ReportCommitResponse, GatewayError> {
-        let (group_id, commit_seq) = (group_id(request.group_id)?, request.commit_seq);
+        let (group_id, commit_seq) = (group_id(&request.group_id)?, request.commit_seq);
         self.meter.client(&member, 0)?;
-        let shard = self.available(&group_id).await?;
-        self.may_see(&group_id, &member, 0).await?;
+        let group = self.open(group_id.clone(), &member).await?;
+        let shard = group.available(self).await?;
+        group.require_member(self, &member, Freshness::ANY).await?;
+        if let Group::Forkable(_) = group {
+            return Err(GatewayError::Refused((&Objection::WrongKind { got: GroupKind::Demls }).into()));
+        }
         let _under_way = self.meter.group(&group_id, 0)?;
         let counting = self.counting(&group_id, commit_seq).await?;
         if !counting.contains(&member) {
@@ -46,6 +51,7 @@ impl Api {
             Final::CommitReported(CommitReported { void_seq, reported, needed }) => {
                 if void_seq > 0 {
                     self.fanout.expect(&group_id, void_seq);
+                    self.rosters.forget(&group_id);
                     if let Some(wakeups) = &self.wakeups {
                         wakeups.news(&group_id, Some(&member), Vec::new());
                     }
@@ -66,9 +72,9 @@ impl Api {
         let expected = "the number of a commit that the client could not process";
         let not_one = || GatewayError::bad_field("commit_seq", expected, commit_seq);
         let mut after = commit_seq.checked_sub(1).ok_or_else(not_one)?;
-        let mut others = BTreeSet::new();
+        let (mut author, mut welcomed) = (None, BTreeSet::new());
         // Beyond that the cluster refuses.
-        while after < commit_seq + MAX_VOIDED_ENTRIES {
+        while after < commit_seq.saturating_add(MAX_VOIDED_ENTRIES) {
             let page = match self.cluster.reader.entries(group_id, after, CATCH_UP_PAGE, true).await {
                 Err(error) if error.reason() == Reason::CursorAhead => return Err(not_one()),
                 page => page?,
@@ -76,10 +82,10 @@ impl Api {
             for entry in &page {
                 match content(entry) {
                     Some(Content::Commit(commit)) => {
-                        let welcomed = commit.recipients.iter().map(|recipient| recipient.client_id.clone());
-                        others.extend(welcomed);
+                        welcomed
+                            .extend(commit.recipients.iter().map(|recipient| recipient.client_id.clone()));
                         if entry.seq == commit_seq {
-                            others.insert(entry.author.clone());
+                            author = Some(entry.author.clone());
                         }
                     }
                     _ if entry.seq == commit_seq => return Err(not_one()),
@@ -89,14 +95,26 @@ impl Api {
             let Some(last) = page.last() else { break };
             after = last.seq;
         }
-        if others.is_empty() {
-            return Err(not_one());
+        let author = author.ok_or_else(not_one)?;
+        let query = RosterQuery { with_members: true, ..RosterQuery::default() };
+        let roster = self.cluster.reader.roster(group_id, query, true).await?.roster;
+        let roster = roster.filter(|roster| roster.started_seq <= commit_seq);
+        let mut members = BTreeSet::new();
+        if roster.as_ref().is_none_or(|roster| roster.handshakes() != Handshakes::Verified) {
+            let shown = self.validator.members(group_id, true, None).await?;
+            if !shown.is_from_tree {
+                let message = "commits are only voided where the newest GroupInfo shows who is in the group: come back by an external commit";
+                return Err(GatewayError::Refused(refused(Reason::NotVoidable, message, [])));
+            }
+            members = shown.members;
+            members.retain(|member| !welcomed.contains(member.as_bytes()));
         }
-        let roster = self.validator.roster(group_id, true, None).await?;
-        if !roster.is_seen {
-            let message = "commits are only voided where the newest GroupInfo shows who is in the group: come back by an external commit";
-            return Err(GatewayError::Refused(refused(Reason::NotVoidable, message, [])));
+        // Whom the commit names as recipients is its author's word; since when somebody is on the roster is not.
+        if let Some(roster) = roster {
+            let before = roster.members.into_iter().filter(|member| member.since < commit_seq);
+            members = before.filter_map(|member| ClientId::new(member.client_id).ok()).collect();
         }
-        Ok(roster.members.into_iter().filter(|member| !others.contains(member.as_bytes())).collect())
+        members.retain(|member| member.as_bytes() != author);
+        Ok(members)
     }
 }

@@ -1,0 +1,335 @@
+//! The rosters of `mls` groups, cached so that a member's call costs no round trip.
+//!
+//! The cluster keeps them (`group_log::roster`). A group that has none yet gets one that is derived from its log, until its next commit.
+//! The cache is only ever a shortcut to yes: a no is confirmed by a linearizable read.
+
+use std::{collections::BTreeSet, num::NonZeroUsize, sync::Arc};
+
+use bytes::Bytes;
+use concordat_proto::{
+    convert,
+    log::v1::{Accepted, GroupKind, Head},
+    ordering::v1 as pb,
+};
+use group_log::{
+    ClientId, GroupId,
+    roster::{Handshakes, RosterChange},
+};
+use lru::LruCache;
+use parking_lot::Mutex;
+use service_kit::cache::growing_cache;
+
+use super::{Doors, Standing};
+use crate::{
+    cluster::Reader,
+    error::GatewayError,
+    fanout::Fanout,
+    limits::{REMOVALS_REMEMBERED, ROSTER_MEMBERS_MAX, ROSTERS_MAX},
+    metrics,
+    validation::{Cache, Validator},
+};
+
+/// A place in a group's history that only grows, although a void takes the epoch back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version {
+    pub void_seq: u64,
+    pub epoch: u64,
+}
+
+impl From<&Head> for Version {
+    fn from(head: &Head) -> Self {
+        Self { void_seq: head.void_seq, epoch: head.epoch }
+    }
+}
+
+/// How new a roster has to be.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Freshness {
+    /// Of this version or a later one.
+    Version(Version),
+    /// It knows every commit and void up to the entry with this number.
+    Entry(u64),
+    /// As the group is now, as far as it is followed here; or else by a linearizable read.
+    Current,
+}
+
+impl Freshness {
+    /// Whatever is cached will do.
+    pub(crate) const ANY: Self = Self::Version(Version { void_seq: 0, epoch: 0 });
+}
+
+/// The members of a group in one epoch.
+#[derive(Debug, Clone)]
+pub(crate) struct Roster {
+    pub kind: GroupKind,
+    pub version: Version,
+    /// It holds at least until after the entry with this number.
+    pub seq: u64,
+    pub members: Arc<BTreeSet<ClientId>>,
+    pub handshakes: Handshakes,
+    pub doors: Doors,
+    /// The entry that last changed the cluster's roster. Nothing if this one is derived from the log.
+    pub changed_seq: Option<u64>,
+}
+
+pub(crate) struct Rosters {
+    reader: Arc<Reader>,
+    validator: Arc<Validator>,
+    fanout: Arc<Fanout>,
+    cached: Mutex<Cached>,
+    /// Lets one read serve all subscribers that a commit has reached.
+    reading: Cache<()>,
+    /// Up to which entry former members may read.
+    removals: Mutex<LruCache<(GroupId, ClientId), u64>>,
+}
+
+struct Cached {
+    rosters: LruCache<GroupId, Roster>,
+    /// Members of all of them together.
+    members: usize,
+}
+
+impl Rosters {
+    pub(crate) fn new(reader: Arc<Reader>, validator: Arc<Validator>, fanout: Arc<Fanout>) -> Self {
+        let rosters = const { NonZeroUsize::new(ROSTERS_MAX).expect("the bound is not zero") };
+        let removals = const { NonZeroUsize::new(REMOVALS_REMEMBERED).expect("the bound is not zero") };
+        Self {
+            reader,
+            validator,
+            fanout,
+            cached: Mutex::new(Cached { rosters: growing_cache(rosters), members: 0 }),
+            reading: Cache::new(ROSTERS_MAX, usize::MAX),
+            removals: Mutex::new(growing_cache(removals)),
+        }
+    }
+
+    /// What a client is to a group, and the roster that says so. That is less fresh than was asked for only if the group is, too.
+    pub(crate) async fn standing(
+        &self,
+        group_id: &GroupId,
+        client: &ClientId,
+        freshness: Freshness,
+    ) -> Result<(Standing, Roster), GatewayError> {
+        match self.fresh(group_id, freshness).filter(|roster| roster.members.contains(client)) {
+            Some(roster) => Ok((Standing::Member, roster)),
+            // On the heap: it is rare, and every submission would take as much room.
+            None => Box::pin(self.look_up(group_id, client, freshness)).await,
+        }
+    }
+
+    /// Whether a client is known to have been removed only after the entry `seq`.
+    pub(crate) fn was_removed_after(&self, group_id: &GroupId, client: &ClientId, seq: u64) -> bool {
+        let is_member = self.cached(group_id).is_some_and(|roster| roster.members.contains(client));
+        let key = (group_id.clone(), client.clone());
+        !is_member && self.removals.lock().get(&key).is_some_and(|until| *until > seq)
+    }
+
+    /// The roster as one node knows it now.
+    pub(crate) async fn newest(&self, group_id: &GroupId) -> Result<Roster, GatewayError> {
+        Ok(self.read(group_id, None, false).await?.0)
+    }
+
+    /// The cluster has accepted a commit that was made on `before`, and with it this change.
+    pub(crate) fn committed(
+        &self,
+        group_id: &GroupId,
+        before: Roster,
+        change: RosterChange,
+        accepted: &Accepted,
+    ) {
+        // Whether the cluster has begun to keep the roster is learnt by reading it.
+        let Some(changed_seq) = before.changed_seq else { return self.forget(group_id) };
+        let mut roster = Roster {
+            version: Version { epoch: accepted.epoch, ..before.version },
+            seq: accepted.seq,
+            doors: Doors { group_info_is_secret: change.removed.is_empty(), ..before.doors },
+            changed_seq: Some(changed_seq),
+            ..before
+        };
+        if roster.handshakes == Handshakes::Undecided {
+            roster.handshakes = change.handshakes;
+        }
+        if !change.added.is_empty() || !change.removed.is_empty() {
+            let stay = roster.members.difference(&change.removed).cloned();
+            roster.members = Arc::new(stay.chain(change.added).collect());
+            roster.changed_seq = Some(accepted.seq);
+        }
+        self.keep(group_id, roster);
+    }
+
+    /// The cached roster is known to be old.
+    pub(crate) fn forget(&self, group_id: &GroupId) {
+        let mut cached = self.cached.lock();
+        if let Some(old) = cached.rosters.pop(group_id) {
+            cached.members -= old.members.len();
+        }
+    }
+
+    fn cached(&self, group_id: &GroupId) -> Option<Roster> {
+        self.cached.lock().rosters.get(group_id).cloned()
+    }
+
+    fn fresh(&self, group_id: &GroupId, freshness: Freshness) -> Option<Roster> {
+        let roster = self.cached(group_id)?;
+        let followed = || {
+            let (epoch, void_seq, last) = self.fanout.live_position(group_id)?;
+            (roster.version >= Version { void_seq, epoch }).then_some(last)
+        };
+        match freshness {
+            // Not by the order of versions: a client need not name a void that lies far back.
+            Freshness::Version(Version { void_seq, epoch }) => {
+                (roster.version.void_seq >= void_seq && roster.version.epoch >= epoch).then_some(roster)
+            }
+            Freshness::Entry(seq) if roster.seq >= seq => Some(roster),
+            Freshness::Entry(seq) => followed().filter(|last| *last >= seq).map(|_| Roster { seq, ..roster }),
+            Freshness::Current => followed().map(|_| roster),
+        }
+    }
+
+    async fn look_up(
+        &self,
+        group_id: &GroupId,
+        client: &ClientId,
+        freshness: Freshness,
+    ) -> Result<(Standing, Roster), GatewayError> {
+        if let Freshness::Current = freshness {
+            // From now on it is told when the group goes on. One that cannot be followed is read every time.
+            let _ = self.fanout.feed(group_id).await;
+        }
+        if self.fanout.live_position(group_id).is_some() || !matches!(freshness, Freshness::Current) {
+            let reading = self.reading.slot(group_id);
+            self.reading.account(group_id, 0);
+            let _alone = reading.lock().await;
+            if !self.fresh(group_id, freshness).is_some_and(|roster| roster.members.contains(client)) {
+                // Also answered without a quorum. A node that lags may not know the group yet.
+                metrics::roster_read("shown");
+                match self.read(group_id, None, false).await {
+                    Ok(_) | Err(GatewayError::GroupNotFound) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            if let Some(roster) =
+                self.fresh(group_id, freshness).filter(|roster| roster.members.contains(client))
+            {
+                return Ok((Standing::Member, roster));
+            }
+        }
+        metrics::roster_read("confirmed");
+        let (roster, standing) = self.read(group_id, Some(client), true).await?;
+        let standing = match standing {
+            _ if roster.members.contains(client) => Standing::Member,
+            pb::Standing { until: 0, has_joined: false, .. } => Standing::Stranger,
+            pb::Standing { until, .. } => {
+                self.removals.lock().put((group_id.clone(), client.clone()), until);
+                Standing::Former { until }
+            }
+        };
+        Ok((standing, roster))
+    }
+
+    async fn read(
+        &self,
+        group_id: &GroupId,
+        client: Option<&ClientId>,
+        linearizable: bool,
+    ) -> Result<(Roster, pb::Standing), GatewayError> {
+        let cached = self.cached(group_id);
+        let known = cached.as_ref().and_then(|roster| Some((roster.changed_seq?, &roster.members)));
+        let query = pb::RosterQuery {
+            with_members: true,
+            known_changed_seq: known.map_or(0, |(seq, _)| seq),
+            client_id: client.map(ClientId::to_bytes).unwrap_or_default(),
+        };
+        let answer = self.reader.roster(group_id, query, linearizable).await?;
+        let head = answer.head.ok_or(GatewayError::Protocol("a head is missing"))?;
+        let roster = match answer.roster {
+            Some(roster) => replicated(&head, roster, known)?,
+            None => self.derive(group_id, &head, cached, linearizable).await?,
+        };
+        self.keep(group_id, roster.clone());
+        Ok((roster, answer.standing.unwrap_or_default()))
+    }
+
+    async fn derive(
+        &self,
+        group_id: &GroupId,
+        head: &Head,
+        cached: Option<Roster>,
+        linearizable: bool,
+    ) -> Result<Roster, GatewayError> {
+        let cached = cached.filter(|roster| roster.changed_seq.is_none());
+        if let Some(roster) = cached.as_ref().filter(|roster| roster.version == head.into()) {
+            return Ok(Roster { seq: roster.seq.max(head.seq), ..roster.clone() });
+        }
+        let before = cached.as_ref().map(|roster| (roster.seq, &*roster.members));
+        let shown = self.validator.members(group_id, linearizable, before).await?;
+        let commits = self.validator.last_commits(group_id, shown.seq, linearizable).await?;
+        let handshakes = match commits.is_public {
+            None => Handshakes::Undecided,
+            Some(true) if shown.is_from_tree => Handshakes::Verified,
+            Some(_) => Handshakes::Opaque,
+        };
+        Ok(Roster {
+            kind: head.kind(),
+            version: Version { void_seq: head.void_seq, epoch: shown.epoch },
+            seq: shown.seq,
+            members: Arc::new(shown.members),
+            handshakes,
+            doors: Doors { group_info_is_secret: !commits.may_have_removed, takes_join_requests: false },
+            changed_seq: None,
+        })
+    }
+
+    fn keep(&self, group_id: &GroupId, roster: Roster) {
+        let mut cached = self.cached.lock();
+        // Of two that were read side by side the newer stays.
+        if cached
+            .rosters
+            .peek(group_id)
+            .is_some_and(|old| (old.version, old.seq) > (roster.version, roster.seq))
+        {
+            return;
+        }
+        cached.members += roster.members.len();
+        if let Some((_, old)) = cached.rosters.push(group_id.clone(), roster) {
+            cached.members -= old.members.len();
+        }
+        while cached.members > ROSTER_MEMBERS_MAX {
+            let Some((_, oldest)) = cached.rosters.pop_lru() else { break };
+            cached.members -= oldest.members.len();
+        }
+        metrics::rosters(cached.rosters.len());
+    }
+}
+
+/// The cluster's roster. Its members are left out if they are the `known` ones.
+fn replicated(
+    head: &Head,
+    roster: pb::Roster,
+    known: Option<(u64, &Arc<BTreeSet<ClientId>>)>,
+) -> Result<Roster, GatewayError> {
+    let members = match known {
+        Some((changed_seq, members)) if changed_seq == roster.changed_seq && changed_seq > 0 => {
+            Arc::clone(members)
+        }
+        _ => {
+            // Copies, so that the answer is not kept.
+            let id = |member: &pb::RosterMember| {
+                convert::client_id("members", Bytes::copy_from_slice(&member.client_id))
+            };
+            Arc::new(roster.members.iter().map(id).collect::<Result<_, _>>().map_err(GatewayError::bad_wire)?)
+        }
+    };
+    Ok(Roster {
+        kind: head.kind(),
+        version: Version { void_seq: roster.void_seq, epoch: roster.epoch },
+        seq: roster.seq.max(head.seq),
+        members,
+        handshakes: roster.handshakes().into(),
+        doors: Doors {
+            group_info_is_secret: !roster.follows_removal,
+            takes_join_requests: roster.join_requests > 0,
+        },
+        changed_seq: Some(roster.changed_seq),
+    })
+}

@@ -1,0 +1,163 @@
+//! Who writes to and reads a forkable group, judged by the states that this gateway has: also on a branch, and without the cluster.
+
+use concordat_proto::{gateway::v1::BranchEvent, log::v1::WelcomeRecipient, ordering::v1::RosterQuery};
+use group_log::{ClientId, Content, fork::BranchEntry, roster::Sender};
+use tokio::time::timeout;
+
+use super::Forkable;
+use crate::{
+    access::{Access, Act, Denial, Doors, Handshake, Standing, Violation, authorize, judge},
+    delivery::Delivery,
+    demls::Looked,
+    error::GatewayError,
+    limits::{DIRECTORY_SHARD, PARENT_PATIENCE},
+    mls::{Evidence, MessageKind},
+};
+
+impl Forkable {
+    /// What a client is to the group that has read up to the entry `after`. Of a former member it is only told whether it was in the
+    /// state there.
+    pub(in crate::delivery) async fn standing(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        after: u64,
+    ) -> Result<Standing, GatewayError> {
+        for is_last in [false, true] {
+            if self.copy.is_member(client).await? {
+                return Ok(Standing::Member);
+            }
+            if after <= self.copy.log_seq()? && self.copy.was_member_at(client, after).await? {
+                return Ok(Standing::Former { until: after + 1 });
+            }
+            if !is_last {
+                self.catch_up(delivery).await;
+            }
+        }
+        let was_removed =
+            (1..=self.copy.log_seq()?).contains(&after) && self.copy.was_member_at(client, after - 1).await?;
+        Ok(if was_removed { Standing::Former { until: after } } else { Standing::Stranger })
+    }
+
+    /// Nobody is refused on the word of a copy that is behind: waits until it has what the cluster has, if that can be asked, or until
+    /// something new has come to a branch, for a moment.
+    async fn catch_up(&self, delivery: &Delivery) {
+        let mut changes = self.copy.changes();
+        self.until_live().await;
+        if delivery.detour(self.copy.shard).is_some() || self.linearize(delivery).await.is_err() {
+            let _ = timeout(PARENT_PATIENCE, changes.changed()).await;
+        }
+    }
+
+    /// Whether a client is shown an entry of a branch.
+    pub(in crate::delivery) async fn shows(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        event: &BranchEvent,
+    ) -> Result<bool, GatewayError> {
+        if delivery.access == Access::Everybody {
+            return Ok(true);
+        }
+        let Some(entry) = event.entry.clone() else { return Ok(false) };
+        Ok(self.copy.shows(client, &entry.try_into().map_err(GatewayError::bad_wire)?).await?)
+    }
+
+    /// Whether the author of an entry may submit it now.
+    pub(super) async fn authorize_submission(
+        &self,
+        delivery: &Delivery,
+        entry: &BranchEntry,
+        looked: &Looked,
+    ) -> Result<(), GatewayError> {
+        if delivery.access == Access::Everybody {
+            return Ok(());
+        }
+        if !self.copy.is_member_after(&entry.author, &entry.parent).await? {
+            self.authorize_newcomer(delivery, entry, looked).await?;
+        } else if looked.sender != Sender::NewMemberCommit {
+            self.require_in_parent(entry).await?;
+        }
+        self.judge(delivery, entry, looked).await
+    }
+
+    /// Whether an entry that a member brings can be what it is said to be. Its author may have been removed since.
+    pub(super) async fn authorize_upload(
+        &self,
+        delivery: &Delivery,
+        entry: &BranchEntry,
+        looked: &Looked,
+    ) -> Result<(), GatewayError> {
+        if delivery.access == Access::Everybody {
+            return Ok(());
+        }
+        self.require_in_parent(entry).await?;
+        self.judge(delivery, entry, looked).await
+    }
+
+    async fn require_in_parent(&self, entry: &BranchEntry) -> Result<(), GatewayError> {
+        match self.copy.members(&entry.parent).await? {
+            Some(members) if members.contains(&entry.author) => Ok(()),
+            _ => Err(Denial::Stranger.into()),
+        }
+    }
+
+    /// Who is no member comes in by an external commit to the head of the log only. Whether it ever was a member, the cluster knows.
+    async fn authorize_newcomer(
+        &self,
+        delivery: &Delivery,
+        entry: &BranchEntry,
+        looked: &Looked,
+    ) -> Result<(), GatewayError> {
+        let is_verified = matches!(looked.evidence, Some(Evidence::Verified(_)));
+        if looked.sender != Sender::NewMemberCommit
+            || !is_verified
+            || !self.registry.paths().is_direct(self.copy.shard)
+        {
+            return Err(Denial::Stranger.into());
+        }
+        let query = RosterQuery { client_id: entry.author.to_bytes(), ..RosterQuery::default() };
+        let answer = delivery.cluster.reader.roster(&self.copy.id, query, true).await?;
+        let head =
+            answer.head.filter(|head| head.state_id == entry.parent.to_bytes()).ok_or(Denial::Stranger)?;
+        let standing = match answer.standing {
+            Some(standing) if !standing.has_joined => Standing::Stranger,
+            _ => Standing::Former { until: 0 },
+        };
+        let commits = delivery.validator.last_commits(&self.copy.id, head.seq, true).await?;
+        let doors = Doors { group_info_is_secret: !commits.may_have_removed, takes_join_requests: false };
+        authorize(Act::Commit { sender: looked.sender, is_past: false }, standing, doors)?;
+        Ok(())
+    }
+
+    async fn judge(
+        &self,
+        delivery: &Delivery,
+        entry: &BranchEntry,
+        looked: &Looked,
+    ) -> Result<(), GatewayError> {
+        let Some(evidence) = &looked.evidence else { return Ok(()) };
+        let recipients: Vec<WelcomeRecipient> = match &entry.content {
+            Content::Commit(commit) => commit.recipients.iter().cloned().map(Into::into).collect(),
+            _ => Vec::new(),
+        };
+        let judged = judge(&Handshake {
+            members: &self.copy.members(&entry.parent).await?.unwrap_or_default(),
+            handshakes: looked.handshakes,
+            author: &entry.author,
+            kind: looked.kind,
+            sender: looked.sender,
+            evidence,
+            recipients: &recipients,
+        })?;
+        // No commit is voided here: a resync from its GroupInfo is the only way past one that nobody can process.
+        if looked.kind == MessageKind::Commit && !looked.has_tree {
+            return Err(Violation::NoTree.into());
+        }
+        // In a partition the directory cannot be asked, and members go on adding with the KeyPackages that they have.
+        if self.registry.paths().is_direct(DIRECTORY_SHARD) {
+            delivery.check_keys(&judged.foreign_leaves).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,142 @@
+//! Groups of kind `demls`: they are read from the gateway's own copy, and their members are those of the states that it has.
+
+mod authorize;
+mod branches;
+mod submit;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use concordat_proto::{gateway::v1::ReadEntriesResponse, log::v1::Head};
+use group_log::{ChainHash, ClientId, Cursor, EntryId, GroupId, check_cursor, fork::Mode};
+use tokio::time::timeout;
+
+use super::Delivery;
+use crate::{
+    access::Access,
+    cluster::{HeadAnswer, LogReader},
+    demls::{self, Registry, StoreError, for_client, read_log},
+    error::GatewayError,
+    fanout::cursor_error,
+    limits::{BRANCH_PAGE_BYTES, MODE_PATIENCE, READ_DEADLINE},
+    quota::Held,
+};
+
+pub(super) struct Forkable {
+    registry: Arc<Registry>,
+    pub copy: Arc<demls::Group>,
+}
+
+impl Delivery {
+    /// The copy of a forkable group, if it is kept here already.
+    pub(crate) fn copy(&self, id: &GroupId) -> Option<Arc<demls::Group>> {
+        self.demls.as_ref()?.get(id)
+    }
+}
+
+impl Forkable {
+    pub(super) async fn open(
+        delivery: &Delivery,
+        registry: &Arc<Registry>,
+        id: &GroupId,
+        client: &ClientId,
+    ) -> Result<Self, GatewayError> {
+        let slot = Self::slot(delivery, registry, id, client)?;
+        Ok(Self { registry: Arc::clone(registry), copy: registry.used(id, slot).await? })
+    }
+
+    /// A gateway has room for so many copies, so one that is new counts against the client for whom it is made.
+    pub(super) fn slot(
+        delivery: &Delivery,
+        registry: &Registry,
+        id: &GroupId,
+        client: &ClientId,
+    ) -> Result<Option<Held<ClientId>>, GatewayError> {
+        let counts = delivery.access == Access::MembersOnly && registry.get(id).is_none();
+        counts.then(|| delivery.meter.client_demls_groups.hold(client)).transpose()
+    }
+
+    /// Waits a moment for a copy that has just been begun.
+    async fn until_live(&self) {
+        let mut live = self.copy.live();
+        if !*live.borrow_and_update() && self.copy.mode() != Mode::Forked {
+            let _ = timeout(MODE_PATIENCE, live.wait_for(|live| *live)).await;
+        }
+    }
+
+    /// Waits until the copy has everything that was accepted before the call.
+    async fn linearize(&self, delivery: &Delivery) -> Result<(), GatewayError> {
+        delivery.check_mode(self.copy.shard)?;
+        let head = delivery.cluster.reader.head(&self.copy.id, true, false).await?.head;
+        self.registry.expect(&self.copy.id, head.seq);
+        self.copy.wait_for_entry(head.seq, READ_DEADLINE).await
+    }
+
+    /// The head of the copy; for a linearizable read, once that has everything.
+    async fn read_head(
+        &self,
+        delivery: &Delivery,
+        linearizable: bool,
+    ) -> Result<group_log::Head, GatewayError> {
+        self.until_live().await;
+        if linearizable {
+            self.linearize(delivery).await?;
+        }
+        self.copy.head()?.ok_or(GatewayError::Unreachable("the log was not read yet".into()))
+    }
+
+    /// Nobody acts in an epoch as a member of an earlier one.
+    pub(super) async fn reach_epoch(&self, delivery: &Delivery, epoch: u64) -> Result<(), GatewayError> {
+        if delivery.access == Access::Everybody || self.copy.head()?.is_some_and(|head| head.epoch >= epoch) {
+            return Ok(());
+        }
+        let head = self.read_head(delivery, delivery.detour(self.copy.shard).is_none()).await?;
+        if head.epoch >= epoch {
+            return Ok(());
+        }
+        Err(GatewayError::EpochAhead { head_epoch: head.epoch, got: epoch })
+    }
+
+    pub(super) async fn head(&self, delivery: &Delivery, linearizable: bool) -> Result<Head, GatewayError> {
+        Ok((&self.read_head(delivery, linearizable).await?).into())
+    }
+
+    /// Where only another gateway reaches the quorum, the copy follows the log through that one, and is the newest that can be had.
+    pub(super) async fn group_info(&self, delivery: &Delivery) -> Result<HeadAnswer, GatewayError> {
+        let head = self.read_head(delivery, delivery.detour(self.copy.shard).is_none()).await?;
+        let group_info = self.copy.rows.group_info(&head)?.unwrap_or_default();
+        Ok(HeadAnswer { head: (&head).into(), group_info, group_info_epoch: head.group_info_epoch })
+    }
+
+    pub(super) async fn page(
+        &self,
+        delivery: &Delivery,
+        seq: u64,
+        chain: Option<ChainHash>,
+        max: u32,
+        linearizable: bool,
+    ) -> Result<ReadEntriesResponse, GatewayError> {
+        let (copy, head) = (&self.copy, self.read_head(delivery, linearizable).await?);
+        check_cursor(&copy.rows, &head, &Cursor::Canonical { seq, chain })
+            .map_err(StoreError::from)?
+            .map_err(|error| cursor_error(&error))?;
+        let entries = read_log(copy, self.registry.paths(), seq, max as usize, BRANCH_PAGE_BYTES).await?;
+        let entries =
+            entries.into_iter().map(|stored| for_client(copy, stored.entry)).collect::<Result<_, _>>()?;
+        Ok(ReadEntriesResponse { entries, head: Some((&head).into()) })
+    }
+
+    pub(super) fn subscribe(
+        &self,
+        seq: u64,
+        chain: Option<ChainHash>,
+        known: BTreeSet<EntryId>,
+    ) -> demls::Subscription {
+        demls::Subscription::open(
+            Arc::clone(&self.copy),
+            Arc::clone(self.registry.paths()),
+            seq,
+            chain,
+            known,
+        )
+    }
+}

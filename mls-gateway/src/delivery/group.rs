@@ -1,0 +1,201 @@
+//! One interface for both kinds of groups that have a log. Access is decided here, from what each kind knows of its members.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use concordat_proto::{
+    gateway::v1::{ReadEntriesResponse, SubmitResponse, submit_response::Outcome},
+    log::v1::{GroupKind, Head},
+};
+use group_log::{ChainHash, ClientId, GroupId};
+
+use super::{
+    Delivery,
+    forkable::Forkable,
+    ordered::Ordered,
+    submission::{Queued, Submission, wrong_form},
+};
+use crate::{
+    access::{Access, Freshness, Standing},
+    cluster::HeadAnswer,
+    error::GatewayError,
+    metrics,
+};
+
+/// A group that is open for calls.
+pub(super) enum Group {
+    /// Of kind `mls`: it goes on only where a quorum is.
+    Ordered(Ordered),
+    /// Of kind `demls`: it goes on in every partition.
+    Forkable(Forkable),
+}
+
+impl Delivery {
+    /// Opens a group for a client. A gateway without storage takes every group for ordered, and refuses what that does not do for.
+    pub(super) async fn open(&self, id: GroupId, client: &ClientId) -> Result<Group, GatewayError> {
+        match &self.demls {
+            Some(registry) if registry.kind(&id).await? == GroupKind::Demls => {
+                Ok(Group::Forkable(Forkable::open(self, registry, &id, client).await?))
+            }
+            _ => Ok(Group::Ordered(Ordered { id })),
+        }
+    }
+
+    /// Brings a proposal, a commit or an application message into its group. `queued` is dropped when the next may follow it.
+    pub(crate) async fn submit(
+        &self,
+        submission: Box<Submission>,
+        mut queued: Option<Queued>,
+    ) -> Result<SubmitResponse, GatewayError> {
+        let kind = submission.message.kind;
+        let result = self.route(submission, &mut queued).await;
+        metrics::submission(
+            kind,
+            match &result {
+                Ok(Outcome::Accepted(_)) => "accepted",
+                Ok(Outcome::Superseded(_)) => "superseded",
+                Ok(Outcome::AcceptedProvisional(_)) => "provisional",
+                Ok(Outcome::OnSide(_)) => "on_side",
+                Ok(Outcome::RemoveFirst(_)) => "remove_first",
+                Err(GatewayError::Reconciling) => "reconciling",
+                Err(GatewayError::NoQuorum | GatewayError::MayNotFork | GatewayError::Unreachable(_)) => {
+                    "no_quorum"
+                }
+                Err(GatewayError::OutcomeUnknown) => "unknown",
+                Err(GatewayError::Overloaded { .. } | GatewayError::Quota { .. }) => "overloaded",
+                Err(_) => "refused",
+            },
+        );
+        result.map(|outcome| SubmitResponse { outcome: Some(outcome) })
+    }
+
+    async fn route(
+        &self,
+        submission: Box<Submission>,
+        queued: &mut Option<Queued>,
+    ) -> Result<Outcome, GatewayError> {
+        // First of all, so that a flood costs no more than being read.
+        self.meter.client(&submission.author, submission.bytes)?;
+        if let Some(queued) = queued {
+            queued.wait().await;
+        }
+        let (id, is_dmls) = (submission.message.group_id.clone(), submission.message.dmls);
+        // An MLSMessage that names no state is refused in a DeMLS group whatever else it is, so nobody is asked for the kind.
+        let group = if !is_dmls && submission.command.parent_state_id.is_empty() {
+            Group::Ordered(Ordered { id })
+        } else {
+            // What is rare is on the heap: each submission is moved as often as its future, and takes as much room.
+            Box::pin(self.open(id, &submission.author)).await?
+        };
+        match (&group, is_dmls) {
+            (Group::Ordered(group), false) => group.submit(self, submission, queued).await,
+            (Group::Forkable(group), true) => Box::pin(group.submit(self, submission, queued.take())).await,
+            (Group::Ordered(_), true) if self.demls.is_none() => Err(GatewayError::NoStorage),
+            _ => Err(wrong_form(is_dmls)),
+        }
+    }
+
+    /// The members of a group, as far as they are known here now. It is not taken up for that.
+    pub(crate) async fn members(&self, id: &GroupId) -> Result<Arc<BTreeSet<ClientId>>, GatewayError> {
+        match self.copy(id) {
+            Some(copy) => Ok(Arc::new(copy.everybody().await?)),
+            None => Ok(self.rosters.newest(id).await?.members),
+        }
+    }
+}
+
+impl Group {
+    pub(super) fn id(&self) -> &GroupId {
+        match self {
+            Self::Ordered(group) => &group.id,
+            Self::Forkable(group) => &group.copy.id,
+        }
+    }
+
+    /// The shard that orders it. Fails at once if nothing can be ordered there now.
+    pub(super) async fn available(&self, delivery: &Delivery) -> Result<u32, GatewayError> {
+        match self {
+            Self::Ordered(group) => delivery.available(&group.id).await,
+            Self::Forkable(group) => delivery.check_mode(group.copy.shard).map(|()| group.copy.shard),
+        }
+    }
+
+    /// Whether a client is a member. A no may come from a copy that is behind.
+    pub(super) async fn has_member(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        freshness: Freshness,
+    ) -> Result<bool, GatewayError> {
+        Ok(match self {
+            _ if delivery.access == Access::Everybody => true,
+            Self::Ordered(group) => {
+                delivery.rosters.standing(&group.id, client, freshness).await?.0 == Standing::Member
+            }
+            Self::Forkable(group) => group.copy.is_member(client).await?,
+        })
+    }
+
+    /// Fails unless a client is a member.
+    pub(super) async fn require_member(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        freshness: Freshness,
+    ) -> Result<(), GatewayError> {
+        // No former member has anything to read after the last entry that there can be.
+        self.require_reader(delivery, client, u64::MAX, freshness).await
+    }
+
+    /// Fails unless a client may read what follows the entry `after`, up to the next entry that changes the members: as a member, or as one
+    /// that was removed only later.
+    pub(super) async fn require_reader(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        after: u64,
+        freshness: Freshness,
+    ) -> Result<(), GatewayError> {
+        let standing = match self {
+            _ if delivery.access == Access::Everybody => Standing::Member,
+            Self::Ordered(group) if delivery.rosters.was_removed_after(&group.id, client, after) => {
+                return Ok(());
+            }
+            Self::Ordered(group) => delivery.rosters.standing(&group.id, client, freshness).await?.0,
+            Self::Forkable(group) => Box::pin(group.standing(delivery, client, after)).await?,
+        };
+        match standing {
+            Standing::Member => Ok(()),
+            Standing::Former { until } if until > after => Ok(()),
+            standing => Err(standing.denial().into()),
+        }
+    }
+
+    pub(super) async fn head(&self, delivery: &Delivery, linearizable: bool) -> Result<Head, GatewayError> {
+        match self {
+            Self::Ordered(group) => group.head(delivery, linearizable).await,
+            Self::Forkable(group) => group.head(delivery, linearizable).await,
+        }
+    }
+
+    /// The newest head that can be had, with the newest GroupInfo.
+    pub(super) async fn group_info(&self, delivery: &Delivery) -> Result<HeadAnswer, GatewayError> {
+        match self {
+            Self::Ordered(group) => group.group_info(delivery).await,
+            Self::Forkable(group) => group.group_info(delivery).await,
+        }
+    }
+
+    /// At most `max` entries after the entry `seq` with this chain hash.
+    pub(super) async fn page(
+        &self,
+        delivery: &Delivery,
+        (seq, chain): (u64, Option<ChainHash>),
+        max: u32,
+        linearizable: bool,
+    ) -> Result<ReadEntriesResponse, GatewayError> {
+        match self {
+            Self::Ordered(group) => group.page(delivery, seq, chain, max, linearizable).await,
+            Self::Forkable(group) => group.page(delivery, seq, chain, max, linearizable).await,
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! Groups begin, change their policy, and end.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use concordat_proto::{
+    convert::{self, refused},
+    gateway::v1::{
+        BeginGroupRequest, BeginGroupResponse, CloseGroupRequest, CloseGroupResponse, CreateGroupRequest,
+        CreateGroupResponse, SetJoinRequestsRequest, SetJoinRequestsResponse, SetPolicyRequest,
+        SetPolicyResponse,
+    },
+    log::v1::{self as log, Reason, WelcomeRecipient, content::Content},
+    ordering::v1::{
+        self as pb, AssignGroup, Command, GroupAssigned, GroupSubmission, RosterQuery, SetJoinRequests,
+        command,
+    },
+};
+use group_log::{
+    ClientId, GroupId,
+    hash::create_state_id,
+    limits::{MAX_COMMIT_BYTES, MAX_JOIN_REQUESTS, MAX_PAST_EPOCHS, MAX_RETAIN_HOURS, MAX_SEQ},
+    roster::{Handshakes, RosterChange},
+};
+use tokio::time::timeout;
+
+use super::{Delivery, Group, forkable::Forkable, group_id, submission};
+use crate::{
+    access::{Access, Freshness, Standing, Version, authorize_policy, judge_create},
+    cluster::{Final, LogReader, choose_shard},
+    demls::first_facts,
+    error::GatewayError,
+    limits::{DIRECTORY_SHARD, READ_DEADLINE, REGISTRATION_PATIENCE, SHARDS_MAX},
+    mls::{self, ParseError, Problem, PublicState},
+};
+
+impl Delivery {
+    pub(crate) async fn create_group(
+        &self,
+        author: ClientId,
+        request: CreateGroupRequest,
+    ) -> Result<CreateGroupResponse, GatewayError> {
+        let accepted = Some(self.begin(author, request, None).await?);
+        Ok(CreateGroupResponse { accepted })
+    }
+
+    pub(crate) async fn begin_group(
+        &self,
+        author: ClientId,
+        request: BeginGroupRequest,
+    ) -> Result<BeginGroupResponse, GatewayError> {
+        let BeginGroupRequest { create, welcome, recipients } = request;
+        let create =
+            create.ok_or_else(|| GatewayError::bad_field("create", "a group to create", "nothing"))?;
+        if create.kind != i32::from(log::GroupKind::Mls) {
+            return Err(GatewayError::bad_field("create.kind", "MLS", create.kind));
+        }
+        let got = create.group_info.len() + welcome.len();
+        if got > MAX_COMMIT_BYTES {
+            let problem = Problem::TooLarge { limit: MAX_COMMIT_BYTES, got };
+            return Err(ParseError::new("group_info and welcome together", problem).into());
+        }
+        mls::check_recipients(&mls::welcome(&welcome)?, &recipients)?;
+        let accepted = Some(self.begin(author, create, Some((welcome, recipients))).await?);
+        Ok(BeginGroupResponse { accepted })
+    }
+
+    /// Creates a group, with the Welcome for its first members if it has others than the author.
+    async fn begin(
+        &self,
+        author: ClientId,
+        request: CreateGroupRequest,
+        welcome: Option<(Bytes, Vec<WelcomeRecipient>)>,
+    ) -> Result<log::Accepted, GatewayError> {
+        let info = mls::group_info(&request.group_info)?;
+        let (group_id, epoch) = (info.group_id.clone(), info.epoch);
+        self.meter.client(&author, request.group_info.len())?;
+        let _under_way = self.meter.group(&group_id, request.group_info.len())?;
+        if matches!(log::GroupKind::try_from(request.kind), Ok(log::GroupKind::Unspecified) | Err(_)) {
+            return Err(GatewayError::bad_field("kind", "MLS or DEMLS", request.kind));
+        }
+        if request.kind == i32::from(log::GroupKind::Dimls) {
+            return Err(GatewayError::bad_field(
+                "kind",
+                "MLS or DEMLS here; a DIMLS group has no log: create it with concordat.gateway.v1.DimlsGroups/CreateDgroup",
+                "DIMLS",
+            ));
+        }
+        if let Some(policy) = &request.policy {
+            check_policy(policy)?;
+        }
+        let is_demls = request.kind == i32::from(log::GroupKind::Demls);
+        let (welcome, recipients) = welcome.unwrap_or_default();
+        if let Some(members) = &info.members
+            && let Some(stranger) =
+                recipients.iter().find(|to| !members.iter().any(|m| m.as_bytes() == to.client_id))
+        {
+            let stranger = String::from_utf8_lossy(&stranger.client_id).into_owned();
+            return Err(
+                ParseError::mismatch("recipients", "members of the group", "only those", stranger).into()
+            );
+        }
+        let registry = is_demls.then(|| self.demls.as_ref().ok_or(GatewayError::NoStorage)).transpose()?;
+        let claim = info.members.clone();
+        let state = self.validator.check_create(info).await?;
+        let mut change = None;
+        if self.access == Access::MembersOnly {
+            // Without a verified tree nobody could be told from a stranger in a DeMLS group.
+            let claim = if is_demls && state.is_none() { Some(BTreeSet::new()) } else { claim };
+            let leaves = state.as_ref().map(PublicState::leaves).unwrap_or_default().into_values();
+            let judged = judge_create(&author, claim, leaves.collect(), &recipients)?;
+            self.check_keys(&judged.foreign_leaves).await?;
+            change = Some(judged.change);
+        }
+        let GroupAssigned { shard, predecessor } = self.assign(&group_id, Bytes::new()).await?;
+        if let Some(change) = &mut change
+            && !predecessor.is_empty()
+        {
+            self.inherit(&predecessor, &author, change).await?;
+        }
+        self.cluster.locator.learn(group_id.clone(), shard);
+        let facts = state.as_ref().filter(|_| is_demls).and_then(|state| {
+            convert::facts_out(&first_facts(state, &create_state_id(&group_id, epoch, &request.group_info)))
+        });
+        let create =
+            log::Create { kind: request.kind, policy: request.policy, group_info: request.group_info };
+        let submission = GroupSubmission {
+            facts,
+            welcome,
+            recipients,
+            roster: change.filter(|_| !is_demls).map(|change| Box::new((&change).into())),
+            ..self.of_member(&group_id, author.clone(), epoch, Content::Create(create))
+        };
+        self.check_mode(shard)?;
+        let Some(registry) = registry else {
+            let accepted = self.append(shard, submission, &group_id).await?;
+            self.validator.created(&group_id, state, &accepted).await;
+            return Ok(accepted);
+        };
+        // Before the group exists, so that a client over its quota creates nothing.
+        let slot = Forkable::slot(self, registry, &group_id, &author)?;
+        let accepted = self.append(shard, submission, &group_id).await?;
+        registry.created(&group_id);
+        let group = registry.used(&group_id, slot).await?;
+        // Whoever is told that the group exists can go on with it here if the quorum is lost in the next moment. If it takes longer than
+        // usual, the group exists all the same.
+        if !group.wait_until_it_may_fork(REGISTRATION_PATIENCE).await {
+            tracing::info!("a new group is not registered for yet");
+        }
+        Ok(accepted)
+    }
+
+    /// The id that a ReInit has named is for the members of that group, and their commits stay as public as they were.
+    async fn inherit(
+        &self,
+        predecessor: &[u8],
+        author: &ClientId,
+        change: &mut RosterChange,
+    ) -> Result<(), GatewayError> {
+        let (standing, roster) =
+            self.rosters.standing(&group_id(predecessor)?, author, Freshness::Current).await?;
+        if standing != Standing::Member {
+            return Err(taken(
+                "the group id is reserved for the members of another group: choose another id",
+            ));
+        }
+        if roster.handshakes == Handshakes::Verified {
+            change.handshakes = Handshakes::Verified;
+        }
+        Ok(())
+    }
+
+    /// Sees to it that the group which a ReInit proposal names can be created: once `predecessor` has ended it is too late to choose
+    /// another id.
+    pub(super) async fn reserve(&self, successor: &[u8], predecessor: &GroupId) -> Result<(), GatewayError> {
+        let id = convert::group_id("the group id of the ReInit proposal", Bytes::copy_from_slice(successor))
+            .map_err(GatewayError::bad_wire)?;
+        let reserved_for = self.assign(&id, predecessor.to_bytes()).await?.predecessor;
+        match self.cluster.reader.head(&id, true, false).await {
+            Err(GatewayError::GroupNotFound)
+                if reserved_for.is_empty() || reserved_for == predecessor.as_bytes() =>
+            {
+                Ok(())
+            }
+            Ok(_) | Err(GatewayError::GroupNotFound) => Err(taken(
+                "the group that the ReInit proposal names exists already: choose another id for it",
+            )),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) async fn close_group(
+        &self,
+        author: ClientId,
+        request: CloseGroupRequest,
+    ) -> Result<CloseGroupResponse, GatewayError> {
+        let (group, shard) = self.open_to_govern(&request.group_id, &author, request.epoch).await?;
+        let _under_way = self.meter.group(group.id(), 0)?;
+        let submission = self.of_member(group.id(), author, request.epoch, Content::Close(log::Close {}));
+        Ok(CloseGroupResponse { accepted: Some(self.append(shard, submission, group.id()).await?) })
+    }
+
+    pub(crate) async fn set_policy(
+        &self,
+        author: ClientId,
+        request: SetPolicyRequest,
+    ) -> Result<SetPolicyResponse, GatewayError> {
+        let policy =
+            request.policy.ok_or_else(|| GatewayError::bad_field("policy", "a policy", "nothing"))?;
+        check_policy(&policy)?;
+        let (group, shard) = self.open_to_govern(&request.group_id, &author, request.epoch).await?;
+        let _under_way = self.meter.group(group.id(), 0)?;
+        // DeMLS groups take no turns, and their logs are kept whole.
+        if let (Access::MembersOnly, Group::Ordered(_)) = (self.access, &group) {
+            self.judge_policy(group.id(), &author, request.epoch, &policy).await?;
+        }
+        let content = Content::PolicyChange(log::PolicyChange { policy: Some(policy) });
+        let submission = self.of_member(group.id(), author, request.epoch, content);
+        Ok(SetPolicyResponse { accepted: Some(self.append(shard, submission, group.id()).await?) })
+    }
+
+    async fn judge_policy(
+        &self,
+        id: &GroupId,
+        author: &ClientId,
+        epoch: u64,
+        policy: &log::Policy,
+    ) -> Result<(), GatewayError> {
+        let answer = self.cluster.reader.roster(id, RosterQuery::default(), true).await?;
+        let head = answer.head.ok_or(GatewayError::Protocol("a head is missing"))?;
+        if epoch > head.epoch {
+            return Err(GatewayError::EpochAhead { head_epoch: head.epoch, got: epoch });
+        }
+        let (_, roster) = self.rosters.standing(id, author, Freshness::Version((&head).into())).await?;
+        // Of an epoch that is over the cluster takes nothing new, and says so.
+        if roster.version.epoch == epoch {
+            let is_creator = answer.creator == author.as_bytes();
+            authorize_policy(&head.policy.unwrap_or_default(), policy, &roster.members, is_creator)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn set_join_requests(
+        &self,
+        author: ClientId,
+        request: SetJoinRequestsRequest,
+    ) -> Result<SetJoinRequestsResponse, GatewayError> {
+        let per_epoch = request.per_epoch;
+        if per_epoch > MAX_JOIN_REQUESTS {
+            return Err(GatewayError::bad_field("per_epoch", format!("0 to {MAX_JOIN_REQUESTS}"), per_epoch));
+        }
+        let (group, shard) = self.open_to_govern(&request.group_id, &author, 0).await?;
+        let _under_way = self.meter.group(group.id(), 0)?;
+        if let Group::Forkable(_) = group {
+            let message = "a DeMLS group takes no requests to join: a member has to add the client";
+            return Err(GatewayError::Refused(refused(Reason::WrongKind, message, [])));
+        }
+        if self.access == Access::Everybody {
+            return Ok(SetJoinRequestsResponse {});
+        }
+        let set =
+            SetJoinRequests { group_id: group.id().to_bytes(), client_id: author.to_bytes(), per_epoch };
+        match self.bring(shard, &Command { command: Some(command::Command::SetJoinRequests(set)) }).await? {
+            Final::JoinRequestsSet(_) => Ok(SetJoinRequestsResponse {}),
+            Final::Refused(refused) => Err(GatewayError::Refused(refused)),
+            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+        }
+    }
+
+    /// Opens a group for a member that is about to change or close it in this epoch. Returns its shard, too.
+    async fn open_to_govern(
+        &self,
+        id: &[u8],
+        author: &ClientId,
+        epoch: u64,
+    ) -> Result<(Group, u32), GatewayError> {
+        let id = group_id(id)?;
+        self.meter.client(author, 0)?;
+        let group = self.open(id, author).await?;
+        let shard = group.available(self).await?;
+        if let Group::Forkable(group) = &group {
+            group.reach_epoch(self, epoch).await?;
+        }
+        group.require_member(self, author, Freshness::Version(Version { void_seq: 0, epoch })).await?;
+        Ok((group, shard))
+    }
+
+    /// The command for what only a member may bring into a log. The cluster holds it against the roster once more.
+    fn of_member(
+        &self,
+        group_id: &GroupId,
+        author: ClientId,
+        epoch: u64,
+        content: Content,
+    ) -> GroupSubmission {
+        let sender = match self.access {
+            Access::MembersOnly => pb::Sender::Member,
+            Access::Everybody => pb::Sender::Unspecified,
+        };
+        GroupSubmission { sender: sender.into(), ..submission::command(group_id, author, epoch, content) }
+    }
+
+    /// Settles which shard a new group lives in, by preference one that is led from this gateway's site. The first assignment of an id wins,
+    /// so everybody gets the same answer.
+    async fn assign(&self, group_id: &GroupId, predecessor: Bytes) -> Result<GroupAssigned, GatewayError> {
+        let board = &self.cluster.board;
+        let led = self.data_shards().await?.into_iter().map(|shard| (shard, board.leader_site(shard)));
+        let shard =
+            choose_shard(group_id, &led.collect(), &self.cluster.site).ok_or(GatewayError::NoQuorum)?;
+        let assign = AssignGroup { group_id: group_id.to_bytes(), shard, predecessor };
+        let command = Command { command: Some(command::Command::AssignGroup(assign)) };
+        match self.bring(DIRECTORY_SHARD, &command).await? {
+            Final::GroupAssigned(assigned) if assigned.shard < SHARDS_MAX => Ok(assigned),
+            Final::Refused(refused) => Err(GatewayError::Refused(refused)),
+            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+        }
+    }
+
+    /// The data shards, at least one. Waits a while for the first node to name them.
+    async fn data_shards(&self) -> Result<BTreeSet<u32>, GatewayError> {
+        let board = &self.cluster.board;
+        let mut changes = board.changes();
+        let named = async {
+            loop {
+                changes.borrow_and_update();
+                let mut shards = board.shards();
+                shards.extend(self.paths().into_iter().flat_map(|paths| paths.relay.quorums_of_others()));
+                shards.remove(&DIRECTORY_SHARD);
+                if !shards.is_empty() || changes.changed().await.is_err() {
+                    return shards;
+                }
+            }
+        };
+        let shards = timeout(READ_DEADLINE, named).await.unwrap_or_default();
+        if shards.is_empty() { Err(GatewayError::NoQuorum) } else { Ok(shards) }
+    }
+}
+
+fn taken(message: &str) -> GatewayError {
+    GatewayError::Refused(refused(Reason::GroupExists, message, []))
+}
+
+fn check_policy(policy: &log::Policy) -> Result<(), GatewayError> {
+    let values = [
+        ("past_epochs", MAX_PAST_EPOCHS.into(), policy.past_epochs.unwrap_or(0).into()),
+        ("retain_entries", MAX_SEQ, policy.retain_entries),
+        ("retain_hours", MAX_RETAIN_HOURS.into(), policy.retain_hours.into()),
+    ];
+    match values.into_iter().find(|(_, max, got)| got > max) {
+        Some((field, max, got)) => {
+            let facts = [("expected", format!("0 to {max}")), ("got", got.to_string())];
+            Err(GatewayError::Refused(refused(
+                Reason::PolicyInvalid,
+                format_args!("{field} must be 0 to {max}, got {got}"),
+                facts,
+            )))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,78 @@
+//! The delivery service without gRPC: what `api` calls once it has authenticated a client and decoded its request.
+//!
+//! A group is opened once, as ordered or forkable ([`Group`]). Everything else is written against that, for both kinds.
+
+mod forkable;
+mod group;
+mod lifecycle;
+mod ordered;
+mod quorum;
+mod read;
+mod report;
+mod submission;
+mod subscription;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concordat_proto::{convert, ordering::v1::SignatureKey};
+use group_log::GroupId;
+use service_kit::{clock::SharedClock, rng::Randomness, shutdown::Drain};
+
+use self::group::Group;
+pub(crate) use self::{
+    submission::{Queued, Submission},
+    subscription::Subscription,
+};
+use crate::{
+    access::{Access, Rosters, Violation},
+    cluster::Cluster,
+    demls::Registry,
+    error::GatewayError,
+    fanout::Fanout,
+    limits::KEYS_CHECKED_AT_ONCE,
+    mls::Leaf,
+    quota::Meter,
+    validation::Validator,
+    wakeups::Wakeups,
+};
+
+/// The parts of a gateway that serve groups with a log.
+pub(crate) struct Delivery {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) validator: Arc<Validator>,
+    pub(crate) fanout: Arc<Fanout>,
+    pub(crate) rosters: Rosters,
+    /// DeMLS groups, if this gateway serves any.
+    pub(crate) demls: Option<Arc<Registry>>,
+    pub(crate) access: Access,
+    pub(crate) meter: Arc<Meter>,
+    /// Wakes devices, if the operator has allowed a push service.
+    pub(crate) wakeups: Option<Arc<Wakeups>>,
+    pub(crate) clock: SharedClock,
+    pub(crate) rng: Randomness,
+    pub(crate) drain: Drain,
+}
+
+impl Delivery {
+    /// Fails if one of these leaves is in the name of a client that has published KeyPackages, and none with its signature key.
+    async fn check_keys(&self, leaves: &[Leaf]) -> Result<(), GatewayError> {
+        for leaves in leaves.chunks(KEYS_CHECKED_AT_ONCE) {
+            let key = |leaf: &Leaf| {
+                Some(SignatureKey {
+                    client_id: leaf.client.as_ref()?.to_bytes(),
+                    key: leaf.signature_key.clone(),
+                })
+            };
+            if !self.cluster.reader.keys_were_shown(leaves.iter().filter_map(key).collect()).await? {
+                return Err(Violation::KeyNotShown.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A copy, so that a cache which keeps the id does not keep the whole request.
+fn group_id(bytes: &[u8]) -> Result<GroupId, GatewayError> {
+    convert::group_id("group_id", Bytes::copy_from_slice(bytes)).map_err(GatewayError::bad_wire)
+}

@@ -1,0 +1,267 @@
+//! Groups of kind `mls`: the cluster orders them and keeps their rosters, and the gateway only caches.
+
+use std::{future::poll_fn, pin::pin};
+
+use concordat_proto::{
+    gateway::v1::{ReadEntriesResponse, submit_response::Outcome},
+    log::v1::{CanonicalCursor, GroupKind, Head},
+    ordering::v1 as pb,
+};
+use group_log::{
+    ChainHash, ClientId, GroupId,
+    roster::{Handshakes, RosterChange, Sender},
+};
+
+use super::{Delivery, Group, Queued, Submission, submission::wrong_form};
+use crate::{
+    access::{self, Access, Act, Denial, Freshness, Permission, Roster, Standing, Version, authorize, judge},
+    cluster::{Final, HeadAnswer, LogReader},
+    error::GatewayError,
+    fanout::verify_page,
+    limits::JOIN_REQUEST_BYTES_MAX,
+    mls::{Evidence, MessageIn, MessageKind, ParseError, Problem},
+    validation::{Handshake, Ticket, Validated},
+};
+
+pub(super) struct Ordered {
+    pub id: GroupId,
+}
+
+/// What is remembered of a handshake until the cluster has decided about it.
+#[derive(Default)]
+struct Pending {
+    ticket: Option<Ticket>,
+    /// The roster that a commit was made on, and what it changes.
+    change: Option<(Roster, RosterChange)>,
+}
+
+impl Ordered {
+    pub(super) async fn submit(
+        &self,
+        delivery: &Delivery,
+        mut submission: Box<Submission>,
+        queued: &mut Option<Queued>,
+    ) -> Result<Outcome, GatewayError> {
+        // Before validation, which reads from a quorum, too.
+        let shard = delivery.available(&self.id).await?;
+        let (permission, roster) = match delivery.access {
+            Access::MembersOnly => Box::pin(self.authorize(delivery, &mut submission)).await?,
+            Access::Everybody => (Permission::Full, None),
+        };
+        // After that, so that strangers use up nothing of the group's quota.
+        let _under_way = match permission {
+            Permission::Full => Some(delivery.meter.group(&self.id, submission.bytes)?),
+            Permission::IfVerified | Permission::IfReadable => None,
+        };
+        let mut pending = None;
+        if permission != Permission::IfReadable && (roster.is_some() || submission.message.public.is_some()) {
+            pending = Some(Box::pin(self.check(delivery, &mut submission, permission, roster)).await?);
+        }
+        let outsider = (permission == Permission::IfReadable).then(|| Box::new(submission.author.clone()));
+        let outcome = {
+            let mut ordering = pin!(delivery.order(shard, submission.into_command(), &self.id));
+            poll_fn(|context| {
+                // Polled once before the next in the queue may start: by then this one is on its way to its leader, if that is known.
+                let polled = ordering.as_mut().poll(context);
+                *queued = None;
+                polled.map(|outcome| match outcome? {
+                    Final::Accepted(accepted) => Ok(Outcome::Accepted(accepted)),
+                    Final::Superseded(superseded) => Ok(Outcome::Superseded(superseded)),
+                    _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+                })
+            })
+            .await
+        };
+        match (outsider, pending) {
+            (Some(client), _) => Box::pin(self.if_readable(delivery, &client, outcome)).await,
+            (None, Some(pending)) => Box::pin(self.remember(delivery, *pending, outcome?)).await,
+            (None, None) => outcome,
+        }
+    }
+
+    /// Whether the author may submit this at all. For a handshake, returns the roster that it is to be held against.
+    async fn authorize(
+        &self,
+        delivery: &Delivery,
+        submission: &mut Submission,
+    ) -> Result<(Permission, Option<Box<Roster>>), GatewayError> {
+        let MessageIn { epoch, kind, sender, .. } = submission.message;
+        let made_in = Freshness::Version(Version { void_seq: submission.command.after_void, epoch });
+        // The cluster accepts a commit in no other epoch than its own. Other messages name no void, and may be of an earlier epoch.
+        let freshness = if kind == MessageKind::Commit { made_in } else { Freshness::Current };
+        let mut found = delivery.rosters.standing(&self.id, &submission.author, freshness).await?;
+        if kind == MessageKind::Proposal && found.1.version.epoch < epoch {
+            found = delivery.rosters.standing(&self.id, &submission.author, made_in).await?;
+        }
+        let (standing, roster) = found;
+        let act = match kind {
+            MessageKind::Commit => Act::Commit { sender, is_past: epoch < roster.version.epoch },
+            MessageKind::Proposal => Act::Propose(sender),
+            MessageKind::Application => Act::Send,
+        };
+        let permission = authorize(act, standing, roster.doors)?;
+        if roster.kind != GroupKind::Mls {
+            return Err(wrong_form(false));
+        }
+        if sender == Sender::NewMemberProposal && submission.bytes > JOIN_REQUEST_BYTES_MAX {
+            let problem = Problem::TooLarge { limit: JOIN_REQUEST_BYTES_MAX, got: submission.bytes };
+            return Err(ParseError::new("a request to join", problem).into());
+        }
+        // A member's resync is the cluster's to refuse, if it has been removed meanwhile.
+        let is_resync = standing == Standing::Member && sender == Sender::NewMemberCommit;
+        submission.command.sender = pb::Sender::from(if is_resync { Sender::Member } else { sender }).into();
+        Ok((permission, (kind != MessageKind::Application).then(|| Box::new(roster))))
+    }
+
+    /// Validates a handshake, holds it to the rules of access if there is a `roster`, and tells the cluster what it does.
+    async fn check(
+        &self,
+        delivery: &Delivery,
+        submission: &mut Submission,
+        permission: Permission,
+        roster: Option<Box<Roster>>,
+    ) -> Result<Box<Pending>, GatewayError> {
+        let Some((bytes, _)) = submission.handshake() else { return Ok(Box::default()) };
+        let handshake = Handshake {
+            message: &submission.message,
+            bytes,
+            group_info: submission.group_info.as_deref(),
+            welcome: submission.welcome.as_deref(),
+            after_void: roster
+                .as_ref()
+                .map_or(submission.command.after_void, |roster| roster.version.void_seq),
+        };
+        let Validated { evidence, ticket } = delivery.validator.check(handshake).await?;
+        if permission == Permission::IfVerified && ticket.is_none() {
+            return Err(Denial::Stranger.into());
+        }
+        let mut change = None;
+        if let (Some(roster), Some(evidence)) = (roster, &evidence) {
+            change =
+                self.judge(delivery, submission, &roster, evidence).await?.map(|change| (*roster, change));
+        }
+        if let Some((roster, change)) = &change {
+            let void_seq = roster.version.void_seq;
+            submission.command.roster = Some(Box::new(pb::RosterChange { void_seq, ..change.into() }));
+        }
+        submission.command.members_only |= ticket.as_ref().is_some_and(Ticket::changes_members_only);
+        if let Some(successor) = ticket.as_ref().and_then(Ticket::successor) {
+            delivery.reserve(successor, &self.id).await?;
+            submission.command.ends_group = true;
+        }
+        Ok(Box::new(Pending { ticket, change }))
+    }
+
+    /// What a commit of the roster's epoch changes. A handshake of an earlier epoch is only told what became of it.
+    async fn judge(
+        &self,
+        delivery: &Delivery,
+        submission: &Submission,
+        roster: &Roster,
+        evidence: &Evidence,
+    ) -> Result<Option<RosterChange>, GatewayError> {
+        let MessageIn { epoch, kind, sender, .. } = submission.message;
+        if epoch > roster.version.epoch {
+            return Err(GatewayError::EpochAhead { head_epoch: roster.version.epoch, got: epoch });
+        }
+        if epoch < roster.version.epoch {
+            return Ok(None);
+        }
+        let judged = judge(&access::Handshake {
+            members: &roster.members,
+            handshakes: roster.handshakes,
+            author: &submission.author,
+            kind,
+            sender,
+            evidence,
+            recipients: submission.handshake().map_or(&[], |(_, recipients)| recipients),
+        })?;
+        delivery.check_keys(&judged.foreign_leaves).await?;
+        let mut change = judged.change;
+        if roster.changed_seq.is_none() {
+            change.start = Some((*roster.members).clone());
+            if roster.handshakes != Handshakes::Undecided {
+                change.handshakes = roster.handshakes;
+            }
+        }
+        Ok((kind == MessageKind::Commit).then_some(change))
+    }
+
+    /// Brings the caches up to date with a handshake that was accepted.
+    async fn remember(
+        &self,
+        delivery: &Delivery,
+        pending: Pending,
+        outcome: Outcome,
+    ) -> Result<Outcome, GatewayError> {
+        let Outcome::Accepted(accepted) = &outcome else { return Ok(outcome) };
+        if let Some((roster, change)) = pending.change {
+            delivery.rosters.committed(&self.id, roster, change, accepted);
+        }
+        if let Some(ticket) = pending.ticket {
+            delivery.validator.accepted(ticket, accepted).await;
+        }
+        Ok(outcome)
+    }
+
+    /// What became of the commit of a client that is no member is told if it may read the entry that ended the epoch.
+    async fn if_readable(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        outcome: Result<Outcome, GatewayError>,
+    ) -> Result<Outcome, GatewayError> {
+        let seq = match &outcome {
+            Ok(Outcome::Accepted(accepted)) => Some(accepted.seq),
+            Ok(Outcome::Superseded(superseded)) => superseded.winner.as_ref().map(|winner| winner.seq),
+            Ok(_) | Err(GatewayError::Refused(_)) => None,
+            // Not an outcome.
+            Err(_) => return outcome,
+        };
+        let before = seq.ok_or(Denial::Stranger)?.saturating_sub(1);
+        let group = Group::Ordered(Ordered { id: self.id.clone() });
+        group.require_reader(delivery, client, before, Freshness::ANY).await.and(outcome)
+    }
+
+    pub(super) async fn head(&self, delivery: &Delivery, linearizable: bool) -> Result<Head, GatewayError> {
+        if linearizable {
+            delivery.available(&self.id).await?;
+        }
+        let read = |linearizable| delivery.cluster.reader.head(&self.id, linearizable, false);
+        Ok(confirmed(linearizable, read).await?.head)
+    }
+
+    pub(super) async fn group_info(&self, delivery: &Delivery) -> Result<HeadAnswer, GatewayError> {
+        delivery.cluster.reader.head(&self.id, true, true).await
+    }
+
+    pub(super) async fn page(
+        &self,
+        delivery: &Delivery,
+        seq: u64,
+        chain: Option<ChainHash>,
+        max: u32,
+        linearizable: bool,
+    ) -> Result<ReadEntriesResponse, GatewayError> {
+        let read = |linearizable| {
+            delivery.cluster.reader.page(&self.id, CanonicalCursor::new(seq, chain), max, linearizable)
+        };
+        let pb::ReadEntriesResponse { entries, head } = confirmed(linearizable, read).await?;
+        if head.as_ref().is_some_and(|head| head.kind() == GroupKind::Demls) {
+            return Err(GatewayError::NoStorage);
+        }
+        verify_page(seq, chain.or((seq == 0).then_some(ChainHash::START)), &entries)?;
+        Ok(ReadEntriesResponse { entries, head })
+    }
+}
+
+/// Reads, and confirms that there is no such group: a node that lags may not know a new one yet.
+async fn confirmed<T, F: Future<Output = Result<T, GatewayError>>>(
+    linearizable: bool,
+    read: impl Fn(bool) -> F,
+) -> Result<T, GatewayError> {
+    match read(linearizable).await {
+        Err(GatewayError::GroupNotFound) if !linearizable => read(true).await,
+        answer => answer,
+    }
+}

@@ -1,0 +1,113 @@
+//! The way of a command to the quorum of its shard.
+
+use concordat_proto::{
+    log::v1::{Accepted, Reason},
+    ordering::v1::{Command, GroupSubmission, command},
+};
+use futures::{FutureExt, future::Either};
+use group_log::GroupId;
+
+use super::Delivery;
+use crate::{
+    cluster::{Final, modes::Mode},
+    demls::Paths,
+    error::GatewayError,
+    wakeups::News,
+};
+
+impl Delivery {
+    /// Where a group lives. Fails at once if nothing can be ordered there now.
+    pub(super) async fn available(&self, group_id: &GroupId) -> Result<u32, GatewayError> {
+        let shard = self.cluster.locator.shard(group_id).await?;
+        self.check_mode(shard)?;
+        Ok(shard)
+    }
+
+    /// Fails if nothing can be ordered in a shard now.
+    pub(crate) fn check_mode(&self, shard: u32) -> Result<(), GatewayError> {
+        match self.cluster.modes.of(shard) {
+            Mode::Unavailable if self.detour(shard).is_none() => Err(GatewayError::NoQuorum),
+            Mode::Unavailable | Mode::Ordered | Mode::Suspect { .. } => Ok(()),
+        }
+    }
+
+    /// The links to other gateways, if this one keeps any.
+    pub(super) fn paths(&self) -> Option<&Paths> {
+        self.demls.as_ref().map(|registry| &**registry.paths())
+    }
+
+    /// The way through another gateway, if only that one reaches the quorum of a shard.
+    pub(super) fn detour(&self, shard: u32) -> Option<&Paths> {
+        self.paths().filter(|paths| !paths.is_direct(shard) && paths.relay.reaches_quorum(shard))
+    }
+
+    /// Brings a command to the quorum of a shard, and gives its final outcome.
+    pub(crate) fn bring<'a>(
+        &'a self,
+        shard: u32,
+        command: &Command,
+    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
+        match self.detour(shard) {
+            None => Either::Left(self.cluster.router.submit(shard, command)),
+            Some(paths) => Either::Right(Box::pin(paths.submit(shard, command))),
+        }
+    }
+
+    /// Brings a submission into a group's log. `Superseded` is for the caller to understand. No `async fn`: that would keep room for the
+    /// submission while it waits.
+    pub(super) fn order<'a>(
+        &'a self,
+        shard: u32,
+        submission: GroupSubmission,
+        group_id: &'a GroupId,
+    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
+        let news = self.news_in(&submission);
+        let command = Command { command: Some(command::Command::Group(submission)) };
+        self.bring(shard, &command).map(move |outcome| match outcome? {
+            Final::Accepted(accepted) => {
+                self.announce(news, false);
+                self.fanout.expect(group_id, accepted.seq);
+                Ok(Final::Accepted(accepted))
+            }
+            Final::Reconciling(_) => Err(GatewayError::Reconciling),
+            Final::Refused(refused) => {
+                match refused.reason() {
+                    Reason::WrongShard => self.cluster.locator.forget(group_id),
+                    // The cluster's roster is newer than the one that let this pass.
+                    Reason::PermissionDenied | Reason::OutcomeUnknown => self.rosters.forget(group_id),
+                    _ => {}
+                }
+                Err(GatewayError::Refused(refused))
+            }
+            outcome => Ok(outcome),
+        })
+    }
+
+    /// Brings a submission that cannot lose a race into a group's log.
+    pub(super) async fn append(
+        &self,
+        shard: u32,
+        submission: GroupSubmission,
+        group_id: &GroupId,
+    ) -> Result<Accepted, GatewayError> {
+        let Final::Accepted(accepted) = self.order(shard, submission, group_id).await? else {
+            return Err(GatewayError::Protocol("an outcome that does not belong to the command"));
+        };
+        if let Some(registry) = &self.demls {
+            registry.expect(group_id, accepted.seq);
+        }
+        Ok(accepted)
+    }
+
+    /// What others are told once this is accepted; nothing if nobody is woken here.
+    pub(super) fn news_in(&self, submission: &GroupSubmission) -> Option<News> {
+        self.wakeups.as_ref().and_then(|_| News::of(submission))
+    }
+
+    /// It is accepted: in the log, or on a branch.
+    pub(super) fn announce(&self, news: Option<News>, on_branch: bool) {
+        if let (Some(wakeups), Some(news)) = (&self.wakeups, news) {
+            news.announce(wakeups, on_branch);
+        }
+    }
+}

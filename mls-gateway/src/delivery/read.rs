@@ -1,0 +1,173 @@
+//! Reading a group's log, its head and its GroupInfo, and which groups a client is in.
+
+use bytes::Bytes;
+use concordat_proto::{
+    gateway::v1::{
+        GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest, GetHeadResponse, ListGroupsRequest,
+        ListGroupsResponse, ListedGroup, ReadEntriesRequest, ReadEntriesResponse,
+    },
+    ordering::v1::{ClientGroup, RosterQuery},
+};
+use futures::{StreamExt, TryStreamExt, stream};
+use group_log::ClientId;
+use prost::Message;
+
+use super::{Delivery, group_id, subscription::canonical};
+use crate::{
+    access::Freshness,
+    cluster::{HeadAnswer, LogReader},
+    error::GatewayError,
+    limits::{LISTED_GROUPS_AT_ONCE, LISTED_GROUPS_MAX, READ_PAGE_DEFAULT, READ_PAGE_MAX},
+    mls,
+    wire::changes_members,
+};
+
+impl Delivery {
+    pub(crate) async fn read_entries(
+        &self,
+        reader: &ClientId,
+        request: ReadEntriesRequest,
+    ) -> Result<ReadEntriesResponse, GatewayError> {
+        let cursor @ (seq, _) = canonical(request.cursor)?;
+        let max = match request.max_entries {
+            0 => READ_PAGE_DEFAULT,
+            max if max <= READ_PAGE_MAX => max,
+            got => return Err(GatewayError::bad_field("max_entries", format!("0 to {READ_PAGE_MAX}"), got)),
+        };
+        let group = self.open(group_id(&request.group_id)?, reader).await?;
+        if request.linearizable {
+            group.available(self).await?;
+        }
+        // So that a stranger has no page read. What is shown is decided afterwards, by the members as they are then.
+        group.require_reader(self, reader, seq, Freshness::ANY).await?;
+        let mut page = match group.page(self, cursor, max, request.linearizable).await {
+            Err(error) if error.oldest_kept().is_some() => {
+                // The advice to resync is for members.
+                group.require_member(self, reader, Freshness::ANY).await?;
+                return Err(error);
+            }
+            page => page?,
+        };
+        let last = page.entries.last().map_or(seq, |entry| entry.seq);
+        if let Some(head) = &page.head {
+            // The node may have gone on between its head and its entries.
+            let freshness =
+                if last > head.seq { Freshness::Entry(last) } else { Freshness::Version(head.into()) };
+            if group.has_member(self, reader, freshness).await? {
+                return Ok(page);
+            }
+        }
+        group.require_reader(self, reader, seq, Freshness::Entry(seq)).await?;
+        let mut shown = page.entries.len();
+        for (at, entry) in page.entries.iter().enumerate().filter(|(_, entry)| changes_members(entry)) {
+            match group.require_reader(self, reader, entry.seq, Freshness::Entry(entry.seq)).await {
+                Err(GatewayError::Denied(_)) => {
+                    shown = at + 1;
+                    break;
+                }
+                reads_on => reads_on?,
+            }
+        }
+        page.entries.truncate(shown);
+        Ok(ReadEntriesResponse { head: None, ..page })
+    }
+
+    pub(crate) async fn get_head(
+        &self,
+        reader: &ClientId,
+        request: GetHeadRequest,
+    ) -> Result<GetHeadResponse, GatewayError> {
+        let group = self.open(group_id(&request.group_id)?, reader).await?;
+        let head = group.head(self, request.linearizable).await?;
+        group.require_member(self, reader, Freshness::Version((&head).into())).await?;
+        Ok(GetHeadResponse { head: Some(head) })
+    }
+
+    /// Linearizable, because an external commit made from anything but the head cannot succeed.
+    pub(crate) async fn get_group_info(
+        &self,
+        reader: &ClientId,
+        request: GetGroupInfoRequest,
+    ) -> Result<GetGroupInfoResponse, GatewayError> {
+        let group = self.open(group_id(&request.group_id)?, reader).await?;
+        let shard = group.available(self).await?;
+        group.require_member(self, reader, Freshness::ANY).await?;
+        let HeadAnswer { head, group_info, group_info_epoch } = group.group_info(self).await?;
+        group.require_member(self, reader, Freshness::Version((&head).into())).await?;
+        if group_info.is_empty() || group_info_epoch != head.epoch {
+            return Err(GatewayError::GroupInfoBehind { head_epoch: head.epoch, got: group_info_epoch });
+        }
+        // Whoever joins can do without them.
+        let self_removes = match self.detour(shard) {
+            None => self.validator.self_removes(group.id(), &head).await.unwrap_or_default(),
+            Some(_) => Vec::new(),
+        };
+        Ok(GetGroupInfoResponse { group_info, head: Some(head), self_removes })
+    }
+
+    pub(crate) async fn list_groups(
+        &self,
+        client: &ClientId,
+        request: ListGroupsRequest,
+    ) -> Result<ListGroupsResponse, GatewayError> {
+        let max = match request.max_groups {
+            0 => LISTED_GROUPS_MAX,
+            max if max <= LISTED_GROUPS_MAX => max,
+            got => {
+                return Err(GatewayError::bad_field("max_groups", format!("0 to {LISTED_GROUPS_MAX}"), got));
+            }
+        };
+        let after = match request.page_token {
+            token if token.is_empty() => None,
+            token => Some(ClientGroup::decode(token).map_err(|error| {
+                GatewayError::bad_field("page_token", "next_page_token of the answer before", error)
+            })?),
+        };
+        // A device takes this for all of its groups, so a node that lags must not answer from what it has. Without a quorum nothing better
+        // can be had.
+        let has_quorum = || self.cluster.modes.unavailable().is_empty();
+        let linearizable = has_quorum();
+        match self.list(client, after.clone(), max, linearizable).await {
+            Err(GatewayError::Unreachable(_)) if linearizable && !has_quorum() => {
+                self.list(client, after, max, false).await
+            }
+            page => page,
+        }
+    }
+
+    async fn list(
+        &self,
+        client: &ClientId,
+        after: Option<ClientGroup>,
+        max: u32,
+        linearizable: bool,
+    ) -> Result<ListGroupsResponse, GatewayError> {
+        let joined = self.cluster.reader.groups(client, after, max, linearizable).await?;
+        let last = joined.last().map(ClientGroup::encode_to_vec).unwrap_or_default();
+        let groups = stream::iter(joined).map(|group| self.listed(client, group.group_id, linearizable));
+        let groups: Vec<_> = groups.buffered(LISTED_GROUPS_AT_ONCE).try_collect().await?;
+        Ok(ListGroupsResponse {
+            groups: groups.into_iter().flatten().collect(),
+            next_page_token: last.into(),
+        })
+    }
+
+    /// A group that the client came into, if it is still there.
+    async fn listed(
+        &self,
+        client: &ClientId,
+        id: Bytes,
+        linearizable: bool,
+    ) -> Result<Option<ListedGroup>, GatewayError> {
+        let (reader, group) = (&self.cluster.reader, group_id(&id)?);
+        let query = RosterQuery { client_id: client.to_bytes(), ..RosterQuery::default() };
+        let answer = reader.roster(&group, query, linearizable).await?;
+        let is_member = match (answer.roster, answer.standing) {
+            (Some(_), Some(standing)) => standing.is_member,
+            // Deriving the roster of each group of a list would cost too much, and the list opens no door.
+            _ => mls::group_info(&reader.head(&group, linearizable, true).await?.group_info)
+                .is_ok_and(|info| info.members.is_none_or(|members| members.contains(client))),
+        };
+        Ok(is_member.then_some(ListedGroup { group_id: id, kind: answer.head.unwrap_or_default().kind }))
+    }
+}

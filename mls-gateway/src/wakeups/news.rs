@@ -1,0 +1,44 @@
+//! What a submission gives others to be woken for.
+
+use bytes::Bytes;
+use concordat_proto::{
+    log::v1::{WelcomeRecipient, content::Content},
+    ordering::v1::GroupSubmission,
+};
+use group_log::{ClientId, GroupId};
+
+use super::Wakeups;
+
+/// What is new for others once a submission is accepted.
+pub(crate) struct News {
+    group: GroupId,
+    author: ClientId,
+    welcomed: Vec<ClientId>,
+}
+
+impl News {
+    pub(crate) fn of(submission: &GroupSubmission) -> Option<Self> {
+        let in_commit: &[WelcomeRecipient] =
+            match submission.content.as_ref().and_then(|content| content.content.as_ref()) {
+                Some(Content::Commit(commit)) => &commit.recipients,
+                _ => &[],
+            };
+        let welcomed = in_commit.iter().chain(&submission.recipients);
+        let welcomed = welcomed.filter(|to| to.client_id != submission.author);
+        // Copies, so that the submission is not kept.
+        let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
+        Some(Self {
+            group: GroupId::new(copy(&submission.group_id)).ok()?,
+            author: ClientId::new(copy(&submission.author)).ok()?,
+            welcomed: welcomed.filter_map(|to| ClientId::new(copy(&to.client_id)).ok()).collect(),
+        })
+    }
+
+    /// The submission is accepted: in the log, or on a branch.
+    pub(crate) fn announce(self, wakeups: &Wakeups, on_branch: bool) {
+        wakeups.news(&self.group, Some(&self.author), self.welcomed);
+        if on_branch {
+            wakeups.is_on_branch(&self.group);
+        }
+    }
+}

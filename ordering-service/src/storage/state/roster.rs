@@ -1,0 +1,292 @@
+//! Who is a member of an MLS group: the rules decide (`group_log::roster`), this stores what they say and reads it for gateways.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use concordat_proto::{
+    convert::{self, refused},
+    log::v1::{Reason, Refused},
+    ordering::v1::{self as pb, outcome::Outcome},
+};
+use group_log::{
+    Change, ClientId, EntryKind, Head, Submission,
+    roster::{Denied, EpochStart, Removal, Roster, RosterChange, RosterView, Sender, Tenure, Update},
+};
+
+use super::{
+    batch::Batch,
+    groups,
+    keys::{RowKey, trailing_name},
+    payload::Payloads,
+    place::PayloadRef,
+    reader::{ShardReader, get_as},
+    rows::{RecordRow, decode_number},
+    shard::Rows,
+};
+use crate::{feature_level::ROSTERS, storage::error::StorageError};
+
+/// In the order of keys, after every client id.
+pub(super) const LAST_CLIENT: [u8; 129] = [0xff; 129];
+
+/// Members are read again this often when a commit changes them meanwhile.
+const READ_ATTEMPTS: usize = 16;
+
+/// What a gateway with access control says of a submission.
+pub(super) struct Vouched {
+    pub sender: Sender,
+    pub change: Option<Box<pb::RosterChange>>,
+}
+
+impl Vouched {
+    /// Nothing if the gateway has no access control, or rosters are not kept yet.
+    pub(super) fn take(
+        batch: &Batch<'_>,
+        submission: &mut pb::GroupSubmission,
+    ) -> Result<Option<Self>, StorageError> {
+        Ok(match submission.sender().known() {
+            Some(sender) if batch.rules()? >= ROSTERS => {
+                Some(Self { sender, change: submission.roster.take() })
+            }
+            _ => None,
+        })
+    }
+}
+
+/// The roster of one group.
+pub(super) struct GroupRoster<'a, 'b> {
+    pub batch: &'a Batch<'b>,
+    pub group: &'a [u8],
+}
+
+impl GroupRoster<'_, '_> {
+    fn stored(&self) -> Result<Option<Roster>, StorageError> {
+        let row = self.batch.get(&RowKey::Roster { group: self.group })?;
+        row.map(|row| Roster::decode(&row).map_err(|error| self.batch.rows.bad_row("a roster", error)))
+            .transpose()
+    }
+
+    fn of_head(&self, head: &Head) -> Result<Option<Roster>, StorageError> {
+        Ok(self.stored()?.filter(|roster| roster.describes(head.epoch)))
+    }
+
+    /// What a new entry changes, if the roster admits it. `void_seq` is the number of the group's newest void.
+    pub(super) fn admit(
+        &self,
+        submission: &Submission,
+        vouched: Vouched,
+        before: Option<&Head>,
+        entry: &Change,
+        void_seq: u64,
+    ) -> Result<Result<Option<Update>, Refused>, StorageError> {
+        let stored = self.stored()?.unwrap_or_default();
+        let mut roster = stored;
+        if before.is_some_and(|head| roster.describes(head.epoch)) {
+            match roster.admit(vouched.sender, &self.tenure(&submission.author)?) {
+                Ok(counted) => roster = counted,
+                Err(denied) => return Ok(Err(denied.into())),
+            }
+        }
+        if !matches!(entry.record.kind, EntryKind::Commit | EntryKind::Create) {
+            return Ok(Ok((roster != stored).then(|| Update { roster, tenures: Default::default() })));
+        }
+        let Some(change) = vouched.change.filter(|change| change.void_seq == void_seq) else {
+            return Ok(Err(unchecked()));
+        };
+        let change = match RosterChange::try_from(*change) {
+            Ok(change) => change,
+            Err(error) => return Ok(Err(Refused::from(&error))),
+        };
+        let at = EpochStart { seq: entry.seq, epoch: entry.head.epoch, void_seq };
+        Ok(match roster.commit(self, &change, at)? {
+            Ok(Some(update)) => Ok(Some(update)),
+            Ok(None) => Err(unchecked()),
+            Err(denied) => Err(denied.into()),
+        })
+    }
+
+    /// Whether it is the turn of a client that is no member any more. Nobody waits for that one.
+    pub(super) fn is_turn_of_nobody(&self, head: &Head, at_ms: u64) -> Result<bool, StorageError> {
+        let Some(turn) = head.turn else { return Ok(false) };
+        let holder = self.batch.get(&RowKey::Turn { group: self.group, index: turn.at(at_ms).index })?;
+        match holder.and_then(|holder| ClientId::new(holder).ok()) {
+            Some(holder) if self.of_head(head)?.is_some() => Ok(!self.tenure(&holder)?.is_member()),
+            _ => Ok(false),
+        }
+    }
+
+    /// The removal that voiding the commit `seq` would undo.
+    pub(super) fn removal_after(&self, seq: u64) -> Result<Option<Removal>, StorageError> {
+        Ok(self.stored()?.and_then(|roster| roster.removal_after(seq)))
+    }
+
+    /// What the entry changes that voids the commit `commit`.
+    pub(super) fn void(&self, commit: u64, entry: &Change) -> Result<Option<Update>, StorageError> {
+        let Some(roster) = self.stored()? else { return Ok(None) };
+        let (payloads, mut changed) = (Payloads::new(&self.batch.rows), BTreeSet::new());
+        for seq in commit..entry.seq {
+            if let Some(row) = groups::record_row(self.batch, self.group, seq)?
+                && row.record.kind == EntryKind::Commit
+                && let PayloadRef::Submission { index } = row.place
+                && let Some(change) = payloads.roster_change(index)?
+            {
+                changed.extend(
+                    change.added.into_iter().chain(change.removed).filter_map(|id| ClientId::new(id).ok()),
+                );
+            }
+        }
+        roster.void(
+            self,
+            commit,
+            &changed,
+            EpochStart { seq: entry.seq, epoch: entry.head.epoch, void_seq: entry.seq },
+        )
+    }
+}
+
+impl RosterView for GroupRoster<'_, '_> {
+    type Error = StorageError;
+
+    fn tenure(&self, client: &ClientId) -> Result<Tenure, StorageError> {
+        let row = self.batch.get(&RowKey::Tenure { group: self.group, client: client.as_bytes() })?;
+        let tenure = row.map(|row| Tenure::decode(&row)).transpose();
+        Ok(tenure.map_err(|error| self.batch.rows.bad_row("a tenure", error))?.unwrap_or_default())
+    }
+
+    fn members(&self) -> Result<BTreeSet<ClientId>, StorageError> {
+        let (group, bad) =
+            (self.group, |error: &dyn std::fmt::Display| self.batch.rows.bad_row("a member", error));
+        let (first, last) =
+            (RowKey::Seat { group, client: &[] }, RowKey::Seat { group, client: &LAST_CLIENT });
+        let client = |key: Vec<u8>| {
+            let name = trailing_name(&key, 2 + group.len()).map_err(|error| bad(&error))?;
+            ClientId::new(name).map_err(|error| bad(&error))
+        };
+        self.batch.keys(&first, &last, usize::MAX)?.into_iter().map(client).collect()
+    }
+}
+
+pub(super) fn store(batch: &mut Batch<'_>, group: &[u8], update: Option<Update>) {
+    let Some(Update { roster, tenures }) = update else { return };
+    batch.put(&RowKey::Roster { group }, roster.encode());
+    for (client, tenure) in &tenures {
+        let client = client.as_bytes();
+        batch.put(&RowKey::Tenure { group, client }, tenure.encode());
+        match tenure.since() {
+            Some(since) => batch.put_number(&RowKey::Seat { group, client }, since),
+            None => batch.delete(&RowKey::Seat { group, client }),
+        }
+    }
+}
+
+/// A commit whose gateway took its epoch for another: that one reads the roster anew.
+fn unchecked() -> Refused {
+    let message = "the gateway's knowledge of the group was behind, and the commit is in no log: submit the same bytes again";
+    refused(Reason::OutcomeUnknown, message, [("retry_after_ms", "0".into())])
+}
+
+/// A member says how many requests to join its group takes.
+pub(super) fn set_join_requests(
+    batch: &mut Batch<'_>,
+    command: pb::SetJoinRequests,
+) -> Result<Outcome, StorageError> {
+    let ids =
+        (convert::group_id("group_id", command.group_id), convert::client_id("client_id", command.client_id));
+    let (group, client) = match ids {
+        (Ok(group), Ok(client)) => (group.to_bytes(), client),
+        (Err(error), _) | (_, Err(error)) => return Ok(Outcome::Refused(Refused::from(&error))),
+    };
+    let view = GroupRoster { batch, group: &group };
+    let Some(roster) = batch.head(&group)?.map(|head| view.of_head(&head)).transpose()?.flatten() else {
+        let message =
+            "the cluster keeps this group's members from its next commit on: commit, then call again";
+        return Ok(Outcome::Refused(refused(Reason::WrongState, message, [])));
+    };
+    if !view.tenure(&client)?.is_member() {
+        return Ok(Outcome::Refused(Denied::NotAMember.into()));
+    }
+    batch.put(&RowKey::Roster { group: &group }, roster.allowing_join_requests(command.per_epoch).encode());
+    Ok(Outcome::JoinRequestsSet(pb::JoinRequestsSet {}))
+}
+
+/// What a gateway is told of a group's roster.
+#[derive(Default)]
+pub(crate) struct RosterAnswer {
+    pub roster: Option<pb::Roster>,
+    pub standing: Option<pb::Standing>,
+    pub creator: Bytes,
+}
+
+impl ShardReader {
+    /// The roster of `head`, which was read before, or a newer one. Nothing if the members changed during every attempt to read them.
+    pub(crate) fn roster(
+        &self,
+        group: &[u8],
+        head: &concordat_proto::log::v1::Head,
+        query: &pb::RosterQuery,
+    ) -> Result<Option<RosterAnswer>, StorageError> {
+        self.read(|rows| {
+            let first = get_as(rows, &RowKey::Record { group, seq: 1 }, |row| RecordRow::decode(&row))?;
+            let creator =
+                first.and_then(|row| row.record.author).map(|author| author.to_bytes()).unwrap_or_default();
+            let stored = || get_as(rows, &RowKey::Roster { group }, |row| Roster::decode(&row));
+            for _ in 0..READ_ATTEMPTS {
+                let before = stored()?;
+                let roster =
+                    before.map(|roster| for_wire(rows, group, roster, head, query)).transpose()?.flatten();
+                let standing = (!query.client_id.is_empty())
+                    .then(|| standing(rows, group, &query.client_id))
+                    .transpose()?;
+                if stored()?.map(|roster| roster.changed_seq) == before.map(|roster| roster.changed_seq) {
+                    return Ok(Some(RosterAnswer { roster, standing, creator }));
+                }
+            }
+            Ok(None)
+        })
+    }
+}
+
+/// Nothing if the roster is behind the head.
+fn for_wire(
+    rows: &Rows<'_>,
+    group: &[u8],
+    roster: Roster,
+    head: &concordat_proto::log::v1::Head,
+    query: &pb::RosterQuery,
+) -> Result<Option<pb::Roster>, StorageError> {
+    let Some(epoch) = roster.epoch.filter(|epoch| (roster.void_seq, *epoch) >= (head.void_seq, head.epoch))
+    else {
+        return Ok(None);
+    };
+    let mut members = Vec::new();
+    if query.with_members && (query.known_changed_seq == 0 || query.known_changed_seq != roster.changed_seq) {
+        let (first, last) =
+            (RowKey::Seat { group, client: &[] }, RowKey::Seat { group, client: &LAST_CLIENT });
+        rows.scan(&first.encode(), last.encode(), usize::MAX, |key, value| {
+            let bad = |error| rows.bad_row("a member", error);
+            let client_id = trailing_name(key, 2 + group.len()).map_err(bad)?;
+            members.push(pb::RosterMember {
+                client_id,
+                since: decode_number(Bytes::copy_from_slice(value)).map_err(bad)?,
+            });
+            Ok(true)
+        })?;
+    }
+    Ok(Some(pb::Roster {
+        epoch,
+        void_seq: roster.void_seq,
+        seq: roster.seq,
+        started_seq: roster.started_seq,
+        changed_seq: roster.changed_seq,
+        members,
+        handshakes: pb::Handshakes::from(roster.handshakes).into(),
+        follows_removal: roster.removal.is_some_and(|removal| removal.epoch == epoch),
+        join_requests: roster.join_requests_allowed,
+    }))
+}
+
+fn standing(rows: &Rows<'_>, group: &[u8], client: &[u8]) -> Result<pb::Standing, StorageError> {
+    let tenure = get_as(rows, &RowKey::Tenure { group, client }, |row| Tenure::decode(&row))?;
+    let has_joined = tenure.is_some() || rows.get(&RowKey::Joined { client, group }.encode())?.is_some();
+    let tenure = tenure.unwrap_or_default();
+    Ok(pb::Standing { is_member: tenure.is_member(), until: tenure.until().unwrap_or(0), has_joined })
+}
