@@ -58,7 +58,7 @@ pub(super) async fn groups(plan: &Plan, progress: &Progress) -> anyhow::Result<V
         nodes: 1,
         data_shards: DATA_SHARDS,
         dir: Some(dir.path().to_owned()),
-        ..ClusterOptions::default()
+        ..ClusterOptions::insecure()
     };
     let node = Alone(Concordat::start_as(options).await?);
     let mut rng = ChaCha8Rng::seed_from_u64(plan.seed);
@@ -184,7 +184,7 @@ async fn assign(stream: &Stream, number: u64) -> anyhow::Result<()> {
 /// Entries of one group: whether a commit to a long log costs more than one to a short log.
 pub(super) async fn log_length(plan: &Plan, progress: &Progress) -> anyhow::Result<Vec<Point>> {
     let dir = plan.scratch()?;
-    let options = ClusterOptions { dir: Some(dir.path().to_owned()), ..ClusterOptions::default() };
+    let options = ClusterOptions { dir: Some(dir.path().to_owned()), ..ClusterOptions::insecure() };
     let system = Concordat::start_as(options).await?;
     let payload = Bytes::from(vec![7; 1024]);
     let mut points = Vec::new();
@@ -232,7 +232,7 @@ pub(super) async fn log_length(plan: &Plan, progress: &Progress) -> anyhow::Resu
 pub(super) async fn members(plan: &Plan, progress: &Progress) -> anyhow::Result<Vec<Point>> {
     let dir = plan.scratch()?;
     let options =
-        ClusterOptions { gateways: 1, dir: Some(dir.path().to_owned()), ..ClusterOptions::default() };
+        ClusterOptions { gateways: 1, dir: Some(dir.path().to_owned()), ..ClusterOptions::insecure() };
     let cluster = Cluster::start(options).await?;
     let gateway = cluster.gateway_addresses().remove(0);
     let client = Client::new("here", &gateway)?;
@@ -308,7 +308,7 @@ const DELIVERIES: u64 = 100;
 pub(super) async fn subscribers(plan: &Plan, progress: &Progress) -> anyhow::Result<Vec<Point>> {
     let dir = plan.scratch()?;
     let options =
-        ClusterOptions { gateways: 1, dir: Some(dir.path().to_owned()), ..ClusterOptions::default() };
+        ClusterOptions { gateways: 1, dir: Some(dir.path().to_owned()), ..ClusterOptions::insecure() };
     let system = Concordat::start_as(options).await?;
     let gateway = system.cluster.gateways().first().cloned().context("no gateway")?;
     let process = gateway.service().id().context("the gateway does not run")?;

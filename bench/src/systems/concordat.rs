@@ -54,7 +54,7 @@ impl Concordat {
             data_shards: setup.data_shards,
             gateways: u64::from(gateway),
             dir: Some(setup.data.clone()),
-            ..ClusterOptions::default()
+            ..ClusterOptions::insecure()
         })
         .await
     }

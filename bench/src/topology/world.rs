@@ -75,7 +75,7 @@ impl World {
             node_args,
             dir: Some(dir.to_owned()),
             placement: Some(Placement { links: Arc::clone(&links), nodes: voters.clone(), gateways }),
-            ..ClusterOptions::default()
+            ..ClusterOptions::insecure()
         };
         let cluster = Cluster::start(options).await.context("starting the processes")?;
         let mut clients = Vec::new();

@@ -117,8 +117,10 @@ async fn act(
         Err(error) => return ("look", Err(error)),
     };
     let is_member = |member: &&Arc<Member>| view.members.iter().any(|m| m == member.id().as_bytes());
-    let inside: Vec<_> = group.members[1..].iter().filter(is_member).filter(|m| m.id() != me.id()).collect();
-    let outside: Vec<_> = group.members.iter().filter(|m| !is_member(m)).collect();
+    // Nobody is removed before it has joined, or invited again before it knows that it is out.
+    let others =
+        group.members[1..].iter().filter(|m| m.id() != me.id() && is_member(m) == m.is_in(&group.id));
+    let (inside, outside): (Vec<_>, Vec<_>) = others.partition(is_member);
     match rng.random_range(0..100) {
         0..45 => ("send", say(group, me, rng, tally).await),
         45..65 if view.members.len() < MAX_MEMBERS && !outside.is_empty() => {

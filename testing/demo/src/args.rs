@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 
 /// Act one runs real MLS groups through a cluster of three nodes and two gateways and kills the leader half-way. Act two splits the network
-/// between three sites and heals it. Both prove that nothing was lost.
+/// between three sites and heals it. Both run with TLS, tokens and access control, and prove that nothing was lost.
 #[derive(Debug, Parser)]
 #[command(version)]
 pub(crate) struct Args {
@@ -16,7 +16,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) quick: bool,
     /// Repeats who does what: the same seed draws the same sizes and the same plans for every member.
-    #[arg(long)]
+    #[arg(long, env = "CONCORDAT_SEED")]
     pub(crate) seed: Option<u64>,
     /// How long the members are at work in act one, in seconds.
     #[arg(long, value_parser = clap::value_parser!(u64).range(5..=3600))]

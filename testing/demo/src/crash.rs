@@ -8,12 +8,16 @@ use std::{
 
 use anyhow::Context;
 use concordat_proto::ordering::v1::{WatchQuorumRequest, ordering_client::OrderingClient as Wire};
-use testbed::{Cluster, cluster::Node, wait::until};
+use service_kit::{channel::Channel, tls::Role};
+use testbed::{
+    Cluster,
+    cluster::Node,
+    wait::{eventually, until},
+};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
-use tonic::transport::Endpoint;
 
 use crate::{
     limits::{AWAY, ELECTION_DEADLINE},
@@ -37,12 +41,18 @@ type Elected = Arc<Mutex<BTreeMap<u32, Instant>>>;
 
 /// Kills the leader, waits for the next, and starts the killed node again.
 pub(crate) async fn run(cluster: &Cluster, data_shards: u32, progress: &Progress) -> anyhow::Result<Crash> {
-    let victim = busiest_leader(cluster, data_shards).await?;
-    let led = led_by(cluster, victim.id(), data_shards).await;
+    // Leaders may change meanwhile, and the crash of a follower would prove little.
+    let (victim, led) = eventually("a node that leads a data shard", ELECTION_DEADLINE, async || {
+        let victim = busiest_leader(cluster, data_shards).await.ok()?;
+        let led = led_by(cluster, victim.id(), data_shards).await;
+        led.iter().any(|shard| *shard > 0).then_some((victim, led))
+    })
+    .await?;
     let elected = Elected::default();
+    let dialer = cluster.dialer(&Role::Gateway("watcher".into()))?;
     let mut watchers = JoinSet::new();
     for node in cluster.nodes().into_iter().filter(|node| node.id() != victim.id()) {
-        watchers.spawn(watch(node.address().to_owned(), victim.id(), led.clone(), Arc::clone(&elected)));
+        watchers.spawn(watch(dialer.channel(node.address()), victim.id(), led.clone(), Arc::clone(&elected)));
     }
 
     let killed = Instant::now();
@@ -88,10 +98,8 @@ async fn led_by(cluster: &Cluster, node: u64, data_shards: u32) -> Vec<u32> {
 }
 
 /// Listens to what one survivor says about who leads.
-async fn watch(address: String, victim: u64, led: Vec<u32>, elected: Elected) {
-    let Ok(endpoint) = Endpoint::from_shared(format!("http://{address}")) else { return };
-    let Ok(mut client) = endpoint.connect().await.map(Wire::new) else { return };
-    let Ok(states) = client.watch_quorum(WatchQuorumRequest::default()).await else { return };
+async fn watch(channel: Channel, victim: u64, led: Vec<u32>, elected: Elected) {
+    let Ok(states) = Wire::new(channel).watch_quorum(WatchQuorumRequest::default()).await else { return };
     let mut states = states.into_inner();
     while let Ok(Some(state)) = states.message().await {
         let now = Instant::now();

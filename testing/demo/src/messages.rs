@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use group_log::{Content, Entry};
 use mls_client::StoredMessage;
 
-use crate::{limits::ALL_MESSAGES, proof::Findings, roster::Timeline, world::Group};
+use crate::{limits::ALL_MESSAGES, roster::Timeline, world::Group};
 
 /// What was found.
 #[derive(Debug, Clone, Copy, Default)]
@@ -18,9 +18,9 @@ pub(crate) struct Read {
 
 /// Compares every application message of the log with what each member entitled to it has stored.
 ///
-/// Entitled are the members of the group in the message's epoch, its sender among them, who were still members when the message came
+/// Entitled are the members of the group in the message's epoch, its sender among them, who stayed members until the message came
 /// into the log: who was removed in between has deleted its keys, as it must.
-pub(crate) fn prove(group: &Group, log: &[Entry], timeline: &Timeline, findings: &mut Findings) -> Read {
+pub(crate) fn prove(group: &Group, log: &[Entry], timeline: &Timeline, findings: &mut Vec<String>) -> Read {
     let mut stored: BTreeMap<Vec<u8>, BTreeMap<u64, StoredMessage>> = BTreeMap::new();
     for member in &group.members {
         match member.client.messages(&group.id, 0, ALL_MESSAGES) {
@@ -31,7 +31,7 @@ pub(crate) fn prove(group: &Group, log: &[Entry], timeline: &Timeline, findings:
             // Somebody who was never in the group.
             Err(mls_client::Error::UnknownGroup) => {}
             Err(error) => findings
-                .add(format!("{}: the messages of {} cannot be read: {error}", group.name, member.name)),
+                .push(format!("{}: the messages of {} cannot be read: {error}", group.name, member.name)),
         }
     }
     let mut read = Read::default();
@@ -47,11 +47,11 @@ fn prove_one(
     entry: &Entry,
     timeline: &Timeline,
     stored: &BTreeMap<Vec<u8>, BTreeMap<u64, StoredMessage>>,
-    findings: &mut Findings,
+    findings: &mut Vec<String>,
 ) -> usize {
     let at = format!("{}, message {} of epoch {}", group.name, entry.seq, entry.epoch);
-    let (Some(then), Some(now)) = (timeline.members(entry.epoch), timeline.members_at(entry.seq)) else {
-        findings.add(format!("{at}: nobody knows who the members were"));
+    let Some(entitled) = timeline.members_throughout(entry.epoch, entry.seq) else {
+        findings.push(format!("{at}: nobody knows who the members were"));
         return 0;
     };
     let author = entry.author.as_ref().map(|a| a.as_bytes().to_vec()).unwrap_or_default();
@@ -59,28 +59,28 @@ fn prove_one(
     let by_author = kept(&author);
     match by_author {
         Some(own) if own.item.is_some() && own.sender == author => {}
-        Some(_) => findings.add(format!("{at}: {} does not know it as its own", name(&author))),
+        Some(_) => findings.push(format!("{at}: {} does not know it as its own", name(&author))),
         // Removed before its message came into the log, it has stopped following; the readers must still agree.
-        None if !now.contains(&author) => {}
-        None => findings.add(format!("{at}: its sender {} does not know it", name(&author))),
+        None if !entitled.contains(&author) => {}
+        None => findings.push(format!("{at}: its sender {} does not know it", name(&author))),
     }
-    let Some(written) = by_author.or_else(|| then.intersection(now).find_map(kept)) else {
-        if then.intersection(now).next().is_some() {
-            findings.add(format!("{at}: nobody has read it"));
+    let Some(written) = by_author.or_else(|| entitled.iter().find_map(kept)) else {
+        if !entitled.is_empty() {
+            findings.push(format!("{at}: nobody has read it"));
         }
         return 0;
     };
     let mut readings = 0;
-    for member in then.intersection(now) {
+    for member in &entitled {
         readings += 1;
         match kept(member) {
             Some(got) if got.body == written.body && got.sender == author && got.epoch == entry.epoch => {}
-            Some(_) => findings.add(format!(
+            Some(_) => findings.push(format!(
                 "{at}: {} has read something else than {} wrote",
                 name(member),
                 name(&author)
             )),
-            None => findings.add(format!("{at}: {} was entitled to it and has not read it", name(member))),
+            None => findings.push(format!("{at}: {} was entitled to it and has not read it", name(member))),
         }
     }
     readings

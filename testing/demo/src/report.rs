@@ -6,13 +6,7 @@ use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use hdrhistogram::Histogram;
 use mls_client::Counters;
 
-use crate::{
-    activity::Tally,
-    crash::Crash,
-    limits::SHOWN_FINDINGS,
-    proof::{Findings, Proof},
-    world::Group,
-};
+use crate::{activity::Tally, crash::Crash, limits::SHOWN_FINDINGS, proof::Proof, world::Group};
 
 /// Prints everything on stdout.
 pub(crate) fn print(
@@ -21,23 +15,29 @@ pub(crate) fn print(
     crash: &Crash,
     retried: u64,
     proofs: &[Proof],
-    findings: &Findings,
+    findings: &[String],
 ) {
     println!("{}", figures(groups, tally, crash, retried));
     println!("{}", proved(proofs));
-    for finding in findings.all().iter().take(SHOWN_FINDINGS) {
-        println!("WRONG: {finding}");
+    let readings: usize = proofs.iter().map(|proof| proof.read.readings).sum();
+    let claim = format!(
+        "all members of each of the {} groups are in one epoch with one epoch authenticator, all nodes hold the same logs,\n\
+         and every application message was decrypted by everyone entitled to it ({readings} readings).",
+        proofs.len()
+    );
+    verdict(findings, &claim);
+}
+
+/// The last lines of an act: what is wrong, or else what was proved.
+pub(crate) fn verdict(findings: &[String], claim: &str) {
+    findings.iter().take(SHOWN_FINDINGS).for_each(|finding| println!("WRONG: {finding}"));
+    if findings.len() > SHOWN_FINDINGS {
+        println!("WRONG: and {} more", findings.len() - SHOWN_FINDINGS);
     }
-    let count = findings.all().len();
-    if count > SHOWN_FINDINGS {
-        println!("WRONG: and {} more", count - SHOWN_FINDINGS);
-    }
-    if count == 0 {
-        let readings: usize = proofs.iter().map(|proof| proof.read.readings).sum();
+    if findings.is_empty() {
         println!(
-            "PROVED: all members of each of the {} groups are in one epoch with one epoch authenticator, all nodes hold the same logs,\n\
-             and every application message was decrypted by everyone entitled to it ({readings} readings).",
-            proofs.len()
+            "PROVED: {claim}\n\
+             Access control was on, with TLS and tokens: every gateway refused strangers, removed members, and forged or missing tokens."
         );
     }
 }
@@ -94,7 +94,7 @@ fn proved(proofs: &[Proof]) -> Table {
     table
 }
 
-fn table<const N: usize>(header: [&str; N]) -> Table {
+pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED).set_header(header);
     for column in table.column_iter_mut().skip(1) {

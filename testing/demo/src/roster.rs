@@ -23,14 +23,13 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// The members in `epoch`.
-    pub(crate) fn members(&self, epoch: u64) -> Option<&BTreeSet<Vec<u8>>> {
-        self.epochs.get(&epoch).map(|(members, _)| members)
-    }
-
-    /// The members when entry `seq` came into the log.
-    pub(crate) fn members_at(&self, seq: u64) -> Option<&BTreeSet<Vec<u8>>> {
-        self.epochs.values().rev().find(|(_, begun)| *begun < seq).map(|(members, _)| members)
+    /// Who was a member without a break from `epoch` until entry `seq` came into the log.
+    pub(crate) fn members_throughout(&self, epoch: u64, seq: u64) -> Option<BTreeSet<Vec<u8>>> {
+        let mut members = self.epochs.get(&epoch)?.0.clone();
+        for (later, _) in self.epochs.range(epoch..).map(|(_, it)| it).filter(|(_, begun)| *begun < seq) {
+            members.retain(|member| later.contains(member));
+        }
+        Some(members)
     }
 
     /// The newest epoch and its members.
@@ -115,13 +114,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_those_of_the_last_commit_before_an_entry() {
+    fn who_was_removed_in_between_is_not_entitled_even_if_added_again() {
         let set = |names: &[&str]| names.iter().map(|n| n.as_bytes().to_vec()).collect::<BTreeSet<_>>();
         let mut timeline = Timeline::default();
         timeline.epochs.insert(0, (set(&["a"]), 0));
         timeline.epochs.insert(1, (set(&["a", "b"]), 2));
-        assert_eq!(timeline.members_at(2), Some(&set(&["a"])));
-        assert_eq!(timeline.members_at(3), Some(&set(&["a", "b"])));
-        assert_eq!(timeline.newest().map(|(epoch, _)| epoch), Some(1));
+        timeline.epochs.insert(2, (set(&["a"]), 4));
+        timeline.epochs.insert(3, (set(&["a", "b"]), 5));
+        assert_eq!(timeline.members_throughout(0, 3), Some(set(&["a"])));
+        assert_eq!(timeline.members_throughout(1, 3), Some(set(&["a", "b"])));
+        assert_eq!(timeline.members_throughout(1, 6), Some(set(&["a"])));
+        assert_eq!(timeline.members_throughout(3, 6), Some(set(&["a", "b"])));
+        assert_eq!(timeline.newest().map(|(epoch, _)| epoch), Some(3));
     }
 }

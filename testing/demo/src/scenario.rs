@@ -1,11 +1,10 @@
 //! The course of events.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use group_log::GroupId;
-use mls_client::Status;
-use testbed::{Cluster, ClusterOptions, ordering::OrderingClient, wait::until};
+use testbed::{Cluster, ClusterOptions, wait::until};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -15,8 +14,7 @@ use crate::{
     crash,
     limits::SETTLE_DEADLINE,
     progress::Progress,
-    proof::{self, Findings},
-    report,
+    proof, report,
     world::{self, Group},
 };
 
@@ -37,11 +35,11 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<bool> {
     }
     let dir = cluster.dir();
     progress.done(&format!(
-        "three ordering nodes and two gateways are ready; data and logs are in {}",
+        "three ordering nodes and two gateways are ready, with TLS and tokens; data and logs are in {}",
         dir.display()
     ));
 
-    let outcome = with_cluster(args, seed, &cluster, &dir, &progress).await;
+    let outcome = with_cluster(args, seed, &cluster, &progress).await;
     progress.finish();
     if !matches!(outcome, Ok(true)) {
         cluster.keep_dir();
@@ -56,11 +54,10 @@ async fn with_cluster(
     args: &Args,
     seed: u64,
     cluster: &Cluster,
-    dir: &Path,
     progress: &Progress,
 ) -> anyhow::Result<bool> {
     let sizes = args.sizes();
-    let groups = world::build(sizes, &cluster.gateway_addresses(), dir, seed, progress).await?;
+    let groups = world::build(sizes, cluster, seed, progress).await?;
     progress.done(&format!("{} groups of {sizes:?} members, spread over both gateways", groups.len()));
 
     let (stop, tally) = (CancellationToken::new(), Arc::new(Tally::default()));
@@ -76,20 +73,17 @@ async fn with_cluster(
     settle(&groups, progress).await?;
     cluster.wait_caught_up().await?;
     let ids: Vec<GroupId> = groups.iter().map(|group| group.id.clone()).collect();
-    let logs = OrderingClient::new(cluster.ordering_addresses()).read_all(&cluster.members(), &ids).await?;
-    let mut findings = Findings::default();
-    for error in tally.errors.lock().unwrap_or_else(std::sync::PoisonError::into_inner).drain(..) {
-        findings.add(error);
-    }
+    let logs = cluster.ordering_client()?.read_all(&cluster.members(), &ids).await?;
+    let mut findings = tally.errors.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
     let mut proofs = Vec::new();
     for group in &groups {
         progress.now(format!("proving {}", group.name));
-        proofs.push(proof::prove(group, &logs, &mut findings).await);
+        proofs.push(proof::prove(cluster, group, &logs, &mut findings).await?);
     }
     progress.finish();
     let retried = retried_by_gateways(cluster).await;
     report::print(&groups, &tally, &crash, retried, &proofs, &findings);
-    Ok(findings.all().is_empty())
+    Ok(findings.is_empty())
 }
 
 /// Submissions that gateways have made again by themselves: after a change of leader, or after an answer was lost.
@@ -136,24 +130,10 @@ async fn settle(groups: &[Arc<Group>], progress: &Progress) -> anyhow::Result<()
             let _ = member.client.flush(&group.id).await;
         }
         until(format!("all members of {} to be in one epoch", group.name), SETTLE_DEADLINE, || {
-            is_settled(group).then_some(())
+            group.views().have_converged().then_some(())
         })
         .await?;
     }
     progress.done("all members are in the newest epoch of their groups");
     Ok(())
-}
-
-fn is_settled(group: &Group) -> bool {
-    let Ok(founder) = group.members[0].client.group(&group.id) else { return false };
-    group.members.iter().all(|member| {
-        let named = founder.members.iter().any(|m| m == member.id().as_bytes());
-        match member.client.group(&group.id) {
-            Ok(view) if view.status == Status::Active => {
-                named && view.seq == founder.seq && view.outbox == 0 && !view.commit_pending
-            }
-            // Whatever else it is, waiting does not change it, unless its Welcome is still on the way.
-            _ => !named,
-        }
-    })
 }

@@ -3,11 +3,8 @@
 use std::{path::Path, sync::Arc};
 
 use anyhow::Context;
-use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, GroupId, GrpcTransport, Identity, NewGroup, Options, Randomness,
-    Running, Status, Store,
-};
-use testbed::wait::until;
+use mls_client::{Client, ClientId, GroupId, NewGroup, Options, Randomness, Running, Status, Store};
+use testbed::{Cluster, check::Views, cluster::Clients, wait::until};
 use tokio::{sync::Semaphore, task::JoinSet};
 
 use crate::{
@@ -44,15 +41,20 @@ pub(crate) struct Group {
     pub(crate) roster: Roster,
 }
 
+impl Group {
+    pub(crate) fn views(&self) -> Views {
+        Views::of(self.members.iter().map(|member| &member.client), &self.id)
+    }
+}
+
 /// Opens all clients, creates the groups, and waits until everybody has joined.
 pub(crate) async fn build(
     sizes: &[usize],
-    gateways: &[String],
-    dir: &Path,
+    cluster: &Cluster,
     seed: u64,
     progress: &Progress,
 ) -> anyhow::Result<Vec<Arc<Group>>> {
-    let mut members = open_all(sizes, gateways, dir, seed, progress).await?;
+    let mut members = open_all(sizes, cluster, seed, progress).await?;
     let mut tasks = JoinSet::new();
     for (number, size) in sizes.iter().enumerate() {
         let members = std::mem::take(&mut members[number]);
@@ -69,11 +71,11 @@ pub(crate) async fn build(
 
 async fn open_all(
     sizes: &[usize],
-    gateways: &[String],
-    dir: &Path,
+    cluster: &Cluster,
     seed: u64,
     progress: &Progress,
 ) -> anyhow::Result<Vec<Vec<Arc<Member>>>> {
+    let (gateways, dir) = (cluster.gateway_addresses(), cluster.dir());
     let at_once = Arc::new(Semaphore::new(SETUP_AT_ONCE));
     let mut tasks = JoinSet::new();
     let mut total = 0;
@@ -84,9 +86,10 @@ async fn open_all(
             let (path, at_once) = (dir.join("clients").join(format!("{name}.state")), Arc::clone(&at_once));
             let rng = Randomness::from_seed(seed.wrapping_add(total as u64));
             total += 1;
+            let clients = cluster.clients();
             tasks.spawn(async move {
                 let _permit = at_once.acquire_owned().await?;
-                let member = open(name.clone(), &gateway, &path, rng)
+                let member = open(&clients, name.clone(), &gateway, &path, rng)
                     .await
                     .with_context(|| format!("client {name}"))?;
                 anyhow::Ok((group, number, member))
@@ -109,16 +112,13 @@ async fn open_all(
 
 /// Opens one client with KeyPackages at `gateway`, and sets it to work.
 pub(crate) async fn open(
+    clients: &Clients,
     name: String,
     gateway: &str,
     path: &Path,
     rng: Randomness,
 ) -> anyhow::Result<Member> {
-    let id = ClientId::new(name.clone().into_bytes())?;
-    let mut store = Store::open(path)?;
-    Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
-    let transport = Arc::new(GrpcTransport::new(&format!("http://{gateway}"), &id)?);
-    let client = Client::new(store, transport, Options::default(), rng)?;
+    let client = clients.open(&name, gateway, Store::open(path)?, Options::default(), rng)?;
     client.publish_key_packages().await?;
     let running = client.start();
     Ok(Member { name, client, _running: running })

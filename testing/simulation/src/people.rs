@@ -11,7 +11,7 @@ use mls_client::{
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use service_kit::net::SharedNetwork;
-use testbed::{seed, wait::until};
+use testbed::{check::Views, seed, wait::until};
 use tokio::{task::JoinSet, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -112,16 +112,9 @@ impl People {
     }
 
     fn agree(&self) -> bool {
-        let views: Vec<_> = self.clients.iter().filter_map(|client| client.group(&self.group).ok()).collect();
-        views.len() == NAMES.len()
-            && views.iter().all(|view| {
-                view.status == Status::Active
-                    && view.epoch_authenticator == views[0].epoch_authenticator
-                    && view.members.len() == NAMES.len()
-                    && view.seq == views[0].seq
-                    && view.outbox == 0
-                    && !(view.commit_pending || view.provisional || view.repairing)
-            })
+        let views = Views::of(&self.clients, &self.group);
+        views.0.len() == NAMES.len()
+            && views.have_converged()
             && self.clients.iter().all(|client| self.read(client) == self.read(&self.clients[0]))
     }
 }

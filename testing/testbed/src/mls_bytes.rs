@@ -1,6 +1,7 @@
 //! MLSMessages (RFC 9420 section 6) written by hand: well-formed for whoever only reads their framing, without any cryptography.
 
 use bytes::{BufMut, Bytes};
+use concordat_proto::{gateway::v1::SubmitRequest, log::v1::WelcomeRecipient};
 
 /// Content types of a PrivateMessage (RFC 9420 section 6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +43,24 @@ pub fn group_info(group_id: &[u8], epoch: u64) -> Bytes {
     message.put_u32(0);
     put_vector(&mut message, &[4; 64]);
     message.into()
+}
+
+/// A private commit with a Welcome for `clients` (RFC 9420 section 12.4.3.1), which makes them members of a group that publishes no tree.
+pub fn adding(group_id: &[u8], epoch: u64, clients: &[String]) -> SubmitRequest {
+    let (mut secrets, mut recipients) = (Vec::new(), Vec::new());
+    for (number, client) in clients.iter().enumerate() {
+        let reference = Bytes::from(format!("{epoch:016}{number:016}"));
+        put_vector(&mut secrets, &reference);
+        put_vector(&mut secrets, &[5; 32]);
+        put_vector(&mut secrets, &[6; 48]);
+        recipients.push(WelcomeRecipient { client_id: client.clone().into(), key_package_ref: reference });
+    }
+    let mut welcome = header(3);
+    welcome.put_u16(1);
+    put_vector(&mut welcome, &secrets);
+    put_vector(&mut welcome, &[8; 64]);
+    let message = private_message(group_id, epoch, ContentType::Commit, b"adds");
+    SubmitRequest { message, welcome: welcome.into(), recipients, ..SubmitRequest::default() }
 }
 
 /// The version and the wire format in front of every MLSMessage.

@@ -126,6 +126,11 @@ impl Service {
         self.spec.lock().env.insert(key.to_owned(), value.to_owned());
     }
 
+    /// Runs another program from the next start on: an upgrade.
+    pub fn set_binary(&self, binary: PathBuf) {
+        self.spec.lock().binary = binary;
+    }
+
     /// Adds arguments from the next start on.
     pub fn add_args(&self, args: impl IntoIterator<Item = String>) {
         self.spec.lock().args.extend(args);

@@ -60,7 +60,7 @@ pub async fn call(
     channel: &Channel,
     method: &Method,
     messages: Vec<Bytes>,
-    client: &[u8],
+    metadata: MetadataMap,
     patience: Duration,
 ) -> RawAnswer {
     let exchange = async {
@@ -69,7 +69,7 @@ pub async fn call(
         let path = PathAndQuery::try_from(method.path.as_str())
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut request = Request::new(tokio_stream::iter(messages));
-        name_client(request.metadata_mut(), client);
+        *request.metadata_mut() = metadata;
         let mut answers = grpc.streaming(request, path, RawCodec).await?.into_inner();
         answers.message().await
     };
@@ -80,7 +80,7 @@ pub async fn call(
     }
 }
 
-/// Names the calling client as the public API wants it.
+/// Names the calling client to a gateway that runs with `--insecure-dev`.
 pub fn name_client(metadata: &mut MetadataMap, client: &[u8]) {
     metadata.insert_bin("concordat-client-bin", tonic::metadata::MetadataValue::from_bytes(client));
 }

@@ -1,17 +1,18 @@
 //! A plain DeMLS group beside the DGroup, at those of the gateways that stand in front of a cluster: the same endpoints, over the same links.
 
 use std::{
+    collections::BTreeSet,
     path::Path,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::Context;
-use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, GroupId, GroupKind, GroupView, GrpcTransport, Identity, NewGroup,
-    Options, Randomness, Running, Status, Store,
+use mls_client::{Client, GroupId, GroupKind, NewGroup, Options, Randomness, Running, Store};
+use testbed::{
+    Cluster,
+    check::{Views, check_access},
+    wait::until,
 };
-use testbed::wait::until;
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -38,17 +39,17 @@ pub(crate) struct Beside {
 }
 
 impl Beside {
-    /// A member at each of the gateways.
-    pub(crate) async fn start(gateways: &[String], dir: &Path, seed: u64) -> anyhow::Result<Self> {
+    /// A member at each gateway of the cluster.
+    pub(crate) async fn start(cluster: &Cluster, dir: &Path, seed: u64) -> anyhow::Result<Self> {
         let mut members = Vec::new();
-        for (number, gateway) in gateways.iter().enumerate() {
-            let id = ClientId::new(format!("beside-{}", number + 1))?;
-            let mut store = Store::open(&dir.join(format!("beside-{}.state", number + 1)))?;
-            Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
-            let transport = Arc::new(GrpcTransport::new(&format!("http://{gateway}"), &id)?);
-            let rng = Randomness::from_seed(seed ^ number as u64);
-            let client =
-                Client::new(store, transport, Options { patience: JOIN, ..Options::default() }, rng)?;
+        for (number, gateway) in cluster.gateway_addresses().iter().enumerate() {
+            let name = format!("beside-{}", number + 1);
+            let store = Store::open(&dir.join(format!("{name}.state")))?;
+            let (options, rng) = (
+                Options { patience: JOIN, ..Options::default() },
+                Randomness::from_seed(seed ^ number as u64),
+            );
+            let client = cluster.clients().open(&name, gateway, store, options, rng)?;
             client.publish_key_packages().await?;
             let running = client.start();
             members.push((client, running));
@@ -63,8 +64,7 @@ impl Beside {
         let beside = Beside { group, members, said: Vec::new(), acts: JoinSet::new() };
         let all = beside.members.len();
         until("all members to join the DeMLS group".to_owned(), JOIN, || {
-            let inside = beside.views().iter().filter(|view| view.status == Status::Active).count();
-            (inside == all).then_some(())
+            (beside.views().0.len() == all).then_some(())
         })
         .await?;
         Ok(beside)
@@ -92,34 +92,26 @@ impl Beside {
         while self.acts.join_next().await.is_some() {}
     }
 
-    fn views(&self) -> Vec<GroupView> {
-        self.members.iter().filter_map(|(client, _)| client.group(&self.group).ok()).collect()
+    fn views(&self) -> Views {
+        Views::of(self.members.iter().map(|(client, _)| client), &self.group)
     }
 
     /// Whether all are in one state, with nothing provisional, owed or retained.
     pub(crate) fn is_settled(&self) -> bool {
         let views = self.views();
-        let Some(first) = views.first() else { return false };
-        views.len() == self.members.len()
-            && views.iter().all(|view| {
-                view.status == Status::Active
-                    && view.members.len() == self.members.len()
-                    && view.state_id == first.state_id
-                    && view.epoch_authenticator == first.epoch_authenticator
-                    && view.seq == first.seq
-                    && view.outbox == 0
-                    && !view.commit_pending
-                    && !view.provisional
-                    && !view.repairing
-                    && view.retained_states == 1
-            })
+        views.0.len() == self.members.len() && views.have_converged() && views.retain_nothing()
+    }
+
+    /// What gateways answer wrongly to a member, a stranger, and callers without a valid token.
+    pub(crate) async fn access(&self, cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+        check_access(cluster, &self.group, self.members[0].0.id().as_bytes(), &BTreeSet::new()).await
     }
 
     /// Waits until it is settled and everybody has read everything, as long as anything changes.
     pub(crate) async fn settle(&self) -> anyhow::Result<()> {
         let (mut last, mut changed) = (String::new(), Instant::now());
         while !self.is_settled() || self.missing() > 0 {
-            let now = format!("{}; {} readings missing", self.what_is_left(), self.missing());
+            let now = format!("{}; {} readings missing", self.views(), self.missing());
             if now != last {
                 (last, changed) = (now, Instant::now());
             }
@@ -141,25 +133,7 @@ impl Beside {
     /// The group in words.
     pub(crate) fn told(&self) -> String {
         let views = self.views();
-        let epoch = views.iter().map(|view| view.epoch).max().unwrap_or_default();
+        let epoch = views.0.iter().map(|(_, view)| view.epoch).max().unwrap_or_default();
         format!("{} members, epoch {epoch}, {} messages", self.members.len(), self.said.len())
-    }
-
-    /// What keeps it from being settled.
-    fn what_is_left(&self) -> String {
-        let tell = |view: &GroupView| {
-            format!(
-                "{:?} seq {} epoch {} outbox {} pending {} provisional {} repairing {} states {}",
-                view.status,
-                view.seq,
-                view.epoch,
-                view.outbox,
-                view.commit_pending,
-                view.provisional,
-                view.repairing,
-                view.retained_states
-            )
-        };
-        self.views().iter().map(tell).collect::<Vec<_>>().join("; ")
     }
 }

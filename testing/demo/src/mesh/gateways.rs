@@ -4,6 +4,7 @@ use std::{path::Path, process::Stdio, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use links::{Cut, Links, Quality};
+use service_kit::tls::Role;
 use testbed::{Cluster, ClusterOptions, Placement, Ports};
 use tokio::{
     net::TcpStream,
@@ -71,6 +72,7 @@ impl Gateways {
             ends.push((ports.take()?.to_string(), ports.take()?.to_string()));
         }
         let binary = testbed::find_binary("mls-gateway")?;
+        let certificates = cluster.certificates().context("the cluster has no certificates")?;
         let mut processes = Vec::new();
         for (number, (api, mesh)) in ends.iter().enumerate() {
             let mut peers = Vec::new();
@@ -78,21 +80,27 @@ impl Gateways {
                 let other = a + b - number;
                 // Those of the cluster know one another as relays.
                 if number >= WITH_CLUSTER || other >= WITH_CLUSTER {
-                    peers.push(links.open(&site(number), &site(other), &ends[other].1)?);
+                    // Known by the address in its certificate, and reached over the link.
+                    let peer = &ends[other].1;
+                    peers.push((
+                        peer.clone(),
+                        format!("{peer}={}", links.open(&site(number), &site(other), peer)?),
+                    ));
                 }
             }
             if let Some(gateway) = cluster.gateways().get(number) {
-                peers
-                    .into_iter()
-                    .for_each(|peer| gateway.service().add_args(["--mesh-peer".to_owned(), peer]));
+                for (peer, route) in peers {
+                    gateway.service().add_args(["--mesh-peer".into(), peer, "--resolve".into(), route]);
+                }
                 continue;
             }
             let log = std::fs::File::create(dir.join(format!("{}.log", site(number))))?;
             let mut command = Command::new(&binary);
-            command.args(["mesh", "--insecure-dev"]).arg("--data-dir").arg(dir.join(site(number)));
+            command.args(["mesh", "--data-dir"]).arg(dir.join(site(number)));
+            command.args(certificates.arguments(Role::Gateway(site(number)), api)?);
             command.args(["--listen", api, "--mesh-listen", mesh]);
             command.args(["--admin-listen", &ports.take()?.to_string()]);
-            peers.iter().for_each(|peer| _ = command.args(["--peer", peer]));
+            peers.iter().for_each(|(peer, route)| _ = command.args(["--peer", peer, "--resolve", route]));
             command.stdout(Stdio::null()).stderr(log).kill_on_drop(true);
             processes.push(command.spawn().context("cannot start mls-gateway")?);
         }
@@ -139,8 +147,8 @@ impl Gateways {
         Ok(())
     }
 
-    /// Where the logs of the cluster are.
-    pub(crate) fn cluster_dir(&self) -> std::path::PathBuf {
-        self.cluster.dir()
+    /// The node and the gateways in front of it. Its CA and its token key hold for all gateways.
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.cluster
     }
 }

@@ -1,13 +1,13 @@
-//! An owner that tries to write in another's Send Group, in every way that a client has.
+//! An owner that tries to write in another's Send Group, in every way that a client has, and a stranger that tries to read.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use mls_client::{
-    Security,
-    dimls::{Item, remote::Remote},
+    ClientId,
+    dimls::{Item, remote::Delivery},
 };
-
 use tokio::time::sleep;
 
 use crate::members::Members;
@@ -25,12 +25,10 @@ pub(crate) struct Attack {
 /// Member 1 tries to get something into the Send Group of member 2.
 pub(crate) async fn try_everything(members: &Members, gateways: &[String]) -> anyhow::Result<Vec<Attack>> {
     let (intruder, victim) = (&members.members[0], &members.members[1]);
-    let remote = Remote::new(&gateways[0], &intruder.id, &Security::default())?;
+    let remote = members.clients.remote(&intruder.id, &gateways[0])?;
     // Something real of the victim: whatever comes first in its stream beyond the KeyPackage.
     let mut told = remote.subscribe(&members.id(), &[]).await?;
     let stolen = loop {
-        use futures::StreamExt;
-        use mls_client::dimls::remote::Delivery;
         match told.next().await {
             Some(Ok(Delivery::Item(item))) if item.owner == victim.id && item.seq > 1 => break item,
             Some(Ok(_)) => {}
@@ -40,13 +38,16 @@ pub(crate) async fn try_everything(members: &Members, gateways: &[String]) -> an
     };
     let far = intruder.shared.with(|session| session.view().epoch) + 5000;
     let attempts = [
-        ("into the victim's stream", Item { owner: victim.id.clone(), seq: far, ..stolen.clone() }),
         (
-            "the victim's message in its own stream",
+            "a member writes into another's stream",
+            Item { owner: victim.id.clone(), seq: far, ..stolen.clone() },
+        ),
+        (
+            "a member puts another's message into its own stream",
             Item { owner: intruder.id.clone(), seq: far, ..stolen.clone() },
         ),
         (
-            "junk",
+            "a member submits junk",
             Item {
                 owner: intruder.id.clone(),
                 seq: far,
@@ -67,5 +68,15 @@ pub(crate) async fn try_everything(members: &Members, gateways: &[String]) -> an
         };
         attacks.push(Attack { what, refused });
     }
+    let stranger = members.clients.remote(&ClientId::new("stranger")?, &gateways[0])?;
+    let refused = loop {
+        let first = async { stranger.subscribe(&members.id(), &[]).await?.next().await.transpose() };
+        match first.await {
+            Ok(_) => break None,
+            Err(error) if error.is_temporary() => sleep(PAUSE).await,
+            Err(error) => break Some(error.to_string()),
+        }
+    };
+    attacks.push(Attack { what: "a stranger with a valid token subscribes", refused });
     Ok(attacks)
 }

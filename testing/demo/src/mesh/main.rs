@@ -39,7 +39,7 @@ const HOUR: u64 = 3_600_000;
 #[command(version)]
 struct Args {
     /// Repeats which links are up when.
-    #[arg(long)]
+    #[arg(long, env = "CONCORDAT_SEED")]
     seed: Option<u64>,
     /// Everything sooner: about a minute.
     #[arg(long)]
@@ -104,13 +104,14 @@ async fn play(dir: &std::path::Path, seed: u64, times: &Times) -> anyhow::Result
         gateways.pairs().len(),
         schedule::UP_AT_ONCE
     ));
-    let mut beside = Beside::start(&gateways.addresses()[..WITH_CLUSTER], dir, seed).await?;
+    let mut beside = Beside::start(gateways.cluster(), dir, seed).await?;
     said(&format!("a DeMLS group at the {WITH_CLUSTER}: {}", beside.told()));
     let schedule = Schedule::start(Arc::clone(&links), gateways.pairs().to_vec(), seed, times.turn);
 
     // Nobody is taken for gone before everybody has come.
     let patient = Policy { offline_after_ms: 10 * HOUR, ..times.policy };
-    let mut members = Members::start(MEMBERS, gateways.addresses(), dir, patient)?;
+    let mut members =
+        Members::start(MEMBERS, gateways.cluster().clients(), gateways.addresses(), dir, patient)?;
     members.wait("everybody is in everybody's Send Group", Members::apart).await?;
     said(&format!("all {MEMBERS} members are in all {MEMBERS} Send Groups"));
     members.stays_away(AWAY);
@@ -141,9 +142,10 @@ async fn play(dir: &std::path::Path, seed: u64, times: &Times) -> anyhow::Result
     let changes = schedule.stop().await;
     gateways.only_cluster()?;
     if let Err(error) = beside.settle().await {
-        let logs = gateways.cluster_dir();
+        let logs = gateways.cluster().dir();
         said(&format!("NOT TRUE: the DeMLS group is not of one mind: {error:#}; logs in {}", logs.display()));
     }
     said("the DeMLS group has come to rest");
-    Ok(proof::report(&members, AWAY, &attacks, &beside, &changes, links.all_bytes()))
+    let access = beside.access(gateways.cluster()).await?;
+    Ok(proof::report(&members, AWAY, &attacks, &beside, &access, &changes, links.all_bytes()))
 }

@@ -9,14 +9,14 @@ use std::{
 
 use anyhow::Context;
 use mls_client::{
-    ClientId, DEFAULT_CIPHERSUITE, Identity, Security, Store,
+    ClientId, DEFAULT_CIPHERSUITE, Identity, Store,
     dimls::{
         DgroupId, Event, Policy, Session, Setup,
         follow::{Shared, follow},
-        remote::Remote,
     },
 };
 use service_kit::clock::{ManualClock, SharedClock, WallClock};
+use testbed::cluster::Clients;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -43,6 +43,7 @@ pub(crate) struct Member {
 pub(crate) struct Members {
     pub(crate) members: Vec<Member>,
     pub(crate) setup: Setup,
+    pub(crate) clients: Clients,
     clock: ManualClock,
     /// Moves the clock.
     pace: Option<AbortOnDropHandle<()>>,
@@ -65,6 +66,7 @@ pub(crate) struct Heard {
 impl Members {
     pub(crate) fn start(
         count: usize,
+        clients: Clients,
         gateways: &[String],
         dir: &Path,
         policy: Policy,
@@ -77,6 +79,7 @@ impl Members {
         let mut all = Members {
             members: Vec::new(),
             setup: setup.clone(),
+            clients,
             clock: clock.clone(),
             pace: None,
             said: BTreeMap::new(),
@@ -125,7 +128,7 @@ impl Members {
     /// The member follows the DGroup at its gateway.
     pub(crate) fn comes_back(&mut self, number: usize, gateways: &[String]) -> anyhow::Result<()> {
         let member = &mut self.members[number];
-        let remote = Remote::new(&gateways[number % gateways.len()], &member.id, &Security::default())?;
+        let remote = self.clients.remote(&member.id, &gateways[number % gateways.len()])?;
         let (events, mut told) = mpsc::channel(EVENTS);
         let (heard, id) = (Arc::clone(&self.delays), member.id.clone());
         let name = id.clone();

@@ -13,6 +13,7 @@ pub(crate) fn report(
     away: usize,
     attacks: &[Attack],
     beside: &Beside,
+    access: &[String],
     links: &Changes,
     link_bytes: u64,
 ) -> bool {
@@ -57,7 +58,7 @@ pub(crate) fn report(
     );
     for Attack { what, refused } in attacks {
         let answer = refused.as_deref().unwrap_or("ACCEPTED");
-        holds(format!("writing in another's Send Group, {what}: {answer}"), refused.is_some());
+        holds(format!("{what}: {answer}"), refused.is_some());
     }
     let heard = members.delays.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     holds(
@@ -77,6 +78,13 @@ pub(crate) fn report(
             beside.missing()
         ),
         beside.is_settled() && beside.missing() == 0,
+    );
+    holds(
+        format!(
+            "the DeMLS group is closed to strangers and to forged or missing tokens{}",
+            access.iter().map(|wrong| format!("; {wrong}")).collect::<String>()
+        ),
+        access.is_empty(),
     );
 
     let mut delays: Vec<Duration> = heard
@@ -102,6 +110,13 @@ pub(crate) fn report(
     println!("Lost for a while   {lost} Send Groups");
     println!("Rejected items     {}", heard.rejected.len());
     heard.rejected.iter().take(SHOWN).for_each(|rejected| println!("  {rejected}"));
-    println!("\n{}", if all { "PROVED: all of it is true." } else { "NOT ALL OF IT IS TRUE." });
+    println!(
+        "\n{}",
+        if all {
+            "PROVED: all of it is true, with TLS, tokens and access control on."
+        } else {
+            "NOT ALL OF IT IS TRUE."
+        }
+    );
     all
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use links::Cut;
 use mls_client::GroupKind;
-use testbed::{ordering::OrderingClient, wait::until};
+use testbed::wait::until;
 use tokio::time::sleep;
 
 use self::{
@@ -78,11 +78,18 @@ async fn play(world: &World, progress: &Progress) -> anyhow::Result<bool> {
 
     world.cluster.wait_caught_up().await?;
     let ids: Vec<_> = world.groups.iter().map(|group| group.id.clone()).collect();
-    let logs = OrderingClient::new(world.cluster.ordering_addresses())
-        .read_whole(&world.cluster.members(), &ids)
-        .await?;
-    let mut findings = std::mem::take(&mut steps.findings);
-    let proofs: Vec<_> = world.groups.iter().map(|group| proof::prove(group, &logs, &mut findings)).collect();
+    let logs = world.cluster.ordering_client()?.read_whole(&world.cluster.members(), &ids).await?;
+    let (mut findings, mut proofs) = (Vec::new(), Vec::new());
+    for group in &world.groups {
+        proofs.push(proof::prove(group, &logs, &mut findings));
+        let everybody = group.everybody().map(AsRef::as_ref);
+        let wrong = crate::proof::access(&world.cluster, &group.id, &group.views(), everybody).await?;
+        findings.extend(wrong.iter().map(|what| format!("{}: {what}", group.name)));
+    }
+    // Only if nothing else is wrong: a busy machine explains slowness, and must not excuse anything else.
+    if findings.is_empty() {
+        findings.append(&mut steps.findings);
+    }
     progress.finish();
     report::print(&steps, &proofs, &findings);
     Ok(findings.is_empty())
@@ -105,7 +112,7 @@ async fn settle(world: &World, progress: &Progress, what: &str, is_settled: fn(&
             is_settled(group).then_some(())
         });
         if settled.await.is_err() {
-            progress.done(&format!("{} is not {what}:\n  {}", group.name, proof::what_is_left(group)));
+            progress.done(&format!("{} is not {what}:{}", group.name, group.views()));
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use group_log::{EntryKind, fork::Item};
-use mls_client::{GroupKind, GroupView, Place, Status};
-use testbed::ordering::WholeLogs;
+use mls_client::{GroupKind, Place};
+use testbed::{check::agreed_log, ordering::WholeLogs};
 
 use super::world::{Deeds, Group};
 use crate::limits::ALL_MESSAGES;
@@ -28,84 +28,28 @@ pub(super) struct Proof {
 
 /// Whether nothing is under way any more, and nothing is retained.
 pub(super) fn is_settled(group: &Group) -> bool {
-    is_of_one_mind(group) && views(group).iter().all(|(_, view)| view.retained_states == 1)
+    is_of_one_mind(group) && group.views().retain_nothing()
 }
 
-/// Whether all are in one state, with nothing provisional, owed or waiting to be sent.
+/// Whether all are in one state, which has every addition and removal that was made on any side.
 pub(super) fn is_of_one_mind(group: &Group) -> bool {
-    let views = views(group);
-    let Some((_, first)) = views.first() else { return false };
-    let named: BTreeSet<_> = first.members.iter().cloned().collect();
-    let inside: BTreeSet<_> = views.iter().map(|(name, _)| name.clone()).collect();
-    let deeds = group.deeds();
-    let is_where_it_belongs = |member| named.contains(member) || deeds.removed.contains(member);
-    named == inside
-        && deeds.removed.is_disjoint(&named)
-        && deeds.added.iter().all(is_where_it_belongs)
-        && views.iter().all(|(_, view)| {
-            view.state_id == first.state_id
-                && view.seq == first.seq
-                && view.outbox == 0
-                && !view.commit_pending
-                && !view.provisional
-                && !view.repairing
-        })
-}
-
-/// What keeps a group from being settled, in words.
-pub(super) fn what_is_left(group: &Group) -> String {
-    let tell = |(name, view): &(Vec<u8>, GroupView)| {
-        format!(
-            "{}: {:?}, seq {}, epoch {}, state {:?}, {} members, outbox {}, pending {}, provisional {}, repairing {}, {} states",
-            String::from_utf8_lossy(name),
-            view.status,
-            view.seq,
-            view.epoch,
-            view.state_id,
-            view.members.len(),
-            view.outbox,
-            view.commit_pending,
-            view.provisional,
-            view.repairing,
-            view.retained_states
-        )
-    };
-    let all = group
-        .everybody()
-        .filter_map(|member| Some((member.id().as_bytes().to_vec(), member.client.group(&group.id).ok()?)));
-    all.map(|each| tell(&each)).collect::<Vec<_>>().join("\n  ")
-}
-
-fn views(group: &Group) -> Vec<(Vec<u8>, GroupView)> {
-    let active = group.everybody().filter_map(|member| {
-        let view = member.client.group(&group.id).ok()?;
-        (view.status == Status::Active).then(|| (member.id().as_bytes().to_vec(), view))
-    });
-    active.collect()
+    let (views, deeds) = (group.views(), group.deeds());
+    let members = views.members();
+    views.have_converged()
+        && deeds.removed.is_disjoint(&members)
+        && deeds.added.difference(&deeds.removed).all(|added| members.contains(added))
 }
 
 /// Proves everything about one group, or adds what is wrong to `findings`.
 pub(super) fn prove(group: &Group, logs: &WholeLogs, findings: &mut Vec<String>) -> Proof {
     let mut wrong = |what: String| findings.push(format!("{}: {what}", group.name));
-    let views = views(group);
+    let views = group.views();
     let deeds = group.deeds();
     deeds.errors.iter().for_each(|error| wrong(error.clone()));
-    let first = views.first().map(|(_, view)| view.clone());
-    let members: BTreeSet<Vec<u8>> = first.iter().flat_map(|view| view.members.clone()).collect();
-    for (name, view) in &views {
-        if Some(&view.epoch_authenticator) != first.as_ref().map(|first| &first.epoch_authenticator) {
-            wrong(format!("{} has another epoch authenticator", told(name)));
-        }
-        if view.retained_states != 1 {
-            wrong(format!("{} still keeps {} states", told(name), view.retained_states));
-        }
-        if view.provisional || view.repairing || view.outbox > 0 || view.commit_pending {
-            wrong(format!("{} has something unfinished", told(name)));
-        }
-    }
-    let inside: BTreeSet<Vec<u8>> = views.iter().map(|(name, _)| name.clone()).collect();
-    if inside != members {
-        wrong(format!("{} clients take part, but the group has {} members", inside.len(), members.len()));
+    let members = views.members();
+    views.disagreements().into_iter().for_each(&mut wrong);
+    if !views.retain_nothing() {
+        wrong(format!("old states are still kept:{views}"));
     }
     for name in members.intersection(&deeds.removed) {
         wrong(format!("{} was removed, and is back", told(name)));
@@ -118,8 +62,8 @@ pub(super) fn prove(group: &Group, logs: &WholeLogs, findings: &mut Vec<String>)
     Proof {
         name: group.name.clone(),
         members: members.len(),
-        epoch: first.as_ref().map_or(0, |view| view.epoch),
-        authenticator: first.map(|view| hex_start(&view.epoch_authenticator)).unwrap_or_default(),
+        epoch: views.first().map_or(0, |view| view.epoch),
+        authenticator: views.authenticator(),
         ordered: deeds.accepted,
         provisional: deeds.provisional,
         messages: deeds.said.len(),
@@ -143,7 +87,7 @@ fn prove_readings(group: &Group, deeds: &Deeds, wrong: &mut impl FnMut(String)) 
         }
     }
     let joined: BTreeMap<_, _> =
-        views(group).into_iter().map(|(name, view)| (name, view.joined_epoch)).collect();
+        group.views().0.into_iter().map(|(name, view)| (name, view.joined_epoch)).collect();
     let mut readings = 0;
     for said in &deeds.said {
         // Who was removed on some side may have been gone before it came. Who was added belongs to the group from where the canonical
@@ -165,15 +109,7 @@ fn prove_readings(group: &Group, deeds: &Deeds, wrong: &mut impl FnMut(String)) 
 
 /// All nodes hold one log; a plain MLS group's has nothing put aside. Returns how many entries speak of branches.
 fn same_log(group: &Group, logs: &WholeLogs, wrong: &mut impl FnMut(String)) -> usize {
-    let Some(copies) = logs.get(&group.id) else {
-        wrong("no node holds its log".into());
-        return 0;
-    };
-    let mut copies = copies.values();
-    let first = copies.next().map(Vec::as_slice).unwrap_or_default();
-    if copies.any(|other| other != first) {
-        wrong("nodes hold different logs".into());
-    }
+    let first = agreed_log(logs, &group.id).inspect_err(|why| wrong((*why).into())).unwrap_or_default();
     let mut epochs = BTreeSet::new();
     for entry in first {
         let is_commit = matches!(&entry.item, Item::Content(content) if content.kind() == EntryKind::Commit);
@@ -190,8 +126,4 @@ fn same_log(group: &Group, logs: &WholeLogs, wrong: &mut impl FnMut(String)) -> 
 
 fn told(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
-}
-
-fn hex_start(bytes: &[u8]) -> String {
-    bytes.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }

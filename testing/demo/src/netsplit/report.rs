@@ -3,7 +3,7 @@
 use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
 
 use super::{proof::Proof, steps::Steps};
-use crate::limits::SHOWN_FINDINGS;
+use crate::report::{table, verdict};
 
 /// Prints everything on stdout.
 pub(super) fn print(steps: &Steps, proofs: &[Proof], findings: &[String]) {
@@ -14,21 +14,15 @@ pub(super) fn print(steps: &Steps, proofs: &[Proof], findings: &[String]) {
     }
     println!("{table}");
     println!("{}", proved(proofs));
-    findings.iter().take(SHOWN_FINDINGS).for_each(|finding| println!("WRONG: {finding}"));
-    if findings.len() > SHOWN_FINDINGS {
-        println!("WRONG: and {} more", findings.len() - SHOWN_FINDINGS);
-    }
-    if findings.is_empty() {
-        println!(
-            "PROVED: all members of every group are in one state with one epoch authenticator; every message of every side was read by\n\
-             everyone entitled to it; nobody who was removed is back; plain MLS groups never forked; nothing is retained."
-        );
-    }
+    verdict(
+        findings,
+        "all members of every group are in one state with one epoch authenticator; every message of every side was read by\n\
+         everyone entitled to it; nobody who was removed is back; plain MLS groups never forked; nothing is retained.",
+    );
 }
 
 fn proved(proofs: &[Proof]) -> Table {
-    let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED).set_header([
+    let mut table = table([
         "group",
         "members",
         "epoch",

@@ -51,7 +51,7 @@ impl Steps {
             ),
         ));
         if first > bound + stalled {
-            self.findings.push(format!("{what}: it took {first:?}, more than {bound:?}"));
+            self.findings.push(format!("{what}: too slow, it took {first:?}, more than {bound:?}"));
         }
         Ok(())
     }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -12,7 +11,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use links::{Links, Quality};
 use mls_client::{Client, ClientId, GroupId, GroupKind, NewGroup, Randomness};
-use testbed::{Cluster, ClusterOptions, Placement, wait::until};
+use testbed::{Cluster, ClusterOptions, Placement, check::Views, wait::until};
 
 use crate::{limits::SETTLE_DEADLINE, progress::Progress, world::Member};
 
@@ -98,6 +97,10 @@ impl Group {
         self.members.iter().flatten()
     }
 
+    pub(super) fn views(&self) -> Views {
+        Views::of(self.everybody().map(|member| &member.client), &self.id)
+    }
+
     pub(super) fn deeds(&self) -> MutexGuard<'_, Deeds> {
         self.deeds.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -133,13 +136,12 @@ impl World {
             ..ClusterOptions::default()
         };
         let cluster = Cluster::start(options).await.context("starting the processes")?;
-        progress.done("three sites, 10 ms apart, with an ordering node and a gateway each, are ready");
-        let (dir, gateways) = (cluster.dir(), cluster.gateway_addresses());
+        progress.done("three sites, 10 ms apart, with an ordering node and a gateway each, are ready, with TLS and tokens");
         progress.now("founding groups".into());
         let kinds = [(GroupKind::Demls, "demls"), (GroupKind::Mls, "mls")];
         let names = kinds.iter().flat_map(|kind| (1..=per_kind).map(move |number| (kind, number)));
         let founding = names.enumerate().map(|(index, ((kind, word), number))| {
-            found(format!("{word}-{number}"), *kind, index, &gateways, &dir, seed)
+            found(format!("{word}-{number}"), *kind, index, &cluster, seed)
         });
         let groups = try_join_all(founding).await?;
         progress.done(&format!(
@@ -155,19 +157,23 @@ async fn found(
     name: String,
     kind: GroupKind,
     number: usize,
-    gateways: &[String],
-    dir: &Path,
+    cluster: &Cluster,
     seed: u64,
 ) -> anyhow::Result<Group> {
+    let (clients, dir) = (&cluster.clients(), cluster.dir());
     let mut members = Vec::new();
-    for (site, gateway) in SITES.iter().zip(gateways) {
-        let here = (1..=MEMBERS_PER_SITE + WAITING_PER_SITE).map(|client_number| {
-            let client = format!("{name}-{site}-{client_number}");
-            let path = dir.join("clients").join(format!("{client}.state"));
-            let rng =
-                Randomness::from_seed(seed ^ (number * 1000 + members.len() * 100 + client_number) as u64);
-            async move { anyhow::Ok(Arc::new(crate::world::open(client, gateway, &path, rng).await?)) }
-        });
+    for (site, gateway) in SITES.iter().zip(&cluster.gateway_addresses()) {
+        let here =
+            (1..=MEMBERS_PER_SITE + WAITING_PER_SITE).map(|client_number| {
+                let client = format!("{name}-{site}-{client_number}");
+                let path = dir.join("clients").join(format!("{client}.state"));
+                let rng = Randomness::from_seed(
+                    seed ^ (number * 1000 + members.len() * 100 + client_number) as u64,
+                );
+                async move {
+                    anyhow::Ok(Arc::new(crate::world::open(clients, client, gateway, &path, rng).await?))
+                }
+            });
         let here = try_join_all(here).await?;
         members.push(here);
     }

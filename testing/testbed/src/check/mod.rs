@@ -11,9 +11,11 @@
 //!
 //! That is for groups without branches; [`check_branches`] is for the others.
 
+mod access;
 mod answers;
 mod branches;
 mod logs;
+mod members;
 mod observed;
 mod order;
 mod violation;
@@ -22,13 +24,25 @@ use std::collections::{BTreeMap, HashMap};
 
 use group_log::{Entry, GroupId, StateId};
 
+pub use access::check_access;
 pub use branches::{BranchSummary, check_branches, unrecorded};
+pub use members::Views;
 pub use violation::{Report, Violation};
 
 use crate::history::{Answer, ContentKey, Record};
 
 /// What every node holds in the end, by group and node name.
 pub type FinalLogs = BTreeMap<GroupId, BTreeMap<String, Vec<Entry>>>;
+
+/// The log of `group`, if all nodes hold the same one.
+pub fn agreed_log<'a, E: PartialEq>(
+    logs: &'a BTreeMap<GroupId, BTreeMap<String, Vec<E>>>,
+    group: &GroupId,
+) -> Result<&'a [E], &'static str> {
+    let mut copies = logs.get(group).into_iter().flat_map(BTreeMap::values);
+    let first = copies.next().ok_or("no node holds its log")?;
+    if copies.all(|other| other == first) { Ok(first) } else { Err("nodes hold different logs") }
+}
 
 /// What a correct run consisted of.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

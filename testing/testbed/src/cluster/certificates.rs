@@ -9,14 +9,15 @@ use std::{
 
 use concordat_certs::{Authority, CertsError, Issued, Lifetime};
 use futures::future::{BoxFuture, FutureExt, join_all};
+use mls_client::Security;
 use parking_lot::Mutex;
 use service_kit::{
     clock::SystemClock,
     net::tcp_network,
-    tls::{Credentials, Files, Role, TlsError, TlsNetwork},
+    tls::{Credentials, Files, Role, TlsError, TlsNetwork, public_client_network},
 };
 
-use super::Dialer;
+use super::{Dialer, tokens::Tokens};
 use crate::limits::CERTIFICATE_LOOK_INTERVAL;
 
 const DOMAIN: &str = "testbed.concordat";
@@ -40,6 +41,7 @@ pub enum CertificatesError {
 /// The certificates of a secured cluster. They can be replaced while everything runs.
 pub struct Certificates {
     dir: PathBuf,
+    tokens: Arc<Tokens>,
     state: Mutex<State>,
 }
 
@@ -66,11 +68,14 @@ impl Certificates {
         let authority = Authority::new(DOMAIN, Lifetime::days(LIFETIME_DAYS))?;
         let bundle = authority.certificate().to_owned();
         let state = State { authority, bundle, issued: BTreeMap::new(), callers: BTreeMap::new() };
-        Ok(Arc::new(Self { dir, state: Mutex::new(state) }))
+        let tokens = Arc::new(Tokens::create(&dir)?);
+        Ok(Arc::new(Self { dir, tokens, state: Mutex::new(state) }))
     }
 
-    /// Issues a certificate for `role`, reached at `host`, and returns the arguments that name it to a process.
-    pub(super) fn arguments(&self, role: Role, host: &str) -> Result<Vec<String>, CertificatesError> {
+    /// Issues a certificate for a process with `role` that listens at `address` (host:port), and returns the arguments that secure it.
+    pub fn arguments(&self, role: Role, address: &str) -> Result<Vec<String>, CertificatesError> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let token_keys = matches!(role, Role::Gateway(_)).then(|| self.tokens.keys());
         let files = self.issue(role, vec![host.to_owned()])?;
         let every = CERTIFICATE_LOOK_INTERVAL.as_secs().to_string();
         let path = |file: &Path| file.display().to_string();
@@ -81,6 +86,7 @@ impl Certificates {
             ("--tls-reload-seconds", every),
         ]
         .into_iter()
+        .chain(token_keys.map(|keys| ("--token-keys", path(&keys))))
         .flat_map(|(flag, value)| [flag.to_owned(), value])
         .collect())
     }
@@ -88,6 +94,21 @@ impl Certificates {
     /// Issues a certificate to somebody who calls in a process of its own.
     pub fn files(&self, role: Role) -> Result<Files, CertificatesError> {
         self.issue(role, Vec::new())
+    }
+
+    /// The CA and the token file of a client.
+    pub(super) fn security(&self, client: &[u8]) -> Result<Security, CertificatesError> {
+        Ok(Security {
+            ca: Some(self.bundle()),
+            token: Some(self.tokens.file(client)?),
+            ..Security::default()
+        })
+    }
+
+    /// Clients with tokens. They trust the CAs of this moment.
+    pub(super) fn token_dialer(&self) -> Result<Dialer, CertificatesError> {
+        let network = public_client_network(tcp_network(), Some(&self.bundle()))?;
+        Ok(Dialer::with_tokens(network, Arc::clone(&self.tokens)))
     }
 
     /// Whoever has this role, calling. Needs a tokio runtime.
@@ -189,7 +210,7 @@ fn name(role: &Role) -> String {
 }
 
 /// As a whole: who reads meanwhile sees the old file or the new one.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     fs::write(&new, text)?;

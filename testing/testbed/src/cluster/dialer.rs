@@ -1,17 +1,21 @@
 //! How tests and load reach the processes of a cluster.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use service_kit::{
     channel::Channel,
     net::{SharedNetwork, tcp_network},
 };
-use tonic::transport::Endpoint;
+use tonic::{Extensions, Request, metadata::MetadataMap, transport::Endpoint};
 
-/// Opens connections to processes: in plaintext, or with a certificate.
+use super::tokens::Tokens;
+use crate::raw::name_client;
+
+/// Opens connections to processes: in plaintext, with a certificate, or for clients with tokens.
 #[derive(Clone)]
 pub struct Dialer {
     network: SharedNetwork,
+    tokens: Option<Arc<Tokens>>,
 }
 
 impl fmt::Debug for Dialer {
@@ -28,7 +32,27 @@ impl Dialer {
 
     /// Over any network.
     pub fn over(network: SharedNetwork) -> Self {
-        Self { network }
+        Self { network, tokens: None }
+    }
+
+    /// For clients, each call of which carries a token.
+    pub(super) fn with_tokens(network: SharedNetwork, tokens: Arc<Tokens>) -> Self {
+        Self { network, tokens: Some(tokens) }
+    }
+
+    /// The metadata by which a call identifies `client`: its token, or else its bare name.
+    pub fn metadata(&self, client: &[u8]) -> MetadataMap {
+        if let Some(tokens) = &self.tokens {
+            return bearer(&tokens.of(client));
+        }
+        let mut metadata = MetadataMap::new();
+        name_client(&mut metadata, client);
+        metadata
+    }
+
+    /// A request of `client`.
+    pub fn request<T>(&self, client: &[u8], message: T) -> Request<T> {
+        Request::from_parts(self.metadata(client), Extensions::default(), message)
     }
 
     /// The network behind it.
@@ -43,4 +67,10 @@ impl Dialer {
             .unwrap_or_else(|error| panic!("`{address}` is not host:port: {error}"));
         Channel::lazy(&endpoint, self.network.clone())
     }
+}
+
+pub(crate) fn bearer(token: &str) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    metadata.insert("authorization", format!("Bearer {token}").parse().expect("a token is ASCII"));
+    metadata
 }

@@ -2,11 +2,13 @@
 
 mod admin;
 mod certificates;
+mod clients;
 mod dialer;
 mod member;
 mod node;
 mod options;
 mod placement;
+mod tokens;
 
 use std::{
     path::{Path, PathBuf},
@@ -18,11 +20,14 @@ use service_kit::tls::Role;
 
 pub use admin::{AdminClient, AdminError};
 pub use certificates::{Certificates, CertificatesError};
+pub use clients::Clients;
 pub use dialer::Dialer;
+pub(crate) use dialer::bearer;
 pub use member::{Member, wait_caught_up};
 use node::Ground;
 pub use node::{Gateway, Node};
 pub use options::{ClusterOptions, Placement};
+pub(crate) use tokens::{AUDIENCE, LIFETIME_SECONDS};
 
 use crate::{
     binaries::BinaryError, find_binary, limits::READY_DEADLINE, ordering::OrderingClient, ports::Ports,
@@ -125,12 +130,14 @@ impl Cluster {
         let (nodes, gateways) = (options.nodes, options.gateways);
         let certificates =
             options.secured.then(|| Certificates::create(scratch.path().join("certificates"))).transpose()?;
+        let program =
+            |name| options.programs.as_ref().map_or_else(|| find_binary(name), |dir| Ok(dir.join(name)));
         let cluster = Self {
             nodes: Mutex::default(),
             gateways: Mutex::default(),
             ports: Mutex::new(Ports::new()),
-            ordering_binary: find_binary("ordering-service")?,
-            gateway_binary: if gateways > 0 { Some(find_binary("mls-gateway")?) } else { None },
+            ordering_binary: program("ordering-service")?,
+            gateway_binary: if gateways > 0 { Some(program("mls-gateway")?) } else { None },
             options,
             certificates,
             scratch: Mutex::new(scratch),
@@ -202,6 +209,27 @@ impl Cluster {
             Some(certificates) => Ok(certificates.dialer(role)?),
             None => Ok(Dialer::plaintext()),
         }
+    }
+
+    /// For raw calls to gateways in the name of any client: with tokens if the cluster is secured.
+    pub fn client_dialer(&self) -> Result<Dialer, ClusterError> {
+        match &self.certificates {
+            Some(certificates) => Ok(certificates.token_dialer()?),
+            None => Ok(Dialer::plaintext()),
+        }
+    }
+
+    /// For real MLS clients.
+    pub fn clients(&self) -> Clients {
+        Clients { certificates: self.certificates.clone() }
+    }
+
+    /// The arguments by which `ordering-service admin` calls as an operator.
+    pub fn operator_arguments(&self) -> Result<Vec<String>, ClusterError> {
+        let Some(certificates) = &self.certificates else { return Ok(vec!["--insecure-dev".into()]) };
+        let files = certificates.files(Role::Operator("command".into()))?;
+        let named = [("--tls-cert", files.certificate), ("--tls-key", files.key), ("--tls-ca", files.ca)];
+        Ok(named.into_iter().flat_map(|(flag, file)| [flag.to_owned(), file.display().to_string()]).collect())
     }
 
     /// A client of the ordering API, as a gateway is one.

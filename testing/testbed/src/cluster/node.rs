@@ -25,8 +25,7 @@ impl Ground<'_> {
     /// The arguments by which a process that listens at `address` is secured, or said not to be.
     fn security(&self, role: Role, address: &str) -> Result<Vec<String>, CertificatesError> {
         let Some(certificates) = self.certificates else { return Ok(strings(["--insecure-dev"])) };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        certificates.arguments(role, host)
+        certificates.arguments(role, address)
     }
 
     fn operator(&self) -> Result<Dialer, CertificatesError> {

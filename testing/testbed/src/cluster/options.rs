@@ -15,13 +15,15 @@ pub struct ClusterOptions {
     pub node_args: Vec<String>,
     /// More arguments for every `mls-gateway serve`.
     pub gateway_args: Vec<String>,
-    /// All processes show certificates of a CA of the cluster's own and want to see some, as in production. Without it: plaintext,
-    /// and callers are believed.
+    /// Mutual TLS between the processes, tokens for clients, and access control, as in production. The default. Without it every process
+    /// runs with `--insecure-dev`.
     pub secured: bool,
     /// Environment of every process.
     pub env: BTreeMap<String, String>,
     /// Where data and logs go, and stay. Without it: a temporary folder.
     pub dir: Option<PathBuf>,
+    /// The folder of the programs to start with. Without it: those of this build.
+    pub programs: Option<PathBuf>,
     /// The sites that the processes stand at. Without it: all at one.
     pub placement: Option<Placement>,
 }
@@ -46,10 +48,18 @@ impl Default for ClusterOptions {
             data_shards: 2,
             node_args: Vec::new(),
             gateway_args: Vec::new(),
-            secured: false,
+            secured: true,
             env: BTreeMap::new(),
             dir: None,
+            programs: None,
             placement: None,
         }
+    }
+}
+
+impl ClusterOptions {
+    /// The defaults, without TLS, tokens and access control.
+    pub fn insecure() -> Self {
+        Self { secured: false, ..Self::default() }
     }
 }

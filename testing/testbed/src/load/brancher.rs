@@ -27,10 +27,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 use crate::{
+    cluster::Dialer,
     history::{BranchCall, History, Told},
     limits::{ANSWER_DEADLINE, RETRY_PAUSE},
     mls_bytes::{ContentType, group_info, private_message},
-    raw::name_client,
 };
 
 use super::rest;
@@ -60,6 +60,7 @@ pub(super) struct Brancher {
     provisional: Arc<AtomicU64>,
     group: GroupId,
     gateway: String,
+    dialer: Dialer,
     channel: Channel,
     name: String,
     message_bytes: usize,
@@ -82,7 +83,7 @@ impl Brancher {
         accepted: Arc<AtomicU64>,
         provisional: Arc<AtomicU64>,
         group: GroupId,
-        (gateway, channel): (String, Channel),
+        (gateway, dialer): (String, Dialer),
         name: String,
         (message_bytes, rest): (usize, Duration),
         rng: ChaCha8Rng,
@@ -92,8 +93,9 @@ impl Brancher {
             accepted,
             provisional,
             group,
+            channel: dialer.channel(&gateway),
             gateway,
-            channel,
+            dialer,
             name,
             message_bytes,
             rest,
@@ -256,8 +258,7 @@ impl Brancher {
     }
 
     fn named<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        name_client(request.metadata_mut(), self.name.as_bytes());
+        let mut request = self.dialer.request(self.name.as_bytes(), message);
         request.set_timeout(ANSWER_DEADLINE);
         request
     }

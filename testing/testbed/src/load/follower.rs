@@ -31,7 +31,6 @@ use crate::{
     history::{Delivered, History, Subscription},
     limits::{ANSWER_DEADLINE, READY_DEADLINE, RETRY_PAUSE},
     ordering::OrderingClient,
-    raw::name_client,
     seed,
     wait::{Timeout, until},
 };
@@ -72,7 +71,11 @@ impl Follower {
         history: &Arc<History>,
         rng: ChaCha8Rng,
     ) -> Self {
-        let source = Source::Gateway { channel: dialer.channel(address), address: address.to_owned() };
+        let source = Source::Gateway {
+            dialer: dialer.clone(),
+            channel: dialer.channel(address),
+            address: address.to_owned(),
+        };
         Self::begin(source, &format!("the gateway at {address}"), std::slice::from_ref(group), history, rng)
     }
 
@@ -125,7 +128,7 @@ impl Follower {
 /// Who is subscribed to.
 enum Source {
     Node { client: OrderingClient, address: String },
-    Gateway { channel: Channel, address: String },
+    Gateway { dialer: Dialer, channel: Channel, address: String },
 }
 
 impl Source {
@@ -163,9 +166,9 @@ impl Following {
                 let client = client.wire(address);
                 self.follow_at_node(client).await;
             }
-            Source::Gateway { channel, .. } => {
-                let client = GatewayClient::new(channel.clone());
-                self.follow_at_gateway(client).await;
+            Source::Gateway { dialer, channel, .. } => {
+                let (dialer, client) = (dialer.clone(), GatewayClient::new(channel.clone()));
+                self.follow_at_gateway(&dialer, client).await;
             }
         }
     }
@@ -192,14 +195,13 @@ impl Following {
         }
     }
 
-    async fn follow_at_gateway(&mut self, mut client: GatewayClient<Channel>) {
+    async fn follow_at_gateway(&mut self, dialer: &Dialer, mut client: GatewayClient<Channel>) {
         let request = {
             let seen = self.seen.lock();
             let cursor = cursor(&seen[0]).map(|at| Cursor { chain: Some(Chain::Canonical(at)) });
             GatewayRequest { group_id: seen[0].group.to_bytes(), cursor, known_branch_entries: Vec::new() }
         };
-        let mut request = tonic::Request::new(request);
-        name_client(request.metadata_mut(), AUTHOR);
+        let request = dialer.request(AUTHOR, request);
         // A connection that is dead says nothing.
         let opened = timeout(ANSWER_DEADLINE, client.subscribe(request)).await;
         let Ok(Ok(mut stream)) = opened.map(|opened| opened.map(tonic::Response::into_inner)) else { return };

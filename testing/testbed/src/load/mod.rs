@@ -17,7 +17,6 @@ use std::{
 
 use group_log::GroupId;
 use rand::RngCore;
-use service_kit::tls::Role;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
@@ -37,7 +36,7 @@ use crate::{
 };
 
 /// The client in whose name everything is submitted to groups without branches.
-const AUTHOR: &[u8] = b"load";
+pub const AUTHOR: &[u8] = b"load";
 
 /// What the load consists of.
 #[derive(Debug, Clone)]
@@ -47,10 +46,10 @@ pub struct LoadOptions {
     pub clients_per_group: usize,
     /// Clients beside them that race for each group through gateways.
     pub gateway_clients_per_group: usize,
-    /// Groups with branches (DeMLS), beside the others. Each has two clients at every gateway. Only at clusters without certificates:
-    /// these groups show no tree, so that gateways that ask for members find none.
+    /// Groups with branches (DeMLS), beside the others. Each has two clients at every gateway. Only at insecure clusters:
+    /// these groups publish no ratchet tree, without which a DeMLS group has no members.
     pub branching_groups: usize,
-    /// Every gateway has a subscriber for each group without branches, too. Only at clusters without certificates, for the same reason.
+    /// Every gateway has a subscriber for each group without branches, too.
     pub gateway_followers: bool,
     /// Data shards of the cluster.
     pub data_shards: u32,
@@ -140,16 +139,25 @@ pub struct Load {
 impl Load {
     /// Creates the groups and starts clients, readers and one subscriber a node.
     pub async fn start(cluster: &Cluster, options: &LoadOptions) -> Result<Self, LoadError> {
+        Self::start_as(cluster, cluster.client_dialer()?, options).await
+    }
+
+    /// Like [`Load::start`], with the given way to the gateways.
+    pub async fn start_as(
+        cluster: &Cluster,
+        caller: Dialer,
+        options: &LoadOptions,
+    ) -> Result<Self, LoadError> {
         let ground = Ground {
             client: cluster.ordering_client()?,
-            caller: cluster.dialer(&Role::Client(AUTHOR.to_vec()))?,
+            caller,
             members: cluster.members(),
             gateways: cluster.gateway_addresses(),
         };
         Self::start_on(ground, options).await
     }
 
-    /// The same, wherever nodes and gateways run.
+    /// Starts the load on nodes and gateways that need not be processes.
     pub async fn start_on(ground: Ground, options: &LoadOptions) -> Result<Self, LoadError> {
         let Ground { client, caller, members, gateways } = ground;
         let history = Arc::new(History::new());
@@ -196,8 +204,7 @@ impl Load {
                         Arc::clone(&accepted),
                         Arc::clone(&provisional),
                         group.clone(),
-                        // Gateways with certificates take nobody for a member whose tree they do not see.
-                        (gateway.clone(), caller.channel(gateway)),
+                        (gateway.clone(), caller.clone()),
                         format!("client-{place}-{twin}"),
                         (options.message_bytes, options.rest),
                         seed::rng(options.seed, part),

@@ -16,7 +16,6 @@ use crate::{
     history::Answer,
     limits::ANSWER_DEADLINE,
     ordering::{Attempt, OrderingClient, group_command},
-    raw::name_client,
 };
 
 /// How a client submits.
@@ -58,7 +57,7 @@ impl Route {
                 }
             }
             Self::Gateway(gateway) => {
-                let answer = match submit(&gateway.channel, submission).await {
+                let answer = match submit(gateway, submission).await {
                     Ok(outcome) => gateway_answer(outcome),
                     Err(status) => gateway_refusal(&status),
                 };
@@ -71,8 +70,8 @@ impl Route {
     }
 }
 
-async fn submit(channel: &Channel, submission: &Submission) -> Result<submit_response::Outcome, Status> {
-    let mut client = GatewayClient::new(channel.clone());
+async fn submit(route: &GatewayRoute, submission: &Submission) -> Result<submit_response::Outcome, Status> {
+    let mut client = GatewayClient::new(route.channel.clone());
     let message = match &submission.content {
         Content::Create(create) => {
             let request = CreateGroupRequest {
@@ -80,7 +79,7 @@ async fn submit(channel: &Channel, submission: &Submission) -> Result<submit_res
                 kind: log::GroupKind::from(create.kind).into(),
                 policy: Some(create.policy.into()),
             };
-            let created = client.create_group(named(submission, request)).await?.into_inner();
+            let created = client.create_group(named(route, submission, request)).await?.into_inner();
             let accepted = created.accepted.ok_or_else(|| Status::data_loss("a create without an answer"))?;
             return Ok(submit_response::Outcome::Accepted(accepted));
         }
@@ -90,13 +89,12 @@ async fn submit(channel: &Channel, submission: &Submission) -> Result<submit_res
     };
     let parent_state_id = submission.parent_state_id.map_or(Bytes::new(), |state| state.to_bytes());
     let request = SubmitRequest { message, parent_state_id, ..SubmitRequest::default() };
-    let answer = client.submit(named(submission, request)).await?.into_inner();
+    let answer = client.submit(named(route, submission, request)).await?.into_inner();
     answer.outcome.ok_or_else(|| Status::data_loss("a submission without an answer"))
 }
 
-fn named<T>(submission: &Submission, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    name_client(request.metadata_mut(), submission.author.as_bytes());
+fn named<T>(route: &GatewayRoute, submission: &Submission, message: T) -> Request<T> {
+    let mut request = route.dialer.request(submission.author.as_bytes(), message);
     request.set_timeout(ANSWER_DEADLINE);
     request
 }

@@ -90,8 +90,11 @@ impl OrderingClient {
         let begun = Instant::now();
         loop {
             match self.wire(address).read_entries(request.clone()).await {
-                // The connection broke since it was used last, and nobody has noticed: that is no answer of the node.
-                Err(status) if reason(&status).is_none() && begun.elapsed() < READY_DEADLINE => {
+                // Neither a broken connection nor an election says anything about the log.
+                Err(status)
+                    if reason(&status).is_none_or(|it| it == "NO_QUORUM")
+                        && begun.elapsed() < READY_DEADLINE =>
+                {
                     sleep(POLL_INTERVAL).await;
                 }
                 answer => return answer.map(Response::into_inner),

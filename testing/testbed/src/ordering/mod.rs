@@ -60,11 +60,6 @@ struct State {
 }
 
 impl OrderingClient {
-    /// A client of the nodes at `addresses` (host:port), in plaintext.
-    pub fn new(addresses: Vec<String>) -> Self {
-        Self::through(Dialer::plaintext(), addresses)
-    }
-
     /// A client of the nodes at `addresses` (host:port) that is connected by `dialer`.
     pub fn through(dialer: Dialer, addresses: Vec<String>) -> Self {
         let state = State {

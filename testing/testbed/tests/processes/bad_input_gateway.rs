@@ -12,14 +12,16 @@ use concordat_proto::{
     log::v1::{CanonicalCursor, Cursor, GroupKind, Policy, WelcomeRecipient, cursor::Chain},
 };
 use prost::Message;
-use service_kit::{channel::Channel, net::tcp_network, status::reason};
+use service_kit::{channel::Channel, status::reason};
 use testbed::{
-    Cluster, ClusterOptions, junk,
+    Cluster, ClusterOptions,
+    cluster::Dialer,
+    junk,
     mls_bytes::{ContentType, group_info, header, private_message},
     raw::{self, RawAnswer},
     seed,
 };
-use tonic::{Code, Request, Status, transport::Endpoint};
+use tonic::{Code, Request, Status};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a stream may be silent before it counts as a subscription to nothing.
@@ -31,16 +33,16 @@ const ME: &[u8] = b"somebody";
 
 struct World {
     cluster: Cluster,
+    dialer: Dialer,
     channel: Channel,
 }
 
 async fn world() -> World {
     let options = ClusterOptions { nodes: 1, gateways: 1, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).await.unwrap();
-    let address = cluster.gateway_addresses().remove(0);
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-    let channel = Channel::lazy(&endpoint, tcp_network());
-    World { cluster, channel }
+    let dialer = cluster.client_dialer().unwrap();
+    let channel = dialer.channel(&cluster.gateway_addresses()[0]);
+    World { cluster, dialer, channel }
 }
 
 impl World {
@@ -54,11 +56,11 @@ impl World {
             kind: GroupKind::Mls.into(),
             policy: None,
         };
-        self.gateway().create_group(request_by(ME, request)).await.unwrap();
+        self.gateway().create_group(self.request_by(ME, request)).await.unwrap();
     }
 
     async fn submit(&self, request: SubmitRequest) -> Result<SubmitResponse, Status> {
-        self.gateway().submit(request_by(ME, request)).await.map(tonic::Response::into_inner)
+        self.gateway().submit(self.request_by(ME, request)).await.map(tonic::Response::into_inner)
     }
 
     fn assert_unharmed(&self) {
@@ -68,13 +70,12 @@ impl World {
         }
         assert!(self.cluster.gateways().iter().all(|gateway| gateway.service().is_running()));
     }
-}
 
-fn request_by<T>(client: &[u8], message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    raw::name_client(request.metadata_mut(), client);
-    request.set_timeout(DEADLINE);
-    request
+    fn request_by<T>(&self, client: &[u8], message: T) -> Request<T> {
+        let mut request = self.dialer.request(client, message);
+        request.set_timeout(DEADLINE);
+        request
+    }
 }
 
 fn message(bytes: impl Into<Bytes>) -> SubmitRequest {
@@ -99,7 +100,7 @@ async fn no_bytes_whatsoever_harm_a_gateway() {
         let patience = if method.streams_answers { STREAM_PATIENCE } else { DEADLINE };
         for input in inputs {
             let length = input.len();
-            match raw::call(&world.channel, &method, vec![input], b"junk", patience).await {
+            match raw::call(&world.channel, &method, vec![input], world.dialer.metadata(ME), patience).await {
                 RawAnswer::Answered(_) => {}
                 RawAnswer::Refused(status) => {
                     // What a handler that panicked looks like from outside.
@@ -120,7 +121,7 @@ async fn no_bytes_whatsoever_harm_a_gateway() {
     }
     // The group is still there, in whatever epoch spoiled commits that were still commits have brought it to.
     let request = GetHeadRequest { group_id: GROUP.into(), linearizable: true };
-    let head = world.gateway().get_head(request_by(ME, request)).await;
+    let head = world.gateway().get_head(world.request_by(ME, request)).await;
     let epoch = head.unwrap().into_inner().head.unwrap().epoch;
     let answer = world.submit(commit(epoch, b"afterwards")).await.unwrap();
     assert!(matches!(answer.outcome, Some(Outcome::Accepted(_))), "{answer:?}");
@@ -219,7 +220,7 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
     let head = GetHeadRequest { group_id: GROUP.into(), linearizable: false };
     let answer = gateway.get_head(Request::new(head.clone())).await;
     expect("no client", answer.map(drop), &["UNAUTHENTICATED"]);
-    let answer = gateway.get_head(request_by(&[1; 129], head)).await;
+    let answer = gateway.get_head(world.request_by(&[b'x'; 129], head)).await;
     expect("a long client id", answer.map(drop), &["UNAUTHENTICATED", "MALFORMED"]);
 
     let create = |group_info: Bytes, kind: i32, policy| CreateGroupRequest { group_info, kind, policy };
@@ -234,25 +235,29 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
         ("a create with a bad policy", create(group_info(b"new", 0), mls, beyond), &["POLICY_INVALID"]),
         ("a create that exists otherwise", create(group_info(GROUP, 3), mls, None), &["GROUP_EXISTS"]),
     ] {
-        expect(what, gateway.create_group(request_by(ME, request)).await.map(drop), expected);
+        expect(what, gateway.create_group(world.request_by(ME, request)).await.map(drop), expected);
     }
 
     let none = Bytes::from_static(b"none");
     for (group_id, expected) in [(none.clone(), "GROUP_NOT_FOUND"), (Bytes::new(), "MALFORMED")] {
         let expected = &[expected][..];
         let request = GetHeadRequest { group_id: group_id.clone(), linearizable: true };
-        expect("GetHead", gateway.get_head(request_by(ME, request)).await.map(drop), expected);
+        expect("GetHead", gateway.get_head(world.request_by(ME, request)).await.map(drop), expected);
         let request = GetGroupInfoRequest { group_id: group_id.clone() };
-        expect("GetGroupInfo", gateway.get_group_info(request_by(ME, request)).await.map(drop), expected);
+        expect(
+            "GetGroupInfo",
+            gateway.get_group_info(world.request_by(ME, request)).await.map(drop),
+            expected,
+        );
         let request = ReadEntriesRequest { group_id: group_id.clone(), ..Default::default() };
-        expect("ReadEntries", gateway.read_entries(request_by(ME, request)).await.map(drop), expected);
+        expect("ReadEntries", gateway.read_entries(world.request_by(ME, request)).await.map(drop), expected);
         let request = CloseGroupRequest { group_id: group_id.clone(), epoch: 0 };
-        expect("CloseGroup", gateway.close_group(request_by(ME, request)).await.map(drop), expected);
+        expect("CloseGroup", gateway.close_group(world.request_by(ME, request)).await.map(drop), expected);
         let request = SetPolicyRequest { group_id: group_id.clone(), epoch: 0, policy: None };
         let or_no_policy = [expected[0], "MALFORMED", "POLICY_INVALID"];
-        expect("SetPolicy", gateway.set_policy(request_by(ME, request)).await.map(drop), &or_no_policy);
+        expect("SetPolicy", gateway.set_policy(world.request_by(ME, request)).await.map(drop), &or_no_policy);
         let request = SubscribeRequest { group_id, cursor: None, known_branch_entries: Vec::new() };
-        let answer = match gateway.subscribe(request_by(ME, request)).await {
+        let answer = match gateway.subscribe(world.request_by(ME, request)).await {
             Ok(stream) => stream.into_inner().message().await.map(drop),
             Err(status) => Err(status),
         };
@@ -269,9 +274,13 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
     ] {
         let request =
             ReadEntriesRequest { group_id: GROUP.into(), cursor: cursor.clone(), ..Default::default() };
-        expect("ReadEntries", gateway.read_entries(request_by(ME, request)).await.map(drop), &[expected]);
+        expect(
+            "ReadEntries",
+            gateway.read_entries(world.request_by(ME, request)).await.map(drop),
+            &[expected],
+        );
         let request = SubscribeRequest { group_id: GROUP.into(), cursor, known_branch_entries: Vec::new() };
-        let answer = match gateway.subscribe(request_by(ME, request)).await {
+        let answer = match gateway.subscribe(world.request_by(ME, request)).await {
             Ok(stream) => stream.into_inner().message().await.map(drop),
             Err(status) => Err(status),
         };
@@ -282,12 +291,12 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
         let request = UploadKeyPackagesRequest { key_packages, replace: false };
         expect(
             "UploadKeyPackages",
-            gateway.upload_key_packages(request_by(ME, request)).await.map(drop),
+            gateway.upload_key_packages(world.request_by(ME, request)).await.map(drop),
             &["MALFORMED"],
         );
     }
     let request = UploadKeyPackagesRequest { key_packages: vec![commit(0, b"x").message], replace: false };
-    let answer = gateway.upload_key_packages(request_by(ME, request)).await;
+    let answer = gateway.upload_key_packages(world.request_by(ME, request)).await;
     expect("a commit as a KeyPackage", answer.map(drop), &["WRONG_MESSAGE_TYPE"]);
     let claim = |client_id: &'static [u8], claim_id: Vec<u8>| ClaimKeyPackageRequest {
         client_id: Bytes::from_static(client_id),
@@ -298,7 +307,7 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
         ("a claim of a client without any", claim(b"nobody", vec![]), "KEY_PACKAGES_EXHAUSTED"),
         ("a claim with a bad id", claim(b"nobody", vec![1; 3]), "MALFORMED"),
     ] {
-        expect(what, gateway.claim_key_package(request_by(ME, request)).await.map(drop), &[expected]);
+        expect(what, gateway.claim_key_package(world.request_by(ME, request)).await.map(drop), &[expected]);
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     world.assert_unharmed();

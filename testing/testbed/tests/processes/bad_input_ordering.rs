@@ -18,7 +18,7 @@ use group_log::{
     limits::{MAX_COMMIT_BYTES, MAX_MESSAGE_BYTES},
 };
 use prost::Message;
-use service_kit::{channel::Channel, net::tcp_network};
+use service_kit::tls::Role;
 use testbed::{
     Cluster, ClusterOptions, junk,
     load::{Load, LoadOptions},
@@ -26,7 +26,7 @@ use testbed::{
     raw::{self, RawAnswer},
     seed,
 };
-use tonic::{Code, transport::Endpoint};
+use tonic::{Code, metadata::MetadataMap};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a stream may be silent before it counts as a subscription to nothing.
@@ -50,16 +50,18 @@ async fn no_bytes_whatsoever_harm_a_node() {
     let load =
         Load::start(&cluster, &LoadOptions { seed, groups: 2, ..LoadOptions::default() }).await.unwrap();
     let leader = cluster.leader(0).await.unwrap();
-    let endpoint = Endpoint::from_shared(format!("http://{}", leader.address())).unwrap();
-    let channel = Channel::lazy(&endpoint, tcp_network());
-    for service in ["concordat.ordering.v1.Ordering", "concordat.ordering.v1.Admin"] {
+    for (service, role) in [
+        ("concordat.ordering.v1.Ordering", Role::Gateway("junk".into())),
+        ("concordat.ordering.v1.Admin", Role::Operator("junk".into())),
+    ] {
+        let channel = cluster.dialer(&role).unwrap().channel(leader.address());
         for method in raw::methods(service) {
             let mut inputs = junk::classics();
             inputs.extend((0..RANDOM_MESSAGES).map(|_| junk::plausible(&mut rng, 3)));
             let patience = if method.streams_answers { STREAM_PATIENCE } else { DEADLINE };
             for input in inputs {
                 let length = input.len();
-                match raw::call(&channel, &method, vec![input], b"junk", patience).await {
+                match raw::call(&channel, &method, vec![input], MetadataMap::new(), patience).await {
                     RawAnswer::Answered(_) => {}
                     RawAnswer::Refused(status) => {
                         // What a handler that panicked looks like from outside.
@@ -106,7 +108,7 @@ struct World {
 
 async fn world() -> World {
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() }).await.unwrap();
-    let client = OrderingClient::new(cluster.ordering_addresses());
+    let client = cluster.ordering_client().unwrap();
     let group = GroupId::new("a group").unwrap();
     let shard = client.assign(&group, 1, DEADLINE).await.unwrap();
     let create = submission(

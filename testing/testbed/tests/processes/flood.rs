@@ -23,13 +23,12 @@ use service_kit::{
 use testbed::{
     Cluster, ClusterOptions,
     cluster::Dialer,
-    mls_bytes::{ContentType, group_info, private_message},
-    raw::name_client,
+    mls_bytes::{ContentType, adding, group_info, private_message},
     wait::until,
 };
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request};
+use tonic::Code;
 
 /// A second, at the gateway: each client's entries, and each group's.
 const CLIENT_ENTRIES: u64 = 50;
@@ -47,6 +46,8 @@ const TURN_ENTRIES: usize = 60;
 const SLOWER_AT_MOST: f64 = 3.0;
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The epoch of both groups once their members are added.
+const EPOCH: u64 = 1;
 const FLOODED: &[u8] = b"flooded";
 const QUIET: &[u8] = b"quiet";
 
@@ -58,30 +59,26 @@ struct Flood {
     refused: AtomicU64,
 }
 
-fn named<T>(client: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    name_client(request.metadata_mut(), client.as_bytes());
-    request
-}
-
-async fn create(channel: &Channel, client: &str, group: &[u8]) {
+async fn create(dialer: &Dialer, channel: &Channel, group: &[u8], members: &[String]) {
+    let mut gateway = GatewayClient::new(channel.clone());
     let create =
         CreateGroupRequest { group_info: group_info(group, 0), kind: GroupKind::Mls.into(), policy: None };
-    GatewayClient::new(channel.clone()).create_group(named(client, create)).await.unwrap();
+    gateway.create_group(dialer.request(b"founder", create)).await.unwrap();
+    gateway.submit(dialer.request(b"founder", adding(group, 0, members))).await.unwrap();
 }
 
 fn said(group: &[u8], by: u64, count: u64) -> SubmitRequest {
     let text = [by.to_be_bytes(), count.to_be_bytes()].concat().repeat(16);
     SubmitRequest {
-        message: private_message(group, 0, ContentType::Application, &text),
+        message: private_message(group, EPOCH, ContentType::Application, &text),
         ..SubmitRequest::default()
     }
 }
 
 /// Sends without waiting for answers, whenever the flood goes on.
-async fn flood(channel: Channel, number: u64, flood: Arc<Flood>) {
+async fn flood(dialer: Dialer, channel: Channel, number: u64, flood: Arc<Flood>) {
     let (requests, outgoing) = mpsc::channel(FLOOD_BATCH);
-    let stream = named(&format!("flooder-{number}"), ReceiverStream::new(outgoing));
+    let stream = dialer.request(format!("flooder-{number}").as_bytes(), ReceiverStream::new(outgoing));
     let counted = Arc::clone(&flood);
     let send = async move {
         let mut ticks = ticker(FLOOD_EVERY);
@@ -126,14 +123,14 @@ async fn flood(channel: Channel, number: u64, flood: Arc<Flood>) {
 }
 
 /// How long each of a number of entries took, from sending it to its answer.
-async fn talk(channel: &Channel, count: &mut u64) -> Vec<Duration> {
+async fn talk(dialer: &Dialer, channel: &Channel, count: &mut u64) -> Vec<Duration> {
     let mut client = GatewayClient::new(channel.clone());
     let mut ticks = ticker(TALK_EVERY);
     let mut took = Vec::new();
     for _ in 0..TURN_ENTRIES {
         ticks.tick().await;
         *count += 1;
-        let request = named("talker", said(QUIET, 0, *count));
+        let request = dialer.request(b"talker", said(QUIET, 0, *count));
         let begun = Instant::now();
         let answer = client.submit(request).await.unwrap().into_inner().outcome;
         took.push(begun.elapsed());
@@ -156,14 +153,17 @@ async fn a_flood_on_one_group_is_refused_and_does_not_slow_another() {
     let options = ClusterOptions { gateways: 1, data_shards: 1, gateway_args, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).await.unwrap();
     let address = cluster.gateway_addresses().remove(0);
-    let channel = || Dialer::plaintext().channel(&address);
+    let dialer = cluster.client_dialer().unwrap();
+    let channel = || dialer.channel(&address);
     let quiet = channel();
-    create(&quiet, "talker", QUIET).await;
-    create(&quiet, "flooder-1", FLOODED).await;
+    create(&dialer, &quiet, QUIET, &["talker".into()]).await;
+    let members: Vec<_> =
+        (1..=FLOODERS).map(|n| format!("flooder-{n}")).chain(["bystander".into()]).collect();
+    create(&dialer, &quiet, FLOODED, &members).await;
     let flooding = Arc::new(Flood::default());
     let mut flooders = JoinSet::new();
     for number in 1..=FLOODERS {
-        flooders.spawn(flood(channel(), number, Arc::clone(&flooding)));
+        flooders.spawn(flood(dialer.clone(), channel(), number, Arc::clone(&flooding)));
     }
     let mut count = 0;
     // What may be used at once is used up first, so that every turn is the same.
@@ -176,7 +176,7 @@ async fn a_flood_on_one_group_is_refused_and_does_not_slow_another() {
     for _ in 0..TURNS {
         flooding.goes_on.store(true, Ordering::Relaxed);
         let before = flooding.refused.load(Ordering::Relaxed);
-        during.extend(talk(&quiet, &mut count).await);
+        during.extend(talk(&dialer, &quiet, &mut count).await);
         refused_in_turns += u64::from(flooding.refused.load(Ordering::Relaxed) > before);
         flooding.goes_on.store(false, Ordering::Relaxed);
         let answered = || {
@@ -185,7 +185,7 @@ async fn a_flood_on_one_group_is_refused_and_does_not_slow_another() {
             (answered >= flooding.sent.load(Ordering::Relaxed)).then_some(())
         };
         until("the flood is answered", PATIENCE, answered).await.unwrap();
-        without.extend(talk(&quiet, &mut count).await);
+        without.extend(talk(&dialer, &quiet, &mut count).await);
     }
     let (slow, fast) = (median(during), median(without));
     let ratio = slow.as_secs_f64() / fast.as_secs_f64();
@@ -204,7 +204,7 @@ async fn a_flood_on_one_group_is_refused_and_does_not_slow_another() {
     let mut tries = 0;
     loop {
         tries += 1;
-        let request = named("bystander", said(FLOODED, 99, tries));
+        let request = dialer.request(b"bystander", said(FLOODED, 99, tries));
         match bystander.submit(request).await {
             Err(status) => {
                 assert_eq!(reason(&status).as_deref(), Some("QUOTA"), "{status}");

@@ -49,8 +49,9 @@ async fn a_gateway_follows_on_the_nearest_node_and_comes_back_to_it() {
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start(options).await.unwrap();
-    for (at, gateway) in (1..).zip(cluster.gateways()) {
-        let client = client(&format!("at-{}", gateway.site()), gateway.address());
+    for (index, gateway) in cluster.gateways().into_iter().enumerate() {
+        let at = index as u64 + 1;
+        let client = client(&cluster, &format!("at-{}", gateway.site()), index);
         let running = client.start();
         client.create_group(NewGroup::default()).await.unwrap();
         all_followed_on(&cluster, &[at]).await;

@@ -9,25 +9,24 @@ use concordat_proto::{
     log::v1::{GroupKind, InboxCursor},
 };
 use service_kit::channel::Channel;
-use testbed::{Cluster, ClusterOptions, cluster::Dialer, mls_bytes::group_info, raw::name_client};
-use tonic::{Request, Streaming};
+use testbed::{
+    Cluster, ClusterOptions,
+    cluster::Dialer,
+    mls_bytes::{adding, group_info},
+};
+use tonic::Streaming;
 
 /// Groups that a device is in.
 const GROUPS: u64 = 5;
 /// Some come first, so that what a gateway needs anyway is not counted.
 const FIRST: u64 = 500;
 const DEVICES: u64 = 2000;
+const ADDED_AT_ONCE: usize = 100;
 /// What one may cost, beside its connection.
 const BYTES_MAX: f64 = 16_000.0;
 
-fn named<T>(client: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    name_client(request.metadata_mut(), client.as_bytes());
-    request
-}
-
 /// A device that has caught up.
-async fn listen(channel: Channel, number: u64) -> Streaming<ListenResponse> {
+async fn listen(dialer: &Dialer, channel: Channel, number: u64) -> Streaming<ListenResponse> {
     let groups = (1..=GROUPS).map(|group| ListenGroup {
         number: group,
         group_id: Bytes::copy_from_slice(&group.to_be_bytes()),
@@ -35,7 +34,7 @@ async fn listen(channel: Channel, number: u64) -> Streaming<ListenResponse> {
     });
     let (groups, welcomes) = (groups.collect(), Some(InboxCursor::default()));
     let request = ListenRequest { groups, welcomes, ..ListenRequest::default() };
-    let request = named(&format!("device-{number}"), request);
+    let request = dialer.request(format!("device-{number}").as_bytes(), request);
     let mut stream = GatewayClient::new(channel).listen(request).await.unwrap().into_inner();
     while !matches!(stream.message().await.unwrap().unwrap().event, Some(Event::AllCaughtUp(_))) {}
     stream
@@ -46,21 +45,30 @@ async fn an_idle_device_costs_a_gateway_less_than_16_kb() {
     let options = ClusterOptions { nodes: 1, gateways: 1, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).await.unwrap();
     let gateway = cluster.gateways().remove(0);
-    let channel = Dialer::plaintext().channel(gateway.address());
+    let dialer = cluster.client_dialer().unwrap();
+    let channel = dialer.channel(gateway.address());
+    let mut calls = GatewayClient::new(channel.clone());
+    let names: Vec<_> = (1..=FIRST + DEVICES).map(|number| format!("device-{number}")).collect();
     for group in 1..=GROUPS {
         let group_info = group_info(&group.to_be_bytes(), 0);
         let create = CreateGroupRequest { group_info, kind: GroupKind::Mls.into(), policy: None };
-        GatewayClient::new(channel.clone()).create_group(named("device-1", create)).await.unwrap();
+        calls.create_group(dialer.request(b"founder", create)).await.unwrap();
+        for (epoch, some) in (0..).zip(names.chunks(ADDED_AT_ONCE)) {
+            calls
+                .submit(dialer.request(b"founder", adding(&group.to_be_bytes(), epoch, some)))
+                .await
+                .unwrap();
+        }
     }
     let resident =
         async || gateway.service().metrics().await.unwrap().sum("process_resident_memory_bytes").unwrap();
     let mut devices = Vec::new();
     for number in 1..=FIRST {
-        devices.push(listen(channel.clone(), number).await);
+        devices.push(listen(&dialer, channel.clone(), number).await);
     }
     let before = resident().await;
     for number in FIRST + 1..=FIRST + DEVICES {
-        devices.push(listen(channel.clone(), number).await);
+        devices.push(listen(&dialer, channel.clone(), number).await);
     }
     let each = (resident().await - before) / DEVICES as f64;
     eprintln!("{each:.0} bytes for each device in {GROUPS} groups");

@@ -9,6 +9,7 @@ use group_log::{
 };
 use prost::Message;
 use rand::RngCore;
+use service_kit::tls::Role;
 use testbed::{
     Cluster, ClusterOptions,
     ordering::{OrderingClient, group_command},
@@ -97,7 +98,7 @@ async fn the_same_bytes_get_the_same_answer_from_every_leader_and_after_purging(
     let cluster = Cluster::start(ClusterOptions { node_args, data_shards: 1, ..ClusterOptions::default() })
         .await
         .unwrap();
-    let client = OrderingClient::new(cluster.ordering_addresses());
+    let client = cluster.ordering_client().unwrap();
     let group = GroupId::new("the group").unwrap();
     let shard = client.assign(&group, 1, DEADLINE).await.unwrap();
     let mut writer = Writer { client, group, shard, epoch: 0, state: None, rng: seed::rng(seed, 0) };
@@ -117,14 +118,13 @@ async fn the_same_bytes_get_the_same_answer_from_every_leader_and_after_purging(
     // A reply that nobody waits for: the connection ends as soon as the submission is on its way.
     let lost = writer.commit();
     let leader = cluster.leader(1).await.unwrap();
-    drop(
-        tokio::time::timeout(
-            Duration::from_millis(1),
-            OrderingClient::new(vec![leader.address().to_owned()])
-                .attempt(1, Bytes::from(lost.encode_to_vec())),
-        )
-        .await,
-    );
+    let dialer = cluster.dialer(&Role::Gateway("impatient".into())).unwrap();
+    let impatient = OrderingClient::through(dialer, vec![leader.address().to_owned()]);
+    // Connected before, so that the time is not spent on the TLS handshake.
+    impatient.submit(1, &told[0].command, DEADLINE).await.unwrap();
+    let attempt = impatient.attempt(1, Bytes::from(lost.encode_to_vec()));
+    drop(tokio::time::timeout(Duration::from_millis(1), attempt).await);
+    drop(impatient);
     let answer = writer.submit(&lost).await;
     let Outcome::Accepted(accepted) = &answer else { panic!("the lost commit was answered with {answer:?}") };
     (writer.epoch, writer.state) = (accepted.epoch, Some(StateId::from_slice(&accepted.state_id).unwrap()));

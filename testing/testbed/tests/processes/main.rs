@@ -17,6 +17,7 @@ mod membership;
 mod metrics;
 mod operator;
 mod placement;
+mod references;
 mod rolling_restart;
 mod rotation;
 mod secrecy;
@@ -24,17 +25,23 @@ mod sigkill;
 mod split_metrics;
 mod splits;
 
-use std::sync::Arc;
+use std::process::{Command, Output};
 
-use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Store,
-};
+use mls_client::{Client, Options, Randomness, Store};
+use testbed::{Cluster, find_binary};
 
-/// A client at this gateway, with its state in memory.
-fn client(name: &str, gateway: &str) -> Client {
-    let id = ClientId::new(name.to_owned()).unwrap();
-    let mut store = Store::in_memory().unwrap();
-    Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE).unwrap();
-    let transport = GrpcTransport::new(&format!("http://{gateway}"), &id).unwrap();
-    Client::new(store, Arc::new(transport), Options::default(), Randomness::from_os()).unwrap()
+/// A client at the gateway with this index, with its state in memory.
+fn client(cluster: &Cluster, name: &str, gateway: usize) -> Client {
+    let (address, store) = (&cluster.gateway_addresses()[gateway], Store::in_memory().unwrap());
+    cluster.clients().open(name, address, store, Options::default(), Randomness::from_os()).unwrap()
+}
+
+/// Runs `ordering-service admin` as an operator, at the first node.
+fn admin(cluster: &Cluster, command: &[&str]) -> Output {
+    Command::new(find_binary("ordering-service").unwrap())
+        .args(["admin", "--server", cluster.node(1).address()])
+        .args(cluster.operator_arguments().unwrap())
+        .args(command)
+        .output()
+        .unwrap()
 }

@@ -1,18 +1,10 @@
 //! Every metric that a dashboard or an alert names is exported by running processes: an ordinary day, and a split.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    path::Path,
-    process::{Child, Command, Stdio},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, fs, path::Path, sync::Arc, time::Duration};
 
-use concordat_certs::{Folder, Plan};
 use links::{Cut, Links, Quality};
 use mls_client::{Client, Committed, GroupId, GroupKind, NewGroup, Status};
-use testbed::{Cluster, ClusterOptions, Metrics, Placement, Ports, find_binary, wait::eventually};
+use testbed::{Cluster, ClusterOptions, Placement, wait::eventually};
 
 use crate::client;
 
@@ -38,51 +30,6 @@ async fn scrape(cluster: &Cluster, names: &mut BTreeSet<String>) {
     for gateway in cluster.gateways() {
         names.extend(gateway.service().metrics().await.unwrap().names().map(str::to_owned));
     }
-}
-
-/// Ends the process in the end.
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// A node with certificates, for the metrics of TLS.
-async fn secured(names: &mut BTreeSet<String>) {
-    let dir = tempfile::tempdir().unwrap();
-    let hosts = vec!["127.0.0.1".into()];
-    let plan = Plan { domain: "metrics.test".into(), nodes: 1, gateways: 1, hosts, days: 1 };
-    Folder::create(dir.path(), &plan).unwrap();
-    let mut ports = Ports::new();
-    let [api, peers, admin] = [0; 3].map(|_| ports.take().unwrap().to_string());
-    let path = |name: &str| dir.path().join(name).display().to_string();
-    let child = Command::new(find_binary("ordering-service").unwrap())
-        .args([
-            "serve",
-            "--node-id",
-            "1",
-            "--data-dir",
-            &path("data"),
-            "--listen",
-            &api,
-            "--peer-listen",
-            &peers,
-        ])
-        .args(["--admin-listen", &admin, "--tls-cert", &path("node-1.pem"), "--tls-key", &path("node-1.key")])
-        .args(["--tls-ca", &path("ca.pem")])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _killed = Killed(child);
-    let scraped = eventually("the secured node answers", PATIENCE, async || {
-        let metrics = Metrics::of(&admin).await.ok()?;
-        metrics.sum("concordat_tls_certificate_expiry_timestamp_seconds").map(|_| metrics)
-    });
-    names.extend(scraped.await.unwrap().names().map(str::to_owned));
 }
 
 /// What the chart's dashboards and alerts name, with the file.
@@ -112,8 +59,7 @@ async fn what_dashboards_and_alerts_name_is_exported_by_running_processes() {
     let placement = Some(Placement { links: Arc::clone(&links), nodes: sites.clone(), gateways: sites });
     let cluster =
         Cluster::start(ClusterOptions { gateways: 3, placement, ..ClusterOptions::default() }).await.unwrap();
-    let gateways = cluster.gateway_addresses();
-    let (ann, bob) = (client("ann", &gateways[0]), client("bob", &gateways[1]));
+    let (ann, bob) = (client(&cluster, "ann", 0), client(&cluster, "bob", 1));
     let _running = [ann.start(), bob.start()];
     bob.publish_key_packages().await.unwrap();
     busy(&ann, &bob, GroupKind::Mls).await;
@@ -136,7 +82,6 @@ async fn what_dashboards_and_alerts_name_is_exported_by_running_processes() {
     .await
     .unwrap();
     scrape(&cluster, &mut names).await;
-    secured(&mut names).await;
 
     let named = named();
     assert!(named.len() > 50, "{named:?}");

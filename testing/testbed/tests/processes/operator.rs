@@ -13,7 +13,7 @@ use mls_client::{GroupKind, NewGroup};
 use service_kit::tls::Role;
 use testbed::{Cluster, ClusterOptions, Placement, find_binary, limits::STOP_DEADLINE, wait::eventually};
 
-use crate::client;
+use crate::{admin, client};
 
 /// Far beyond what a busy machine needs.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -24,14 +24,6 @@ fn run(program: &str, args: &[&str], env: &[(&str, &str)]) -> Output {
 
 fn said(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
-}
-
-fn admin(cluster: &Cluster, command: &[&str]) -> Output {
-    run(
-        "ordering-service",
-        &[&["admin", "--insecure-dev", "--server", cluster.node(1).address()], command].concat(),
-        &[],
-    )
 }
 
 #[test]
@@ -160,7 +152,7 @@ async fn an_eviction_says_first_what_it_costs_and_is_done_when_that_is_confirmed
     let placement = Some(Placement { links, nodes: here(1), gateways: here(1) });
     let options = ClusterOptions { nodes: 1, gateways: 1, placement, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).await.unwrap();
-    let client = client("ann", &cluster.gateway_addresses()[0]);
+    let client = client(&cluster, "ann", 0);
     client.create_group(NewGroup { kind: GroupKind::Demls, ..NewGroup::default() }).await.unwrap();
 
     let gateways = || said(&admin(&cluster, &["gateways"]));
@@ -187,7 +179,7 @@ async fn an_eviction_says_first_what_it_costs_and_is_done_when_that_is_confirmed
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_check_of_helm_test_passes_with_certificates_and_says_what_it_did() {
-    let options = ClusterOptions { nodes: 1, gateways: 1, secured: true, ..ClusterOptions::default() };
+    let options = ClusterOptions { nodes: 1, gateways: 1, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).await.unwrap();
     let files = cluster.certificates().unwrap().files(Role::Client(b"check".to_vec())).unwrap();
     let gateway = format!("https://{}", cluster.gateway_addresses()[0]);

@@ -1,20 +1,19 @@
 //! Leaders go to the site that commits come from, or to the one that the operator prefers: by themselves, back again after the leader there
 //! was dead, and without a call that fails. They go far away when they are told to, also right after an election.
 
-use std::{process::Command, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use concordat_proto::ordering::v1::LocateRequest;
 use links::{Links, Quality};
 use mls_client::NewGroup;
 use testbed::{
-    Cluster, ClusterOptions, Placement, find_binary,
+    Cluster, ClusterOptions, Placement,
     load::{Load, LoadOptions},
-    ordering::OrderingClient,
     seed,
     wait::eventually,
 };
 
-use crate::client;
+use crate::{admin, client};
 
 const PATIENCE: Duration = Duration::from_secs(90);
 const SITES: [&str; 3] = ["a", "b", "c"];
@@ -173,10 +172,7 @@ async fn preferred_sites_lead_without_any_load_and_get_the_groups_of_their_gatew
         led_by(&cluster, shard, node).await;
     }
     let server = cluster.node(1).address().to_owned();
-    let status = Command::new(find_binary("ordering-service").unwrap())
-        .args(["admin", "--insecure-dev", "--server", &server, "status"])
-        .output()
-        .unwrap();
+    let status = admin(&cluster, &["status"]);
     let status = String::from_utf8_lossy(&status.stdout).into_owned();
     let row =
         |shard: &str| status.lines().find(|line| line.starts_with(shard)).unwrap_or_default().to_owned();
@@ -186,9 +182,9 @@ async fn preferred_sites_lead_without_any_load_and_get_the_groups_of_their_gatew
     );
 
     let gateways = cluster.gateways();
-    let nodes = OrderingClient::new(cluster.ordering_addresses());
-    for (gateway, shard) in gateways.iter().zip([1, 2]) {
-        let client = client(gateway.site(), gateway.address());
+    let nodes = cluster.ordering_client().unwrap();
+    for (index, (gateway, shard)) in gateways.iter().zip([1, 2]).enumerate() {
+        let client = client(&cluster, gateway.site(), index);
         for _ in 0..4 {
             // A gateway knows the leaders' sites soon after they are there.
             eventually(format!("a group from {} in shard {shard}", gateway.site()), PATIENCE, async || {

@@ -1,22 +1,39 @@
-//! Every process of a cluster is stopped in order and started again, one after another, while clients commit.
+//! Every process of a cluster is stopped and started again, one after another, while clients commit: with the same programs, and as an
+//! upgrade from those of the last release.
 
-use std::time::{Duration, Instant};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use links::Links;
+use mls_client::ClientId;
 use testbed::{
-    Cluster, ClusterOptions, Service,
+    Cluster, ClusterOptions, Placement, Service, find_binary,
     limits::STOP_DEADLINE,
     load::{Load, LoadOptions},
     seed,
 };
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::Command,
+    time::timeout,
+};
 
 const PROGRESS: Duration = Duration::from_secs(60);
+/// Names the folder with the programs of the last release.
+const OLD_PROGRAMS: &str = "CONCORDAT_OLD_BIN_DIR";
 
-/// SIGTERM, a clean exit, and ready again.
-async fn restart(service: &Service) {
+/// SIGTERM, a clean exit, and ready again as `program` of this build.
+async fn restart(service: &Service, program: &str) {
     let begun = Instant::now();
     let status = service.stop(STOP_DEADLINE).await.unwrap();
     assert!(status.success(), "{} ended with {status}:\n{}", service.name(), service.log_tail());
     let stopped = begun.elapsed();
+    service.set_binary(find_binary(program).unwrap());
     service.start().unwrap();
     service.wait_ready().await.unwrap();
     eprintln!(
@@ -28,17 +45,94 @@ async fn restart(service: &Service) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_under_load_fails_no_commit() {
-    rolling_restart(ClusterOptions { gateways: 2, ..ClusterOptions::default() }).await;
+    let cluster = Cluster::start(ClusterOptions { gateways: 2, ..ClusterOptions::default() }).await.unwrap();
+    rolling_restart(&cluster, async |_| ()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nor_does_one_of_a_cluster_with_certificates() {
-    rolling_restart(ClusterOptions { gateways: 2, secured: true, ..ClusterOptions::default() }).await;
+async fn a_rolling_upgrade_under_load_fails_no_commit_and_old_clients_miss_no_message() {
+    let Some(old) = env::var_os(OLD_PROGRAMS).map(PathBuf::from) else {
+        return eprintln!(
+            "rolling upgrade: SKIPPED, it needs the programs of the last release: make upgrade-check"
+        );
+    };
+    // At a site, gateways have a disk and serve DeMLS and DiMLS groups.
+    let links = Arc::new(Links::start(["here"], 1).unwrap());
+    let here = |count| vec!["here".to_owned(); count];
+    let placement = Some(Placement { links, nodes: here(3), gateways: here(2) });
+    let options =
+        ClusterOptions { gateways: 2, placement, programs: Some(old.clone()), ..ClusterOptions::default() };
+    let cluster = Cluster::start(options).await.unwrap();
+    let old = OldClients { cluster: &cluster, programs: &old };
+    for kind in ["mls", "demls", "dimls"] {
+        let (ann, bob) = (format!("ann-{kind}"), format!("bob-{kind}"));
+        old.run(&ann, &["identity", &ann]).await;
+        old.run(&bob, &["identity", &bob]).await;
+        if kind == "dimls" {
+            old.run(&ann, &["create", "--kind", kind, "--with", &bob]).await;
+            old.run(&bob, &["dgroup", "join"]).await;
+        } else {
+            old.run(&ann, &["create", "--kind", kind]).await;
+            old.run(&ann, &["invite", &bob]).await;
+            old.run(&bob, &["join", "--wait", "30"]).await;
+        }
+    }
+    let mut sent = Vec::new();
+    rolling_restart(&cluster, async |upgraded| {
+        let text = format!("{upgraded} is upgraded");
+        for kind in ["mls", "demls"] {
+            old.run(&format!("bob-{kind}"), &["update"]).await;
+            old.run(&format!("ann-{kind}"), &["send", &text]).await;
+        }
+        old.run("ann-dimls", &["dgroup", "send", &text]).await;
+        sent.push(text);
+    })
+    .await;
+    old.reads("bob-mls", &["watch"], &sent).await;
+    old.reads("bob-demls", &["watch"], &sent).await;
+    old.reads("bob-dimls", &["dgroup", "watch"], &sent).await;
 }
 
-async fn rolling_restart(options: ClusterOptions) {
+/// The `mls-client` of the last release, with tokens.
+struct OldClients<'a> {
+    cluster: &'a Cluster,
+    programs: &'a Path,
+}
+
+impl OldClients<'_> {
+    fn command(&self, name: &str, gateway: usize, args: &[&str]) -> Command {
+        let (id, address) =
+            (ClientId::new(name.to_owned()).unwrap(), &self.cluster.gateway_addresses()[gateway]);
+        let (url, security) = self.cluster.clients().connection(&id, address).unwrap();
+        let mut command = Command::new(self.programs.join("mls-client"));
+        command.args(args).env("CONCORDAT_GATEWAY", url).kill_on_drop(true);
+        command.env("CONCORDAT_STATE", self.cluster.dir().join(format!("{name}.state")));
+        command
+            .env("CONCORDAT_CA", security.ca.unwrap())
+            .env("CONCORDAT_TOKEN_FILE", security.token.unwrap());
+        command
+    }
+
+    async fn run(&self, name: &str, args: &[&str]) {
+        let output = self.command(name, 0, args).output().await.unwrap();
+        assert!(output.status.success(), "{name} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    /// Watches at the other gateway until all `texts` were shown, in order.
+    async fn reads(&self, name: &str, args: &[&str], texts: &[String]) {
+        let mut watch = self.command(name, 1, args).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+        for text in texts {
+            let shown =
+                async { while !lines.next_line().await.unwrap().expect("watch goes on").contains(text) {} };
+            timeout(PROGRESS, shown).await.unwrap_or_else(|_| panic!("{name} has not read `{text}`"));
+        }
+    }
+}
+
+/// Nodes first, then gateways. `after_each` gets the name of each process when it is back.
+async fn rolling_restart(cluster: &Cluster, mut after_each: impl AsyncFnMut(String)) {
     let seed = seed::seed("rolling_restart");
-    let cluster = Cluster::start(options).await.unwrap();
     let through_gateways = LoadOptions {
         groups: 4,
         clients_per_group: 0,
@@ -48,23 +142,25 @@ async fn rolling_restart(options: ClusterOptions) {
     };
 
     // Nodes: a client of a gateway sees nothing of it, not even a call to repeat.
-    let load = Load::start(&cluster, &through_gateways).await.unwrap();
+    let load = Load::start(cluster, &through_gateways).await.unwrap();
     load.progress(100, PROGRESS).await.unwrap();
     for node in cluster.nodes() {
-        restart(node.service()).await;
+        restart(node.service(), "ordering-service").await;
+        after_each(node.service().name()).await;
         load.progress(50, PROGRESS).await.unwrap();
     }
-    let summary = load.finish(&cluster).await.unwrap();
+    let summary = load.finish(cluster).await.unwrap();
     eprintln!("rolling restart of the nodes: {summary:?}");
     assert_eq!(summary.unknown, 0, "a call failed while nodes were restarted");
 
     // Gateways: their clients go to another one with the same bytes, and get an answer there.
-    let load = Load::start(&cluster, &LoadOptions { seed: seed ^ 1, ..through_gateways }).await.unwrap();
+    let load = Load::start(cluster, &LoadOptions { seed: seed ^ 1, ..through_gateways }).await.unwrap();
     load.progress(100, PROGRESS).await.unwrap();
     for gateway in cluster.gateways() {
-        restart(gateway.service()).await;
+        restart(gateway.service(), "mls-gateway").await;
+        after_each(gateway.service().name()).await;
         load.progress(50, PROGRESS).await.unwrap();
     }
-    let summary = load.finish(&cluster).await.unwrap();
+    let summary = load.finish(cluster).await.unwrap();
     eprintln!("rolling restart of the gateways: {summary:?}");
 }

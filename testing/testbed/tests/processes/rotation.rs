@@ -9,7 +9,7 @@ use testbed::{
     Cluster, ClusterOptions, Placement,
     cluster::Dialer,
     limits::STOP_DEADLINE,
-    load::{Load, LoadOptions},
+    load::{AUTHOR, Load, LoadOptions},
     seed,
     wait::eventually,
 };
@@ -85,7 +85,6 @@ async fn under_load(name: &str, args: &[&str]) -> (Cluster, Load) {
     let cluster = Cluster::start(ClusterOptions {
         gateways: 2,
         placement: Some(Placement { links, nodes: here(3), gateways: here(2) }),
-        secured: true,
         node_args: args.clone(),
         gateway_args: args,
         ..ClusterOptions::default()
@@ -99,7 +98,9 @@ async fn under_load(name: &str, args: &[&str]) -> (Cluster, Load) {
         seed,
         ..LoadOptions::default()
     };
-    let load = Load::start(&cluster, &options).await.unwrap();
+    // A client with a certificate, which is replaced like all others.
+    let caller = cluster.dialer(&Role::Client(AUTHOR.to_vec())).unwrap();
+    let load = Load::start_as(&cluster, caller, &options).await.unwrap();
     load.progress(100, PROGRESS).await.unwrap();
     (cluster, load)
 }

@@ -69,9 +69,9 @@ async fn what_a_split_does_is_seen_in_the_metrics_of_both_services() {
     let placement = Some(Placement { links: Arc::clone(&links), nodes: sites.clone(), gateways: sites });
     let options = ClusterOptions { gateways: 3, placement, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).await.unwrap();
-    let gateways = cluster.gateway_addresses();
     let names = ["ann", "bob", "cy"];
-    let clients: Vec<Client> = names.iter().zip(&gateways).map(|(name, at)| client(name, at)).collect();
+    let clients: Vec<Client> =
+        names.iter().enumerate().map(|(at, name)| client(&cluster, name, at)).collect();
     let [ann, bob, cy] = &clients[..] else { unreachable!() };
     let running: Vec<_> = clients.iter().map(Client::start).collect();
     let group = together(ann, &[bob, cy]).await;

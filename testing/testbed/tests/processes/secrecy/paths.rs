@@ -186,7 +186,14 @@ pub async fn junk(world: &World, secrets: &mut Secrets) {
         for method in raw::methods(service) {
             for input in [&input[..], &input[..input.len() - 1], &drawn[..]] {
                 let input = vec![Bytes::copy_from_slice(input)];
-                raw::call(&channel, &method, input, world.id("mallory").as_bytes(), STREAM_PATIENCE).await;
+                raw::call(
+                    &channel,
+                    &method,
+                    input,
+                    dialer.metadata(world.id("mallory").as_bytes()),
+                    STREAM_PATIENCE,
+                )
+                .await;
             }
         }
     }

@@ -98,7 +98,6 @@ impl World {
         let cluster = Cluster::start(ClusterOptions {
             gateways: 3,
             placement,
-            secured: true,
             // Printing everything takes its time.
             node_args: ["--timing", "region"].map(str::to_owned).to_vec(),
             gateway_args: ["--profile", "region"].map(str::to_owned).to_vec(),

@@ -1,0 +1,48 @@
+//! Real MLS clients at the gateways of a cluster.
+
+use std::sync::Arc;
+
+use mls_client::{
+    Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
+    dimls::remote::Remote,
+};
+
+use super::Certificates;
+
+/// Connects clients the way the cluster expects: over TLS with a token, or in plaintext.
+#[derive(Debug, Clone)]
+pub struct Clients {
+    pub(super) certificates: Option<Arc<Certificates>>,
+}
+
+impl Clients {
+    /// The URL of the gateway at `address` (host:port), and what `client` presents there.
+    pub fn connection(&self, client: &ClientId, address: &str) -> anyhow::Result<(String, Security)> {
+        Ok(match &self.certificates {
+            Some(certificates) => (format!("https://{address}"), certificates.security(client.as_bytes())?),
+            None => (format!("http://{address}"), Security::default()),
+        })
+    }
+
+    /// The connection of `client` for DiMLS groups.
+    pub fn remote(&self, client: &ClientId, address: &str) -> anyhow::Result<Remote> {
+        let (url, security) = self.connection(client, address)?;
+        Ok(Remote::new(&url, client, &security)?)
+    }
+
+    /// A client with a new identity in `store`, for MLS and DeMLS groups.
+    pub fn open(
+        &self,
+        name: &str,
+        address: &str,
+        mut store: Store,
+        options: Options,
+        rng: Randomness,
+    ) -> anyhow::Result<Client> {
+        let id = ClientId::new(name.to_owned())?;
+        Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
+        let (url, security) = self.connection(&id, address)?;
+        let transport = GrpcTransport::secured(&url, &id, &security)?;
+        Ok(Client::new(store, Arc::new(transport), options, rng)?)
+    }
+}
