@@ -25,8 +25,10 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
 
 #[test]
 fn nodes_that_answer_before_they_have_stored_are_found() {
-    let fails = |seed: &u64| !run(&["--lying-disks", "--seed", &seed.to_string()]).status.success();
-    assert!((1..=10).any(|seed| fails(&seed)));
+    let told =
+        |seed: u64| String::from_utf8(run(&["--lying-disks", "--seed", &seed.to_string()]).stdout).unwrap();
+    // A crash of the simulator or a refused flag is a failing exit, too, and finds nothing.
+    assert!((1..=10).any(|seed| told(seed).contains(&format!("seed {seed} fails after"))));
 }
 
 /// A case ends well, whatever its timing.

@@ -1,4 +1,4 @@
-//! The fork rules in worlds of three gateways and four members: every world up to a bound, and random walks beyond it.
+//! The fork rules in worlds of three gateways and four members: every world within a number of steps, and random walks beyond it.
 //!
 //! `CONCORDAT_SEED` replays a walk, `CONCORDAT_WALKS` makes more of them, `CONCORDAT_WORLDS` searches further.
 use crate::sim::{
@@ -10,37 +10,31 @@ fn from_env(name: &str, default: usize) -> usize {
     std::env::var(name).ok().map_or(default, |value| value.parse().expect("a number"))
 }
 
-#[test]
-fn every_world_with_one_commit_and_a_split_keeps_every_promise() {
-    let budget = Budget { commits: 1, nets: 2, ..Budget::default() };
+/// Breadth first, so every world that `steps` steps lead to is checked before any that takes more.
+fn search_at_least(steps: usize, budget: Budget) {
     let found = search(Rules::ALL, budget, from_env("CONCORDAT_WORLDS", 120_000));
-    println!(
-        "{} worlds, {} steps, depth {}, exhausted: {}",
-        found.worlds, found.steps, found.depth, found.exhausted
-    );
+    println!("{} worlds, all within {} steps, exhausted: {}", found.worlds, found.depth, found.exhausted);
     found.expect_none();
+    assert!(
+        found.exhausted || found.depth >= steps,
+        "only the worlds within {} steps were all checked",
+        found.depth
+    );
 }
 
 #[test]
-fn every_world_with_two_commits_and_a_split_keeps_every_promise() {
-    let budget = Budget { commits: 2, nets: 1, ..Budget::default() };
-    let found = search(Rules::ALL, budget, from_env("CONCORDAT_WORLDS", 120_000));
-    println!(
-        "{} worlds, {} steps, depth {}, exhausted: {}",
-        found.worlds, found.steps, found.depth, found.exhausted
-    );
-    found.expect_none();
+fn every_world_within_few_steps_of_one_commit_and_a_partition_keeps_every_promise() {
+    search_at_least(4, Budget { commits: 1, nets: 2, ..Budget::default() });
 }
 
 #[test]
-fn every_world_with_a_commit_a_split_and_a_gateway_that_lets_go_keeps_every_promise() {
-    let budget = Budget { commits: 1, nets: 1, releases: 1, ..Budget::default() };
-    let found = search(Rules::ALL, budget, from_env("CONCORDAT_WORLDS", 120_000));
-    println!(
-        "{} worlds, {} steps, depth {}, exhausted: {}",
-        found.worlds, found.steps, found.depth, found.exhausted
-    );
-    found.expect_none();
+fn every_world_within_few_steps_of_two_commits_and_a_partition_keeps_every_promise() {
+    search_at_least(4, Budget { commits: 2, nets: 1, ..Budget::default() });
+}
+
+#[test]
+fn every_world_within_few_steps_of_a_commit_a_partition_and_a_release_keeps_every_promise() {
+    search_at_least(4, Budget { commits: 1, nets: 1, releases: 1, ..Budget::default() });
 }
 
 /// From `CONCORDAT_SEED`, or from the clock.

@@ -17,6 +17,7 @@ use super::{
 pub struct Found {
     pub worlds: usize,
     pub steps: u64,
+    /// Every world that so many steps lead to was checked.
     pub depth: usize,
     /// Every world within the budget was visited.
     pub exhausted: bool,

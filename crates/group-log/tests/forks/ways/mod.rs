@@ -1,9 +1,9 @@
 //! The fourteen ways in which earlier rules broke, each played once more, and a fifteenth that would have been one. Where a habit of clients or gateways can be switched off,
 //! the same story must go wrong without it: that shows that the story is the one that matters.
 
-mod one_to_nine;
+mod keeping_branches;
 mod releases;
-mod ten_to_fourteen;
+mod removals_and_winners;
 
 use group_log::fork::Answer;
 
