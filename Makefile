@@ -8,10 +8,13 @@ SHELL := /bin/bash
 
 export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --print)
 export ROCKSDB_STATIC := 1
-build deb bench pgo: ROCKSDB := --release
-build deb bench: export ROCKSDB_LIB_DIR = $(shell scripts/rocksdb.sh --release --print)
+# Of `make deb` and `make install-check`.
+PROFILE ?= release
+build bench pgo: ROCKSDB := --release
+deb: ROCKSDB := $(if $(filter dev,$(PROFILE)),,--release)
+build deb bench: export ROCKSDB_LIB_DIR = $(shell scripts/rocksdb.sh $(ROCKSDB) --print)
 
-# More than there are cores: most tests wait for servers of their own.
+# More than there are cores: most tests wait for servers of their own. Those in .config/depends-on-load.txt run alone.
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 3)))
 
 CARGO ?= cargo
@@ -23,10 +26,10 @@ TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help
 help: ## List the commands
-	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: ready ## Real processes, real MLS groups: a leader's crash, then a network that splits in three and heals; prove the result
+demo: ready ## Real processes and MLS groups, with TLS and tokens: a leader's crash, then a partition that heals; prove the result
 	$(CARGO) build $(PROGRAMS)
 	$(TARGET_DIR)/debug/concordat-demo $(ARGS)
 
@@ -68,10 +71,42 @@ test-programs: programs
 	$(CARGO) test --locked --workspace --no-run
 
 .PHONY: test
-test: ready ## Run all tests, those on real processes included
-	$(CARGO) build $(PROGRAMS)
-	$(CARGO) test --locked --no-fail-fast $(if $(findstring -p ,$(ARGS)),,--workspace) $(ARGS)
-	$(if $(findstring -p ,$(ARGS)),,helm/test.sh)
+test: programs ## Run the Rust tests, those on real processes included, and check the chart; CONCORDAT_SEED=7 repeats a run
+	@CARGO="$(CARGO)" scripts/test.sh $(ARGS)
+
+.PHONY: features
+features: ready ## Compile the feature sets that apps use, each without the rest of the workspace
+	$(CARGO) check --locked -p service-kit --no-default-features
+	$(CARGO) check --locked -p mls-client --no-default-features
+	$(CARGO) check --locked -p concordat-apps
+
+.PHONY: references
+references: programs ## Write docs/api-reference.md and docs/settings.md again, from the .proto files and the programs
+	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --test processes references::
+
+.PHONY: nightly
+nightly: ## Everything that is too slow for every change: new seeds, planted bugs, installation, fuzzing, a rolling upgrade; hours
+	$(MAKE) --keep-going new-seeds bugs install-check fuzz upgrade-check
+
+.PHONY: new-seeds
+new-seeds: ## The tests, the search of the fork rules and an hour of simulation, from one new seed
+	@source scripts/run.sh; trap report EXIT; \
+		$(MAKE) --keep-going test search || failed=1; \
+		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--from $$CONCORDAT_SEED --within 3600" && exit $${failed:-0}
+
+.PHONY: install-check
+install-check: ## Install from git and from every package, outside the checkout, and talk through each; PROFILE=dev, ARGS="programs crate"
+	@scripts/doctor.sh
+	PROFILE=$(PROFILE) scripts/install-check.sh $(ARGS)
+
+.PHONY: fuzz
+fuzz: ready ## Fuzz the parsers with libFuzzer, under a cap on memory; `make test` runs the same targets briefly
+	testing/fuzz/run $(ARGS)
+
+.PHONY: upgrade-check
+upgrade-check: programs ## A rolling upgrade from the programs of the last release, under load and with that release's clients
+	old=$${CONCORDAT_OLD_BIN_DIR:-$$(scripts/old-programs.sh)}; \
+		CONCORDAT_OLD_BIN_DIR=$$old CARGO="$(CARGO)" scripts/test.sh --test processes a_rolling_upgrade
 
 .PHONY: simulate
 simulate: ready ## Clusters on simulated machines, in which things go wrong as a seed says; SEEDS=200, FAST=1 for a night, or one alone: SEED=7
@@ -88,8 +123,8 @@ bugs: ready ## Plant bugs in a copy of the code, and say after how many seeds th
 .PHONY: deb
 deb: ready ## Make the Debian package with all programs and the units for systemd; installs cargo-deb if it is missing
 	command -v cargo-deb >/dev/null || $(CARGO) install --locked cargo-deb
-	$(CARGO) build --release --locked -p ordering-service -p mls-gateway -p mls-client -p concordat-certs
-	$(CARGO) deb --no-build --package ordering-service
+	$(CARGO) build --profile $(PROFILE) --locked -p ordering-service -p mls-gateway -p mls-client -p concordat-certs
+	$(CARGO) deb --profile $(PROFILE) --no-build --package ordering-service $(ARGS)
 
 .PHONY: search
 search: ready ## Search the fork rules for about half an hour instead of a minute: 2 million worlds, 100000 random walks of each kind; WORLDS=, WALKS=, SEED=

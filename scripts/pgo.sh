@@ -33,7 +33,7 @@ train bench peers --out "$work" --systems concordat,concordat-gateway --levels 1
 train bench peers --out "$work" --systems concordat-gateway --levels 256 --rounds 1 --without-sha
 train bench scale --out "$work" --quick
 train concordat-demo --quick
-# Sparse: what did not run, such as TLS and other cipher suites, is optimized as usual, and not for its size.
+# Sparse: what did not run, such as other cipher suites, is optimized as usual, and not for its size.
 "$profdata" merge --sparse --output "$work/counted" "$work"/*.profraw
 # Named for its content, so that cargo builds everything again with another one.
 profile=$built/$(cksum <"$work/counted" | cut -d' ' -f1).profdata

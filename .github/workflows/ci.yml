@@ -34,3 +34,30 @@ jobs:
         env:
           # No later run gets what the compiler would keep.
           CARGO_INCREMENTAL: 0
+      # `.ci/run` skips this without root.
+      - name: A full file system
+        shell: bash
+        run: |
+          sudo env "PATH=$PATH" "HOME=$HOME" CARGO_INCREMENTAL=0 "CARGO_TARGET_DIR=$HOME/.cache/concordat/ci-target" \
+            make test ARGS="--test processes -- full_file_system:: failing_disk::" | tee "$RUNNER_TEMP/disks"
+          grep -q '^Repeat this run.* Nothing was skipped' "$RUNNER_TEMP/disks"
+
+  # `.ci/run` skips this where it cannot start a Kubernetes of its own.
+  kubernetes:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # An older chart is upgraded.
+          fetch-depth: 0
+      - run: scripts/chart-tools.sh --e2e
+      - name: Build the image, and take the programs out of it
+        run: |
+          docker build --tag concordat:0.1.0 .
+          docker cp "$(docker create concordat:0.1.0):/usr/local/bin" "$RUNNER_TEMP/programs"
+      - uses: helm/kind-action@v1
+        with:
+          cluster_name: concordat
+      - run: kind load docker-image --name concordat concordat:0.1.0
+      - run: helm/e2e/run "$RUNNER_TEMP/programs" all

@@ -1,0 +1,38 @@
+# The parts of `make nightly`, each on a machine of its own.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "43 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [new-seeds, bugs, install-check, fuzz, upgrade-check]
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The upgrade starts from an older commit.
+          fetch-depth: 0
+      - uses: actions/cache@v5
+        with:
+          path: |
+            ~/.cache/concordat/rocksdb-*
+            ~/.cache/concordat/programs-*
+            ~/.cache/concordat/tools
+          key: nightly-${{ matrix.part }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
+          restore-keys: nightly-${{ matrix.part }}-
+      # In CI, `make test` fails without them.
+      - if: matrix.part == 'new-seeds'
+        run: scripts/chart-tools.sh
+      - run: make ${{ matrix.part }}
+        env:
+          CARGO_INCREMENTAL: 0

@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Provides nginx and HAProxy for the tests behind real proxies, and prints a folder to add to PATH. Debian's packages are unpacked into the
+# cache, not installed: that needs no root and starts no service.
+set -euo pipefail
+dir=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/tools/proxies
+PATH=$PATH:/usr/sbin:$dir/bin
+
+download() {
+  local packages
+  # With the libraries that this machine lacks.
+  packages=$(apt-get --simulate install --reinstall --no-install-recommends nginx haproxy | awk '$1 == "Inst" { print $2 }')
+  [[ -n $packages ]] && xargs apt-get download -q <<<"$packages"
+}
+
+if ! command -v nginx >/dev/null || ! command -v haproxy >/dev/null; then
+  command -v apt-get >/dev/null || { echo "nginx or haproxy is missing: install both" >&2; exit 1; }
+  echo "Fetching nginx and HAProxy ..." >&2
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  chmod 777 "$work"
+  cd "$work"
+  download >&2 || { apt-get update -q && download; } >&2
+  mkdir -p "$dir/bin"
+  for package in *.deb; do dpkg-deb --extract "$package" "$dir/files"; done
+  libraries=$dir/files/usr/lib/$(cc -print-multiarch)
+  for program in nginx haproxy; do
+    printf '#!/bin/sh\nLD_LIBRARY_PATH="%s" exec "%s" "$@"\n' "$libraries" "$dir/files/usr/sbin/$program" >"$dir/bin/$program"
+    chmod +x "$dir/bin/$program"
+  done
+fi
+echo "$dir/bin"

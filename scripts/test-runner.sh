@@ -1,0 +1,22 @@
+#!/usr/bin/env bash
+# Cargo's runner for `make test`: runs the tests of one test program side by side, and then those that .config/depends-on-load.txt names,
+# each with the machine to itself.
+set -euo pipefail
+scripts=$(dirname "${BASH_SOURCE[0]}")
+program=$1
+shift
+# A doc test is a plain program.
+[[ $program != */rust_out ]] || exec "$program" "$@"
+
+tests=$("$program" "$@" --list | sed -n 's/: test$//p')
+[[ -n $tests ]] || exit 0
+mapfile -t alone < <(grep -Ff <(awk '/^[^#]/ { print $1 }' "$scripts/../.config/depends-on-load.txt") <<<"$tests")
+
+failed=0
+if ((${#alone[@]} < $(wc -l <<<"$tests"))); then
+  "$scripts/attempt.sh" "${program##*/}" 20 "$program" "$@" --show-output "${alone[@]/#/--skip=}" || failed=1
+fi
+for test in "${alone[@]}"; do
+  "$scripts/attempt.sh" "$test" 10 "$program" --show-output --exact "$test" || failed=1
+done
+exit "$failed"
