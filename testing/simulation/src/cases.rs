@@ -8,6 +8,7 @@ use testbed::{load::Load, wait::until};
 use tokio::time::sleep;
 
 use crate::{
+    dishonest,
     machine::{self, Syncs},
     wire::{GATEWAYS, LOCAL, Party},
     world::{End, World},
@@ -39,6 +40,8 @@ pub enum Case {
     NeighbourDown,
     /// All machines stand still for a night.
     Night,
+    /// Under access control, a member poses as another client, is removed, and tries to come back.
+    DishonestMember,
 }
 
 impl Case {
@@ -75,6 +78,7 @@ impl Case {
                 world.end_node(others[0], End::Killed)?;
                 sleep(Duration::from_secs(1)).await;
             }
+            Self::DishonestMember => dishonest::play(world).await?,
             Self::Night => machine::stand_still(Duration::from_secs(8 * 3600)),
         }
         Ok(load.progress(ANSWERS, SERVED_WITHIN).await?)

@@ -2,12 +2,13 @@
 //!
 //! [`machine`] gives them threads that take turns, clocks and disks, [`wire`] a network. [`world`] starts and ends them, [`plan`] draws what
 //! goes wrong, [`cases`] has trouble that is written out, and [`rules`] watches what must always hold. [`people`] talk over real clients,
-//! [`policies`] takes turns, and [`story`] is a run from its beginning to the check of everything that clients were told. Nothing in a node, a
+//! [`dishonest`] cheats, [`policies`] takes turns, and [`story`] is a run from its beginning to the check of everything that clients were told. Nothing in a node, a
 //! gateway or a client knows that it is simulated.
 
 #![cfg(target_os = "linux")]
 
 pub mod cases;
+pub mod dishonest;
 pub mod machine;
 pub mod people;
 pub mod plan;

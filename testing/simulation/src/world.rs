@@ -93,6 +93,8 @@ pub struct Common {
     pub syncs: Syncs,
     /// Leaders look for logs to shorten all the time.
     pub shortens_logs: bool,
+    /// Gateways enforce access control.
+    pub members_only: bool,
 }
 
 /// Called in every process after each of its steps, with the node if it is one.
@@ -227,6 +229,7 @@ impl World {
             (process.stop.clone(), process.dir.join("db"), Times::of(self.common.timing));
         let (id, store) = (process.gateway.clone(), process.store.clone());
         let streams = DimlsParts { peers: peers.clone(), ..DimlsParts::new(process.dir.join("streams")) };
+        let members_only = self.common.members_only;
         self.launch(format!("gateway-{number}"), process, async move {
             let listen = async |port| match network.listen(gateway_address(number, port)).await {
                 Ok(incoming) => incoming,
@@ -235,6 +238,7 @@ impl World {
             let (incoming, relay) = (listen(API_PORT).await, listen(RELAY_PORT).await);
             let mut parts = Parts::new(ordering, incoming, network.clone(), Randomness::from_os());
             parts.site = site(party);
+            parts.members_only = members_only;
             parts.dimls = Some(streams);
             if !peers.is_empty() {
                 parts.demls = Some(DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) });

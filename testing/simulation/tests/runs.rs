@@ -73,6 +73,11 @@ fn a_leader_pauses_before_it_dials_a_dead_node_again() {
     holds("neighbour-down");
 }
 
+#[test]
+fn a_dishonest_member_poses_as_nobody_and_stays_removed() {
+    holds("dishonest-member");
+}
+
 /// Among the faults of this seed, one kills a node in the very moment in which another one has started it.
 #[test]
 fn a_node_that_is_killed_as_it_starts_does_not_live_on() {
