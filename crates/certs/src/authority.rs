@@ -3,8 +3,8 @@
 use std::{io, path::PathBuf};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
 };
 use service_kit::tls::{PeerIdentity, Role};
 use time::{Duration, OffsetDateTime};
@@ -29,6 +29,9 @@ pub enum CertsError {
     /// A name cannot be one in Kubernetes.
     #[error("{0:?} is no name of Kubernetes: expected lower-case letters, digits and `-`")]
     Name(String),
+    /// What is to be revoked is something else.
+    #[error("expected a certificate (PEM) to revoke")]
+    NoCertificate,
     /// There is a CA already.
     #[error("{0} exists: choose another folder, or issue more certificates with `concordat-certs issue`")]
     Exists(PathBuf),
@@ -132,6 +135,32 @@ impl Authority {
         let mut params = params("concordat public", lifetime);
         params.subject_alt_names = CertificateParams::new(hosts.to_vec())?.subject_alt_names;
         self.sign(params)
+    }
+
+    /// A revocation list (PEM) that names the first certificate in `certificate` (PEM), which this CA has issued.
+    ///
+    /// # Errors
+    /// It is no certificate.
+    pub fn revoke(&self, certificate: &str) -> Result<String, CertsError> {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes())
+            .map_err(|_| CertsError::NoCertificate)?;
+        let serial_number =
+            pem.parse_x509().map_err(|_| CertsError::NoCertificate)?.raw_serial().to_vec().into();
+        let now = OffsetDateTime::now_utc();
+        let list = CertificateRevocationListParams {
+            this_update: now,
+            next_update: now + Duration::days(365),
+            crl_number: now.unix_timestamp().unsigned_abs().into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![RevokedCertParams {
+                serial_number,
+                revocation_time: now,
+                reason_code: None,
+                invalidity_date: None,
+            }],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(list.signed_by(&self.issuer)?.pem()?)
     }
 
     fn sign(&self, mut params: CertificateParams) -> Result<Issued, CertsError> {

@@ -74,10 +74,7 @@ impl Folder {
     /// # Errors
     /// A file is missing or not what it has to be.
     pub fn open(dir: &Path) -> Result<Self, CertsError> {
-        let read = |name: &str| {
-            let path = dir.join(name);
-            text::read(&path).map(|bytes| text::decode(&bytes)).map_err(at(&path))
-        };
+        let read = |name: &str| read(&dir.join(name));
         let ca = Issued { certificate: read("ca.pem")?, key: read("ca.key")? };
         let authority = Authority::load(read(DOMAIN)?.trim(), ca)?;
         Ok(Self { dir: dir.to_owned(), authority, tokens: TokenSigner::load(&read(TOKEN_KEY)?)? })
@@ -88,9 +85,20 @@ impl Folder {
     /// # Errors
     /// A host is none, or a file cannot be written.
     pub fn issue(&self, role: &Role, hosts: &[String], lifetime: Lifetime) -> Result<PathBuf, CertsError> {
-        let name = role.to_path().replace('/', "-");
+        let name = file_name(role);
         self.store(&name, &self.authority.issue(role, hosts, lifetime)?)?;
         Ok(self.dir.join(name))
+    }
+
+    /// Revokes the certificate that `role` has now, by appending a list to the CA's file. Returns where that is.
+    ///
+    /// # Errors
+    /// It has none, or a file cannot be written.
+    pub fn revoke(&self, role: &Role) -> Result<PathBuf, CertsError> {
+        let list = self.authority.revoke(&read(&self.dir.join(format!("{}.pem", file_name(role))))?)?;
+        let path = self.dir.join("ca.pem");
+        write(&path, &format!("{}\n{list}", read(&path)?.trim_end()), 0o644)?;
+        Ok(path)
     }
 
     /// Its CA.
@@ -107,6 +115,14 @@ impl Folder {
         write(&self.dir.join(format!("{name}.key")), &issued.key, 0o600)?;
         write(&self.dir.join(format!("{name}.pem")), &issued.certificate, 0o644)
     }
+}
+
+fn file_name(role: &Role) -> String {
+    role.to_path().replace('/', "-")
+}
+
+fn read(path: &Path) -> Result<String, CertsError> {
+    text::read(path).map(|bytes| text::decode(&bytes)).map_err(at(path))
 }
 
 /// Replaces a file as a whole: a process that reads it meanwhile sees the old one or the new one.

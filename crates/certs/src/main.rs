@@ -53,6 +53,14 @@ enum Command {
         #[arg(long, default_value_t = 30)]
         days: u32,
     },
+    /// Revoke a certificate: appends a revocation list to ca.pem, which running processes take by themselves. Do it before issuing a new one.
+    Revoke {
+        /// The folder that `init` made.
+        dir: PathBuf,
+        /// Whose: node/3, gateway/east, operator/ann or client/ID.
+        #[arg(value_parser = role)]
+        role: Role,
+    },
     /// Print the secrets that the Helm chart needs without cert-manager (tls.mode=secrets), with new certificates, for `kubectl apply -f -`.
     Secrets {
         /// The folder that `init` made.
@@ -110,6 +118,9 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Issue { dir, role, hosts, days } => {
             let path = opened(&dir)?.issue(&role, &hosts, Lifetime::days(days))?;
             println!("{0}.pem and {0}.key", path.display());
+        }
+        Command::Revoke { dir, role } => {
+            println!("{}: give it to every node and gateway", opened(&dir)?.revoke(&role)?.display());
         }
         Command::Secrets { dir, release, namespace, cluster_domain, hosts, days } => {
             let release = Release { name: release, namespace, cluster_domain, gateway_hosts: hosts };

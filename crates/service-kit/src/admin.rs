@@ -3,7 +3,13 @@
 //! Liveness means that the event loop turns, nothing more: a lost quorum is never cured by a restart. Readiness means that every part
 //! of the process says that it can serve. A probe that does not mind some of them says so: `/readyz?exclude=PART`, once for each.
 
-use std::{collections::BTreeMap, fmt::Write, future::Future, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt::Write,
+    future::Future,
+    io,
+    sync::Arc,
+};
 
 use axum::{
     Router,
@@ -12,10 +18,23 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use futures::{Stream, StreamExt};
+use hyper::server::conn::http1;
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::{clock::ticker, limits::METRICS_UPKEEP_INTERVAL, metrics, net::Incoming};
+use crate::{
+    clock::ticker,
+    limits::{ADMIN_CONNECTIONS_MAX, FIRST_REQUEST_TIMEOUT, METRICS_UPKEEP_INTERVAL},
+    metrics,
+    net::Incoming,
+};
 
 type Parts = BTreeMap<&'static str, Result<(), String>>;
 
@@ -47,7 +66,15 @@ impl Readiness {
         let _ = self.0.subscribe().wait_for(all_ready).await;
     }
 
-    fn report(&self, excluded: &[&str]) -> (bool, String) {
+    /// Whether the parts that are not `excluded` are ready: now, and then whenever a part changes.
+    pub(crate) fn follow(&self, excluded: &'static [&'static str]) -> impl Stream<Item = bool> + use<> {
+        WatchStream::new(self.0.subscribe()).map(move |mut parts| {
+            parts.retain(|name, _| !excluded.contains(name));
+            all_ready(&parts)
+        })
+    }
+
+    pub(crate) fn report(&self, excluded: &[&str]) -> (bool, String) {
         let mut parts = self.0.borrow().clone();
         parts.retain(|name, _| !excluded.contains(name));
         let mut text = String::new();
@@ -109,12 +136,28 @@ pub async fn serve(
         .with_state(readiness)
         .route("/metrics", get(render).with_state(metrics));
     // Not a graceful stop: a scraper that keeps its connection open must not hold up the end of the process.
-    let served = tokio::select! {
-        served = axum::serve(incoming, app) => served,
-        () = stop => Ok(()),
-    };
+    tokio::select! {
+        () = accept(incoming, app) => {}
+        () = stop => {}
+    }
     upkeep.abort();
-    served
+    Ok(())
+}
+
+/// Not `axum::serve`, which keeps any number of silent connections for ever.
+async fn accept(mut incoming: Incoming, app: Router) {
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(FIRST_REQUEST_TIMEOUT);
+    let mut open = VecDeque::<AbortOnDropHandle<_>>::new();
+    while let Some(Ok(io)) = incoming.next().await {
+        open.retain(|connection| !connection.is_finished());
+        if open.len() >= ADMIN_CONNECTIONS_MAX {
+            open.pop_front();
+        }
+        let connection = http.serve_connection(TokioIo::new(io), TowerToHyperService::new(app.clone()));
+        open.push_back(AbortOnDropHandle::new(tokio::spawn(connection)));
+    }
+    std::future::pending().await
 }
 
 async fn readyz(State(readiness): State<Readiness>, RawQuery(query): RawQuery) -> (StatusCode, String) {
@@ -164,7 +207,12 @@ mod tests {
         let server = tokio::spawn(serve(incoming, readiness.clone(), recorder().unwrap(), async {
             let _ = stopped.await;
         }));
+        let mut silent = Vec::new();
+        for _ in 0..ADMIN_CONNECTIONS_MAX {
+            silent.push(tcp_network().dial(address.clone()).await.unwrap());
+        }
         assert!(get(&address, "/livez").await.starts_with("HTTP/1.1 200"));
+        assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest has made room");
         assert!(get(&address, "/readyz").await.starts_with("HTTP/1.1 503"));
         let (raft, api) = (readiness.part("raft"), readiness.part("api"));
         api.set_ready();

@@ -6,10 +6,16 @@
 
 #[cfg(feature = "server")]
 pub mod admin;
+pub mod backoff;
 pub mod cache;
 pub mod channel;
 pub mod clock;
 pub mod cut;
+#[cfg(feature = "server")]
+mod environment;
+#[cfg(feature = "server")]
+pub mod health;
+#[cfg(feature = "server")]
 pub mod kubernetes;
 pub mod limits;
 mod linger;
@@ -17,9 +23,12 @@ pub mod loopback;
 #[cfg(feature = "server")]
 pub mod metrics;
 pub mod net;
+mod open_files;
+#[cfg(feature = "server")]
+pub mod outbound;
 #[cfg(feature = "server")]
 pub mod program;
-mod repeats;
+pub mod repeats;
 pub mod resolve;
 pub mod rng;
 #[cfg(feature = "server")]
@@ -32,3 +41,5 @@ pub mod telemetry;
 pub mod text;
 pub mod timing;
 pub mod tls;
+#[cfg(feature = "server")]
+pub mod traces;

@@ -9,6 +9,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// How often histograms that nobody scrapes are folded together, so that they do not grow.
+#[cfg(feature = "server")]
 pub(crate) const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Connections that wait to be accepted by a listener.
@@ -68,3 +69,16 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(1500);
 
 /// Different troubles with one server that are logged before it is heard again.
 pub(crate) const TROUBLES_MAX: usize = 8;
+
+/// A certificate that begins within so many seconds is taken for the work of an issuer whose clock is ahead.
+pub(crate) const CERTIFICATE_EARLY_SECONDS: u64 = 60;
+
+/// How long a new connection may take to send [`FIRST_REQUEST_BYTES`], and a probe to send its request.
+pub(crate) const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The connection preface of HTTP/2. After it a server knows the version of HTTP, and its own timeouts apply.
+pub(crate) const FIRST_REQUEST_BYTES: usize = 24;
+
+/// Connections to the admin endpoints. A new one takes the place of the oldest, so that a probe always gets through.
+#[cfg(feature = "server")]
+pub(crate) const ADMIN_CONNECTIONS_MAX: usize = 32;

@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt, future::BoxFuture, stream::BoxStream};
+use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::BoxStream};
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -32,7 +32,12 @@ use tokio::{
 };
 use tonic::transport::{Uri, server::Connected};
 
-use crate::{limits::CONNECTION_AGE_SECONDS, tcp::TcpNetwork, tls::PeerIdentity};
+use crate::{
+    limits::{CONNECTION_AGE_SECONDS, FIRST_REQUEST_BYTES, FIRST_REQUEST_TIMEOUT},
+    open_files::Headroom,
+    tcp::TcpNetwork,
+    tls::{PeerIdentity, Revocation},
+};
 
 /// Everything that a service needs of the network.
 pub trait Network: Send + Sync + 'static {
@@ -59,8 +64,12 @@ pub struct Io {
     stream: Box<dyn Duplex>,
     peer: Option<SocketAddr>,
     identity: Option<Arc<PeerIdentity>>,
-    /// When it breaks by itself.
-    end: Option<Pin<Box<Sleep>>>,
+    revocation: Revocation,
+    /// Completes, with the reason, when the connection is to break by itself.
+    end: Option<BoxFuture<'static, &'static str>>,
+    /// Bytes that are still awaited from a new caller, and until when.
+    awaited: Option<(usize, Pin<Box<Sleep>>)>,
+    headroom: Headroom,
     heard: Heard,
 }
 
@@ -96,19 +105,44 @@ impl Io {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         peer: Option<SocketAddr>,
     ) -> Self {
-        Self { stream: Box::new(stream), peer, identity: None, end: None, heard: Heard::default() }
+        Self {
+            stream: Box::new(stream),
+            peer,
+            identity: None,
+            revocation: Revocation::default(),
+            end: None,
+            awaited: None,
+            headroom: Headroom::Clients,
+            heard: Heard::default(),
+        }
     }
 
-    /// The same connection, and whom the other side's certificate stands for.
+    /// Records whom the other side's certificate stands for.
     #[must_use]
-    pub(crate) fn with_identity(self, identity: Option<PeerIdentity>) -> Self {
-        Self { identity: identity.map(Arc::new), ..self }
+    pub(crate) fn with_identity(self, identity: Option<PeerIdentity>, revocation: Revocation) -> Self {
+        Self { identity: identity.map(Arc::new), revocation, ..self }
     }
 
-    /// The same connection, which breaks after `left`, whatever goes on over it. Needs a tokio runtime.
+    /// Breaks the connection when `end` completes, whatever goes on over it.
     #[must_use]
-    pub fn ending_after(self, left: Duration) -> Self {
-        Self { end: Some(Box::pin(sleep(left))), ..self }
+    pub(crate) fn ending_when(self, end: impl Future<Output = &'static str> + Send + 'static) -> Self {
+        Self { end: Some(end.boxed()), ..self }
+    }
+
+    /// Breaks the connection unless the caller begins a request soon. HTTP servers start their own timers only when they know the version.
+    #[must_use]
+    pub(crate) fn expecting_request(self) -> Self {
+        Self { awaited: Some((FIRST_REQUEST_BYTES, Box::pin(sleep(FIRST_REQUEST_TIMEOUT)))), ..self }
+    }
+
+    #[must_use]
+    pub(crate) fn with_headroom(self, headroom: Headroom) -> Self {
+        Self { headroom, ..self }
+    }
+
+    /// How far the process was from its limit of open files when it accepted this connection.
+    pub(crate) fn headroom(&self) -> Headroom {
+        self.headroom
     }
 
     /// Whom the other side's certificate stands for, if it has shown one.
@@ -135,17 +169,26 @@ impl AsyncRead for Io {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         // Whoever serves a connection always waits for something to read.
-        if let Some(end) = &mut self.end
-            && end.as_mut().poll(cx).is_ready()
-        {
-            return Poll::Ready(Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "the connection's time is over",
-            )));
+        if let Some(Poll::Ready(why)) = self.end.as_mut().map(|end| end.poll_unpin(cx)) {
+            // A future that has completed must not be polled again.
+            self.end = Some(std::future::ready(why).boxed());
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)));
         }
+        let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         if let Poll::Ready(Ok(())) = read {
             self.heard.now();
+        }
+        if let Some((bytes, deadline)) = &mut self.awaited {
+            *bytes = bytes.saturating_sub(buf.filled().len() - before);
+            if *bytes == 0 {
+                self.awaited = None;
+            } else if read.is_pending() && deadline.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "the caller sent no request",
+                )));
+            }
         }
         read
     }
@@ -184,6 +227,8 @@ pub struct PeerInfo {
     pub address: Option<SocketAddr>,
     /// Whom the other side's certificate stands for, if it has shown one.
     pub identity: Option<Arc<PeerIdentity>>,
+    /// Whether that certificate has been revoked since the handshake.
+    pub revocation: Revocation,
     /// When it was heard last.
     pub heard: Heard,
 }
@@ -192,7 +237,12 @@ impl Connected for Io {
     type ConnectInfo = PeerInfo;
 
     fn connect_info(&self) -> PeerInfo {
-        PeerInfo { address: self.peer, identity: self.identity.clone(), heard: self.heard.clone() }
+        PeerInfo {
+            address: self.peer,
+            identity: self.identity.clone(),
+            revocation: self.revocation.clone(),
+            heard: self.heard.clone(),
+        }
     }
 }
 
@@ -291,5 +341,28 @@ impl axum::serve::Listener for Incoming {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.local)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt, duplex},
+        time::timeout,
+    };
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_begins_no_request_is_dropped_and_one_that_did_may_be_quiet() {
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+        for sent in [0, 1, preface.len() - 1, preface.len()] {
+            let (mut caller, server) = duplex(64);
+            let mut server = Io::new(server, None).expecting_request();
+            caller.write_all(&preface[..sent]).await.unwrap();
+            let read = timeout(FIRST_REQUEST_TIMEOUT * 100, server.read_to_end(&mut Vec::new())).await;
+            let expected = (sent < preface.len()).then_some(io::ErrorKind::TimedOut);
+            assert_eq!(read.ok().map(|read| read.unwrap_err().kind()), expected, "after {sent} bytes");
+        }
     }
 }

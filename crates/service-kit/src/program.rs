@@ -9,7 +9,11 @@ use std::{
 use clap::Parser;
 use futures::future::BoxFuture;
 
-use crate::telemetry::{FORMAT_VARIABLE, is_json, say_as_json};
+use crate::{
+    environment, open_files,
+    telemetry::{FORMAT_VARIABLE, is_json, say_as_json},
+    traces,
+};
 
 /// `true` for log lines in JSON: the setting `log_json` in the environment.
 const JSON_VARIABLE: &str = "CONCORDAT_LOG_JSON";
@@ -19,6 +23,7 @@ const LAST_THREADS: Duration = Duration::from_secs(3);
 
 /// Reads the command line. What is wrong with it is said in the form that it asks for log lines.
 pub fn parsed<C: Parser>() -> C {
+    environment::inspect(&C::command());
     C::try_parse().unwrap_or_else(|error| {
         let flag = env::args_os().any(|arg| arg == "--log-json" || arg == "--log-json=true");
         let said = |variable: &str, value: &str| env::var(variable).is_ok_and(|set| set == value);
@@ -34,15 +39,21 @@ pub fn parsed<C: Parser>() -> C {
 ///
 /// The future comes boxed from the library that defines it. Otherwise the compiler would generate all of its code once more for the program.
 pub fn run<E: fmt::Display>(name: &str, work: BoxFuture<'static, Result<(), E>>) -> ExitCode {
+    open_files::raise_limit();
     let done = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .map_err(|error| format!("the system gives no threads: {error}"))
         .and_then(|runtime| {
             let done = runtime.block_on(work).map_err(|error| format!("{error:#}"));
+            runtime.block_on(traces::flush());
             runtime.shutdown_timeout(LAST_THREADS);
             done
         });
+    // What is left has found no log: this was a short command, in a shell that may hold variables of other programs.
+    for slip in environment::take().iter().filter(|unknown| unknown.is_slip()) {
+        eprintln!("{name}: {slip}");
+    }
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -11,15 +11,17 @@ use tokio::time::Instant;
 use crate::limits::{REPEAT_AFTER, REPEATS_MAX};
 
 /// What was said lately. One for each kind of things to say.
-pub(crate) struct Repeats(Mutex<BTreeMap<String, Instant>>);
+#[derive(Debug, Default)]
+pub struct Repeats(Mutex<BTreeMap<String, Instant>>);
 
 impl Repeats {
-    pub(crate) const fn new() -> Self {
+    /// Nothing was said yet.
+    pub const fn new() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }
 
     /// Whether these words are to be said now; they count as said then.
-    pub(crate) fn is_due(&self, words: &str) -> bool {
+    pub fn is_due(&self, words: &str) -> bool {
         let now = Instant::now();
         let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         said.retain(|_, at| now.duration_since(*at) < REPEAT_AFTER);

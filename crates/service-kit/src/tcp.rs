@@ -20,6 +20,7 @@ use crate::{
     limits::{ACCEPT_BACKOFF, CONNECT_TIMEOUT, LISTEN_BACKLOG, NEXT_ADDRESS_AFTER},
     linger::Lingering,
     net::{Incoming, Io, Network},
+    open_files::Headroom,
 };
 
 #[derive(Debug)]
@@ -120,7 +121,10 @@ async fn accept(listener: &TcpListener) -> Io {
                 let _ = stream.set_nodelay(true);
                 // An IPv4 address stays one, also where the listener is for IPv6 as well.
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-                return Io::new(Lingering::new(stream), Some(peer));
+                let headroom = Headroom::beside(&stream);
+                return Io::new(Lingering::new(stream), Some(peer))
+                    .with_headroom(headroom)
+                    .expecting_request();
             }
             Err(error) if concerns_one_connection(&error) => {}
             Err(error) => {

@@ -99,6 +99,9 @@ pub fn init(json: bool, default_filter: &str) -> Result<(), TelemetryError> {
         .with(filter_fn(is_shown))
         .try_init()
         .map_err(|_| TelemetryError::Twice)?;
+    for unknown in crate::environment::take() {
+        tracing::warn!("{unknown}");
+    }
     let refilter = move |value: &str| {
         handle
             .reload(parsed(if value.trim().is_empty() { &begun_with } else { value })?)

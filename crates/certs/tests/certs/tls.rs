@@ -15,20 +15,38 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-const DOMAIN: &str = "test.concordat";
-const LOOK: Duration = Duration::from_millis(20);
+pub(crate) const DOMAIN: &str = "test.concordat";
+pub(crate) const LOOK: Duration = Duration::from_millis(20);
 
-fn hosts() -> Vec<String> {
+/// Nothing takes this long unless it hangs.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The value of a series of this process, or 0. Metrics are recorded from the first call on.
+pub(crate) fn metric(series: &str) -> f64 {
+    let page = service_kit::metrics::recorder().unwrap().render();
+    page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).unwrap_or_default()
+}
+
+pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
+    let waiting = async {
+        while !condition() {
+            sleep(LOOK).await;
+        }
+    };
+    timeout(TIMEOUT, waiting).await.expect(what);
+}
+
+pub(crate) fn hosts() -> Vec<String> {
     vec!["127.0.0.1".into()]
 }
 
-struct Party {
+pub(crate) struct Party {
     dir: TempDir,
-    files: Files,
+    pub(crate) files: Files,
 }
 
 impl Party {
-    fn new(authority: &Authority, issued: &Issued) -> Self {
+    pub(crate) fn new(authority: &Authority, issued: &Issued) -> Self {
         let dir = TempDir::new().unwrap();
         let path = |name: &str| dir.path().join(name);
         let files = Files { certificate: path("cert.pem"), key: path("key.pem"), ca: path("ca.pem") };
@@ -37,12 +55,12 @@ impl Party {
         party
     }
 
-    fn role(authority: &Authority, role: Role) -> Self {
+    pub(crate) fn role(authority: &Authority, role: Role) -> Self {
         Self::new(authority, &authority.issue(&role, &hosts(), Lifetime::days(1)).unwrap())
     }
 
     /// Writes new files in place of the old ones, key first: a reader in between finds a pair that does not fit, and waits.
-    fn replace(&self, issued: &Issued, ca: &str) {
+    pub(crate) fn replace(&self, issued: &Issued, ca: &str) {
         let put = |path: &Path, text: &str| {
             let new = self.dir.path().join("new");
             fs::write(&new, text).unwrap();
@@ -53,28 +71,31 @@ impl Party {
         put(&self.files.certificate, &issued.certificate);
     }
 
-    fn credentials(&self) -> Credentials {
+    pub(crate) fn credentials(&self) -> Credentials {
         Credentials::load("internal", self.files.clone(), SystemClock::shared(), LOOK).unwrap()
     }
 
-    fn network(&self, servers: RoleKind, proof: ClientProof) -> SharedNetwork {
+    pub(crate) fn network(&self, servers: RoleKind, proof: ClientProof) -> SharedNetwork {
         TlsNetwork::over(tcp_network(), self.credentials(), servers, proof)
     }
 
     /// Dials nodes.
-    fn dialer(&self) -> SharedNetwork {
+    pub(crate) fn dialer(&self) -> SharedNetwork {
         self.network(RoleKind::Node, ClientProof::Certificate)
     }
 }
 
+/// As long as the preface of HTTP/2: listeners close connections that say less.
+const REQUEST: [u8; 24] = [7; 24];
+
 /// Echoes one byte to everybody who gets through, and says who it was.
-struct Server {
+pub(crate) struct Server {
     address: String,
     seen: tokio::sync::mpsc::UnboundedReceiver<Option<PeerIdentity>>,
 }
 
 impl Server {
-    async fn start(network: &SharedNetwork) -> Self {
+    pub(crate) async fn start(network: &SharedNetwork) -> Self {
         let mut incoming: Incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
         let address = incoming.local_addr().to_string();
         let (tell, seen) = tokio::sync::mpsc::unbounded_channel();
@@ -83,9 +104,10 @@ impl Server {
                 let tell = tell.clone();
                 tokio::spawn(async move {
                     let identity = io.identity().cloned();
-                    let byte = io.read_u8().await.unwrap();
+                    let mut request = [0; REQUEST.len()];
+                    io.read_exact(&mut request).await.unwrap();
                     let _ = tell.send(identity);
-                    io.write_u8(byte).await.unwrap();
+                    io.write_u8(request[0]).await.unwrap();
                     io.flush().await.unwrap();
                     // Open until the other side closes it.
                     let _ = io.read_u8().await;
@@ -95,10 +117,10 @@ impl Server {
         Self { address, seen }
     }
 
-    async fn dial(&self, network: &SharedNetwork) -> std::io::Result<Io> {
+    pub(crate) async fn dial(&self, network: &SharedNetwork) -> std::io::Result<Io> {
         let mut io = network.dial(self.address.clone()).await?;
         // With TLS 1.3 a client learns of its refusal only when it reads.
-        io.write_u8(7).await?;
+        io.write_all(&REQUEST).await?;
         io.flush().await?;
         assert_eq!(io.read_u8().await?, 7);
         Ok(io)
@@ -219,7 +241,15 @@ async fn certificates_are_replaced_without_a_failed_request_and_a_bad_file_chang
     );
     let node = Party::role(&first, Role::Node(Some(1)));
     let gateway = Party::role(&first, Role::Gateway("g".into()));
-    let server = Server::start(&node.dialer()).await;
+    let refusals = || metric("concordat_tls_reloads_total{use=\"replaced\",result=\"refused\"}");
+    let credentials = Credentials::load("replaced", node.files.clone(), SystemClock::shared(), LOOK).unwrap();
+    let server = Server::start(&TlsNetwork::over(
+        tcp_network(),
+        credentials,
+        RoleKind::Node,
+        ClientProof::Certificate,
+    ))
+    .await;
     let dialer = gateway.dialer();
     let mut open = server.dial(&dialer).await.unwrap();
 
@@ -230,12 +260,13 @@ async fn certificates_are_replaced_without_a_failed_request_and_a_bad_file_chang
         second.issue(&Role::Node(Some(1)), &hosts(), Lifetime::days(1)).unwrap(),
         of_others,
     ] {
+        let before = refusals();
         node.replace(&bad, first.certificate());
-        sleep(LOOK * 5).await;
+        until("the files are refused", || refusals() > before).await;
         server.dial(&dialer).await.unwrap();
     }
 
-    // A new CA comes in the order that docs/security.md describes, with connections made all the time.
+    // A new CA comes in the order that docs/certificates.md describes, with connections made all the time.
     let both = format!("{}{}", first.certificate(), second.certificate());
     let old_node = first.issue(&Role::Node(Some(1)), &hosts(), Lifetime::days(1)).unwrap();
     let old_gateway = first.issue(&Role::Gateway("g".into()), &hosts(), Lifetime::days(1)).unwrap();

@@ -32,6 +32,9 @@ macro_rules! settings {
             /// The CAs whose certificates are taken (PEM).
             #[arg(long, env = "CONCORDAT_TLS_CA", value_name = "FILE")]
             pub tls_ca: Option<std::path::PathBuf>,
+            /// Certificate revocation lists (PEM or DER). Lists in the file of --tls-ca count too.
+            #[arg(long, env = "CONCORDAT_TLS_CRL", value_name = "FILE")]
+            pub tls_crl: Option<std::path::PathBuf>,
             /// How often to look whether certificates and keys have changed, in seconds [default: 30].
             #[arg(long, env = "CONCORDAT_TLS_RELOAD_SECONDS", value_name = "SECONDS")]
             pub tls_reload_seconds: Option<u64>,
@@ -77,6 +80,7 @@ macro_rules! settings {
                     tls_cert: self.tls_cert.clone(),
                     tls_key: self.tls_key.clone(),
                     tls_ca: self.tls_ca.clone(),
+                    tls_crl: self.tls_crl.clone(),
                     tls_reload_seconds: $crate::settings::positive("tls_reload_seconds", every)?,
                     tls_connection_seconds: Some($crate::settings::positive("tls_connection_seconds", age)?),
                     insecure_dev: self.insecure_dev.unwrap_or_default(),

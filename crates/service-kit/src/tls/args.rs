@@ -27,6 +27,9 @@ pub struct TlsArgs {
     /// The CAs whose certificates are taken (PEM).
     #[arg(long, env = "CONCORDAT_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
+    /// Certificate revocation lists (PEM or DER). Lists in the file of --tls-ca count too.
+    #[arg(long, env = "CONCORDAT_TLS_CRL", value_name = "FILE")]
+    pub tls_crl: Option<PathBuf>,
     /// How often to look whether certificate, key or CA have changed.
     #[arg(long, env = "CONCORDAT_TLS_RELOAD_SECONDS", value_name = "SECONDS", default_value_t = TLS_RELOAD_INTERVAL_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
     pub tls_reload_seconds: u64,
@@ -59,9 +62,7 @@ impl TlsArgs {
             }
             (Some(certificate), Some(key), Some(ca)) => {
                 let files = Files { certificate: certificate.clone(), key: key.clone(), ca: ca.clone() };
-                let every = Duration::from_secs(self.tls_reload_seconds.max(1));
-                let credentials = Credentials::load("internal", files, SystemClock::shared(), every)?
-                    .with_connection_age(self.connection_age());
+                let credentials = self.load("internal", files)?;
                 let identity = credentials.require(certificate, expected, fits)?;
                 Ok(Security::Tls(credentials, identity))
             }
@@ -75,9 +76,22 @@ impl TlsArgs {
             }
         }
     }
-}
 
-impl TlsArgs {
+    /// Reads `files` with the revocation lists and intervals of these arguments. `usage` is the metrics' label. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// The files are not usable.
+    pub fn load(&self, usage: &'static str, files: Files) -> Result<Credentials, TlsError> {
+        let (crl, clock) = (self.tls_crl.clone(), SystemClock::shared());
+        let credentials = Credentials::load_with_crl(usage, files, crl, clock, self.reload_interval())?;
+        Ok(credentials.with_connection_age(self.connection_age()))
+    }
+
+    /// How often files are checked for changes.
+    pub fn reload_interval(&self) -> Duration {
+        Duration::from_secs(self.tls_reload_seconds.max(1))
+    }
+
     /// After how long connections are made anew.
     pub fn connection_age(&self) -> Duration {
         Duration::from_secs(self.tls_connection_seconds.unwrap_or(CONNECTION_AGE_SECONDS))

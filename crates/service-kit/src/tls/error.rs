@@ -55,13 +55,23 @@ pub enum TlsError {
         /// Whom it stands for.
         got: String,
     },
-    /// The certificate does not hold against one's own CA: expired, not valid yet, of another CA, or not meant for TLS clients.
+    /// The certificate does not hold against one's own CA: expired, revoked, of another CA, or not meant for TLS clients.
     #[error("the certificate {path} does not hold against the CA file: {problem}")]
     Unverified {
         /// The certificate.
         path: PathBuf,
         /// What is wrong.
         problem: String,
+    },
+    /// The certificate, or a CA above it, begins later.
+    #[error(
+        "the certificate {path} is not valid for another {seconds} s: compare this clock with its issuer's"
+    )]
+    NotYetValid {
+        /// The certificate.
+        path: PathBuf,
+        /// How long until it is.
+        seconds: u64,
     },
     /// The command line names some TLS files, but not all.
     #[error("{0}")]

@@ -32,6 +32,7 @@ fn certificate(address: &str, problem: &CertificateError) -> String {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             format!("{whose} is not valid yet: compare the clocks")
         }
+        CertificateError::Revoked => format!("{whose} is revoked: it needs a new one"),
         CertificateError::NotValidForNameContext { presented, .. } => format!(
             "{whose} is for other names ({}): use one of them, or have one issued for this name",
             presented.join(", ")
@@ -51,6 +52,9 @@ fn refusal(address: &str, alert: Alert) -> String {
         }
         Alert::CertificateExpired => {
             format!("{address} refuses this certificate: it has expired, or is not valid yet; renew it")
+        }
+        Alert::CertificateRevoked => {
+            format!("{address} refuses this certificate: it is revoked; have a new one issued")
         }
         Alert::NoApplicationProtocol => {
             format!("{address} does not speak gRPC: check the address and the port")

@@ -8,9 +8,13 @@ const HANDSHAKES: &str = "concordat_tls_handshakes_total";
 
 /// Every metric: its name, whether it is a gauge (else a counter), and what it says. `docs/metrics.md` lists them.
 pub const DESCRIPTIONS: &[(&str, bool, &str)] = &[
-    (EXPIRY, true, "When the certificate in use ends, in seconds since 1970, by use (internal, public)"),
+    (
+        EXPIRY,
+        true,
+        "When the first certificate of the chain in use expires, in seconds since 1970, by use (internal, public)",
+    ),
     (RELOADS, false, "Changed credentials that were read again, by use and result (published, refused)"),
-    (HANDSHAKES, false, "TLS handshakes of incoming connections, by result (done, refused, timeout)"),
+    (HANDSHAKES, false, "TLS handshakes of incoming connections, by result (done, refused, timeout, shed)"),
 ];
 
 /// Describes the metrics to the recorder.
@@ -25,7 +29,7 @@ pub(super) fn begin(usage: &'static str) {
     for result in ["published", "refused"] {
         counter!(RELOADS, "use" => usage, "result" => result).increment(0);
     }
-    for result in ["done", "refused", "timeout"] {
+    for result in ["done", "refused", "timeout", "shed"] {
         counter!(HANDSHAKES, "result" => result).increment(0);
     }
 }

@@ -16,6 +16,9 @@ mod metrics;
 mod network;
 mod pem;
 mod refusals;
+mod revocation;
+mod validity;
+mod verifiers;
 
 pub use access::Gatekeeper;
 #[cfg(feature = "server")]
@@ -26,6 +29,7 @@ pub(crate) use explain::explained;
 pub use identity::{IdentityError, PeerIdentity, Role, RoleKind};
 pub use metrics::{DESCRIPTIONS, describe};
 pub use network::{ClientProof, TlsNetwork, public_client, public_client_network};
+pub use revocation::Revocation;
 
 /// Chooses the cryptography of every TLS connection of this process. Called by everything here; more than once does no harm.
 pub(crate) fn install_crypto_provider() {

@@ -1,10 +1,10 @@
 //! Certificates and keys out of files as people have them: PEM with whatever stands around its blocks, or DER.
 
 use rustls::pki_types::{
-    CertificateDer, PrivateKeyDer,
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
     pem::{Error, PemObject},
 };
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use crate::text;
 
@@ -20,6 +20,16 @@ pub(super) fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
         }
         found => Ok(found),
     }
+}
+
+/// Every revocation list of a file, as DER. There may be none.
+pub(super) fn revocation_lists(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    if CertificateRevocationList::from_der(file).is_ok() {
+        return Ok(vec![file.to_vec()]);
+    }
+    CertificateRevocationListDer::pem_slice_iter(&lines(file))
+        .map(|list| list.map(|list| list.to_vec()).map_err(|error| damaged(&error)))
+        .collect()
 }
 
 /// The first private key of a file.

@@ -1,14 +1,9 @@
 //! Connections that were refused: the log says whose certificate it was and why. Who called may be hidden behind a load balancer, so a
 //! certificate is named by its issuer and number. Its own names are not shown: they may be a client's.
 
-use std::{fmt::Debug, io, sync::Arc};
+use std::io;
 
-use rustls::{
-    DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
-    client::danger::HandshakeSignatureValid,
-    pki_types::{CertificateDer, UnixTime},
-    server::danger::{ClientCertVerified, ClientCertVerifier},
-};
+use rustls::Error;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::identity::PeerIdentity;
@@ -17,64 +12,8 @@ use crate::repeats::Repeats;
 static CERTIFICATES: Repeats = Repeats::new();
 static HANDSHAKES: Repeats = Repeats::new();
 
-/// Checks as another verifier does, and logs what that refuses.
-#[derive(Debug)]
-pub(super) struct Told(pub(super) Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for Told {
-    fn offer_client_auth(&self) -> bool {
-        self.0.offer_client_auth()
-    }
-
-    fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let verified = self.0.verify_client_cert(end_entity, intermediates, now);
-        if let Err(error) = &verified {
-            tell(end_entity, error);
-        }
-        verified
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
-
-    fn requires_raw_public_keys(&self) -> bool {
-        self.0.requires_raw_public_keys()
-    }
-}
-
-fn tell(certificate: &[u8], error: &Error) {
+/// Logs why a certificate was refused.
+pub(super) fn tell(certificate: &[u8], error: &Error) {
     let (issuer, number) = match X509Certificate::from_der(certificate) {
         Ok((_, certificate)) if certificate.issuer() == certificate.subject() => {
             ("itself".to_owned(), certificate.raw_serial_as_string())
@@ -106,5 +45,14 @@ pub(super) fn tell_handshake(error: &io::Error) {
             );
         }
         error => tracing::info!("a connection was refused: {error}"),
+    }
+}
+
+/// Logs that connections are closed for want of file descriptors.
+pub(super) fn tell_shed() {
+    if HANDSHAKES.is_due("shed") {
+        tracing::warn!(
+            "new connections are closed: this process is near its limit of open files; raise the hard limit, or add processes"
+        );
     }
 }
