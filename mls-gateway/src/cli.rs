@@ -8,21 +8,24 @@ use futures::future::BoxFuture;
 use service_kit::{
     loopback::loopback_address,
     net::{Incoming, SharedNetwork, tcp_network},
+    outbound::Proxy,
     resolve::{Route, routed},
     rng::Randomness,
     settings::{Given, addresses},
     shutdown::{heed, signal},
     telemetry,
     tls::TlsArgs,
+    traces,
 };
 
 use crate::{
     demls::Times,
+    identity::CLIENT_CLAIM,
     mesh::{Bounds, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
-    secured::{ClientArgs, Secured, TOKEN_AUDIENCE},
+    secured::{ClientArgs, ClientCertificates, Secured, TOKEN_AUDIENCE},
     server::{DemlsParts, Gateway, Parts},
     settings::{PushConfig, Settings},
-    wakeups::{Vapid, VapidError, WakeupParts},
+    wakeups::{Vapid, WakeupParts},
 };
 
 /// What is logged unless CONCORDAT_LOG says otherwise.
@@ -38,6 +41,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
     telemetry::init(given.logs_json(), LOG_FILTER)?;
     let Some(settings) = given.in_force(&Settings::defaults(), Settings::config)? else { return Ok(()) };
     let config = settings.config()?;
+    traces::init("concordat-gateway");
     // Before the certificates are read: what is told before the recorder is there is lost.
     service_kit::metrics::recorder()?;
     let network = routed(tcp_network(), config.routes);
@@ -55,6 +59,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
     parts.members_only = !secured.gatekeeper.is_open();
     parts.quotas = config.quotas;
     parts.pages = config.pages;
+    parts.heartbeat = config.heartbeat;
     parts.wakeups = config.push.map(wakeups).transpose()?;
     parts.authenticator = secured.authenticator;
     parts.dimls = config.data_dir.as_ref().map(|data_dir| DimlsParts {
@@ -78,10 +83,15 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn wakeups(push: PushConfig) -> Result<WakeupParts, VapidError> {
+fn wakeups(push: PushConfig) -> anyhow::Result<WakeupParts> {
     let PushConfig { hosts, ca, vapid } = push;
+    if vapid.as_ref().is_some_and(|(_, contact)| contact.contains("localhost") || !contact.contains('.')) {
+        tracing::warn!(
+            "Apple's push service refuses a vapid_contact without a public domain: Safari will not be woken"
+        );
+    }
     let vapid = vapid.map(|(key, contact)| Vapid::load(&key, &contact)).transpose()?;
-    Ok(WakeupParts { hosts, vapid, ca })
+    Ok(WakeupParts { hosts, vapid, ca, proxy: Proxy::from_env()? })
 }
 
 /// Listens where a command line says; only on loopback if the gateway has no certificates.
@@ -145,9 +155,27 @@ pub struct Mesh {
     /// How this gateway proves who it is, and whom it believes.
     #[command(flatten)]
     pub tls: TlsArgs,
-    /// Public keys that sign clients' tokens: a JWKS, or PEM. Without it clients need certificates.
+    /// Public keys that sign clients' tokens: a JWKS, or PEM. Without it, and without --oidc-issuer, clients need certificates.
     #[arg(long, env = "CONCORDAT_TOKEN_KEYS", value_name = "FILE")]
     pub token_keys: Option<PathBuf>,
+    /// The issuer (iss) that tokens of --token-keys must name. Without it, any.
+    #[arg(long, env = "CONCORDAT_TOKEN_ISSUER", value_name = "ISSUER")]
+    pub token_issuer: Option<String>,
+    /// The audience (aud) that clients' tokens must be for.
+    #[arg(long, env = "CONCORDAT_TOKEN_AUDIENCE", value_name = "NAME", default_value = TOKEN_AUDIENCE)]
+    pub token_audience: String,
+    /// The claim of a token that is the client's id.
+    #[arg(long, env = "CONCORDAT_TOKEN_CLIENT_CLAIM", value_name = "NAME", default_value = CLIENT_CLAIM)]
+    pub token_client_claim: String,
+    /// The OpenID Connect provider whose tokens are taken, as its tokens name it in `iss`. Its keys are found and followed.
+    #[arg(long, env = "CONCORDAT_OIDC_ISSUER", value_name = "URL")]
+    pub oidc_issuer: Option<String>,
+    /// CAs of that provider (PEM); without it those that the system trusts.
+    #[arg(long, env = "CONCORDAT_OIDC_CA", value_name = "FILE")]
+    pub oidc_ca: Option<PathBuf>,
+    /// Which clients are asked for a certificate in the TLS handshake.
+    #[arg(long, env = "CONCORDAT_CLIENT_CERTIFICATES", value_name = "WHEN", default_value = "auto")]
+    pub client_certificates: ClientCertificates,
     /// Log JSON instead of text. CONCORDAT_LOG sets the filter.
     #[arg(long, env = "CONCORDAT_LOG_JSON")]
     pub log_json: bool,
@@ -166,11 +194,17 @@ impl Mesh {
         service_kit::metrics::recorder()?;
         let network = routed(tcp_network(), self.resolve);
         let clients = ClientArgs {
-            client_tls_cert: None,
-            client_tls_key: None,
+            client_certificates: self.client_certificates,
             token_keys: self.token_keys,
-            token_audience: TOKEN_AUDIENCE.to_owned(),
-        };
+            token_issuer: self.token_issuer,
+            token_audience: self.token_audience,
+            token_client_claim: self.token_client_claim,
+            oidc_issuer: self.oidc_issuer,
+            oidc_ca: self.oidc_ca,
+            data_dir: Some(self.data_dir.clone()),
+            ..ClientArgs::default()
+        }
+        .checked()?;
         let secured = Secured::new(network.clone(), &self.tls, &clients)?;
         let insecure = secured.is_insecure();
         let incoming = listen(&secured.clients, "API", &self.listen, insecure).await?;

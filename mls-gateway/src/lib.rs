@@ -22,6 +22,7 @@ mod wire;
 pub mod cli;
 pub mod demls;
 pub mod error;
+pub mod heartbeat;
 pub mod identity;
 pub mod limits;
 pub mod mesh;

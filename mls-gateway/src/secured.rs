@@ -1,17 +1,35 @@
 //! How a gateway is secured: towards nodes, other gateways and clients.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc};
 
+use serde::{Deserialize, Serialize};
 use service_kit::{
     clock::SystemClock,
     net::SharedNetwork,
+    outbound::{HttpClient, Proxy},
+    settings::SettingsError,
     tls::{ClientProof, Credentials, Files, Gatekeeper, RoleKind, Security, TlsArgs, TlsNetwork},
 };
 
-use crate::identity::{Authenticator, CertificateOrToken, TokenKeys, TrustMetadata};
+use crate::identity::{
+    Authenticator, CLIENT_CLAIM, CertificateOrToken, OidcProvider, TokenKeys, TrustMetadata, is_secure_url,
+};
 
 /// The audience of clients' tokens unless configured otherwise.
 pub const TOKEN_AUDIENCE: &str = "concordat";
+
+/// Which clients are asked for a certificate in the TLS handshake.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum ClientCertificates {
+    /// All if the gateway takes no tokens; otherwise only gRPC libraries, and never browsers.
+    #[default]
+    Auto,
+    /// All, browsers too. Their service workers fail on it.
+    Always,
+    /// None: clients need tokens.
+    Never,
+}
 
 /// How clients are met.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,10 +38,101 @@ pub struct ClientArgs {
     pub client_tls_cert: Option<PathBuf>,
     /// That certificate's key (PEM).
     pub client_tls_key: Option<PathBuf>,
-    /// Public keys that sign clients' tokens; without them clients need certificates.
+    /// Who is asked for a certificate.
+    pub client_certificates: ClientCertificates,
+    /// Public keys that sign clients' tokens.
     pub token_keys: Option<PathBuf>,
+    /// What `iss` must be in tokens of those keys.
+    pub token_issuer: Option<String>,
     /// The audience that clients' tokens must be for.
     pub token_audience: String,
+    /// The claim that names the client.
+    pub token_client_claim: String,
+    /// The OpenID Connect provider whose tokens are taken.
+    pub oidc_issuer: Option<String>,
+    /// CAs (PEM) of that provider, if not those that the system trusts.
+    pub oidc_ca: Option<PathBuf>,
+    /// The gateway's data directory, where the provider's keys are kept.
+    pub data_dir: Option<PathBuf>,
+}
+
+impl Default for ClientArgs {
+    /// Clients need certificates.
+    fn default() -> Self {
+        Self {
+            client_tls_cert: None,
+            client_tls_key: None,
+            client_certificates: ClientCertificates::default(),
+            token_keys: None,
+            token_issuer: None,
+            token_audience: TOKEN_AUDIENCE.into(),
+            token_client_claim: CLIENT_CLAIM.into(),
+            oidc_issuer: None,
+            oidc_ca: None,
+            data_dir: None,
+        }
+    }
+}
+
+impl ClientArgs {
+    /// Checks that the settings fit together.
+    ///
+    /// # Errors
+    /// They do not; a key is named.
+    pub fn checked(self) -> Result<Self, SettingsError> {
+        let wrong = |key, expected, got: &str| Err(SettingsError::value(key, expected, got));
+        if self.client_tls_cert.is_some() != self.client_tls_key.is_some() {
+            return wrong("client_tls_key", "given together with client_tls_cert", "one of them");
+        }
+        if let Some(issuer) =
+            self.oidc_issuer.as_deref().filter(|url| !is_secure_url(url) || url.contains(['?', '#', '@']))
+        {
+            return wrong("oidc_issuer", "an https URL without a query (http only on loopback)", issuer);
+        }
+        if self.token_issuer.is_some() && self.token_keys.is_none() {
+            return wrong("token_keys", "a file, because token_issuer is set", "nothing");
+        }
+        if self.token_client_claim.is_empty() {
+            return wrong("token_client_claim", "the name of a claim", "nothing");
+        }
+        if self.client_certificates == ClientCertificates::Never && !self.takes_tokens() {
+            return wrong(
+                "client_certificates",
+                "auto or always without token_keys and oidc_issuer",
+                "never",
+            );
+        }
+        Ok(self)
+    }
+
+    fn takes_tokens(&self) -> bool {
+        self.token_keys.is_some() || self.oidc_issuer.is_some()
+    }
+
+    fn proof(&self) -> ClientProof {
+        match self.client_certificates {
+            ClientCertificates::Auto if self.takes_tokens() => ClientProof::TokenOrGrpcCertificate,
+            ClientCertificates::Auto | ClientCertificates::Always => ClientProof::CertificateOrToken,
+            ClientCertificates::Never => ClientProof::Token,
+        }
+    }
+
+    fn tokens(&self, network: &SharedNetwork, tls: &TlsArgs) -> anyhow::Result<Option<TokenKeys>> {
+        let every = tls.reload_interval();
+        let mut tokens = TokenKeys::new(&self.token_audience, &self.token_client_claim);
+        if let Some(path) = &self.token_keys {
+            tokens = tokens.with_file(path, self.token_issuer.clone(), every)?;
+        }
+        if let Some(issuer) = self.oidc_issuer.clone() {
+            // Plain http is allowed only because it stays on this machine.
+            let proxy = if issuer.starts_with("https:") { Proxy::from_env()? } else { None };
+            let network = proxy.map_or_else(|| network.clone(), |proxy| proxy.over(network.clone()));
+            let client = HttpClient::new(network, self.oidc_ca.as_deref(), 0)?;
+            let cache = self.data_dir.as_ref().map(|dir| dir.join("oidc").join("keys.json"));
+            tokens = tokens.with_provider(OidcProvider { issuer, client, cache, every });
+        }
+        Ok(self.takes_tokens().then_some(tokens))
+    }
 }
 
 /// A gateway's networks, and who is let in.
@@ -57,26 +166,22 @@ impl Secured {
             }
             Security::Tls(credentials, identity) => (credentials, identity),
         };
-        let (clock, every) = (SystemClock::shared(), Duration::from_secs(tls.tls_reload_seconds.max(1)));
         let shown = match (&clients.client_tls_cert, &clients.client_tls_key, &tls.tls_ca) {
             (Some(certificate), Some(key), Some(ca)) => {
                 let files = Files { certificate: certificate.clone(), key: key.clone(), ca: ca.clone() };
-                Credentials::load("public", files, clock.clone(), every)?
+                tls.load("public", files)?
             }
             _ => credentials.clone(),
         };
-        let tokens = match &clients.token_keys {
-            Some(path) => Some(TokenKeys::load(path, &clients.token_audience, every)?),
-            None => None,
-        };
+        let tokens = clients.tokens(&network, tls)?;
         let over = |credentials: &Credentials, servers, proof| {
             TlsNetwork::over(network.clone(), credentials.clone(), servers, proof)
         };
         Ok(Self {
             nodes: over(&credentials, RoleKind::Node, ClientProof::Certificate),
             gateways: over(&credentials, RoleKind::Gateway, ClientProof::Certificate),
-            clients: over(&shown, RoleKind::Gateway, ClientProof::CertificateOrToken),
-            authenticator: Arc::new(CertificateOrToken::new(identity.domain, tokens, clock)),
+            clients: over(&shown, RoleKind::Gateway, clients.proof()),
+            authenticator: Arc::new(CertificateOrToken::new(identity.domain, tokens, SystemClock::shared())),
             gatekeeper,
         })
     }

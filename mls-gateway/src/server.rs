@@ -1,11 +1,12 @@
 //! Puts the parts of a gateway together, serves them, and takes them down again.
 
-use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use concordat_proto::{FILE_DESCRIPTOR_SET, gateway::v1::gateway_server::GatewayServer};
 use service_kit::{
     admin::{self, Readiness},
     clock::{SharedClock, SystemClock},
+    health,
     metrics::{RecorderError, recorder},
     net::{Incoming, SharedNetwork},
     rng::Randomness,
@@ -27,7 +28,8 @@ use crate::{
     },
     fanout::Fanout,
     grpc,
-    identity::{Authenticator, TrustMetadata},
+    heartbeat::HeartbeatLayer,
+    identity::{Authenticator, KeyRefreshLayer, TrustMetadata},
     limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SHUTDOWN_DEADLINE},
     mesh::{DimlsApi, DimlsParts, Exchange, KeepError},
     metrics,
@@ -37,6 +39,10 @@ use crate::{
     wakeups::{Waker, WakeupParts, Wakeups},
     web::{Pages, cors},
 };
+
+/// What `grpc.health.v1` answers for. Without a way to the leaders a gateway still serves reads, DeMLS and DiMLS groups.
+const HEALTH_SERVICES: health::Services =
+    &[("concordat.gateway.v1.Gateway", &["leaders"]), ("concordat.gateway.v1.DimlsGroups", &["leaders"])];
 
 /// Why a gateway could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +95,8 @@ pub struct Parts {
     pub clock: SharedClock,
     /// Pages in browsers that may call.
     pub pages: Pages,
+    /// How long a stream of events is quiet before it gets a heartbeat; zero for never.
+    pub heartbeat: Duration,
     /// What it wakes devices with, if it does.
     pub wakeups: Option<WakeupParts>,
 }
@@ -144,6 +152,7 @@ impl Parts {
             dimls: None,
             clock: SystemClock::shared(),
             pages: Pages::default(),
+            heartbeat: HeartbeatLayer::default().0,
             wakeups: None,
         }
     }
@@ -169,6 +178,12 @@ impl Gateway {
         metrics::begin();
         service_kit::tls::describe();
         let (drain, readiness) = (Drain::new(), Readiness::new());
+        let front = Front {
+            cors: cors(parts.pages),
+            heartbeat: HeartbeatLayer(parts.heartbeat),
+            key_refresh: KeyRefreshLayer(Arc::clone(&parts.authenticator)),
+            readiness: readiness.clone(),
+        };
         let store = match &parts.demls {
             Some(demls) => {
                 Some(Arc::new(Store::open_for(&demls.data_dir, parts.cluster_id.as_deref(), &parts.rng)?))
@@ -229,7 +244,7 @@ impl Gateway {
         let api = Api { delivery, listeners: Arc::default(), authenticator: parts.authenticator };
         let (address, admin_address) =
             (parts.incoming.local_addr(), parts.admin.as_ref().map(Incoming::local_addr));
-        tasks.push(serve(parts.incoming, api.clone(), dimls, cors(parts.pages), drain.clone())?);
+        tasks.push(serve(parts.incoming, api.clone(), dimls, front, drain.clone())?);
         if let Some(admin) = parts.admin {
             let (readiness, drain) = (readiness.clone(), drain.clone());
             tasks.push(spawn(async move {
@@ -286,11 +301,19 @@ impl Drop for Gateway {
     }
 }
 
+/// What stands between the clients' connections and the services.
+struct Front {
+    cors: CorsLayer,
+    heartbeat: HeartbeatLayer,
+    key_refresh: KeyRefreshLayer,
+    readiness: Readiness,
+}
+
 fn serve(
     incoming: Incoming,
     api: Api,
     dimls: DimlsApi,
-    cors: CorsLayer,
+    front: Front,
     drain: Drain,
 ) -> Result<AbortOnDropHandle<()>, StartError> {
     let reflection = || {
@@ -303,29 +326,24 @@ fn serve(
     };
     // Many tools ask for the older version only.
     let (reflection, old_reflection) = (reflection().build_v1()?, reflection().build_v1alpha()?);
-    let (health, health_service) = tonic_health::server::health_reporter();
     let service = GatewayServer::new(api)
         .max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
     let hold = drain.hold();
     Ok(spawn(async move {
-        health.set_serving::<GatewayServer<Api>>().await;
-        let begun = drain.begun();
-        let stop = async move {
-            begun.await;
-            health.set_not_serving::<GatewayServer<Api>>().await;
-        };
         let served = grpc::server(&incoming)
-            // Browsers speak HTTP/1.1 where there is no TLS.
+            // gRPC-Web also comes over HTTP/1.1.
             .accept_http1(true)
-            .layer(cors)
+            .layer(front.cors)
             .layer(GrpcWebLayer::new())
+            .layer(front.heartbeat)
+            .layer(front.key_refresh)
             .add_service(service)
             .add_service(dimls.into_service())
-            .add_service(health_service)
+            .add_service(health::service(front.readiness, HEALTH_SERVICES))
             .add_service(reflection)
             .add_service(old_reflection)
-            .serve_with_incoming_shutdown(incoming, stop)
+            .serve_with_incoming_shutdown(incoming, drain.begun())
             .await;
         log_end("the API", served.map_err(io::Error::other), &drain);
         drop(hold);

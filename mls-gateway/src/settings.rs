@@ -1,6 +1,6 @@
 //! The settings of a gateway: defaults < TOML file < environment < flags.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use service_kit::{
     limits::NAME_BYTES,
@@ -11,10 +11,12 @@ use service_kit::{
 };
 
 use crate::{
+    heartbeat::HEARTBEAT_SECONDS,
+    identity::CLIENT_CLAIM,
     limits::RELAY_PEERS_MAX,
     mesh::{Bounds, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     quota::{Quotas, Rate},
-    secured::{ClientArgs, TOKEN_AUDIENCE},
+    secured::{ClientArgs, ClientCertificates, TOKEN_AUDIENCE},
     wakeups::{NoHost, PushHost, PushHosts},
     web::{Origin, Pages},
 };
@@ -70,9 +72,24 @@ service_kit::settings! {
         /// That certificate's key (PEM).
         #[arg(long, env = "CONCORDAT_CLIENT_TLS_KEY", value_name = "FILE")]
         pub client_tls_key: Option<PathBuf>,
-        /// Public keys that sign clients' tokens: a JWKS, or PEM. Without it clients need certificates.
+        /// Which clients are asked for a certificate in the TLS handshake [default: auto].
+        #[arg(long, env = "CONCORDAT_CLIENT_CERTIFICATES", value_name = "WHEN")]
+        pub client_certificates: Option<ClientCertificates>,
+        /// The OpenID Connect provider whose tokens are taken, as its tokens name it in `iss`. Its keys are found and followed.
+        #[arg(long, env = "CONCORDAT_OIDC_ISSUER", value_name = "URL")]
+        pub oidc_issuer: Option<String>,
+        /// CAs of that provider (PEM); without it those that the system trusts.
+        #[arg(long, env = "CONCORDAT_OIDC_CA", value_name = "FILE")]
+        pub oidc_ca: Option<PathBuf>,
+        /// Public keys that sign clients' tokens: a JWKS, or PEM. Without it, and without --oidc-issuer, clients need certificates.
         #[arg(long, env = "CONCORDAT_TOKEN_KEYS", value_name = "FILE")]
         pub token_keys: Option<PathBuf>,
+        /// The issuer (iss) that tokens of --token-keys must name. Without it, any.
+        #[arg(long, env = "CONCORDAT_TOKEN_ISSUER", value_name = "ISSUER")]
+        pub token_issuer: Option<String>,
+        /// The claim of a token that is the client's id [default: sub].
+        #[arg(long, env = "CONCORDAT_TOKEN_CLIENT_CLAIM", value_name = "NAME")]
+        pub token_client_claim: Option<String>,
         /// The audience (aud) that clients' tokens must be for [default: concordat].
         #[arg(long, env = "CONCORDAT_TOKEN_AUDIENCE", value_name = "NAME")]
         pub token_audience: Option<String>,
@@ -80,6 +97,9 @@ service_kit::settings! {
         /// the environment. Without it, only pages of the gateway's own address may.
         #[arg(long, env = "CONCORDAT_ALLOW_ORIGIN", value_delimiter = ',', value_name = "ORIGIN")]
         pub allow_origin: Option<Vec<String>>,
+        /// A stream of events that was quiet for so long gets an empty message, so that proxies keep it open; 0 for never [default: 20].
+        #[arg(long, env = "CONCORDAT_HEARTBEAT_SECONDS", value_name = "SECONDS")]
+        pub heartbeat_seconds: Option<u32>,
         /// Push services on the internet through which devices may be woken: HOST, HOST:PORT, *.DOMAIN, or * for all with a name. Repeat for each;
         /// separate them by commas in the environment. Without it, and without --push-private-host, no device is woken.
         #[arg(long, env = "CONCORDAT_PUSH_HOST", value_delimiter = ',', value_name = "HOST")]
@@ -158,6 +178,8 @@ pub struct Config {
     pub quotas: Quotas,
     /// Pages in browsers that may call.
     pub pages: Pages,
+    /// How long a stream is quiet before it gets a heartbeat; zero for never.
+    pub heartbeat: Duration,
     /// How devices are woken, if they are.
     pub push: Option<PushConfig>,
 }
@@ -182,7 +204,10 @@ impl Settings {
             mesh_stream_bytes: Some(STREAM_BYTES_MAX),
             mesh_total_bytes: Some(TOTAL_BYTES_MAX),
             profile: Some(Profile::default().to_string()),
+            client_certificates: Some(ClientCertificates::default()),
             token_audience: Some(TOKEN_AUDIENCE.into()),
+            token_client_claim: Some(CLIENT_CLAIM.into()),
+            heartbeat_seconds: Some(HEARTBEAT_SECONDS),
             ..Self::common_defaults()
         }
     }
@@ -257,16 +282,16 @@ impl Settings {
         let clients = ClientArgs {
             client_tls_cert: self.client_tls_cert,
             client_tls_key: self.client_tls_key,
+            client_certificates: self.client_certificates.unwrap_or_default(),
             token_keys: self.token_keys,
+            token_issuer: self.token_issuer,
             token_audience: self.token_audience.unwrap_or_else(|| TOKEN_AUDIENCE.into()),
-        };
-        if clients.client_tls_cert.is_some() != clients.client_tls_key.is_some() {
-            return Err(SettingsError::value(
-                "client_tls_key",
-                "given together with client_tls_cert",
-                "one of them",
-            ));
+            token_client_claim: self.token_client_claim.unwrap_or_else(|| CLIENT_CLAIM.into()),
+            oidc_issuer: self.oidc_issuer,
+            oidc_ca: self.oidc_ca,
+            data_dir: self.data_dir.clone(),
         }
+        .checked()?;
         let ordering = addresses("ordering", self.ordering)?;
         if ordering.is_empty() {
             return Err(SettingsError::value("ordering", "host:port of at least one node", "nothing"));
@@ -331,6 +356,7 @@ impl Settings {
             clients,
             quotas,
             pages,
+            heartbeat: Duration::from_secs(self.heartbeat_seconds.unwrap_or(HEARTBEAT_SECONDS).into()),
             push,
         })
     }
@@ -346,7 +372,7 @@ mod tests {
     fn each_value_is_checked_and_named() {
         let complete = || Settings { ordering: Some(vec!["n:7100".into()]), ..Settings::defaults() };
         assert!(complete().config().is_ok());
-        let wrong: [(&str, Spoil); 13] = [
+        let wrong: [(&str, Spoil); _] = [
             ("site", |s| s.site = Some("x".repeat(NAME_BYTES + 1))),
             ("ordering", |s| s.ordering = Some(Vec::new())),
             ("ordering", |s| s.ordering = Some(vec!["n:7100".into(), "n".into()])),
@@ -357,6 +383,10 @@ mod tests {
             ("relay", |s| s.relay = Some(vec!["g".into()])),
             ("profile", |s| s.profile = Some("moon".into())),
             ("allow_origin", |s| s.allow_origin = Some(vec!["chat.example".into()])),
+            ("oidc_issuer", |s| s.oidc_issuer = Some("http://login.example".into())),
+            ("oidc_issuer", |s| s.oidc_issuer = Some("login.example".into())),
+            ("token_issuer", |s| s.token_issuer = Some("me".into())),
+            ("client_certificates", |s| s.client_certificates = Some(ClientCertificates::Never)),
             ("push_host", |s| s.push_host = Some(vec!["https://push.example".into()])),
             ("push_private_host", |s| s.push_private_host = Some(vec!["*".into()])),
             ("vapid_contact", |s| s.vapid_key = Some("key.pem".into())),

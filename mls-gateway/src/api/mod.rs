@@ -7,26 +7,17 @@ mod subscribe;
 mod wakeups;
 mod welcomes;
 
-use std::{
-    ops::Deref,
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{ops::Deref, pin::Pin, sync::Arc};
 
 use concordat_proto::gateway::v1::{self as pb, gateway_server::Gateway};
-use futures::{Stream, StreamExt, future::ready, stream};
+use futures::{Stream, StreamExt};
 use group_log::ClientId;
-use tokio::time::sleep;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     delivery::{Delivery, Submission},
     error::GatewayError,
-    identity::{Authenticator, Caller, Principal},
+    identity::{Authenticator, Caller, Principal, while_proven},
     metrics,
 };
 
@@ -64,31 +55,6 @@ impl Api {
         Box::pin(answers.inspect(move |_| {
             let _ = &held;
         }))
-    }
-
-    /// The same stream, ended with a status when the proof ends that its caller has shown.
-    fn while_proven<T: Send + 'static>(&self, who: &Principal, answers: Answers<T>) -> Answers<T> {
-        let Some(expires_at) = who.expires_at else { return answers };
-        let left = Duration::from_millis(expires_at.saturating_mul(1000).saturating_sub(self.clock.now_ms()));
-        let over = "the proof that this stream was opened with has expired: open it again with a new one";
-        let end = stream::once(async move { Err(GatewayError::Unauthenticated(over.into()).into()) });
-        // `take_until` also ends with the stream itself, which then has said why.
-        let expired = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&expired);
-        let timer = async move {
-            sleep(left).await;
-            told.store(true, Ordering::Relaxed);
-        };
-        let end = end.filter(move |_| ready(expired.load(Ordering::Relaxed)));
-        Box::pin(answers.take_until(Box::pin(timer)).chain(end))
-    }
-}
-
-impl Deref for Api {
-    type Target = Delivery;
-
-    fn deref(&self) -> &Delivery {
-        &self.delivery
     }
 }
 
@@ -129,7 +95,7 @@ impl Gateway for Api {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
         let answers = self.submit_many(who.client.clone(), request.into_inner());
-        Ok(Response::new(self.while_proven(&who, Self::holding(answers, held))))
+        Ok(Response::new(while_proven(&who, Self::holding(answers, held))))
     }
 
     type SubscribeStream = Answers<pb::SubscribeResponse>;
@@ -141,7 +107,7 @@ impl Gateway for Api {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
         let events = self.subscribe_group(who.client.clone(), request.into_inner()).await?;
-        Ok(Response::new(self.while_proven(&who, Self::holding(events, held))))
+        Ok(Response::new(while_proven(&who, Self::holding(events, held))))
     }
 
     type ListenStream = Answers<pb::ListenResponse>;
@@ -154,7 +120,7 @@ impl Gateway for Api {
         let held = self.meter.client_streams.hold(&who.client)?;
         let heard = wakeups::heard(request.extensions());
         let events = self.listen_to(who.client.clone(), heard, request.into_inner())?;
-        Ok(Response::new(self.while_proven(&who, Self::holding(events, held))))
+        Ok(Response::new(while_proven(&who, Self::holding(events, held))))
     }
 
     async fn change_listen(
@@ -318,7 +284,7 @@ impl Gateway for Api {
             wakeups.came(&who.client);
         }
         let welcomes = self.watch(who.client.clone(), request.into_inner())?;
-        Ok(Response::new(self.while_proven(&who, Self::holding(welcomes, held))))
+        Ok(Response::new(while_proven(&who, Self::holding(welcomes, held))))
     }
 
     async fn ack_welcomes(

@@ -1,26 +1,31 @@
 //! Which client calls: by certificate, by token, or, in development, by its own word.
 
+use futures::future::BoxFuture;
 use group_log::ClientId;
+use http::HeaderMap;
 use service_kit::{
     clock::SharedClock,
     net::PeerInfo,
-    tls::{PeerIdentity, Role},
+    tls::{PeerIdentity, Revocation, Role},
 };
 use tonic::{Extensions, metadata::MetadataMap};
 
 use crate::error::GatewayError;
 
+mod key_file;
+mod keys;
+mod oidc;
+mod proof;
+mod refresh;
 mod tokens;
 
-pub use tokens::{TokenKeys, TokenKeysError};
-
-/// A client that has said who it is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Principal {
-    pub client: ClientId,
-    /// Seconds since 1970-01-01 00:00 UTC at which its proof ends, and with it every stream that it has opened.
-    pub expires_at: Option<u64>,
-}
+pub use key_file::TokenKeysError;
+pub use oidc::{OidcProvider, is_secure_url};
+use proof::Proof;
+pub use proof::{Principal, while_proven};
+pub(crate) use refresh::KeyRefreshLayer;
+use tokens::Token;
+pub use tokens::{CLIENT_CLAIM, TokenKeys};
 
 /// What a call shows of its caller.
 #[derive(Debug, Clone, Copy)]
@@ -29,13 +34,15 @@ pub struct Caller<'a> {
     pub metadata: &'a MetadataMap,
     /// Whom the connection's certificate stands for, if it has shown one.
     pub certificate: Option<&'a PeerIdentity>,
+    revocation: Option<&'a Revocation>,
 }
 
 impl<'a> Caller<'a> {
     /// What a request with this metadata and these extensions shows.
     pub fn of(metadata: &'a MetadataMap, extensions: &'a Extensions) -> Self {
-        let certificate = extensions.get::<PeerInfo>().and_then(|info| info.identity.as_deref());
-        Self { metadata, certificate }
+        let peer = extensions.get::<PeerInfo>();
+        let certificate = peer.and_then(|peer| peer.identity.as_deref());
+        Self { metadata, certificate, revocation: peer.map(|peer| &peer.revocation) }
     }
 }
 
@@ -46,6 +53,11 @@ pub trait Authenticator: Send + Sync + 'static {
     /// # Errors
     /// `UNAUTHENTICATED`: it does not prove who it is. `PERMISSION_DENIED`: it is somebody, but no client.
     fn authenticate(&self, caller: Caller<'_>) -> Result<Principal, GatewayError>;
+
+    /// What to wait for before a call with these headers is authenticated, if its token may be of a key that is newer than the known ones.
+    fn refresh(&self, _headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
 }
 
 /// The metadata key in which a caller names its client.
@@ -65,7 +77,7 @@ impl Authenticator for TrustMetadata {
         let value = caller.metadata.get_bin(CLIENT_KEY).ok_or_else(|| refuse("the call names no client"))?;
         let bytes = value.to_bytes().map_err(|_| refuse("the client's name is not valid base64"))?;
         let client = ClientId::new(bytes).map_err(|error| refuse(&error.to_string()))?;
-        Ok(Principal { client, expires_at: None })
+        Ok(Principal::unproven(client))
     }
 }
 
@@ -87,7 +99,8 @@ impl CertificateOrToken {
         Self { domain, tokens, clock }
     }
 
-    fn by_certificate(&self, caller: Caller<'_>) -> Result<Option<Principal>, GatewayError> {
+    /// The client, and when its certificate expires.
+    fn by_certificate(&self, caller: Caller<'_>) -> Result<Option<(ClientId, u64)>, GatewayError> {
         let Some(identity) = caller.certificate else { return Ok(None) };
         let denied = |expected: &str, got: &str| {
             GatewayError::denied(format!(
@@ -106,42 +119,65 @@ impl CertificateOrToken {
                 "the certificate has expired: connect with a new one".into(),
             ));
         }
+        if caller.revocation.is_some_and(Revocation::is_revoked) {
+            return Err(GatewayError::Unauthenticated(
+                "the certificate is revoked: connect with a new one".into(),
+            ));
+        }
         let client =
             ClientId::new(id.clone()).map_err(|error| GatewayError::Unauthenticated(error.to_string()))?;
-        Ok(Some(Principal { client, expires_at: Some(identity.expires_at) }))
+        Ok(Some((client, identity.expires_at)))
     }
 
-    fn by_token(&self, caller: Caller<'_>) -> Result<Option<Principal>, GatewayError> {
+    fn by_token(&self, caller: Caller<'_>) -> Result<Option<Token>, GatewayError> {
         let Some(value) = caller.metadata.get(TOKEN_KEY) else { return Ok(None) };
-        let refuse = |why: &str| Err(GatewayError::Unauthenticated(format!("the token is not taken: {why}")));
+        let refuse = |why: &str| GatewayError::Unauthenticated(format!("the token is not taken: {why}"));
         let Some(tokens) = &self.tokens else {
-            return refuse("this gateway has no keys for tokens; show a client certificate");
+            return Err(refuse("this gateway has no keys for tokens; show a client certificate"));
         };
-        match value.to_str().ok().and_then(|text| text.trim().split_once(' ')) {
-            Some((scheme, token)) if scheme.eq_ignore_ascii_case(TOKEN_SCHEME) => {
-                tokens.check(token.trim_start(), self.clock.now_ms() / 1000).map(Some)
-            }
-            _ => refuse("expected `authorization: Bearer TOKEN`"),
-        }
+        let token =
+            bearer(value.as_bytes()).ok_or_else(|| refuse("expected `authorization: Bearer TOKEN`"))?;
+        tokens.check(token, self.clock.now_ms() / 1000).map(Some).map_err(|why| refuse(&why.to_string()))
     }
+}
+
+/// The token in the value of an `authorization` header.
+fn bearer(value: &[u8]) -> Option<&str> {
+    let (scheme, token) = str::from_utf8(value).ok()?.trim().split_once(' ')?;
+    scheme.eq_ignore_ascii_case(TOKEN_SCHEME).then(|| token.trim_start())
 }
 
 impl Authenticator for CertificateOrToken {
     fn authenticate(&self, caller: Caller<'_>) -> Result<Principal, GatewayError> {
-        match (self.by_certificate(caller)?, self.by_token(caller)?) {
-            (Some(one), Some(other)) if one.client != other.client => {
-                Err(GatewayError::denied("the token is another client's than the certificate"))
+        let (client, expires_at, key_withdrawn) = match (self.by_certificate(caller)?, self.by_token(caller)?)
+        {
+            (Some((client, _)), Some(token)) if client != token.client => {
+                return Err(GatewayError::denied("the token is another client's than the certificate"));
             }
-            (Some(one), Some(other)) => {
-                let expires_at = one.expires_at.into_iter().chain(other.expires_at).min();
-                Ok(Principal { expires_at, ..one })
+            (Some((client, ends)), Some(token)) => {
+                (client, ends.min(token.expires_at), Some(token.key_withdrawn))
             }
-            (Some(one), None) | (None, Some(one)) => Ok(one),
-            (None, None) => Err(GatewayError::Unauthenticated(
-                "the call proves nobody: connect with a client certificate, or send a token in `authorization: Bearer`"
-                    .into(),
-            )),
-        }
+            (Some((client, ends)), None) => (client, ends, None),
+            (None, Some(token)) => (token.client, token.expires_at, Some(token.key_withdrawn)),
+            (None, None) => {
+                return Err(GatewayError::Unauthenticated(
+                    "the call proves nobody: send a token in `authorization: Bearer`, or connect with a client certificate \
+                     (a gateway that takes tokens asks only gRPC libraries for one, unless --client-certificates says otherwise)"
+                        .into(),
+                ));
+            }
+        };
+        let certificate = caller.revocation.cloned().unwrap_or_default();
+        Ok(Principal::proven(
+            client,
+            expires_at,
+            Proof { clock: self.clock.clone(), key_withdrawn, certificate },
+        ))
+    }
+
+    fn refresh(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
+        let tokens = self.tokens.as_ref().filter(|tokens| tokens.has_provider())?;
+        tokens.refresh_for(bearer(headers.get(TOKEN_KEY)?.as_bytes())?)
     }
 }
 
@@ -159,7 +195,7 @@ mod tests {
     }
 
     fn authenticate(metadata: &MetadataMap) -> Result<Principal, GatewayError> {
-        TrustMetadata.authenticate(Caller { metadata, certificate: None })
+        TrustMetadata.authenticate(Caller::of(metadata, &Extensions::new()))
     }
 
     #[test]

@@ -1,270 +1,222 @@
-//! Signed tokens (JWT, RFC 7519, with EdDSA or ES256), and the keys that they are checked with.
+//! Signed tokens (JWT, RFC 7519). The signature is verified before the claims are decoded.
 
-use std::{
-    io,
-    num::NonZeroUsize,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{num::NonZeroUsize, path::Path, sync::Arc, time::Duration};
 
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use futures::{FutureExt, future::BoxFuture};
 use group_log::ClientId;
-use jsonwebtoken::{
-    Algorithm, DecodingKey, Validation, decode, decode_header,
-    errors::ErrorKind,
-    jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse},
-};
+use jsonwebtoken::Algorithm;
 use lru::LruCache;
-use parking_lot::{Mutex, RwLock};
-use serde::Deserialize;
-use service_kit::{cache::growing_cache, clock::ticker, shutdown::read_again, text};
+use parking_lot::Mutex;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
+use service_kit::cache::growing_cache;
 use sha2::{Digest, Sha256};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::Principal;
-use crate::{
-    error::GatewayError,
-    limits::{TOKEN_BYTES_MAX, TOKEN_CLOCK_SKEW_SECONDS, TOKEN_KEYS_MAX, TOKENS_REMEMBERED},
-    metrics,
+use super::{
+    key_file::{self, TokenKeysError},
+    keys::KeyRing,
+    oidc::{Demand, OidcProvider, is_same_issuer},
 };
+use crate::limits::{TOKEN_BYTES_MAX, TOKEN_CLOCK_SKEW_SECONDS, TOKENS_REMEMBERED};
 
-/// The keys cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum TokenKeysError {
-    #[error("cannot read the token keys {path}: {source}")]
-    Read { path: PathBuf, source: io::Error },
-    #[error(
-        "the token keys {path}: expected a JWKS or PEM with 1 to {TOKEN_KEYS_MAX} public keys for EdDSA (Ed25519) or ES256 (P-256), \
-         got {got}"
-    )]
-    Content { path: PathBuf, got: String },
-}
+/// The claim that names the client unless configured otherwise.
+pub const CLIENT_CLAIM: &str = "sub";
 
-/// Checks tokens. The keys are read again when their file changes.
+/// Checks tokens, with keys that are kept up to date.
 pub struct TokenKeys {
-    shared: Arc<Shared>,
-    _reload: AbortOnDropHandle<()>,
-}
-
-struct Shared {
     audience: String,
-    keys: RwLock<Vec<Key>>,
-    /// Tokens that were checked, by their hash, so that a call with a known one costs no signature check.
-    known: Mutex<LruCache<[u8; 32], Principal>>,
+    client_claim: String,
+    rings: Vec<Arc<KeyRing>>,
+    /// Present if there is an identity provider.
+    demand: Option<Arc<Demand>>,
+    /// Tokens that were verified, by their hash, so that a call with a known one costs no signature check.
+    known: Mutex<LruCache<[u8; 32], Token>>,
+    tasks: Vec<AbortOnDropHandle<()>>,
 }
 
-struct Key {
-    id: Option<String>,
-    algorithm: Algorithm,
-    key: DecodingKey,
+/// A token that a trusted key has signed.
+#[derive(Clone)]
+pub(super) struct Token {
+    pub(super) client: ClientId,
+    pub(super) expires_at: u64,
+    not_before: u64,
+    pub(super) key_withdrawn: CancellationToken,
 }
 
+/// Why a token is not taken. The token itself is never repeated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("no key of this gateway has signed it")]
+    UnknownKey,
+    #[error("this gateway has not got the keys of its identity provider; try again, or tell its operator")]
+    NoKeys,
+    #[error("{0}")]
+    Invalid(String),
+}
+
+fn invalid(why: impl Into<String>) -> Refusal {
+    Refusal::Invalid(why.into())
+}
+
+/// Other members may be of any type.
 #[derive(Deserialize)]
-struct Claims {
-    sub: String,
-    exp: NumericDate,
-    nbf: Option<NumericDate>,
-}
-
-/// Whole seconds since 1970. In a token they may have a fraction (RFC 7519 section 2).
-#[derive(Clone, Copy, Deserialize)]
-#[serde(from = "f64")]
-struct NumericDate(u64);
-
-impl From<f64> for NumericDate {
-    fn from(seconds: f64) -> Self {
-        // What lies before 1970, or is infinitely far, is as near to it as can be.
-        Self(seconds as u64)
-    }
-}
-
-/// A set of keys as identity providers publish it (RFC 7517), with keys for other purposes and of other kinds in it.
-#[derive(Deserialize)]
-struct KeySet {
-    keys: Vec<serde_json::Value>,
+struct Header {
+    alg: String,
+    kid: Option<String>,
+    crit: Option<Value>,
 }
 
 impl TokenKeys {
-    /// Reads the keys from a JWKS or PEM file, and looks every `every` whether it has changed. Tokens must be for `audience`. Needs a
-    /// tokio runtime.
+    /// Takes tokens for `audience` whose claim `client_claim` names the client. It has no keys yet.
+    pub fn new(audience: &str, client_claim: &str) -> Self {
+        let bound = const { NonZeroUsize::new(TOKENS_REMEMBERED).expect("the bound is not zero") };
+        Self {
+            audience: audience.to_owned(),
+            client_claim: client_claim.to_owned(),
+            rings: Vec::new(),
+            demand: None,
+            known: Mutex::new(growing_cache(bound)),
+            tasks: Vec::new(),
+        }
+    }
+
+    /// Adds the keys of a JWKS or PEM file, and looks every `every` whether it has changed. `iss` of their tokens must be `issuer`, if there
+    /// is one. Needs a tokio runtime.
     ///
     /// # Errors
     /// The file is not usable now. A later change that is not usable leaves the old keys in force.
-    pub fn load(path: &Path, audience: &str, every: Duration) -> Result<Self, TokenKeysError> {
-        let bytes = read(path)?;
-        let keys = parse(path, &bytes)?;
-        if keys.is_empty() {
-            let got = "none that signs with one of these".to_owned();
-            return Err(TokenKeysError::Content { path: path.to_owned(), got });
-        }
-        let keys = RwLock::new(keys);
-        let bound = const { NonZeroUsize::new(TOKENS_REMEMBERED).expect("the bound is not zero") };
-        let known = Mutex::new(growing_cache(bound));
-        let shared = Arc::new(Shared { audience: audience.to_owned(), keys, known });
-        let task = tokio::spawn(reload(Arc::clone(&shared), path.to_owned(), bytes, every));
-        Ok(Self { shared, _reload: AbortOnDropHandle::new(task) })
+    pub fn with_file(
+        mut self,
+        path: &Path,
+        issuer: Option<String>,
+        every: Duration,
+    ) -> Result<Self, TokenKeysError> {
+        let ring = KeyRing::new(issuer);
+        let reloading = key_file::load(Arc::clone(&ring), path, every)?;
+        self.tasks.push(AbortOnDropHandle::new(tokio::spawn(reloading)));
+        self.rings.push(ring);
+        Ok(self)
     }
 
-    /// Whom a token stands for at `now` (seconds since 1970).
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED`, with what is wrong. The token itself is never repeated.
-    pub fn check(&self, token: &str, now: u64) -> Result<Principal, GatewayError> {
-        let refuse = |why: &str| GatewayError::Unauthenticated(format!("the token is not taken: {why}"));
+    /// Adds the keys of an identity provider, as soon as it answers. `iss` of their tokens must be its issuer. Needs a tokio runtime.
+    #[must_use]
+    pub fn with_provider(mut self, provider: OidcProvider) -> Self {
+        let (ring, demand) = (KeyRing::new(Some(provider.issuer.clone())), Arc::<Demand>::default());
+        let following = provider.follow(Arc::clone(&ring), Arc::clone(&demand));
+        self.tasks.push(AbortOnDropHandle::new(tokio::spawn(following)));
+        self.rings.push(ring);
+        self.demand = Some(demand);
+        self
+    }
+
+    /// What a token says, if it is valid at `now` (seconds since 1970).
+    pub(super) fn check(&self, token: &str, now: u64) -> Result<Token, Refusal> {
+        let token = self.verified(token)?;
+        if token.not_before > now.saturating_add(TOKEN_CLOCK_SKEW_SECONDS) {
+            return Err(invalid("it is not valid yet (nbf)"));
+        }
+        if token.expires_at <= now {
+            return Err(invalid("it has expired (exp); get a new one"));
+        }
+        Ok(token)
+    }
+
+    pub(super) fn has_provider(&self) -> bool {
+        self.demand.is_some()
+    }
+
+    /// Fetches the provider's keys if none of the known ones has signed `token`: some providers sign with a key as soon as they publish it.
+    pub(super) fn refresh_for(&self, token: &str) -> Option<BoxFuture<'static, ()>> {
+        let demand = self.demand.as_ref()?;
+        let is_unknown = matches!(self.verified(token), Err(Refusal::UnknownKey | Refusal::NoKeys));
+        is_unknown.then(|| Arc::clone(demand).fetch().boxed())
+    }
+
+    fn verified(&self, token: &str) -> Result<Token, Refusal> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(refuse(&format!("expected at most {TOKEN_BYTES_MAX} bytes, got {}", token.len())));
+            return Err(invalid(format!("expected at most {TOKEN_BYTES_MAX} bytes, got {}", token.len())));
         }
         let hash: [u8; 32] = Sha256::digest(token).into();
-        let known = self.shared.known.lock().get(&hash).cloned();
-        let principal = match known {
-            Some(principal) => principal,
-            None => {
-                let (principal, not_before) = self.shared.verify(token).map_err(|why| refuse(&why))?;
-                if not_before > now.saturating_add(TOKEN_CLOCK_SKEW_SECONDS) {
-                    return Err(refuse("it is not valid yet (nbf)"));
-                }
-                self.shared.known.lock().put(hash, principal.clone());
-                principal
-            }
+        let known = self.known.lock().get(&hash).cloned();
+        if let Some(known) = known.filter(|known| !known.key_withdrawn.is_cancelled()) {
+            return Ok(known);
+        }
+        let verified = self.verify(token)?;
+        self.known.lock().put(hash, verified.clone());
+        Ok(verified)
+    }
+
+    fn verify(&self, token: &str) -> Result<Token, Refusal> {
+        let no_jwt = || invalid("expected a JWT");
+        let (signed, signature) = token.rsplit_once('.').ok_or_else(no_jwt)?;
+        let (header, claims) = signed.split_once('.').ok_or_else(no_jwt)?;
+        let header: Header = decode(header).ok_or_else(no_jwt)?;
+        let algorithm = match &*header.alg {
+            "EdDSA" | "Ed25519" => Algorithm::EdDSA,
+            "ES256" => Algorithm::ES256,
+            "RS256" => Algorithm::RS256,
+            "PS256" => Algorithm::PS256,
+            _ => return Err(invalid("expected the algorithm EdDSA, ES256, RS256 or PS256")),
         };
-        if principal.expires_at.is_none_or(|at| at <= now) {
-            return Err(refuse("it has expired (exp); get a new one"));
+        if header.crit.is_some() {
+            return Err(invalid("its header has extensions that must be understood (crit)"));
         }
-        Ok(principal)
-    }
-}
-
-impl Shared {
-    fn verify(&self, token: &str) -> Result<(Principal, u64), String> {
-        let header = decode_header(token).map_err(|_| "expected a JWT".to_owned())?;
-        if !matches!(header.alg, Algorithm::EdDSA | Algorithm::ES256) {
-            return Err("expected the algorithm EdDSA or ES256".into());
-        }
-        let mut validation = Validation::new(header.alg);
-        validation.set_audience(&[&self.audience]);
-        validation.set_required_spec_claims(&["exp", "sub", "aud"]);
-        // Times are held against the clock that was passed in.
-        (validation.validate_exp, validation.validate_nbf) = (false, false);
-        let mut error = "no key of this gateway has signed it".to_owned();
-        for key in self.keys.read().iter().filter(|key| key.fits(header.alg, header.kid.as_deref())) {
-            match decode::<Claims>(token, &key.key, &validation) {
-                Ok(data) => {
-                    let client =
-                        ClientId::new(data.claims.sub.into_bytes()).map_err(|e| format!("sub: {e}"))?;
-                    let principal = Principal { client, expires_at: Some(data.claims.exp.0) };
-                    return Ok((principal, data.claims.nbf.map_or(0, |nbf| nbf.0)));
-                }
-                Err(e) => match e.kind() {
-                    ErrorKind::InvalidAudience => error = format!("expected the audience {}", self.audience),
-                    ErrorKind::MissingRequiredClaim(claim) => error = format!("the claim {claim} is missing"),
-                    ErrorKind::Json(_) => {
-                        error = "its claims are not usable: expected sub, exp and aud".into()
-                    }
-                    // Another key may have signed it.
-                    _ => {}
-                },
+        let lacks_keys = self.has_provider() && self.rings.iter().all(|ring| ring.is_empty());
+        let mut result = Err(if lacks_keys { Refusal::NoKeys } else { Refusal::UnknownKey });
+        for ring in &self.rings {
+            if result.is_err()
+                && let Some(key_withdrawn) = ring.verify(algorithm, header.kid.as_deref(), signed, signature)
+            {
+                let claims = decode(claims).ok_or_else(|| invalid("its claims are no JSON object"))?;
+                result = self.read(&claims, ring.issuer.as_deref(), key_withdrawn);
             }
         }
-        Err(error)
+        result
     }
-}
 
-impl Key {
-    fn fits(&self, algorithm: Algorithm, id: Option<&str>) -> bool {
-        self.algorithm == algorithm && (id.is_none() || self.id.is_none() || id == self.id.as_deref())
-    }
-}
-
-async fn reload(shared: Arc<Shared>, path: PathBuf, mut seen: Vec<u8>, every: Duration) {
-    let mut ticks = ticker(every);
-    ticks.tick().await;
-    let mut asked = read_again();
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            _ = asked.changed() => {}
-        }
-        let result = match read(&path) {
-            Ok(bytes) if bytes == seen => continue,
-            Ok(bytes) => {
-                let parsed = parse(&path, &bytes);
-                seen = bytes;
-                parsed
-            }
-            Err(error) => Err(error),
+    fn read(
+        &self,
+        claims: &Map<String, Value>,
+        issuer: Option<&str>,
+        key_withdrawn: CancellationToken,
+    ) -> Result<Token, Refusal> {
+        let get = |name: &str| claims.get(name).filter(|value| !value.is_null());
+        let need = |name: &str| get(name).ok_or_else(|| invalid(format!("the claim {name} is missing")));
+        // Times may have a fraction (RFC 7519 section 2); the cast saturates.
+        let seconds = |name: &str, value: &Value| {
+            value
+                .as_f64()
+                .map(|seconds| seconds as u64)
+                .ok_or_else(|| invalid(format!("{name} is no number")))
         };
-        match result {
-            Ok(keys) => {
-                match keys.len() {
-                    0 => tracing::error!(
-                        "the new token keys hold none for EdDSA or ES256: no token is taken any more"
-                    ),
-                    count => tracing::info!(count, "new token keys are in use"),
-                }
-                *shared.keys.write() = keys;
-                // A key that was taken away must not live on in tokens that it has signed.
-                shared.known.lock().clear();
-                metrics::token_keys_reload("published");
-            }
-            Err(error) => {
-                metrics::token_keys_reload("refused");
-                tracing::error!(%error, "the old token keys stay in use");
-            }
+        if let Some(issuer) = issuer
+            && !need("iss")?.as_str().is_some_and(|got| is_same_issuer(got, issuer))
+        {
+            return Err(invalid(format!("expected the issuer {issuer}")));
         }
+        let audience = need("aud")?;
+        if *audience != self.audience
+            && !audience.as_array().is_some_and(|all| all.iter().any(|one| *one == self.audience))
+        {
+            return Err(invalid(format!("expected the audience {}", self.audience)));
+        }
+        let claim = &self.client_claim;
+        if claim == "email" && get("email_verified").is_some_and(|is| *is != true && *is != "true") {
+            return Err(invalid("its email is not verified"));
+        }
+        let name = need(claim)?.as_str().ok_or_else(|| invalid(format!("{claim} is no string")))?;
+        Ok(Token {
+            client: ClientId::new(name.as_bytes().to_vec())
+                .map_err(|error| invalid(format!("{claim}: {error}")))?,
+            expires_at: seconds("exp", need("exp")?)?,
+            not_before: get("nbf").map_or(Ok(0), |nbf| seconds("nbf", nbf))?,
+            key_withdrawn,
+        })
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TokenKeysError> {
-    text::read(path).map_err(|source| TokenKeysError::Read { path: path.to_owned(), source })
-}
-
-/// The keys of a file that can sign tokens. None if it is whole and holds only others: who publishes such a file has withdrawn the rest.
-fn parse(path: &Path, bytes: &[u8]) -> Result<Vec<Key>, TokenKeysError> {
-    let wrong = |got: String| TokenKeysError::Content { path: path.to_owned(), got };
-    let text = text::decode(bytes);
-    let keys = if text.trim_start().starts_with('{') { from_jwks(&text) } else { from_pem(&text) };
-    let keys = keys.map_err(wrong)?;
-    if keys.len() > TOKEN_KEYS_MAX { Err(wrong(format!("{} of them", keys.len()))) } else { Ok(keys) }
-}
-
-fn from_jwks(text: &str) -> Result<Vec<Key>, String> {
-    let set: KeySet = serde_json::from_str(text).map_err(|e| format!("JSON that is no JWKS ({e})"))?;
-    // What is not understood is passed over (RFC 7517 section 5).
-    let keys = set.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
-    Ok(keys.filter_map(|key| from_jwk(&key)).collect())
-}
-
-fn from_jwk(jwk: &Jwk) -> Option<Key> {
-    let algorithm = match &jwk.algorithm {
-        AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => Algorithm::EdDSA,
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => Algorithm::ES256,
-        _ => return None,
-    };
-    let is_for_others = jwk.common.public_key_use == Some(PublicKeyUse::Encryption);
-    let signs = |operation: &KeyOperations| matches!(operation, KeyOperations::Sign | KeyOperations::Verify);
-    if is_for_others || jwk.common.key_operations.as_ref().is_some_and(|all| !all.iter().any(signs)) {
-        return None;
-    }
-    Some(Key { id: jwk.common.key_id.clone(), algorithm, key: DecodingKey::from_jwk(jwk).ok()? })
-}
-
-fn from_pem(text: &str) -> Result<Vec<Key>, String> {
-    const BEGIN: &str = "\n-----BEGIN PUBLIC KEY-----";
-    const END: &str = "\n-----END PUBLIC KEY-----";
-    let lines = format!("\n{}", text::align_pem(text));
-    let mut blocks = lines.split(BEGIN).skip(1).peekable();
-    if blocks.peek().is_none() {
-        return Err("text that is no public key".into());
-    }
-    let mut keys = Vec::new();
-    for block in blocks {
-        let (body, _) = block.split_once(END).ok_or("a public key that is cut off")?;
-        let pem = format!("{BEGIN}{body}{END}\n");
-        let key = DecodingKey::from_ed_pem(pem.as_bytes())
-            .map(|key| (Algorithm::EdDSA, key))
-            .or_else(|_| DecodingKey::from_ec_pem(pem.as_bytes()).map(|key| (Algorithm::ES256, key)));
-        // Keys of other kinds are passed over, as in a JWKS.
-        keys.extend(key.ok().map(|(algorithm, key)| Key { id: None, algorithm, key }));
-    }
-    Ok(keys)
+fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&BASE64.decode(part).ok()?).ok()
 }

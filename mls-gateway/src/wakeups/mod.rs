@@ -7,6 +7,8 @@
 //! Without a quorum nobody can be asked. Then a gateway wakes whoever gets something on its branch, on its own account and rarely.
 
 mod agenda;
+mod answer;
+mod dial;
 mod hosts;
 mod news;
 mod push;

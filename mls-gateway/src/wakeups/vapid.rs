@@ -69,7 +69,9 @@ impl Vapid {
 
     /// The header that goes with a message to `endpoint` at `now` (seconds since 1970).
     pub(super) fn authorization(&self, endpoint: &Uri, now: u64) -> Option<HeaderValue> {
-        let audience = format!("https://{}", endpoint.authority()?);
+        // The origin (RFC 6454), which leaves the usual port out.
+        let audience = format!("https://{}", endpoint.authority()?.as_str().trim_end_matches(":443"))
+            .to_ascii_lowercase();
         let mut signed = self.signed.lock();
         // Half of its life is enough for every clock.
         signed.retain(|(_, at, _)| now.abs_diff(*at) < VAPID_LIFETIME_SECONDS / 2);

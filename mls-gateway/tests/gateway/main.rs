@@ -14,6 +14,8 @@ mod key_packages;
 mod listen;
 mod members;
 mod mesh;
+mod oidc;
+mod proxies;
 mod quotas;
 mod reach;
 mod secured;

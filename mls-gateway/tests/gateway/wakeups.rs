@@ -125,7 +125,7 @@ async fn who_does_not_listen_is_woken_once_until_it_has_come() {
             ("content-encoding", "aes128gcm"),
             ("content-length", &first.body.len().to_string()),
             ("content-type", "application/octet-stream"),
-            ("topic", "concordat"),
+            ("topic", "Y29uY29yZGF0"),
             ("ttl", "2419200"),
             ("urgency", "high"),
         ];

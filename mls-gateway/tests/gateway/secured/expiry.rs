@@ -1,4 +1,4 @@
-//! A client's certificate ends while it calls.
+//! A client's certificate expires or is revoked while it calls.
 
 use std::time::Duration;
 
@@ -17,7 +17,11 @@ use service_kit::{
 use time::OffsetDateTime;
 use tonic::{Code, Status, transport::Endpoint};
 
-use super::{table::Server, world::World};
+use super::{
+    table::Server,
+    world::{Caller, World},
+};
+use crate::support::soon;
 
 /// Long enough for a slow machine to renew in time.
 const LIFETIME: Duration = Duration::from_secs(8);
@@ -101,5 +105,28 @@ async fn who_renews_in_time_goes_on_and_who_does_not_is_refused_from_the_moment_
     assert_eq!((end.code(), reason(&end).as_deref()), (Code::Unauthenticated, Some("UNAUTHENTICATED")));
     assert!(at >= ends, "the stream ended {:?} early", ends - at);
     caring.await.unwrap();
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_certificate_loses_its_streams_and_its_calls_on_an_open_connection() {
+    let world = World::start().await;
+    let (thief, mut other) = (world.client("thief"), client(&world, "other", Lifetime::days(1)));
+    let mut calls = GatewayClient::new(world.channel(&thief, &world.places(Server::Gateway)[0]));
+    let mut watched = calls.watch_welcomes(WatchWelcomesRequest::default()).await.unwrap().into_inner();
+    let Caller::Certificate(issued) = &thief else { unreachable!() };
+    world.revoke(issued);
+    let end = soon("the end of the stream", async {
+        loop {
+            if let Err(end) = watched.next().await.expect("a status") {
+                break end;
+            }
+        }
+    })
+    .await;
+    for status in [end, calls.get_key_package_status(GetKeyPackageStatusRequest {}).await.unwrap_err()] {
+        assert!(status.code() == Code::Unauthenticated && status.message().contains("revoked"), "{status}");
+    }
+    call(&mut other).await.unwrap();
     world.stop().await;
 }

@@ -8,7 +8,7 @@ use std::{
 
 use concordat_certs::{Authority, Lifetime, TokenSigner};
 use mls_gateway::{
-    secured::{ClientArgs, Secured, TOKEN_AUDIENCE},
+    secured::{ClientArgs, Secured},
     server::{DemlsParts, Gateway, Parts},
 };
 use ordering_service::dev::{DevCluster, scratch};
@@ -55,15 +55,10 @@ async fn relaying(dir: &Path, name: &str, age: Option<u64>) -> Relaying {
         tls_ca: Some(path("ca")),
         tls_reload_seconds: 1,
         tls_connection_seconds: age,
-        insecure_dev: false,
+        ..TlsArgs::default()
     };
     fs::write(path("tokens"), TokenSigner::new().unwrap().public_key()).unwrap();
-    let clients = ClientArgs {
-        client_tls_cert: None,
-        client_tls_key: None,
-        token_keys: Some(path("tokens")),
-        token_audience: TOKEN_AUDIENCE.into(),
-    };
+    let clients = ClientArgs { token_keys: Some(path("tokens")), ..ClientArgs::default() };
     let secured = Secured::new(tcp_network(), &tls, &clients).unwrap();
     let incoming = secured.gateways.listen("127.0.0.1:0".into()).await.unwrap();
     let address = incoming.local_addr().to_string();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use concordat_certs::{Authority, Issued, Lifetime, TokenSigner};
 use mls_gateway::{
     mesh::{Bounds, DimlsParts, MeshGateway, MeshParts},
-    secured::{ClientArgs, Secured, TOKEN_AUDIENCE},
+    secured::{ClientArgs, Secured},
     server::{DemlsParts, Gateway, Parts},
 };
 use ordering_service::{
@@ -89,21 +89,16 @@ impl World {
                 tls_cert: Some(files.certificate),
                 tls_key: Some(files.key),
                 tls_ca: Some(files.ca),
-                tls_reload_seconds: 60,
+                tls_reload_seconds: 1,
                 tls_connection_seconds: connection_seconds,
-                insecure_dev: false,
+                ..TlsArgs::default()
             }
         };
         let mut seams = Seams::system();
         seams.security = args("node", Role::Node(None)).security("node/any", |_| true).unwrap();
         let cluster = DevCluster::start_with(&dir.join("data"), 3, 1, seams, configure).await.unwrap();
 
-        let clients = ClientArgs {
-            client_tls_cert: None,
-            client_tls_key: None,
-            token_keys: Some(dir.join("tokens.pem")),
-            token_audience: TOKEN_AUDIENCE.into(),
-        };
+        let clients = ClientArgs { token_keys: Some(dir.join("tokens.pem")), ..ClientArgs::default() };
         let secured =
             Secured::new(tcp_network(), &args("gateway", Role::Gateway("one".into())), &clients).unwrap();
         let incoming = secured.clients.listen("127.0.0.1:0".into()).await.unwrap();
@@ -147,6 +142,12 @@ impl World {
     /// Where the credentials of a client of this name are, which this certificate was issued to. In place of those that it has.
     pub fn hand_out(&self, name: &str, issued: &Issued) -> Files {
         put(&self.dir, name, issued, self.authority.certificate())
+    }
+
+    /// Tells the gateways that a certificate is revoked.
+    pub fn revoke(&self, issued: &Issued) {
+        let list = self.authority.revoke(&issued.certificate).unwrap();
+        fs::write(self.dir.join("gateway-ca.pem"), [self.authority.certificate(), &list].concat()).unwrap();
     }
 
     /// Every place (host:port) where a service is served.

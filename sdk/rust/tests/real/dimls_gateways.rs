@@ -13,7 +13,7 @@ use mls_client::{
 };
 use mls_gateway::{
     mesh::{DimlsParts, MeshGateway, MeshParts},
-    secured::{ClientArgs, Secured, TOKEN_AUDIENCE},
+    secured::{ClientArgs, Secured},
 };
 use service_kit::{
     clock::SystemClock,
@@ -45,15 +45,9 @@ async fn gateway(
         tls_key: Some(key),
         tls_ca: Some(dir.join("ca.pem")),
         tls_reload_seconds: 60,
-        tls_connection_seconds: None,
-        insecure_dev: false,
+        ..TlsArgs::default()
     };
-    let clients = ClientArgs {
-        client_tls_cert: None,
-        client_tls_key: None,
-        token_keys: None,
-        token_audience: TOKEN_AUDIENCE.into(),
-    };
+    let clients = ClientArgs::default();
     let secured = Secured::new(tcp_network(), &tls, &clients).unwrap();
     let parts = MeshParts {
         authenticator: secured.authenticator,

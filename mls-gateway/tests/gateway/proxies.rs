@@ -1,0 +1,200 @@
+//! A gateway behind real nginx and HAProxy, configured as docs/proxies.md says and otherwise left at their defaults.
+
+use std::{env, fs, io, path::PathBuf, process::Stdio, time::Duration};
+
+use bytes::Bytes;
+use concordat_certs::{Folder, Plan};
+use concordat_proto::gateway::v1::{ListenRequest, ListenResponse, gateway_client::GatewayClient};
+use http::Request;
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use mls_gateway::{
+    secured::{ClientArgs, Secured},
+    server::Gateway,
+};
+use service_kit::{
+    channel::Channel,
+    net::tcp_network,
+    tls::{TlsArgs, public_client, public_client_network},
+};
+use tempfile::TempDir;
+use tokio::{net::TcpStream, process::Command};
+use tokio_rustls::TlsConnector;
+use tonic::transport::Endpoint;
+
+use crate::support::{create_request, fake::FakeCluster, gateway_with, member::Member, soon, until};
+
+const PAGE: &str = include_str!("../../../docs/proxies.md");
+/// A response of no bytes, as gRPC frames it.
+const HEARTBEAT: &[u8] = &[0; 5];
+
+struct Site {
+    dir: TempDir,
+    token: String,
+    gateway: Gateway,
+    /// Where the proxy is to listen.
+    port: u16,
+    _cluster: FakeCluster,
+}
+
+impl Site {
+    async fn start() -> Self {
+        let dir = TempDir::new().unwrap();
+        let hosts = vec!["localhost".into(), "127.0.0.1".into()];
+        let folder =
+            Folder::create(dir.path(), &Plan { domain: "d".into(), nodes: 0, gateways: 1, hosts, days: 1 })
+                .unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let both = ["gateway-1.pem", "gateway-1.key"].map(|name| fs::read(path(name)).unwrap()).concat();
+        fs::write(path("gateway-1-with-key.pem"), both).unwrap();
+        let tls = TlsArgs {
+            tls_cert: Some(path("gateway-1.pem")),
+            tls_key: Some(path("gateway-1.key")),
+            tls_ca: Some(path("ca.pem")),
+            ..TlsArgs::default()
+        };
+        let clients = ClientArgs { token_keys: Some(path("tokens.pem")), ..ClientArgs::default() };
+        let secured = Secured::new(tcp_network(), &tls, &clients).unwrap();
+        let incoming = secured.clients.listen("127.0.0.1:0".into()).await.unwrap();
+        let cluster = FakeCluster::start(1).await;
+        let gateway = gateway_with(&cluster.addresses(), |parts| {
+            (parts.incoming, parts.authenticator) = (incoming, secured.authenticator);
+            parts.heartbeat = Duration::from_millis(300);
+        })
+        .await;
+        let token = format!("Bearer {}", folder.tokens().sign("ann", "concordat", 3600).unwrap());
+        let port = tcp_network().listen("127.0.0.1:0".into()).await.unwrap().local_addr().port();
+        Self { dir, token, gateway, port, _cluster: cluster }
+    }
+
+    /// The block of this language in the page, with this site's files and addresses.
+    fn documented(&self, language: &str) -> String {
+        let block = PAGE.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0;
+        block
+            .replace("listen 443", &format!("listen 127.0.0.1:{}", self.port))
+            .replace("bind :443", &format!("bind 127.0.0.1:{}", self.port))
+            .replace("gateway.example:7400", &self.gateway.address().to_string())
+            .replace("gateway.example", "localhost")
+            .replace("/etc/concordat/public", "/etc/concordat/gateway-1")
+            .replace("/etc/concordat", self.dir.path().to_str().unwrap())
+    }
+
+    /// Runs a proxy with `config` as its last argument. Nothing if it is not installed.
+    async fn run(&self, program: &str, arguments: &[&str], config: &str) -> Option<tokio::process::Child> {
+        let file = self.dir.path().join("proxy.conf");
+        fs::write(&file, config).unwrap();
+        let mut command = Command::new(program);
+        command.env("PATH", format!("{}:/usr/sbin", env::var("PATH").unwrap_or_default()));
+        command
+            .current_dir(self.dir.path())
+            .args(arguments)
+            .arg(file)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        let mut proxy = match command.spawn() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                eprintln!("behind {program}: SKIPPED, {program} is missing: scripts/proxies.sh");
+                return None;
+            }
+            spawned => spawned.unwrap(),
+        };
+        until("the proxy listens", async || {
+            assert_eq!(proxy.try_wait().unwrap(), None, "{program} has ended");
+            TcpStream::connect(("127.0.0.1", self.port)).await.is_ok()
+        })
+        .await;
+        Some(proxy)
+    }
+
+    async fn nginx(&self, server: &str) -> Option<tokio::process::Child> {
+        let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+            .map(|what| format!("{what}_temp_path {what};"))
+            .concat();
+        let config = format!(
+            "daemon off; master_process off; pid nginx.pid; events {{}} http {{ access_log off; {paths} {server} }}"
+        );
+        self.run("nginx", &["-p", ".", "-e", "stderr", "-c"], &config).await
+    }
+
+    fn ca(&self) -> PathBuf {
+        self.dir.path().join("ca.pem")
+    }
+
+    fn with_token<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("authorization", self.token.parse().unwrap());
+        request
+    }
+
+    /// As the Rust client does: a call, a refusal, and a quiet stream.
+    async fn grpc_works(&self) {
+        let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", self.port)).unwrap();
+        let network = public_client_network(tcp_network(), Some(&self.ca())).unwrap();
+        let mut calls = GatewayClient::new(Channel::lazy(&endpoint, network));
+        let create = create_request(Member::new("ann").create(b"group"));
+        let refused = calls.create_group(create.clone()).await.unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::Unauthenticated, "{refused}");
+        calls.create_group(self.with_token(create)).await.unwrap();
+        let mut events = calls.listen(self.with_token(ListenRequest::default())).await.unwrap().into_inner();
+        while soon("a heartbeat", events.message()).await.unwrap().unwrap() != ListenResponse::default() {}
+    }
+
+    /// As a browser does over HTTP/1.1: a quiet stream, which must not wait in a buffer.
+    async fn grpc_web_works(&self, port: u16) {
+        let mut tls = public_client(Some(&self.ca())).unwrap();
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let io = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let io = TlsConnector::from(std::sync::Arc::new(tls))
+            .connect("localhost".try_into().unwrap(), io)
+            .await
+            .unwrap();
+        let (mut http, connection) = http1::handshake(TokioIo::new(io)).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::post("/concordat.gateway.v1.Gateway/Listen")
+            .header("host", "localhost")
+            .header("content-type", "application/grpc-web+proto")
+            .header("authorization", &self.token)
+            .body(Full::new(Bytes::from_static(&[0; 5])));
+        let mut response = soon("a response", http.send_request(request.unwrap())).await.unwrap();
+        assert_eq!(response.status(), 200);
+        let mut received = Vec::new();
+        while !received.ends_with(&HEARTBEAT.repeat(2)) {
+            let frame = soon("a heartbeat", response.frame()).await.expect("the stream goes on").unwrap();
+            received.extend_from_slice(frame.data_ref().unwrap());
+        }
+    }
+}
+
+#[tokio::test]
+async fn grpc_web_over_http_1_1_needs_no_proxy() {
+    let site = Site::start().await;
+    site.grpc_web_works(site.gateway.address().port()).await;
+}
+
+#[tokio::test]
+async fn calls_and_quiet_streams_pass_nginx() {
+    let site = Site::start().await;
+    let Some(_nginx) = site.nginx(&site.documented("nginx")).await else { return };
+    site.grpc_works().await;
+    site.grpc_web_works(site.port).await;
+}
+
+#[tokio::test]
+async fn grpc_web_passes_a_plain_proxy_pass_of_nginx() {
+    let site = Site::start().await;
+    let server = site.documented("nginx").replace("grpc_", "proxy_").replace("grpcs:", "https:");
+    let Some(_nginx) = site.nginx(&server).await else { return };
+    site.grpc_web_works(site.port).await;
+}
+
+#[tokio::test]
+async fn calls_and_quiet_streams_pass_haproxy() {
+    let site = Site::start().await;
+    // HAProxy has no timeouts of its own; these are Debian's.
+    let defaults = "defaults\n timeout connect 5000\n timeout client 50000\n timeout server 50000\n";
+    let config = format!("{defaults}{}", site.documented("haproxy"));
+    let Some(_haproxy) = site.run("haproxy", &["-db", "-f"], &config).await else { return };
+    site.grpc_works().await;
+    site.grpc_web_works(site.port).await;
+}
