@@ -6,6 +6,8 @@
 pub mod codec;
 #[warn(missing_docs, clippy::all)]
 pub mod convert;
+#[warn(missing_docs, clippy::all)]
+mod mls_message;
 
 /// All `.proto` files as one encoded `FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

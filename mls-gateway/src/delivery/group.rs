@@ -7,6 +7,7 @@ use concordat_proto::{
     log::v1::{GroupKind, Head},
 };
 use group_log::{ChainHash, ClientId, GroupId};
+use service_kit::traces::{self, Stage};
 
 use super::{
     Delivery,
@@ -47,24 +48,24 @@ impl Delivery {
         mut queued: Option<Queued>,
     ) -> Result<SubmitResponse, GatewayError> {
         let kind = submission.message.kind;
+        let mut span = traces::span(Stage::Submit, || submission.command.content.as_ref()?.mls_message());
         let result = self.route(submission, &mut queued).await;
-        metrics::submission(
-            kind,
-            match &result {
-                Ok(Outcome::Accepted(_)) => "accepted",
-                Ok(Outcome::Superseded(_)) => "superseded",
-                Ok(Outcome::AcceptedProvisional(_)) => "provisional",
-                Ok(Outcome::OnSide(_)) => "on_side",
-                Ok(Outcome::RemoveFirst(_)) => "remove_first",
-                Err(GatewayError::Reconciling) => "reconciling",
-                Err(GatewayError::NoQuorum | GatewayError::MayNotFork | GatewayError::Unreachable(_)) => {
-                    "no_quorum"
-                }
-                Err(GatewayError::OutcomeUnknown) => "unknown",
-                Err(GatewayError::Overloaded { .. } | GatewayError::Quota { .. }) => "overloaded",
-                Err(_) => "refused",
-            },
-        );
+        let label = match &result {
+            Ok(Outcome::Accepted(_)) => "accepted",
+            Ok(Outcome::Superseded(_)) => "superseded",
+            Ok(Outcome::AcceptedProvisional(_)) => "provisional",
+            Ok(Outcome::OnSide(_)) => "on_side",
+            Ok(Outcome::RemoveFirst(_)) => "remove_first",
+            Err(GatewayError::Reconciling) => "reconciling",
+            Err(GatewayError::NoQuorum | GatewayError::MayNotFork | GatewayError::Unreachable(_)) => {
+                "no_quorum"
+            }
+            Err(GatewayError::OutcomeUnknown) => "unknown",
+            Err(GatewayError::Overloaded { .. } | GatewayError::Quota { .. }) => "overloaded",
+            Err(_) => "refused",
+        };
+        metrics::submission(kind, label);
+        span.set_result(label);
         result.map(|outcome| SubmitResponse { outcome: Some(outcome) })
     }
 

@@ -12,6 +12,7 @@ use concordat_proto::{
     log::v1 as log,
 };
 use group_log::{ChainHash, ClientId, Cursor, CursorError, EntryId, GroupId};
+use service_kit::traces::{self, Stage};
 
 use super::{Delivery, Group, group_id};
 use crate::{
@@ -97,6 +98,18 @@ impl Subscription {
 
     /// The next events to show; none if there is nothing new. An error ends it.
     pub(crate) async fn next(
+        &mut self,
+        delivery: &Delivery,
+        client: &ClientId,
+    ) -> Result<Vec<Event>, GatewayError> {
+        let events = self.next_shown(delivery, client).await?;
+        for event in &events {
+            drop(traces::span(Stage::Deliver, || event.mls_message()));
+        }
+        Ok(events)
+    }
+
+    async fn next_shown(
         &mut self,
         delivery: &Delivery,
         client: &ClientId,
