@@ -58,6 +58,14 @@ impl Api {
     }
 }
 
+impl Deref for Api {
+    type Target = Delivery;
+
+    fn deref(&self) -> &Delivery {
+        &self.delivery
+    }
+}
+
 #[tonic::async_trait]
 impl Gateway for Api {
     async fn create_group(
