@@ -9,7 +9,7 @@ use bytes::Bytes;
 pub(crate) use concordat_proto::ordering::v1::outcome::Outcome as Final;
 use concordat_proto::ordering::v1::{Command, command};
 use prost::Message;
-use service_kit::rng::Randomness;
+use service_kit::{backoff::Backoff, rng::Randomness};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
@@ -82,7 +82,7 @@ impl Router {
         command: &Bytes,
         deadline: Instant,
     ) -> Result<Final, GatewayError> {
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         // An attempt was lost: the command may be applied although nobody said so.
         let mut in_doubt = false;
         loop {
@@ -97,8 +97,8 @@ impl Router {
             metrics::retry(again.cause());
             in_doubt |= matches!(again, Again::Lost);
             let wait = match &again {
-                Again::Overloaded { after, .. } => (*after).max(pause),
-                _ => pause,
+                Again::Overloaded { after, .. } => backoff.next_delay_at_least(*after, &self.rng),
+                _ => backoff.next_delay(&self.rng),
             };
             if Instant::now() + wait >= deadline {
                 return Err(match again {
@@ -111,9 +111,6 @@ impl Router {
                     _ => GatewayError::NoQuorum,
                 });
             }
-            let wake = Instant::now()
-                + wait / 2
-                + Duration::from_micros(self.rng.below(wait.as_micros() as u64 / 2 + 1));
             // News about leaders end the pause; an overloaded node is left alone for as long as it asked.
             let news = async {
                 match again {
@@ -123,8 +120,7 @@ impl Router {
                     Again::Overloaded { .. } => std::future::pending().await,
                 }
             };
-            let _ = Box::pin(timeout_at(wake, news)).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            let _ = Box::pin(timeout_at(Instant::now() + wait, news)).await;
         }
     }
 
