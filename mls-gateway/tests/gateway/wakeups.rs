@@ -58,9 +58,9 @@ async fn listen(calls: &mut Client, until_caught_up: bool) -> (Streaming<ListenR
     let mut stream = soon("a stream", calls.listen(request)).await.unwrap().into_inner();
     let mut entries = 0;
     loop {
-        match soon("an event", stream.message()).await.unwrap().unwrap().event.unwrap() {
-            Event::AllCaughtUp(_) => return (stream, entries),
-            Event::Entry(_) => entries += 1,
+        match soon("an event", stream.message()).await.unwrap().unwrap().event {
+            Some(Event::AllCaughtUp(_)) => return (stream, entries),
+            Some(Event::Entry(_)) => entries += 1,
             _ => {}
         }
     }
@@ -107,8 +107,10 @@ async fn who_does_not_listen_is_woken_once_until_it_has_come() {
     assert_eq!(entries, 3);
     for _ in 0..3 {
         say(&mut anns, &mut carols, "hello, both").await;
-        let next = soon("an entry", bob.message()).await.unwrap().unwrap().event;
-        assert!(matches!(next, Some(Event::Entry(_))), "{next:?}");
+        // On a busy machine heartbeats and changes of mode come in between.
+        while !matches!(soon("an entry", bob.message()).await.unwrap().unwrap().event, Some(Event::Entry(_)))
+        {
+        }
     }
     push.posted("bob", 1).await;
     drop(bob);

@@ -78,8 +78,10 @@ pub(super) fn build(
 
     // What one's own peers would refuse is refused here first.
     let unverified = |problem: &str| TlsError::Unverified { path: path(), problem: problem.to_owned() };
-    if validity.begins_at > now {
-        return Err(TlsError::NotYetValid { path: path(), seconds: validity.begins_at - now });
+    // Without the CA file: rustls does not look at the dates of a trust anchor.
+    let begins_at = Validity::of_path(&chain, &[]).map_or(0, |shown| shown.begins_at);
+    if begins_at > now {
+        return Err(TlsError::NotYetValid { path: path(), seconds: begins_at - now });
     }
     if revoked.any_of(&chain) {
         return Err(unverified("it is revoked; have a new one issued"));

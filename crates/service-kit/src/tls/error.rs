@@ -63,7 +63,7 @@ pub enum TlsError {
         /// What is wrong.
         problem: String,
     },
-    /// The certificate, or a CA above it, begins later.
+    /// The certificate, or one of its intermediates, begins later.
     #[error(
         "the certificate {path} is not valid for another {seconds} s: compare this clock with its issuer's"
     )]
