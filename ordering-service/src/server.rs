@@ -19,7 +19,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, service::interceptor::InterceptedService, transport::Server as Grpc};
-use tonic_health::server::HealthReporter;
 use tower::util::MapRequestLayer;
 
 use crate::{
@@ -120,7 +119,7 @@ impl Server {
         let (api, peers) = (listeners.api.local_addr(), listeners.peers.local_addr());
         let addresses = Addresses { api, peers, admin };
         let mut running = Running { node, readiness, addresses, end, tasks };
-        running.run(listeners).await;
+        running.run(listeners);
         tracing::info!(
             node = running.node.identity.node_id,
             api = %running.addresses.api,
@@ -178,7 +177,7 @@ impl Running {
         &self.readiness
     }
 
-    async fn run(&mut self, listeners: Listeners) {
+    fn run(&mut self, listeners: Listeners) {
         let (node, end) = (self.node.clone(), self.end.clone());
         backup::age::load(&node);
         let nodes = node.clone();
@@ -193,14 +192,9 @@ impl Running {
         let (quorum, shards) = (node.quorum.clone(), node.shards.clone());
         self.tasks.spawn(quorum.run(shards, node.reach.clone(), node.metrics.clone(), end.clone()));
         let admission = Admission::open(node.clone());
-        let (health_reporter, health) = tonic_health::server::health_reporter();
-        health_reporter.set_not_serving::<OrderingServer<OrderingApi>>().await;
-        let observed = Observed {
-            node: node.clone(),
-            admission: admission.clone(),
-            health: health_reporter,
-            was_ready: None,
-        };
+        let health =
+            service_kit::health::service(self.readiness.clone(), &[("concordat.ordering.v1.Ordering", &[])]);
+        let observed = Observed { node: node.clone(), admission: admission.clone() };
         self.tasks.spawn(observed.run(self.readiness.part("raft"), end.clone()));
 
         // Whoever is silent for longer than it takes to replace a leader is away.
@@ -340,12 +334,10 @@ fn log_end(what: &str, ended: Result<(), tonic::transport::Error>) {
 struct Observed {
     node: Arc<Node>,
     admission: Arc<Admission>,
-    health: HealthReporter,
-    was_ready: Option<bool>,
 }
 
 impl Observed {
-    async fn run(mut self, part: ReadinessPart, end: CancellationToken) {
+    async fn run(self, part: ReadinessPart, end: CancellationToken) {
         let mut ticks = ticker(limits::OBSERVE_INTERVAL);
         let mut handed_over = None::<Instant>;
         let mut measured = None::<Instant>;
@@ -354,7 +346,10 @@ impl Observed {
                 () = end.cancelled() => return,
                 _ = ticks.tick() => {}
             }
-            self.tell_readiness(&part).await;
+            match why_not_ready(&self.node) {
+                None => part.set_ready(),
+                Some(reason) => part.set_not_ready(reason),
+            }
             self.record();
             if measured.is_none_or(|at| at.elapsed() >= limits::SIZES_INTERVAL) {
                 measured = Some(Instant::now());
@@ -367,21 +362,6 @@ impl Observed {
                 handed_over = Some(Instant::now());
                 let node = self.node.clone();
                 tokio::spawn(async move { hand_over_all(&node).await });
-            }
-        }
-    }
-
-    async fn tell_readiness(&mut self, part: &ReadinessPart) {
-        let reason = why_not_ready(&self.node);
-        let ready = reason.is_none();
-        match reason {
-            None => part.set_ready(),
-            Some(reason) => part.set_not_ready(reason),
-        }
-        if self.was_ready.replace(ready) != Some(ready) {
-            match ready {
-                true => self.health.set_serving::<OrderingServer<OrderingApi>>().await,
-                false => self.health.set_not_serving::<OrderingServer<OrderingApi>>().await,
             }
         }
     }

@@ -47,6 +47,7 @@ pub(super) async fn run(serve: Serve) -> anyhow::Result<()> {
 async fn start(serve: Serve) -> anyhow::Result<Option<Running>> {
     telemetry::init(serve.logs_json(), "info,openraft=error")?;
     let Some(settings) = serve.in_force(&Settings::defaults(), Settings::config)? else { return Ok(None) };
+    service_kit::traces::init("concordat-node");
     // Before the certificates are read: what is told before the recorder is there is lost.
     service_kit::metrics::recorder()?;
     let mut seams = Seams::system();

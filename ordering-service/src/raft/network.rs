@@ -2,7 +2,7 @@
 //!
 //! Sends a snapshot to a peer, on a connection of its own.
 
-use std::{iter, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use concordat_proto::raft::{
     v1 as pb,
@@ -278,17 +278,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let randomness = self.network.randomness.clone();
-        let growing =
-            iter::successors(Some(limits::RECONNECT_MIN), |d| Some((*d * 2).min(limits::RECONNECT_MAX)));
-        Some(Backoff::new(growing.map(move |pause| jittered(pause, &randomness))))
+        let backoff = service_kit::backoff::Backoff::new(limits::RECONNECT_MIN, limits::RECONNECT_MAX);
+        Some(Backoff::new(backoff.delays(self.network.randomness.clone())))
     }
-}
-
-/// Between half of `pause` and all of it, so that nodes that lost the same peer do not all come back at once.
-fn jittered(pause: Duration, randomness: &Randomness) -> Duration {
-    let half = pause / 2;
-    half + Duration::from_micros(randomness.below(u64::try_from(half.as_micros()).unwrap_or(0)))
 }
 
 /// Sends a whole snapshot and waits until it is installed. Returns the receiver's vote.

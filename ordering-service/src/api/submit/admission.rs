@@ -17,6 +17,7 @@ use concordat_proto::{
 };
 use futures::StreamExt;
 use prost::Message;
+use service_kit::traces::{self, Stage};
 use tokio::{
     sync::mpsc,
     time::{Instant, timeout},
@@ -129,7 +130,8 @@ impl Admission {
             return Ok(());
         }
         let leader = caller.is_cut_off.then(|| self.other_leader(shard)).flatten();
-        match outbox.begin(id, command.len(), now) {
+        let span = traces::span(Stage::Order, || read.as_ref().ok()?.mls_message());
+        match outbox.begin(id, command.len(), now, span) {
             Ok(token) => {
                 let submission = Waiting { outbox: outbox.clone(), token, shard, command, read };
                 match leader {

@@ -15,6 +15,7 @@ use foldhash::{HashMap, HashSet};
 use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message;
+use service_kit::traces::Span;
 use tokio::{sync::Notify, time::Instant};
 use tonic::Status;
 
@@ -83,6 +84,8 @@ struct UnderWay {
     id: u64,
     bytes: usize,
     received: Instant,
+    /// Ends when the submission is answered.
+    _span: Span,
 }
 
 /// Why a submission is not taken.
@@ -100,7 +103,7 @@ impl Outbox {
     }
 
     /// Takes a submission under way. The token names it from now on.
-    pub(crate) fn begin(&self, id: u64, bytes: usize, now: Instant) -> Result<u64, NotTaken> {
+    pub(crate) fn begin(&self, id: u64, bytes: usize, now: Instant, span: Span) -> Result<u64, NotTaken> {
         let mut state = self.state.lock();
         if state.ids.contains(&id) {
             return Err(NotTaken::DuplicateId);
@@ -116,7 +119,7 @@ impl Outbox {
         let token = state.next_token;
         state.ids.insert(id);
         state.bytes += bytes;
-        state.under_way.insert(token, UnderWay { id, bytes, received: now });
+        state.under_way.insert(token, UnderWay { id, bytes, received: now, _span: span });
         state.by_age.push_back((token, now));
         Ok(token)
     }
@@ -295,8 +298,8 @@ mod tests {
     async fn every_submission_is_answered_exactly_once() {
         let (load, outbox) = outbox();
         let now = Instant::now();
-        let first = outbox.begin(7, 10, now).expect("room");
-        let second = outbox.begin(8, 10, now).expect("room");
+        let first = outbox.begin(7, 10, now, Span::default()).expect("room");
+        let second = outbox.begin(8, 10, now, Span::default()).expect("room");
         assert_eq!(load.now(), (2, 20));
         outbox.answer(first, unknown("a"));
         outbox.answer(first, unknown("again"));
@@ -313,10 +316,10 @@ mod tests {
     async fn an_id_may_be_used_again_only_after_its_answer() {
         let (_, outbox) = outbox();
         let now = Instant::now();
-        let token = outbox.begin(7, 0, now).expect("room");
-        assert_eq!(outbox.begin(7, 0, now), Err(NotTaken::DuplicateId));
+        let token = outbox.begin(7, 0, now, Span::default()).expect("room");
+        assert_eq!(outbox.begin(7, 0, now, Span::default()), Err(NotTaken::DuplicateId));
         outbox.answer(token, unknown(""));
-        assert!(outbox.begin(7, 0, now).is_ok());
+        assert!(outbox.begin(7, 0, now, Span::default()).is_ok());
         outbox.answer(token, unknown("late"));
         assert_eq!(outbox.state.lock().ready.len(), 1, "a late answer does not reach the new submission");
     }
@@ -325,8 +328,8 @@ mod tests {
     async fn what_is_not_decided_in_time_is_unknown() {
         let (load, outbox) = outbox();
         let now = Instant::now();
-        let old = outbox.begin(1, 5, now).expect("room");
-        outbox.begin(2, 5, now + Duration::from_secs(5)).expect("room");
+        let old = outbox.begin(1, 5, now, Span::default()).expect("room");
+        outbox.begin(2, 5, now + Duration::from_secs(5), Span::default()).expect("room");
         outbox.expire(now + Duration::from_secs(1));
         assert_eq!(load.now(), (1, 5));
         outbox.answer(old, unknown("late"));
@@ -344,9 +347,9 @@ mod tests {
         let (load, outbox) = outbox();
         let now = Instant::now();
         for id in 0..limits::STREAM_SUBMISSIONS as u64 {
-            outbox.begin(id, 1, now).expect("room");
+            outbox.begin(id, 1, now, Span::default()).expect("room");
         }
-        assert!(matches!(outbox.begin(u64::MAX, 1, now), Err(NotTaken::Full(_))));
+        assert!(matches!(outbox.begin(u64::MAX, 1, now, Span::default()), Err(NotTaken::Full(_))));
         drop(outbox);
         assert_eq!(load.now(), (0, 0));
     }
