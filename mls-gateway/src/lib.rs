@@ -19,6 +19,7 @@ mod readiness;
 mod validation;
 mod wire;
 
+pub mod admission;
 pub mod cli;
 pub mod demls;
 pub mod error;

@@ -1,5 +1,7 @@
-//! Quotas: how much each client may submit, and how much each group may take. Refused at once, before anything else is done, so that
-//! a flood costs this gateway little and others nothing.
+//! Rate limits and quotas of each client and each group. What exceeds one is refused before any other work, so that a flood costs this
+//! gateway little and others nothing. `admission` charges the bytes of every request; handlers count calls, entries and streams.
+
+mod claims;
 
 use std::{collections::hash_map::Entry, hash::Hash, num::NonZeroUsize, sync::Arc, time::Duration};
 
@@ -9,6 +11,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use service_kit::{cache::growing_cache, clock::SharedClock};
 
+pub(crate) use self::claims::{Claim, Claims, ONE_TIME_RESERVE};
 use crate::{
     error::GatewayError,
     limits::{
@@ -18,11 +21,22 @@ use crate::{
     metrics,
 };
 
+/// Bytes of one client's requests that have begun to arrive and are not whole, unless its burst of bytes is larger.
+const RECEIVING_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// What a request is for. Each has a quota of bytes of its own, so that a client that has submitted too much can still read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Traffic {
+    Writes,
+    Reads,
+}
+
 /// What each client and each group may use at one gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quotas {
     /// What one client submits: entries, branch entries, KeyPackages, acknowledgements.
     pub client_entries: Rate,
+    /// Bytes of one client's requests that write, and as many again of those that read.
     pub client_bytes: Rate,
     pub group_entries: Rate,
     /// Bytes of one group's entries.
@@ -62,10 +76,16 @@ impl Default for Quotas {
 /// Meters what is used. One for a gateway.
 pub struct Meter {
     clock: SharedClock,
-    clients: Table<ClientId, 2>,
+    submissions: Table<ClientId, 1>,
+    write_bytes: Table<ClientId, 1>,
+    read_bytes: Table<ClientId, 1>,
     groups: Table<GroupId, 2>,
     reads: Table<ClientId, 1>,
     claims: Table<ClientId, 1>,
+    /// Who has claimed whose one-time KeyPackages.
+    pub(crate) one_time_claims: Claims,
+    /// Bytes of requests that have begun to arrive.
+    pub(crate) receiving: Counts<ClientId>,
     /// Streams that clients hold open.
     pub(crate) client_streams: Counts<ClientId>,
     /// Groups that clients follow, on however many streams.
@@ -82,11 +102,17 @@ pub type UnderWay = Held<GroupId, 2>;
 impl Meter {
     /// Measures by `clock`.
     pub fn new(quotas: Quotas, clock: SharedClock) -> Self {
+        let burst_bytes = usize::try_from(quotas.client_bytes.burst).unwrap_or(usize::MAX);
         Self {
             clock,
-            clients: Table::new(
-                "the client's quota",
-                [("entries", quotas.client_entries), ("bytes", quotas.client_bytes)],
+            submissions: Table::new("the client's quota", [("entries", quotas.client_entries)]),
+            write_bytes: Table::new("the client's quota", [("bytes", quotas.client_bytes)]),
+            read_bytes: Table::new("the client's quota of reads", [("bytes", quotas.client_bytes)]),
+            one_time_claims: Claims::default(),
+            receiving: Counts::new(
+                "the client's quota of requests that are still arriving",
+                [(" bytes", burst_bytes.max(RECEIVING_BYTES_MAX))],
+                QUOTA_IN_FLIGHT_RETRY_AFTER,
             ),
             groups: Table::new(
                 "the group's quota",
@@ -122,10 +148,23 @@ impl Meter {
         }
     }
 
-    /// Takes one submission of so many bytes from a client's quota. Asked first, so that a flood of one client uses up nothing of the
-    /// group's.
-    pub fn client(&self, client: &ClientId, bytes: usize) -> Result<(), GatewayError> {
-        self.clients.take(client, [1, bytes as u64], self.clock.now_ms())
+    /// Takes the bytes of a request from a client's quota.
+    pub(crate) fn bytes(
+        &self,
+        client: &ClientId,
+        traffic: Traffic,
+        bytes: usize,
+    ) -> Result<(), GatewayError> {
+        let table = match traffic {
+            Traffic::Writes => &self.write_bytes,
+            Traffic::Reads => &self.read_bytes,
+        };
+        table.take(client, [bytes as u64], self.clock.now_ms())
+    }
+
+    /// Takes one submission from a client's quota. Asked before the group's, so that a flood of one client uses up nothing of that.
+    pub fn submission(&self, client: &ClientId) -> Result<(), GatewayError> {
+        self.submissions.take(client, [1], self.clock.now_ms())
     }
 
     /// Takes one entry of so many bytes from a group's quota. It is under way until what is returned is dropped.
@@ -170,8 +209,8 @@ impl<K: Hash + Eq + Clone, const N: usize> Table<K, N> {
         if let Some((wait, at)) = waits.max() {
             return Err(used_up(self.what, self.rates[at], self.units[at], wait));
         }
-        for ((bucket, rate), cost) in buckets.iter_mut().zip(self.rates).zip(costs) {
-            bucket.take(rate, cost);
+        for (bucket, cost) in buckets.iter_mut().zip(costs) {
+            bucket.take(cost);
         }
         Ok(())
     }
@@ -192,45 +231,38 @@ pub struct Rate {
     pub burst: u64,
 }
 
-/// What is left of a rate. Holds thousandths of units, so that no time is lost to rounding.
+/// A token bucket. Holds thousandths of units, so that no time is lost to rounding.
 #[derive(Debug, Clone, Copy)]
-pub struct Bucket {
-    milli: u64,
+struct Bucket {
+    /// Negative after a cost above the burst.
+    milli: i128,
     at_ms: u64,
 }
 
 impl Bucket {
-    pub fn full(rate: Rate, now_ms: u64) -> Self {
-        Self { milli: rate.burst.saturating_mul(1000), at_ms: now_ms }
-    }
-
-    /// Whether it has been left alone for so long that it is full again, and need not be remembered.
-    pub fn is_full(&self, rate: Rate, now_ms: u64) -> bool {
-        let mut at = *self;
-        at.refill(rate, now_ms);
-        at.milli >= rate.burst.saturating_mul(1000)
+    fn full(rate: Rate, now_ms: u64) -> Self {
+        Self { milli: milli(rate.burst), at_ms: now_ms }
     }
 
     /// How long to wait until `cost` units are there; nothing if they are. What costs more than a whole burst needs a full bucket.
-    pub fn wait(&mut self, rate: Rate, cost: u64, now_ms: u64) -> Option<Duration> {
-        self.refill(rate, now_ms);
-        let needed = cost.min(rate.burst).saturating_mul(1000);
-        let missing = needed.checked_sub(self.milli).filter(|missing| *missing > 0)?;
+    fn wait(&mut self, rate: Rate, cost: u64, now_ms: u64) -> Option<Duration> {
+        // A clock that jumped back gives nothing, and takes nothing.
+        let passed = now_ms.saturating_sub(std::mem::replace(&mut self.at_ms, now_ms));
+        let refill = i128::from(passed.saturating_mul(rate.per_second));
+        self.milli = (self.milli + refill).min(milli(rate.burst));
+        let missing = milli(cost.min(rate.burst)) - self.milli;
+        let missing = (missing > 0).then(|| u64::try_from(missing).unwrap_or(u64::MAX))?;
         Some(Duration::from_millis(missing.div_ceil(rate.per_second.max(1))))
     }
 
-    /// Takes `cost` units, which are there: [`Bucket::wait`] said so.
-    pub fn take(&mut self, rate: Rate, cost: u64) {
-        self.milli = self.milli.saturating_sub(cost.min(rate.burst).saturating_mul(1000));
+    /// Takes all of `cost` once [`Bucket::wait`] has allowed it. What exceeds the burst is a debt, or large requests would beat the rate.
+    fn take(&mut self, cost: u64) {
+        self.milli -= milli(cost);
     }
+}
 
-    fn refill(&mut self, rate: Rate, now_ms: u64) {
-        // A clock that jumped back gives nothing, and takes nothing.
-        let passed = now_ms.saturating_sub(self.at_ms);
-        self.at_ms = now_ms;
-        let full = rate.burst.saturating_mul(1000);
-        self.milli = self.milli.saturating_add(passed.saturating_mul(rate.per_second)).min(full);
-    }
+fn milli(units: u64) -> i128 {
+    i128::from(units) * 1000
 }
 
 /// Counts `N` things by holder, up to a limit for each. Only those who hold something are remembered.
@@ -251,7 +283,7 @@ pub struct Held<K: Hash + Eq, const N: usize = 1> {
 }
 
 impl<K: Hash + Eq + Clone, const N: usize> Counts<K, N> {
-    fn new(what: &'static str, limits: [(&'static str, usize); N], retry_after: Duration) -> Self {
+    pub(crate) fn new(what: &'static str, limits: [(&'static str, usize); N], retry_after: Duration) -> Self {
         Self { what, limits, retry_after, open: Arc::default() }
     }
 
@@ -324,7 +356,7 @@ mod tests {
     }
 
     fn enter(meter: &Meter, client: &ClientId, group: &GroupId) -> Result<(), GatewayError> {
-        meter.client(client, 1)?;
+        meter.submission(client)?;
         meter.group(group, 1).map(drop)
     }
 
@@ -352,11 +384,12 @@ mod tests {
         let clock = ManualClock::at_ms(0);
         let meter = Meter::new(quotas(), Arc::new(clock.clone()));
         let ann = client("ann");
-        meter.client(&ann, 2000).unwrap();
-        let error = meter.client(&ann, 500).unwrap_err();
+        meter.bytes(&ann, Traffic::Writes, 2000).unwrap();
+        meter.bytes(&ann, Traffic::Reads, 2000).unwrap();
+        let error = meter.bytes(&ann, Traffic::Writes, 500).unwrap_err();
         assert!(error.to_string().contains("bytes"), "{error}");
         clock.advance_ms(500);
-        meter.client(&ann, 500).unwrap();
+        meter.bytes(&ann, Traffic::Writes, 500).unwrap();
         for _ in 0..2 {
             meter.claim(&ann, 1).unwrap();
         }
@@ -414,7 +447,7 @@ mod tests {
         let mut bucket = Bucket::full(RATE, 0);
         for _ in 0..20 {
             assert_eq!(bucket.wait(RATE, 1, 0), None);
-            bucket.take(RATE, 1);
+            bucket.take(1);
         }
         assert_eq!(bucket.wait(RATE, 1, 0), Some(Duration::from_millis(100)));
         assert_eq!(bucket.wait(RATE, 1, 99), Some(Duration::from_millis(1)));
@@ -427,7 +460,7 @@ mod tests {
         let mut taken = 0;
         for now in 0..60_000 {
             while bucket.wait(RATE, 1, now).is_none() {
-                bucket.take(RATE, 1);
+                bucket.take(1);
                 taken += 1;
             }
         }
@@ -435,22 +468,22 @@ mod tests {
     }
 
     #[test]
-    fn what_costs_more_than_a_burst_gets_through_when_the_bucket_is_full() {
+    fn what_costs_more_than_a_burst_gets_through_when_the_bucket_is_full_and_is_paid_in_full() {
         let mut bucket = Bucket::full(RATE, 0);
         assert_eq!(bucket.wait(RATE, 1000, 0), None);
-        bucket.take(RATE, 1000);
-        assert_eq!(bucket.wait(RATE, 1000, 0), Some(Duration::from_secs(2)));
-        assert!(!bucket.is_full(RATE, 1999));
-        assert!(bucket.is_full(RATE, 2000));
+        bucket.take(1000);
+        assert_eq!(bucket.wait(RATE, 1000, 0), Some(Duration::from_secs(100)));
+        assert_eq!(bucket.wait(RATE, 1, 98_000), Some(Duration::from_millis(100)));
+        assert_eq!(bucket.wait(RATE, 1000, 100_000), None);
     }
 
     #[test]
     fn a_clock_that_jumps_back_gives_nothing_and_one_that_jumps_ahead_no_more_than_a_burst() {
         let mut bucket = Bucket::full(RATE, 5000);
-        bucket.take(RATE, 20);
+        bucket.take(20);
         assert!(bucket.wait(RATE, 1, 0).is_some());
         assert_eq!(bucket.wait(RATE, 20, u64::MAX), None);
-        bucket.take(RATE, 20);
+        bucket.take(20);
         assert!(bucket.wait(RATE, 1, u64::MAX).is_some());
     }
 }

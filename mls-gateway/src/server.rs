@@ -20,6 +20,7 @@ use tower_http::cors::CorsLayer;
 
 use crate::{
     access::{Access, Rosters},
+    admission::Admission,
     api::Api,
     cluster::{Cluster, Identity},
     delivery::Delivery,
@@ -219,12 +220,8 @@ impl Gateway {
         let validator = Arc::new(Validator::new(Arc::clone(&cluster.reader) as _));
         let rosters = Rosters::new(Arc::clone(&cluster.reader), Arc::clone(&validator), Arc::clone(&fanout));
         let meter = Arc::new(Meter::new(parts.quotas, Arc::clone(&parts.clock)));
-        let dimls = DimlsApi {
-            store: streams,
-            authenticator: Arc::clone(&parts.authenticator),
-            meter: Arc::clone(&meter),
-            drain: drain.clone(),
-        };
+        let admission = Admission::new(parts.authenticator, Arc::clone(&meter));
+        let dimls = DimlsApi { store: streams, meter: Arc::clone(&meter), drain: drain.clone() };
         let delivery = Arc::new(Delivery {
             cluster,
             validator,
@@ -241,10 +238,10 @@ impl Gateway {
         if let (Some(wakeups), Some(parts)) = (delivery.wakeups.clone(), parts.wakeups) {
             tasks.push(spawn(Waker::new(Arc::clone(&delivery), wakeups, parts)?.run()));
         }
-        let api = Api { delivery, listeners: Arc::default(), authenticator: parts.authenticator };
+        let api = Api { delivery, listeners: Arc::default() };
         let (address, admin_address) =
             (parts.incoming.local_addr(), parts.admin.as_ref().map(Incoming::local_addr));
-        tasks.push(serve(parts.incoming, api.clone(), dimls, front, drain.clone())?);
+        tasks.push(serve(parts.incoming, api.clone(), dimls, front, admission, drain.clone())?);
         if let Some(admin) = parts.admin {
             let (readiness, drain) = (readiness.clone(), drain.clone());
             tasks.push(spawn(async move {
@@ -314,6 +311,7 @@ fn serve(
     api: Api,
     dimls: DimlsApi,
     front: Front,
+    admission: Admission,
     drain: Drain,
 ) -> Result<AbortOnDropHandle<()>, StartError> {
     let reflection = || {
@@ -338,6 +336,7 @@ fn serve(
             .layer(GrpcWebLayer::new())
             .layer(front.heartbeat)
             .layer(front.key_refresh)
+            .layer(admission)
             .add_service(service)
             .add_service(dimls.into_service())
             .add_service(health::service(front.readiness, HEALTH_SERVICES))

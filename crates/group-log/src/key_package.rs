@@ -7,6 +7,9 @@ use tls_codec::{Deserialize, Error, VLBytes};
 const WIRE_FORMAT: u16 = 5;
 /// The extension `last_resort` (RFC 9420 section 16.8).
 const LAST_RESORT: u16 = 10;
+/// The extension `app_data_dictionary`, and its component `last_resort_key_package` (draft-ietf-mls-extensions), which says the same.
+const APP_DATA_DICTIONARY: u16 = 6;
+const LAST_RESORT_COMPONENT: u16 = 4;
 
 /// What is visible of a KeyPackage. Nothing of it is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +65,9 @@ impl KeyPackage {
         if !rest.is_empty() {
             return Err(Error::TrailingData);
         }
-        let last_resort = has_extension(&extensions, LAST_RESORT)?;
+        let last_resort = find(&extensions, LAST_RESORT)?.is_some()
+            || find(&extensions, APP_DATA_DICTIONARY)?
+                .is_some_and(|dictionary| has_last_resort_component(&dictionary));
         Ok(Self { version, cipher_suite, credential, not_before, not_after, last_resort })
     }
 }
@@ -104,13 +109,20 @@ fn bytes(rest: &mut &[u8]) -> Result<Vec<u8>, Error> {
     VLBytes::tls_deserialize(rest).map(Vec::from)
 }
 
-fn has_extension(mut extensions: &[u8], wanted: u16) -> Result<bool, Error> {
-    let mut found = false;
-    while !extensions.is_empty() {
-        found |= u16::tls_deserialize(&mut extensions)? == wanted;
-        bytes(&mut extensions)?;
+/// The data of the entry with this type in a list of extensions or components.
+fn find(mut list: &[u8], wanted: u16) -> Result<Option<Vec<u8>>, Error> {
+    let mut found = None;
+    while !list.is_empty() {
+        let (kind, data) = (u16::tls_deserialize(&mut list)?, bytes(&mut list)?);
+        found = found.or((kind == wanted).then_some(data));
     }
     Ok(found)
+}
+
+/// A dictionary that cannot be read has no components, and is no error: replicated rules depend on which KeyPackages can be read.
+fn has_last_resort_component(mut dictionary: &[u8]) -> bool {
+    let component = bytes(&mut dictionary).and_then(|components| find(&components, LAST_RESORT_COMPONENT));
+    matches!(component, Ok(Some(_)))
 }
 
 fn expect<T: PartialEq + std::fmt::Display>(what: &str, expected: T, got: T) -> Result<(), Error> {
@@ -151,6 +163,14 @@ mod tests {
         assert_eq!(read, expected);
         let last_resort = KeyPackage::read(&strange(&[0xda, 0xda, 0, 0, 10, 0])).unwrap();
         assert_eq!(last_resort, KeyPackage { last_resort: true, ..expected });
+    }
+
+    #[test]
+    fn the_last_resort_component_counts_as_the_extension_does() {
+        let is_last_resort = |extensions: &[u8]| KeyPackage::read(&strange(extensions)).unwrap().last_resort;
+        assert!(is_last_resort(&[0, 6, 8, 7, 0, 1, 1, 9, 0, 4, 0]));
+        assert!(!is_last_resort(&[0, 6, 5, 4, 0, 1, 1, 4]), "another component");
+        assert!(!is_last_resort(&[0, 6, 2, 9, 0]), "a dictionary that is cut off");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! KeyPackages: stored by their owner, handed out once in the whole cluster.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use concordat_proto::{
     convert,
@@ -7,21 +9,31 @@ use concordat_proto::{
         ClaimKeyPackageRequest, ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse,
         ClaimedKeyPackage, UploadKeyPackagesRequest, UploadKeyPackagesResponse,
     },
-    log::v1::KeyPackage,
+    log::v1::{KeyPackage, KeyPackageInfo, Reason},
     ordering::v1::{
         ClaimKeyPackage, ClaimKeyPackages, Command, GetKeyPackageStatusResponse, KeyPackagesClaimed,
         UploadKeyPackages, command,
     },
 };
+use futures::future::try_join_all;
 use group_log::ClientId;
 
 use super::Api;
 use crate::{
     cluster::Final,
     error::GatewayError,
-    limits::{CLAIM_ID_BYTES, DIRECTORY_SHARD, KEY_PACKAGES_PER_UPLOAD_MAX},
-    mls,
+    limits::{CLAIM_ID_BYTES, DIRECTORY_SHARD},
+    mls::{self, ParsedKeyPackage},
+    quota::{Claim, ONE_TIME_RESERVE},
 };
+
+/// Where a claim gets one owner's KeyPackage from.
+enum Source {
+    /// The directory hands out the next one.
+    Directory,
+    /// The one-time ones that are left are for other claimers; this one gets the last resort, if there is one.
+    LastResort { key_package: Option<KeyPackage>, one_time_left: u32 },
+}
 
 impl Api {
     pub(super) async fn upload(
@@ -30,17 +42,10 @@ impl Api {
         request: UploadKeyPackagesRequest,
     ) -> Result<UploadKeyPackagesResponse, GatewayError> {
         let got = request.key_packages.len();
-        if got > KEY_PACKAGES_PER_UPLOAD_MAX {
-            return Err(GatewayError::bad_field(
-                "key_packages",
-                format!("at most {KEY_PACKAGES_PER_UPLOAD_MAX}"),
-                got,
-            ));
-        }
         if got == 0 && !request.replace {
             return Err(GatewayError::bad_field("key_packages", "at least one, or `replace`", got));
         }
-        self.meter.client(&owner, request.key_packages.iter().map(Bytes::len).sum())?;
+        self.meter.submission(&owner)?;
         let now = self.clock.now_ms() / 1000;
         let mut key_packages = Vec::with_capacity(got);
         for bytes in request.key_packages {
@@ -60,10 +65,11 @@ impl Api {
         let upload =
             UploadKeyPackages { client_id: owner.to_bytes(), key_packages, replace: request.replace };
         match self.directory(command::Command::UploadKeyPackages(upload)).await? {
-            Final::KeyPackagesUploaded(uploaded) => Ok(UploadKeyPackagesResponse {
-                one_time_left: uploaded.one_time_left,
-                has_last_resort: uploaded.has_last_resort,
-            }),
+            Final::KeyPackagesUploaded(uploaded) => {
+                self.meter.one_time_claims.renew(&owner);
+                let (one_time_left, has_last_resort) = (uploaded.one_time_left, uploaded.has_last_resort);
+                Ok(UploadKeyPackagesResponse { one_time_left, has_last_resort })
+            }
             _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
         }
     }
@@ -73,43 +79,140 @@ impl Api {
         claimer: ClientId,
         request: ClaimKeyPackageRequest,
     ) -> Result<ClaimKeyPackageResponse, GatewayError> {
-        let owner = convert::client_id("client_id", request.client_id).map_err(GatewayError::bad_wire)?;
+        let owner = owner(&request.client_id)?;
         let claim_id = self.claim_id(request.claim_id)?;
         self.meter.claim(&claimer, 1)?;
-        let claim = ClaimKeyPackage { client_id: owner.to_bytes(), claim_id, claimer: claimer.to_bytes() };
-        match self.directory(command::Command::ClaimKeyPackage(claim)).await? {
-            Final::KeyPackageClaimed(claimed) => Ok(ClaimKeyPackageResponse {
-                key_package: claimed.key_package,
-                one_time_left: claimed.one_time_left,
-            }),
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
-        }
+        let claim = self.meter.one_time_claims.begin(&claimer, &owner, &claim_id, self.clock.now_ms());
+        let answer = async {
+            if let Source::LastResort { key_package, one_time_left } =
+                self.source(&owner, &claim, |_| true).await?
+            {
+                let message = "this client has claimed its share of that client's one-time KeyPackages, and there is none of last \
+                               resort: ask that client to upload more";
+                let exhausted =
+                    || GatewayError::Refused(convert::refused(Reason::KeyPackagesExhausted, message, []));
+                return Ok((Some(key_package.ok_or_else(exhausted)?), one_time_left));
+            }
+            let command =
+                ClaimKeyPackage { client_id: owner.to_bytes(), claim_id, claimer: claimer.to_bytes() };
+            match self.directory(command::Command::ClaimKeyPackage(command)).await? {
+                Final::KeyPackageClaimed(claimed) => Ok((claimed.key_package, claimed.one_time_left)),
+                _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+            }
+        };
+        let answer = answer.await;
+        settle(claim, answer.as_ref().map(|(key_package, _)| key_package.as_ref()));
+        let (key_package, one_time_left) = answer?;
+        Ok(ClaimKeyPackageResponse { key_package: key_package.map(with_current_reference), one_time_left })
     }
 
     pub(super) async fn claim_several(
         &self,
         claimer: ClientId,
+        mut request: ClaimKeyPackagesRequest,
+    ) -> Result<ClaimKeyPackagesResponse, GatewayError> {
+        request.claim_id = self.claim_id(request.claim_id)?;
+        let owners = request.client_ids.iter().map(|id| owner(id)).collect::<Result<Vec<_>, _>>()?;
+        if owners.is_empty() || owners.iter().collect::<BTreeSet<_>>().len() < owners.len() {
+            return Err(GatewayError::bad_field(
+                "client_ids",
+                "at least one client, and each once",
+                owners.len(),
+            ));
+        }
+        self.meter.claim(&claimer, owners.len())?;
+        let now_ms = self.clock.now_ms();
+        let begin = |owner| self.meter.one_time_claims.begin(&claimer, owner, &request.claim_id, now_ms);
+        let claims: Vec<_> = owners.iter().map(begin).collect();
+        let answer = self.claim_begun(&claimer, &owners, &claims, request).await;
+        for (owner, claim) in owners.iter().zip(claims) {
+            let got = answer
+                .as_ref()
+                .map(|answer| answer.claimed.iter().find(|of| of.client_id == owner.as_bytes()));
+            settle(claim, got.map(|of| of.and_then(|of| of.key_package.as_ref())));
+        }
+        answer
+    }
+
+    async fn claim_begun(
+        &self,
+        claimer: &ClientId,
+        owners: &[ClientId],
+        claims: &[Claim<'_>],
         request: ClaimKeyPackagesRequest,
     ) -> Result<ClaimKeyPackagesResponse, GatewayError> {
-        let claim_id = self.claim_id(request.claim_id)?;
-        self.meter.claim(&claimer, request.client_ids.len())?;
-        let claim = ClaimKeyPackages {
-            client_ids: request.client_ids,
-            claim_id,
-            claimer: claimer.to_bytes(),
-            cipher_suites: request.cipher_suites,
-            version: request.version,
-            all_or_none: request.all_or_none,
+        let ClaimKeyPackagesRequest { claim_id, cipher_suites, version, all_or_none, .. } = request;
+        let fits = |info: &KeyPackageInfo| {
+            (version == 0 || version == info.version)
+                && (cipher_suites.is_empty() || cipher_suites.contains(&info.cipher_suite))
         };
-        let Final::KeyPackagesClaimed(KeyPackagesClaimed { claimed, without }) =
-            self.directory(command::Command::ClaimKeyPackages(claim)).await?
-        else {
-            return Err(GatewayError::Protocol("an outcome that does not belong to the command"));
+        let mut sources = Vec::new();
+        for (owner, claim) in owners.iter().zip(claims) {
+            sources.push(self.source(owner, claim, &fits));
+        }
+        let (mut answer, mut client_ids) = (ClaimKeyPackagesResponse::default(), Vec::new());
+        for (owner, source) in owners.iter().zip(try_join_all(sources).await?) {
+            let client_id = owner.to_bytes();
+            match source {
+                Source::Directory => client_ids.push(client_id),
+                Source::LastResort { key_package: None, .. } => answer.without.push(client_id),
+                Source::LastResort { key_package, .. } => {
+                    answer.claimed.push(ClaimedKeyPackage { client_id, key_package })
+                }
+            }
+        }
+        if !client_ids.is_empty() && (answer.without.is_empty() || !all_or_none) {
+            let claimer = claimer.to_bytes();
+            let command =
+                ClaimKeyPackages { client_ids, claim_id, claimer, cipher_suites, version, all_or_none };
+            let Final::KeyPackagesClaimed(KeyPackagesClaimed { claimed, without }) =
+                self.directory(command::Command::ClaimKeyPackages(command)).await?
+            else {
+                return Err(GatewayError::Protocol("an outcome that does not belong to the command"));
+            };
+            let claimed = claimed
+                .into_iter()
+                .map(|of| ClaimedKeyPackage { client_id: of.client_id, key_package: of.key_package });
+            answer.claimed.extend(claimed);
+            answer.without.extend(without);
+        }
+        if all_or_none && !answer.without.is_empty() {
+            answer.claimed.clear();
+        }
+        let place = |client_id: &Bytes| owners.iter().position(|owner| owner.as_bytes() == client_id);
+        answer.claimed.sort_by_cached_key(|of| place(&of.client_id));
+        answer.without.sort_by_cached_key(place);
+        answer
+            .claimed
+            .iter_mut()
+            .for_each(|of| of.key_package = of.key_package.take().map(with_current_reference));
+        Ok(answer)
+    }
+
+    /// Decides whether a claim may take one of the owner's one-time KeyPackages that `fits`.
+    async fn source(
+        &self,
+        owner: &ClientId,
+        claim: &Claim<'_>,
+        fits: impl Fn(&KeyPackageInfo) -> bool,
+    ) -> Result<Source, GatewayError> {
+        let Some(under_way) = claim.beyond_allowance else { return Ok(Source::Directory) };
+        let status = match self.cluster.reader.key_package_status(owner).await {
+            // The owner is another operator's client.
+            Err(error) if error.reason() == Reason::PermissionDenied => {
+                return Ok(Source::LastResort { key_package: None, one_time_left: 0 });
+            }
+            status => status?,
         };
-        let claimed = claimed
-            .into_iter()
-            .map(|of| ClaimedKeyPackage { client_id: of.client_id, key_package: of.key_package });
-        Ok(ClaimKeyPackagesResponse { claimed: claimed.collect(), without })
+        let fitting = || status.key_packages.iter().filter(|info| fits(info));
+        let one_time = fitting().filter(|info| !info.last_resort).count();
+        let newest = fitting().rfind(|info| info.last_resort).map(|info| &info.key_package_ref);
+        let key_package = status.last_resorts.iter().find(|of| Some(&of.key_package_ref) == newest).cloned();
+        // Without one-time ones there is nothing to protect, and an older node, which shows no last resort, still hands it out.
+        if one_time > ONE_TIME_RESERVE + under_way || (one_time == 0 && key_package.is_none()) {
+            return Ok(Source::Directory);
+        }
+        Ok(Source::LastResort { key_package, one_time_left: status.one_time_left })
     }
 
     fn claim_id(&self, given: Bytes) -> Result<Bytes, GatewayError> {
@@ -136,4 +239,27 @@ impl Api {
             outcome => Ok(outcome),
         }
     }
+}
+
+/// A copy, which is remembered longer than the request.
+fn owner(client_id: &[u8]) -> Result<ClientId, GatewayError> {
+    convert::client_id("client_id", Bytes::copy_from_slice(client_id)).map_err(GatewayError::bad_wire)
+}
+
+/// Ends a claim. It counts against the claimer's allowance if it took a one-time KeyPackage, or may have.
+fn settle(claim: Claim<'_>, got: Result<Option<&KeyPackage>, &GatewayError>) {
+    let may_have_taken = match got {
+        Ok(key_package) => key_package.is_some_and(|key_package| !key_package.last_resort),
+        Err(error) => error.reason() == Reason::OutcomeUnknown,
+    };
+    if !may_have_taken {
+        claim.took_none();
+    }
+}
+
+/// The reference that is stored may be from a gateway that did not know the hash of the cipher suite.
+fn with_current_reference(mut package: KeyPackage) -> KeyPackage {
+    package.key_package_ref =
+        ParsedKeyPackage::reference(&package.key_package).unwrap_or(package.key_package_ref);
+    package
 }

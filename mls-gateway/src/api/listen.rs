@@ -2,10 +2,10 @@
 //!
 //! Each group is followed as by a subscription of its own ([`Subscription`]), so the promises are the same. Those that have something to
 //! deliver take turns: at most [`LISTEN_TURNS`] look for it at the same time, each delivers one page at most, and lines up again.
-//! Nothing moves unless the client reads, so a slow one costs nobody but itself.
+//! Nothing moves unless the client reads. Groups that wait to be opened are bounded in number and in bytes, and hold on to no request.
 
 use std::{
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     pin::Pin,
     sync::Arc,
 };
@@ -23,7 +23,7 @@ use futures::{
     future::{AbortHandle, Abortable},
     stream::{self, FuturesUnordered},
 };
-use group_log::ClientId;
+use group_log::{ClientId, limits::MAX_GROUP_ID_BYTES};
 use parking_lot::Mutex;
 use service_kit::{net::Heard, status::encode};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -33,34 +33,106 @@ use super::{Answers, Api, subscribe::Who, welcomes::Inbox};
 use crate::{
     delivery::Subscription,
     error::GatewayError,
-    limits::{LISTEN_GROUPS_MAX, LISTEN_ID_BYTES, LISTEN_OPENING_MAX, LISTEN_TURNS},
+    limits::{
+        CLIENT_MESSAGE_BYTES_MAX, KNOWN_BRANCH_ENTRIES_MAX, LISTEN_GROUPS_MAX, LISTEN_ID_BYTES,
+        LISTEN_OPENING_MAX, LISTEN_TURNS, OVERLOADED_RETRY_AFTER,
+    },
     metrics,
+    quota::{Counts, Held},
     wakeups::Told,
 };
 
-/// The open calls that can be changed, by client and id.
-#[derive(Default)]
-pub(crate) struct Listeners(Mutex<HashMap<(ClientId, Bytes), Arc<Orders>>>);
+/// Memory that one client's groups hold while they wait to be opened, on all its streams together, in bytes. The largest request fits.
+const WAITING_BYTES_MAX: usize = 4 * CLIENT_MESSAGE_BYTES_MAX;
+/// What a group that waits counts for beside its ids, in bytes.
+const WAITING_GROUP_BYTES: usize = 512;
+/// Length of a hash, in bytes.
+const HASH_BYTES: usize = 32;
 
-/// What a client has ordered and the stream has not heeded yet.
+/// The open calls.
+pub(crate) struct Listeners {
+    /// Those that can be changed, by client and id.
+    open: Mutex<HashMap<(ClientId, Bytes), Arc<Changes>>>,
+    waiting_bytes: Counts<ClientId>,
+}
+
+impl Default for Listeners {
+    fn default() -> Self {
+        let what = "the client's quota of groups that wait until it reads its streams";
+        let waiting_bytes = Counts::new(what, [(" bytes", WAITING_BYTES_MAX)], OVERLOADED_RETRY_AFTER);
+        Self { open: Mutex::default(), waiting_bytes }
+    }
+}
+
+/// What a client has changed and its stream has not applied yet.
 #[derive(Default)]
-struct Orders {
-    waiting: Mutex<Vec<ChangeListenRequest>>,
+struct Changes {
+    waiting: Mutex<Vec<Change>>,
     news: Notify,
+}
+
+enum Change {
+    Drop(u64),
+    Add(Waiting),
+}
+
+/// A group that waits to be opened.
+struct Waiting {
+    group: Box<ListenGroup>,
+    _held: Held<ClientId>,
+}
+
+impl Listeners {
+    /// Checks the groups of a request, and copies them out of it. They count against the client until they are opened.
+    fn admit(&self, client: &ClientId, groups: Vec<ListenGroup>) -> Result<Vec<Waiting>, GatewayError> {
+        let numbers: BTreeSet<u64> =
+            groups.iter().map(|group| group.number).filter(|number| *number > 0).collect();
+        if numbers.len() < groups.len() {
+            let got = format!("{} such numbers for {} groups", numbers.len(), groups.len());
+            return Err(GatewayError::bad_field("groups.number", "1 or more, another for each group", got));
+        }
+        let admit = |mut group: ListenGroup| {
+            detach(&mut group);
+            let known_bytes = group.known_branch_entries.len() * (size_of::<Bytes>() + HASH_BYTES);
+            let bytes = WAITING_GROUP_BYTES + group.group_id.len() + known_bytes;
+            Ok(Waiting { group: Box::new(group), _held: self.waiting_bytes.hold_some(client, [bytes])? })
+        };
+        groups.into_iter().map(admit).collect()
+    }
+}
+
+/// Every field is a slice of the request, and would keep all of it. What is too long is cut to one more than is allowed, so that the group
+/// still ends alone, with the error for that field.
+fn detach(group: &mut ListenGroup) {
+    let copy = |bytes: &mut Bytes, longest: usize| {
+        *bytes = Bytes::copy_from_slice(&bytes[..bytes.len().min(longest + 1)]);
+    };
+    copy(&mut group.group_id, MAX_GROUP_ID_BYTES);
+    match group.cursor.as_mut().and_then(|cursor| cursor.chain.as_mut()) {
+        Some(log::cursor::Chain::Canonical(cursor)) => copy(&mut cursor.chain_hash, HASH_BYTES),
+        Some(log::cursor::Chain::Branch(cursor)) => {
+            copy(&mut cursor.fork_state_id, HASH_BYTES);
+            copy(&mut cursor.state_id, HASH_BYTES);
+        }
+        None => {}
+    }
+    group.known_branch_entries.truncate(KNOWN_BRANCH_ENTRIES_MAX + 1);
+    group.known_branch_entries.shrink_to_fit();
+    group.known_branch_entries.iter_mut().for_each(|id| copy(id, HASH_BYTES));
 }
 
 /// An open call can be found as long as this lives.
 struct Registration {
     key: (ClientId, Bytes),
-    orders: Arc<Orders>,
+    changes: Arc<Changes>,
     listeners: Arc<Listeners>,
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut open = self.listeners.0.lock();
+        let mut open = self.listeners.open.lock();
         // The client may have begun anew under the same id.
-        if open.get(&self.key).is_some_and(|orders| Arc::ptr_eq(orders, &self.orders)) {
+        if open.get(&self.key).is_some_and(|changes| Arc::ptr_eq(changes, &self.changes)) {
             open.remove(&self.key);
         }
     }
@@ -74,16 +146,16 @@ impl Api {
         request: ListenRequest,
     ) -> Result<Answers<ListenResponse>, GatewayError> {
         let ListenRequest { listen_id, groups, welcomes, until_caught_up } = request;
-        check(&groups)?;
-        let orders = Arc::<Orders>::default();
+        let groups = self.listeners.admit(&client, groups)?;
+        let changes = Arc::<Changes>::default();
         let registration = match listen_id.len() {
             0 => None,
             LISTEN_ID_BYTES => {
                 // A copy, so that the request is not kept.
                 let key = (client.clone(), Bytes::copy_from_slice(&listen_id));
-                self.listeners.0.lock().insert(key.clone(), Arc::clone(&orders));
-                let (orders, listeners) = (Arc::clone(&orders), Arc::clone(&self.listeners));
-                Some(Registration { key, orders, listeners })
+                self.listeners.open.lock().insert(key.clone(), Arc::clone(&changes));
+                let (changes, listeners) = (Arc::clone(&changes), Arc::clone(&self.listeners));
+                Some(Registration { key, changes, listeners })
             }
             got => {
                 let expected = format!("{LISTEN_ID_BYTES} bytes or empty");
@@ -93,13 +165,14 @@ impl Api {
         let told = self.comes(&client, heard);
         let device = Arc::new(Device {
             who: Arc::new(Who { api: self.clone(), client }),
-            opening: Arc::new(Semaphore::new(LISTEN_OPENING_MAX)),
             turns: Arc::new(Semaphore::new(LISTEN_TURNS)),
         });
         let mut listener = Listener {
-            orders,
+            changes,
             groups: HashMap::new(),
             next_serial: 0,
+            unopened: BTreeMap::new(),
+            opening: Arc::new(Semaphore::new(LISTEN_OPENING_MAX)),
             behind: BTreeSet::new(),
             steps: FuturesUnordered::new(),
             found: VecDeque::new(),
@@ -126,41 +199,27 @@ impl Api {
         client: ClientId,
         request: ChangeListenRequest,
     ) -> Result<(), GatewayError> {
-        check(&request.add)?;
-        let key = (client, request.listen_id.clone());
-        let orders = self.listeners.0.lock().get(&key).cloned().ok_or(GatewayError::NotListening)?;
-        let mut waiting = orders.waiting.lock();
-        let changes = |request: &ChangeListenRequest| request.add.len() + request.drop.len();
-        if waiting.iter().map(changes).sum::<usize>() + changes(&request) > LISTEN_GROUPS_MAX {
+        let ChangeListenRequest { listen_id, drop: dropped, add } = request;
+        let added = self.listeners.admit(&client, add)?;
+        let key = (client, listen_id);
+        let changes = self.listeners.open.lock().get(&key).cloned().ok_or(GatewayError::NotListening)?;
+        let mut waiting = changes.waiting.lock();
+        if waiting.len() + dropped.len() + added.len() > LISTEN_GROUPS_MAX {
             return Err(GatewayError::overloaded(
                 "the number of changes that wait until the client reads its stream",
                 LISTEN_GROUPS_MAX,
             ));
         }
-        waiting.push(request);
+        waiting.extend(dropped.into_iter().map(Change::Drop).chain(added.into_iter().map(Change::Add)));
         drop(waiting);
-        orders.news.notify_one();
+        changes.news.notify_one();
         Ok(())
     }
-}
-
-fn check(groups: &[ListenGroup]) -> Result<(), GatewayError> {
-    if groups.len() > LISTEN_GROUPS_MAX {
-        return Err(GatewayError::bad_field("groups", format!("at most {LISTEN_GROUPS_MAX}"), groups.len()));
-    }
-    let numbers: BTreeSet<u64> =
-        groups.iter().map(|group| group.number).filter(|number| *number > 0).collect();
-    if numbers.len() < groups.len() {
-        let got = format!("{} such numbers for {} groups", numbers.len(), groups.len());
-        return Err(GatewayError::bad_field("groups.number", "1 or more, another for each group", got));
-    }
-    Ok(())
 }
 
 /// What all groups of a stream share.
 struct Device {
     who: Arc<Who>,
-    opening: Arc<Semaphore>,
     turns: Arc<Semaphore>,
 }
 
@@ -170,10 +229,14 @@ const INBOX: u64 = 0;
 /// One stream: what it follows, and what was found and not taken yet.
 struct Listener {
     device: Arc<Device>,
-    orders: Arc<Orders>,
+    changes: Arc<Changes>,
     /// By the client's number.
     groups: HashMap<u64, Listened>,
     next_serial: u64,
+    /// By serial: groups that nothing goes on for yet.
+    unopened: BTreeMap<u64, Waiting>,
+    /// One permit for each group that is being opened.
+    opening: Arc<Semaphore>,
     /// Serials of those that have not caught up.
     behind: BTreeSet<u64>,
     /// What goes on for each group, and for the inbox.
@@ -195,8 +258,8 @@ struct Listened {
     serial: u64,
     /// The entry that it begins after, if the client knows its chain hash and nothing has happened since.
     quiet_at: Option<u64>,
-    /// Ends what goes on for the group.
-    step: AbortHandle,
+    /// Ends what goes on for the group, once it is being opened.
+    step: Option<AbortHandle>,
 }
 
 /// A group that has found something, and keeps its turn until that is told.
@@ -243,11 +306,12 @@ impl Listener {
                 }
                 return Some((Ok(about(0, Event::AllCaughtUp(AllCaughtUp {}))), self));
             }
+            self.open_next();
             let stopping = self.device.who.api.drain.begun();
             let error = tokio::select! {
                 Some(step) = self.steps.next(), if !self.steps.is_empty() => self.take(step).err(),
-                () = self.orders.news.notified() => {
-                    self.obey();
+                () = self.changes.news.notified() => {
+                    self.apply_changes();
                     None
                 }
                 () = stopping => Some(GatewayError::Stopping),
@@ -260,36 +324,52 @@ impl Listener {
         None
     }
 
-    fn obey(&mut self) {
-        let waiting = std::mem::take(&mut *self.orders.waiting.lock());
-        for ChangeListenRequest { drop, add, .. } in waiting {
-            drop.iter().for_each(|number| self.forget(*number));
-            add.into_iter().for_each(|group| self.add(group));
+    fn apply_changes(&mut self) {
+        let waiting = std::mem::take(&mut *self.changes.waiting.lock());
+        for change in waiting {
+            match change {
+                Change::Drop(number) => self.forget(number),
+                Change::Add(group) => self.add(group),
+            }
         }
     }
 
     fn forget(&mut self, number: u64) {
         if let Some(place) = self.groups.remove(&number) {
-            place.step.abort();
+            place.step.inspect(AbortHandle::abort);
+            self.unopened.remove(&place.serial);
             self.behind.remove(&place.serial);
         }
     }
 
-    fn add(&mut self, group: ListenGroup) {
-        let number = group.number;
+    fn add(&mut self, waiting: Waiting) {
+        let ListenGroup { number, cursor, .. } = &*waiting.group;
         // A number stands for one group: what it stood for before is dropped.
-        self.forget(number);
+        self.forget(*number);
         self.next_serial += 1;
         let serial = self.next_serial;
-        let quiet_at = match group.cursor.as_ref().and_then(|cursor| cursor.chain.as_ref()) {
+        let quiet_at = match cursor.as_ref().and_then(|cursor| cursor.chain.as_ref()) {
             Some(log::cursor::Chain::Canonical(cursor)) if !cursor.chain_hash.is_empty() => Some(cursor.seq),
             _ => None,
         };
-        let device = Arc::clone(&self.device);
-        let step = self.begin(open(device, serial, group));
-        self.groups.insert(number, Listened { serial, quiet_at, step });
+        self.groups.insert(*number, Listened { serial, quiet_at, step: None });
+        self.unopened.insert(serial, waiting);
         self.behind.insert(serial);
         self.told_all = false;
+    }
+
+    /// Begins to open groups that wait, as far as there are permits. Each that ends is a step, after which this is called again.
+    fn open_next(&mut self) {
+        while let Some(first) = self.unopened.first_entry()
+            && let Ok(permit) = Arc::clone(&self.opening).try_acquire_owned()
+        {
+            let (serial, waiting) = first.remove_entry();
+            let number = waiting.group.number;
+            let step = self.begin(open(Arc::clone(&self.device), serial, waiting, permit));
+            if let Some(place) = self.groups.get_mut(&number) {
+                place.step = Some(step);
+            }
+        }
     }
 
     /// The group that had its turn lines up again, unless it has more of the same page.
@@ -303,7 +383,7 @@ impl Listener {
         let number = turn.number;
         let step = self.begin(look(Arc::clone(&self.device), turn));
         if let Some(place) = self.groups.get_mut(&number) {
-            place.step = step;
+            place.step = Some(step);
         }
     }
 
@@ -366,11 +446,9 @@ fn about(number: u64, event: Event) -> ListenResponse {
     ListenResponse { number, event: Some(event) }
 }
 
-async fn open(device: Arc<Device>, serial: u64, group: ListenGroup) -> Step {
-    let ListenGroup { number, group_id, cursor, known_branch_entries } = group;
-    let _permit = device.opening.acquire().await;
-    // A copy of the id, so that the request is not kept.
-    let group_id = Bytes::copy_from_slice(&group_id);
+async fn open(device: Arc<Device>, serial: u64, waiting: Waiting, _permit: OwnedSemaphorePermit) -> Step {
+    let Waiting { group, _held } = waiting;
+    let ListenGroup { number, group_id, cursor, known_branch_entries } = *group;
     match Subscription::open(&device.who.api, &device.who.client, &group_id, cursor, &known_branch_entries)
         .await
     {

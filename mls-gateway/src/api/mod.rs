@@ -17,8 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::{
     delivery::{Delivery, Submission},
     error::GatewayError,
-    identity::{Authenticator, Caller, Principal, while_proven},
-    metrics,
+    identity::{Principal, while_proven},
 };
 
 pub(crate) use listen::Listeners;
@@ -28,7 +27,6 @@ pub(crate) use listen::Listeners;
 pub(crate) struct Api {
     pub(crate) delivery: Arc<Delivery>,
     pub(crate) listeners: Arc<Listeners>,
-    pub(crate) authenticator: Arc<dyn Authenticator>,
 }
 
 pub(crate) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -41,13 +39,7 @@ impl Api {
 
     /// Which client calls, and until when that is proven.
     fn principal<T>(&self, request: &Request<T>) -> Result<Principal, GatewayError> {
-        let caller = Caller::of(request.metadata(), request.extensions());
-        self.authenticator.authenticate(caller).inspect_err(|error| {
-            metrics::refusal(match error {
-                GatewayError::Denied(_) => "denied",
-                _ => "unauthenticated",
-            });
-        })
+        crate::admission::principal(request).cloned()
     }
 
     /// The same stream, for as long as which something is held.

@@ -25,7 +25,7 @@ impl Api {
         client: ClientId,
         request: RegisterWakeupRequest,
     ) -> Result<RegisterWakeupResponse, GatewayError> {
-        self.meter.client(&client, 0)?;
+        self.meter.submission(&client)?;
         let subscription = request
             .subscription
             .ok_or_else(|| GatewayError::bad_field("subscription", "a push subscription", "nothing"))?;
@@ -57,7 +57,7 @@ impl Api {
         client: ClientId,
         request: ForgetWakeupRequest,
     ) -> Result<ForgetWakeupResponse, GatewayError> {
-        self.meter.client(&client, 0)?;
+        self.meter.submission(&client)?;
         let forget = ForgetWakeup { client_id: client.to_bytes(), endpoint: request.endpoint };
         let registered = self.change_wakeups(command::Command::ForgetWakeup(forget)).await?;
         Ok(ForgetWakeupResponse { registered })

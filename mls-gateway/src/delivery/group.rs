@@ -75,7 +75,7 @@ impl Delivery {
         queued: &mut Option<Queued>,
     ) -> Result<Outcome, GatewayError> {
         // First of all, so that a flood costs no more than being read.
-        self.meter.client(&submission.author, submission.bytes)?;
+        self.meter.submission(&submission.author)?;
         if let Some(queued) = queued {
             queued.wait().await;
         }

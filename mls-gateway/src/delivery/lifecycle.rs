@@ -74,7 +74,7 @@ impl Delivery {
     ) -> Result<log::Accepted, GatewayError> {
         let info = mls::group_info(&request.group_info)?;
         let (group_id, epoch) = (info.group_id.clone(), info.epoch);
-        self.meter.client(&author, request.group_info.len())?;
+        self.meter.submission(&author)?;
         let _under_way = self.meter.group(&group_id, request.group_info.len())?;
         if matches!(log::GroupKind::try_from(request.kind), Ok(log::GroupKind::Unspecified) | Err(_)) {
             return Err(GatewayError::bad_field("kind", "MLS or DEMLS", request.kind));
@@ -275,7 +275,7 @@ impl Delivery {
         epoch: u64,
     ) -> Result<(Group, u32), GatewayError> {
         let id = group_id(id)?;
-        self.meter.client(author, 0)?;
+        self.meter.submission(author)?;
         let group = self.open(id, author).await?;
         let shard = group.available(self).await?;
         if let Group::Forkable(group) = &group {

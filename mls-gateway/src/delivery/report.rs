@@ -26,7 +26,7 @@ impl Delivery {
         request: ReportCommitRequest,
     ) -> Result<ReportCommitResponse, GatewayError> {
         let (group_id, commit_seq) = (group_id(&request.group_id)?, request.commit_seq);
-        self.meter.client(&member, 0)?;
+        self.meter.submission(&member)?;
         let group = self.open(group_id.clone(), &member).await?;
         let shard = group.available(self).await?;
         group.require_member(self, &member, Freshness::ANY).await?;

@@ -6,34 +6,34 @@ use bytes::Bytes;
 use concordat_proto::{
     convert,
     gateway::v1::{
-        self as pb, CreateDgroupRequest, CreateDgroupResponse, DimlsItem, DroppedItems, ListDgroupsRequest,
-        ListDgroupsResponse, StreamPosition, StreamPositions, SubmitItemRequest, SubmitItemResponse,
+        CreateDgroupRequest, CreateDgroupResponse, DeleteDgroupRequest, DeleteDgroupResponse, DimlsItem,
+        ListDgroupsRequest, ListDgroupsResponse, StreamPosition, SubmitItemRequest, SubmitItemResponse,
         SubscribeItemsRequest, SubscribeItemsResponse,
         dimls_groups_server::{DimlsGroups, DimlsGroupsServer},
-        subscribe_items_response::Event,
     },
     log::v1::Reason,
 };
-use futures::Stream as Futures;
+use futures::{Stream as Futures, stream};
 use group_log::{
     ClientId, GroupId,
     dimls::{DgroupId, Setup},
     key_package::KeyPackage,
-    limits::MAX_COMMIT_BYTES,
+    limits::{MAX_COMMIT_BYTES, MAX_SEQ},
 };
 use mls_rs::{MlsMessageDescription, group::Sender};
 use service_kit::shutdown::Drain;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{
-    limits::{DGROUPS_MAX, EVENTS_MAX, LISTED_MAX, PAGE_ITEMS, SETUP_BYTES_MAX},
+    dgroups::Standing,
+    limits::{CLIENT_DGROUPS_MAX, DGROUPS_MAX, SETUP_BYTES_MAX},
     store::{MeshStore, StoreError, Stored},
+    subscription::Subscription,
 };
 use crate::{
+    admission::principal,
     error::GatewayError,
-    identity::{Authenticator, Caller},
+    identity::while_proven,
     limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX},
     metrics,
     mls::{self, MessageKind},
@@ -45,7 +45,6 @@ use crate::{
 pub(crate) struct DimlsApi {
     /// Nothing in a gateway that keeps no data.
     pub(crate) store: Option<Arc<MeshStore>>,
-    pub(crate) authenticator: Arc<dyn Authenticator>,
     pub(crate) meter: Arc<Meter>,
     pub(crate) drain: Drain,
 }
@@ -54,12 +53,36 @@ impl From<StoreError> for GatewayError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Full => GatewayError::overloaded("the number of DiMLS groups", DGROUPS_MAX),
+            StoreError::TooManyDgroups => over_quota("DiMLS groups that it has created", CLIENT_DGROUPS_MAX),
             StoreError::NoRoom(bytes) => {
                 GatewayError::overloaded("what this gateway keeps of DiMLS groups", format!("{bytes} bytes"))
             }
             other => GatewayError::Storage(other.to_string()),
         }
     }
+}
+
+/// Waiting does not help, so this has no hint when to try again.
+fn over_quota(what: &str, limit: u64) -> GatewayError {
+    metrics::refusal("quota");
+    let message = format_args!(
+        "the client's quota of {what} is used up ({limit}); have groups deleted that are not needed any more (DeleteDgroup, by each member \
+         that took part)"
+    );
+    GatewayError::Refused(convert::refused(
+        Reason::Quota,
+        message,
+        [("what", what.into()), ("limit", limit.to_string())],
+    ))
+}
+
+/// Whether a member in this standing may read and write.
+pub(super) fn may_use((standing, is_deleted): (Standing, bool)) -> Result<(), GatewayError> {
+    if standing == Standing::Left {
+        let message = "this client has left the DGroup for good; create another one";
+        return Err(GatewayError::Refused(convert::refused(Reason::GroupClosed, message, [])));
+    }
+    if is_deleted { Err(GatewayError::GroupNotFound) } else { Ok(()) }
 }
 
 /// Runs what waits for the disk where it holds nobody up.
@@ -78,10 +101,6 @@ fn dgroup_id(bytes: &Bytes) -> Result<DgroupId, GatewayError> {
     DgroupId::from_slice(bytes).ok_or_else(|| GatewayError::bad_field("dgroup_id", "32 bytes", bytes.len()))
 }
 
-fn metered(id: &DgroupId) -> Result<GroupId, GatewayError> {
-    GroupId::new(id.to_bytes()).map_err(|_| GatewayError::Protocol("a DGroup's id is no group id"))
-}
-
 impl DimlsApi {
     /// The service to be served.
     pub(crate) fn into_service(self) -> DimlsGroupsServer<Self> {
@@ -94,23 +113,39 @@ impl DimlsApi {
         self.store.as_ref().ok_or(GatewayError::NoStorage)
     }
 
-    fn client<T>(&self, request: &Request<T>) -> Result<ClientId, GatewayError> {
-        Ok(self.authenticator.authenticate(Caller::of(request.metadata(), request.extensions()))?.client)
+    /// The name of a DGroup's quotas. Clients do not know the storage's id, so none can give an MLS group this name and use them up.
+    fn metered(&self, id: &DgroupId) -> Result<GroupId, GatewayError> {
+        let name = [&self.store()?.storage_id()[..], &id.0].concat();
+        GroupId::new(name).map_err(|_| GatewayError::Protocol("a DGroup's id is no group id"))
     }
 
-    /// A DGroup of which the caller is a member.
-    async fn joined(&self, id: DgroupId, caller: &ClientId) -> Result<Setup, GatewayError> {
-        let setup = on_disk(self.store()?, move |store| store.setup(&id))
+    /// A DGroup that names the caller, and the caller's standing in it.
+    async fn member_of(
+        &self,
+        id: DgroupId,
+        caller: &ClientId,
+    ) -> Result<(Setup, (Standing, bool)), GatewayError> {
+        let caller = caller.clone();
+        match on_disk(self.store()?, move |store| Ok((store.setup(&id)?, store.standing(&id, &caller)?)))
             .await?
-            .ok_or(GatewayError::GroupNotFound)?;
-        match setup.number(caller) {
-            Some(_) => Ok(setup),
-            None => Err(GatewayError::NotYours("only its members use a DGroup")),
+        {
+            (Some(setup), Some(standing)) => Ok((setup, standing)),
+            (Some(_), None) => {
+                metrics::refusal("not_a_member");
+                Err(GatewayError::NotYours("only its members use a DGroup"))
+            }
+            (None, _) => Err(GatewayError::GroupNotFound),
         }
     }
 
+    /// A DGroup that the caller may read and write in.
+    async fn usable(&self, id: DgroupId, caller: &ClientId) -> Result<Setup, GatewayError> {
+        let (setup, standing) = self.member_of(id, caller).await?;
+        may_use(standing).map(|()| setup)
+    }
+
     async fn create(&self, caller: ClientId, setup: Bytes) -> Result<DgroupId, GatewayError> {
-        self.meter.client(&caller, setup.len())?;
+        self.meter.submission(&caller)?;
         if setup.len() > SETUP_BYTES_MAX {
             return Err(GatewayError::bad_field(
                 "setup",
@@ -123,22 +158,22 @@ impl DimlsApi {
         if setup.number(&caller).is_none() {
             return Err(GatewayError::NotYours("only a member brings a DGroup"));
         }
-        on_disk(self.store()?, move |store| store.create(&setup)).await
+        let id = setup.id();
+        let create = move |store: &MeshStore| store.standing(&store.create(&setup, &caller)?, &caller);
+        may_use(on_disk(self.store()?, create).await?.ok_or(GatewayError::GroupNotFound)?).map(|()| id)
     }
 
     async fn submit(&self, caller: ClientId, request: SubmitItemRequest) -> Result<u64, GatewayError> {
         let id = dgroup_id(&request.dgroup_id)?;
         let bytes = request.item.as_ref().map_or(0, |item| item.message.len() + item.welcome.len());
-        self.meter.client(&caller, bytes)?;
-        let setup = self.joined(id, &caller).await?;
-        let _under_way = self.meter.group(&metered(&id)?, bytes)?;
+        self.meter.submission(&caller)?;
+        let setup = self.usable(id, &caller).await?;
+        let _under_way = self.meter.group(&self.metered(&id)?, bytes)?;
         let mut item = request.item.ok_or_else(|| GatewayError::bad_field("item", "an item", "nothing"))?;
-        if item.owner.is_empty() {
-            item.owner = caller.to_bytes();
-        }
-        if item.owner != caller.as_bytes() {
+        if !item.owner.is_empty() && item.owner != caller.as_bytes() {
             return Err(GatewayError::NotYours("only its owner writes in a stream"));
         }
+        item.owner = caller.to_bytes();
         let item = check(&id, &setup, item)?;
         let seq = item.seq;
         let stored = on_disk(self.store()?, move |store| store.submit(id, item)).await?;
@@ -150,6 +185,10 @@ impl DimlsApi {
             Stored::Kept { contiguous } => Ok(contiguous),
             // It was here, and was delivered or can be delivered by nobody.
             Stored::Dropped => Ok(seq),
+            Stored::Deleted => Err(GatewayError::GroupNotFound),
+            Stored::OverQuota { limit } => {
+                Err(over_quota("bytes of DiMLS items that cannot be dropped", limit))
+            }
             Stored::TooFar { contiguous } => refused(
                 Reason::EpochAhead,
                 "too many items are missing in front of it, or there is no room for it to wait for them; submit those first",
@@ -162,75 +201,6 @@ impl DimlsApi {
             ),
         }
     }
-
-    async fn follow(
-        self,
-        id: DgroupId,
-        mut cursor: BTreeMap<ClientId, u64>,
-        events: mpsc::Sender<Result<SubscribeItemsResponse, Status>>,
-    ) -> Result<(), GatewayError> {
-        let mut marks = self.store()?.marks();
-        let mut told_caught_up = false;
-        let mut seen = 0;
-        loop {
-            let newest = *marks.borrow_and_update();
-            let streams = on_disk(self.store()?, move |store| store.streams(&id, seen)).await?;
-            let mut read_all = true;
-            let mut moved = false;
-            for (owner, stream) in &streams {
-                let read = cursor.entry(owner.clone()).or_default();
-                if *read + 1 < stream.first {
-                    let dropped = DroppedItems { owner: owner.to_bytes(), to: stream.first - 1 };
-                    *read = stream.first - 1;
-                    if send(&events, Event::Dropped(dropped)).await.is_err() {
-                        return Ok(());
-                    }
-                }
-                while *read < stream.last {
-                    let (from, to, who) = (*read + 1, stream.last, owner.clone());
-                    let page =
-                        on_disk(self.store()?, move |store| store.read(&id, &who, from, to, PAGE_ITEMS))
-                            .await?;
-                    // Dropped in the meantime: the next round says so.
-                    if page.first().is_none_or(|first| first.seq != from) {
-                        read_all = false;
-                        break;
-                    }
-                    for item in page {
-                        *read = item.seq;
-                        moved = true;
-                        if send(&events, Event::Item(item.into())).await.is_err() {
-                            return Ok(());
-                        }
-                    }
-                }
-            }
-            // What has changed since is looked at again in the next round.
-            if read_all {
-                seen = newest;
-            }
-            if !moved && read_all && !std::mem::replace(&mut told_caught_up, true) {
-                let position =
-                    |(owner, seq): (&ClientId, &u64)| StreamPosition { owner: owner.to_bytes(), seq: *seq };
-                let positions = cursor.iter().map(position).collect();
-                if send(&events, Event::CaughtUp(StreamPositions { positions })).await.is_err() {
-                    return Ok(());
-                }
-            }
-            if moved {
-                continue;
-            }
-            tokio::select! {
-                changed = marks.changed() => if changed.is_err() { return Err(GatewayError::Stopping) },
-                () = self.drain.begun() => return Err(GatewayError::Stopping),
-                () = events.closed() => return Ok(()),
-            }
-        }
-    }
-}
-
-async fn send(events: &mpsc::Sender<Result<SubscribeItemsResponse, Status>>, event: Event) -> Result<(), ()> {
-    events.send(Ok(SubscribeItemsResponse { event: Some(event) })).await.map_err(|_| ())
 }
 
 #[tonic::async_trait]
@@ -239,18 +209,30 @@ impl DimlsGroups for DimlsApi {
         &self,
         request: Request<CreateDgroupRequest>,
     ) -> Result<Response<CreateDgroupResponse>, Status> {
-        let caller = self.client(&request)?;
+        let caller = principal(&request)?.client.clone();
         let id = self.create(caller, request.into_inner().setup).await?;
         Ok(Response::new(CreateDgroupResponse { dgroup_id: id.to_bytes() }))
+    }
+
+    async fn delete_dgroup(
+        &self,
+        request: Request<DeleteDgroupRequest>,
+    ) -> Result<Response<DeleteDgroupResponse>, Status> {
+        let caller = principal(&request)?.client.clone();
+        self.meter.submission(&caller)?;
+        let id = dgroup_id(&request.get_ref().dgroup_id)?;
+        self.member_of(id, &caller).await?;
+        let deleted = on_disk(self.store()?, move |store| store.leave(&id, &caller)).await?;
+        Ok(Response::new(DeleteDgroupResponse { deleted }))
     }
 
     async fn list_dgroups(
         &self,
         request: Request<ListDgroupsRequest>,
     ) -> Result<Response<ListDgroupsResponse>, Status> {
-        let caller = self.client(&request)?;
+        let caller = principal(&request)?.client.clone();
         self.meter.read(&caller)?;
-        let setups = on_disk(self.store()?, move |store| store.setups_of(&caller, LISTED_MAX)).await?;
+        let setups = on_disk(self.store()?, move |store| store.setups_of(&caller)).await?;
         Ok(Response::new(ListDgroupsResponse { setups }))
     }
 
@@ -258,7 +240,7 @@ impl DimlsGroups for DimlsApi {
         &self,
         request: Request<SubmitItemRequest>,
     ) -> Result<Response<SubmitItemResponse>, Status> {
-        let caller = self.client(&request)?;
+        let caller = principal(&request)?.client.clone();
         let contiguous = self.submit(caller, request.into_inner()).await?;
         Ok(Response::new(SubmitItemResponse { contiguous }))
     }
@@ -269,30 +251,31 @@ impl DimlsGroups for DimlsApi {
         &self,
         request: Request<SubscribeItemsRequest>,
     ) -> Result<Response<Self::SubscribeItemsStream>, Status> {
-        let caller = self.client(&request)?;
-        let pb::SubscribeItemsRequest { dgroup_id: id, cursor: positions } = request.into_inner();
+        let who = principal(&request)?.clone();
+        let stream_held = self.meter.client_streams.hold(&who.client)?;
+        self.meter.read(&who.client)?;
+        let SubscribeItemsRequest { dgroup_id: id, cursor: positions } = request.into_inner();
         let id = dgroup_id(&id)?;
-        let setup = self.joined(id, &caller).await?;
+        let setup = self.usable(id, &who.client).await?;
         let mut cursor = BTreeMap::new();
         for StreamPosition { owner, seq } in positions {
             let owner = convert::client_id("cursor.owner", owner).map_err(GatewayError::bad_wire)?;
-            if setup.number(&owner).is_none() {
+            let Some(number) = setup.number(&owner) else {
                 return Err(GatewayError::bad_field("cursor.owner", "a member", "another client").into());
+            };
+            if seq > MAX_SEQ {
+                return Err(GatewayError::bad_field("cursor.seq", "0 to 2^62", seq).into());
             }
-            cursor.insert(owner, seq);
+            cursor.insert(setup.members()[number].clone(), seq);
         }
-        let held =
-            (self.meter.client_streams.hold(&caller)?, self.meter.group_subscriptions.hold(&metered(&id)?)?);
-        let (events, told) = mpsc::channel(EVENTS_MAX);
-        let (api, hold) = (self.clone(), self.drain.hold());
-        tokio::spawn(async move {
-            let (_hold, _held) = (hold, held);
-            if let Err(error) = api.follow(id, cursor, events.clone()).await {
-                // The client goes on from its cursor, here or at another gateway.
-                let _ = events.send(Err(error.into())).await;
-            }
+        let held = (stream_held, self.meter.group_subscriptions.hold(&self.metered(&id)?)?);
+        let (store, drain) = (Arc::clone(self.store()?), self.drain.clone());
+        let subscription = Subscription::new(store, drain, id, who.client.clone(), cursor);
+        let events = stream::try_unfold((subscription, held), |(mut subscription, held)| async move {
+            let event = Some(subscription.next().await?);
+            Ok::<_, Status>(Some((SubscribeItemsResponse { event }, (subscription, held))))
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(told))))
+        Ok(Response::new(while_proven(&who, events)))
     }
 }
 
@@ -328,7 +311,7 @@ pub(crate) fn check(dgroup: &DgroupId, setup: &Setup, item: DimlsItem) -> Result
     if setup.number(&owner).is_none() {
         return Err(GatewayError::NotYours("only a member of the DGroup has a stream in it"));
     }
-    if item.seq == 0 || item.seq > group_log::limits::MAX_SEQ {
+    if item.seq == 0 || item.seq > MAX_SEQ {
         return Err(GatewayError::bad_field("item.seq", "1 to 2^62", item.seq));
     }
     let got = item.message.len() + item.welcome.len();

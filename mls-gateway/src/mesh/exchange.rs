@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concordat_proto::{
     convert,
     mesh::v1::{
-        FetchRequest, FetchResponse, Range, StreamState, WatchRequest, WatchResponse,
+        DgroupState, FetchRequest, FetchResponse, Range, StreamState, WatchRequest, WatchResponse,
         mesh_server::{Mesh, MeshServer},
     },
 };
@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     api::on_disk,
+    dgroups::{Dgroup, Standing},
     limits::{EVENTS_MAX, PAGE_ITEMS, RANGES_MAX, WATCH_PAGE},
     store::{MeshStore, Named},
 };
@@ -51,6 +52,7 @@ impl Exchange {
     async fn tell(
         self,
         mut after: u64,
+        with_states: bool,
         answers: mpsc::Sender<Result<WatchResponse, Status>>,
     ) -> Result<(), GatewayError> {
         let storage_id = Bytes::copy_from_slice(&self.store.storage_id());
@@ -63,10 +65,17 @@ impl Exchange {
                 let items = just_came
                     .map(|(id, item)| FetchResponse { dgroup_id: id.to_bytes(), item: Some(item.into()) });
                 after = changes.mark;
+                let (dgroups, setups) = if with_states {
+                    (changes.dgroups.iter().map(dgroup_state).collect(), Vec::new())
+                } else {
+                    let existing = changes.dgroups.iter().filter(|dgroup| !dgroup.is_deleted());
+                    (Vec::new(), existing.map(|dgroup| dgroup.setup.encode().into()).collect())
+                };
                 let answer = WatchResponse {
                     storage_id: storage_id.clone(),
                     mark: after,
-                    setups: changes.setups,
+                    setups,
+                    dgroups,
                     streams: changes.streams.iter().map(state).collect(),
                     items: items.collect(),
                 };
@@ -109,6 +118,17 @@ impl Exchange {
     }
 }
 
+fn dgroup_state(dgroup: &Dgroup) -> DgroupState {
+    let numbers =
+        |wanted| (0..).zip(&dgroup.standings).filter(move |(_, of)| **of == wanted).map(|(number, _)| number);
+    DgroupState {
+        setup: dgroup.setup.encode().into(),
+        creator: dgroup.creator.as_ref().map(|creator| creator.to_bytes()).unwrap_or_default(),
+        joined: numbers(Standing::Joined).collect(),
+        left: numbers(Standing::Left).collect(),
+    }
+}
+
 fn state(named: &Named) -> StreamState {
     StreamState {
         dgroup_id: named.dgroup.to_bytes(),
@@ -123,14 +143,14 @@ impl Mesh for Served {
     type WatchStream = Answers<WatchResponse>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let WatchRequest { storage_id, after } = request.into_inner();
+        let WatchRequest { storage_id, after, with_states } = request.into_inner();
         // Marks of another storage mean nothing here.
         let after = if storage_id == self.exchange.store.storage_id().as_slice() { after } else { 0 };
         let (answers, told) = mpsc::channel(EVENTS_MAX);
         let (exchange, hold) = (self.exchange.clone(), self.exchange.drain.hold());
         tokio::spawn(async move {
             let _hold = hold;
-            if let Err(error) = exchange.tell(after, answers.clone()).await {
+            if let Err(error) = exchange.tell(after, with_states, answers.clone()).await {
                 let _ = answers.send(Err(error.into())).await;
             }
         });

@@ -5,15 +5,16 @@ use std::{sync::Arc, time::Duration};
 
 use concordat_proto::{
     convert,
-    mesh::v1::{FetchRequest, Range, WatchRequest, WatchResponse, mesh_client::MeshClient},
+    mesh::v1::{DgroupState, FetchRequest, Range, WatchRequest, WatchResponse, mesh_client::MeshClient},
 };
-use group_log::dimls::DgroupId;
+use group_log::dimls::{DgroupId, Setup};
 use parking_lot::Mutex;
-use service_kit::{channel::Channel, net::SharedNetwork, rng::Randomness};
+use service_kit::{backoff::Backoff, channel::Channel, net::SharedNetwork, rng::Randomness};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, transport::Endpoint};
 
 use super::{
+    dgroups::{Dgroup, Standing},
     limits::{FETCH_SILENCE, LINK_PAUSE, RANGES_MAX, STORE_BATCH_BYTES, STORE_BATCH_ITEMS},
     pull::{PullError, Puller, Told, Wanted},
     store::MeshStore,
@@ -78,18 +79,17 @@ impl Link {
 
     /// Keeps the link up, for ever.
     pub(crate) async fn run(mut self) {
-        let (shortest, longest) = (*LINK_PAUSE.start(), *LINK_PAUSE.end());
-        let mut pause = shortest;
+        let mut backoff = Backoff::new(*LINK_PAUSE.start(), *LINK_PAUSE.end());
         loop {
             let before = self.puller.lock().known().1;
             if let Err(end) = self.pull().await {
                 tracing::debug!(peer = %self.peer, %end, "a link between gateways ended");
             }
             // A link that brought something is tried again soon.
-            let brought = self.puller.lock().known().1 > before;
-            pause = if brought { shortest } else { (pause * 2).min(longest) };
-            let jitter = self.rng.below(pause.as_millis() as u64 / 2 + 1);
-            sleep(pause / 2 + Duration::from_millis(jitter)).await;
+            if self.puller.lock().known().1 > before {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay(&self.rng)).await;
         }
     }
 
@@ -107,7 +107,7 @@ impl Link {
 
     async fn pull(&mut self) -> Result<(), LinkEnd> {
         let (storage_id, after) = self.puller.lock().known();
-        let request = WatchRequest { storage_id, after };
+        let request = WatchRequest { storage_id, after, with_states: true };
         let mut news = self.client.watch(request).await?.into_inner();
         let _up = metrics::mesh_link();
         loop {
@@ -155,7 +155,7 @@ impl Link {
                 self.work(move |puller| {
                     let checked = came
                         .into_iter()
-                        .map(|(id, item)| puller.check(id, item))
+                        .filter_map(|(id, item)| puller.check(id, item).transpose())
                         .collect::<Result<Vec<_>, _>>()?;
                     puller.keep(&checked)
                 })
@@ -177,10 +177,26 @@ fn dgroup(id: &[u8]) -> Result<DgroupId, PullError> {
     DgroupId::from_slice(id).ok_or(PullError::Nonsense("an id of another length"))
 }
 
+fn dgroup_of(state: DgroupState) -> Result<Dgroup, PullError> {
+    let setup =
+        Setup::decode(&state.setup).map_err(|_| PullError::Nonsense("a setup that does not decode"))?;
+    let creator = setup.members().iter().find(|member| member.as_bytes() == state.creator).cloned();
+    let mut dgroup = Dgroup { creator, ..Dgroup::named(setup) };
+    for (numbers, standing) in [(state.joined, Standing::Joined), (state.left, Standing::Left)] {
+        for number in numbers {
+            let member = dgroup.standings.get_mut(number as usize);
+            *member.ok_or(PullError::Nonsense("the standing of somebody who is no member"))? = standing;
+        }
+    }
+    Ok(dgroup)
+}
+
 /// Reads an answer.
 fn told(answer: WatchResponse) -> Result<Told, LinkEnd> {
-    let mut told =
-        Told { storage_id: answer.storage_id, mark: answer.mark, setups: answer.setups, ..Told::default() };
+    // A gateway that knows no states tells setups whatever it is asked.
+    let setups = answer.setups.into_iter().map(|setup| DgroupState { setup, ..DgroupState::default() });
+    let dgroups = setups.chain(answer.dgroups).map(dgroup_of).collect::<Result<_, _>>()?;
+    let mut told = Told { storage_id: answer.storage_id, mark: answer.mark, dgroups, ..Told::default() };
     for state in answer.streams {
         let owner = convert::client_id("owner", state.owner).map_err(GatewayError::bad_wire)?;
         let stream = Stream { first: state.first, last: state.last };

@@ -1,18 +1,21 @@
 //! DiMLS groups at a gateway: kept on its own disk, brought to other gateways whenever there is a way, without any cluster.
 //!
-//! `stream` is the rule of one stream, pure, and `store` keeps streams. `api` serves clients, `exchange` other gateways, and `link` pulls from
+//! `stream` is the rule of one stream, pure, and `store` keeps streams and `dgroups`. `api` serves clients, `exchange` other gateways, and `link` pulls from
 //! them by the rules of `pull`. `keep` puts storage and links together, for a gateway in front of a cluster as well as for one without, which
 //! `server` is. The other modules of the gateway use what is named here.
 
 mod api;
+mod dgroups;
 mod exchange;
 mod keep;
 mod limits;
 mod link;
 mod pull;
+mod schema;
 mod server;
 mod store;
 mod stream;
+mod subscription;
 
 pub(crate) use api::DimlsApi;
 pub(crate) use exchange::Exchange;

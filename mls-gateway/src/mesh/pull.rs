@@ -16,11 +16,15 @@ use group_log::{
 
 use super::{
     api::{Item, check},
-    limits::SETUP_BYTES_MAX,
+    dgroups::Dgroup,
     store::{MeshStore, StoreError, Stored},
     stream::Stream,
 };
-use crate::{error::GatewayError, metrics};
+use crate::{
+    error::GatewayError,
+    metrics,
+    mls::{ParseError, Problem},
+};
 
 /// What another gateway tells.
 #[derive(Debug, Default)]
@@ -29,8 +33,8 @@ pub(crate) struct Told {
     pub storage_id: Bytes,
     /// Everything up to this mark of it was told.
     pub mark: u64,
-    /// Encoded setups of DGroups.
-    pub setups: Vec<Bytes>,
+    /// DGroups that are new there, or have changed.
+    pub dgroups: Vec<Dgroup>,
     /// Streams as they are there now.
     pub streams: Vec<(DgroupId, ClientId, Stream)>,
     /// Items that came with the news.
@@ -90,18 +94,18 @@ impl Puller {
     /// Takes in what the other tells. Returns what is to be fetched; when that has come, [`Puller::taken_in`] is to be called.
     pub(crate) fn news(&mut self, told: &Told, now: Duration) -> Result<Vec<Wanted>, PullError> {
         self.setups.clear();
-        for setup in &told.setups {
-            if setup.len() > SETUP_BYTES_MAX {
-                return Err(PullError::Nonsense("a setup that is too long"));
+        let mut refused = 0;
+        for dgroup in &told.dgroups {
+            match self.store.merge(dgroup) {
+                Err(StoreError::Full | StoreError::TooManyDgroups) => refused += 1,
+                other => other?,
             }
-            let setup =
-                Setup::decode(setup).map_err(|_| PullError::Nonsense("a setup that does not decode"))?;
-            match self.store.create(&setup) {
-                Err(StoreError::Full) => tracing::warn!(
-                    "this gateway keeps as many DiMLS groups as it may, and takes no more from others"
-                ),
-                other => _ = other?,
-            }
+        }
+        if refused > 0 {
+            tracing::warn!(
+                refused,
+                "DiMLS groups of another gateway exceed their creators' quotas or this gateway's, and are not kept"
+            );
         }
         self.keep_next(&told.items)?;
         let mut wanted = Vec::new();
@@ -123,8 +127,10 @@ impl Puller {
         let mut next = Vec::new();
         for (id, item) in items {
             // Of a DGroup that there was no room for nothing is kept.
-            let Some(setup) = self.setup(*id)? else { continue };
-            let item = check(id, &setup, item.clone())?;
+            if self.setup(*id)?.is_none() {
+                continue;
+            }
+            let Some((_, item)) = self.check(*id, item.clone())? else { continue };
             let end = match ends.entry((*id, item.owner.clone())) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(self.store.stream(id, &item.owner)?.last),
@@ -153,10 +159,18 @@ impl Puller {
         self.known = (told.storage_id, told.mark);
     }
 
-    /// Checks an item that was fetched.
-    pub(crate) fn check(&mut self, id: DgroupId, item: DimlsItem) -> Result<(DgroupId, Item), PullError> {
+    /// Checks an item that was fetched. Nothing if it exceeds a limit that an older gateway does not have: that costs its owner's stream,
+    /// and must not hold up the link.
+    pub(crate) fn check(
+        &mut self,
+        id: DgroupId,
+        item: DimlsItem,
+    ) -> Result<Option<(DgroupId, Item)>, PullError> {
         let setup = self.setup(id)?.ok_or(PullError::Nonsense("items that were not asked for"))?;
-        Ok((id, check(&id, &setup, item)?))
+        match check(&id, &setup, item) {
+            Err(GatewayError::Parse(ParseError { problem: Problem::TooMany { .. }, .. })) => Ok(None),
+            checked => Ok(Some((id, checked?))),
+        }
     }
 
     /// Keeps items of the other that were checked.

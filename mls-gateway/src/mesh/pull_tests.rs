@@ -98,7 +98,7 @@ impl Gateway {
     }
 
     fn submit(&self, owner: &'static str, seq: usize) {
-        self.store.create(&setup()).unwrap();
+        self.store.create(&setup(), &client(owner)).unwrap();
         let stored = self.store.submit(setup().id(), items(owner)[seq - 1].clone()).unwrap();
         assert!(matches!(stored, Stored::Kept { .. }), "{stored:?}");
     }
@@ -172,7 +172,7 @@ impl World {
                     .into_iter()
                     .map(|(id, item)| (id, item.into()))
                     .collect(),
-                setups: changes.setups,
+                dgroups: changes.dgroups,
                 streams: changes.streams.into_iter().map(|s| (s.dgroup, s.owner, s.stream)).collect(),
             };
             let wanted = puller.news(&told, now).unwrap();
@@ -194,7 +194,7 @@ fn fetch(puller: &mut Puller, other: &MeshStore, wanted: &[Wanted], left: &mut u
             next = last.seq + 1;
             *left -= page.len();
             let checked: Vec<_> =
-                page.into_iter().map(|item| puller.check(*dgroup, item.into()).unwrap()).collect();
+                page.into_iter().map(|item| puller.check(*dgroup, item.into()).unwrap().unwrap()).collect();
             puller.keep(&checked).unwrap();
             if *left == 0 {
                 return false;
@@ -377,4 +377,63 @@ fn whatever_the_bounds_and_meetings_streams_stay_whole_and_every_gap_is_said() {
             }
         }
     }
+}
+
+impl World {
+    fn leave(&self, gateway: usize, member: &'static str) -> bool {
+        self.gateways[gateway].store.leave(&setup().id(), &client(member)).unwrap()
+    }
+
+    /// Which gateways have anything of the DGroup for clients.
+    fn having(&self) -> Vec<usize> {
+        let has = |store: &MeshStore| {
+            store.bytes().unwrap() > 0
+                || OWNERS.iter().any(|name| !store.setups_of(&client(name)).unwrap().is_empty())
+        };
+        (0..self.gateways.len()).filter(|number| has(&self.gateways[*number].store)).collect()
+    }
+}
+
+#[test]
+fn a_dgroup_is_deleted_when_its_last_member_leaves_also_at_a_gateway_that_was_away() {
+    let mut world = World::new([WIDE; 4]);
+    world.gateways[0].submit("ann", 1);
+    world.gateways[1].submit("bob", 1);
+    world.meet(0, 1, LONG);
+    world.meet(1, 2, LONG);
+    assert!(!world.leave(0, "ann"));
+    world.meet(0, 1, LONG);
+    assert_eq!(read(&world.gateways[1], "ann", 0), (None, vec![1]), "what Bob may not have read stays");
+    assert!(world.leave(1, "bob"));
+    world.meet(0, 1, LONG);
+    world.gateways[0].restart();
+    assert_eq!(world.having(), [2]);
+    // A courier that hears of the deletion before it hears of the DGroup.
+    world.meet(0, 3, LONG);
+    world.meet(2, 3, LONG);
+    world.pull(0, 3, LONG);
+    assert_eq!(world.having(), [2, 3], "it does not come back");
+    world.meet(0, 3, LONG);
+    world.meet(2, 3, LONG);
+    assert!(world.having().is_empty());
+    let marks =
+        |world: &World| world.gateways.iter().map(|of| *of.store.marks().borrow()).collect::<Vec<_>>();
+    let round = |world: &mut World| (0..4).for_each(|number| world.meet(number, (number + 1) % 4, LONG));
+    round(&mut world);
+    let settled = marks(&world);
+    round(&mut world);
+    assert_eq!(marks(&world), settled, "and then there is nothing more to tell");
+}
+
+#[test]
+fn a_member_that_joined_where_the_others_could_not_know_keeps_its_dgroup() {
+    let mut world = World::new([WIDE; 2]);
+    world.gateways[0].submit("ann", 1);
+    world.meet(0, 1, LONG);
+    world.gateways[1].submit("bob", 1);
+    assert!(world.leave(0, "ann"));
+    world.meet(1, 0, LONG);
+    assert_eq!(world.having(), [0, 1]);
+    assert_eq!(read(&world.gateways[0], "bob", 0), (None, vec![1]));
+    assert_eq!(read(&world.gateways[1], "ann", 0), (None, vec![1]));
 }

@@ -2,10 +2,11 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use concordat_proto::{FILE_DESCRIPTOR_SET, gateway::v1::dimls_groups_server::DimlsGroupsServer};
+use concordat_proto::FILE_DESCRIPTOR_SET;
 use service_kit::{
     admin::{self, Readiness},
     clock::SystemClock,
+    health,
     metrics::{RecorderError, recorder},
     net::{Incoming, SharedNetwork},
     rng::Randomness,
@@ -21,8 +22,10 @@ use super::{
     store::MeshStore,
 };
 use crate::{
+    admission::Admission,
     grpc,
-    identity::{Authenticator, TrustMetadata},
+    heartbeat::HeartbeatLayer,
+    identity::{Authenticator, KeyRefreshLayer, TrustMetadata},
     limits::SHUTDOWN_DEADLINE,
     metrics,
     quota::{Meter, Quotas},
@@ -92,23 +95,24 @@ impl MeshGateway {
         service_kit::metrics::describe(metrics::DESCRIPTIONS);
         service_kit::tls::describe();
         let mut tasks = Vec::new();
+        let data_dir = parts.dimls.data_dir.clone();
         let store = parts.dimls.keep(&parts.network, &parts.rng, &mut tasks)?;
         let (drain, readiness) = (Drain::new(), Readiness::new());
+        tasks.push(spawn(crate::readiness::watch_storage(&readiness, data_dir, None)));
         let (address, mesh_address) = (parts.incoming.local_addr(), parts.mesh_incoming.local_addr());
-        let api = DimlsApi {
-            store: Some(Arc::clone(&store)),
-            authenticator: parts.authenticator,
-            meter: Arc::new(Meter::new(Quotas::default(), SystemClock::shared())),
-            drain: drain.clone(),
-        };
+        let meter = Arc::new(Meter::new(Quotas::default(), SystemClock::shared()));
+        let api = DimlsApi { store: Some(Arc::clone(&store)), meter, drain: drain.clone() };
         let exchange = Exchange { store: Arc::clone(&store), drain: drain.clone() };
-        tasks.push(serve_clients(parts.incoming, api, drain.clone())?);
+        tasks.push(serve_clients(
+            parts.incoming,
+            api,
+            parts.authenticator,
+            readiness.clone(),
+            drain.clone(),
+        )?);
         tasks.push(serve_gateways(parts.mesh_incoming, exchange, parts.gatekeeper, drain.clone()));
         if let Some(admin) = parts.admin {
-            let part = readiness.part("storage");
-            part.set_ready();
             tasks.push(spawn(async move {
-                let _part = part;
                 let stop = std::future::pending();
                 if let Err(error) = admin::serve(admin, readiness, recorder, stop).await {
                     tracing::error!(%error, "the admin endpoints cannot be served any more");
@@ -153,21 +157,25 @@ impl MeshGateway {
 fn serve_clients(
     incoming: Incoming,
     api: DimlsApi,
+    authenticator: Arc<dyn Authenticator>,
+    readiness: Readiness,
     drain: Drain,
 ) -> Result<AbortOnDropHandle<()>, StartError> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
         .with_service_name("concordat.gateway.v1.DimlsGroups")
         .build_v1()?;
-    let (health, health_service) = tonic_health::server::health_reporter();
+    let admission = Admission::new(Arc::clone(&authenticator), Arc::clone(&api.meter));
     let service = api.into_service();
     let hold = drain.hold();
     Ok(spawn(async move {
-        health.set_serving::<DimlsGroupsServer<DimlsApi>>().await;
         let begun = drain.begun();
         let served = grpc::server(&incoming)
+            .layer(HeartbeatLayer::default())
+            .layer(KeyRefreshLayer(authenticator))
+            .layer(admission)
             .add_service(service)
-            .add_service(health_service)
+            .add_service(health::service(readiness, &[("concordat.gateway.v1.DimlsGroups", &[])]))
             .add_service(reflection)
             .serve_with_incoming_shutdown(incoming, begun)
             .await;

@@ -17,13 +17,18 @@ use tokio::sync::watch;
 
 use super::{
     api::Item,
-    limits::{DGROUPS_MAX, ITEM_OVERHEAD_BYTES, PAGE_BYTES, RECENT_BYTES, RECENT_ITEMS},
+    dgroups::{self, Dgroup, Source, Standing},
+    limits::{
+        CLIENT_PINNED_BYTES_MAX, DGROUPS_MAX, ITEM_OVERHEAD_BYTES, PAGE_BYTES, RECENT_BYTES, RECENT_ITEMS,
+        WATCH_PAGE_DGROUPS,
+    },
+    schema::{self, FORMAT},
     stream::{Arrival, Stream},
 };
 use crate::metrics;
 
-/// The format of the file, as its `user_version`. Another one is refused.
-const FORMAT: u32 = 1;
+/// More than there are.
+const STATEMENTS_CACHED: usize = 64;
 
 /// The storage failed, or is at a bound.
 #[derive(Debug, thiserror::Error)]
@@ -33,15 +38,17 @@ pub enum StoreError {
     #[error("the storage of DiMLS groups is damaged: {0}; empty it, the other gateways have what was in it")]
     Damaged(&'static str),
     #[error(
-        "the storage of DiMLS groups has format {got}, expected {FORMAT}; use the version that wrote it, or another --data-dir"
+        "the storage of DiMLS groups has format {got}, expected {FORMAT} at most; use the version that wrote it, or another --data-dir"
     )]
-    Format { got: u32 },
+    Format { got: usize },
     #[error(
         "this gateway keeps {0} bytes of DiMLS groups, and nothing of it can be dropped; raise the bound, or use another gateway"
     )]
     NoRoom(u64),
     #[error("this gateway keeps {DGROUPS_MAX} DiMLS groups, and takes no more")]
     Full,
+    #[error("its creator has as many DiMLS groups as a client may have")]
+    TooManyDgroups,
 }
 
 /// How much is kept, in bytes.
@@ -50,6 +57,13 @@ pub struct Bounds {
     pub stream_bytes: u64,
     /// Of all together.
     pub total_bytes: u64,
+}
+
+impl Bounds {
+    /// Bytes of one client's items that cannot be dropped.
+    pub(super) fn pinned_bytes(&self) -> u64 {
+        CLIENT_PINNED_BYTES_MAX.min(self.total_bytes / 4)
+    }
 }
 
 /// What became of an item.
@@ -69,6 +83,13 @@ pub enum Stored {
     },
     /// It was dropped at the bound, long ago.
     Dropped,
+    /// Its owner has too much here that cannot be dropped.
+    OverQuota {
+        /// In bytes.
+        limit: u64,
+    },
+    /// Its DGroup is deleted.
+    Deleted,
 }
 
 /// One stream's state, with its names.
@@ -85,8 +106,8 @@ pub struct Named {
 pub struct Changes {
     /// Everything up to here is told.
     pub mark: u64,
-    /// New DGroups.
-    pub setups: Vec<Bytes>,
+    /// DGroups that are new, or in which a member has joined or left.
+    pub dgroups: Vec<Dgroup>,
     /// Streams as they are now.
     pub streams: Vec<Named>,
 }
@@ -108,7 +129,8 @@ impl MeshStore {
         db.pragma_update(None, "journal_mode", "WAL")?;
         db.pragma_update(None, "synchronous", "FULL")?;
         db.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
-        begin(&db, fresh_id)?;
+        db.set_prepared_statement_cache_capacity(STATEMENTS_CACHED);
+        schema::prepare(&db, fresh_id)?;
         let (storage_id, mark): ([u8; 16], u64) =
             db.query_row("SELECT id, mark FROM storage", [], |row| Ok((row.get(0)?, row.get(1)?)))?;
         let bytes: u64 = db.query_row("SELECT bytes FROM storage", [], |row| row.get(0))?;
@@ -127,51 +149,45 @@ impl MeshStore {
         self.mark.subscribe()
     }
 
-    pub fn create(&self, setup: &Setup) -> Result<DgroupId, StoreError> {
-        let id = setup.id();
+    /// A member creates a DGroup, or brings it here. It counts against that member's quota if it is new.
+    pub fn create(&self, setup: &Setup, member: &ClientId) -> Result<DgroupId, StoreError> {
+        let joined = Dgroup::named(setup.clone()).with(member, Standing::Joined);
+        let news = Dgroup { creator: Some(member.clone()), ..joined };
+        self.transaction(|tx, mark| dgroups::merge(tx, &news, Source::Client, mark), |_| {})?;
+        Ok(setup.id())
+    }
+
+    /// A member leaves a DGroup. Returns whether that is deleted now.
+    pub fn leave(&self, id: &DgroupId, member: &ClientId) -> Result<bool, StoreError> {
+        let mut is_deleted = true;
         let work = |tx: &Transaction<'_>, mark: u64| {
-            let known: bool =
-                tx.query_row("SELECT EXISTS (SELECT 1 FROM dgroups WHERE id = ?1)", [id.0], |r| r.get(0))?;
-            if known {
-                return Ok(false);
-            }
-            let count: u64 = tx.query_row("SELECT count(*) FROM dgroups", [], |r| r.get(0))?;
-            if count >= DGROUPS_MAX {
-                return Err(StoreError::Full);
-            }
-            tx.execute(
-                "INSERT INTO dgroups (id, setup, mark) VALUES (?1, ?2, ?3)",
-                params![id.0, setup.encode(), mark],
-            )?;
-            for member in setup.members() {
-                tx.execute(
-                    "INSERT INTO members (client, dgroup) VALUES (?1, ?2)",
-                    params![member.as_bytes(), id.0],
-                )?;
-            }
-            Ok(true)
+            let Some(known) = dgroups::load(tx, id)? else { return Ok(false) };
+            let news = known.with(member, Standing::Left);
+            is_deleted = news.is_deleted();
+            dgroups::merge(tx, &news, Source::Client, mark)
         };
         self.transaction(work, |_| {})?;
-        Ok(id)
+        Ok(is_deleted)
     }
 
-    /// What a DGroup began with.
+    /// Takes in what another gateway knows of a DGroup.
+    pub fn merge(&self, news: &Dgroup) -> Result<(), StoreError> {
+        self.transaction(|tx, mark| dgroups::merge(tx, news, Source::Gateway, mark), |_| {})
+    }
+
+    /// What a DGroup began with, also for some time after it was deleted.
     pub fn setup(&self, id: &DgroupId) -> Result<Option<Setup>, StoreError> {
-        let db = self.db.lock();
-        let mut query = db.prepare_cached("SELECT setup FROM dgroups WHERE id = ?1")?;
-        let bytes: Option<Vec<u8>> = query.query_row([id.0], |row| row.get(0)).optional()?;
-        bytes.map(|bytes| Setup::decode(&bytes).map_err(|_| StoreError::Damaged("a setup"))).transpose()
+        dgroups::setup(&self.db.lock(), id)
     }
 
-    /// The setups of a client's DGroups, `most` at most.
-    pub(crate) fn setups_of(&self, client: &ClientId, most: usize) -> Result<Vec<Bytes>, StoreError> {
-        let db = self.db.lock();
-        let mut query = db.prepare_cached(
-            "SELECT setup FROM members JOIN dgroups ON dgroups.id = members.dgroup WHERE client = ?1 LIMIT ?2",
-        )?;
-        let rows =
-            query.query_map(params![client.as_bytes(), most as i64], |row| row.get::<_, Vec<u8>>(0))?;
-        rows.map(|row| Ok(row?.into())).collect()
+    /// A member's standing, and whether the DGroup is deleted. Nothing for a stranger, or a DGroup that is not known.
+    pub fn standing(&self, id: &DgroupId, member: &ClientId) -> Result<Option<(Standing, bool)>, StoreError> {
+        dgroups::standing(&self.db.lock(), id, member)
+    }
+
+    /// The setups of the DGroups that a client may use, as many as fit into one answer.
+    pub(crate) fn setups_of(&self, client: &ClientId) -> Result<Vec<Bytes>, StoreError> {
+        dgroups::listed(&self.db.lock(), client)
     }
 
     /// Stores items of known DGroups that another gateway has. The answers are in their order.
@@ -220,7 +236,7 @@ impl MeshStore {
     pub fn skip_to(&self, dgroup: &DgroupId, owner: &ClientId, first: u64) -> Result<(), StoreError> {
         let work = |tx: &Transaction<'_>, mark: u64| {
             let (stream, bytes) = load(tx, dgroup, owner)?;
-            if first <= stream.last + 1 {
+            if first <= stream.last + 1 || !dgroups::writes(tx, dgroup, owner, mark)? {
                 return Ok(false);
             }
             let key = params![dgroup.0, owner.as_bytes(), first];
@@ -292,22 +308,28 @@ impl MeshStore {
         Ok(items)
     }
 
-    /// What has changed after a mark, `most` things at most, the oldest first.
+    /// What has changed after a mark, the oldest first: about `most` things of each kind.
     pub fn changes(&self, after: u64, most: usize) -> Result<Changes, StoreError> {
         let db = self.db.lock();
-        let mut marks = db.prepare_cached(
-            "SELECT mark FROM (SELECT mark FROM dgroups WHERE mark > ?1 UNION ALL SELECT mark FROM streams WHERE mark > ?1)
-             ORDER BY mark LIMIT 1 OFFSET ?2",
-        )?;
-        // Things of one mark are told together.
-        let end: Option<u64> = marks.query_row(params![after, most as i64], |row| row.get(0)).optional()?;
-        let newest: u64 = db.query_row("SELECT mark FROM storage", [], |row| row.get(0))?;
-        let end = end.unwrap_or(newest);
-        let mut changes = Changes { mark: end, ..Changes::default() };
-        let mut query = db.prepare_cached("SELECT setup FROM dgroups WHERE mark > ?1 AND mark <= ?2")?;
-        for setup in query.query_map([after, end], |row| row.get::<_, Vec<u8>>(0))? {
-            changes.setups.push(setup?.into());
+        let mut end: u64 = db.query_row("SELECT mark FROM storage", [], |row| row.get(0))?;
+        for (query, most) in [
+            ("SELECT mark FROM streams WHERE mark > ?1 ORDER BY mark LIMIT 1 OFFSET ?2", most),
+            (
+                "SELECT mark FROM dgroups WHERE mark > ?1 ORDER BY mark LIMIT 1 OFFSET ?2",
+                most.min(WATCH_PAGE_DGROUPS),
+            ),
+            (
+                "SELECT changed FROM states WHERE changed > ?1 ORDER BY changed LIMIT 1 OFFSET ?2",
+                most.min(WATCH_PAGE_DGROUPS),
+            ),
+        ] {
+            // Things of one mark are told together.
+            let last =
+                db.prepare_cached(query)?.query_row(params![after, most], |row| row.get(0)).optional()?;
+            end = last.map_or(end, |last: u64| last.min(end));
         }
+        let mut changes =
+            Changes { mark: end, dgroups: dgroups::changed(&db, after, end)?, streams: Vec::new() };
         let mut query = db.prepare_cached(
             "SELECT dgroup, owner, first, last FROM streams WHERE mark > ?1 AND mark <= ?2",
         )?;
@@ -349,21 +371,6 @@ impl MeshStore {
     }
 }
 
-/// Makes the tables of a new file, or looks whether those of an old one are understood.
-fn begin(db: &Connection, fresh_id: [u8; 16]) -> Result<(), StoreError> {
-    match db.pragma_query_value(None, "user_version", |row| row.get(0))? {
-        FORMAT => Ok(()),
-        0 => {
-            let tx = db.unchecked_transaction()?;
-            tx.execute_batch(TABLES)?;
-            tx.execute("INSERT INTO storage (one, id, mark, bytes) VALUES (1, ?1, 0, 0)", [fresh_id])?;
-            tx.pragma_update(None, "user_version", FORMAT)?;
-            Ok(tx.commit()?)
-        }
-        got => Err(StoreError::Format { got }),
-    }
-}
-
 /// The latest items, by the marks at which they came.
 #[derive(Debug, Default)]
 struct Recent {
@@ -375,7 +382,9 @@ impl Recent {
     /// Marks rise.
     fn push(&mut self, mark: u64, (dgroup, item): &(DgroupId, Item)) {
         self.bytes += item.bytes();
-        self.items.push_back((mark, *dgroup, item.clone()));
+        // Copies: the item's own bytes are slices of a request, which may be much longer.
+        let [message, welcome] = [&item.message, &item.welcome].map(|bytes| Bytes::copy_from_slice(bytes));
+        self.items.push_back((mark, *dgroup, Item { message, welcome, ..item.clone() }));
         while self.items.len() > RECENT_ITEMS || self.bytes > RECENT_BYTES {
             let Some((.., oldest)) = self.items.pop_front() else { return };
             self.bytes -= oldest.bytes();
@@ -388,29 +397,6 @@ impl Recent {
         wanted.map(|(_, dgroup, item)| (*dgroup, item.clone())).collect()
     }
 }
-
-const TABLES: &str = "
-    CREATE TABLE storage (
-        one INTEGER PRIMARY KEY CHECK (one = 1), id BLOB NOT NULL, mark INTEGER NOT NULL, bytes INTEGER NOT NULL
-    );
-    CREATE TABLE dgroups (id BLOB PRIMARY KEY, setup BLOB NOT NULL, mark INTEGER NOT NULL) WITHOUT ROWID;
-    CREATE TABLE members (client BLOB NOT NULL, dgroup BLOB NOT NULL, PRIMARY KEY (client, dgroup)) WITHOUT ROWID;
-    CREATE TABLE streams (
-        dgroup BLOB NOT NULL, owner BLOB NOT NULL,
-        first INTEGER NOT NULL, last INTEGER NOT NULL, bytes INTEGER NOT NULL, mark INTEGER NOT NULL,
-        PRIMARY KEY (dgroup, owner)
-    ) WITHOUT ROWID;
-    CREATE INDEX streams_by_mark ON streams (mark);
-    CREATE INDEX streams_by_bytes ON streams (bytes);
-    CREATE INDEX dgroups_by_mark ON dgroups (mark);
-    CREATE TABLE items (
-        dgroup BLOB NOT NULL, owner BLOB NOT NULL, seq INTEGER NOT NULL, message BLOB NOT NULL, welcome BLOB NOT NULL,
-        PRIMARY KEY (dgroup, owner, seq)
-    ) WITHOUT ROWID;
-    CREATE TRIGGER bytes_begin AFTER INSERT ON streams BEGIN UPDATE storage SET bytes = bytes + new.bytes; END;
-    CREATE TRIGGER bytes_change AFTER UPDATE OF bytes ON streams
-    BEGIN UPDATE storage SET bytes = bytes + new.bytes - old.bytes; END;
-";
 
 fn insert(
     tx: &Transaction<'_>,
@@ -443,6 +429,12 @@ fn insert(
         }
         (None, Arrival::Next | Arrival::Ahead) => {}
     }
+    if !fits_quota(tx, dgroup, item, stream, bounds.pinned_bytes())? {
+        return Ok((Stored::OverQuota { limit: bounds.pinned_bytes() }, false));
+    }
+    if !dgroups::writes(tx, dgroup, owner, mark)? {
+        return Ok((Stored::Deleted, false));
+    }
     let mut put = tx.prepare_cached(
         "INSERT INTO items (dgroup, owner, seq, message, welcome) VALUES (?1, ?2, ?3, ?4, ?5)",
     )?;
@@ -452,6 +444,34 @@ fn insert(
     let (stream, bytes) = drop_oldest(tx, dgroup, owner, (stream, bytes), bounds.stream_bytes, dropped)?;
     save(tx, dgroup, owner, stream, bytes, mark)?;
     Ok((Stored::Kept { contiguous: stream.last }, true))
+}
+
+/// Whether what cannot be dropped of the owner's items stays within `limit` with this one. Everything else of a client is the first to go
+/// when the gateway is full.
+fn fits_quota(
+    tx: &Transaction<'_>,
+    dgroup: &DgroupId,
+    item: &Item,
+    stream: Stream,
+    limit: u64,
+) -> Result<bool, StoreError> {
+    let is_next = stream.place(item.seq) == Arrival::Next;
+    // Items that wait leave room for those that they wait for.
+    let limit = if is_next { limit } else { limit / 2 };
+    let mut query = tx.prepare_cached("SELECT bytes FROM owners WHERE owner = ?1")?;
+    let all: Option<u64> = query.query_row([item.owner.as_bytes()], |row| row.get(0)).optional()?;
+    if all.unwrap_or_default() + weight(item) <= limit {
+        return Ok(true);
+    }
+    let mut query = tx.prepare_cached(
+        "SELECT coalesce(sum(length(message) + length(welcome) + ?4), 0) FROM streams CROSS JOIN items USING (dgroup, owner)
+         WHERE streams.owner = ?1 AND seq >= last AND NOT (dgroup = ?2 AND seq = ?3)",
+    )?;
+    // The newest of this stream can be dropped once another follows it.
+    let replaced = if is_next { stream.last } else { 0 };
+    let key = params![item.owner.as_bytes(), dgroup.0, replaced, ITEM_OVERHEAD_BYTES];
+    let pinned: u64 = query.query_row(key, |row| row.get(0))?;
+    Ok(pinned == 0 || pinned + weight(item) <= limit)
 }
 
 /// What an item counts for, in bytes.
@@ -499,7 +519,7 @@ fn drop_oldest(
     Ok((stream, bytes))
 }
 
-/// Takes from the largest streams what all of them are too large by.
+/// Takes what all streams are too large by from the client that has most, out of its largest stream.
 fn keep_total(tx: &Transaction<'_>, mark: u64, bounds: &Bounds, dropped: &mut u64) -> Result<(), StoreError> {
     loop {
         let total: u64 = tx.query_row("SELECT bytes FROM storage", [], |row| row.get(0))?;
@@ -508,7 +528,10 @@ fn keep_total(tx: &Transaction<'_>, mark: u64, bounds: &Bounds, dropped: &mut u6
         }
         let largest = tx
             .query_row(
-                "SELECT dgroup, owner, bytes FROM streams WHERE first < last ORDER BY bytes DESC LIMIT 1",
+                "SELECT dgroup, owner, bytes FROM streams WHERE first < last AND owner = (
+                     SELECT owner FROM owners WHERE EXISTS (SELECT 1 FROM streams WHERE owner = owners.owner AND first < last)
+                     ORDER BY bytes DESC LIMIT 1
+                 ) ORDER BY bytes DESC LIMIT 1",
                 [],
                 |row| Ok((row.get::<_, [u8; 32]>(0)?, row.get::<_, Vec<u8>>(1)?, row.get::<_, u64>(2)?)),
             )

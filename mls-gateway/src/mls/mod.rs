@@ -3,6 +3,7 @@
 
 mod credential;
 mod evidence;
+pub mod footprint;
 mod key_package;
 mod outline;
 mod parse;

@@ -25,11 +25,16 @@ use mls_rs::{
 };
 use tls_codec::{Deserialize, Error, VLBytes};
 
-use super::{credential::client_of, unknown};
+use super::{
+    credential::client_of,
+    footprint::{Footprint, Unfit},
+    unknown,
+};
 use crate::limits::DMLS_EPOCH_BYTES;
 
 /// MLS 1.0 on the wire.
 const MLS10: u16 = 1;
+const SHA_256_BYTES: usize = 32;
 /// How an MLSMessage with a PublicMessage begins.
 pub(super) const PUBLIC_MESSAGE: [u8; 4] = [0, 1, 0, 1];
 /// How an MLSMessage with a TargetedMessage begins.
@@ -71,6 +76,14 @@ pub enum Problem {
         limit: usize,
         /// Length that came, in bytes.
         got: usize,
+    },
+    /// It would take much more memory than its length suggests.
+    #[error("expected at most {limit} {parts}, got more")]
+    TooMany {
+        /// What was counted.
+        parts: &'static str,
+        /// Highest count allowed.
+        limit: usize,
     },
     /// Another version than MLS 1.0.
     #[error("expected MLS version {MLS10}, got {got}")]
@@ -134,7 +147,7 @@ impl ParseError {
     /// The machine-readable reason.
     pub fn reason(&self) -> Reason {
         match self.problem {
-            Problem::TooLarge { .. } => Reason::TooLarge,
+            Problem::TooLarge { .. } | Problem::TooMany { .. } => Reason::TooLarge,
             Problem::Type { .. } => Reason::WrongMessageType,
             _ => Reason::Malformed,
         }
@@ -150,6 +163,10 @@ impl ParseError {
             Problem::TooLarge { limit, got } => {
                 fact("limit", limit.to_string());
                 fact("got", got.to_string());
+            }
+            Problem::TooMany { parts, limit } => {
+                fact("of", (*parts).to_owned());
+                fact("limit", limit.to_string());
             }
             Problem::Version { got } => {
                 fact("expected", MLS10.to_string());
@@ -209,6 +226,8 @@ pub struct MessageIn {
     pub public: Option<Box<MlsMessage>>,
     /// It is a DMLSMessage: an MLSMessage followed by `opaque dmls_epoch<V>`. What that claims decides nothing here.
     pub dmls: bool,
+    /// Memory that `public` holds, in bytes: what a cached proposal counts for.
+    pub memory_bytes: usize,
 }
 
 /// Reads a proposal, a commit or an application message, as an MLSMessage or a DMLSMessage.
@@ -224,10 +243,11 @@ pub fn message(bytes: &Bytes) -> Result<MessageIn, ParseError> {
         }
         _ => None,
     };
+    let mut memory_bytes = 0;
     let (group_id, epoch, kind, sender, public, rest) = match unknown {
         Some(of) => (of.group_id, of.epoch, of.kind, of.sender, None, of.rest),
         None => {
-            let (body, rest) =
+            let (body, footprint, rest) =
                 decode_first(WHAT, bytes, MAX_COMMIT_BYTES, &[1, 2], "a public or private message")?;
             let (group_id, epoch, content_type, sender) = match body.description() {
                 MlsMessageDescription::PublicProtocolMessage {
@@ -243,6 +263,7 @@ pub fn message(bytes: &Bytes) -> Result<MessageIn, ParseError> {
                 _ => return Err(wrong_type(WHAT, "a public or private message", "another")),
             };
             let public = sender.is_some().then(|| Box::new(body));
+            memory_bytes = public.as_ref().map_or(0, |_| size_of::<MlsMessage>() + footprint.memory_bytes());
             (group_id, epoch, kind_of(content_type), sender_of(sender), public, rest)
         }
     };
@@ -257,7 +278,15 @@ pub fn message(bytes: &Bytes) -> Result<MessageIn, ParseError> {
     if kind != MessageKind::Commit {
         check_size(WHAT, bytes.len(), MAX_MESSAGE_BYTES)?;
     }
-    Ok(MessageIn { group_id: check_group_id(WHAT, group_id)?, epoch, kind, sender, public, dmls })
+    Ok(MessageIn {
+        group_id: check_group_id(WHAT, group_id)?,
+        epoch,
+        kind,
+        sender,
+        public,
+        dmls,
+        memory_bytes,
+    })
 }
 
 fn kind_of(content: ContentType) -> MessageKind {
@@ -296,12 +325,17 @@ pub struct GroupInfoIn {
     pub message: MlsMessage,
     /// Length on the wire, in bytes.
     pub bytes: usize,
+    /// Memory that the public state holds which is built from it, in bytes.
+    pub memory_bytes: usize,
+    /// Memory that is taken beside that while the state is built, in bytes.
+    pub build_bytes: usize,
 }
 
 /// Reads a GroupInfo.
 pub fn group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
     const WHAT: &str = "group_info";
-    let message = decode(WHAT, bytes, MAX_COMMIT_BYTES, &[4], WIRE_FORMATS[4])?;
+    let (message, footprint, rest) = decode_first(WHAT, bytes, MAX_COMMIT_BYTES, &[4], WIRE_FORMATS[4])?;
+    ends(WHAT, bytes, rest)?;
     let Some(info) = message.as_group_info() else {
         return Err(wrong_type(WHAT, WIRE_FORMATS[4], "another"));
     };
@@ -314,6 +348,8 @@ pub fn group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
         members: members.map_err(|error| undecodable(WHAT, error))?,
         message,
         bytes: bytes.len(),
+        memory_bytes: footprint.memory_bytes(),
+        build_bytes: footprint.memory_bytes() + footprint.rehash_bytes(),
     })
 }
 
@@ -355,6 +391,12 @@ pub fn check_recipients(welcome_refs: &[Vec<u8>], recipients: &[WelcomeRecipient
     if stated == named && named.len() == welcome_refs.len() {
         return Ok(());
     }
+    // A claim of a cipher suite whose hash is not known here gives a reference by SHA-256, where the Welcome has a longer one.
+    let is_by_another_hash = stated.iter().all(|reference| reference.len() == SHA_256_BYTES)
+        && named.iter().all(|reference| reference.len() > SHA_256_BYTES);
+    if is_by_another_hash && stated.len() == welcome_refs.len() && named.len() == welcome_refs.len() {
+        return Ok(());
+    }
     let both = stated.intersection(&named).count();
     Err(ParseError::mismatch(
         WHAT,
@@ -372,7 +414,7 @@ pub(crate) fn decode(
     allowed: &[u16],
     expected: &'static str,
 ) -> Result<MlsMessage, ParseError> {
-    let (body, rest) = decode_first(what, bytes, limit, allowed, expected)?;
+    let (body, _, rest) = decode_first(what, bytes, limit, allowed, expected)?;
     ends(what, bytes, rest)?;
     Ok(body)
 }
@@ -386,14 +428,14 @@ fn ends(what: &'static str, bytes: &Bytes, rest: &[u8]) -> Result<(), ParseError
     Err(ParseError::new(what, Problem::TrailingBytes { expected, got: bytes.len() }))
 }
 
-/// Decodes the MLSMessage that `bytes` begin with, and gives what follows it.
+/// Decodes the MLSMessage that `bytes` begin with, once its parts are counted, and gives what follows it.
 fn decode_first<'b>(
     what: &'static str,
     bytes: &'b Bytes,
     limit: usize,
     allowed: &[u16],
     expected: &'static str,
-) -> Result<(MlsMessage, &'b [u8]), ParseError> {
+) -> Result<(MlsMessage, Footprint, &'b [u8]), ParseError> {
     if bytes.is_empty() {
         return Err(ParseError::new(what, Problem::Missing));
     }
@@ -411,12 +453,16 @@ fn decode_first<'b>(
             return Err(wrong_type(what, expected, name));
         }
     }
+    let footprint = Footprint::of(bytes).map_err(|unfit| match unfit {
+        Unfit::TooMany { parts, limit } => ParseError::new(what, Problem::TooMany { parts, limit }),
+        unfit => undecodable(what, unfit),
+    })?;
     let mut rest: &[u8] = bytes;
     let message = MlsMessage::mls_decode(&mut rest).map_err(|error| match error {
         mls_rs_codec::Error::UnexpectedEOF => undecodable(what, "it ends too early"),
         error => undecodable(what, error),
     })?;
-    Ok((message, rest))
+    Ok((message, footprint, rest))
 }
 
 pub(super) fn undecodable(what: &'static str, detail: impl ToString) -> ParseError {

@@ -2,11 +2,12 @@
 //! application's own. What such a proposal means, and where it ends, only members know; who made the handshake for which epoch is read here
 //! all the same.
 
-use group_log::{key_package::LeafNode, roster::Sender};
-use mls_rs::{group::proposal::Proposal, mls_rs_codec::MlsDecode};
-use tls_codec::{Deserialize, Error, VLBytes};
+use group_log::roster::Sender;
 
-use super::parse::{MessageKind, PUBLIC_MESSAGE};
+use super::{
+    footprint::{Footprint, Reader, Unfit},
+    parse::{MessageKind, PUBLIC_MESSAGE},
+};
 
 /// Version and wire format.
 const HEADER_BYTES: usize = 4;
@@ -26,49 +27,41 @@ pub(super) struct Unknown<'b> {
 }
 
 /// Reads a PublicMessage. Nothing if all its proposals are known.
-pub(super) fn read(message: &[u8]) -> Result<Option<Unknown<'_>>, Error> {
-    let mut rest = message.get(HEADER_BYTES..).unwrap_or_default();
-    let group_id = skip(&mut rest)?.into();
-    let epoch = u64::tls_deserialize(&mut rest)?;
-    let (sender, place_bytes) = match u8::tls_deserialize(&mut rest)? {
+pub(super) fn read(message: &[u8]) -> Result<Option<Unknown<'_>>, Unfit> {
+    let mut rest = Reader(message.get(HEADER_BYTES..).unwrap_or_default());
+    let (group_id, epoch) = (rest.vector()?.0.to_vec(), rest.u64()?);
+    let (sender, index_bytes) = match rest.u8()? {
         1 => (Sender::Member, 4),
         2 => (Sender::External, 4),
         4 => (Sender::NewMemberCommit, 0),
         _ => (Sender::NewMemberProposal, 0),
     };
-    rest = rest.get(place_bytes..).ok_or(Error::EndOfStream)?;
-    let _authenticated_data = skip(&mut rest)?;
-    let kind = match u8::tls_deserialize(&mut rest)? {
+    let (_sender_index, _authenticated_data) = (rest.bytes(index_bytes)?, rest.vector()?);
+    let kind = match rest.u8()? {
         2 => MessageKind::Proposal,
         3 => MessageKind::Commit,
         _ => return Ok(None),
     };
     let is_self_remove = kind == MessageKind::Proposal;
     if is_self_remove {
-        match u16::tls_deserialize(&mut rest)? {
-            known if is_known(known) => return Ok(None),
+        match rest.u16()? {
+            // RFC 9420 section 17.4.
+            1..=7 => return Ok(None),
             SELF_REMOVE => {}
             _ => {
                 return Ok(Some(Unknown { group_id, epoch, sender, kind, is_self_remove: false, rest: &[] }));
             }
         }
     } else {
-        if !has_unknown(skip(&mut rest)?.as_slice())? {
+        let mut counted = Footprint::new(message.len());
+        if counted.proposals(rest.vector()?)? {
             return Ok(None);
         }
-        if u8::tls_deserialize(&mut rest)? == 1 {
-            LeafNode::read(&mut rest)?;
-            let _path = skip(&mut rest)?;
-        }
+        counted.path(&mut rest)?;
     }
-    let _signature = skip(&mut rest)?;
-    if kind == MessageKind::Commit {
-        let _confirmation_tag = skip(&mut rest)?;
-    }
-    if sender == Sender::Member {
-        let _membership_tag = skip(&mut rest)?;
-    }
-    Ok(Some(Unknown { group_id, epoch, sender, kind, is_self_remove, rest }))
+    // The signature, a commit's confirmation tag, and a member's membership tag.
+    rest.skip(1 + usize::from(kind == MessageKind::Commit) + usize::from(sender == Sender::Member))?;
+    Ok(Some(Unknown { group_id, epoch, sender, kind, is_self_remove, rest: rest.0 }))
 }
 
 /// Whether an MLSMessage is a public proposal of a member to remove itself, which whoever comes in by an external commit can commit, too.
@@ -78,46 +71,19 @@ pub fn is_self_remove(message: &[u8]) -> bool {
 }
 
 /// Reads a message for one member alone (draft-ietf-mls-targeted-messages). It is ordered and delivered like any application message.
-pub(super) fn targeted(message: &[u8]) -> Result<Unknown<'_>, Error> {
-    let mut rest = message.get(HEADER_BYTES..).unwrap_or_default();
-    let group_id = skip(&mut rest)?.into();
-    let epoch = u64::tls_deserialize(&mut rest)?;
-    let _recipient = u32::tls_deserialize(&mut rest)?;
-    let _authenticated_data = skip(&mut rest)?;
-    let _sender_auth_data = skip(&mut rest)?;
-    let _ciphertext = skip(&mut rest)?;
+pub(super) fn targeted(message: &[u8]) -> Result<Unknown<'_>, Unfit> {
+    let mut rest = Reader(message.get(HEADER_BYTES..).unwrap_or_default());
+    let (group_id, epoch, _recipient) = (rest.vector()?.0.to_vec(), rest.u64()?, rest.bytes(4)?);
+    // The authenticated data, the sender's authentication data, and the ciphertext.
+    rest.skip(3)?;
     Ok(Unknown {
         group_id,
         epoch,
         sender: Sender::Member,
         kind: MessageKind::Application,
         is_self_remove: false,
-        rest,
+        rest: rest.0,
     })
-}
-
-/// A commit's proposals and references to proposals.
-fn has_unknown(mut proposals: &[u8]) -> Result<bool, Error> {
-    while !proposals.is_empty() {
-        if u8::tls_deserialize(&mut proposals)? == 1 {
-            if !is_known(u16::tls_deserialize(&mut &*proposals)?) {
-                return Ok(true);
-            }
-            Proposal::mls_decode(&mut proposals).map_err(|error| Error::DecodingError(error.to_string()))?;
-        } else {
-            let _reference = skip(&mut proposals)?;
-        }
-    }
-    Ok(false)
-}
-
-/// RFC 9420 section 17.4.
-fn is_known(proposal: u16) -> bool {
-    (1..=7).contains(&proposal)
-}
-
-fn skip(rest: &mut &[u8]) -> Result<VLBytes, Error> {
-    VLBytes::tls_deserialize(rest)
 }
 
 #[cfg(test)]

@@ -146,3 +146,51 @@ async fn a_claim_gets_the_cipher_suite_of_the_group_also_beside_ones_that_nobody
     let other = alices.claim_key_packages(wanted(false, STRANGE)).await.unwrap().into_inner();
     assert_eq!(other.claimed.len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_claimer_leaves_one_time_key_packages_to_the_others_and_goes_on_with_the_last_resort() {
+    let cluster = RealCluster::start().await;
+    let gateway = gateway(&cluster.addresses()).await;
+    for (name, has_last_resort) in [("bob", true), ("cid", false)] {
+        let owner = Member::new(name);
+        let mut key_packages: Vec<Bytes> = (0..20).map(|_| owner.key_package(false)).collect();
+        key_packages.extend(has_last_resort.then(|| owner.key_package(true)));
+        let upload = UploadKeyPackagesRequest { key_packages, replace: false };
+        client(&gateway, name.as_bytes()).upload_key_packages(upload).await.unwrap();
+    }
+    let mut mals = client(&gateway, b"mal");
+    // All at once.
+    let claims =
+        (0..40).map(|_| {
+            let mut mals = mals.clone();
+            async move {
+                mals.claim_key_package(claim(b"bob", b"")).await.unwrap().into_inner().key_package.unwrap()
+            }
+        });
+    let one_time = join_all(claims).await.iter().filter(|package| !package.last_resort).count();
+    assert!((8..=10).contains(&one_time), "{one_time}");
+
+    // One after the other, and for several.
+    let both = |all_or_none| ClaimKeyPackagesRequest {
+        client_ids: vec![Bytes::from_static(b"cid"), Bytes::from_static(b"bob")],
+        all_or_none,
+        ..ClaimKeyPackagesRequest::default()
+    };
+    until("the newer rules", async || mals.claim_key_packages(both(true)).await.is_ok()).await;
+    for _ in 1..10 {
+        let claimed = mals.claim_key_packages(both(true)).await.unwrap().into_inner().claimed;
+        assert!(claimed.iter().map(|of| &of.client_id).eq(&both(true).client_ids));
+    }
+    let none = mals.claim_key_packages(both(true)).await.unwrap().into_inner();
+    assert_eq!((none.claimed.len(), &none.without[..]), (0, &[Bytes::from_static(b"cid")][..]));
+    let some = mals.claim_key_packages(both(false)).await.unwrap().into_inner();
+    assert!(some.without == none.without && some.claimed[0].key_package.as_ref().unwrap().last_resort);
+    let error = mals.claim_key_package(claim(b"cid", b"")).await.unwrap_err();
+    assert_refused(&error, Code::ResourceExhausted, "KEY_PACKAGES_EXHAUSTED");
+
+    for owner in [&b"bob"[..], b"cid"] {
+        let claimed =
+            client(&gateway, b"ann").claim_key_package(claim(owner, b"")).await.unwrap().into_inner();
+        assert_eq!((claimed.key_package.unwrap().last_resort, claimed.one_time_left), (false, 9));
+    }
+}

@@ -2,6 +2,7 @@
 #![allow(unreachable_pub, reason = "modules of one test program")]
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
+mod admission;
 mod bad_input;
 mod branches;
 mod dashboards;

@@ -4,8 +4,8 @@ use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
 use concordat_proto::gateway::v1::{
-    CreateDgroupRequest, DimlsItem, StreamPosition, SubmitItemRequest, SubscribeItemsRequest,
-    dimls_groups_client::DimlsGroupsClient, subscribe_items_response::Event,
+    CreateDgroupRequest, DeleteDgroupRequest, DimlsItem, StreamPosition, SubmitItemRequest,
+    SubscribeItemsRequest, dimls_groups_client::DimlsGroupsClient, subscribe_items_response::Event,
 };
 use group_log::{ClientId, dimls::Setup};
 use mls_gateway::{
@@ -106,9 +106,9 @@ async fn read(calls: &mut Calls, after: u64, last: u64) -> Vec<Result<u64, u64>>
     tokio::time::timeout(Duration::from_secs(60), async {
         while came.last() != Some(&Ok(last)) {
             match told.message().await.unwrap().unwrap().event.unwrap() {
-                Event::Item(item) => came.push(Ok(item.seq)),
+                Event::Item(item) if item.owner == "ann" => came.push(Ok(item.seq)),
                 Event::Dropped(dropped) => came.push(Err(dropped.to)),
-                Event::CaughtUp(_) => {}
+                Event::Item(_) | Event::CaughtUp(_) => {}
             }
         }
     })
@@ -216,6 +216,8 @@ async fn what_one_gateway_has_dropped_a_third_may_still_bring() {
     filled(&path("small"), &items, Bounds { stream_bytes: 2500, ..WIDE }).await;
     filled(&path("large"), &items, WIDE).await;
     let small = gateway(&path("small"), &[], WIDE, "127.0.0.1:0").await;
+    // Told after Ann's stream.
+    submit(&mut calls(&small).await, "bob", messages("bob", 1).remove(0)).await.unwrap();
     let large_at = {
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         port.local_addr().unwrap().to_string()
@@ -224,7 +226,9 @@ async fn what_one_gateway_has_dropped_a_third_may_still_bring() {
     let behind = gateway(&path("behind"), &peers, WIDE, "127.0.0.1:0").await;
     let mut bob = calls(&behind).await;
     // The small one alone does not make it give up what is gone there.
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let has_bobs =
+        async || behind.store().stream(&setup().id(), &ClientId::new("bob").unwrap()).unwrap().last == 1;
+    crate::support::until("the news of the small one", has_bobs).await;
     let ann = ClientId::new("ann").unwrap();
     assert_eq!(behind.store().stream(&setup().id(), &ann).unwrap().last, 2);
     let _large = gateway(&path("large"), &[], WIDE, &large_at).await;
@@ -269,4 +273,37 @@ async fn a_gateway_that_was_down_goes_on_where_it_was_and_keeps_what_it_had() {
         assert_eq!(read(&mut calls(&second).await, after, after + 10).await, expected);
         second.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_dgroup_that_its_members_have_left_is_deleted_at_every_gateway_and_their_streams_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = gateway(&dir.path().join("first"), &[], WIDE, "127.0.0.1:0").await;
+    let peers = [first.mesh_address().to_string()];
+    let second = gateway(&dir.path().join("second"), &peers, WIDE, "127.0.0.1:0").await;
+    let mut here = calls(&first).await;
+    create(&mut here).await;
+    for name in ["ann", "bob"] {
+        submit(&mut here, name, messages(name, 1).remove(0)).await.unwrap();
+    }
+    knows(&second).await;
+    let follow = SubscribeItemsRequest { dgroup_id: setup().id().to_bytes(), cursor: Vec::new() };
+    let mut anns = calls(&second).await.subscribe_items(as_client("ann", follow)).await.unwrap().into_inner();
+    let mut delete = async |name| {
+        let request = DeleteDgroupRequest { dgroup_id: setup().id().to_bytes() };
+        here.delete_dgroup(as_client(name, request)).await.unwrap().into_inner().deleted
+    };
+    assert_eq!([delete("ann").await, delete("ann").await], [false; 2]);
+    let end = crate::support::soon("the end of Ann's stream", async {
+        loop {
+            if let Err(status) = anns.message().await {
+                break status;
+            }
+        }
+    });
+    crate::support::assert_refused(&end.await, Code::FailedPrecondition, "GROUP_CLOSED");
+    assert_eq!(read(&mut calls(&second).await, 0, 1).await, [Ok(1)], "Bob reads on");
+    assert_eq!([delete("bob").await, delete("bob").await], [true; 2]);
+    crate::support::until("the deletion", async || second.store().bytes().unwrap() == 0).await;
+    assert_eq!(first.store().bytes().unwrap(), 0);
 }

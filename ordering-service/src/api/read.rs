@@ -165,13 +165,17 @@ pub(crate) async fn key_package_status(
     check_client_id(&request.client_id)?;
     let directory = directory(node, request.linearizable).await?;
     let now = node.clock.now_ms() / 1000;
-    let key_packages =
-        blocking(move || Ok(directory.reader().key_packages(&request.client_id, now)?)).await?;
+    let (key_packages, last_resorts) = blocking(move || {
+        let reader = directory.reader();
+        Ok((reader.key_packages(&request.client_id, now)?, reader.last_resorts(&request.client_id)?))
+    })
+    .await?;
     let one_time = key_packages.iter().filter(|package| !package.last_resort).count();
     Ok(GetKeyPackageStatusResponse {
         one_time_left: u32::try_from(one_time).unwrap_or(u32::MAX),
         has_last_resort: one_time < key_packages.len(),
         key_packages,
+        last_resorts,
     })
 }
 

@@ -69,7 +69,7 @@ impl Delivery {
         request: UploadBranchEntriesRequest,
     ) -> Result<UploadBranchEntriesResponse, GatewayError> {
         let bytes = request.encoded_len();
-        self.meter.client(client, bytes)?;
+        self.meter.submission(client)?;
         let group = &self.open_branches(&request.group_id, client).await?;
         let _under_way = self.meter.group(&group.copy.id, bytes)?;
         let admit = |entry, looked| async move { group.authorize_upload(self, &entry, &looked).await };

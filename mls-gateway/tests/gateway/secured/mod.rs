@@ -1,6 +1,7 @@
 //! Every RPC of every service, over real TLS sockets, called by those who must not: nobody, somebody whose proof has expired, somebody
 //! of another CA, somebody in another role, somebody of another group, and a member that was removed. A new RPC without a row fails.
 
+mod dimls;
 mod dishonest;
 mod expiry;
 mod links;

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
-        BeginGroupRequest, CloseGroupRequest, CreateDgroupRequest, CreateGroupRequest, DimlsItem,
-        GetGroupInfoRequest, GetHeadRequest, OfferBranchEntriesRequest, ReadBranchEntriesRequest,
+        BeginGroupRequest, CloseGroupRequest, CreateDgroupRequest, CreateGroupRequest, DeleteDgroupRequest,
+        DimlsItem, GetGroupInfoRequest, GetHeadRequest, OfferBranchEntriesRequest, ReadBranchEntriesRequest,
         ReadEntriesRequest, ReportCommitRequest, SetJoinRequestsRequest, SetPolicyRequest, SubmitItemRequest,
         SubmitRequest, SubmitStreamRequest, SubscribeItemsRequest, SubscribeRequest,
         UploadBranchEntriesRequest, UploadKeyPackagesRequest, dimls_groups_client::DimlsGroupsClient,
@@ -143,6 +143,10 @@ pub fn upload_key_packages(story: &Story) -> Bytes {
 
 pub fn create_dgroup(story: &Story) -> Bytes {
     bytes(CreateDgroupRequest { setup: story.setup.clone() })
+}
+
+pub fn delete_dgroup(story: &Story) -> Bytes {
+    bytes(DeleteDgroupRequest { dgroup_id: story.dgroup_id.clone() })
 }
 
 pub fn submit_item(story: &Story) -> Bytes {

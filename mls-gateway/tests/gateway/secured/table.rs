@@ -158,6 +158,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Dimls, "ListDgroups"),
     foreign(Server::Dimls, "SubmitItem", story::submit_item),
     foreign(Server::Dimls, "SubscribeItems", story::subscribe_items),
+    foreign(Server::Dimls, "DeleteDgroup", story::delete_dgroup),
     row(Server::Mesh, "Watch"),
     row(Server::Mesh, "Fetch"),
 ];

@@ -280,6 +280,13 @@ impl ShardReader {
         })
     }
 
+    /// A client's KeyPackages of last resort, the newest last.
+    pub fn last_resorts(&self, client: &[u8]) -> Result<Vec<log::KeyPackage>, StorageError> {
+        self.read(|rows| {
+            Ok(get_as(rows, &RowKey::LastResort { client }, decode_key_packages)?.unwrap_or_default())
+        })
+    }
+
     /// The rules that hold (`concordat.ordering.v1.UseRules`).
     pub fn rules(&self) -> Result<u32, StorageError> {
         Batch::new(&self.state)?.rules()
