@@ -363,6 +363,9 @@ pub(super) fn told(status: Status) -> anyhow::Error {
         None if status.code() == Code::Unavailable => {
             anyhow::anyhow!("{}; is the node running, and is this its --listen address?", status.message())
         }
+        None if status.code() == Code::Unimplemented => anyhow::anyhow!(
+            "the node does not know this call: is it older, or is this not its --listen address?"
+        ),
         None => anyhow::anyhow!("{} ({:?})", status.message(), status.code()),
     }
 }

@@ -69,14 +69,15 @@ pub(super) async fn run(args: Recover) -> anyhow::Result<()> {
     drop(progress);
     let newest_ms = shards.iter().map(|shard| shard.newest_ms).max().unwrap_or(0);
     print!("{}\n{}", table::backup(&manifest, &shards), table::salvaged(&found, newest_ms));
-    if let Some(data_dir) = &data_dir {
-        // Through a complete backup, so that no failure on the way destroys the only copy.
-        let kept = || format!("the data are safe in the backup {}: `restore` it", backup.display());
-        restore_to(&backup, data_dir, &node).await.with_context(kept)?;
+    if to.is_some() {
+        println!("the old cluster {} is saved in {}", found.cluster_id, backup.display());
     }
-    match to {
-        Some(to) => println!("cluster {} is saved in {}", found.cluster_id, to.display()),
-        None => discard(&backup)?,
+    let Some(data_dir) = data_dir else { return Ok(()) };
+    // Through a complete backup, so that no failure on the way destroys the only copy.
+    let kept = || format!("the data are safe in the backup {}: `restore` it", backup.display());
+    restore_to(&backup, &data_dir, &node).await.with_context(kept)?;
+    if to.is_none() {
+        discard(&backup)?;
     }
     Ok(())
 }
