@@ -7,8 +7,8 @@ mod tests;
 
 use openmls::prelude::{
     CredentialWithKey, Extension, GroupId, KeyPackage, LeafNodeIndex, LeafNodeParameters, Member, MlsGroup,
-    MlsGroupCreateConfig, MlsMessageOut, PastEpochDeletionPolicy, QueuedProposal, Sender, UnknownExtension,
-    group_info::VerifiableGroupInfo,
+    MlsGroupCreateConfig, MlsGroupJoinConfig, MlsMessageOut, PastEpochDeletionPolicy, QueuedProposal, Sender,
+    UnknownExtension, group_info::VerifiableGroupInfo,
 };
 use openmls_traits::signatures::Signer;
 
@@ -121,6 +121,13 @@ impl DmlsGroup {
     pub fn into_state(mut self) -> Result<EpochState, DemlsError> {
         self.ready()?;
         Ok(self.state)
+    }
+
+    /// Another configuration, such as another wire format, for this state and those that follow it. It must keep no past epochs: their
+    /// keys belong to their own states.
+    pub fn set_configuration(&mut self, config: &MlsGroupJoinConfig) -> Result<(), DemlsError> {
+        self.ready()?;
+        Ok(self.mls.set_configuration(&self.state.values, config)?)
     }
 
     /// An application message of this state, as a DMLSMessage.

@@ -9,7 +9,7 @@ use crate::{
     error::ConcordatError,
     event::{self, Event},
     group::{Group, Id},
-    open::{Core, Ears, client_ids, name_of, work},
+    open::{Core, Receivers, client_ids, name_of, work},
 };
 
 /// The gateway of `mls-gateway dev`.
@@ -19,7 +19,7 @@ const GATEWAY: &str = "http://127.0.0.1:7400";
 #[derive(uniffi::Object)]
 pub struct Client {
     core: Arc<Core>,
-    ears: Mutex<Ears>,
+    receivers: Mutex<Receivers>,
 }
 
 impl Client {
@@ -49,8 +49,8 @@ impl Client {
             gateway.or_else(|| env::var("CONCORDAT_GATEWAY").ok()).unwrap_or_else(|| GATEWAY.into());
         work(async move {
             let (ca, token) = (ca.map(Into::into), token.as_deref());
-            let (core, ears) = Core::open(&id, Path::new(&state), &gateway, ca, token).await?;
-            Ok(Arc::new(Client { core, ears: Mutex::new(ears) }))
+            let (core, receivers) = Core::open(&id, Path::new(&state), &gateway, ca, token).await?;
+            Ok(Arc::new(Client { core, receivers: Mutex::new(receivers) }))
         })
         .await
     }
@@ -114,8 +114,8 @@ impl Client {
 
     /// Waits for what happens next, and returns nothing once this client is stopped. Whoever stops waiting misses nothing.
     pub async fn next_event(&self) -> Option<Event> {
-        let mut ears = self.ears.lock().await;
-        let Ears { ordered, unordered } = &mut *ears;
+        let mut receivers = self.receivers.lock().await;
+        let Receivers { ordered, unordered } = &mut *receivers;
         loop {
             let event = tokio::select! {
                 heard = ordered.recv() => heard.map(|heard| event::ordered(&self.core, heard)),

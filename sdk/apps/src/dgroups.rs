@@ -17,7 +17,7 @@ use mls_client::{
 use tokio::{
     sync::{broadcast, mpsc},
     task::JoinHandle,
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use crate::{error::ConcordatError, open::lock};
@@ -26,6 +26,8 @@ use crate::{error::ConcordatError, open::lock};
 const PULSE: Duration = Duration::from_secs(1);
 /// How long a gateway that refuses this client is left alone. A new token may help.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+/// How long a message waits for the gateway, and for its first reader.
+pub(crate) const READERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Events that wait for the app.
 const EVENTS: usize = 1024;
 
@@ -94,8 +96,29 @@ impl Dgroups {
     /// Takes part in every group that names this client. Returns the new ones.
     pub(crate) async fn join(&self) -> Result<Vec<DgroupId>, ConcordatError> {
         let (listed, known) = (self.remote.list().await?, self.ids());
-        let new = listed.iter().filter(|setup| !known.contains(&setup.id()));
-        new.map(|setup| self.begin(setup)).collect()
+        let mut joined = Vec::new();
+        for setup in listed.iter().filter(|setup| !known.contains(&setup.id())) {
+            if self.client.has_forgotten(&setup.id())? {
+                continue;
+            }
+            match self.begin(setup) {
+                Ok(id) => joined.push(id),
+                // Anybody can name this client in a group that it cannot use.
+                Err(ConcordatError::Invalid(why)) => {
+                    drop(self.events.send((setup.id(), Heard::Problem(why))))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        // The others can add this client once its KeyPackage is at the gateway. Otherwise that is sent later.
+        let sessions = joined.iter().map(|id| self.session(id)).collect::<Result<Vec<_>, _>>()?;
+        let _ = timeout(READERS_TIMEOUT, async {
+            for session in sessions {
+                session.flushed().await;
+            }
+        })
+        .await;
+        Ok(joined)
     }
 
     fn begin(&self, setup: &Setup) -> Result<DgroupId, ConcordatError> {

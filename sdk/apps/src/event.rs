@@ -90,6 +90,32 @@ pub enum Event {
         /// How many.
         events: u64,
     },
+    /// Something that the user should be shown. `notices` has it later, too.
+    Notice {
+        /// The group.
+        group: Arc<Group>,
+        /// What.
+        notice: Notice,
+    },
+}
+
+/// Something that changes who can read a group, or what this client has read of it.
+#[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
+pub struct Notice {
+    /// One sentence for the user.
+    pub text: String,
+    /// The member who has a new signature key, if that is what has happened. May be this client.
+    pub new_key_of: Option<String>,
+}
+
+impl From<mls_client::Notice> for Notice {
+    fn from(notice: mls_client::Notice) -> Self {
+        let new_key_of = match &notice {
+            mls_client::Notice::KeyChanged { member, .. } => Some(name_of(member)),
+            _ => None,
+        };
+        Notice { text: notice.to_string(), new_key_of }
+    }
 }
 
 /// What is told of something in a group that has an order; nothing for what only the client itself needs.
@@ -123,6 +149,7 @@ pub(crate) fn ordered(core: &Arc<Core>, event: mls_client::Event) -> Option<Even
         }
         EventKind::Left { .. } | EventKind::Closed => Event::Left { group, by: None },
         EventKind::EntriesMissed { first, last } => Event::Missed { group, first, last },
+        EventKind::Notice(notice) => Event::Notice { group, notice: notice.into() },
         kind @ (EventKind::MessageRefused { .. }
         | EventKind::MessageUnreadable { .. }
         | EventKind::Stuck { .. }
@@ -153,7 +180,7 @@ fn problem(kind: EventKind) -> String {
     }
 }
 
-/// The same for a DiMLS group.
+/// What is told of something in a DiMLS group.
 pub(crate) fn unordered(core: &Arc<Core>, id: DgroupId, heard: Heard) -> Option<Event> {
     let group = Group::new(core, Id::Dimls(id));
     let name = |client: &mls_client::ClientId| name_of(client.as_bytes());

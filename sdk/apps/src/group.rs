@@ -8,7 +8,9 @@ use mls_client::{
 };
 
 use crate::{
+    dgroups::READERS_TIMEOUT,
     error::ConcordatError,
+    event::Notice,
     open::{Core, client_ids, name_of},
 };
 
@@ -162,6 +164,7 @@ impl Group {
     }
 
     /// Says something. Returns when it is in the log; in a DiMLS group, when it is stored: it is sent as soon as there is a way.
+    /// That fails while nobody else has joined.
     pub async fn send(&self, text: String) -> Result<(), ConcordatError> {
         self.send_data(text.into_bytes()).await
     }
@@ -176,7 +179,8 @@ impl Group {
                         open.client.send(&id, data).await?;
                     }
                     Id::Dimls(id) => {
-                        open.dgroups.session(&id)?.with(|session| session.protect(&data))?;
+                        let clock = mls_client::SystemClock::shared();
+                        open.dgroups.session(&id)?.send(&data, &clock, READERS_TIMEOUT).await?;
                     }
                 }
                 Ok(())
@@ -206,6 +210,15 @@ impl Group {
                     }
                 })
             })
+            .await
+    }
+
+    /// What the user should know of this group, oldest first: new keys under known names, missed entries, and what unsigned entries did.
+    /// None in a DiMLS group, whose members keep their keys.
+    pub async fn notices(&self) -> Result<Vec<Notice>, ConcordatError> {
+        let Id::Ordered(id) = self.id.clone() else { return Ok(Vec::new()) };
+        self.core
+            .run(async move |open| Ok(open.client.notices(&id)?.into_iter().map(Into::into).collect()))
             .await
     }
 

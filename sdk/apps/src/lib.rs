@@ -13,7 +13,7 @@ mod open;
 pub use self::{
     client::Client,
     error::ConcordatError,
-    event::Event,
+    event::{Event, Notice},
     group::{ChatMessage, Group, GroupKind, GroupState},
     open::shut_down,
 };

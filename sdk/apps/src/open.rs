@@ -9,9 +9,10 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use mls_client::text::name as name_of;
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Running, Security,
-    Store, dimls::DgroupId,
+    Store, dimls::DgroupId, text::parse_name,
 };
 use tempfile::NamedTempFile;
 use tokio::{
@@ -72,7 +73,7 @@ pub(crate) async fn work<T: Send + 'static>(
 }
 
 /// Hears everything that happens in a client.
-pub(crate) struct Ears {
+pub(crate) struct Receivers {
     pub(crate) ordered: broadcast::Receiver<mls_client::Event>,
     pub(crate) unordered: broadcast::Receiver<(DgroupId, Heard)>,
 }
@@ -110,7 +111,7 @@ impl Core {
         gateway: &str,
         ca: Option<PathBuf>,
         token: Option<&str>,
-    ) -> Result<(Arc<Self>, Ears), ConcordatError> {
+    ) -> Result<(Arc<Self>, Receivers), ConcordatError> {
         let id = client_id(id)?;
         let (store, is_new) = tokio::task::block_in_place(|| open_store(&id, state))?;
         let token = token.map(|token| write_token(beside(state), token)).transpose()?;
@@ -126,7 +127,7 @@ impl Core {
             return Err(error.into());
         }
         let dgroups = Dgroups::open(&client, gateway, &security)?;
-        let ears = Ears { ordered: client.events(), unordered: dgroups.events() };
+        let receivers = Receivers { ordered: client.events(), unordered: dgroups.events() };
         let running = client.start();
         let core = Core {
             id,
@@ -137,7 +138,7 @@ impl Core {
             ended: CancellationToken::new(),
         };
         tokio::spawn(UNDER_WAY.track_future(core.end(running)));
-        Ok((Arc::new(core), ears))
+        Ok((Arc::new(core), receivers))
     }
 
     /// Waits until this client is stopped, then ends everything that is under way in it.
@@ -238,13 +239,6 @@ pub(crate) fn client_id(name: &str) -> Result<ClientId, ConcordatError> {
 }
 
 pub(crate) fn client_ids(names: &[String]) -> Result<Vec<ClientId>, ConcordatError> {
-    names.iter().map(|name| client_id(name)).collect()
-}
-
-/// A client's name. What is not text is shown in hex.
-pub(crate) fn name_of(client: &[u8]) -> String {
-    match std::str::from_utf8(client) {
-        Ok(name) if !name.chars().any(char::is_control) => name.to_owned(),
-        _ => hex::encode(client),
-    }
+    let parse = |name: &String| parse_name(name).map_err(|error| ConcordatError::Invalid(error.to_string()));
+    names.iter().map(parse).collect()
 }

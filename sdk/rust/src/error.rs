@@ -109,6 +109,11 @@ pub enum Error {
         "members that a lost branch removed have to be removed first, which others do; synchronize, and try again"
     )]
     RemovalsFirst,
+    /// A gateway offers a state that nothing links to the one that this client holds.
+    #[error(
+        "the gateway offers a state of the group that no member whom this client knows has signed: it may be forged. If all members have changed since, `forget --anyway` the group and ask for an invitation"
+    )]
+    ForeignState,
     /// A bad argument.
     #[error("{0}")]
     Invalid(String),
@@ -123,6 +128,16 @@ impl Error {
         match self {
             Error::Call(CallError { reason, .. }) => reason.is_some_and(elsewhere),
             Error::Stuck { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// The state file cannot be read or written, as on a full disk.
+    pub(crate) fn is_storage(&self) -> bool {
+        use crate::demls::{DemlsError, states::StoreError as States};
+        match self {
+            Error::Store(StoreError::Sqlite(_)) => true,
+            Error::Demls(error) => matches!(**error, DemlsError::Store(States::Backend(_))),
             _ => false,
         }
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use group_log::{GroupId, StateId};
 
 use crate::{
-    store::{LeftReason, Place},
+    store::{LeftReason, Notice, Place},
     transport::Mode,
 };
 
@@ -34,7 +34,7 @@ pub enum EventKind {
         place: Place,
         /// The epoch it was sent in.
         epoch: u64,
-        /// The identity in the sender's credential.
+        /// The identity in the sender's credential, which is also the entry's authenticated author.
         sender: Vec<u8>,
         /// What was said.
         body: Vec<u8>,
@@ -57,7 +57,7 @@ pub enum EventKind {
         /// Why, with the remedy.
         reason: String,
     },
-    /// A message in the log could not be decrypted.
+    /// A message in the log could not be decrypted, or its leaf names another client than the one that submitted it.
     MessageUnreadable {
         /// Number of its entry.
         seq: u64,
@@ -180,6 +180,8 @@ pub enum EventKind {
         /// What does not fit.
         reason: String,
     },
+    /// Something that the user should be shown. [`Client::notices`](crate::Client::notices) has it later, too.
+    Notice(Notice),
 }
 
 // What was said must not end up in a log by accident.
@@ -218,6 +220,7 @@ impl fmt::Debug for EventKind {
             EventKind::Stuck { seq, reason } => write!(f, "Stuck(seq {seq}, {reason})"),
             EventKind::WelcomeUnusable { reason } => write!(f, "WelcomeUnusable({reason})"),
             EventKind::LogRejected { reason } => write!(f, "LogRejected({reason})"),
+            EventKind::Notice(_) => f.write_str("Notice"),
         }
     }
 }

@@ -68,6 +68,11 @@ impl Identity {
         self.ciphersuite
     }
 
+    /// The public signature key in this client's leaves.
+    pub fn signature_key(&self) -> &[u8] {
+        self.signer.public()
+    }
+
     pub(crate) fn signer(&self) -> &SignatureKeyPair {
         &self.signer
     }

@@ -53,8 +53,10 @@ pub mod error;
 pub mod event;
 pub mod limits;
 pub mod store;
+pub mod text;
 pub mod transport;
 
+mod changes;
 mod group;
 mod identity;
 mod provider;
@@ -77,6 +79,6 @@ pub use service_kit::{
     clock::{ManualClock, SharedClock, SystemClock, WallClock},
     rng::Randomness,
 };
-pub use store::{LeftReason, Place, Status, Store, StoredMessage};
+pub use store::{LeftReason, Notice, Place, Status, Store, StoredMessage};
 pub use transport::{CallError, GrpcTransport, Mode, Security, Transport};
 pub use work::GroupView;

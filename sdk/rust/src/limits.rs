@@ -5,8 +5,12 @@ use std::time::Duration;
 /// How often one commit is built again after losing its epoch to somebody else's, in attempts.
 pub const MAX_COMMIT_ATTEMPTS: u32 = 64;
 
-/// How long a client that cannot process a commit waits for others to say the same, before it comes back by an external commit.
-pub const REPORT_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a client that cannot process a commit waits for others to say the same, before it resynchronizes.
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The former name of [`REPORT_TIMEOUT`].
+#[doc(hidden)]
+pub const REPORT_PATIENCE: Duration = REPORT_TIMEOUT;
 
 /// How often it asks meanwhile.
 pub const REPORT_PAUSE: Duration = Duration::from_millis(250);
@@ -100,3 +104,12 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Longest pause before the members that see a proposal commit it; each draws its own.
 pub const PROPOSAL_COMMIT_DELAY: Duration = Duration::from_millis(800);
+
+/// How long a client whose Welcome is unusable tries to join by an external commit, while other Welcomes wait.
+pub const FALLBACK_JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Notices of one group that are kept; the oldest beyond are deleted.
+pub const MAX_NOTICES: u32 = 1000;
+
+/// Removed members of one group whose keys are remembered; the oldest beyond are forgotten.
+pub const MAX_FORMER_MEMBERS: usize = 64;

@@ -5,6 +5,7 @@ mod cli;
 use std::process::ExitCode;
 
 use clap::Parser;
+use mls_client::text::for_terminal;
 
 fn main() -> ExitCode {
     let args = cli::Args::parse();
@@ -13,7 +14,8 @@ fn main() -> ExitCode {
 
 async fn run(args: cli::Args) -> anyhow::Result<()> {
     tokio::select! {
-        done = cli::run(args) => done,
+        // An error may quote a gateway.
+        done = cli::run(args) => done.map_err(|error| anyhow::Error::msg(for_terminal(format!("{error:#}").as_bytes()))),
         why = service_kit::channel::hopeless() => Err(anyhow::Error::msg(why)),
     }
 }

@@ -31,7 +31,12 @@ pub(crate) fn kind(wire: i32) -> Result<GroupKind, Error> {
 
 /// The policy of a group.
 pub(crate) fn policy(wire: Option<pb::Policy>) -> Policy {
-    wire.unwrap_or_default().into()
+    bounded(wire.unwrap_or_default().into())
+}
+
+/// No gateway makes this client keep keys for longer than any policy may.
+pub(crate) fn bounded(policy: Policy) -> Policy {
+    Policy { past_epochs: policy.past_epochs.min(group_log::limits::MAX_PAST_EPOCHS), ..policy }
 }
 
 /// The place up to which a group's log was applied.

@@ -20,13 +20,13 @@ use crate::{
     branches::{self, BranchWork, Followed},
     error::Error,
     event::{Event, EventKind},
-    group::{self, Coming, External, GroupWork, Intent, Invitation, members},
+    group::{self, External, ExternalJoinReason, GroupWork, Intent, Invitation, Roster, members},
     identity::Identity,
     limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
     provider::{Provider, Values},
     store::{
-        GroupRecord, IDENTITY, LeftReason, OutboxItem, OutboxKind, Position, Resolution, Status, StoreError,
-        StoredMessage, groups, namespace,
+        GroupRecord, IDENTITY, LeftReason, OutboxItem, OutboxKind, Position, Resolution, Resync, Status,
+        StoreError, StoredMessage, groups, namespace, notices,
     },
 };
 
@@ -101,16 +101,27 @@ impl<'a> Work<'a> {
         me: &Identity,
         external: External,
         private: bool,
-        coming: Coming,
+        reason: ExternalJoinReason,
     ) -> Result<(StateId, Self), Error> {
-        if external.kind == GroupKind::Demls {
-            let (state, work) = branches::join_external(db, crypto, me, external, private, coming)?;
-            return Ok((state, Work::Branching(work)));
+        let (known, policy) = Work::last_known(db, crypto, &external.group)?;
+        let group_info = external.read()?;
+        if known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &group_info)) {
+            return Err(Error::ForeignState);
         }
-        let old = GroupWork::load(db, crypto, &external.group)?;
-        let provider = Provider::new(Arc::clone(crypto), Values::default());
-        let (state, work) = group::join_external(provider, me, external, old, private, coming)?;
-        Ok((state, Work::Single(work)))
+        reason.check(&group_info, me)?;
+        let (state, mut work) = if external.kind == GroupKind::Demls {
+            let (state, work) = branches::join_external(db, crypto, me, external, group_info, private)?;
+            (state, Work::Branching(work))
+        } else {
+            let old = GroupWork::load(db, crypto, &external.group)?;
+            let provider = Provider::new(Arc::clone(crypto), Values::default());
+            let (state, work) = group::join_external(provider, me, external, group_info, old, private)?;
+            (state, Work::Single(work))
+        };
+        work.record.resync = known;
+        work.record.unconfirmed |= reason == ExternalJoinReason::Invited && policy.is_none();
+        work.tell_longer_retention(policy.unwrap_or_default());
+        Ok((state, work))
     }
 
     /// Joins by a Welcome. Returns whether that has used up the KeyPackage that it is for.
@@ -121,9 +132,10 @@ impl<'a> Work<'a> {
         policy: Policy,
         private: bool,
     ) -> Result<(bool, Self), Error> {
-        let before = namespace::values(db, IDENTITY)?;
+        let (known, old_policy) = Work::last_known(db, crypto, &invitation.group)?;
+        let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
         let provider = Provider::new(Arc::clone(crypto), before.clone());
-        let (after, work) = if invitation.kind == GroupKind::Demls {
+        let (after, mut work) = if invitation.kind == GroupKind::Demls {
             let old = BranchWork::load(db, crypto, &invitation.group)?;
             let work = branches::join_welcome(db, crypto, &provider, invitation, old, policy, private)?;
             (provider.values(), Work::Branching(work))
@@ -132,8 +144,32 @@ impl<'a> Work<'a> {
             let (after, work) = group::join_welcome(provider, invitation, old, policy, private)?;
             (after, Work::Single(work))
         };
+        if let Some(known) = known {
+            // Anybody can make a Welcome from a published KeyPackage, and this one replaces a state that was held.
+            let vouched = work.look(|mls| known.members.vouches_for_state(mls).then(|| Roster::of(mls)))?;
+            work.record.resync = Some(known);
+            work.finish_resync(seq, &vouched.ok_or(Error::ForeignState)?);
+        }
+        work.record.unconfirmed |= old_policy.is_none();
+        work.tell_longer_retention(old_policy.unwrap_or_default());
         namespace::write(db, IDENTITY, &before, &after)?;
         Ok((before != after, work))
+    }
+
+    /// The members of the last state that this client held, if it is still a member; and the policy, if it knows the group at all.
+    fn last_known(
+        db: &Connection,
+        crypto: &Arc<RustCrypto>,
+        group: &GroupId,
+    ) -> Result<(Option<Resync>, Option<Policy>), Error> {
+        let Some(work) = Work::load(db, crypto, group)? else { return Ok((None, None)) };
+        let members = match &work {
+            _ if !matches!(work.record.status, Status::Active | Status::Stuck { .. }) => None,
+            Work::Single(work) => work.mls.as_ref().map(Roster::of),
+            Work::Branching(work) => work.roster(work.fork.current())?,
+        };
+        let held = members.map(|members| Resync { seq: work.record.seq, members });
+        Ok((held.or_else(|| work.record.resync.clone()), Some(work.record.policy())))
     }
 
     /// Writes what has changed.
@@ -197,6 +233,26 @@ impl<'a> Work<'a> {
         }
     }
 
+    /// The group takes public handshakes only. Returns false if this client's are public already.
+    pub(crate) fn use_public_handshakes(&mut self) -> Result<bool, Error> {
+        if self.look(|mls| mls.configuration().wire_format_policy() == group::wire_format(false))? {
+            return Ok(false);
+        }
+        match self {
+            Work::Single(work) => work.use_public_handshakes()?,
+            Work::Branching(work) => work.use_public_handshakes()?,
+        }
+        self.outbox.iter_mut().filter(|item| !item.is_message()).for_each(OutboxItem::forget_message);
+        Ok(true)
+    }
+
+    /// A commit was refused, perhaps because of what another member proposed: that must not keep this client from committing and sending.
+    /// Returns whether the next commit of this epoch will be a different one.
+    pub(crate) fn skip_proposals(&mut self, epoch: u64) -> Result<bool, Error> {
+        let has_other = self.look(|mls| !mls.pending_proposals().all(group::is_removal))?;
+        Ok(has_other && self.record.proposals_refused_in.replace(epoch) != Some(epoch))
+    }
+
     /// The pending commit that leads to `state` was refused for good. Returns false if it is pending no more.
     pub(crate) fn abandon(&mut self, state: StateId) -> Result<bool, Error> {
         if self.record.pending_to(state).is_none() {
@@ -235,6 +291,12 @@ impl<'a> Work<'a> {
         outcome: &Outcome,
         me: &ClientId,
     ) -> Result<(), Error> {
+        // The stored item forgets its epoch if this client is removed while the answer is on its way.
+        if let Some(stored) =
+            self.outbox.iter_mut().find(|stored| stored.id == item.id && stored.message.is_empty())
+        {
+            stored.epoch = item.epoch;
+        }
         match (self, outcome) {
             (Work::Branching(work), outcome) => branches::answered(work, item, outcome, me),
             (Work::Single(work), Outcome::Accepted(accepted)) => {
@@ -312,6 +374,9 @@ impl Base {
         if let Some(old) = old {
             record.next_item = old.record.next_item;
             record.awaited.clone_from(&old.record.awaited);
+            record.deferred_invitations.clone_from(&old.record.deferred_invitations);
+            record.former_members.clone_from(&old.record.former_members);
+            record.unconfirmed = old.record.unconfirmed;
             outbox.clone_from(&old.outbox);
         }
         let mut base = Base::new(group, record, outbox);
@@ -330,6 +395,8 @@ impl Base {
         self.record.status = status;
         self.record.pending = None;
         self.record.leaving = false;
+        self.record.resync = None;
+        self.record.deferred_invitations.clear();
         self.keep_messages();
     }
 
@@ -376,6 +443,7 @@ impl Base {
         if self.outbox.len() >= MAX_OUTBOX_MESSAGES {
             return Err(Error::OutboxFull { limit: MAX_OUTBOX_MESSAGES, got: self.outbox.len() });
         }
+        self.record.unconfirmed = false;
         Ok(self.push_item(OutboxKind::Message, body))
     }
 
@@ -444,10 +512,15 @@ impl Base {
         }
     }
 
-    /// What there is to tell.
-    pub(crate) fn into_events(self) -> Vec<Event> {
+    /// Stores the notices among the events, and returns all events.
+    pub(crate) fn into_events(self, db: &Connection) -> Result<Vec<Event>, Error> {
+        for event in &self.events {
+            if let EventKind::Notice(notice) = event {
+                notices::write(db, &self.group, notice)?;
+            }
+        }
         let group = self.group;
-        self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect()
+        Ok(self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect())
     }
 
     /// The group as a user sees it, with the state that this client acts in.

@@ -18,7 +18,7 @@ use crate::{
     demls::states::StateChange,
     error::Error,
     event::EventKind,
-    group::former_leaves,
+    group::{Roster, former_leaves},
     store::{
         LeftReason, PendingKind, Place, Position, Resolution, Status, Verdict, branch_entries,
         branch_entries::KnownEntry, messages,
@@ -52,7 +52,7 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
         Item::Content(Content::PolicyChange { policy, turns: _ }) => policy_changed(work, *policy),
         Item::Content(Content::Close) => {
             work.forget_state(Status::Closed)?;
-            work.events.push(EventKind::Closed);
+            work.tell_closed(entry.author.as_ref(), me);
         }
         Item::Mark(Mark::Side { ids, .. }) => {
             put_aside(work, entry, ids, false, me)?;
@@ -190,6 +190,9 @@ fn stand_at_head(
     }
     let opened = work.open(&at.state)?;
     let authenticator = authenticator(opened.mls());
+    if joining {
+        work.finish_resync(seq, &Roster::of(opened.mls()));
+    }
     work.keep_owing(&opened);
     work.events.push(EventKind::EpochChanged { seq, epoch: at.epoch, state_id: at.state, authenticator, by });
     if !ahead {

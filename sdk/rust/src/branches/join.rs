@@ -1,7 +1,7 @@
 //! Joining: by a Welcome, or by an external commit to the newest GroupInfo.
 
 use group_log::StateId;
-use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome};
+use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome, group_info::VerifiableGroupInfo};
 use openmls_rust_crypto::RustCrypto;
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
 use rusqlite::Connection;
@@ -14,7 +14,7 @@ use crate::{
     demls::{DmlsGroup, epoch_in, states::StateChange},
     error::Error,
     event::EventKind,
-    group::{Coming, External, Invitation, encode, join_config},
+    group::{External, Invitation, encode, join_config},
     identity::{Identity, capabilities},
     provider::Provider,
     store::{GroupRecord, Position, Status, branch_entries::KnownEntry},
@@ -96,11 +96,10 @@ pub(crate) fn join_external<'a>(
     crypto: &'a RustCrypto,
     me: &Identity,
     external: External,
+    group_info: VerifiableGroupInfo,
     private_handshakes: bool,
-    coming: Coming,
 ) -> Result<(StateId, BranchWork<'a>), Error> {
     let failed = |e: &dyn std::fmt::Display| Error::mls("joining by an external commit", e);
-    let group_info = external.read(me, coming)?;
     let epoch = epoch_in(&group_info).ok_or_else(|| failed(&"the GroupInfo does not name its dmls_epoch"))?;
     let leaf = LeafNodeParameters::builder().with_capabilities(capabilities(me.ciphersuite())).build();
     let config = join_config(external.policy, private_handshakes);

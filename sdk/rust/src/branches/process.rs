@@ -5,9 +5,11 @@ use openmls::prelude::{LeafNodeIndex, Sender};
 
 use super::{send, work::BranchWork};
 use crate::{
+    changes::check_sender,
     demls::{DemlsError, DmlsGroup, DmlsMessage, Processed, StagedDmlsCommit, states::StateChange},
     error::Error,
     event::EventKind,
+    group::Roster,
     identity::client_id_of,
     store::{Place, StoredMessage, branch_entries::KnownEntry},
 };
@@ -82,6 +84,7 @@ impl BranchWork<'_> {
             Err(error) => return Ok(Taken::Unprocessable(error.to_string())),
         };
         self.note_removals(made, &parent, &staged);
+        let before = Roster::of(parent.mls());
         let merged = match made.is_final() {
             true => parent.merge(self.crypto, staged),
             false => parent.merge_provisionally(self.crypto, staged),
@@ -91,6 +94,9 @@ impl BranchWork<'_> {
             Err(error) => return Ok(Taken::Unprocessable(error.to_string())),
         };
         let stays = merged.next.is_active();
+        if !stays {
+            self.tell_new_keys(&before, &Roster::of(merged.next.mls()));
+        }
         let mut change = StateChange::new().put(made.parent, None, &merged.parent);
         if stays {
             change = change.put(state, Some(made.parent), merged.next.state()?);
@@ -159,28 +165,28 @@ impl BranchWork<'_> {
             let mut parent = self.open(&made.parent)?;
             match processed(self, &mut parent, message) {
                 Ok(Processed::Application { credential, content, .. }) if is_application => {
+                    let sender = client_id_of(&credential).to_vec();
+                    if let Err(reason) = check_sender(&sender, made.author) {
+                        // Its key is not used up: an entry's id does not cover its author, and the real one may still come.
+                        self.unreadable(made, reason);
+                        return Ok(false);
+                    }
                     self.store_again(made.parent, parent)?;
-                    self.hear(made, client_id_of(&credential).to_vec(), content);
+                    self.hear(made, sender, content);
                 }
                 Ok(Processed::Proposal(proposal)) if !is_application => {
                     parent.accept_proposal(*proposal)?;
                     self.store_again(made.parent, parent)?;
                 }
                 // One's own that is known was taken in before: this state is an old copy.
-                Err(DemlsError::OwnMessage) => self.record.outdated |= is_application && made.is_final(),
+                Err(DemlsError::OwnMessage) => {
+                    self.record.outdated |= is_application && made.is_final() && made.author == Some(me);
+                }
                 Ok(_) => {}
                 Err(DemlsError::Store(error)) => return Err(DemlsError::from(error).into()),
                 // A proposal that cannot be processed can be in no valid commit either.
                 Err(_) if !is_application => {}
-                Err(error) => self.events.push(EventKind::MessageUnreadable {
-                    seq: match made.place {
-                        Place::Canonical { seq } | Place::Side { seq, .. } => seq,
-                        Place::Branch { .. } => 0,
-                    },
-                    epoch: made.epoch,
-                    author: made.author.map(|a| a.as_bytes().to_vec()).unwrap_or_default(),
-                    reason: error.to_string(),
-                }),
+                Err(error) => self.unreadable(made, error.to_string()),
             }
         }
         if !is_application {
@@ -189,6 +195,15 @@ impl BranchWork<'_> {
             });
         }
         Ok(true)
+    }
+
+    fn unreadable(&mut self, made: &Made<'_>, reason: String) {
+        let seq = match made.place {
+            Place::Canonical { seq } | Place::Side { seq, .. } => seq,
+            Place::Branch { .. } => 0,
+        };
+        let author = made.author.map(|a| a.as_bytes().to_vec()).unwrap_or_default();
+        self.events.push(EventKind::MessageUnreadable { seq, epoch: made.epoch, author, reason });
     }
 
     fn hear(&mut self, made: &Made<'_>, sender: Vec<u8>, body: Vec<u8>) {

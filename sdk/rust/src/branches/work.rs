@@ -1,11 +1,11 @@
 //! A DeMLS group as an operation sees it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     ops::{Deref, DerefMut},
 };
 
-use group_log::{EntryId, GroupId, StateId};
+use group_log::{EntryId, GroupId, Policy, StateId};
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
@@ -13,8 +13,7 @@ use rusqlite::Connection;
 use crate::{
     demls::{BranchStates, DemlsError, DmlsGroup, EpochState, states::SqliteRecords, states::StateChange},
     error::Error,
-    event::EventKind,
-    group::members,
+    group::{Roster, join_config},
     store::{
         ForkRecord, GroupRecord, OutboxItem, Status, StoredMessage,
         branch_entries::{self, KnownEntry},
@@ -106,7 +105,7 @@ impl<'a> BranchWork<'a> {
         outbox::write(self.db, &self.group, &self.outbox_before, &self.outbox)?;
         messages::write(self.db, &self.group, &self.messages)?;
         let changed = changed || self.outbox != self.outbox_before;
-        Ok((self.base.into_events(), changed))
+        Ok((self.base.into_events(self.db)?, changed))
     }
 
     /// Opens a state that is held.
@@ -169,23 +168,25 @@ impl<'a> BranchWork<'a> {
 
     /// This client stands in a state from now on (or nowhere), and tells who has come and gone by that.
     pub(super) fn stand(&mut self, state: Option<StateId>) -> Result<(), Error> {
-        let before = self.identities(self.fork.current())?;
-        let after = self.identities(state)?;
+        let (before, after) = (self.roster(self.fork.current())?, self.roster(state)?);
         self.fork.set_current(state);
-        if state.is_some() && !before.is_empty() {
-            self.events
-                .extend(after.difference(&before).map(|m| EventKind::MemberAdded { member: m.clone() }));
-            self.events
-                .extend(before.difference(&after).map(|m| EventKind::MemberRemoved { member: m.clone() }));
+        if let (Some(before), Some(after)) = (before, after) {
+            self.tell_members(&before, &after);
         }
         Ok(())
     }
 
-    fn identities(&self, state: Option<StateId>) -> Result<BTreeSet<Vec<u8>>, Error> {
-        match state.filter(|state| self.states.contains(state)) {
-            Some(state) => Ok(members(self.open(&state)?.mls()).into_iter().map(|(_, id)| id).collect()),
-            None => Ok(BTreeSet::new()),
-        }
+    /// The members of a state, if it is held.
+    pub(crate) fn roster(&self, state: Option<StateId>) -> Result<Option<Roster>, Error> {
+        let held = state.filter(|state| self.states.contains(state));
+        held.map(|state| Ok(Roster::of(self.open(&state)?.mls()))).transpose()
+    }
+
+    pub(crate) fn use_public_handshakes(&mut self) -> Result<(), Error> {
+        let current = self.active()?;
+        let mut opened = self.open(&current)?;
+        opened.set_configuration(&join_config(Policy { past_epochs: 0, ..self.record.policy() }, false))?;
+        self.store_again(current, opened)
     }
 
     /// Membership is over: the secrets go.

@@ -137,7 +137,7 @@ pub(super) enum Command {
         #[arg(long, default_value = "concordat-check")]
         name: String,
     },
-    /// Show this client and its groups of all kinds, and whether the gateway can be reached.
+    /// Show this client and its groups of all kinds, with their notices (new keys, missed entries), and whether the gateway can be reached.
     Status,
     /// Call a group by a name that only you see, and use it with --group.
     Name {

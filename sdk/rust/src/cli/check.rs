@@ -32,12 +32,12 @@ pub(super) async fn check(args: &Args, name: &str) -> anyhow::Result<()> {
     else {
         bail!("expected the commit to be accepted, but there was nothing to commit");
     };
-    println!("accepted: entry {seq}, epoch {epoch}");
+    session.screen.say(format_args!("accepted: entry {seq}, epoch {epoch}"));
 
     let request = ReadEntriesRequest { group_id: group.to_bytes(), linearizable: true, ..Default::default() };
     let entries = transport.read_entries(request).await.context("reading the log back")?.entries;
     let read = entries.iter().find(|entry| entry.seq == seq).context("the commit is not in the log")?;
-    println!("read back: entry {seq}");
+    session.screen.say(format_args!("read back: entry {seq}"));
 
     let outcome =
         transport.submit(again(&entries, read)?).await.context("submitting the same bytes again")?;
@@ -49,7 +49,7 @@ pub(super) async fn check(args: &Args, name: &str) -> anyhow::Result<()> {
         "expected the same bytes to be entry {seq} again, got entry {}",
         accepted.seq
     );
-    println!("submitted again: entry {seq} again");
+    session.screen.say(format_args!("submitted again: entry {seq} again"));
     session.client.close_group(&group).await.context("closing the group")?;
     Ok(())
 }

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use anyhow::{Context, anyhow, bail};
 use concordat_proto::log::v1::Reason;
 use mls_client::{
-    Committed, Error, GroupId, GroupKind, Invited, KeyPackageCount, NewGroup, Policy, Status, dimls::Records,
-    limits::WELCOME_WAIT,
+    Committed, Error, EventKind, GroupId, GroupKind, Invited, KeyPackageCount, NewGroup, Place, Policy,
+    Status, dimls::Records, limits::WELCOME_WAIT, text::fingerprint,
 };
 use tonic::Code;
 
@@ -24,6 +24,7 @@ pub(super) async fn identity(session: &Session, name: Option<&str>) -> anyhow::R
     }
     screen.say(format_args!("You are {me}. The identity is in {state}."));
     if name.is_none() {
+        screen.note(format_args!("Your key is {}.", fingerprint(session.client.identity()?.signature_key())));
         return Ok(());
     }
     let published = match session.reach().await {
@@ -96,6 +97,12 @@ pub(super) async fn invite(session: &Session, names: &[String], group: &GroupArg
     }
     if missing.len() < clients.len() {
         report(session, &group, &committed)?;
+        if committed == Committed::NothingToDo {
+            session.screen.note(format_args!(
+                "A member that has lost the group gets back in with `rejoin --group {}`; or `remove` it, then `invite` it.",
+                hex::encode(&group)
+            ));
+        }
     }
     let reasons: Vec<_> = missing.iter().map(|missing| missing.reason.to_string()).collect();
     if reasons.is_empty() { Ok(()) } else { Err(anyhow!(reasons.join("; "))) }
@@ -160,21 +167,42 @@ fn report(session: &Session, group: &GroupId, committed: &Committed) -> anyhow::
 pub(super) async fn join(session: &Session, wait: u64) -> anyhow::Result<()> {
     session.reach().await?;
     let joined = match publish(session).await? {
-        Some(_) => session.client.join_waiting(Duration::from_secs(wait)).await?,
+        Some(_) => join_waiting(session, Duration::from_secs(wait)).await?,
         None => Vec::new(),
     };
     for group in &joined {
-        let view = session.client.sync(group).await?;
+        session.client.confirm_group(group)?;
         session.screen.say(hex::encode(group));
-        session.screen.note(format_args!("Joined. Members: {}", show::names(&view.members)));
+        match session.client.sync(group).await {
+            Ok(view) if view.status == Status::Active => {
+                session.screen.note(format_args!("Joined. Members: {}", show::names(&view.members)));
+            }
+            Ok(_) => session.screen.note("Joined, but you are no member now: see `status`."),
+            Err(error) => session.screen.note(format_args!("Joined, but it cannot be read now: {error}")),
+        }
     }
     let named = dimls::join_if_served(session).await?;
     if joined.is_empty() && named == 0 {
         session
             .screen
             .say(format_args!("No invitation waits. Ask a member to run `invite {}`.", session.name()));
+        session
+            .screen
+            .note("If you are a member and have lost the group, ask for its id: `rejoin --group ID`.");
     }
     Ok(())
+}
+
+/// Takes in the invitations that wait, and names those that cannot be used.
+async fn join_waiting(session: &Session, quiet: Duration) -> Result<Vec<GroupId>, Error> {
+    let mut events = session.client.events();
+    let joined = session.client.join_waiting(quiet).await;
+    while let Ok(event) = events.try_recv() {
+        if let EventKind::WelcomeUnusable { reason } = event.kind {
+            session.screen.note(show::unusable_invitation(&event.group, &reason));
+        }
+    }
+    joined
 }
 
 pub(super) async fn send(session: &Session, text: &[String], group: &GroupArg) -> anyhow::Result<()> {
@@ -186,7 +214,14 @@ pub(super) async fn send(session: &Session, text: &[String], group: &GroupArg) -
     session.client.sync(&group).await?;
     invite_awaited(session, &group).await?;
     let sent = session.client.send(&group, text.join(" ")).await?;
-    session.screen.say(format_args!("Sent as entry {} in epoch {}.", sent.seq, sent.epoch));
+    let stored = session.client.messages(&group, sent.seq - 1, 1)?;
+    session.screen.say(match stored.first().map(|message| message.place) {
+        Some(Place::Canonical { seq }) => format!("Sent as entry {seq} in epoch {}.", sent.epoch),
+        _ => format!(
+            "Sent on a branch in epoch {}, provisionally: only members in this partition read it for now.",
+            sent.epoch
+        ),
+    });
     // If they cannot be renewed now, they are later.
     let _ = session.client.renew_old_keys(&group).await;
     Ok(())
@@ -238,7 +273,7 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
     }
     if let Ok(Some(_)) = published {
         // Whoever was invited meanwhile sees that group, too.
-        let _ = client.join_waiting(WELCOME_WAIT).await;
+        let _ = join_waiting(session, WELCOME_WAIT).await;
     }
     for view in client.groups()? {
         // Shows the newest where the gateway can be reached, and what is known where it cannot.
@@ -257,12 +292,17 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
         };
         let name = client.group_name(&view.group)?;
         show::group(screen, current.as_ref().unwrap_or(&view), name.as_deref(), current.as_ref().err());
+        for notice in client.notices(&view.group)? {
+            screen.say(format_args!("  notice    {notice}"));
+        }
         let awaited = client.awaited(&view.group)?;
         if !awaited.is_empty() {
             let names: Vec<_> = awaited.iter().map(|client| show::name(client.as_bytes())).collect();
             screen.say(format_args!("  awaited   {}: invited once they are there", names.join(", ")));
         }
     }
+    // They were all listed.
+    client.take_new_notices()?;
     for id in Records::dgroups(client)? {
         screen.say("");
         dimls::status(session, &id).await?;

@@ -7,11 +7,11 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use mls_client::{
     Client, Error, Randomness, SystemClock,
     dimls::{
-        self, DgroupId, Event, Policy, Records, Setup,
+        self, DgroupId, DimlsError, Event, Policy, Records, Rejected, Setup,
         follow::{Shared, follow},
         remote::Remote,
     },
@@ -24,13 +24,17 @@ use tokio::{
 
 use super::{
     handover::next_line,
-    screen::Screen,
+    screen::{Screen, interrupted},
     session::{Group, Session, client_ids, lock},
     show,
 };
 
 /// How long a command tries to get rid of what it has to send.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a message waits for the gateway, and for its first reader.
+const READERS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `status` waits for the outbox to be sent.
+const STATUS_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the policy is asked.
 const PULSE: Duration = Duration::from_secs(1);
 /// Events that wait.
@@ -151,9 +155,9 @@ pub(super) async fn create(session: &Session, with: &[String], name: Option<&str
     }
     deliver(session, &dgroup).await?;
     session.screen.say(hex::encode(setup.id().0));
-    session.screen.note(
-        "The group exists. The others take part with `dgroup join`; `dgroup watch` adds them as they come.",
-    );
+    session
+        .screen
+        .note("The group exists. The others take part with `dgroup join`, and read what is sent after that.");
     Ok(())
 }
 
@@ -172,10 +176,16 @@ pub(super) async fn join(session: &Session) -> anyhow::Result<usize> {
         if session.client.has_forgotten(&setup.id())? {
             continue;
         }
-        let dgroup = session.begin_dgroup(&setup)?;
-        session.screen.say(hex::encode(setup.id().0));
-        deliver(session, &dgroup).await?;
-        joined += 1;
+        // Anybody can name this client in a group: one that fails must not keep it out of the others.
+        let id = hex::encode(setup.id().0);
+        let entered = async { deliver(session, &*session.begin_dgroup(&setup)?).await };
+        match entered.await {
+            Ok(()) => {
+                session.screen.say(id);
+                joined += 1;
+            }
+            Err(error) => session.screen.note(format_args!("* the group {id:.8} is not joined: {error:#}")),
+        }
     }
     Ok(joined)
 }
@@ -193,15 +203,33 @@ pub(super) async fn join_if_served(session: &Session) -> anyhow::Result<usize> {
 /// Says something.
 pub(super) async fn send(session: &Session, id: &DgroupId, text: &[String]) -> anyhow::Result<()> {
     let dgroup = session.open_dgroup(id)?;
-    let seq = dgroup.shared.with(|dgroup| dgroup.protect(text.join(" ").as_bytes()))?;
-    deliver(session, &dgroup).await?;
+    let mut events = dgroup.follow().events.subscribe();
+    let seq = dgroup.shared.send(text.join(" ").as_bytes(), &SystemClock::shared(), READERS_TIMEOUT).await?;
+    let delivered = deliver(session, &dgroup).await;
+    let mut is_dropped = false;
+    while let Ok(event) = events.try_recv() {
+        is_dropped |=
+            matches!(event, Event::Rejected { seq: of, reason: Rejected::NotSent, .. } if of == seq);
+        show_event(&session.screen, &event);
+    }
+    delivered?;
+    ensure!(!is_dropped, "the message is not sent; send it again");
     session.screen.say(format_args!("Sent as item {seq} of your stream."));
+    let view = dgroup.shared.with(|dgroup| dgroup.view());
+    for peer in view.peers.iter().filter(|peer| !peer.in_own_group && view.members.contains(&peer.client)) {
+        session.screen.note(format_args!(
+            "{} has not joined yet, and cannot read it.",
+            show::name(peer.client.as_bytes())
+        ));
+    }
     Ok(())
 }
 
 /// Renews this client's keys.
 pub(super) async fn update(session: &Session, id: &DgroupId) -> anyhow::Result<()> {
     let dgroup = session.open_dgroup(id)?;
+    dgroup.follow();
+    dgroup.shared.caught_up(READERS_TIMEOUT).await;
     let seq = dgroup.shared.with(|dgroup| dgroup.update(now()))?;
     deliver(session, &dgroup).await?;
     session.screen.say(format_args!("Your keys are new from item {seq} of your stream on."));
@@ -220,7 +248,7 @@ pub(super) async fn watch(session: &Session, id: &DgroupId, mut shown: u64) -> a
     let follower = dgroup.follow();
     let (mut events, mut ended) = (follower.events.subscribe(), follower.ended.clone());
     shown = show_messages(screen, &dgroup, shown)?;
-    let mut interrupted = pin!(tokio::signal::ctrl_c());
+    let mut interrupted = pin!(interrupted());
     loop {
         tokio::select! {
             // Whoever lags behind misses no message: they are stored.
@@ -230,14 +258,14 @@ pub(super) async fn watch(session: &Session, id: &DgroupId, mut shown: u64) -> a
             },
             line = next_line(session.typed.as_ref()) => match line {
                 Some(line) if line.trim().is_empty() => {}
-                Some(line) => if let Err(error) = dgroup.shared.with(|dgroup| dgroup.protect(line.as_bytes())) {
+                Some(line) => if let Err(error) = dgroup.shared.send(line.as_bytes(), &SystemClock::shared(), READERS_TIMEOUT).await {
                     screen.note(format_args!("not sent: {error}"));
                 },
                 None => return deliver(session, &dgroup).await,
             },
             reason = end_of(&mut ended) => bail!(reason),
             () = session.ends.cancelled() => return Ok(()),
-            _ = &mut interrupted, if matches!(screen, Screen::Own) => return Ok(()),
+            () = &mut interrupted, if matches!(screen, Screen::Own) => return Ok(()),
         }
     }
 }
@@ -249,7 +277,7 @@ fn show_messages(screen: &Screen, dgroup: &Dgroup, mut shown: u64) -> anyhow::Re
             screen.say(format_args!(
                 "{}: {}",
                 show::name(message.sender.as_bytes()),
-                show::text(&message.body)
+                String::from_utf8_lossy(&message.body)
             ));
             shown = message.number;
         }
@@ -262,13 +290,22 @@ fn show_messages(screen: &Screen, dgroup: &Dgroup, mut shown: u64) -> anyhow::Re
 
 /// Shows a DGroup.
 pub(super) async fn status(session: &Session, id: &DgroupId) -> anyhow::Result<()> {
-    let view = session.open_dgroup(id)?.shared.with(|dgroup| dgroup.view());
-    let screen = &session.screen;
+    let (dgroup, screen) = (session.open_dgroup(id)?, &session.screen);
+    let ended = dgroup.follow().ended.clone();
+    dgroup.shared.caught_up(READERS_TIMEOUT).await;
+    // Others wait for the commits by which they were added just now. What is left is counted below.
+    let _ = timeout(STATUS_SEND_TIMEOUT, dgroup.shared.flushed()).await;
+    let view = dgroup.shared.with(|dgroup| dgroup.view());
+    let is_outdated = dgroup.shared.with(|dgroup| dgroup.is_outdated());
     screen.say(hex::encode(view.id.0));
     if let Some(name) = session.client.group_name(&Group::Dimls(*id).id()?)? {
         screen.say(format_args!("  name      {name}"));
     }
     screen.say("  kind      dimls: needs no order and no quorum");
+    let trouble = ended.borrow().clone().or_else(|| is_outdated.then(|| DimlsError::OtherDevice.to_string()));
+    if let Some(trouble) = trouble {
+        screen.say(format_args!("  trouble   {trouble}"));
+    }
     if let Some(by) = &view.removed_by {
         screen.say(format_args!("  removed by {}; ask for a new group", show::name(by.as_bytes())));
     }
@@ -306,6 +343,11 @@ fn show_event(screen: &Screen, event: &Event) {
                 name(owner)
             ));
         }
+        Event::Rejected { reason: Rejected::NotMine, .. } => {
+            screen.note(
+                "* this state file is older than what was sent under your name: it was restored from a copy",
+            );
+        }
         Event::Rejected { owner, reason, .. } => {
             screen.note(format_args!("* an item of {} was rejected: {reason}", name(owner)));
         }
@@ -319,14 +361,9 @@ async fn deliver(session: &Session, dgroup: &Dgroup) -> anyhow::Result<()> {
     const LATER: &str = "not sent yet, the gateway cannot be reached; the next command tries again";
     session.reach().await.context(LATER)?;
     let mut ended = dgroup.follow().ended.clone();
-    let sent = async {
-        while dgroup.shared.with(|dgroup| dgroup.outbox().next().is_some()) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
     tokio::select! {
         reason = end_of(&mut ended) => bail!(reason),
-        sent = timeout(PATIENCE, sent) => sent.context(LATER),
+        sent = timeout(DELIVERY_TIMEOUT, dgroup.shared.flushed()) => sent.context(LATER),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Groups as this client keeps them: what it calls them, and forgetting them. Nobody else is told.
 
 use anyhow::bail;
-use mls_client::Status;
+use mls_client::{Status, dimls::Records};
 
 use super::{
     args::GroupArg,
@@ -21,7 +21,7 @@ pub(super) async fn name(session: &Session, name: Option<&str>, group: &GroupArg
 pub(super) async fn forget(session: &Session, group: &GroupArg, anyway: bool) -> anyhow::Result<()> {
     // What is deleted for good is named, unless there is only one.
     let group = match group.id.as_deref() {
-        None if session.client.groups()?.len() == 1 => {
+        None if session.client.groups()?.len() == 1 && session.client.dgroups()?.is_empty() => {
             Group::Logged(session.client.groups()?.remove(0).group)
         }
         wanted => session.group(wanted).await?,

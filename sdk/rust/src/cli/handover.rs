@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     args::Command,
     perform,
-    screen::{Screen, Told, lines_of},
+    screen::{Screen, Told, interrupted, lines_of},
     session::{Session, Typed},
 };
 
@@ -32,7 +32,9 @@ const COMMANDS_MAX: usize = 32;
 /// Longest path of a socket on every system, in bytes.
 const PATH_BYTES_MAX: usize = 100;
 /// How long a process that has done its own command waits for those of others.
-const FAREWELL: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// After which silence of the other process a person is told.
+const SILENCE: Duration = Duration::from_secs(2);
 /// Pause after the system gave no connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -91,7 +93,7 @@ pub(super) async fn serve_during(
     drop(listener);
     let _ = std::fs::remove_file(address);
     session.ends.cancel();
-    let _ = timeout(FAREWELL, async { while commands.join_next().await.is_some() {} }).await;
+    let _ = timeout(SHUTDOWN_TIMEOUT, async { while commands.join_next().await.is_some() {} }).await;
     commands.shutdown().await;
     session.stop().await;
     done
@@ -102,7 +104,7 @@ async fn serve(session: Session, stream: UnixStream) {
     let served = async {
         let stream = stream.into_std()?;
         stream.set_nonblocking(false)?;
-        stream.set_write_timeout(Some(FAREWELL))?;
+        stream.set_write_timeout(Some(SHUTDOWN_TIMEOUT))?;
         let mut lines = lines_of(stream.try_clone()?);
         let screen = Screen::Other(Arc::new(Mutex::new(stream.try_clone()?)));
         let Some(line) = lines.recv().await else { return Ok(()) };
@@ -160,7 +162,8 @@ pub(super) async fn hand_over(
     if to.write_all(&line(command)?).await.is_err() {
         return Ok(Handed::NotTaken);
     }
-    let mut interrupted = pin!(tokio::signal::ctrl_c());
+    let mut interrupted = pin!(interrupted());
+    let (mut silence, mut has_warned) = (pin!(sleep(SILENCE)), false);
     let (mut taken, mut typing) = (false, typed.is_some());
     loop {
         tokio::select! {
@@ -169,8 +172,7 @@ pub(super) async fn hand_over(
                     taken = true;
                     match serde_json::from_str(&line).context("another version uses the state file; end it first")? {
                         Told::Taken => {}
-                        Told::Said(line) => println!("{line}"),
-                        Told::Noted(line) => eprintln!("{line}"),
+                        line @ (Told::Said(_) | Told::Noted(_)) => Screen::Own.tell(&line),
                         Told::Shown(number) => command.go_on_after(number),
                         Told::Done(None) => return Ok(Handed::Done),
                         Told::Done(Some(error)) => bail!(error),
@@ -189,7 +191,13 @@ pub(super) async fn hand_over(
                     to.shutdown().await?;
                 }
             },
-            _ = &mut interrupted, if command.watches() => return Ok(Handed::Done),
+            () = &mut silence, if !taken && !has_warned => {
+                has_warned = true;
+                Screen::Own.note(
+                    "Waiting for the process that uses the state file: it does not answer. If it is suspended (Ctrl-Z), continue it with `bg` or end it.",
+                );
+            }
+            () = &mut interrupted, if command.watches() => return Ok(Handed::Done),
         }
     }
 }

@@ -113,5 +113,7 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Leave { group } => commands::leave(session, group).await,
         Command::Rejoin { group } => commands::rejoin(session, group).await,
     };
-    done.map_err(advised)
+    // After a failure, too: they may be its reason.
+    let shown = session.show_new_notices();
+    done.map_err(advised).and(shown)
 }

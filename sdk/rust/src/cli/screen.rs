@@ -2,21 +2,34 @@
 
 use std::{
     fmt::Display,
-    io::{BufRead, BufReader, Read, Write},
+    io::{self, BufRead, BufReader, Read, Write},
     net::Shutdown,
     os::unix::net::UnixStream,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, LazyLock, Mutex, PoisonError},
     thread,
 };
 
+use mls_client::text::for_terminal;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 /// Lines that were typed and are not sent yet.
 const TYPED_LINES: usize = 16;
 
 /// The longest line that is read, in bytes: beyond what one message may be.
 const LINE_BYTES_MAX: u64 = 8 << 20;
+
+/// Cancelled when stdout cannot be written any more, as after `| head -1`.
+static STDOUT_CLOSED: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
+
+/// Waits until this process's user wants no more output: by Ctrl-C, or by closing the pipe.
+pub(super) async fn interrupted() {
+    tokio::select! {
+        _ = tokio::signal::ctrl_c() => {}
+        () = STDOUT_CLOSED.cancelled() => {}
+    }
+}
 
 /// What a command tells the process that handed it over.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,20 +56,14 @@ pub(super) enum Screen {
 }
 
 impl Screen {
-    /// Prints a result.
+    /// Prints a result. Whatever others have written into it cannot control the terminal or begin a line.
     pub(super) fn say(&self, line: impl Display) {
-        match self {
-            Screen::Own => println!("{line}"),
-            Screen::Other(_) => self.tell(&Told::Said(line.to_string())),
-        }
+        self.tell(&Told::Said(for_terminal(line.to_string().as_bytes())));
     }
 
-    /// Prints what is for a person only.
+    /// Prints what is for a person only, as safely.
     pub(super) fn note(&self, line: impl Display) {
-        match self {
-            Screen::Own => eprintln!("{line}"),
-            Screen::Other(_) => self.tell(&Told::Noted(line.to_string())),
-        }
+        self.tell(&Told::Noted(for_terminal(line.to_string().as_bytes())));
     }
 
     /// Messages up to number `shown` are shown.
@@ -64,11 +71,20 @@ impl Screen {
         self.tell(&Told::Shown(shown));
     }
 
-    /// Tells the other process, if there is one. Whether it still listens is seen by its end of the connection.
+    /// Prints a line as it is, or tells the other process. Whether that still listens is seen by its end of the connection.
     pub(super) fn tell(&self, told: &Told) {
-        if let Screen::Other(stream) = self
-            && let Ok(mut line) = serde_json::to_vec(told)
-        {
+        let Screen::Other(stream) = self else {
+            match told {
+                Told::Said(line) => {
+                    writeln!(io::stdout(), "{line}").unwrap_or_else(|_| STDOUT_CLOSED.cancel())
+                }
+                // There is nowhere to report that this fails.
+                Told::Noted(line) => writeln!(io::stderr(), "{line}").unwrap_or_default(),
+                Told::Taken | Told::Shown(_) | Told::Done(_) => {}
+            }
+            return;
+        };
+        if let Ok(mut line) = serde_json::to_vec(told) {
             line.push(b'\n');
             let mut stream = stream.lock().unwrap_or_else(PoisonError::into_inner);
             if stream.write_all(&line).is_err() {

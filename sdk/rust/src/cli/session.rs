@@ -14,8 +14,8 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use concordat_proto::log::v1::Reason;
 use futures::{FutureExt, future::join_all};
 use mls_client::{
-    CallError, Client, ClientId, Error, GroupId, GrpcTransport, Identity, Options, Randomness, Running,
-    Security, Status, Store, SystemClock,
+    CallError, Client, ClientId, Error, GroupId, GroupView, GrpcTransport, Identity, Options, Randomness,
+    Running, Security, Status, Store, SystemClock,
     dimls::{DgroupId, Records},
     transport::Transport,
 };
@@ -34,7 +34,7 @@ use tonic::Code;
 use super::{args::Args, dimls::Dgroups, screen::Screen, show};
 
 /// How long a command goes on trying to reach a gateway that it has reached before.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long a gateway that refuses connections is tried at first: it may be starting.
 const STARTING: Duration = Duration::from_millis(1000);
 /// After which silence a person is told.
@@ -89,7 +89,7 @@ impl Session {
         let security = args.security()?;
         check(&security, identity.client_id())?;
         let transport = Arc::new(GrpcTransport::secured(&args.gateway, identity.client_id(), &security)?);
-        let options = Options { patience: PATIENCE, ..Options::default() };
+        let options = Options { patience: RETRY_TIMEOUT, ..Options::default() };
         let client = Client::new(store, transport.clone(), options, Randomness::from_os())?;
         Ok(Session {
             client,
@@ -195,11 +195,22 @@ impl Session {
                 current = left;
             }
         }
-        if current.len() == 1 {
-            return Ok(Group::Logged(current.remove(0)));
-        }
         let dgroups = Records::dgroups(&self.client)?;
         match (&current[..], &dgroups[..]) {
+            ([one], []) => {
+                // Whoever was in another group may still mean that one, and anybody can invite this client.
+                let has_ended = |view: &GroupView| {
+                    matches!(view.status, Status::Left(_) | Status::Closed)
+                        && self.client.is_confirmed(&view.group).unwrap_or(true)
+                };
+                if !self.client.is_confirmed(one)? && self.client.groups()?.iter().any(has_ended) {
+                    let called = self.called(&Group::Logged(one.clone()))?;
+                    bail!(
+                        "the only group that this client is in now is one that somebody added it to; if you mean that one, say --group {called} (see `status`)"
+                    );
+                }
+                Ok(Group::Logged(one.clone()))
+            }
             ([], [one]) => Ok(Group::Dimls(*one)),
             ([], []) => bail!(
                 "this client is in no group; start one with `create`, or take in an invitation with `join`"
@@ -233,10 +244,7 @@ impl Session {
         }
         match matching.len() {
             1 => Ok(matching.remove(0)),
-            0 => bail!(
-                "this client has no group {}; see `status` for those that it has",
-                show::text(wanted.as_bytes())
-            ),
+            0 => bail!("this client has no group {}; see `status` for those that it has", wanted),
             many => bail!("{many} groups begin with {start}; name more of it"),
         }
     }
@@ -276,6 +284,14 @@ impl Session {
         Ok(self.client.group_name(&id)?.unwrap_or_else(short))
     }
 
+    /// Shows the notices that no command has shown yet.
+    pub(super) fn show_new_notices(&self) -> anyhow::Result<()> {
+        for (group, notice) in self.client.take_new_notices()? {
+            self.screen.note(format_args!("* {notice} (group {})", self.called(&Group::Logged(group))?));
+        }
+        Ok(())
+    }
+
     /// Gives a group a name that no other group has.
     pub(super) fn give_name(&self, group: &Group, name: Option<&str>) -> anyhow::Result<()> {
         if let Some(name) = name
@@ -311,9 +327,8 @@ pub(super) fn advised(error: anyhow::Error) -> anyhow::Error {
 
 /// The client ids of people.
 pub(super) fn client_ids(names: &[String]) -> anyhow::Result<Vec<ClientId>> {
-    let id = |name: &String| {
-        ClientId::new(name.clone()).with_context(|| format!("`{}` is no name", show::text(name.as_bytes())))
-    };
+    let id =
+        |name: &String| mls_client::text::parse_name(name).with_context(|| format!("`{name}` is no name"));
     names.iter().map(id).collect()
 }
 

@@ -1,14 +1,16 @@
 //! Things as a person reads them.
 
 use concordat_proto::log::v1::Reason;
-use mls_client::{Error, GroupKind, GroupView, LeftReason, Status, transport::Mode};
+use mls_client::{Error, GroupId, GroupKind, GroupView, LeftReason, Status, transport::Mode};
 
 use super::screen::Screen;
 
-/// A client's name. What is not text is shown as hex.
+/// A client's name. One that could pass for this client, for the program or for several names is quoted.
 pub(super) fn name(id: &[u8]) -> String {
-    let printable = |text: &&str| !text.chars().any(char::is_control);
-    std::str::from_utf8(id).ok().filter(printable).map_or_else(|| hex::encode(id), str::to_owned)
+    let name = mls_client::text::name(id);
+    let misleads =
+        name == "you" || name.starts_with(['*', '|', '"']) || name.contains(": ") || name.contains(", ");
+    if misleads { format!("\"{}\"", name.replace('"', "\\\"")) } else { name }
 }
 
 /// Several names.
@@ -16,14 +18,9 @@ pub(super) fn names(ids: &[Vec<u8>]) -> String {
     ids.iter().map(|id| name(id)).collect::<Vec<_>>().join(", ")
 }
 
-/// What somebody said, safe for a terminal: control characters are shown, not obeyed.
-pub(super) fn text(body: &[u8]) -> String {
-    String::from_utf8_lossy(body)
-        .chars()
-        .flat_map(|c| {
-            if c.is_control() && c != '\n' && c != '\t' { c.escape_default().collect() } else { vec![c] }
-        })
-        .collect()
+/// That an invitation was dropped.
+pub(super) fn unusable_invitation(group: &GroupId, reason: &str) -> String {
+    format!("* an invitation to a group ({:.8}) cannot be used: {reason}", hex::encode(group))
 }
 
 /// What a gateway's mode means for a group.
@@ -39,7 +36,8 @@ pub(super) fn mode(mode: Mode) -> &'static str {
 
 /// A group in `status`: what this client calls it, and why nothing newer is known of it.
 pub(super) fn group(screen: &Screen, view: &GroupView, called: Option<&str>, trouble: Option<&Error>) {
-    screen.say(format_args!("\n{}", hex::encode(&view.group)));
+    screen.say("");
+    screen.say(hex::encode(&view.group));
     if let Some(called) = called {
         screen.say(format_args!("  name      {called}"));
     }
@@ -102,10 +100,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_is_said_controls_the_terminal() {
-        assert_eq!(text(b"a\x1b[2Jb\r\nc"), "a\\u{1b}[2Jb\\r\nc");
+    fn no_name_passes_for_another_speaker() {
         assert_eq!(name(b"ann"), "ann");
-        assert_eq!(name(b"a\x1b"), "611b");
-        assert_eq!(name(&[0xff, 1]), "ff01");
+        assert_eq!(name(b"you"), r#""you""#);
+        assert_eq!(name(b"* bob has gone"), r#""* bob has gone""#);
+        assert_eq!(name(br#"ann: pay "me""#), r#""ann: pay \"me\"""#);
     }
 }

@@ -6,14 +6,14 @@ use std::{
     time::Duration,
 };
 
-use mls_client::{Client, EventKind, GroupId, LeftReason, StoredMessage};
+use mls_client::{Client, Event, EventKind, GroupId, LeftReason, StoredMessage};
 use tokio::{sync::broadcast::error::RecvError, time::sleep};
 
 use super::{
     args::GroupArg,
     commands, dimls,
     handover::next_line,
-    screen::Screen,
+    screen::{Screen, interrupted},
     session::{Group, Session},
     show,
 };
@@ -28,7 +28,7 @@ const AWAITED: Duration = Duration::from_secs(5);
 pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> anyhow::Result<()> {
     let (client, screen) = (&session.client, &session.screen);
     if session.typed.is_some() && matches!(screen, Screen::Own) && stdin().is_terminal() {
-        eprintln!("Each line is sent. End with Ctrl-D.");
+        screen.note("Each line is sent. End with Ctrl-D.");
     }
     let group = match session.group(group.id.as_deref()).await? {
         Group::Logged(group) => group,
@@ -36,13 +36,18 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
     };
     let mut events = client.events();
     let mut shown = show_messages(screen, client, &group, shown)?;
+    show_notices(session);
     session.start();
     let mut talking = pin!(talk(session, &group));
     let mut inviting = pin!(invite_awaited(session, &group));
-    let mut interrupted = pin!(tokio::signal::ctrl_c());
+    let mut interrupted = pin!(interrupted());
     loop {
         tokio::select! {
             event = events.recv() => match event {
+                Ok(Event { kind: EventKind::Notice(_), .. }) => show_notices(session),
+                Ok(Event { group, kind: EventKind::WelcomeUnusable { reason } }) => {
+                    screen.note(show::unusable_invitation(&group, &reason));
+                }
                 Ok(event) if event.group == group => {
                     match event.kind {
                         EventKind::MessageReceived { .. } | EventKind::MessageSent { .. } => {
@@ -60,12 +65,19 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
             () = &mut talking => break,
             () = &mut inviting => {}
             () = session.ends.cancelled() => break,
-            _ = &mut interrupted, if matches!(screen, Screen::Own) => break,
+            () = &mut interrupted, if matches!(screen, Screen::Own) => break,
         }
     }
     // What was sent last.
     show_messages(screen, client, &group, shown)?;
     Ok(())
+}
+
+/// On a full disk they stay new, and watching goes on.
+fn show_notices(session: &Session) {
+    if let Err(error) = session.show_new_notices() {
+        session.screen.note(format_args!("* there is a notice, which `status` shows: {error}"));
+    }
 }
 
 /// Sends each line that is typed, until there are no more.
@@ -98,7 +110,7 @@ fn show_messages(screen: &Screen, client: &Client, group: &GroupId, mut shown: u
         let page = client.messages(group, shown, PAGE)?;
         for StoredMessage { seq, sender, item, body, .. } in &page {
             let who = if item.is_some() { "you".into() } else { show::name(sender) };
-            screen.say(format_args!("{who}: {}", show::text(body)));
+            screen.say(format_args!("{who}: {}", String::from_utf8_lossy(body)));
             shown = *seq;
         }
         screen.shown(shown);
@@ -148,9 +160,6 @@ fn show_event(screen: &Screen, event: &EventKind) -> bool {
         EventKind::LogRejected { reason } => {
             screen.note(format_args!("* the log was rejected: {reason}"));
             return true;
-        }
-        EventKind::EntriesMissed { first, last } => {
-            screen.note(format_args!("* you were away for too long: entries {first} to {last} are gone"));
         }
         EventKind::Left { reason: LeftReason::Removed { by } } => {
             screen.note(format_args!("* you were removed by {}", show::name(by)));

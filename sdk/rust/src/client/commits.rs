@@ -66,31 +66,36 @@ impl Client {
     /// If the gateway cannot answer in time the commit stays pending, and [`Client::resume`] or a running client goes on with it.
     pub async fn commit(&self, group: &GroupId, change: Change) -> Result<Committed, Error> {
         let locks = self.locks(group);
-        let _turn = locks.commit.lock().await;
+        let _guard = locks.commit.lock().await;
         self.commit_from_here(group, change.0, true).await.map(|invited| invited.committed)
     }
 
-    /// The same, without those who cannot be invited.
+    /// [`commit`](Client::commit) without those who cannot be invited. Invitations that fail for now are stored for [`Client::resume`].
     pub(super) async fn change(&self, group: &GroupId, change: Change) -> Result<Invited, Error> {
         let locks = self.locks(group);
-        let _turn = locks.commit.lock().await;
-        self.commit_from_here(group, change.0, false).await
+        let _guard = locks.commit.lock().await;
+        let invited = self.commit_from_here(group, change.0.clone(), false).await;
+        if invited.as_ref().is_err_and(Error::is_temporary) {
+            self.defer_invitations(group, &change.0)?;
+        }
+        invited
     }
 
     /// Commits, and comes back first if this client cannot go on from where it is.
     async fn commit_from_here(&self, group: &GroupId, intent: Intent, whole: bool) -> Result<Invited, Error> {
-        self.check_state_in_turn(group).await?;
-        match self.commit_in_turn(group, intent.clone(), whole).await {
+        self.cancel_invitations(group, &intent)?;
+        self.check_state_locked(group).await?;
+        match self.commit_locked(group, intent.clone(), whole).await {
             Err(error) if error.is_out_of_place() => {
-                self.come_back_in_turn(group).await?;
-                self.commit_in_turn(group, intent, whole).await
+                self.resync_locked(group).await?;
+                self.commit_locked(group, intent, whole).await
             }
             committed => committed,
         }
     }
 
     /// `whole`: if somebody cannot be invited, nothing is done.
-    pub(super) async fn commit_in_turn(
+    pub(super) async fn commit_locked(
         &self,
         group: &GroupId,
         intent: Intent,
@@ -105,21 +110,22 @@ impl Client {
     }
 
     /// Goes on with a commit of this client that is pending, if one is: learns what became of it, and builds it again if it lost. Does what
-    /// is owed after a branch has lost, too.
+    /// is owed after a branch has lost, and makes the invitations that an outage has deferred, too.
     pub async fn resume(&self, group: &GroupId) -> Result<(), Error> {
         let locks = self.locks(group);
-        let _turn = locks.commit.lock().await;
+        let _guard = locks.commit.lock().await;
         let pending = self.record(group)?.pending.filter(|pending| pending.kind == PendingKind::Commit);
         match self.pursue_pending(group).await {
             Err(error) if error.is_out_of_place() => {
-                self.come_back_in_turn(group).await?;
+                self.resync_locked(group).await?;
                 if let Some(pending) = pending {
                     self.pursue(group, pending.intent).await?;
                 }
             }
             pursued => pursued?,
         }
-        self.repair_in_turn(group).await?;
+        self.repair_locked(group).await?;
+        self.invite_deferred_locked(group).await?;
         self.renew_turns(group).await
     }
 
@@ -211,11 +217,11 @@ impl Client {
                 kind: pb::GroupKind::from(record.kind()).into(),
                 policy: Some(record.policy().into()),
             };
-            let created = self.persist(|| self.transport().create_group(request.clone())).await;
+            let created = self.retry(|| self.transport().create_group(request.clone())).await;
             created.map(Outcome::Accepted)
         } else {
             let request = SubmitRequest { after_void: record.after_void, ..wire::submit_pending(pending) };
-            match self.submit_in_turn(group, state, &request).await? {
+            match self.submit_when_our_turn(group, state, &request).await? {
                 Some(answer) => answer,
                 None => return Ok(()),
             }
@@ -303,6 +309,9 @@ impl Client {
         }
         // Whether a commit is accepted that got no answer nobody knows: it stays pending.
         if error.is_final() {
+            if pending.kind == PendingKind::Commit && self.can_be_built_otherwise(group, pending, &error)? {
+                return Ok(());
+            }
             if !self.with(group, |work| work.abandon(state))? {
                 return Ok(());
             }
@@ -310,6 +319,34 @@ impl Client {
         }
         Err(error.into())
     }
+
+    /// Sets a refused commit aside if another one with the same intent may be accepted.
+    fn can_be_built_otherwise(
+        &self,
+        group: &GroupId,
+        pending: &Pending,
+        error: &CallError,
+    ) -> Result<bool, Error> {
+        self.with(group, |work| {
+            if work.check_active().is_err() || work.record.pending_to(pending.state_id()).is_none() {
+                return Ok(false);
+            }
+            let differs = match wants_public_handshakes(error) {
+                true => work.use_public_handshakes()?,
+                false => work.skip_proposals(pending.epoch)?,
+            };
+            if differs {
+                work.set_aside(pending.state_id())?;
+            }
+            Ok(differs)
+        })
+    }
+}
+
+/// The group has had public handshakes, and takes no private ones. Following that reveals nothing new: the gateway has the ratchet tree from
+/// every GroupInfo.
+pub(super) fn wants_public_handshakes(error: &CallError) -> bool {
+    error.facts.get("handshakes").is_some_and(|handshakes| handshakes == "public")
 }
 
 /// The gateway and this client know different states, or the log has moved on: both can learn from one another.
@@ -387,7 +424,7 @@ impl Client {
     /// Submits the commit that leads to `state` until it has an answer. In another member's turn it is kept here until its own has come,
     /// or until the log says that it will not, for as long as the client's patience lasts. Nothing if whoever follows the log has seen
     /// meanwhile what became of it.
-    pub(super) async fn submit_in_turn(
+    pub(super) async fn submit_when_our_turn(
         &self,
         group: &GroupId,
         state: StateId,
@@ -396,7 +433,7 @@ impl Client {
         let deadline = Instant::now() + self.options().patience;
         loop {
             let submit = || self.transport().submit(request.clone());
-            match self.persist_unless(submit, |error| is_others_turn(error) || is_ahead(error)).await {
+            match self.retry_unless(submit, |error| is_others_turn(error) || is_ahead(error)).await {
                 Err(error) if is_others_turn(&error) && Instant::now() < deadline => {
                     Tally::count(&self.tally().retried);
                     let own = Instant::now() + error.retry_after.unwrap_or(self.options().first_pause);

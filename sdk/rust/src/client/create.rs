@@ -43,7 +43,7 @@ impl Client {
             }
         };
         let locks = self.locks(&id);
-        let _turn = locks.commit.lock().await;
+        let _guard = locks.commit.lock().await;
         let (state, saved) = self.transaction(|db| {
             let known = groups::read_record(db, &id)?;
             if known.is_some_and(|record| record.status != Status::Left(LeftReason::NeverJoined)) {

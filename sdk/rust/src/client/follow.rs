@@ -13,10 +13,11 @@ use concordat_proto::{
 use futures::{FutureExt, StreamExt};
 use group_log::{ChainError, EntryId, GroupId, fork::BranchEntry};
 use prost::Message;
+use service_kit::backoff::Backoff;
 use tokio::time::{Instant, timeout_at};
 
 use super::voids::voided;
-use super::{Client, listen::Ear, retry::Backoff};
+use super::{Client, listen::ListenHandle};
 use crate::{
     branches::{self, Followed},
     error::Error,
@@ -116,7 +117,7 @@ impl Client {
         while !missing.is_empty() {
             let asked = missing.iter().take(BRANCH_IDS).map(EntryId::to_bytes).collect();
             let request = ReadBranchEntriesRequest { group_id: group.to_bytes(), entry_ids: asked };
-            let answer = self.persist(|| self.transport().read_branch_entries(request.clone())).await?;
+            let answer = self.retry(|| self.transport().read_branch_entries(request.clone())).await?;
             let before = found.len();
             for event in answer.entries {
                 let Some(entry) = event.entry else { continue };
@@ -259,11 +260,11 @@ impl Client {
     pub(super) async fn follow_once(
         &self,
         group: &GroupId,
-        ear: &Ear,
+        handle: &ListenHandle,
         backoff: &mut Backoff,
     ) -> Result<(), Error> {
         self.bring_branches(group).await?;
-        let mut stream = self.hear(ear, self.subscription(group)?).await?;
+        let mut stream = self.hear(handle, self.subscription(group)?).await?;
         while let Some(first) = stream.next().await {
             self.take_batch(group, first, &mut stream).await?;
             backoff.reset();

@@ -1,6 +1,6 @@
 //! Being invited.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use concordat_proto::{
     gateway::v1::{AckWelcomesRequest, GetHeadRequest, WatchWelcomesRequest},
@@ -14,9 +14,9 @@ use super::Client;
 use crate::{
     error::Error,
     event::{Event, EventKind},
-    group::{Coming, Invitation},
-    limits::WELCOME_WAIT,
-    store::Status,
+    group::{ExternalJoinReason, Invitation},
+    limits::{FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
+    store::{LeftReason, Status},
     transport::CallStream,
     wire,
     work::Work,
@@ -38,54 +38,81 @@ impl Client {
 
     pub(super) async fn watch_welcomes(&self) -> Result<CallStream<PendingWelcome>, Error> {
         let request = WatchWelcomesRequest { cursor: None };
-        Ok(self.persist(|| self.transport().watch_welcomes(request.clone())).await?)
+        Ok(self.retry(|| self.transport().watch_welcomes(request.clone())).await?)
     }
 
     /// Takes in one Welcome, and acknowledges it once the group is stored. Returns the group if it was joined.
+    ///
+    /// Anybody can send one, and acknowledgements are cumulative. So one that cannot be used is told and acknowledged as well. Only what
+    /// would fail for every Welcome (the network, the token, the disk) is an error, and leaves it in the inbox.
     pub(super) async fn take_in(&self, welcome: PendingWelcome) -> Result<Option<GroupId>, Error> {
-        let group = GroupId::new(welcome.group_id.clone()).map_err(|e| Error::Protocol(e.to_string()))?;
-        let (cursor, provisional) = (welcome.cursor.clone(), welcome.seq == 0);
-        let accepted = {
-            let locks = self.locks(&group);
-            let _turn = locks.commit.lock().await;
-            self.accept(&group, welcome).await
-        };
-        let joined = match accepted {
-            Ok(joined) => joined,
-            Err(error @ (Error::Mls { .. } | Error::Demls(_))) => {
-                self.come_in_without_welcome(&group, provisional, &error).await?
+        let request = AckWelcomesRequest { cursor: welcome.cursor.clone() };
+        let mut joined = None;
+        if let Ok(group) = GroupId::new(welcome.group_id.clone()) {
+            match self.join_invited(&group, welcome).await {
+                Ok(is_new) => joined = is_new.then_some(group),
+                Err(Error::Call(error)) if !error.is_final() => return Err(error.into()),
+                Err(error) if error.is_storage() => return Err(error),
+                Err(error) => self.tell_unusable(&group, error.to_string()),
             }
-            Err(error) => return Err(error),
-        };
-        let request = AckWelcomesRequest { cursor };
-        self.persist(|| self.transport().ack_welcomes(request.clone())).await?;
-        Ok(joined.then_some(group))
+        }
+        self.retry(|| self.transport().ack_welcomes(request.clone())).await?;
+        Ok(joined)
     }
 
-    /// The Welcome is for a KeyPackage that this client does not hold: of a phone that it had before, or published after its state file was
-    /// copied. It is a member all the same, so it comes in by itself, and those KeyPackages are replaced.
-    async fn come_in_without_welcome(
+    fn tell_unusable(&self, group: &GroupId, reason: String) {
+        self.publish(vec![Event { group: group.clone(), kind: EventKind::WelcomeUnusable { reason } }]);
+    }
+
+    async fn join_invited(&self, group: &GroupId, welcome: PendingWelcome) -> Result<bool, Error> {
+        let (locks, seq) = (self.locks(group), welcome.seq);
+        let _guard = locks.commit.lock().await;
+        match self.accept(group, welcome).await {
+            // The commit that removed this device has added another one under its name: the Welcome is for that one.
+            Err(Error::Mls { .. } | Error::Demls(_)) if self.was_removed_by(group, seq) => Ok(false),
+            Err(error @ (Error::Mls { .. } | Error::Demls(_))) if !error.is_storage() => {
+                self.join_without_welcome(group, seq == 0, &error).await
+            }
+            accepted => accepted,
+        }
+    }
+
+    fn was_removed_by(&self, group: &GroupId, seq: u64) -> bool {
+        let is_removed = |status: &Status| matches!(status, Status::Left(LeftReason::Removed { .. }));
+        self.record(group).is_ok_and(|record| record.seq == seq && is_removed(&record.status))
+    }
+
+    /// The Welcome may be for a KeyPackage that this client does not hold: of a device that it had before, or published after its state file
+    /// was copied. It is a member all the same, so it joins by an external commit, and those KeyPackages are replaced.
+    async fn join_without_welcome(
         &self,
         group: &GroupId,
         provisional: bool,
         error: &Error,
     ) -> Result<bool, Error> {
-        self.with_store(|store| store.set_key_packages_ms(None))?;
-        self.publish_key_packages().await?;
+        if !self.inner.replaced_key_packages.swap(true, Relaxed) {
+            self.with_store(|store| store.set_key_packages_ms(None))?;
+            self.publish_key_packages().await?;
+        }
         let refusal = if provisional {
             "there is no quorum".to_owned()
         } else {
-            let locks = self.locks(group);
-            let _turn = locks.commit.lock().await;
-            match self.rejoin_in_turn(group, Coming::Invited).await {
-                Ok(_) => return Ok(true),
-                Err(Error::Call(error)) if !error.is_final() => return Err(error.into()),
-                Err(refusal) => refusal.to_string(),
+            match timeout(FALLBACK_JOIN_TIMEOUT, self.rejoin_locked(group, ExternalJoinReason::Invited)).await
+            {
+                Ok(Ok(())) => return Ok(true),
+                Ok(Err(error)) if is_outage(&error) => return Err(error),
+                Ok(Err(refusal)) => refusal.to_string(),
+                Err(_) => {
+                    // Fails if an outage is the reason, and not the group.
+                    self.policy_of(group, GroupKind::Mls).await?;
+                    "the group does not accept it in time".to_owned()
+                }
             }
         };
-        // It will never be of use, and must not be in the way of the next.
-        let reason = format!("{error}; coming in without it failed: {refusal}; ask to be invited again");
-        self.publish(vec![Event { group: group.clone(), kind: EventKind::WelcomeUnusable { reason } }]);
+        self.tell_unusable(
+            group,
+            format!("{error}; joining without it failed: {refusal}; ask to be invited again"),
+        );
         Ok(false)
     }
 
@@ -102,15 +129,22 @@ impl Client {
         Ok(false)
     }
 
-    /// Returns false if the client is in that state, or beyond it, already. For whoever has the turn to commit.
+    /// Returns false if the client is in that state, or beyond it, already. The caller holds the commit lock.
     async fn accept(&self, group: &GroupId, welcome: PendingWelcome) -> Result<bool, Error> {
         if self.record(group).is_ok_and(|record| record.pending.is_some()) {
-            // Perhaps this client is coming back by itself already.
-            self.pursue_pending(group).await?;
+            // Perhaps this client is resynchronizing already.
+            if let Err(error) = self.pursue_pending(group).await
+                && is_outage(&error)
+            {
+                return Err(error);
+            }
         }
         // One that waits for this was added on a branch, and may have read further since.
-        let mut is_past = self.record(group).is_ok_and(|record| {
-            record.status != Status::Waiting && welcome.seq > 0 && record.seq >= welcome.seq
+        let mut is_past = self.record(group).is_ok_and(|record| match record.status {
+            Status::Waiting => false,
+            // One commit can remove a client and add it again.
+            Status::Left(_) => welcome.seq > 0 && record.seq > welcome.seq,
+            _ => welcome.seq > 0 && record.seq >= welcome.seq,
         });
         if self.record(group).is_ok_and(|record| record.status == Status::Active) {
             // Perhaps it was removed meanwhile and then added again, or the log is another one: that is read first.
@@ -124,7 +158,13 @@ impl Client {
             return Ok(false);
         }
         let kind = wire::kind(welcome.kind)?;
-        let policy = self.policy_of(group, kind).await?;
+        // Whoever was removed since may still read what was said while it was a member.
+        let (policy, is_removed) = match self.policy_of(group, kind).await {
+            Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => {
+                (Policy::default(), true)
+            }
+            policy => (policy?, false),
+        };
         let broken = |e: group_log::HashLengthError| Error::Protocol(e.to_string());
         let invitation = Invitation {
             group: group.clone(),
@@ -145,14 +185,27 @@ impl Client {
             Ok((used_up, work.save(db)?))
         })?;
         self.publish_saved(saved);
-        if !used_up {
-            // It was the one of last resort. The less often that one is used, the better.
-            self.renew_last_resort().await?;
+        // If it was the one of last resort: the less often that one is used, the better.
+        if !used_up && let Err(error) = self.renew_last_resort().await {
+            tracing::warn!(%error, "the KeyPackage of last resort was used, and is not replaced yet");
+            self.with_store(|store| store.set_key_packages_ms(None))?;
+        }
+        if is_removed {
+            return self.read_until_removal(group).await;
         }
         if self.record(group)?.status == Status::Waiting {
             self.catch_up(group, welcome.seq).await?;
         }
         Ok(true)
+    }
+
+    /// Reads a group whose invitation was taken back. Returns whether this client is a member after all.
+    async fn read_until_removal(&self, group: &GroupId) -> Result<bool, Error> {
+        match self.catch_up(group, 0).await {
+            Err(Error::Call(error)) if error.is_final() => self.find_removed(group)?,
+            read => read?,
+        }
+        Ok(self.record(group)?.status == Status::Active)
     }
 
     /// Whether a member that has read up to where it was invited needs the Welcome: it was removed before, or cannot read that far.
@@ -172,12 +225,25 @@ impl Client {
         let linearizable = kind != GroupKind::Demls;
         let request = GetHeadRequest { group_id: group.to_bytes(), linearizable };
         let head = || self.transport().get_head(request.clone());
-        match self.persist_unless(head, |_| !linearizable).await {
+        match self.retry_unless(head, |_| !linearizable).await {
             Ok(head) => Ok(wire::policy(head.policy)),
             Err(error) if !linearizable || error.reason == Some(Reason::GroupNotFound) => {
                 Ok(Policy::default())
             }
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// A failure that no member of a group can cause, unlike a used-up quota, a turn that never comes or a missing GroupInfo.
+fn is_outage(error: &Error) -> bool {
+    match error {
+        Error::Call(call) => {
+            let is_general = |reason| {
+                matches!(reason, Reason::NoQuorum | Reason::OutcomeUnknown | Reason::Unauthenticated)
+            };
+            !call.is_final() && call.reason.is_none_or(is_general)
+        }
+        _ => error.is_storage(),
     }
 }

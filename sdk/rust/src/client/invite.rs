@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use concordat_proto::{gateway::v1::ReadEntriesRequest, log::v1::Reason};
 use group_log::{ClientId, GroupId};
+use openmls::prelude::{ExtensionType, MlsGroup};
 
 use super::{Change, Client, Committed, key_packages::no_key_package};
 use crate::{
@@ -15,6 +16,9 @@ use crate::{
     limits::MAX_INTENT_MEMBERS,
     transport::CallError,
 };
+
+/// A private-use extension type. A client that lists it in its capabilities takes part in groups of the kind `mls` only.
+const MLS_ONLY: ExtensionType = ExtensionType::Unknown(0xf0c1);
 
 /// What became of an invitation.
 #[derive(Debug)]
@@ -48,6 +52,8 @@ struct Guest {
 impl Client {
     /// Invites clients. Who can be invited is, also if others cannot: the error is then about the first of those. See
     /// [`invite_available`](Client::invite_available) for all of them.
+    ///
+    /// If the gateway cannot answer in time the invitation is stored, and [`Client::resume`] or a running client makes it later.
     pub async fn invite(&self, group: &GroupId, clients: &[ClientId]) -> Result<Committed, Error> {
         let Invited { committed, missing } = self.invite_available(group, clients).await?;
         missing.into_iter().next().map_or(Ok(committed), |missing| Err(missing.reason))
@@ -85,7 +91,7 @@ impl Client {
                     }
                 }
                 // Whoever is there need not be invited.
-                Err(_) if !seats.is_empty() => {}
+                Err(_) if seats.iter().any(|seat| !seat.leaving) => {}
                 Err(reason) if whole => return Err(named(&id, reason)),
                 Err(reason) => {
                     // Whoever was to get a new leaf keeps the old one.
@@ -104,6 +110,14 @@ impl Client {
         remove: &[MemberId],
         whole: bool,
     ) -> Result<Vec<Guest>, Error> {
+        let is_member = |mls: &MlsGroup, add: &Invitee| {
+            !remove.contains(&add.client_id) && !group::seats(mls, &add.client_id.0).is_empty()
+        };
+        if self.look(group, |mls| add.iter().any(|add| is_member(mls, add)))? {
+            // It may have left, or asked to, since this client last read the log.
+            self.catch_up(group, 0).await?;
+        }
+        let is_demls = self.record(group)?.may_branch();
         let (suite, mut guests) = self.look(group, |mls| {
             let seated = |add: Invitee| {
                 let leaves = remove.contains(&add.client_id);
@@ -128,6 +142,9 @@ impl Client {
                 let invitee = key_package.ok_or_else(no_key_package).and_then(|key_package| {
                     let invitee = Invitee { client_id: id.clone(), key_package };
                     let (valid, _) = group::validate(&*self.inner.crypto, mls, &invitee)?;
+                    if is_demls && valid.leaf_node().capabilities().extensions().contains(&MLS_ONLY) {
+                        return Err(Error::mls("using a KeyPackage", "its client cannot join DeMLS groups"));
+                    }
                     Ok((invitee, valid.leaf_node().signature_key().as_slice().to_vec()))
                 });
                 Guest { id, seats, invitee }
@@ -136,14 +153,14 @@ impl Client {
         })
     }
 
-    /// Whether a member is invited again in earnest: it has another key by now, or it never came and cannot come any more.
+    /// Whether a member is invited again in earnest: it has another key by now, is about to be removed, or never came and cannot any more.
     async fn is_to_be_seated_again(
         &self,
         group: &GroupId,
         seats: &[Seat],
         key: &[u8],
     ) -> Result<bool, Error> {
-        if seats.iter().all(|seat| seat.signature_key != key) {
+        if seats.iter().all(|seat| seat.leaving || seat.signature_key != key) {
             return Ok(true);
         }
         if !seats.iter().all(|seat| seat.untouched) {
@@ -151,7 +168,7 @@ impl Client {
         }
         // Welcomes go with their entries.
         let request = ReadEntriesRequest { group_id: group.to_bytes(), max_entries: 1, ..Default::default() };
-        match self.persist(|| self.transport().read_entries(request.clone())).await {
+        match self.retry(|| self.transport().read_entries(request.clone())).await {
             Ok(_) => Ok(false),
             Err(error) if error.reason == Some(Reason::Pruned) => Ok(true),
             Err(error) => Err(error.into()),
@@ -161,7 +178,7 @@ impl Client {
 
 /// Says who cannot be invited.
 pub(super) fn named(client: &MemberId, error: Error) -> Error {
-    let name = String::from_utf8_lossy(&client.0).escape_debug().to_string();
+    let name = crate::text::name(&client.0);
     match error {
         Error::Call(error) => Error::Call(CallError {
             message: format!("{name} cannot be invited: {}", error.message),
@@ -207,6 +224,53 @@ impl Client {
         awaited.retain(|client| invited.missing.iter().all(|missing| missing.client != *client));
         self.await_no_more(group, &awaited)?;
         Ok(Some(invited))
+    }
+
+    /// Stores the invitations of `intent` that no pending commit has.
+    pub(super) fn defer_invitations(&self, group: &GroupId, intent: &Intent) -> Result<(), Error> {
+        let members = self.group(group)?.members;
+        self.with_record(group, |record| {
+            let pending: Vec<_> = record.pending.iter().flat_map(|pending| &pending.intent.add).collect();
+            for Invitee { client_id, .. } in &intent.add {
+                let is_known = members.contains(&client_id.0)
+                    || record.deferred_invitations.contains(client_id)
+                    || pending.iter().any(|add| add.client_id == *client_id);
+                if !is_known && record.deferred_invitations.len() < MAX_INTENT_MEMBERS {
+                    record.deferred_invitations.push(client_id.clone());
+                }
+            }
+        })?;
+        self.inner.changed.notify_waiters();
+        Ok(())
+    }
+
+    /// A new change takes the place of deferred invitations of those whom it names.
+    pub(super) fn cancel_invitations(&self, group: &GroupId, intent: &Intent) -> Result<(), Error> {
+        let is_named =
+            |id: &MemberId| intent.remove.contains(id) || intent.add.iter().any(|add| add.client_id == *id);
+        if !self.record(group)?.deferred_invitations.iter().any(is_named) {
+            return Ok(());
+        }
+        self.with_record(group, |record| record.deferred_invitations.retain(|id| !is_named(id)))
+    }
+
+    pub(super) async fn invite_deferred_locked(&self, group: &GroupId) -> Result<(), Error> {
+        let deferred = self.record(group)?.deferred_invitations;
+        if deferred.is_empty() {
+            return Ok(());
+        }
+        let add =
+            deferred.into_iter().map(|client_id| Invitee { client_id, key_package: Vec::new() }).collect();
+        let intent = Intent { add, ..Change::new().0 };
+        match self.commit_locked(group, intent.clone(), false).await {
+            Ok(invited) => invited.missing.iter().for_each(|missing| tracing::warn!("{}", missing.reason)),
+            Err(Error::Call(error)) if !error.is_final() => return Err(error.into()),
+            Err(error) if error.is_temporary() || error.is_storage() || error.is_out_of_place() => {
+                return Err(error);
+            }
+            Err(error) => tracing::warn!(%error, "a deferred invitation is given up"),
+        }
+        self.cancel_invitations(group, &intent)
     }
 
     fn set_awaited(&self, group: &GroupId, clients: &[ClientId]) -> Result<(), Error> {

@@ -49,7 +49,7 @@ impl Client {
             self.with_store(|store| store.set_key_packages_ms(Some(now)))?;
             return Ok(count);
         }
-        let status = self.persist(|| self.transport().key_package_status()).await?;
+        let status = self.retry(|| self.transport().key_package_status()).await?;
         let one_time = wanted.saturating_sub(status.one_time_left);
         if one_time == 0 && status.has_last_resort {
             return Ok(KeyPackageCount { one_time: status.one_time_left, last_resort: true });
@@ -87,7 +87,7 @@ impl Client {
                 version: MLS_10,
                 all_or_none: all,
             };
-            let answer = match self.persist(|| self.transport().claim_key_packages(request.clone())).await {
+            let answer = match self.retry(|| self.transport().claim_key_packages(request.clone())).await {
                 // The gateway, or a node behind it, is older.
                 Err(error) if error.code == Code::Unimplemented => self.claim_each(request).await?,
                 answer => answer?,
@@ -109,7 +109,7 @@ impl Client {
         for client_id in request.client_ids {
             let claim =
                 ClaimKeyPackageRequest { client_id: client_id.clone(), claim_id: request.claim_id.clone() };
-            match self.persist(|| self.transport().claim_key_package(claim.clone())).await {
+            match self.retry(|| self.transport().claim_key_package(claim.clone())).await {
                 Ok(claimed) => {
                     answer.claimed.push(ClaimedKeyPackage { client_id, key_package: claimed.key_package });
                 }
@@ -135,7 +135,7 @@ impl Client {
             // Private parts are stored before anybody can see the public ones.
             let key_packages = self.make_key_packages(batch)?;
             let request = UploadKeyPackagesRequest { key_packages, replace };
-            let answer = self.persist(|| self.transport().upload_key_packages(request.clone())).await?;
+            let answer = self.retry(|| self.transport().upload_key_packages(request.clone())).await?;
             count = KeyPackageCount { one_time: answer.one_time_left, last_resort: answer.has_last_resort };
             replace = false;
         }

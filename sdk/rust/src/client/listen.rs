@@ -26,33 +26,33 @@ const GATHERING: Duration = Duration::from_millis(5);
 type Item = Result<SubscribeResponse, CallError>;
 
 /// A group that somebody wants to follow, and where to deliver it.
-struct Wish {
+struct Subscriber {
     request: SubscribeRequest,
     to: mpsc::Sender<Item>,
 }
 
-/// Takes wishes for the one stream.
+/// Takes subscribers for the one stream.
 #[derive(Clone)]
-pub(super) struct Ear(mpsc::Sender<Wish>);
+pub(super) struct ListenHandle(mpsc::Sender<Subscriber>);
 
-impl Ear {
+impl ListenHandle {
     /// The other end is for [`Client::listen`].
-    pub(super) fn new() -> (Ear, Wishes) {
-        let (to, wishes) = mpsc::channel(FOLLOW_BATCH_ENTRIES);
-        (Ear(to), Wishes(wishes))
+    pub(super) fn new() -> (ListenHandle, NewSubscribers) {
+        let (to, new_subscribers) = mpsc::channel(FOLLOW_BATCH_ENTRIES);
+        (ListenHandle(to), NewSubscribers(new_subscribers))
     }
 }
 
-pub(super) struct Wishes(mpsc::Receiver<Wish>);
+pub(super) struct NewSubscribers(mpsc::Receiver<Subscriber>);
 
-impl Wishes {
-    /// The next wishes. Nothing once nobody can have any more. None is lost if this is dropped on its way.
-    async fn next(&mut self) -> Option<Vec<Wish>> {
+impl NewSubscribers {
+    /// The next subscribers. Nothing once no more can come. None is lost if this is dropped on its way.
+    async fn next(&mut self) -> Option<Vec<Subscriber>> {
         let first = self.0.recv().await?;
         Some(std::iter::once(first).chain(self.waiting()).collect())
     }
 
-    fn waiting(&mut self) -> impl Iterator<Item = Wish> {
+    fn waiting(&mut self) -> impl Iterator<Item = Subscriber> {
         std::iter::from_fn(|| self.0.try_recv().ok())
     }
 }
@@ -62,12 +62,12 @@ impl Client {
     /// balancer.
     pub(super) async fn hear(
         &self,
-        ear: &Ear,
+        handle: &ListenHandle,
         request: SubscribeRequest,
     ) -> Result<CallStream<SubscribeResponse>, CallError> {
         let (to, mut from) = mpsc::channel(FOLLOW_BATCH_ENTRIES);
         let lost = || CallError::lost("the stream with all groups ended");
-        ear.0.send(Wish { request: request.clone(), to }).await.map_err(|_| lost())?;
+        handle.0.send(Subscriber { request: request.clone(), to }).await.map_err(|_| lost())?;
         match from.recv().await.ok_or_else(lost)? {
             Err(error) if error.code == Code::Unimplemented || error.reason == Some(Reason::NotListening) => {
                 self.transport().subscribe(request).await
@@ -79,13 +79,13 @@ impl Client {
         }
     }
 
-    /// Keeps one stream open for all groups that are wished for, as long as there is any. Whoever loses it asks again, from where it is then.
-    pub(super) async fn listen(&self, mut wishes: Wishes) {
-        while let Some(mut wished) = wishes.next().await {
+    /// Keeps one stream open for all groups that have a subscriber, as long as there is any. Whoever loses it asks again, from where it is then.
+    pub(super) async fn listen(&self, mut new_subscribers: NewSubscribers) {
+        while let Some(mut subscribers) = new_subscribers.next().await {
             sleep(GATHERING).await;
-            wished.extend(wishes.waiting());
+            subscribers.extend(new_subscribers.waiting());
             let mut followers = Followers::default();
-            if let Err(error) = self.listen_once(wished, &mut wishes, &mut followers).await {
+            if let Err(error) = self.listen_once(subscribers, &mut new_subscribers, &mut followers).await {
                 followers.fail(&error);
             }
         }
@@ -93,14 +93,14 @@ impl Client {
 
     async fn listen_once(
         &self,
-        wished: Vec<Wish>,
-        wishes: &mut Wishes,
+        subscribers: Vec<Subscriber>,
+        new_subscribers: &mut NewSubscribers,
         followers: &mut Followers,
     ) -> Result<(), CallError> {
         let listen_id = bytes::Bytes::copy_from_slice(&self.rng().bytes::<16>());
         let request = ListenRequest {
             listen_id: listen_id.clone(),
-            groups: followers.add(wished).1,
+            groups: followers.add(subscribers).1,
             ..ListenRequest::default()
         };
         let mut heard = self.transport().listen(request).await?;
@@ -115,9 +115,9 @@ impl Client {
                         tracing::debug!(%error, "a group still arrives that nobody follows");
                     }
                 }
-                Some(wished) = wishes.next() => {
+                Some(subscribers) = new_subscribers.next() => {
                     let drop = followers.gone();
-                    let (numbers, add) = followers.add(wished);
+                    let (numbers, add) = followers.add(subscribers);
                     let change = ChangeListenRequest { listen_id: listen_id.clone(), drop, add };
                     if let Err(error) = self.transport().change_listen(change).await {
                         // The others are still heard.
@@ -137,14 +137,14 @@ struct Followers {
 }
 
 impl Followers {
-    fn add(&mut self, wished: Vec<Wish>) -> (Vec<u64>, Vec<ListenGroup>) {
-        let number = |Wish { request, to }: Wish| {
+    fn add(&mut self, subscribers: Vec<Subscriber>) -> (Vec<u64>, Vec<ListenGroup>) {
+        let number = |Subscriber { request, to }: Subscriber| {
             self.last += 1;
             self.by_number.insert(self.last, to);
             let SubscribeRequest { group_id, cursor, known_branch_entries } = request;
             (self.last, ListenGroup { number: self.last, group_id, cursor, known_branch_entries })
         };
-        wished.into_iter().map(number).unzip()
+        subscribers.into_iter().map(number).unzip()
     }
 
     /// Forgets those who listen no more, and returns their numbers.

@@ -3,7 +3,11 @@
 use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
 use group_log::GroupId;
 
-use super::{Change, Client, commits::is_elsewhere, counters::Tally};
+use super::{
+    Change, Client,
+    commits::{is_elsewhere, wants_public_handshakes},
+    counters::Tally,
+};
 use crate::{branches, error::Error, group, store::Status, transport::CallError, wire, work::Next};
 
 /// A message that is in the log or, in a DeMLS group without a quorum, on a branch.
@@ -23,7 +27,7 @@ impl Client {
     pub async fn send(&self, group: &GroupId, body: impl Into<Vec<u8>>) -> Result<Sent, Error> {
         let body = body.into();
         if self.record(group)?.has_lost_its_place() {
-            self.catch_up_or_come_back(group).await?;
+            self.catch_up_or_resync(group).await?;
         }
         let id = self.with(group, |work| work.enqueue(body))?;
         self.drain(group, Some(id)).await?;
@@ -73,11 +77,11 @@ impl Client {
     /// Submits the outbox in order, up to the item `until`, or all of it.
     async fn drain(&self, group: &GroupId, until: Option<u64>) -> Result<(), Error> {
         let locks = self.locks(group);
-        let _turn = locks.send.lock().await;
+        let _guard = locks.send.lock().await;
         self.check_state(group).await?;
         match self.drain_from_here(group, until).await {
             Err(error) if error.is_out_of_place() => {
-                self.catch_up_or_come_back(group).await?;
+                self.catch_up_or_resync(group).await?;
                 self.drain_from_here(group, until).await
             }
             drained => drained,
@@ -100,11 +104,11 @@ impl Client {
             // What waited before may be in the log already, beyond the window in which it would be recognised.
             if until != Some(item.id) && !caught_up {
                 caught_up = true;
-                self.catch_up_or_come_back(group).await?;
+                self.catch_up_or_resync(group).await?;
                 continue;
             }
             let request = wire::submit_item(&item);
-            match self.persist_unless(|| self.transport().submit(request.clone()), is_ahead).await {
+            match self.retry_unless(|| self.transport().submit(request.clone()), is_ahead).await {
                 Ok(Outcome::RemoveFirst(_)) if attempts >= most => return Err(Error::RemovalsFirst),
                 Ok(Outcome::RemoveFirst(first)) => {
                     attempts += 1;
@@ -115,7 +119,7 @@ impl Client {
                 Ok(outcome) => self.with(group, |work| work.answered(&item, &outcome, self.id()))?,
                 Err(error) if is_elsewhere(&error) && attempts < most => {
                     attempts += 1;
-                    self.catch_up_or_come_back(group).await?;
+                    self.catch_up_or_resync(group).await?;
                     if self.with(group, |work| work.make_again(&item, error.reason))? {
                         Tally::count(&self.tally().renewed);
                     } else {
@@ -123,6 +127,11 @@ impl Client {
                     }
                 }
                 Err(error) => {
+                    if wants_public_handshakes(&error)
+                        && self.with(group, |work| work.use_public_handshakes())?
+                    {
+                        continue;
+                    }
                     if error.is_final() {
                         self.with(group, |work| {
                             work.give_up(item.id, error.to_string());

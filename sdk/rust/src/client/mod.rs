@@ -1,6 +1,5 @@
 //! The facade: one client with its groups, its gateway and its state file.
 
-mod comeback;
 mod commits;
 mod counters;
 mod create;
@@ -12,6 +11,7 @@ mod key_packages;
 mod listen;
 mod messages;
 mod repair;
+mod resync;
 mod retry;
 mod run;
 mod sync;
@@ -22,7 +22,7 @@ mod wakeups;
 use std::{
     collections::{BTreeSet, HashMap},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -58,7 +58,7 @@ use crate::{
     limits::{
         BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, MAX_NAME_BYTES, ONE_TIME_KEY_PACKAGES,
     },
-    store::{GroupRecord, Store, StoredMessage, groups},
+    store::{GroupRecord, Notice, Store, StoredMessage, groups},
     transport::Transport,
     work::{GroupView, Saved, Work},
 };
@@ -76,7 +76,8 @@ pub struct Options {
     pub max_commit_attempts: u32,
     /// One-time KeyPackages kept with the gateway.
     pub one_time_key_packages: u32,
-    /// Handshake messages are encrypted. Gateways cannot validate commits then, and do not see who does what.
+    /// Handshake messages are encrypted, except in groups that have had public ones. Gateways cannot validate commits then, and do not
+    /// see who does what.
     pub private_handshakes: bool,
     /// While running: commit what other members have proposed.
     pub commit_proposals: bool,
@@ -120,6 +121,8 @@ struct Inner {
     locks: Mutex<HashMap<GroupId, Arc<GroupLocks>>>,
     /// Groups whose state was read from the file and was not compared with the log yet: the file may be an old copy.
     unchecked: Mutex<BTreeSet<GroupId>>,
+    /// An unusable Welcome has made this client replace its KeyPackages. Once is enough, and forged ones cost no more than that.
+    replaced_key_packages: AtomicBool,
 }
 
 /// One operation of a kind at a time in each group. What is under way is in the store, so these guard order, not state.
@@ -166,6 +169,7 @@ impl Client {
             decisions: watch::Sender::new(0),
             locks: Mutex::default(),
             unchecked,
+            replaced_key_packages: AtomicBool::new(false),
         };
         Ok(Client { inner: Arc::new(inner) })
     }
@@ -205,6 +209,27 @@ impl Client {
     /// Deletes decrypted messages of a group up to and including the one with the number `up_to_seq`.
     pub fn forget_messages(&self, group: &GroupId, up_to_seq: u64) -> Result<(), Error> {
         Ok(self.with_store(|store| store.forget_messages(group, up_to_seq))?)
+    }
+
+    /// What the user should know of a group, oldest first: new keys under known names, missed entries, and what unsigned entries did.
+    pub fn notices(&self, group: &GroupId) -> Result<Vec<Notice>, Error> {
+        Ok(self.with_store(|store| store.notices(group))?)
+    }
+
+    /// The notices of all groups that this call has not returned before, in this process or an earlier one.
+    pub fn take_new_notices(&self) -> Result<Vec<(GroupId, Notice)>, Error> {
+        Ok(self.with_store(Store::take_new_notices)?)
+    }
+
+    /// Whether the user has chosen this group: created it, spoken in it, or accepted it by [`confirm_group`](Client::confirm_group).
+    /// Anybody can add this client to a group of their own.
+    pub fn is_confirmed(&self, group: &GroupId) -> Result<bool, Error> {
+        Ok(!self.record(group)?.unconfirmed)
+    }
+
+    /// Notes that the user has accepted the invitation to a group.
+    pub fn confirm_group(&self, group: &GroupId) -> Result<(), Error> {
+        self.with_record(group, |record| record.unconfirmed = false)
     }
 
     /// Forgets a group that this client has left, with its messages.

@@ -16,11 +16,11 @@ impl Client {
             return Ok(());
         }
         let locks = self.locks(group);
-        let _turn = locks.commit.lock().await;
-        self.repair_in_turn(group).await
+        let _guard = locks.commit.lock().await;
+        self.repair_locked(group).await
     }
 
-    pub(super) async fn repair_in_turn(&self, group: &GroupId) -> Result<(), Error> {
+    pub(super) async fn repair_locked(&self, group: &GroupId) -> Result<(), Error> {
         for _ in 0..self.options().max_commit_attempts {
             match self.duty(group)? {
                 Duty::None | Duty::Wait => return Ok(()),

@@ -2,55 +2,28 @@
 
 use std::time::Duration;
 
-use service_kit::rng::Randomness;
+use service_kit::backoff::Backoff;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 
-use super::{Client, Options, counters::Tally};
+use super::{Client, counters::Tally};
 use crate::{
     limits::LOSS_PAUSE_MAX,
     transport::{Call, CallError},
 };
 
-/// Pauses that grow.
-#[derive(Debug)]
-pub(super) struct Backoff {
-    first: Duration,
-    next: Duration,
-    longest: Duration,
-}
-
-impl Backoff {
-    pub(super) fn new(options: &Options) -> Self {
-        let (first, longest) = (options.first_pause, options.longest_pause);
-        Backoff { first, next: first, longest }
-    }
-
-    pub(super) fn reset(&mut self) {
-        self.next = self.first;
-    }
-
-    /// The next pause. A hint of the gateway is the least, as far as it is not beyond the longest pause.
-    fn draw(&mut self, hint: Option<Duration>, rng: &Randomness) -> Duration {
-        let span = self.next;
-        self.next = (self.next * 2).min(self.longest);
-        let drawn = span / 2 + Duration::from_micros(rng.below(span.as_micros() as u64 + 1));
-        hint.map_or(drawn, |hint| hint.min(self.longest) + drawn / 2)
-    }
-}
-
 impl Client {
     pub(super) fn backoff(&self) -> Backoff {
-        Backoff::new(self.options())
+        Backoff::new(self.options().first_pause, self.options().longest_pause)
     }
 
     /// For who lost to somebody else's commit. That the group gets on is no reason to wait ever longer: whoever is left has fewer
     /// rivals each time.
     pub(super) fn backoff_after_loss(&self) -> Backoff {
         let options = self.options();
-        Backoff { longest: options.longest_pause.min(LOSS_PAUSE_MAX), ..Backoff::new(options) }
+        Backoff::new(options.first_pause, options.longest_pause.min(LOSS_PAUSE_MAX))
     }
 
     /// To be had before a call is made, for [`Client::pause_unless_decided`] after it.
@@ -81,19 +54,22 @@ impl Client {
         }
     }
 
-    /// Waits for the next pause of `backoff`.
+    /// Waits for the next pause of `backoff`. A gateway's hint is the least, up to the longest pause.
     pub(super) async fn pause(&self, backoff: &mut Backoff, hint: Option<Duration>) {
-        let pause = backoff.draw(hint, self.rng());
+        let pause = match hint {
+            Some(hint) => backoff.next_delay_at_least(hint.min(self.options().longest_pause), self.rng()),
+            None => backoff.next_delay(self.rng()),
+        };
         if pause.is_zero() { tokio::task::yield_now().await } else { sleep(pause).await }
     }
 
     /// Makes a call that may be made again until it has an answer, for as long as the client's patience lasts.
-    pub(super) async fn persist<'a, T>(&'a self, call: impl Fn() -> Call<'a, T>) -> Result<T, CallError> {
-        self.persist_unless(call, |_| false).await
+    pub(super) async fn retry<'a, T>(&'a self, call: impl Fn() -> Call<'a, T>) -> Result<T, CallError> {
+        self.retry_unless(call, |_| false).await
     }
 
-    /// The same, but an error for which `gives_up` holds is returned at once.
-    pub(super) async fn persist_unless<'a, T>(
+    /// Like [`retry`](Client::retry), but an error for which `gives_up` holds is returned at once.
+    pub(super) async fn retry_unless<'a, T>(
         &'a self,
         call: impl Fn() -> Call<'a, T>,
         gives_up: impl Fn(&CallError) -> bool,
@@ -118,30 +94,16 @@ mod tests {
     use std::sync::Arc;
 
     use group_log::ClientId;
+    use service_kit::rng::Randomness;
     use tokio::time::timeout;
 
     use super::*;
     use crate::{
+        client::Options,
         identity::{DEFAULT_CIPHERSUITE, Identity},
         store::Store,
         transport::GrpcTransport,
     };
-
-    #[test]
-    fn pauses_grow_to_their_bound_and_respect_the_hint() {
-        let (rng, options) = (Randomness::from_seed(7), Options::default());
-        let mut backoff = Backoff::new(&options);
-        let mut last = Duration::ZERO;
-        for _ in 0..20 {
-            last = backoff.draw(None, &rng);
-            assert!(last >= options.first_pause / 2 && last <= options.longest_pause * 3 / 2);
-        }
-        assert!(last >= options.longest_pause / 2);
-        backoff.reset();
-        assert!(backoff.draw(None, &rng) <= options.first_pause * 3 / 2);
-        let hint = Duration::from_millis(700);
-        assert!(backoff.draw(Some(hint), &rng) >= hint);
-    }
 
     #[tokio::test]
     async fn a_decision_of_the_gateway_ends_a_long_pause() {

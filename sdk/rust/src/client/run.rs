@@ -5,13 +5,14 @@ use std::{collections::HashMap, time::Duration};
 use concordat_proto::gateway::v1::Mode;
 use futures::StreamExt;
 use group_log::{ChainError, GroupId};
+use service_kit::backoff::Backoff;
 use tokio::{
     task::{JoinHandle, JoinSet},
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Change, Client, counters::Tally, listen::Ear, retry::Backoff};
+use super::{Change, Client, counters::Tally, listen::ListenHandle};
 use crate::{
     error::Error,
     event::{Event, EventKind},
@@ -65,8 +66,8 @@ impl Client {
     async fn run(&self, tasks: &mut JoinSet<()>) {
         let inbox = self.clone();
         tasks.spawn(async move { inbox.run_inbox().await });
-        let ((ear, wishes), listener) = (Ear::new(), self.clone());
-        tasks.spawn(async move { listener.listen(wishes).await });
+        let ((handle, new_subscribers), listener) = (ListenHandle::new(), self.clone());
+        tasks.spawn(async move { listener.listen(new_subscribers).await });
         let mut followers: HashMap<GroupId, tokio::task::AbortHandle> = HashMap::new();
         loop {
             let changed = self.inner.changed.notified();
@@ -78,8 +79,8 @@ impl Client {
                     Some(follower) => follower.is_finished() && self.follows(&group),
                 };
                 if wanted {
-                    let (client, followed, ear) = (self.clone(), group.clone(), ear.clone());
-                    let task = tasks.spawn(async move { client.run_group(&followed, &ear).await });
+                    let (client, followed, handle) = (self.clone(), group.clone(), handle.clone());
+                    let task = tasks.spawn(async move { client.run_group(&followed, &handle).await });
                     followers.insert(group, task);
                 }
             }
@@ -120,44 +121,49 @@ impl Client {
     }
 
     /// Follows one group until this client is no longer in it, and does what it owes beside.
-    async fn run_group(&self, group: &GroupId, ear: &Ear) {
+    async fn run_group(&self, group: &GroupId, handle: &ListenHandle) {
         tokio::select! {
-            () = self.follow(group, ear) => {}
+            () = self.follow(group, handle) => {}
             () = self.do_chores(group) => {}
             () = self.keep_keys_young(group) => {}
         }
     }
 
-    async fn follow(&self, group: &GroupId, ear: &Ear) {
-        let mut backoff = self.backoff();
+    async fn follow(&self, group: &GroupId, handle: &ListenHandle) {
+        let (mut backoff, mut is_storage_failing) = (self.backoff(), false);
         loop {
             let followed = match self.record(group) {
-                Ok(record) if record.has_lost_its_place() => Ok(()),
-                Ok(_) if !self.follows(group) => return,
-                Ok(_) => self.follow_once(group, ear, &mut backoff).await,
-                Err(_) => return,
+                Ok(record) if record.has_lost_its_place() => self.resync_after_jitter(group).await,
+                Ok(record) if !record.takes_part() => return,
+                Ok(_) => match self.follow_once(group, handle, &mut backoff).await {
+                    Err(error) if error.is_out_of_place() => {
+                        tracing::debug!(%error, "a group can not be followed from here");
+                        self.resync_after_jitter(group).await
+                    }
+                    followed => followed,
+                },
+                Err(error) => Err(error),
             };
-            let is_lost = self.record(group).is_ok_and(|record| record.has_lost_its_place());
-            let error = match followed {
-                Err(error) if is_lost || error.is_out_of_place() => {
-                    tracing::debug!(%error, "a group can not be followed from here");
-                    self.find_way_back(group).await
-                }
-                Ok(()) if is_lost => self.find_way_back(group).await,
-                followed => followed,
-            };
-            let hint = match error {
+            let was_failing =
+                std::mem::replace(&mut is_storage_failing, followed.as_ref().is_err_and(Error::is_storage));
+            let hint = match followed {
                 Ok(()) => None,
+                Err(Error::UnknownGroup) => return,
                 Err(Error::Call(error)) => error.retry_after,
-                Err(Error::Contention { .. }) => None,
                 // Read again from the cursor.
-                Err(Error::Log(ChainError::Seq { .. })) => None,
+                Err(Error::Contention { .. } | Error::Log(ChainError::Seq { .. })) => None,
+                Err(error) if is_storage_failing => {
+                    if !was_failing {
+                        tracing::warn!(%error, "nothing of a group is read until the state can be stored again");
+                    }
+                    None
+                }
                 Err(error) => {
                     tracing::warn!(%error, "a group is not followed any further");
                     return;
                 }
             };
-            if self.record(group).is_ok_and(|record| !record.has_lost_its_place()) && !self.follows(group) {
+            if self.record(group).is_ok_and(|record| !record.has_lost_its_place() && !record.takes_part()) {
                 return;
             }
             Tally::count(&self.tally().reconnects);
@@ -165,11 +171,11 @@ impl Client {
         }
     }
 
-    /// Comes back into a group. What stopped this client may have stopped others, too, so each draws a pause before it commits.
-    async fn find_way_back(&self, group: &GroupId) -> Result<(), Error> {
+    /// Resynchronizes. What stopped this client may have stopped others, too, so each draws a pause before it commits.
+    async fn resync_after_jitter(&self, group: &GroupId) -> Result<(), Error> {
         let longest = PROPOSAL_COMMIT_DELAY.min(self.options().longest_pause);
         sleep(Duration::from_millis(self.rng().below(longest.as_millis() as u64 + 1))).await;
-        self.catch_up_or_come_back(group).await
+        self.catch_up_or_resync(group).await
     }
 
     pub(super) fn tell_mode(&self, group: &GroupId, mode: Mode) {
@@ -203,7 +209,7 @@ impl Client {
             // Whoever follows the group finds the way back first.
             return Ok(());
         }
-        if record.pending.is_some() {
+        if record.pending.is_some() || !record.deferred_invitations.is_empty() {
             self.resume(group).await?;
         }
         if self.record(group)?.status != Status::Active {
@@ -211,9 +217,9 @@ impl Client {
         }
         self.repair(group).await?;
         if self.record(group)?.replaces_leaves {
-            // Whoever has just come back may be at it: that is looked at again in its turn.
+            // Whoever has just come back may be at it: that is looked at again under the lock.
             let locks = self.locks(group);
-            let _turn = locks.commit.lock().await;
+            let _guard = locks.commit.lock().await;
             self.replace_former_leaves(group).await?;
         }
         self.close_if_deserted(group).await?;

@@ -24,7 +24,7 @@ impl Client {
     ///
     /// A member that cannot go on from where it is comes back by itself.
     pub async fn sync(&self, group: &GroupId) -> Result<GroupView, Error> {
-        match self.catch_up_or_come_back(group).await {
+        match self.catch_up_or_resync(group).await {
             // What is known is shown, with the reason why there is no more.
             Err(Error::Stuck { .. }) => {}
             caught_up => caught_up?,
@@ -36,13 +36,15 @@ impl Client {
     pub async fn close_group(&self, group: &GroupId) -> Result<(), Error> {
         let view = self.sync(group).await?;
         let request = CloseGroupRequest { group_id: group.to_bytes(), epoch: view.epoch };
-        let accepted = self.persist(|| self.transport().close_group(request.clone())).await?;
+        let accepted = self.retry(|| self.transport().close_group(request.clone())).await?;
         self.catch_up(group, accepted.seq).await
     }
 
     /// Changes a group's policy. Whether its members take turns stays as it is.
     pub async fn set_policy(&self, group: &GroupId, policy: Policy) -> Result<(), Error> {
         self.sync(group).await?;
+        // An order that names others than the members is refused.
+        self.renew_turns(group).await?;
         let turns = self.record(group)?.turns()?;
         self.submit_policy(group, policy, turns).await
     }
@@ -55,7 +57,9 @@ impl Client {
     }
 
     async fn submit_turns(&self, group: &GroupId, turn: Option<Duration>) -> Result<(), Error> {
-        let view = self.group(group)?;
+        let mut view = self.group(group)?;
+        // A new device has two leaves until its next commit.
+        view.members.dedup();
         let turns = match turn {
             None => None,
             Some(turn) => {
@@ -88,7 +92,7 @@ impl Client {
         let epoch = self.record(group)?.epoch;
         let policy = pb::Policy { turns: turns.map(Into::into), ..policy.into() };
         let request = SetPolicyRequest { group_id: group.to_bytes(), epoch, policy: Some(policy) };
-        let accepted = self.persist(|| self.transport().set_policy(request.clone())).await?;
+        let accepted = self.retry(|| self.transport().set_policy(request.clone())).await?;
         self.catch_up(group, accepted.seq).await
     }
 
@@ -113,7 +117,7 @@ impl Client {
             let may_branch = record.may_branch();
             let read = || self.transport().read_entries(request.clone());
             let gives_up = |error: &CallError| is_shorter(error) || (may_branch && seq == 0);
-            let page = match self.persist_unless(read, gives_up).await {
+            let page = match self.retry_unless(read, gives_up).await {
                 Ok(page) => page,
                 Err(error) if error.reason == Some(Reason::CursorMismatch) || is_shorter(&error) => {
                     self.reject_log(group, &error.message);

@@ -13,7 +13,7 @@ use super::Client;
 use crate::{
     error::Error,
     group,
-    limits::{READ_PAGE_ENTRIES, REPORT_PATIENCE, REPORT_PAUSE},
+    limits::{READ_PAGE_ENTRIES, REPORT_PAUSE, REPORT_TIMEOUT},
     store::{GroupRecord, Position, Status},
     wire,
     work::Work,
@@ -56,7 +56,7 @@ impl Client {
             match self.transport().report_commit(request).await {
                 Ok(answer) if answer.void_seq > 0 => return true,
                 Err(error) if !error.is_temporary() => return false,
-                _ if begun.elapsed() >= REPORT_PATIENCE => return false,
+                _ if begun.elapsed() >= REPORT_TIMEOUT => return false,
                 _ => sleep(REPORT_PAUSE).await,
             }
         }
@@ -80,7 +80,7 @@ impl Client {
                 max_entries: READ_PAGE_ENTRIES,
                 linearizable: true,
             };
-            let page = self.persist(|| self.transport().read_entries(request.clone())).await?;
+            let page = self.retry(|| self.transport().read_entries(request.clone())).await?;
             if page.entries.is_empty() {
                 return Ok(None);
             }

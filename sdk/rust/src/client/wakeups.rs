@@ -12,7 +12,7 @@ use crate::error::Error;
 impl Client {
     /// The key with which to subscribe to a push service, if its messages are to be signed: 65 bytes, or none.
     pub async fn vapid_public_key(&self) -> Result<Bytes, Error> {
-        Ok(self.persist(|| self.transport().list_wakeups()).await?.vapid_public_key)
+        Ok(self.retry(|| self.transport().list_wakeups()).await?.vapid_public_key)
     }
 
     /// Has the gateway post to a push service when something arrives while this client does not listen. To be done at every start, because it
@@ -20,14 +20,14 @@ impl Client {
     /// ([`Client::join_waiting`]).
     pub async fn register_wakeup(&self, subscription: PushSubscription) -> Result<(), Error> {
         let request = RegisterWakeupRequest { subscription: Some(subscription) };
-        self.persist(|| self.transport().register_wakeup(request.clone())).await?;
+        self.retry(|| self.transport().register_wakeup(request.clone())).await?;
         Ok(())
     }
 
     /// Ends that for one place, or for all if `endpoint` is empty.
     pub async fn forget_wakeup(&self, endpoint: &str) -> Result<(), Error> {
         let request = ForgetWakeupRequest { endpoint: endpoint.to_owned() };
-        self.persist(|| self.transport().forget_wakeup(request.clone())).await?;
+        self.retry(|| self.transport().forget_wakeup(request.clone())).await?;
         Ok(())
     }
 }

@@ -54,6 +54,16 @@ pub enum DimlsError {
         /// What came, in bytes.
         got: usize,
     },
+    /// Nobody else is in the own Send Group.
+    #[error(
+        "nobody else has joined the group yet, so nobody could read the message: it is not sent; send it when they have joined"
+    )]
+    NoReaders,
+    /// Another device has written, or writes, this client's stream.
+    #[error(
+        "another device takes part in this DiMLS group under this client's name, and the members know that one; go on there, or create a new group with the same members"
+    )]
+    OtherDevice,
     /// The policy cannot work.
     #[error("the policy is not usable: {0}")]
     Policy(&'static str),
@@ -101,4 +111,7 @@ pub enum Rejected {
     /// It needs a PSK that this client can never have.
     #[error("it needs the PSK of epoch {} of member {}, which this client does not have", .0.epoch, .0.owner)]
     NeverHeld(Node),
+    /// It is this client's own message, made by a restored state with keys that were used already.
+    #[error("it was made from a state that was restored from a copy, and is not sent; send it again")]
+    NotSent,
 }

@@ -7,10 +7,14 @@ use std::{
 
 use concordat_proto::log::v1::Reason;
 use futures::{StreamExt, stream::BoxStream};
-use service_kit::clock::{SharedClock, ticker};
+use service_kit::{
+    backoff::Backoff,
+    clock::{SharedClock, ticker},
+    rng::Randomness,
+};
 use tokio::{
-    sync::{Notify, mpsc},
-    time::sleep,
+    sync::{Notify, mpsc, watch},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tonic::Code;
 
@@ -30,12 +34,27 @@ pub struct Shared<R> {
     session: Mutex<Session<R>>,
     /// There may be something to send.
     changed: Notify,
+    /// Sent again after every item that was received or confirmed.
+    link: watch::Sender<Link>,
+}
+
+/// How much the follower knows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Link {
+    CatchingUp,
+    /// It has received everything that the gateway has.
+    Live,
+    Down,
 }
 
 impl<R: Records> Shared<R> {
     /// Shares a session.
     pub fn new(session: Session<R>) -> Arc<Self> {
-        Arc::new(Shared { session: Mutex::new(session), changed: Notify::new() })
+        Arc::new(Shared {
+            session: Mutex::new(session),
+            changed: Notify::new(),
+            link: watch::Sender::new(Link::CatchingUp),
+        })
     }
 
     /// Does something with the session. What it puts into the outbox is sent.
@@ -45,6 +64,38 @@ impl<R: Records> Shared<R> {
         result
     }
 
+    /// Waits, for `wait` at most, until [`follow`] has received what the gateway has, or has failed to reach it.
+    pub async fn caught_up(&self, wait: Duration) {
+        // Whoever cannot wait any longer goes on with what is known.
+        let _ = timeout(wait, self.link.subscribe().wait_for(|link| *link != Link::CatchingUp)).await;
+    }
+
+    /// Waits until a gateway has confirmed everything in the outbox.
+    pub async fn flushed(&self) {
+        let mut link = self.link.subscribe();
+        // This keeps the sender.
+        while self.lock().outbox().next().is_some() && link.changed().await.is_ok() {}
+    }
+
+    /// Puts a message into the outbox so that everybody who has joined can read it: they are added to the own Send Group first. Waits, for
+    /// `wait` at most, until [`follow`] has caught up and somebody has joined. Returns the message's number in the own stream.
+    pub async fn send(&self, body: &[u8], clock: &SharedClock, wait: Duration) -> Result<u64, DimlsError> {
+        let (deadline, mut link) = (Instant::now() + wait, self.link.subscribe());
+        self.caught_up(wait).await;
+        loop {
+            let is_live = *link.borrow_and_update() == Link::Live;
+            let sent = self.with(|session| match session.is_outdated() {
+                true => Err(DimlsError::OtherDevice),
+                false if session.add_readers(clock.now_ms())? => session.protect(body),
+                false => Err(DimlsError::NoReaders),
+            });
+            let is_early = is_live && matches!(sent, Err(DimlsError::NoReaders));
+            if !is_early || timeout_at(deadline, link.changed()).await.is_err() {
+                return sent;
+            }
+        }
+    }
+
     /// The session, for one's own use again.
     pub fn into_session(self) -> Session<R> {
         self.session.into_inner().unwrap_or_else(PoisonError::into_inner)
@@ -52,7 +103,11 @@ impl<R: Records> Shared<R> {
 
     fn lock(&self) -> MutexGuard<'_, Session<R>> {
         // A panic in the middle of an operation leaves the session poisoned by its own mark.
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Err(error) = session.reload_if_poisoned() {
+            tracing::debug!(%error, "a session cannot be read back yet");
+        }
+        session
     }
 }
 
@@ -81,7 +136,8 @@ fn is_final(error: &CallError) -> bool {
 }
 
 /// Follows the DGroup until the session cannot be used any more, the gateway refuses this client, or the future is dropped. A gateway that is
-/// away is tried again for ever. `pulse` is how often the policy is asked. What happens is told to `events`; whoever does not read them misses nothing that is
+/// away, or a full disk, is tried again for ever. A state that was restored from a copy is resynchronized.
+/// `pulse` is how often the policy is asked. What happens is told to `events`; whoever does not read them misses nothing that is
 /// not stored.
 pub async fn follow<R: Records>(
     shared: Arc<Shared<R>>,
@@ -90,24 +146,46 @@ pub async fn follow<R: Records>(
     pulse: Duration,
     events: mpsc::Sender<Event>,
 ) -> Result<(), FollowError> {
-    let (mut pause, mut was_let_in) = (BACKOFF_MIN, false);
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+    // Members only have to draw different pauses, and a simulation the same ones in each run.
+    let seed = shared
+        .lock()
+        .client_id()
+        .as_bytes()
+        .iter()
+        .fold(0_u64, |seed, byte| seed.rotate_left(8) ^ u64::from(*byte));
+    let rng = Randomness::from_seed(seed);
+    let mut past = Past::default();
     loop {
-        match round(&shared, &remote, &clock, pulse, &events, &mut was_let_in).await {
-            Ok(()) => pause = BACKOFF_MIN,
+        let ended = round(&shared, &remote, &clock, pulse, &events, &mut past).await;
+        shared.link.send_replace(Link::Down);
+        match ended {
+            Ok(()) => backoff.reset(),
+            Err(End::Session(error @ (DimlsError::Records(_) | DimlsError::Poisoned))) => {
+                if !std::mem::replace(&mut past.storage_failed, true) {
+                    tracing::warn!(%error, "nothing of a group is read until the state can be stored again");
+                }
+            }
             Err(End::Session(error)) => return Err(error.into()),
             // A token that was good and has expired is renewed sooner or later.
             Err(End::Call(error))
-                if is_final(&error) && !(was_let_in && error.code == Code::Unauthenticated) =>
+                if is_final(&error) && !(past.was_let_in && error.code == Code::Unauthenticated) =>
             {
                 return Err(FollowError::Refused(error));
             }
-            Err(End::Call(error)) => {
-                tracing::debug!(%error, "the gateway is away");
-                sleep(pause).await;
-                pause = (pause * 2).min(BACKOFF_MAX);
-            }
+            Err(End::Call(error)) => tracing::debug!(%error, "the gateway is away"),
         }
+        sleep(backoff.next_delay(&rng)).await;
     }
+}
+
+/// What has happened in earlier rounds.
+#[derive(Default)]
+struct Past {
+    was_let_in: bool,
+    storage_failed: bool,
+    /// If it is needed again, another copy of the state is in use: the two would take turns for ever.
+    resynced: bool,
 }
 
 enum End {
@@ -134,23 +212,34 @@ async fn round<R: Records>(
     clock: &SharedClock,
     pulse: Duration,
     events: &mpsc::Sender<Event>,
-    was_let_in: &mut bool,
+    past: &mut Past,
 ) -> Result<(), End> {
     let (setup, id, cursor) = {
         let session = shared.lock();
-        // What this client made itself is not needed again. What another may have made in its name is told.
-        let own = (session.client_id().clone(), session.made());
+        // What a gateway has confirmed is not needed again. What comes after that shows whether this state is an old copy.
+        let confirmed = session.outbox().next().map_or(session.made(), |item| item.seq - 1);
+        let own = (session.client_id().clone(), confirmed);
         let cursor = session.cursor().into_iter().chain([own]).collect::<Vec<_>>();
         (session.setup().clone(), session.id(), cursor)
     };
     remote.create(&setup).await?;
-    *was_let_in = true;
+    past.was_let_in = true;
     let mut told: BoxStream<'static, _> = remote.subscribe(&id, &cursor).await?;
     let mut beat = ticker(pulse);
     // Whoever was away first learns what happened, and then asks what is to be done about it.
     let mut caught_up = false;
     loop {
-        send(shared, remote).await?;
+        if caught_up {
+            if shared.lock().is_outdated() {
+                if past.resynced {
+                    return Err(DimlsError::OtherDevice.into());
+                }
+                tell(events, shared.lock().resync(clock.now_ms())?);
+                past.resynced = true;
+            }
+            shared.link.send_replace(Link::Live);
+            send(shared, remote).await?;
+        }
         let news = tokio::select! {
             delivery = told.next() => match delivery {
                 None => return Ok(()),
@@ -159,16 +248,21 @@ async fn round<R: Records>(
                 Some(Ok(Delivery::Dropped { owner, to })) => shared.lock().skip(&owner, to, clock.now_ms())?,
                 Some(Ok(Delivery::CaughtUp)) => {
                     caught_up = true;
-                    Vec::new()
+                    let mut session = shared.lock();
+                    if session.is_outdated() { Vec::new() } else { session.tick(clock.now_ms())? }
                 }
             },
             _ = beat.tick(), if caught_up => shared.lock().tick(clock.now_ms())?,
             () = shared.changed.notified() => Vec::new(),
         };
-        for event in news {
-            // Whoever listens no more does not hold anything up.
-            let _ = events.try_send(event);
-        }
+        tell(events, news);
+    }
+}
+
+fn tell(events: &mpsc::Sender<Event>, news: Vec<Event>) {
+    for event in news {
+        // Whoever listens no more does not hold anything up.
+        let _ = events.try_send(event);
     }
 }
 
@@ -182,5 +276,6 @@ async fn send<R: Records>(shared: &Shared<R>, remote: &Remote) -> Result<(), End
         let Some((id, item)) = next else { return Ok(()) };
         remote.submit(&id, &item).await?;
         shared.lock().confirmed(item.seq)?;
+        shared.link.send_replace(Link::Live);
     }
 }

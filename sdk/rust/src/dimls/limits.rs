@@ -28,3 +28,6 @@ pub const BODY_BYTES: usize = crate::limits::MAX_BODY_BYTES;
 
 /// Received messages that are kept; the oldest beyond are deleted.
 pub const MESSAGES_KEPT: u64 = 100_000;
+
+/// Epochs of the own Send Group by which a restored state may be behind and still resynchronize.
+pub const RESYNC_EPOCHS: u64 = 10_000;

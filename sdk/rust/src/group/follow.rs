@@ -11,12 +11,9 @@ use openmls::{
 };
 use openmls_traits::OpenMlsProvider;
 
-use super::{
-    leaves::{former_leaves, identities},
-    send,
-    work::GroupWork,
-};
+use super::{leaves::former_leaves, roster::Roster, send, work::GroupWork};
 use crate::{
+    changes::check_sender,
     error::Error,
     event::EventKind,
     store::{LeftReason, PendingKind, Place, Position, Resolution, Status, StoredMessage},
@@ -40,15 +37,13 @@ pub(crate) fn apply(work: &mut GroupWork, entry: &LogEntry, me: &ClientId) -> Re
         Content::Proposal { message } => proposed(work, entry, message, me)?,
         Content::Application { message } => said(work, entry, message, me),
         Content::PolicyChange { policy, turns } => policy_changed(work, *policy, turns.as_ref())?,
-        Content::Close => closed(work),
+        Content::Close => {
+            work.forget_state(Status::Closed);
+            work.tell_closed(entry.author.as_ref(), me);
+        }
     }
     work.record.advance(at);
     Ok(())
-}
-
-fn closed(work: &mut GroupWork) {
-    work.forget_state(Status::Closed);
-    work.events.push(EventKind::Closed);
 }
 
 /// The commit that this client could not process is void: it goes on in the state that it holds. `held` is what came meanwhile and was made in
@@ -127,6 +122,8 @@ fn committed(
         // The state after an external commit is held already.
         work.record.resolve(Resolution::Merged { seq: entry.seq, epoch: at.epoch });
         joined(work, at.epoch);
+        let members = Roster::of(work.mls.as_ref().ok_or_else(lost)?);
+        work.finish_resync(entry.seq, &members);
         note_former_leaves(work, me);
         tell_epoch(work, entry, at, author);
         return Ok(true);
@@ -140,7 +137,7 @@ fn committed(
     }
 
     let mls = work.mls.as_mut().ok_or_else(lost)?;
-    let before = identities(mls);
+    let before = Roster::of(mls);
     let unmerged = work.provider.values();
     let mut ends_group = false;
     let merged = if is_own {
@@ -165,20 +162,21 @@ fn committed(
         superseded(work, entry.seq, &author);
     }
     let mls = work.mls.as_ref().ok_or_else(lost)?;
+    let after = Roster::of(mls);
     if !mls.is_active() {
+        work.tell_new_keys(&before, &after);
         let reason = if work.record.leaving { LeftReason::Left } else { LeftReason::Removed { by: author } };
         work.forget_state(Status::Left(reason.clone()));
         work.events.push(EventKind::Left { reason });
         return Ok(true);
     }
-    let after = identities(mls);
-    work.events.extend(after.difference(&before).map(|m| EventKind::MemberAdded { member: m.clone() }));
-    work.events.extend(before.difference(&after).map(|m| EventKind::MemberRemoved { member: m.clone() }));
+    work.tell_members(&before, &after);
     note_former_leaves(work, me);
     tell_epoch(work, entry, at, author);
     if ends_group {
         // Whoever committed that welcomes all members to the group that follows (RFC 9420 section 11.2).
-        closed(work);
+        work.forget_state(Status::Closed);
+        work.events.push(EventKind::Closed);
     } else {
         work.propose_again();
     }
@@ -267,7 +265,7 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &[u8], me: &ClientId) {
     if let Some(id) = work.own_item(message) {
         return send::sent(work, id, entry.seq, me.as_bytes());
     }
-    match decrypt(work, message) {
+    match decrypt(work, message, entry.author.as_ref(), me) {
         Ok(Some((sender, body))) => {
             let (seq, epoch) = (work.record.message_number(entry.seq), entry.epoch);
             let place = Place::Canonical { seq: entry.seq };
@@ -296,19 +294,29 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &[u8], me: &ClientId) {
 type Said = (Vec<u8>, Vec<u8>);
 
 /// What a message says; nothing for one of this client's own that it no longer knows.
-fn decrypt(work: &mut GroupWork, message: &[u8]) -> Result<Option<Said>, String> {
+fn decrypt(
+    work: &mut GroupWork,
+    message: &[u8],
+    author: Option<&ClientId>,
+    me: &ClientId,
+) -> Result<Option<Said>, String> {
     let mls = work.mls.as_mut().ok_or("the state is not there")?;
     let processed = mls.process_message(&work.provider, parse(message)?).map_err(|e| e.to_string())?;
     let sender = crate::identity::client_id_of(processed.credential()).to_vec();
     match processed.into_content() {
-        ProcessedMessageContent::ApplicationMessage(message) => Ok(Some((sender, message.into_bytes()))),
-        ProcessedMessageContent::OwnPrivateMessage => Ok(None),
+        ProcessedMessageContent::ApplicationMessage(message) => {
+            check_sender(&sender, author).map(|()| Some((sender, message.into_bytes())))
+        }
+        // Any member can name this client's leaf in the sender data, which is not signed.
+        ProcessedMessageContent::OwnPrivateMessage => check_sender(me.as_bytes(), author).map(|()| None),
         _ => Err("it is not an application message".into()),
     }
 }
 
 fn policy_changed(work: &mut GroupWork, policy: Policy, turns: Option<&Turns>) -> Result<(), Error> {
+    let (before, policy) = (work.record.policy(), crate::wire::bounded(policy));
     work.record.set_policy(policy, turns);
+    work.tell_longer_retention(before);
     if let Some(mls) = work.mls.as_mut() {
         mls.set_past_epoch_deletion_policy(
             &work.provider,

@@ -79,8 +79,8 @@ impl External {
         self.self_removes.iter().filter_map(read).collect()
     }
 
-    /// The GroupInfo, if `me` may join by it as it wants to.
-    pub(crate) fn read(&self, me: &Identity, coming: Coming) -> Result<VerifiableGroupInfo, Error> {
+    /// The GroupInfo, not verified yet.
+    pub(crate) fn read(&self) -> Result<VerifiableGroupInfo, Error> {
         let failed = |e: &dyn std::fmt::Display| Error::mls("joining by an external commit", e);
         let message = MlsMessageIn::tls_deserialize_exact(&self.group_info).map_err(|e| failed(&e))?;
         let MlsMessageBodyIn::GroupInfo(group_info) = message.extract() else {
@@ -89,7 +89,6 @@ impl External {
         if *group_info.group_id() != mls_group_id(&self.group) || group_info.epoch().as_u64() != self.epoch {
             return Err(Error::Protocol("the GroupInfo is of another group or epoch than the head".into()));
         }
-        coming.check(&group_info, me)?;
         Ok(group_info)
     }
 
@@ -109,25 +108,29 @@ impl External {
     }
 }
 
-/// As whom a client joins by an external commit.
+/// Why a client joins by an external commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Coming {
+pub(crate) enum ExternalJoinReason {
     /// As one who was told of the group, or wants back into it.
-    Anybody,
-    /// As a member that lost the thread: whoever was removed meanwhile stays out.
-    Member,
+    Requested,
+    /// As a member that cannot follow the log: whoever was removed meanwhile stays out.
+    Resync,
     /// As one who was added, but cannot use the Welcome: whoever has no leaf any more stays out.
     Invited,
 }
 
-impl Coming {
+impl ExternalJoinReason {
     /// Refuses whoever is not in the group that it wants back into.
     pub(crate) fn check(self, group_info: &VerifiableGroupInfo, me: &Identity) -> Result<(), Error> {
         let key = me.credential().signature_key;
         let there = match self {
-            Coming::Anybody => true,
-            Coming::Member => has_leaf(group_info, |_, signature_key| signature_key == key.as_slice())?,
-            Coming::Invited => has_leaf(group_info, |client, _| client == me.client_id().as_bytes())?,
+            ExternalJoinReason::Requested => true,
+            ExternalJoinReason::Resync => {
+                has_leaf(group_info, |_, signature_key| signature_key == key.as_slice())?
+            }
+            ExternalJoinReason::Invited => {
+                has_leaf(group_info, |client, _| client == me.client_id().as_bytes())?
+            }
         };
         if there { Ok(()) } else { Err(Error::NotMember("it was removed while it was away".into())) }
     }
@@ -181,12 +184,11 @@ pub(crate) fn join_external(
     provider: Provider,
     me: &Identity,
     external: External,
+    group_info: VerifiableGroupInfo,
     old: Option<GroupWork>,
     private_handshakes: bool,
-    coming: Coming,
 ) -> Result<(StateId, GroupWork), Error> {
     let failed = |e: &dyn std::fmt::Display| Error::mls("joining by an external commit", e);
-    let group_info = external.read(me, coming)?;
     let commit = |proposals| {
         let leaf = LeafNodeParameters::builder().with_capabilities(capabilities(me.ciphersuite())).build();
         MlsGroup::external_commit_builder()

@@ -25,16 +25,25 @@ pub(crate) struct Seat {
     pub(crate) signature_key: Vec<u8>,
     /// Nobody has seen the client act since it was added.
     pub(crate) untouched: bool,
+    /// The next commit removes it: it has asked for that, or another member has.
+    pub(crate) leaving: bool,
 }
 
 /// The leaves of a client.
 pub(crate) fn seats(mls: &MlsGroup, client: &[u8]) -> Vec<Seat> {
-    let of_client = |leaf: &openmls::prelude::LeafNode| client_id_of(leaf.credential()) == client;
-    let seat = |leaf: &openmls::prelude::LeafNode| Seat {
-        signature_key: leaf.signature_key().as_slice().to_vec(),
-        untouched: matches!(leaf.leaf_node_source(), LeafNodeSource::KeyPackage(_)),
-    };
-    mls.treesync().full_leaves().map(|(_, leaf)| leaf).filter(|leaf| of_client(leaf)).map(seat).collect()
+    let mut leaving = leaving(mls);
+    leaving.extend(mls.pending_proposals().filter_map(|queued| match (queued.sender(), queued.proposal()) {
+        (Sender::Member(_), Proposal::Remove(remove)) => Some(remove.removed()),
+        _ => None,
+    }));
+    let leaves = mls.treesync().full_leaves().filter(|(_, leaf)| client_id_of(leaf.credential()) == client);
+    leaves
+        .map(|(index, leaf)| Seat {
+            signature_key: leaf.signature_key().as_slice().to_vec(),
+            untouched: matches!(leaf.leaf_node_source(), LeafNodeSource::KeyPackage(_)),
+            leaving: leaving.contains(&index),
+        })
+        .collect()
 }
 
 /// Leaves that this client has beside the one that it acts with: those of phones that are lost.
@@ -43,16 +52,20 @@ pub(crate) fn former_leaves(mls: &MlsGroup, me: &[u8]) -> Vec<LeafNodeIndex> {
     members(mls).into_iter().filter(|(leaf, id)| *leaf != own && id == me).map(|(leaf, _)| leaf).collect()
 }
 
-/// Every member has asked to leave, so that nobody is left to commit it.
-pub(crate) fn is_deserted(mls: &MlsGroup) -> bool {
-    let leaving: BTreeSet<_> = mls
-        .pending_proposals()
+/// The leaves that have asked to be removed.
+fn leaving(mls: &MlsGroup) -> BTreeSet<LeafNodeIndex> {
+    mls.pending_proposals()
         .filter_map(|queued| match (queued.sender(), queued.proposal()) {
             (Sender::Member(leaf), Proposal::Remove(remove)) if remove.removed() == *leaf => Some(*leaf),
             (Sender::Member(leaf), Proposal::SelfRemove) => Some(*leaf),
             _ => None,
         })
-        .collect();
+        .collect()
+}
+
+/// Every member has asked to leave, so that nobody is left to commit it.
+pub(crate) fn is_deserted(mls: &MlsGroup) -> bool {
+    let leaving = leaving(mls);
     mls.members().all(|member| leaving.contains(&member.index))
 }
 

@@ -7,6 +7,7 @@ mod intent;
 mod join;
 mod leaves;
 mod plan;
+mod roster;
 mod send;
 mod work;
 
@@ -15,9 +16,10 @@ pub(crate) use self::{
     commit::{build as build_commit, encode, validate},
     create::{create, first_record, join_config, sender_ratchets, wire_format},
     follow::{apply, apply_own, went_back},
-    join::{Coming, External, Invitation, join_external, join_welcome},
+    join::{External, ExternalJoinReason, Invitation, join_external, join_welcome},
     leaves::{Seat, former_leaves, is_deserted, members, seats},
-    plan::{Plan, Refs, Waiting, is_taken},
+    plan::{Plan, Refs, Waiting, is_removal, is_taken},
+    roster::{MemberKey, Roster},
     send::{encrypt, sent},
     work::GroupWork,
 };

@@ -93,6 +93,10 @@ fn is_for_us(mls: &MlsGroup, queued: &QueuedProposal) -> bool {
         && !matches!(queued.proposal(), Proposal::Remove(remove) if remove.removed() == own)
 }
 
+pub(crate) fn is_removal(queued: &QueuedProposal) -> bool {
+    matches!(queued.proposal(), Proposal::Remove(_) | Proposal::SelfRemove)
+}
+
 /// Whether a proposal is in the commit that leaves these out.
 pub(crate) fn is_taken(queued: &QueuedProposal, left_out: &Refs) -> bool {
     !left_out.contains(queued.proposal_reference_ref().as_slice())
@@ -106,9 +110,11 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    pub(crate) fn in_group(mls: &MlsGroup) -> Self {
-        let (ours, others): (Vec<_>, Vec<_>) =
-            mls.pending_proposals().partition(|queued| is_for_us(mls, queued));
+    pub(crate) fn in_group(mls: &MlsGroup, record: &GroupRecord) -> Self {
+        let only_removals = record.proposals_refused_in == Some(mls.epoch().as_u64());
+        let (ours, others): (Vec<_>, Vec<_>) = mls
+            .pending_proposals()
+            .partition(|queued| is_for_us(mls, queued) && (!only_removals || is_removal(queued)));
         let reference = |queued: &QueuedProposal| queued.proposal_reference_ref().as_slice().to_vec();
         Waiting {
             ours: ours.into_iter().map(reference).collect(),

@@ -94,7 +94,7 @@ impl GroupWork {
         if changed {
             groups::write(db, &self.group, &update)?;
         }
-        Ok((self.base.into_events(), changed))
+        Ok((self.base.into_events(db)?, changed))
     }
 
     /// The group of an active member; a typed error for everybody else.
@@ -107,6 +107,13 @@ impl GroupWork {
     pub(crate) fn drop_pending_commit(&mut self) -> Result<(), Error> {
         let Some(mls) = &mut self.mls else { return Ok(()) };
         mls.clear_pending_commit(self.provider.storage()).map_err(|e| Error::mls("dropping a commit", e))
+    }
+
+    pub(crate) fn use_public_handshakes(&mut self) -> Result<(), Error> {
+        let config = super::join_config(self.record.policy(), false);
+        let mls = self.mls.as_mut().ok_or_else(lost)?;
+        mls.set_configuration(self.provider.storage(), &config)
+            .map_err(|e| Error::mls("configuring a group", e))
     }
 
     /// Membership is over: the secrets go.

@@ -61,7 +61,12 @@ pub enum StoreError {
 
 impl StoreError {
     pub(super) fn open(path: &Path, error: rusqlite::Error) -> Self {
-        StoreError::from(error).named(path)
+        match error.sqlite_error_code() {
+            Some(ErrorCode::CannotOpen) => {
+                StoreError::File { path: path.to_owned(), source: std::io::Error::other(error) }
+            }
+            _ => StoreError::from(error).named(path),
+        }
     }
 
     pub(super) fn named(self, path: &Path) -> Self {

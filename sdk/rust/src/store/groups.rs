@@ -77,7 +77,8 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     let mut query = db.prepare("SELECT id FROM namespaces WHERE group_id = ?1")?;
     let ids: Vec<i64> = query.query_map([group.as_bytes()], |row| row.get(0))?.collect::<Result<_, _>>()?;
     ids.into_iter().try_for_each(|id| namespace::delete(db, NamespaceId(id)))?;
-    for table in ["groups", "outbox", "messages", "demls_records", "branch_entries", "group_names"] {
+    for table in ["groups", "outbox", "messages", "demls_records", "branch_entries", "group_names", "notices"]
+    {
         db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.as_bytes()])?;
     }
     Ok(())

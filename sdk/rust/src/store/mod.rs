@@ -15,13 +15,19 @@ pub(crate) mod hexed;
 mod identity;
 pub(crate) mod messages;
 pub(crate) mod namespace;
+pub(crate) mod notices;
 pub(crate) mod outbox;
 mod records;
 mod schema;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, path::Path, time::Duration};
+use std::{
+    fmt,
+    path::Path,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
@@ -33,10 +39,14 @@ pub use self::{
     identity::StoredIdentity,
     messages::{Place, StoredMessage},
     namespace::{IDENTITY, NamespaceId},
+    notices::Notice,
     outbox::{OutboxItem, OutboxKind},
     records::{GroupRecord, LeftReason, Pending, PendingKind, Recipient, Resolution, Resolved, Status},
 };
-pub(crate) use self::{groups::GroupUpdate, records::Position};
+pub(crate) use self::{
+    groups::GroupUpdate,
+    records::{Position, Resync},
+};
 use crate::limits::STATE_FILE_WAIT;
 
 /// One client's state file, open and locked.
@@ -101,7 +111,14 @@ impl fmt::Debug for Store {
 }
 
 /// Creates the file with access for its owner only, so that secrets are never readable in between.
+///
+/// A file that exists is not opened: closing any descriptor of a file drops all POSIX locks that this process has on it.
 fn create_private(path: &Path) -> Result<(), StoreError> {
+    static CREATING: Mutex<()> = Mutex::new(());
+    let _guard = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
+    if path.is_file() {
+        return Ok(());
+    }
     let io = |source| StoreError::File { path: path.to_owned(), source };
     if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
         std::fs::create_dir_all(folder).map_err(io)?;

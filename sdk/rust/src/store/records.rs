@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{ForkRecord, hexed};
 use crate::{
     error::Error,
-    group::{Intent, MemberId},
+    group::{Intent, MemberId, MemberKey, Roster},
 };
 
 /// A group of this client.
@@ -70,9 +70,32 @@ pub struct GroupRecord {
     /// Who is to be invited once it has KeyPackages at the gateway.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) awaited: Vec<MemberId>,
+    /// Who is to be invited once the gateway can be reached.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) deferred_invitations: Vec<MemberId>,
+    /// The members that were removed last, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former_members: Vec<MemberKey>,
+    /// What this client knew before the resync that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resync: Option<Resync>,
+    /// In this epoch a commit with others' proposals was refused, so only their removals are committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) proposals_refused_in: Option<u64>,
+    /// This client was added by a Welcome, and its user has neither accepted that nor spoken in the group.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) unconfirmed: bool,
     /// DeMLS groups: where this client stands among branches, and what it owes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<ForkRecord>,
+}
+
+/// The last state that a client held before a resync: the new one is checked and compared against it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Resync {
+    /// Number of the last entry that was applied.
+    pub(crate) seq: u64,
+    pub(crate) members: Roster,
 }
 
 /// [`Turns`], as far as the client has seen them in the log.
@@ -297,6 +320,11 @@ impl GroupRecord {
             replaces_leaves: false,
             keys_since_ms: None,
             awaited: Vec::new(),
+            deferred_invitations: Vec::new(),
+            former_members: Vec::new(),
+            resync: None,
+            proposals_refused_in: None,
+            unconfirmed: false,
             fork: None,
         };
         record.advance(at);

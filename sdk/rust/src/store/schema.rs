@@ -8,7 +8,7 @@ use super::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 3] = [
+const VERSIONS: [&str; 4] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -96,6 +96,17 @@ const VERSIONS: [&str; 3] = [
     -- Up to where the log has messages that this client knows to be its own.
     UPDATE groups SET record = CAST(json_set(CAST(record AS TEXT), '$.sent_up_to', coalesce(
         (SELECT max(seq) FROM messages WHERE messages.group_id = groups.group_id AND item IS NOT NULL), 0)) AS BLOB);
+",
+    "
+    -- What a user has to learn of, as JSON. `is_new` until it was shown.
+    CREATE TABLE notices (
+        id INTEGER PRIMARY KEY,
+        group_id BLOB NOT NULL,
+        notice BLOB NOT NULL,
+        is_new INTEGER NOT NULL DEFAULT 1
+    );
+    CREATE INDEX notices_by_group ON notices (group_id, id);
+    CREATE INDEX new_notices ON notices (id) WHERE is_new;
 ",
 ];
 

@@ -166,6 +166,23 @@ fn only_its_owner_can_read_the_file() {
 }
 
 #[test]
+fn a_file_of_version_4_opens_with_its_groups_messages_and_notices() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("samples/version-4.state")).unwrap();
+    let mut store = Store::open(&path).unwrap();
+    let [group] = &store.group_ids().unwrap()[..] else { panic!("the sample has one group") };
+    let record = store.group_record(group).unwrap().unwrap();
+    assert_eq!(record.status, Status::Active);
+    assert_eq!(record.former_members.iter().map(|key| &key.member[..]).collect::<Vec<_>>(), [b"cy"]);
+    assert_eq!(store.messages(group, 0, 10).unwrap()[0].body, b"kept by version 4");
+    assert!(
+        matches!(&store.notices(group).unwrap()[..], [Notice::KeyChanged { member, .. }] if member == b"bob")
+    );
+    assert_eq!(store.take_new_notices().unwrap(), []);
+}
+
+#[test]
 fn other_files_are_refused_with_the_reason() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");
@@ -177,5 +194,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 3, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 4, got: 99 })));
 }

@@ -1,5 +1,5 @@
 //! Random interleavings of several clients' operations over a network that loses requests and answers, with clients that crash in the
-//! middle of a call and start again from their state file. Replay with `CONCORDAT_SEED`.
+//! middle of a call and start again from their state file. `CONCORDAT_SEED` is the first seed, `CONCORDAT_SEEDS` how many; 1 replays one run.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, sync::atomic::Ordering::SeqCst};
 
@@ -216,7 +216,7 @@ async fn check(slots: &[Slot], group: &GroupId, gateway: &FakeGateway, seed: u64
 #[tokio::test]
 async fn nothing_is_lost_and_everybody_agrees() {
     let first = seed(1);
-    let seeds = if std::env::var_os("CONCORDAT_SEED").is_some() { 1 } else { 24 };
+    let seeds = std::env::var("CONCORDAT_SEEDS").map_or(24, |n| n.parse().expect("a number"));
     for seed in first..first + seeds {
         println!("seed {seed}");
         scenario(seed).await;

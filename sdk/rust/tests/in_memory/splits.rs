@@ -1,6 +1,6 @@
 //! Random splits of a network with real clients in it: splits within splits, crashes, lost gateways, delayed and doubled relay messages,
-//! lost answers. In the end the network heals, and all that was promised must hold. `CONCORDAT_SEED` replays one run, and
-//! `CONCORDAT_SEEDS` makes so many.
+//! lost answers. In the end the network heals, and all that was promised must hold. `CONCORDAT_SEED` is the first seed,
+//! `CONCORDAT_SEEDS` how many; 1 replays one run.
 
 use std::{
     path::Path,
@@ -274,8 +274,7 @@ async fn run(seed: u64) -> (usize, usize, usize) {
 async fn whatever_is_cut_comes_together_and_nothing_is_lost() {
     let first = seed(1);
     let number = |name| std::env::var(name).ok().map(|n| n.parse().expect("a number"));
-    let replays = std::env::var_os("CONCORDAT_SEED").is_some();
-    let seeds: u64 = number("CONCORDAT_SEEDS").unwrap_or(if replays { 1 } else { SEEDS });
+    let seeds: u64 = number("CONCORDAT_SEEDS").unwrap_or(SEEDS);
     let (mut sides, mut stables) = (0, 0);
     for seed in first..first + seeds {
         println!("seed {seed}");

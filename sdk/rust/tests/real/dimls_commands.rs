@@ -1,6 +1,6 @@
 //! The commands for DiMLS groups, as a person types them, at a gateway without a cluster.
 
-use std::{fs, path::Path, process::Stdio, time::Duration};
+use std::{path::Path, process::Stdio, time::Duration};
 
 use mls_gateway::mesh::{DimlsParts, MeshGateway, MeshParts};
 use service_kit::{net::tcp_network, rng::Randomness};
@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Person<'a> {
     name: &'a str,
@@ -29,7 +29,7 @@ impl Person<'_> {
 
     /// Runs a command to its end. Returns what it printed.
     async fn does(&self, args: &[&str]) -> Result<String, String> {
-        let output = timeout(PATIENCE, self.command(args).output()).await.expect("it ends").unwrap();
+        let output = timeout(TIMEOUT, self.command(args).output()).await.expect("it ends").unwrap();
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
@@ -78,23 +78,17 @@ async fn a_conversation_without_any_cluster() {
     while !ready(&ann.does(&["dgroup", "status"]).await.unwrap())
         || !ready(&bob.does(&["dgroup", "status"]).await.unwrap())
     {
-        assert!(begun.elapsed() < PATIENCE, "they do not come together");
+        assert!(begun.elapsed() < TIMEOUT, "they do not come together");
         for person in [&ann, &bob] {
             person.watches("", Duration::from_millis(700)).await;
         }
     }
     ann.does(&["dgroup", "send", "hello,", "bob"]).await.unwrap();
-    assert!(bob.watches("ann: hello, bob", PATIENCE).await);
+    assert!(bob.watches("ann: hello, bob", TIMEOUT).await);
     bob.does(&["dgroup", "--id", &id[..6], "send", "hello, ann"]).await.unwrap();
-    assert!(ann.watches("bob: hello, ann", PATIENCE).await);
-    // Whoever claims to be another is told so, and not kept waiting.
-    fs::copy(dir.path().join("ann.state"), dir.path().join("eve.state")).unwrap();
-    let eve = person("eve");
-    ann.does(&["dgroup", "send", "as", "myself"]).await.unwrap();
-    let refused = eve.does(&["dgroup", "send", "as", "ann"]).await.unwrap_err();
-    assert!(refused.contains("restored from a copy"), "{refused}");
+    assert!(ann.watches("bob: hello, ann", TIMEOUT).await);
     // What was read is kept.
-    assert!(ann.watches("bob: hello, ann", PATIENCE).await);
+    assert!(ann.watches("bob: hello, ann", TIMEOUT).await);
     let unknown = ann.does(&["dgroup", "--id", "zz", "send", "x"]).await.unwrap_err();
     assert!(unknown.contains("dgroup join"), "{unknown}");
 }

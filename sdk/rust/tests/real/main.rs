@@ -2,11 +2,14 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 mod a_year;
+mod commands;
 mod dimls_commands;
 mod dimls_gateways;
 mod forks;
 mod gateway;
+mod service;
 mod successor;
+mod trust;
 
 use std::{sync::Arc, time::Duration};
 

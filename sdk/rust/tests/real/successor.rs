@@ -30,7 +30,7 @@ use crate::{DEADLINE, client, id, start_gateway};
 
 const SUITE: CipherSuite = CipherSuite::CURVE25519_AES128;
 
-fn person(name: &str) -> mls_rs::Client<impl MlsConfig> {
+pub(crate) fn person(name: &str) -> mls_rs::Client<impl MlsConfig> {
     let crypto = RustCryptoProvider::default();
     let (secret, public) = crypto.cipher_suite_provider(SUITE).unwrap().signature_key_generate().unwrap();
     let credential = BasicCredential::new(name.as_bytes().to_vec()).into_credential();
@@ -41,17 +41,17 @@ fn person(name: &str) -> mls_rs::Client<impl MlsConfig> {
         .build()
 }
 
-fn bytes(message: &MlsMessage) -> Bytes {
+pub(crate) fn bytes(message: &MlsMessage) -> Bytes {
     message.to_bytes().unwrap().into()
 }
 
-fn create<C: MlsConfig>(group: &Group<C>) -> CreateGroupRequest {
+pub(crate) fn create<C: MlsConfig>(group: &Group<C>) -> CreateGroupRequest {
     let info = group.group_info_message_allowing_ext_commit(true).unwrap();
     CreateGroupRequest { group_info: bytes(&info), kind: GroupKind::Mls.into(), policy: None }
 }
 
 /// A KeyPackage of `client`, and how a Welcome is addressed to it.
-async fn key_package(calls: &dyn Transport, client: &ClientId) -> (MlsMessage, WelcomeRecipient) {
+pub(crate) async fn key_package(calls: &dyn Transport, client: &ClientId) -> (MlsMessage, WelcomeRecipient) {
     let request = ClaimKeyPackageRequest { client_id: client.to_bytes(), ..Default::default() };
     let claimed = calls.claim_key_package(request).await.unwrap().key_package.unwrap();
     let package = MlsMessage::from_bytes(&claimed.key_package).unwrap();

@@ -207,10 +207,14 @@ impl<R: Records> Session<R> {
     fn drop_old_psks(&mut self) {
         let active = self.record.removals.remaining(self.peers.len());
         for node in self.graph.deletable(&active, PSKS_KEPT) {
-            self.graph.forget(node);
-            self.psks.remove(&node);
-            self.changes.push(record::delete_psk(&node));
+            self.drop_psk(node);
         }
+    }
+
+    pub(super) fn drop_psk(&mut self, node: Node) {
+        self.graph.forget(node);
+        self.psks.remove(&node);
+        self.changes.push(record::delete_psk(&node));
     }
 
     /// The signature key in a KeyPackage (an MLSMessage) that is whole, a last resort, and of this member; and the KeyPackage, unless it can

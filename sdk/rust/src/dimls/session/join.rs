@@ -126,18 +126,18 @@ impl<R: Records> Session<R> {
             .filter(|owner| **owner != self.me)
             .map(|owner| self.peers[usize::from(*owner)].uses);
         for generation in spent_generations(&held, uses, GENERATIONS_KEPT) {
-            let Some(reference) = self.record.held.remove(&generation) else { continue };
-            let reference: KeyPackageRef = openmls::prelude::tls_codec::Deserialize::tls_deserialize_exact(
-                [&[reference.0.len() as u8][..], &reference.0].concat(),
-            )
-            .map_err(|e| DimlsError::Damaged(e.to_string()))?;
-            self.keys
-                .provider
-                .storage()
-                .delete_key_package(&reference)
-                .map_err(|e| DimlsError::mls("deleting a KeyPackage", e))?;
+            self.drop_generation(generation)?;
         }
         Ok(())
+    }
+
+    pub(super) fn drop_generation(&mut self, generation: u64) -> Result<(), DimlsError> {
+        let Some(reference) = self.record.held.remove(&generation) else { return Ok(()) };
+        let reference =
+            KeyPackageRef::tls_deserialize_exact([&[reference.0.len() as u8][..], &reference.0].concat())
+                .map_err(|e| DimlsError::Damaged(e.to_string()))?;
+        let deleted = self.keys.provider.storage().delete_key_package(&reference);
+        deleted.map_err(|e| DimlsError::mls("deleting a KeyPackage", e))
     }
 }
 

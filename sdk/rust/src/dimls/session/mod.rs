@@ -7,6 +7,7 @@ mod apply;
 mod commit;
 mod join;
 mod receive;
+mod resync;
 mod tick;
 mod view;
 
@@ -26,7 +27,7 @@ use service_kit::clock::SystemClock;
 pub use self::view::View;
 use super::{
     error::{DimlsError, Rejected},
-    graph::{Graph, Member, Node},
+    graph::{Graph, Member, Node, Row},
     group::{SendGroup, Space},
     item::{DgroupMessage, Item},
     limits::{OUTBOX_ITEMS, WAITING_BYTES, WAITING_ITEMS},
@@ -111,6 +112,8 @@ pub struct Session<R> {
     /// Changes that are not stored yet, beside those of touched members and Send Groups.
     changes: Vec<Change>,
     poisoned: bool,
+    /// What the own stream has beyond this state.
+    ahead: Option<resync::Ahead>,
 }
 
 impl<R: Records> Session<R> {
@@ -156,45 +159,63 @@ impl<R: Records> Session<R> {
 
     /// Opens what was stored.
     pub fn open(records: R, identity: Identity, id: &DgroupId) -> Result<Self, DimlsError> {
-        let all = |part| records.read(id, part, None, usize::MAX);
+        let (record, peers, rows) = Self::read_state(&records, id)?;
+        let setup = Setup::decode(&record.setup).map_err(|e| DimlsError::Damaged(e.to_string()))?;
+        if rows.len() != setup.members().len() {
+            return Err(DimlsError::Damaged("the record of a member is not there".into()));
+        }
+        let mut session = Self::assemble(records, identity, setup, record, peers, Graph::new(0))?;
+        session.read_keys(rows)?;
+        Ok(session)
+    }
+
+    /// After an operation that could not be stored, goes back to what is stored. Items that were received since must be received again.
+    pub(super) fn reload_if_poisoned(&mut self) -> Result<(), DimlsError> {
+        if !self.poisoned {
+            return Ok(());
+        }
+        let rows;
+        (self.record, self.peers, rows) = Self::read_state(&self.records, &self.id)?;
+        self.read_keys(rows)?;
+        self.touched.clear();
+        self.changes.clear();
+        self.poisoned = false;
+        Ok(())
+    }
+
+    fn read_state(records: &R, id: &DgroupId) -> Result<(Record, Vec<Peer>, Vec<Row>), DimlsError> {
         let (mut record, mut rows) = (None, BTreeMap::new());
-        for (key, value) in all(STATE)? {
+        for (key, value) in records.read(id, STATE, None, usize::MAX)? {
             if key == SESSION {
                 record = Some(record::get::<Record>(&value)?);
             } else {
                 rows.insert(key, record::get::<PeerRow>(&value)?);
             }
         }
-        let record = record.ok_or(DimlsError::Unknown)?;
-        let setup = Setup::decode(&record.setup).map_err(|e| DimlsError::Damaged(e.to_string()))?;
-        if rows.len() != setup.members().len() {
-            return Err(DimlsError::Damaged("the record of a member is not there".into()));
-        }
-        let mut psks = BTreeMap::new();
-        for (key, value) in all(PSKS)? {
-            psks.insert(record::psk_node(&key)?, Secret::from_slice(&value));
-        }
-        let outbox = all(OUTBOX)?;
-        let key_packages = all(KEY_PACKAGES)?;
-        let mut stored_groups = Vec::new();
-        for number in 0..setup.members().len() {
-            stored_groups.push(all(SEND_GROUPS + number as u32)?);
-        }
+        let (peers, rows) = rows.into_values().map(|row| (row.peer, row.row)).unzip();
+        Ok((record.ok_or(DimlsError::Unknown)?, peers, rows))
+    }
 
-        let (peers, rows): (Vec<_>, Vec<_>) = rows.into_values().map(|row| (row.peer, row.row)).unzip();
-        let graph = Graph::from_rows(rows, psks.keys().copied());
-        let mut session = Self::assemble(records, identity, setup, record, peers, graph)?;
-        for (number, stored) in stored_groups.into_iter().enumerate() {
-            let group_id = session.send_group(number as Member);
-            session.groups[number] = SendGroup::load(&session.crypto, &group_id, stored)?;
+    /// Reads PSKs, Send Groups, KeyPackages and the outbox.
+    fn read_keys(&mut self, rows: Vec<Row>) -> Result<(), DimlsError> {
+        let all = |part| self.records.read(&self.id, part, None, usize::MAX);
+        self.psks.clear();
+        for (key, value) in all(PSKS)? {
+            self.psks.insert(record::psk_node(&key)?, Secret::from_slice(&value));
         }
-        session.keys = Space::load(&session.crypto, key_packages);
-        session.psks = psks;
-        for (key, value) in outbox {
-            let item = record::get_item(session.identity.client_id(), &key, &value)?;
-            session.outbox.insert(item.seq, item);
+        self.graph = Graph::from_rows(rows, self.psks.keys().copied());
+        for number in 0..self.groups.len() {
+            let group_id = self.send_group(number as Member);
+            self.groups[number] =
+                SendGroup::load(&self.crypto, &group_id, all(SEND_GROUPS + number as u32)?)?;
         }
-        Ok(session)
+        self.keys = Space::load(&self.crypto, all(KEY_PACKAGES)?);
+        self.outbox.clear();
+        for (key, value) in all(OUTBOX)? {
+            let item = record::get_item(self.identity.client_id(), &key, &value)?;
+            self.outbox.insert(item.seq, item);
+        }
+        Ok(())
     }
 
     fn assemble(
@@ -235,6 +256,7 @@ impl<R: Records> Session<R> {
             touched: BTreeSet::new(),
             changes: Vec::new(),
             poisoned: false,
+            ahead: None,
             setup,
         })
     }
@@ -324,7 +346,7 @@ impl<R: Records> Session<R> {
             .build(self.ciphersuite, &self.keys.provider, self.identity.signer(), self.identity.credential())
             .map_err(|e| failed(&e))?;
         let reference = bundle.key_package().hash_ref(&*self.crypto).map_err(|e| failed(&e))?;
-        let generation = self.record.held.last_key_value().map_or(0, |(newest, _)| newest + 1);
+        let generation = if self.record.next_own == 1 { 0 } else { self.record.generation + 1 };
         self.record.generation = generation;
         self.record.held.insert(generation, record::HexBytes(reference.as_slice().to_vec()));
         let message = openmls::prelude::MlsMessageOut::from(bundle.into_key_package());

@@ -20,8 +20,7 @@ impl<R: Records> Session<R> {
         };
         let from = number as Member;
         if from == self.me {
-            let made = item.seq < self.record.next_own;
-            return Ok(if made { Vec::new() } else { rejected(&item, Rejected::NotMine) });
+            return Ok(self.receive_own(&item));
         }
         let (seq, bytes, next) = (item.seq, item.bytes(), self.peers[number].next);
         match self.waiting[number].offer(seq, item, bytes, next) {
@@ -117,7 +116,7 @@ impl<R: Records> Session<R> {
         self.operate(|session| {
             let mut events = Vec::new();
             session.lose(number as Member, &mut events);
-            session.advance(number as Member, to + 1);
+            session.advance(number as Member, to.saturating_add(1));
             events.extend(session.drain(now_ms)?);
             Ok(events)
         })

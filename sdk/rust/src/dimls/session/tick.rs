@@ -8,6 +8,7 @@ use openmls::prelude::Lifetime;
 use super::{Event, Member, Records, Session, commit::Plan};
 use crate::dimls::{
     error::DimlsError,
+    limits::OUTBOX_ITEMS,
     policy::{Facts, Policy, Step},
     removal::own_absence,
 };
@@ -32,12 +33,12 @@ impl<R: Records> Session<R> {
             alone: self.own_members().union(&additions).count() <= 1,
         };
         let step = self.record.policy.next(&facts);
-        if step == Step::Nothing {
+        // A full outbox is emptied first.
+        if step == Step::Nothing || self.outbox.len() >= OUTBOX_ITEMS {
             // What waited for too long is given up here, too.
             let blocked = self.waiting.iter().any(|waiting| !waiting.is_empty());
             return if blocked { self.operate(|session| session.drain(now_ms)) } else { Ok(Vec::new()) };
         }
-        self.check_sending()?;
         self.operate(|session| {
             let mut events = Vec::new();
             for member in &owed {
@@ -61,6 +62,16 @@ impl<R: Records> Session<R> {
             events.extend(session.drain(now_ms)?);
             Ok(events)
         })
+    }
+
+    /// Adds those to the own Send Group who have come or asked for it, so that they can read the next message. Returns whether anybody can.
+    pub(in crate::dimls) fn add_readers(&mut self, now_ms: u64) -> Result<bool, DimlsError> {
+        self.check_sending()?;
+        let add = self.additions();
+        if !add.is_empty() {
+            self.operate(|session| session.commit(Plan { add, ..Plan::default() }, now_ms))?;
+        }
+        Ok(self.own_members().len() > 1)
     }
 
     /// Another policy from now on.

@@ -1,48 +1,54 @@
-//! Coming back into a group by oneself, whatever kind it is: by an external commit from its newest state.
+//! Resync: joining a group again by an external commit from its newest GroupInfo (RFC 9420 section 12.4.3.2).
 //!
 //! That is how a client goes on that was told a group's id, that was away for longer than the log is kept, whose state file was restored
 //! from a copy, that cannot process a commit, or that has read more than a cluster that was restored from a backup still has. What
 //! waits to be sent is kept, and encrypted again in the new state.
 
-use concordat_proto::{gateway::v1::GetHeadRequest, log::v1::Head};
+use concordat_proto::{
+    gateway::v1::GetHeadRequest,
+    log::v1::{Head, Reason},
+};
 use group_log::{ChainHash, GroupId, HashLengthError, StateId};
 
 use super::{Client, lock};
 use crate::{
     error::Error,
-    event::{Event, EventKind},
-    group::{Coming, External, Intent, Invitee, MemberId},
+    event::EventKind,
+    group::{External, ExternalJoinReason, Intent, Invitee, MemberId},
     limits::MAX_INTENT_MEMBERS,
     store::{LeftReason, Resolution, Status},
+    transport::CallError,
     wire,
     work::Work,
 };
 
 impl Client {
     /// Joins a group by an external commit: for a member that cannot follow any more, or for whoever was told the group's id. What can
-    /// still be read is read first. Leaves that this client has in the group from another phone are removed.
+    /// still be read is read first. Leaves that this client has in the group from another device are removed.
+    ///
+    /// A member refuses a GroupInfo that no member whom it knows has signed, itself or in a leaf: [`Error::ForeignState`].
     pub async fn rejoin(&self, group: &GroupId) -> Result<(), Error> {
         let locks = self.locks(group);
-        let _turn = locks.commit.lock().await;
-        self.rejoin_in_turn(group, Coming::Anybody).await.map(drop)
+        let _guard = locks.commit.lock().await;
+        self.rejoin_locked(group, ExternalJoinReason::Requested).await
     }
 
     /// Applies everything that was accepted before the call. A member that cannot go on from there comes back by itself.
-    pub(super) async fn catch_up_or_come_back(&self, group: &GroupId) -> Result<(), Error> {
+    pub(super) async fn catch_up_or_resync(&self, group: &GroupId) -> Result<(), Error> {
         if self.reads_on(self.refresh(group).await, group)? {
             return Ok(());
         }
         let locks = self.locks(group);
-        let _turn = locks.commit.lock().await;
-        self.catch_up_or_come_back_in_turn(group).await
+        let _guard = locks.commit.lock().await;
+        self.catch_up_or_resync_locked(group).await
     }
 
-    /// The same, for whoever has the turn to commit.
-    pub(super) async fn catch_up_or_come_back_in_turn(&self, group: &GroupId) -> Result<(), Error> {
-        // Somebody else may have done it while this waited for its turn.
+    /// [`catch_up_or_resync`](Client::catch_up_or_resync) with the commit lock held.
+    pub(super) async fn catch_up_or_resync_locked(&self, group: &GroupId) -> Result<(), Error> {
+        // Somebody else may have done it while this waited for the lock.
         match self.reads_on(self.refresh(group).await, group)? {
             true => Ok(()),
-            false => self.come_back_in_turn(group).await,
+            false => self.resync_locked(group).await,
         }
     }
 
@@ -60,15 +66,15 @@ impl Client {
     /// read.
     pub(super) async fn check_state(&self, group: &GroupId) -> Result<(), Error> {
         match self.is_unchecked(group)? {
-            true => self.catch_up_or_come_back(group).await,
+            true => self.catch_up_or_resync(group).await,
             false => Ok(()),
         }
     }
 
-    /// The same, for whoever has the turn to commit.
-    pub(super) async fn check_state_in_turn(&self, group: &GroupId) -> Result<(), Error> {
+    /// [`check_state`](Client::check_state) with the commit lock held.
+    pub(super) async fn check_state_locked(&self, group: &GroupId) -> Result<(), Error> {
         match self.is_unchecked(group)? {
-            true => self.catch_up_or_come_back_in_turn(group).await,
+            true => self.catch_up_or_resync_locked(group).await,
             false => Ok(()),
         }
     }
@@ -78,24 +84,25 @@ impl Client {
     }
 
     /// A member comes back, unless it was removed meanwhile.
-    pub(super) async fn come_back_in_turn(&self, group: &GroupId) -> Result<(), Error> {
+    pub(super) async fn resync_locked(&self, group: &GroupId) -> Result<(), Error> {
         if self.go_on_before_commit(group).await? {
             return Ok(());
         }
         let before = self.record(group)?;
         // Whoever was about to join when its process ended has no key in the group yet.
-        let coming = if before.status == Status::Joining { Coming::Invited } else { Coming::Member };
-        if coming == Coming::Member && self.is_let_in_again(group).await? {
+        let reason = if before.status == Status::Joining {
+            ExternalJoinReason::Invited
+        } else {
+            ExternalJoinReason::Resync
+        };
+        if reason == ExternalJoinReason::Resync && self.is_let_in_again(group).await? {
             return self.catch_up(group, 0).await;
         }
-        match self.rejoin_in_turn(group, coming).await {
-            Ok(came) => {
-                let (first, last) = (before.seq + 1, came - 1);
-                if first <= last {
-                    let kind = EventKind::EntriesMissed { first, last };
-                    self.publish(vec![Event { group: group.clone(), kind }]);
-                }
-                Ok(())
+        match self.rejoin_locked(group, reason).await {
+            Ok(()) => Ok(()),
+            Err(error @ Error::ForeignState) => {
+                self.reject_log(group, &error.to_string());
+                Err(error)
             }
             Err(error @ Error::NotMember(_)) => {
                 self.find_removed(group)?;
@@ -111,7 +118,7 @@ impl Client {
     }
 
     /// The newest state has no leaf of this client: somebody has removed it, and the commit is gone.
-    fn find_removed(&self, group: &GroupId) -> Result<(), Error> {
+    pub(super) fn find_removed(&self, group: &GroupId) -> Result<(), Error> {
         let (status, reason) = (Status::Left(LeftReason::RemovedUnseen), LeftReason::RemovedUnseen);
         self.with(group, |work| {
             work.forget_state(status)?;
@@ -120,8 +127,12 @@ impl Client {
         })
     }
 
-    /// Returns the number of the entry by which this client came in.
-    pub(super) async fn rejoin_in_turn(&self, group: &GroupId, coming: Coming) -> Result<u64, Error> {
+    /// Joins by an external commit. The caller holds the commit lock.
+    pub(super) async fn rejoin_locked(
+        &self,
+        group: &GroupId,
+        reason: ExternalJoinReason,
+    ) -> Result<(), Error> {
         if self.record(group).is_ok_and(|record| record.status == Status::Active) {
             match self.catch_up(group, 0).await {
                 // What is gone can not be read first.
@@ -131,17 +142,24 @@ impl Client {
         }
         let (mut backoff, known) = (self.backoff(), self.record(group).ok());
         for _ in 0..self.options().max_commit_attempts {
-            let (head, external) = self.newest_state(group).await?;
+            let (head, external) = self.newest_state(group, reason).await?;
+            let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);
             let is_restored =
                 known.as_ref().is_some_and(|known| head.epoch < known.epoch || head.seq < known.seq);
-            let state = self.begin_to_join(external, coming)?;
-            if let Resolution::Merged { seq, .. } = self.settle(group, state).await? {
+            let state = self.begin_to_join(external, reason)?;
+            if let Resolution::Merged { .. } = self.settle(group, state).await? {
                 lock(&self.inner.unchecked).remove(group);
                 self.replace_former_leaves(group).await?;
                 if is_restored {
-                    self.let_in_again(group).await?;
+                    // The removals in a voided commit never happened.
+                    let former = known.iter().filter(|_| !is_voided).flat_map(|known| &known.former_members);
+                    self.repair_after_restore(
+                        group,
+                        former.map(|key| MemberId(key.member.clone())).collect(),
+                    )
+                    .await?;
                 }
-                return Ok(seq);
+                return Ok(());
             }
             self.pause(&mut backoff, None).await;
         }
@@ -150,12 +168,21 @@ impl Client {
 
     /// The GroupInfo that an external commit starts from. Asked of a quorum: on a branch that loses, those elsewhere could not read it.
     /// It may come from a node that lags behind, so the head that the quorum named is returned, too.
-    async fn newest_state(&self, group: &GroupId) -> Result<(Head, External), Error> {
+    async fn newest_state(
+        &self,
+        group: &GroupId,
+        reason: ExternalJoinReason,
+    ) -> Result<(Head, External), Error> {
         let broken = |e: HashLengthError| Error::Protocol(e.to_string());
         let request = GetHeadRequest { group_id: group.to_bytes(), linearizable: true };
-        let newest = self.persist(|| self.transport().get_head(request.clone())).await?;
+        let newest = self.retry(|| self.transport().get_head(request.clone())).await?;
         let group_id = group.to_bytes();
-        let answer = self.persist(|| self.transport().get_group_info(group_id.clone())).await?;
+        // Whoever has sent an unusable Welcome can withhold the GroupInfo, too, and must not keep other invitations waiting.
+        let is_withheld = |error: &CallError| {
+            reason == ExternalJoinReason::Invited && error.reason == Some(Reason::GroupInfoBehind)
+        };
+        let answer =
+            self.retry_unless(|| self.transport().get_group_info(group_id.clone()), is_withheld).await?;
         let head = answer.head.ok_or_else(|| Error::Protocol("a GroupInfo without a head".into()))?;
         let external = External {
             group: group.clone(),
@@ -173,10 +200,10 @@ impl Client {
     }
 
     /// Makes and stores the external commit. Returns the state that it leads to.
-    fn begin_to_join(&self, external: External, coming: Coming) -> Result<StateId, Error> {
+    fn begin_to_join(&self, external: External, reason: ExternalJoinReason) -> Result<StateId, Error> {
         let (private, crypto) = (self.options().private_handshakes, &self.inner.crypto);
         let (state, saved) = self.transaction(|db| {
-            let (state, mut work) = Work::join_external(db, crypto, self.me(), external, private, coming)?;
+            let (state, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
             work.record.date_pending(self.now_ms());
             Ok((state, work.save(db)?))
         })?;
@@ -184,20 +211,23 @@ impl Client {
         Ok(state)
     }
 
-    /// The cluster was restored from a backup, and others are ahead of it as well. With new leaves they can read what is said before they are
-    /// back.
-    async fn let_in_again(&self, group: &GroupId) -> Result<(), Error> {
+    /// The log is older than what this client had read, as after a restore from a backup. Members whose removal it has lost are removed
+    /// again. The others are ahead of it as well: with new leaves they can read what is said before they have resynchronized.
+    async fn repair_after_restore(&self, group: &GroupId, removed: Vec<MemberId>) -> Result<(), Error> {
         let others = self.group(group)?.members.into_iter().filter(|id| id != self.id().as_bytes());
-        let remove: Vec<_> = others.map(MemberId).take(MAX_INTENT_MEMBERS / 2).collect();
-        let invited = |id: &MemberId| Invitee { client_id: id.clone(), key_package: Vec::new() };
-        let intent = Intent { add: remove.iter().map(invited).collect(), remove, ..Intent::default() };
-        self.commit_in_turn(group, intent, false).await.map(drop)
+        let (mut remove, mut stay): (Vec<_>, Vec<_>) =
+            others.map(MemberId).partition(|id| removed.contains(id));
+        stay.truncate(MAX_INTENT_MEMBERS.saturating_sub(remove.len()) / 2);
+        let add = stay.iter().map(|id| Invitee { client_id: id.clone(), key_package: Vec::new() }).collect();
+        remove.extend(stay);
+        let intent = Intent { add, remove, ..Intent::default() };
+        self.commit_locked(group, intent, false).await.map(drop)
     }
 
     /// One client has one leaf: whoever came in with a new key removes its former ones, which a lost phone may still read with.
     pub(super) async fn replace_former_leaves(&self, group: &GroupId) -> Result<(), Error> {
         if self.record(group)?.replaces_leaves {
-            self.commit_in_turn(group, Intent { update: true, ..Intent::default() }, true).await?;
+            self.commit_locked(group, Intent { update: true, ..Intent::default() }, true).await?;
         }
         Ok(())
     }

@@ -1,0 +1,78 @@
+//! Telling what a new state of a group changes for its user: who has come and gone, which keys are new, and what was missed.
+
+use group_log::{ClientId, GroupKind, Policy};
+
+use crate::{
+    event::EventKind,
+    group::Roster,
+    limits::MAX_FORMER_MEMBERS,
+    store::{Notice, Resync},
+    work::Base,
+};
+
+impl Base {
+    /// Tells a notice, which is stored with this operation.
+    pub(crate) fn notify(&mut self, notice: Notice) {
+        self.events.push(EventKind::Notice(notice));
+    }
+
+    /// Tells the difference between the members of two states.
+    pub(crate) fn tell_members(&mut self, before: &Roster, after: &Roster) {
+        let (old, new) = (before.ids(), after.ids());
+        self.events.extend(new.difference(&old).map(|id| EventKind::MemberAdded { member: id.to_vec() }));
+        self.events.extend(old.difference(&new).map(|id| EventKind::MemberRemoved { member: id.to_vec() }));
+        self.tell_new_keys(before, after);
+        let former = &mut self.record.former_members;
+        former.retain(|key| !new.contains(key.member.as_slice()));
+        former.extend(before.keys().filter(|key| !new.contains(key.member.as_slice())).cloned());
+        former.drain(..former.len().saturating_sub(MAX_FORMER_MEMBERS));
+    }
+
+    /// Tells which known names have other keys in `after`. A removed member learns this much: its own name may be among them.
+    pub(crate) fn tell_new_keys(&mut self, before: &Roster, after: &Roster) {
+        for key in after.new_keys(before, &self.record.former_members) {
+            let (member, signature_key) = (key.member.clone(), key.signature_key.clone());
+            self.notify(Notice::KeyChanged { member, signature_key });
+        }
+    }
+
+    /// This client is in the group by entry `seq`. If that ends a resync, tells what has happened since its last state.
+    pub(crate) fn finish_resync(&mut self, seq: u64, members: &Roster) {
+        let Some(Resync { seq: read, members: known }) = self.record.resync.take() else { return };
+        self.tell_members(&known, members);
+        if read + 1 < seq {
+            let (first, last) = (read + 1, seq - 1);
+            self.events.push(EventKind::EntriesMissed { first, last });
+            self.notify(Notice::EntriesMissed { first, last });
+        }
+    }
+
+    /// Tells if the policy in the record keeps old keys longer than `before` did. DeMLS states keep no keys of past epochs.
+    pub(crate) fn tell_longer_retention(&mut self, before: Policy) {
+        let past_epochs = self.record.policy().past_epochs;
+        if self.record.kind() == GroupKind::Mls && past_epochs > before.past_epochs {
+            self.notify(Notice::KeysKeptLonger { past_epochs });
+        }
+    }
+
+    /// Tells that a close entry has ended the group.
+    pub(crate) fn tell_closed(&mut self, author: Option<&ClientId>, me: &ClientId) {
+        if author != Some(me) {
+            self.notify(Notice::Closed { by: author.map(|by| by.as_bytes().to_vec()).unwrap_or_default() });
+        }
+        self.events.push(EventKind::Closed);
+    }
+}
+
+/// Refuses a message whose leaf names another client than the one that the gateway authenticated. Any member can add a leaf under any
+/// name; only the owner of the name can submit under it.
+pub(crate) fn check_sender(sender: &[u8], author: Option<&ClientId>) -> Result<(), String> {
+    match author {
+        Some(author) if author.as_bytes() == sender => Ok(()),
+        _ => Err(format!(
+            "its leaf says {}, but it was submitted by {}",
+            crate::text::name(sender),
+            author.map_or_else(|| "nobody".into(), |author| crate::text::name(author.as_bytes()))
+        )),
+    }
+}

@@ -1,0 +1,110 @@
+//! What a user has to learn of even if nobody listened to events when it happened.
+
+use std::fmt;
+
+use group_log::GroupId;
+use rusqlite::{Connection, params};
+use serde::{Deserialize, Serialize};
+
+use super::{Store, StoreError, hexed};
+use crate::{limits::MAX_NOTICES, text};
+
+/// Something that changes who can read a group, or what this client has read of it. Stored with the state that it led to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Notice {
+    /// A known client id has a leaf with another signature key: a new device, or somebody who can authenticate under that id.
+    KeyChanged {
+        /// The identity in the leaf's credential. May be this client's own.
+        #[serde(with = "hexed")]
+        member: Vec<u8>,
+        /// The new signature key.
+        #[serde(with = "hexed")]
+        signature_key: Vec<u8>,
+    },
+    /// This client resynchronized, and never sees these entries.
+    EntriesMissed {
+        /// Number of the first.
+        first: u64,
+        /// Number of the last.
+        last: u64,
+    },
+    /// The group's policy, which no member signs, makes this client keep old keys longer. That weakens forward secrecy.
+    KeysKeptLonger {
+        /// Keys of so many past epochs are kept from now on.
+        past_epochs: u32,
+    },
+    /// A close entry, which no member signs, made this client delete its keys of the group.
+    Closed {
+        /// Who submitted it, as the gateway says.
+        #[serde(with = "hexed")]
+        by: Vec<u8>,
+    },
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Notice::KeyChanged { member, signature_key } => write!(
+                f,
+                "{} has a new key, {}: a new device, or somebody else under that name",
+                text::name(member),
+                text::fingerprint(signature_key)
+            ),
+            Notice::EntriesMissed { first, last } => write!(
+                f,
+                "you were away for too long, or could not follow the group: entries {first} to {last} are gone"
+            ),
+            Notice::KeysKeptLonger { past_epochs } => write!(
+                f,
+                "by the group's policy, keys of {past_epochs} past epochs are kept: a stolen device reveals more"
+            ),
+            Notice::Closed { by } => {
+                write!(f, "the gateway says that {} closed the group; its keys are deleted", text::name(by))
+            }
+        }
+    }
+}
+
+impl Store {
+    /// The notices of a group, oldest first.
+    pub(crate) fn notices(&self, group: &GroupId) -> Result<Vec<Notice>, StoreError> {
+        let mut query =
+            self.db().prepare_cached("SELECT notice FROM notices WHERE group_id = ?1 ORDER BY id")?;
+        let rows = query.query_map([group.as_bytes()], |row| row.get::<_, Vec<u8>>(0))?;
+        rows.map(|row| decode(&row?)).collect()
+    }
+
+    /// The notices of all groups that this has not returned before, oldest first.
+    pub(crate) fn take_new_notices(&mut self) -> Result<Vec<(GroupId, Notice)>, StoreError> {
+        self.transaction(|tx| {
+            let mut query =
+                tx.prepare_cached("SELECT group_id, notice FROM notices WHERE is_new ORDER BY id")?;
+            let rows =
+                query.query_map([], |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, Vec<u8>>(1)?)))?;
+            let mut new = Vec::new();
+            for row in rows {
+                let (group, notice) = row?;
+                let group = GroupId::new(group).map_err(|e| StoreError::damaged("group id", e))?;
+                new.push((group, decode(&notice)?));
+            }
+            tx.execute("UPDATE notices SET is_new = 0 WHERE is_new", [])?;
+            Ok(new)
+        })
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<Notice, StoreError> {
+    serde_json::from_slice(bytes).map_err(|e| StoreError::damaged("a notice", e))
+}
+
+/// Adds a notice, and deletes the oldest beyond the bound.
+pub(crate) fn write(db: &Connection, group: &GroupId, notice: &Notice) -> Result<(), StoreError> {
+    let notice = serde_json::to_vec(notice).map_err(|e| StoreError::damaged("a notice", e))?;
+    db.execute("INSERT INTO notices (group_id, notice) VALUES (?1, ?2)", params![group.as_bytes(), notice])?;
+    db.execute(
+        "DELETE FROM notices WHERE id IN (SELECT id FROM notices WHERE group_id = ?1 ORDER BY id DESC LIMIT -1 OFFSET ?2)",
+        params![group.as_bytes(), MAX_NOTICES],
+    )?;
+    Ok(())
+}
