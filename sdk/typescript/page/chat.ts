@@ -75,6 +75,7 @@ async function talk(): Promise<void> {
     add(log, "commit", told(event))
     show(event.group)
   })
+  client.on("keyChanged", ({ member }) => add(log, "lost", `${member} has a new key: a new device, or somebody else under that name`))
   client.on("superseded", ({ by }) => add(log, "lost", `${by} was faster: your commit lost the race, and is built again`))
   client.on("problem", ({ error }) => {
     element("problem").textContent = error.message

@@ -22,7 +22,7 @@ interface Cluster {
 }
 
 const PAUSE_MS = 400
-const [COLUMN, LANE, RADIUS, MARGIN] = [58, 78, 15, 38]
+const [COLUMN, LANE, RADIUS, MARGIN] = [58, 78, 15, 48]
 
 const isShown = () => !element("cluster").hidden && document.visibilityState === "visible"
 

@@ -1,13 +1,14 @@
 // What the next entry of the log does to a group. Entries are applied in order, each once.
 import { create } from "@bufbuild/protobuf"
 import { type Group as GroupRecord, type Message, MessageSchema, OutgoingSchema, Status } from "../gen/concordat/client/v1/state_pb.js"
-import type { Entry } from "../gen/concordat/log/v1/log_pb.js"
+import type { Entry, Policy } from "../gen/concordat/log/v1/log_pb.js"
 import { isEqual, nameOf } from "./bytes.js"
 import { follow, PAST_EPOCHS } from "./chain.js"
-import type { MlsEngine, MlsGroup } from "./engine.js"
+import type { MemberKey, MlsEngine, MlsGroup } from "./engine.js"
 import { ConcordatError } from "./error.js"
 import type { ChatMessage, Told } from "./events.js"
 import type { Group } from "./group.js"
+import { compareMembers, tellNewKeys } from "./members.js"
 import type { Back } from "./voids.js"
 
 /** One group while something is done to it. All of it is stored at once, or nothing. */
@@ -27,6 +28,11 @@ export interface Draft {
 }
 
 const NOTHING = new Uint8Array()
+/** No gateway makes this client keep keys for longer than any policy may. */
+const MAX_PAST_EPOCHS = 64
+
+export const pastEpochsOf = (policy: Policy | undefined, otherwise = PAST_EPOCHS): number =>
+  Math.min(policy?.pastEpochs ?? otherwise, MAX_PAST_EPOCHS)
 
 export const isMember = (record: GroupRecord): boolean => record.status === Status.ACTIVE
 export const isFollowed = (record: GroupRecord): boolean => record.status === Status.ACTIVE || record.status === Status.JOINING
@@ -50,7 +56,7 @@ async function apply(draft: Draft, entry: Entry): Promise<void> {
   const content = entry.content?.content
   switch (content?.case) {
     case "create":
-      record.pastEpochs = content.value.policy?.pastEpochs ?? PAST_EPOCHS
+      setPastEpochs(draft, pastEpochsOf(content.value.policy))
       if (isPending(record, content.value.groupInfo)) joined(draft, entry.epoch)
       break
     case "commit":
@@ -63,7 +69,7 @@ async function apply(draft: Draft, entry: Entry): Promise<void> {
       await said(draft, entry, content.value.message)
       break
     case "policyChange":
-      record.pastEpochs = content.value.policy?.pastEpochs ?? record.pastEpochs
+      setPastEpochs(draft, pastEpochsOf(content.value.policy, record.pastEpochs))
       if (draft.mls) draft.mls = draft.engine.load(draft.mls.save(), record.pastEpochs)
       break
     case "close":
@@ -76,6 +82,11 @@ async function apply(draft: Draft, entry: Entry): Promise<void> {
       unbuild(record)
   }
   Object.assign(record, after)
+}
+
+export function setPastEpochs({ record, group, events }: Draft, pastEpochs: number): void {
+  if (pastEpochs > (record.seq > 0n ? record.pastEpochs : PAST_EPOCHS)) events.push(["keysKeptLonger", { group, pastEpochs }])
+  record.pastEpochs = pastEpochs
 }
 
 const isPending = ({ change }: GroupRecord, message: Uint8Array): boolean =>
@@ -94,34 +105,42 @@ function joined(draft: Draft, epoch: bigint): void {
 async function committed(draft: Draft, entry: Entry, message: Uint8Array): Promise<void> {
   const { record, group } = draft
   const isOwn = isPending(record, message)
-  if (record.status === Status.JOINING) return isOwn ? joined(draft, entry.epoch + 1n) : superseded(draft, entry)
+  const tell = (old: readonly MemberKey[], now: MlsGroup) => {
+    const change = compareMembers(draft, old, now.members, entry.seq)
+    draft.events.push(["commit", { group, seq: Number(entry.seq), epoch: Number(now.epoch), by: nameOf(entry.author), ...change }])
+  }
+  if (record.status === Status.JOINING) {
+    if (!isOwn) return superseded(draft, entry)
+    joined(draft, entry.epoch + 1n)
+    if (record.knownMembers.length > 0) tell(record.knownMembers, held(draft))
+    record.knownMembers = []
+    return
+  }
   const before = held(draft)
   if (isOwn) {
     draft.mls = before.advance(record.change?.next ?? NOTHING)
     delete record.change
   } else {
-    draft.mls = await nextState(before, entry, message)
+    const { next, added = [] } = await nextState(before, entry, message)
+    draft.mls = next
     superseded(draft, entry)
+    if (next.isRemoved) tellNewKeys(draft, before.members, added, entry.seq)
   }
   record.restored = false
   if (draft.mls.isRemoved) return end(draft, record.leaving ? Status.LEFT : Status.REMOVED, entry.author)
-  const [old, now] = [names(before), names(draft.mls)]
-  const change = { added: [...now].filter((name) => !old.has(name)), removed: [...old].filter((name) => !now.has(name)) }
-  draft.events.push(["commit", { group, seq: Number(entry.seq), epoch: Number(draft.mls.epoch), by: nameOf(entry.author), ...change }])
+  tell(before.members, draft.mls)
   if (draft.mls.successor) return ended(draft, draft.mls.successor, entry.author)
   if (record.leaving) askToLeave(record)
 }
 
-const names = (mls: MlsGroup): Set<string> => new Set(mls.members.map(({ clientId }) => nameOf(clientId)))
-
-async function nextState(mls: MlsGroup, entry: Entry, message: Uint8Array): Promise<MlsGroup> {
+async function nextState(mls: MlsGroup, entry: Entry, message: Uint8Array) {
   const stuck = (why: string, cause?: unknown) =>
     new ConcordatError("STUCK", `this client cannot process the commit in entry ${entry.seq}: ${why}`, { seq: `${entry.seq}` }, false, 0, { cause })
   const received = await mls.receive(message).catch((error: Error) => {
     throw stuck(error.message, error)
   })
   if (received.kind !== "handshake") throw stuck("it is its own, and its state does not know of it: was the state restored from a copy?")
-  return received.next
+  return received
 }
 
 /** Somebody else's commit ended the epoch: what this client wants is built again in the new one. */
@@ -154,13 +173,19 @@ async function said(draft: Draft, entry: Entry, message: Uint8Array): Promise<vo
   const own = record.outbox.findIndex((item) => isEqual(item.message, message))
   if (own >= 0) {
     const [item] = record.outbox.splice(own, 1)
-    if (item) draft.sent.set(item.id, Number(entry.seq))
+    if (item) draft.sent.set(item.id, Number(entry.seq + record.numberOffset))
     return heard(draft, entry, self, item?.data ?? NOTHING)
   }
   try {
     const received = await held(draft).receive(message)
-    if (received.kind === "own") record.restored = true
-    if (received.kind !== "application") return
+    if (received.kind === "handshake") return
+    // Any member can add a leaf under any name, or name this client's leaf. Only the owner of a name can submit under it.
+    const sender = received.kind === "own" ? self : received.sender
+    if (!isEqual(sender, entry.author)) throw new Error(`its leaf says ${nameOf(sender)}, but it was submitted by ${nameOf(entry.author)}`)
+    if (received.kind === "own") {
+      record.restored = true
+      return
+    }
     draft.mls = received.next
     heard(draft, entry, received.sender, received.data)
   } catch (cause) {
@@ -170,7 +195,7 @@ async function said(draft: Draft, entry: Entry, message: Uint8Array): Promise<vo
 }
 
 function heard(draft: Draft, entry: Entry, sender: Uint8Array, data: Uint8Array): void {
-  const message = create(MessageSchema, { seq: entry.seq, epoch: entry.epoch, sender, data })
+  const message = create(MessageSchema, { seq: entry.seq + draft.record.numberOffset, epoch: entry.epoch, sender, data })
   draft.messages.push(message)
   draft.events.push(["message", { group: draft.group, ...toChatMessage(message, draft.self) }])
 }
@@ -204,8 +229,9 @@ function ended(draft: Draft, next: Uint8Array, by: Uint8Array): void {
 export function end(draft: Draft, status: Status.LEFT | Status.REMOVED | Status.CLOSED, by: Uint8Array): void {
   const { record, group } = draft
   draft.mls = undefined
-  Object.assign(record, { status, outbox: [], leaving: false, restored: false })
+  Object.assign(record, { status, outbox: [], leaving: false, restored: false, knownMembers: [] })
   delete record.change
+  delete record.deferred
   const reason = status === Status.CLOSED ? "closed" : status === Status.LEFT ? "left" : "removed"
   draft.events.push(["left", { group, reason, by: nameOf(by) }])
 }

@@ -3,7 +3,7 @@
 export type Bytes = Uint8Array<ArrayBuffer>
 
 const encoder = new TextEncoder()
-const decoder = new TextDecoder("utf-8", { fatal: true })
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 
 export const utf8 = (text: string): Bytes => encoder.encode(text)
 export const toBytes = (data: string | Uint8Array): Bytes => (typeof data === "string" ? utf8(data) : new Uint8Array(data))
@@ -15,14 +15,27 @@ export function fromHex(text: string): Bytes {
   return Uint8Array.from(text.match(/../g) ?? [], (digits) => Number.parseInt(digits, 16))
 }
 
-/** A client's name. What is not text is shown in hex. */
+/** What would make two names look like one. Joiners and variation selectors stay after scripts and emoji that need them. */
+const HIDDEN = /^ | $|\\(?=u\{)|(?! )[\p{Default_Ignorable_Code_Point}\p{Z}\u2800\ufff9-\ufffb]/gu
+const JOINER = /\u200c|\u200d|\p{Variation_Selector}|[\u{e0020}-\u{e007f}]/u
+
+/** A client's name. Invisible characters are written as `\u{feff}`. What is not text is shown in hex. */
 export function nameOf(client: Uint8Array): string {
   try {
     const name = decoder.decode(client)
-    return /\p{Cc}/u.test(name) ? hex(client) : name
+    if (/\p{Cc}/u.test(name)) return hex(client)
+    return name.replace(HIDDEN, (hidden, at: number) =>
+      JOINER.test(hidden) && name.charCodeAt(at - 1) >= 0x600 ? hidden : `\\u{${hidden.codePointAt(0)?.toString(16)}}`,
+    )
   } catch {
     return hex(client)
   }
+}
+
+/** The client id that {@link nameOf} shows so, or the name as it is. */
+export function idOf(name: string): Bytes {
+  const id = utf8(name.replace(/\\u\{([0-9a-f]{1,5})\}/g, (_, digits: string) => String.fromCodePoint(Number.parseInt(digits, 16))))
+  return nameOf(id) === name ? id : utf8(name)
 }
 
 export const isEqual = (a: Uint8Array, b: Uint8Array): boolean => a.length === b.length && a.every((byte, i) => byte === b[i])

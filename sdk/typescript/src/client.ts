@@ -4,11 +4,12 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
 import type { Transport } from "@connectrpc/connect"
 import { GroupSchema, type Identity, IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
 import { GroupKind, type PendingWelcome } from "../gen/concordat/log/v1/log_pb.js"
+import { pastEpochsOf } from "./apply.js"
 import { fromHex, hex, isEqual, nameOf, randomBytes, toBytes } from "./bytes.js"
 import { PAST_EPOCHS } from "./chain.js"
 import { Directory } from "./directory.js"
 import type { MlsEngine } from "./engine.js"
-import { ConcordatError, toConcordatError } from "./error.js"
+import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "./error.js"
 import { type EventName, type Events, type Listener, Listeners, type Told } from "./events.js"
 import { Backoff, Gateway, sleep, type Token } from "./gateway.js"
 import { Group } from "./group.js"
@@ -16,6 +17,8 @@ import type { Store } from "./store.js"
 import { tsMls } from "./ts-mls.js"
 
 const FORMAT = 1
+/** Reasons that whoever has sent a Welcome can keep up for ever. Other Welcomes do not wait for them to pass. */
+const IN_SENDERS_HANDS = ["GROUP_INFO_BEHIND", "CONTENTION", "EPOCH_AHEAD"]
 const DAY_MS = 24 * 3600_000
 
 export interface ClientOptions {
@@ -49,12 +52,12 @@ export class Client {
   readonly #lifetimeMs: number
   #identity: Identity
 
-  private constructor(store: Store, identity: Identity, engine: MlsEngine, transport: Transport, options: ClientOptions) {
+  private constructor(store: Store, identity: Identity, engine: MlsEngine, transport: Transport, options: ClientOptions, closed: AbortController) {
     this.store = store
     this.engine = engine
     this.#identity = identity
     this.keptMessages = Math.max(1, options.keptMessages ?? 10_000)
-    this.#closed = new AbortController()
+    this.#closed = closed
     this.#lifetimeMs = options.keyLifetimeMs ?? 84 * DAY_MS
     const renewsToken = typeof options.token === "function"
     this.gateway = new Gateway(transport, options.patienceMs ?? 30_000, renewsToken, this.#closed.signal)
@@ -62,16 +65,16 @@ export class Client {
   }
 
   /** Takes up the client in `store`, or makes a new one there, and begins to work. A new one is ready to be invited when this returns. */
-  static async open(store: Store, transport: Transport, options: ClientOptions): Promise<Client> {
+  static async open(store: Store, transport: Transport, options: ClientOptions, closed = new AbortController()): Promise<Client> {
     try {
-      return await Client.#open(store, transport, options)
+      return await Client.#open(store, transport, options, closed)
     } catch (error) {
       await store.close()
       throw error
     }
   }
 
-  static async #open(store: Store, transport: Transport, options: ClientOptions): Promise<Client> {
+  static async #open(store: Store, transport: Transport, options: ClientOptions, closed: AbortController): Promise<Client> {
     const engine = options.engine ?? tsMls()
     const clientId = toBytes(options.id)
     const stored = await store.get("identity")
@@ -84,11 +87,12 @@ export class Client {
       identity.keys = await engine.newIdentity(clientId)
       await store.write(new Map([["identity", toBinary(IdentitySchema, identity)]]))
     }
-    const client = new Client(store, identity, engine, transport, options)
+    const client = new Client(store, identity, engine, transport, options, closed)
     for (const [key, value] of await store.list("group/")) {
       const id = key.slice("group/".length)
       client.#groups.set(id, new Group(client, id, fromBinary(GroupSchema, value)))
     }
+    for (const group of client.groups) await group.trim().catch((cause) => client.#report(cause))
     if (client.publishedUntilMs === 0) await client.directory.publish()
     client.#begin()
     return client
@@ -150,6 +154,8 @@ export class Client {
   async close(): Promise<void> {
     this.#closed.abort()
     await Promise.all(this.#running)
+    // What fails here is trimmed at the next start.
+    await Promise.allSettled(this.groups.map((group) => group.trim()))
     await this.store.close()
   }
 
@@ -173,7 +179,15 @@ export class Client {
   /** @internal */
   async published(untilMs: number): Promise<void> {
     this.#identity = { ...this.#identity, publishedUntilMs: BigInt(untilMs) }
-    await this.store.write(new Map([["identity", toBinary(IdentitySchema, this.#identity)]]))
+    await this.write(new Map([["identity", toBinary(IdentitySchema, this.#identity)]]))
+  }
+
+  /** @internal A write that fails, as on a full disk, has changed nothing and is worth repeating. */
+  async write(changes: ReadonlyMap<string, Uint8Array | undefined>): Promise<void> {
+    await this.store.write(changes).catch((cause) => {
+      const message = `the state cannot be written: ${toConcordatError(cause).message}; check the disk and its free space`
+      throw new ConcordatError(STATE_UNWRITABLE, message, {}, true, 0, { cause })
+    })
   }
 
   /** @internal */
@@ -239,7 +253,8 @@ export class Client {
         throw new ConcordatError("WRONG_KIND", `${group.id} is no group of the kind MLS: this client cannot join it`)
       await this.#join(group, welcome)
     } catch (cause) {
-      if (this.gateway.isWorthRepeating(toConcordatError(cause))) throw cause
+      const error = toConcordatError(cause)
+      if (this.gateway.isWorthRepeating(error) && !IN_SENDERS_HANDS.includes(error.reason)) throw cause
       // Not acknowledged: perhaps it is for another device of the same name. It is not in the way of the next.
       return this.#report(cause)
     } finally {
@@ -259,12 +274,16 @@ export class Client {
   async #join(group: Group, { groupId, seq, chainHash, stateId, welcome, keyPackageRefs }: PendingWelcome): Promise<void> {
     // Perhaps this client was removed and then added again: the log tells, and is read up to there first.
     if (group.isFollowed) await group.sync()
-    if (group.status === "member" && BigInt(group.seq) >= seq) return
+    // Anybody can make a Welcome from a published KeyPackage, so none replaces a state that follows the log.
+    if (group.status === "member" || BigInt(group.seq) > seq) return
     try {
       const own = await this.directory.keysOf(keyPackageRefs)
       if (!own) throw new ConcordatError("WELCOME_UNUSABLE", `the Welcome to ${group.id} is for keys that this device does not have: invite it again`)
-      const { head } = await this.gateway.call((api, options) => api.getHead({ groupId }, options))
-      const pastEpochs = head?.policy?.pastEpochs ?? PAST_EPOCHS
+      // Whoever was removed since is not shown the head, but may still read what was said while it was a member.
+      const { head } = await this.gateway
+        .call((api, options) => api.getHead({ groupId }, options))
+        .catch((error: ConcordatError) => (error.reason === "PERMISSION_DENIED" ? { head: undefined } : Promise.reject(error)))
+      const pastEpochs = pastEpochsOf(head?.policy)
       const join = () => this.engine.join(welcome, own.keys, pastEpochs, this.#endedFor(group.id)?.last)
       const mls = await join().catch(async (cause) => {
         // Perhaps it follows a group whose end this client has not read yet.
@@ -272,14 +291,17 @@ export class Client {
         if (!this.#endedFor(group.id)) throw cause
         return join()
       })
+      if (mls.groupId && !isEqual(mls.groupId, groupId))
+        throw new ConcordatError("WELCOME_UNUSABLE", `the Welcome to ${group.id} leads to another group`)
       // What is void since then the log tells.
       const afterVoid = head && head.voidSeq <= seq ? head.voidSeq : 0n
       await group.welcomed(mls, { seq, chainHash, stateId, pastEpochs, afterVoid }, own.lastResort ? undefined : `keys/${hex(own.ref)}`)
       if (own.lastResort) await this.directory.renewLastResort()
+      if (!head) await group.readUntilRemoval()
     } catch (cause) {
       if (this.gateway.isWorthRepeating(toConcordatError(cause))) throw cause
       // If this device was added all the same, it takes the place of the leaf that it cannot use.
-      if (!(await group.comeBack())) throw cause
+      if (!(await group.joinWithoutWelcome())) throw cause
     }
   }
 

@@ -1,7 +1,7 @@
 // KeyPackages (RFC 9420 section 10): what lets others add this client while it is away, and this client add others.
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
 import { type OwnKeyPackage, OwnKeyPackageSchema } from "../gen/concordat/client/v1/state_pb.js"
-import { hex, isEqual, nameOf, randomBytes, toBytes } from "./bytes.js"
+import { hex, isEqual, nameOf, randomBytes } from "./bytes.js"
 import type { Client } from "./client.js"
 import { ConcordatError, toConcordatError } from "./error.js"
 
@@ -38,16 +38,17 @@ export class Directory {
   }
 
   /** Gets a KeyPackage of each of these clients. */
-  async claim(clients: readonly string[]): Promise<Invitee[]> {
-    const claims = clients.map(async (name) => {
-      const claimed = this.#unused.get(name) ?? (await this.#claimOne(toBytes(name)))
+  async claim(clientIds: readonly Uint8Array[]): Promise<Invitee[]> {
+    const clients = new Map(clientIds.map((clientId) => [hex(clientId), clientId]))
+    const claims = [...clients].map(async ([name, clientId]) => {
+      const claimed = this.#unused.get(name) ?? (await this.#claimOne(clientId))
       this.#unused.set(name, claimed)
       return claimed
     })
     // If somebody has none, those of the others are kept for the next attempt.
     await Promise.allSettled(claims)
     const all = await Promise.all(claims)
-    for (const name of clients) this.#unused.delete(name)
+    for (const name of clients.keys()) this.#unused.delete(name)
     return all
   }
 
@@ -79,7 +80,7 @@ export class Directory {
     const { store, gateway } = this.#client
     const stored = await store.list("keys/")
     const old = stored.filter(([, value]) => Number(fromBinary(OwnKeyPackageSchema, value).untilMs) + GRACE_MS < Date.now())
-    if (old.length > 0) await store.write(new Map(old.map(([key]) => [key, undefined])))
+    if (old.length > 0) await this.#client.write(new Map(old.map(([key]) => [key, undefined])))
 
     const status = await gateway.call((api, options) => api.getKeyPackageStatus({}, options))
     // Those that end soon make place for new ones. So do those of a lost device, whose keys nobody has any more.
@@ -102,7 +103,7 @@ export class Directory {
       keyPackages.push(keyPackage)
     }
     // The private parts are stored before anybody can see the public ones.
-    await this.#client.store.write(changes)
+    await this.#client.write(changes)
     await gateway.call((api, options) => api.uploadKeyPackages({ keyPackages, replace }, options))
     if (replace) await this.#client.published(untilMs)
   }

@@ -17,6 +17,11 @@ export interface MlsEngine {
   joinExternal(identity: Uint8Array, groupInfo: Uint8Array, pastEpochs: number): Promise<Built>
   /** Whether the group that a GroupInfo describes has a leaf with this identity's signature key. */
   hasLeaf(identity: Uint8Array, groupInfo: Uint8Array): boolean
+  /**
+   * Whether one of these members has signed the GroupInfo, or a leaf in its tree for this very group. A gateway can make up a group with the
+   * same id from published KeyPackages, but neither of these. An engine without it believes every GroupInfo.
+   */
+  isVouchedFor?(groupInfo: Uint8Array, members: readonly MemberKey[]): Promise<boolean>
   load(state: Uint8Array, pastEpochs: number): MlsGroup
 }
 
@@ -34,14 +39,20 @@ export interface KeyPackageInfo {
   readonly untilMs: number
 }
 
-export interface MlsMember {
-  readonly leaf: number
+export interface MemberKey {
   readonly clientId: Uint8Array
   readonly signatureKey: Uint8Array
 }
 
+export interface MlsMember extends MemberKey {
+  readonly leaf: number
+  /** A proposal to remove it waits. */
+  readonly isLeaving?: boolean
+}
+
 /** One state of a group. Nothing changes it: whatever happens leads to another one. */
 export interface MlsGroup {
+  readonly groupId?: Uint8Array
   readonly epoch: bigint
   readonly members: readonly MlsMember[]
   /** This client was removed: there is no next state. */
@@ -54,7 +65,7 @@ export interface MlsGroup {
   readonly leafUntilMs: number | undefined
   /** Somebody has proposed something. Before it is committed or given up by a commit, nobody can encrypt (RFC 9420 section 12.4). */
   readonly hasProposals: boolean
-  /** Among that is something that this client can commit: a change of the membership, and not its own removal. */
+  /** Among that is something that this client can commit: another member's removal or update. */
   readonly hasCommittable: boolean
   save(): Uint8Array
   /** With the extensions `external_pub` and `ratchet_tree`. */
@@ -84,6 +95,7 @@ export interface Built extends Made {
 
 export type Received =
   | { readonly kind: "application"; readonly sender: Uint8Array; readonly data: Uint8Array; readonly next: MlsGroup }
-  | { readonly kind: "handshake"; readonly next: MlsGroup }
+  /** `added` are the leaves that a commit adds, for a client that it removes: `next` does not show them. */
+  | { readonly kind: "handshake"; readonly next: MlsGroup; readonly added?: readonly MemberKey[] }
   /** One of this client's own, which nobody decrypts twice. */
   | { readonly kind: "own" }

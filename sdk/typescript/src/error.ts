@@ -21,6 +21,8 @@ export class ConcordatError extends Error {
   }
 }
 
+export const STATE_UNWRITABLE = "STATE_UNWRITABLE"
+
 /** An error that no gateway explained is one of the way there, and those pass; but not if somebody on the way knows better. */
 const FINAL = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemented]
 

@@ -3,15 +3,24 @@ import type { ConcordatError } from "./error.js"
 import type { Group } from "./group.js"
 
 export interface ChatMessage {
-  /** Its number in the group's log. */
+  /** Its number in the group's log. After the cluster was restored from a backup it is higher than that, so that it keeps rising. */
   readonly seq: number
   readonly epoch: number
-  /** The client that signed it. */
+  /** The client that signed and submitted it. */
   readonly sender: string
   readonly isOwn: boolean
   readonly data: Uint8Array
   /** The data as UTF-8. */
   readonly text: string
+}
+
+/** A known name has another signature key: a new device, or somebody who can authenticate under that name. */
+export interface KeyChange {
+  /** May be this client's own name. */
+  readonly member: string
+  readonly signatureKey: Uint8Array
+  /** The entry by which this client learned of it. */
+  readonly seq: number
 }
 
 export interface Events {
@@ -29,13 +38,17 @@ export interface Events {
     readonly added: readonly string[]
     readonly removed: readonly string[]
   }
+  /** To be shown to the user. `group.keyChanges` has it later, too. */
+  keyChanged: KeyChange & { readonly group: Group }
+  /** The group's policy, which no member signs, makes this client keep the keys of more past epochs. That weakens forward secrecy. */
+  keysKeptLonger: { readonly group: Group; readonly pastEpochs: number }
   /** A commit of this client lost its epoch to another one. It is being built again. */
   superseded: { readonly group: Group; readonly seq: number; readonly by: string }
   /** This client is no longer a member, or the group was closed. The keys of the group are deleted. */
   left: { readonly group: Group; readonly reason: "left" | "removed" | "closed"; readonly by: string }
   /** These entries were given up by the servers, or cannot be read: the client has come back by an external commit and never sees them. */
   missed: { readonly group: Group; readonly first: number; readonly last: number }
-  /** A message in the log could not be decrypted. The group goes on. */
+  /** A message in the log could not be decrypted, or its leaf names another client than the one that submitted it. The group goes on. */
   unreadable: { readonly group: Group; readonly seq: number; readonly author: string; readonly error: ConcordatError }
   /** Something that the client goes on trying, or that a person should know of. */
   problem: { readonly group?: Group; readonly error: ConcordatError }

@@ -1,10 +1,11 @@
 // The store of a client on Node.js: one file.
 //
 // It begins with a line that names its format. Each write is added as a record: the length of its payload (4 bytes, big-endian), the first 8
-// bytes of the payload's SHA-256, the payload. When most of the file is old values, it is written anew and takes the old one's place.
+// bytes of the payload's SHA-256, the payload. When something is deleted, most of the file is old values, or the store is
+// closed, the file is written anew and takes the old one's place: nothing that was deleted or replaced stays readable.
 
-import { createHash } from "node:crypto"
-import { type FileHandle, open, readFile, rename, rm } from "node:fs/promises"
+import { createHash, randomUUID } from "node:crypto"
+import { constants, copyFile, type FileHandle, link, open, readFile, realpath, rename, rm, writeFile } from "node:fs/promises"
 import { dirname } from "node:path"
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
 import { WriteSchema } from "../gen/concordat/client/v1/state_pb.js"
@@ -25,6 +26,12 @@ export class FileStore implements Store {
   readonly #turn = new Lock()
   #file: FileHandle
   #size = HEADER.length
+  /** The file has values that were replaced or deleted since. */
+  #hasOldValues = false
+  #hasDeleted = false
+  /** A write has failed, and part of it may lie after `#size`. */
+  #isTorn = false
+  #isClosed = false
 
   private constructor(path: string, file: FileHandle) {
     this.#path = path
@@ -32,11 +39,15 @@ export class FileStore implements Store {
   }
 
   /** Opens the file, or makes it. Fails if another client uses it. */
-  static async open(path: string): Promise<FileStore> {
+  static async open(name: string): Promise<FileStore> {
+    // One file has one lock, however its path is spelt.
+    await writeFile(name, "", { flag: "a", mode: 0o600 })
+    const path = await realpath(name)
     await claim(path)
     try {
-      const stored = await readFile(path).catch(ifMissing(Buffer.alloc(0)))
-      const file = await open(path, stored.length > 0 ? "r+" : "w+", 0o600)
+      await rm(`${path}.new`, { force: true })
+      const stored = await readFile(path)
+      const file = await open(path, "r+")
       const store = new FileStore(path, file)
       await store.#load(stored).catch(async (error: unknown) => {
         await file.close()
@@ -51,7 +62,7 @@ export class FileStore implements Store {
 
   async #load(stored: Buffer): Promise<void> {
     if (stored.length < HEADER.length && HEADER.subarray(0, stored.length).equals(stored)) {
-      await this.#file.write(HEADER, 0, HEADER.length, 0)
+      await writeAll(this.#file, HEADER, 0)
       await this.#file.sync()
       return syncFolder(this.#path)
     }
@@ -66,10 +77,16 @@ export class FileStore implements Store {
         throw new ConcordatError("STATE_DAMAGED", `${this.#path} is damaged at byte ${this.#size}: restore it from a copy, or begin with a new one`)
       }
       const { changes } = fromBinary(WriteSchema, payload)
-      await this.#values.write(new Map(changes.map(({ key, value }) => [key, value])))
+      await this.#apply(new Map(changes.map(({ key, value }) => [key, value])))
       this.#size += RECORD_HEADER_BYTES + payload.length
     }
     await this.#file.truncate(this.#size)
+    await this.#compact()
+  }
+
+  async #apply(changes: Changes): Promise<void> {
+    for (const key of changes.keys()) this.#hasOldValues ||= (await this.#values.get(key)) !== undefined
+    await this.#values.write(changes)
   }
 
   get(key: string): Promise<Uint8Array | undefined> {
@@ -83,36 +100,60 @@ export class FileStore implements Store {
   write(changes: Changes): Promise<void> {
     return this.#turn.run(async () => {
       const bytes = record(changes)
-      await this.#file.write(bytes, 0, bytes.length, this.#size)
+      if (this.#isTorn) await this.#file.truncate(this.#size)
+      this.#isTorn = true
+      await writeAll(this.#file, bytes, this.#size)
       await this.#file.datasync()
+      this.#isTorn = false
       this.#size += bytes.length
-      await this.#values.write(changes)
-      const all = await this.#values.list("")
-      const present = all.reduce((size, [key, value]) => size + key.length + value.length, 0)
-      if (this.#size > 2 * present + SLACK_BYTES) await this.#rewrite(new Map(all))
+      await this.#apply(changes)
+      const present = (await this.#values.list("")).reduce((size, [key, value]) => size + key.length + value.length, 0)
+      this.#hasDeleted ||= [...changes.values()].includes(undefined)
+      if (this.#hasDeleted || this.#size > 2 * present + SLACK_BYTES) await this.#compact()
     })
   }
 
-  async #rewrite(values: Changes): Promise<void> {
+  /** Writes the file anew without old values. If there is no room for that the old file stays, and it is tried again later. */
+  async #compact(): Promise<void> {
+    if (!this.#hasOldValues) return
     const path = `${this.#path}.new`
-    const file = await open(path, "w", 0o600)
-    // One record each: all of them together may be longer than a record can be.
-    const bytes = [HEADER, ...[...values].map((change) => record(new Map([change])))]
-    await file.writev(bytes)
-    await file.sync()
-    await rename(path, this.#path)
-    await syncFolder(this.#path)
-    await this.#file.close()
+    let [file, size]: [FileHandle | undefined, number] = [undefined, 0]
+    try {
+      file = await open(path, "w", 0o600)
+      // One record each: all of them together may be longer than a record can be.
+      const bytes = Buffer.concat([HEADER, ...(await this.#values.list("")).map((change) => record(new Map([change])))])
+      size = bytes.length
+      await writeAll(file, bytes, 0)
+      await file.sync()
+      await rename(path, this.#path)
+    } catch {
+      await file?.close()
+      return rm(path, { force: true })
+    }
+    const old = this.#file
     this.#file = file
-    this.#size = bytes.reduce((size, part) => size + part.length, 0)
+    this.#size = size
+    this.#hasOldValues = this.#hasDeleted = this.#isTorn = false
+    await syncFolder(this.#path).finally(() => old.close())
   }
 
   close(): Promise<void> {
     return this.#turn.run(async () => {
-      await this.#file.close()
-      await release(this.#path)
+      if (this.#isClosed) return
+      this.#isClosed = true
+      try {
+        if (this.#isTorn) await this.#file.truncate(this.#size)
+        await this.#compact()
+      } finally {
+        await this.#file.close().finally(() => release(this.#path))
+      }
     })
   }
+}
+
+/** A write may end early without an error, as on a disk that is nearly full. */
+async function writeAll(file: FileHandle, bytes: Buffer, at: number): Promise<void> {
+  for (let done = 0; done < bytes.length; ) done += (await file.write(bytes, done, bytes.length - done, at + done)).bytesWritten
 }
 
 const digest = (payload: Uint8Array) => createHash("sha256").update(payload).digest().subarray(0, 8)
@@ -139,13 +180,6 @@ function isTorn(stored: Buffer, at: number): boolean {
   return at + RECORD_HEADER_BYTES + length >= stored.length || (length === 0 && stored.subarray(at).every((byte) => byte === 0))
 }
 
-const ifMissing =
-  <T>(instead: T) =>
-  (error: NodeJS.ErrnoException): T => {
-    if (error.code === "ENOENT") return instead
-    throw error
-  }
-
 /** A rename or a new file is durable when its folder is. Windows cannot do that, and need not. */
 async function syncFolder(path: string): Promise<void> {
   if (process.platform === "win32") return
@@ -158,31 +192,47 @@ async function syncFolder(path: string): Promise<void> {
 
 const held = new Set<string>()
 const lockOf = (path: string) => `${path}.lock`
+const readOrEmpty = (path: string) => readFile(path, "utf8").catch(() => "")
+
+/** When a process was started, where the system says so. It tells a thread of this process from a dead process that had its id. */
+const startOf = async (pid: number) => (await readOrEmpty(`/proc/${pid}/stat`)).split(") ").at(-1)?.split(" ")[19] ?? ""
 
 async function claim(path: string): Promise<void> {
-  const boot = (await readFile("/proc/sys/kernel/random/boot_id", "utf8").catch(() => "")).trim()
-  const own = `${process.pid} ${boot}\n`
-  for (;;) {
-    if (held.has(path)) break
-    const lock = await open(lockOf(path), "wx", 0o600).catch((error: NodeJS.ErrnoException) => {
-      if (error.code === "EEXIST") return undefined
-      throw error
-    })
-    if (lock) {
-      held.add(path)
-      await lock.writeFile(own).finally(() => lock.close())
-      return
+  const inUse = new ConcordatError("STATE_IN_USE", `${path} is used by another client: each needs a state of its own`)
+  if (held.has(path)) throw inUse
+  held.add(path)
+  // The lock appears with its content, so nobody finds it empty.
+  const draft = `${lockOf(path)}.${randomUUID()}`
+  try {
+    const boot = (await readOrEmpty("/proc/sys/kernel/random/boot_id")).trim()
+    await writeFile(draft, `${process.pid} ${boot} ${await startOf(process.pid)}\n`, { mode: 0o600 })
+    while (!(await place(draft, lockOf(path)))) {
+      const found = await readOrEmpty(lockOf(path))
+      const [pid = "", since = "", start = ""] = found.trim().split(" ")
+      const now = start && (await startOf(Number(pid)))
+      const isSame = now ? now === start : Number(pid) !== process.pid
+      if (pid && since === boot && isSame && isAlive(Number(pid))) throw inUse
+      if ((await readOrEmpty(lockOf(path))) === found) await rm(lockOf(path), { force: true })
     }
-    const [pid, since] = (await readFile(lockOf(path), "utf8").catch(ifMissing(""))).trim().split(" ")
-    if (pid && Number(pid) !== process.pid && (since ?? "") === boot && isAlive(Number(pid))) break
-    await rm(lockOf(path), { force: true })
+  } catch (error) {
+    held.delete(path)
+    throw error
+  } finally {
+    await rm(draft, { force: true })
   }
-  throw new ConcordatError("STATE_IN_USE", `${path} is used by another client: each needs a state of its own`)
 }
 
+/** Puts a file at `path` unless one is there. Some file systems have no links. */
+const place = (file: string, path: string): Promise<boolean> =>
+  link(file, path)
+    .catch((error: NodeJS.ErrnoException) => (error.code === "EEXIST" ? Promise.reject(error) : copyFile(file, path, constants.COPYFILE_EXCL)))
+    .then(
+      () => true,
+      (error: NodeJS.ErrnoException) => (error.code === "EEXIST" ? false : Promise.reject(error)),
+    )
+
 async function release(path: string): Promise<void> {
-  held.delete(path)
-  await rm(lockOf(path), { force: true })
+  await rm(lockOf(path), { force: true }).finally(() => held.delete(path))
 }
 
 function isAlive(pid: number): boolean {

@@ -79,7 +79,7 @@ export class Gateway {
   }
 
   /** Makes a call until it has an answer, for as long as the client's patience lasts. All calls are ones that may be made again. */
-  async call<T>(make: (api: Api, options: CallOptions) => Promise<T>): Promise<T> {
+  async call<T>(make: (api: Api, options: CallOptions) => Promise<T>, givesUpOn: readonly string[] = []): Promise<T> {
     const backoff = new Backoff()
     const deadline = Date.now() + this.patienceMs
     for (;;) {
@@ -87,7 +87,7 @@ export class Gateway {
         return await make(this.#api, { signal: this.#closed, timeoutMs: CALL_TIMEOUT_MS })
       } catch (cause) {
         const error = toConcordatError(cause)
-        if (this.#closed.aborted || !this.isWorthRepeating(error) || Date.now() > deadline) throw error
+        if (this.#closed.aborted || !this.isWorthRepeating(error) || givesUpOn.includes(error.reason) || Date.now() > deadline) throw error
         await backoff.pause(error.retryAfterMs, this.#closed)
       }
     }

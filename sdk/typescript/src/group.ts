@@ -13,22 +13,36 @@ import {
 } from "../gen/concordat/client/v1/state_pb.js"
 import { CreateGroupRequestSchema, type SubmitRequest, SubmitRequestSchema } from "../gen/concordat/gateway/v1/gateway_pb.js"
 import { type Accepted, type ContentSchema, type Entry, EntrySchema, GroupKind } from "../gen/concordat/log/v1/log_pb.js"
-import { applyAll, askToLeave, type Draft, end, held, isFollowed, isMember, toChatMessage, unbuild, wentBack } from "./apply.js"
-import { build, encryptNext } from "./build.js"
-import { fromHex, hex, isEqual, nameOf, toBytes } from "./bytes.js"
-import { PAST_EPOCHS, type Position } from "./chain.js"
+import {
+  applyAll,
+  askToLeave,
+  type Draft,
+  end,
+  held,
+  isFollowed,
+  isMember,
+  pastEpochsOf,
+  setPastEpochs,
+  toChatMessage,
+  unbuild,
+  wentBack,
+} from "./apply.js"
+import { build, defer, encryptNext, isUnderWay, type Wanted } from "./build.js"
+import { fromHex, hex, idOf, isEqual, nameOf, toBytes } from "./bytes.js"
+import type { Position } from "./chain.js"
 import type { Client } from "./client.js"
 import type { MlsGroup } from "./engine.js"
-import { ConcordatError, toConcordatError } from "./error.js"
-import type { ChatMessage } from "./events.js"
+import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "./error.js"
+import type { ChatMessage, KeyChange } from "./events.js"
 import { Backoff, sleep } from "./gateway.js"
 import { Lock } from "./lock.js"
+import { stored } from "./members.js"
 import { findBack, isVoid } from "./voids.js"
 
 const PAGE_ENTRIES = 64
 const ATTEMPTS = 64
 /** Reasons for which this client has to come back by an external commit. */
-const LOST_THREAD = ["PRUNED", "STUCK", "VOIDED"]
+const NEEDS_RESYNC = ["PRUNED", "STUCK", "VOIDED", "CURSOR_AHEAD", "CURSOR_MISMATCH"]
 /** The last commit came without a GroupInfo. That passes: the next one brings one, or the last one is void. */
 const NO_WAY_IN = "GROUP_INFO_BEHIND"
 const WAY_IN_PAUSE_MS = 500
@@ -38,7 +52,7 @@ const LONGEST_TURN_MS = 30_000
 const REFUSED_PAUSE_MS = 60_000
 /** How long members that see a proposal wait at most before they commit it; each draws its own time. */
 const PROPOSAL_DELAY_MS = 800
-/** After so many new messages the oldest ones are deleted, as far as they are too many. */
+/** After so many new messages, or a tenth of those that are kept, the oldest are deleted: that rewrites a file. */
 const TRIM_MESSAGES = 1000
 const NOTHING = new Uint8Array()
 
@@ -60,6 +74,8 @@ export class Group {
   readonly #awaited = new Map<bigint, number | undefined>()
   /** The log was read since the client was started: what was sent before a crash is known, and whether the state is an old copy. */
   #isCurrent = false
+  /** Set while the log is followed. */
+  #signal: AbortSignal | undefined
   #isWorking = false
   #hasNews = false
   /** Messages that were stored since the old ones were last looked at. */
@@ -103,28 +119,32 @@ export class Group {
     return this.#held?.authenticator ?? NOTHING
   }
 
+  /** The newest signature keys that have appeared under known names, oldest first. */
+  get keyChanges(): KeyChange[] {
+    return this.#record.keyChanges.map(({ clientId, signatureKey, seq }) => ({ member: nameOf(clientId), signatureKey, seq: Number(seq) }))
+  }
+
   get #held(): MlsGroup | undefined {
     return isMember(this.#record) ? this.#mls : undefined
   }
 
   /** Adds clients. Whoever is a member already stays one; with a new device under the old name, the new one takes the place of the old. */
   async invite(...clients: string[]): Promise<void> {
-    const add = await this.#client.directory.claim(clients)
-    await this.#change({ kind: Kind.COMMIT, add })
+    await this.#request({ add: clients.map(idOf), remove: [], update: false })
   }
 
   /** Removes members. */
   async remove(...clients: string[]): Promise<void> {
-    const remove = clients.map(toBytes)
+    const remove = clients.map(idOf)
     if (remove.some((client) => isEqual(client, this.#client.self))) {
       throw new ConcordatError("CANNOT_REMOVE_SELF", "nobody can commit its own removal: use leave()")
     }
-    await this.#change({ kind: Kind.COMMIT, remove })
+    await this.#request({ add: [], remove, update: false })
   }
 
   /** Renews this client's keys, which heals the group if somebody has stolen them (RFC 9420 section 16.6). */
   async update(): Promise<void> {
-    await this.#change({ kind: Kind.COMMIT, update: true })
+    await this.#request({ add: [], remove: [], update: true })
   }
 
   /** Sends a message. Returns its number in the log. If the gateway cannot answer in time, the message stays and is sent later. */
@@ -144,6 +164,7 @@ export class Group {
       return seq
     } finally {
       this.#awaited.delete(id)
+      if (this.#record.outbox.length > 0) this.#work()
     }
   }
 
@@ -153,14 +174,18 @@ export class Group {
       held(draft)
       askToLeave(draft.record)
     })
-    await this.#flush()
-    await this.#closeIfAlone()
+    try {
+      await this.#flush()
+      await this.#closeIfAlone()
+    } finally {
+      this.#work()
+    }
   }
 
   /** Decrypted messages, one's own among them, in the order of the log: those after the entry `after`. */
   async messages(after = 0): Promise<ChatMessage[]> {
-    const stored = await this.#client.store.list(`message/${this.id}/`)
-    return stored.map(([, value]) => toChatMessage(fromBinary(MessageSchema, value), this.#client.self)).filter(({ seq }) => seq > after)
+    const kept = (await this.#client.store.list(`message/${this.id}/`)).slice(-this.#client.keptMessages)
+    return kept.map(([, value]) => toChatMessage(fromBinary(MessageSchema, value), this.#client.self)).filter(({ seq }) => seq > after)
   }
 
   /** Applies everything that was accepted before the call. */
@@ -168,9 +193,12 @@ export class Group {
     await this.#surviving(() => this.#read())
   }
 
-  /** Comes back by an external commit, for whoever cannot follow any more. */
-  async rejoin(): Promise<void> {
-    await this.#changes.run(() => this.#joinExternally(false))
+  /**
+   * Joins again by an external commit, for whoever cannot follow any more. Fails with FOREIGN_STATE if no member that this client knows has
+   * signed the state that the gateway offers: if all members have changed since, `trustGateway` takes it all the same.
+   */
+  async rejoin({ trustGateway = false } = {}): Promise<void> {
+    await this.#changes.run(() => this.#joinExternally(false, trustGateway))
   }
 
   /** Deletes what this client still has of a group that it is no member of any more, messages included. */
@@ -178,7 +206,7 @@ export class Group {
     if (this.isFollowed) throw new ConcordatError("MEMBER", "this client is a member of the group: leave it first")
     const { store } = this.#client
     const keys = (await store.list(`message/${this.id}/`)).map(([key]) => key)
-    await store.write(new Map([`group/${this.id}`, ...keys].map((key) => [key, undefined])))
+    await this.#client.write(new Map([`group/${this.id}`, ...keys].map((key) => [key, undefined])))
     this.#client.forget(this)
   }
 
@@ -208,8 +236,12 @@ export class Group {
   ): Promise<void> {
     await this.#edit(async (draft) => {
       draft.mls = mls
-      delete draft.record.change
-      Object.assign(draft.record, at, { status: Status.ACTIVE, outbox: [], leaving: false, restored: false })
+      const { record } = draft
+      if (record.knownMembers.length > 0)
+        throw new ConcordatError("WELCOME_UNUSABLE", `a resync of ${this.id} is under way, and no Welcome takes its place`)
+      delete record.change
+      setPastEpochs(draft, at.pastEpochs)
+      Object.assign(record, at, { status: Status.ACTIVE, outbox: [], leaving: false, restored: false })
       draft.record.epoch = draft.record.joinedEpoch = mls.epoch
       draft.events.push(["joined", { group: this }])
       if (used) draft.also.set(used, undefined)
@@ -228,32 +260,48 @@ export class Group {
     })
   }
 
-  /** @internal Comes back by an external commit if this client is a member still. Returns false if it is none. */
-  async comeBack(): Promise<boolean> {
-    return this.#changes.run(() => this.#comeBackInTurn())
+  /** @internal Joins by an external commit if this device has a leaf. Returns false if it has none. Does not wait for a GroupInfo. */
+  async joinWithoutWelcome(): Promise<boolean> {
+    return this.#changes.run(() => this.#resyncIfNeeded())
+  }
+
+  /** @internal Reads a group whose invitation was taken back. */
+  async readUntilRemoval(): Promise<void> {
+    await this.#read().catch(async (error: ConcordatError) => {
+      if (this.#client.gateway.isWorthRepeating(error)) throw error
+      await this.#edit(async (draft) => end(draft, Status.REMOVED, NOTHING))
+    })
+  }
+
+  /** @internal Deletes the messages beyond those that are kept. */
+  async trim(): Promise<void> {
+    const { store, keptMessages } = this.#client
+    const old = (await store.list(`message/${this.id}/`)).slice(0, -keptMessages)
+    if (old.length > 0) await this.#client.write(new Map(old.map(([key]) => [key, undefined])))
+    this.#newMessages = 0
   }
 
   /** @internal Follows the log until `signal` is aborted or the membership is over. */
   async follow(signal: AbortSignal): Promise<void> {
     const backoff = new Backoff()
+    this.#signal = signal
     while (!signal.aborted && this.isFollowed) {
       try {
         if (this.#record.status === Status.JOINING) await this.#change()
         await this.sync()
-        this.#work(signal)
+        this.#work()
         if (!this.isFollowed) return
         for await (const { event } of this.#client.gateway.stream((api, options) => api.subscribe(this.#place(), options), signal)) {
           backoff.reset()
           if (event.case !== "entry") continue
           await this.#surviving(() => this.#apply([event.value]))
-          this.#work(signal)
+          this.#work()
           if (!this.isFollowed) return
         }
       } catch (cause) {
         if (signal.aborted) return
         const error = toConcordatError(cause)
-        if (LOST_THREAD.includes(error.reason)) continue
-        this.#client.tell(["problem", { group: this, error }])
+        if (!NEEDS_RESYNC.includes(error.reason)) this.#client.tell(["problem", { group: this, error }])
         await (this.#isOpen(error) ? backoff.pause(error.retryAfterMs, signal) : sleep(REFUSED_PAUSE_MS, signal))
       }
     }
@@ -265,26 +313,40 @@ export class Group {
     if (isMember(this.#record) && until !== undefined && until < beforeMs) await this.update()
   }
 
-  /** Does what is unfinished, in the background: the log has moved on, or the client was started again. */
-  #work(signal: AbortSignal): void {
+  /** Does what is unfinished, in the background, and tries again as long as it fails for now. */
+  #work(): void {
+    const signal = this.#signal
     this.#hasNews = true
-    if (this.#isWorking) return
+    if (this.#isWorking || !signal) return
     this.#isWorking = true
     const work = async () => {
-      while (this.#hasNews && !signal.aborted) {
+      const backoff = new Backoff()
+      while (this.#hasNews && !signal.aborted && this.isFollowed) {
         this.#hasNews = false
-        await this.#finish(signal)
+        try {
+          await this.#finish(signal)
+          backoff.reset()
+        } catch (cause) {
+          const error = toConcordatError(cause)
+          if (!signal.aborted) this.#client.tell(["problem", { group: this, error }])
+          this.#hasNews ||= this.#isOpen(error) || this.#record.deferred !== undefined
+          await backoff.pause(error.retryAfterMs, signal)
+        }
       }
+      this.#isWorking = false
     }
-    work()
-      .catch((cause) => signal.aborted || this.#client.tell(["problem", { group: this, error: toConcordatError(cause) }]))
-      .finally(() => {
-        this.#isWorking = false
-      })
+    void work()
   }
 
   async #finish(signal: AbortSignal): Promise<void> {
     if (this.#record.change) await this.#change()
+    const { deferred } = this.#record
+    // One at a time: somebody who has no KeyPackage keeps nobody else out.
+    if (deferred && (deferred.remove.length > 0 || deferred.update)) await this.#request({ ...deferred, add: [] })
+    for (const { clientId } of deferred?.add ?? []) {
+      const isWanted = this.#record.deferred?.add.some((invitee) => isEqual(invitee.clientId, clientId))
+      if (isWanted) await this.#request({ add: [clientId], remove: [], update: false })
+    }
     if (this.#record.outbox.length > 0) await this.#flush()
     await this.#closeIfAlone()
     if (!this.#mls?.hasCommittable) return
@@ -303,7 +365,7 @@ export class Group {
 
   /** Works on a copy of the group, then stores all of it at once; or nothing, if the work fails. */
   async #edit<T>(work: (draft: Draft) => Promise<T>): Promise<T> {
-    const { store, engine, self } = this.#client
+    const { engine, self, keptMessages } = this.#client
     return this.#state.run(async () => {
       const record = clone(GroupSchema, this.#record)
       const draft: Draft = { group: this, self, engine, record, mls: this.#mls, messages: [], events: [], sent: new Map(), also: new Map() }
@@ -312,22 +374,16 @@ export class Group {
       const changes = new Map(draft.also)
       if (!equals(GroupSchema, record, this.#record)) changes.set(`group/${this.id}`, toBinary(GroupSchema, record))
       for (const message of draft.messages) changes.set(this.#keyOf(message.seq), toBinary(MessageSchema, message))
-      if (changes.size > 0) await store.write(changes)
+      if (changes.size > 0) await this.#client.write(changes)
       this.#record = record
       this.#mls = draft.mls
       this.#newMessages += draft.messages.length
-      if (this.#newMessages >= TRIM_MESSAGES) await this.#trim()
+      // The work is stored whatever becomes of this, and it is tried again with the next message.
+      if (this.#newMessages >= Math.min(TRIM_MESSAGES, keptMessages / 10)) await this.trim().catch(() => {})
       for (const [id, seq] of draft.sent) if (this.#awaited.has(id)) this.#awaited.set(id, seq)
       for (const told of draft.events) this.#client.tell(told)
       return result
     })
-  }
-
-  async #trim(): Promise<void> {
-    const { store, keptMessages } = this.#client
-    const old = (await store.list(`message/${this.id}/`)).slice(0, -keptMessages)
-    await store.write(new Map(old.map(([key]) => [key, undefined])))
-    this.#newMessages = 0
   }
 
   #keyOf(seq: bigint): string {
@@ -349,7 +405,8 @@ export class Group {
     while (this.isFollowed && (seq === undefined || this.#record.seq < seq)) {
       const maxEntries = seq === undefined ? PAGE_ENTRIES : Math.min(PAGE_ENTRIES, Number(seq - this.#record.seq))
       const request = { ...this.#place(), maxEntries, linearizable: true }
-      const { entries, head } = await this.#client.gateway.call((api, options) => api.readEntries(request, options))
+      // With a quorum's word, a log that ends before this client's place is not merely late.
+      const { entries, head } = await this.#client.gateway.call((api, options) => api.readEntries(request, options), ["CURSOR_AHEAD"])
       if (entries.length > 0) await this.#apply(entries)
       if (entries.length === 0 || (seq === undefined && this.#record.seq >= (head?.seq ?? 0n))) break
     }
@@ -357,30 +414,46 @@ export class Group {
   }
 
   /** Does something that needs the log. If that is gone, or this client cannot go on in it, it comes back first. */
-  async #surviving<T>(work: () => Promise<T>, comeBack = () => this.comeBack()): Promise<T> {
+  async #surviving<T>(work: () => Promise<T>, resync = () => this.#changes.run(() => this.#resyncLocked())): Promise<T> {
     try {
       return await work()
     } catch (cause) {
-      if (!LOST_THREAD.includes(toConcordatError(cause).reason)) throw cause
-      await comeBack()
+      if (!NEEDS_RESYNC.includes(toConcordatError(cause).reason)) throw cause
+      await resync()
       return work()
     }
   }
 
   // --- Changing ---------------------------------------------------------------------------------------------------------------------
 
-  /** Finishes what was begun before, then makes this change. */
-  #change(change?: MessageInitShape<typeof ChangeSchema>): Promise<void> {
+  /** Makes a change that the program has asked for. If it fails for now, it is stored and made later. */
+  async #request(wanted: Wanted): Promise<void> {
+    try {
+      // Whoever is a member here may have left, or asked to, since the log was last read.
+      if (wanted.add.some((id) => this.#held?.members.some(({ clientId }) => isEqual(clientId, id)))) await this.sync()
+      const add = await this.#client.directory.claim(wanted.add)
+      await this.#change({ kind: Kind.COMMIT, add, remove: wanted.remove, update: wanted.update }, ({ record }) => defer(record, wanted, false))
+    } catch (cause) {
+      const isOpen = this.#isOpen(toConcordatError(cause))
+      await this.#edit(async ({ record }) => defer(record, wanted, isOpen && isFollowed(record) && !isUnderWay(record, wanted)))
+      if (isOpen) this.#work()
+      throw cause
+    }
+  }
+
+  /** Finishes what was begun before, then makes this change. `begun` is stored together with it. */
+  #change(change?: MessageInitShape<typeof ChangeSchema>, begun?: (draft: Draft) => void): Promise<void> {
     const work = async () => {
       await this.#pursue()
       if (!change) return
       await this.#edit(async (draft) => {
         held(draft)
         draft.record.change = create(ChangeSchema, change)
+        begun?.(draft)
       })
       await this.#pursue()
     }
-    return this.#changes.run(() => this.#surviving(work, () => this.#comeBackInTurn()))
+    return this.#changes.run(() => this.#surviving(work, () => this.#resyncLocked()))
   }
 
   /** Builds and submits until the log has what this client wants, or others have done it. */
@@ -390,6 +463,7 @@ export class Group {
       const { change: wanted } = this.#record
       if (wanted?.kind === Kind.EXTERNAL_COMMIT && wanted.request.length === 0) await this.#buildExternal(wanted.asMember)
       const change = await this.#edit(build).catch(async (error: unknown) => {
+        if (toConcordatError(error).reason === STATE_UNWRITABLE) throw error
         // What cannot be built must not be in the way of the next change.
         await this.#edit(async ({ record }) => void delete record.change)
         throw error
@@ -442,7 +516,7 @@ export class Group {
 
   /** Whether the same may succeed later, or after this client has come back. */
   #isOpen(error: ConcordatError): boolean {
-    return this.#client.gateway.isWorthRepeating(error) || [...LOST_THREAD, NO_WAY_IN].includes(error.reason)
+    return this.#client.gateway.isWorthRepeating(error) || [...NEEDS_RESYNC, NO_WAY_IN].includes(error.reason)
   }
 
   /** Submits a message, and reads up to its place in the log or up to the commit that won. */
@@ -486,6 +560,10 @@ export class Group {
         for (let attempt = 0; attempt < ATTEMPTS; ) {
           const next = await this.#edit((draft) => encryptNext(draft, until))
           if (next === "nothing") return
+          if (next === "remove first") {
+            await this.#request({ add: [], remove: this.#record.deferred?.remove ?? [], update: false })
+            continue
+          }
           if (next === "commit first") {
             await this.#change({ kind: Kind.COMMIT, update: true })
             continue
@@ -526,11 +604,11 @@ export class Group {
 
   // --- Joining by an external commit ------------------------------------------------------------------------------------------------
 
-  async #comeBackInTurn(): Promise<boolean> {
+  async #resyncLocked(): Promise<boolean> {
     const { gateway } = this.#client
     for (const deadline = Date.now() + gateway.patienceMs; ; ) {
       try {
-        return await this.#findWayBack()
+        return await this.#resyncIfNeeded()
       } catch (cause) {
         if (toConcordatError(cause).reason !== NO_WAY_IN || Date.now() > deadline) throw cause
       }
@@ -539,13 +617,13 @@ export class Group {
   }
 
   /** Comes back if that is needed still: somebody else may have done it while this waited for its turn. */
-  async #findWayBack(): Promise<boolean> {
+  async #resyncIfNeeded(): Promise<boolean> {
     try {
       await this.#read()
       if (isMember(this.#record)) return true
     } catch (cause) {
       const { reason, facts } = toConcordatError(cause)
-      if (!LOST_THREAD.includes(reason)) throw cause
+      if (!NEEDS_RESYNC.includes(reason)) throw cause
       if (reason === "STUCK" && (await this.#goOnBefore(BigInt(facts.seq ?? 0)))) return true
     }
     return this.#joinExternally(true)
@@ -568,28 +646,35 @@ export class Group {
   }
 
   /** Returns false if this client was to come back as a member, and is none any more. */
-  async #joinExternally(asMember: boolean): Promise<boolean> {
+  async #joinExternally(asMember: boolean, trustGateway = false): Promise<boolean> {
     const wasMember = isMember(this.#record)
     const first = this.seq + 1
-    await this.#buildExternal(asMember)
+    await this.#buildExternal(asMember, trustGateway)
     await this.#pursue()
     if (!isMember(this.#record)) return false
     if (wasMember && first < this.seq) this.#client.tell(["missed", { group: this, first, last: this.seq - 1 }])
     return true
   }
 
-  async #buildExternal(asMember: boolean): Promise<void> {
+  async #buildExternal(asMember: boolean, trustGateway = false): Promise<void> {
     const { engine, gateway, identity } = this.#client
-    const { groupInfo, head } = await gateway.call((api, options) => api.getGroupInfo({ groupId: fromHex(this.id) }, options))
+    const { groupInfo, head } = await gateway.call((api, options) => api.getGroupInfo({ groupId: fromHex(this.id) }, options), [NO_WAY_IN])
     if (!head || head.kind !== GroupKind.MLS) throw new ConcordatError("WRONG_KIND", "this client knows groups of the kind MLS only")
+    const known = this.#held?.members ?? this.#record.knownMembers
+    if (known.length > 0 && !trustGateway && (await engine.isVouchedFor?.(groupInfo, known)) === false) {
+      const message = "the gateway offers a state of the group that no member whom this client knows has signed: it may be forged"
+      throw new ConcordatError("FOREIGN_STATE", message)
+    }
     if (asMember && !engine.hasLeaf(identity, groupInfo)) {
       return this.#edit(async (draft) => {
         if (isFollowed(draft.record)) end(draft, Status.REMOVED, NOTHING)
       })
     }
     const { seq, chainHash, epoch, stateId, voidSeq } = head
-    const pastEpochs = head.policy?.pastEpochs ?? PAST_EPOCHS
+    const pastEpochs = pastEpochsOf(head.policy)
     const built = await engine.joinExternal(identity, groupInfo, pastEpochs)
+    if (built.next.groupId && hex(built.next.groupId) !== this.id)
+      throw new ConcordatError("FOREIGN_STATE", "the gateway offers the GroupInfo of another group")
     const request = create(SubmitRequestSchema, { message: built.message, groupInfo: built.groupInfo, parentStateId: stateId })
     const change = create(ChangeSchema, {
       kind: Kind.EXTERNAL_COMMIT,
@@ -600,14 +685,22 @@ export class Group {
     })
     await this.#edit(async (draft) => {
       const outbox = draft.record.outbox.filter(({ data }) => data !== undefined).map((item) => ({ ...item, message: NOTHING }))
+      const { record } = draft
+      if (seq < record.seq && voidSeq <= record.seq) {
+        // The cluster was restored from a backup, and may have lost removals.
+        const isBack = (id: Uint8Array) => built.next.members.some(({ clientId }) => isEqual(clientId, id))
+        defer(record, { add: [], remove: record.formerMembers.map(({ clientId }) => clientId).filter(isBack), update: false }, true)
+      }
       draft.mls = undefined
-      Object.assign(draft.record, {
+      setPastEpochs(draft, pastEpochs)
+      Object.assign(record, {
+        knownMembers: known.map((member) => stored(member)),
+        numberOffset: record.numberOffset + (record.seq > seq ? record.seq - seq : 0n),
         status: Status.JOINING,
         seq,
         chainHash,
         epoch,
         stateId,
-        pastEpochs,
         change,
         outbox,
         leaving: false,

@@ -17,6 +17,8 @@ export class IndexedDbStore implements Store {
   /** Opens the database, or makes it. Fails if another tab uses it. */
   static async open(name: string): Promise<IndexedDbStore> {
     const release = await claim(name)
+    // Without this Safari deletes the keys after a week without a visit. Not awaited: Firefox asks the user.
+    navigator.storage?.persist?.().catch(() => {})
     try {
       const request = indexedDB.open(name, VERSION)
       request.onupgradeneeded = () => request.result.createObjectStore(TABLE)

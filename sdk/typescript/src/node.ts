@@ -1,4 +1,5 @@
 // On Node.js: gRPC, and the state in a file.
+import { setMaxListeners } from "node:events"
 import { createGrpcTransport } from "@connectrpc/connect-node"
 import { Client, type ClientOptions } from "./client.js"
 import { FileStore } from "./file-store.js"
@@ -33,5 +34,8 @@ export async function connect(options: ConnectOptions): Promise<Client> {
     nodeOptions: gateway.startsWith("https:") ? pem(options) : {},
     pingIntervalMs: PING_MS,
   })
-  return Client.open(typeof state === "string" ? await FileStore.open(state) : state, transport, options)
+  // Every stream and pause of every group listens to it, which Node.js would take for a leak.
+  const closed = new AbortController()
+  setMaxListeners(Number.POSITIVE_INFINITY, closed.signal)
+  return Client.open(typeof state === "string" ? await FileStore.open(state) : state, transport, options, closed)
 }

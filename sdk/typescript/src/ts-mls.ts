@@ -14,10 +14,11 @@ import { createApplicationMessage, createProposal } from "ts-mls/createMessage.j
 import type { Credential } from "ts-mls/credential.js"
 import { type CiphersuiteImpl, type CiphersuiteName, getCiphersuiteFromName } from "ts-mls/crypto/ciphersuite.js"
 import { getCiphersuiteImpl } from "ts-mls/crypto/getCiphersuiteImpl.js"
-import { type GroupInfo, ratchetTreeFromExtension } from "ts-mls/groupInfo.js"
+import { type GroupInfo, ratchetTreeFromExtension, verifyGroupInfoSignature } from "ts-mls/groupInfo.js"
 import type { IncomingMessageCallback } from "ts-mls/incomingMessageAction.js"
 import { generateKeyPackageWithKey, type KeyPackage, makeKeyPackageRef, type PrivateKeyPackage, verifyKeyPackage } from "ts-mls/keyPackage.js"
 import { defaultKeyPackageEqualityConfig } from "ts-mls/keyPackageEqualityConfig.js"
+import { type LeafNode, verifyLeafNodeSignature } from "ts-mls/leafNode.js"
 import { decodeMlsMessage, encodeMlsMessage, type MLSMessage, type MlsMessageContent, type MlsPrivateMessage } from "ts-mls/message.js"
 import { defaultPaddingConfig } from "ts-mls/paddingConfig.js"
 import { decryptSenderData } from "ts-mls/privateMessage.js"
@@ -25,14 +26,16 @@ import { processPrivateMessage, processPublicMessage } from "ts-mls/processMessa
 import type { Proposal } from "ts-mls/proposal.js"
 import { emptyPskIndex } from "ts-mls/pskIndex.js"
 import type { RatchetTree } from "ts-mls/ratchetTree.js"
-import { isEqual } from "./bytes.js"
-import type { Built, KeyPackageInfo, Made, MlsEngine, MlsGroup, MlsMember, OwnKeys, Received } from "./engine.js"
+import { hex, isEqual } from "./bytes.js"
+import type { Built, KeyPackageInfo, Made, MemberKey, MlsEngine, MlsGroup, MlsMember, OwnKeys, Received } from "./engine.js"
 import { ConcordatError } from "./error.js"
 
 /** KeyPackages may be used from this long before they were made, for clocks that are slow. */
 const CLOCK_TOLERANCE_MS = 3600_000
 /** RFC 9420 section 16.8. */
 const LAST_RESORT = 0x000a
+/** A private-use extension type: whoever lists it takes part in groups of the kind MLS only, and is invited to no others. */
+const MLS_ONLY = 0xf0c1
 const LATE_MESSAGES = 64
 const SKIPPED_MESSAGES = 2000
 
@@ -68,10 +71,10 @@ function decodeMessage<W extends MLSMessage["wireformat"]>(bytes: Uint8Array, wh
 const clientIdOf = (credential: Credential): Uint8Array =>
   credential.credentialType === "basic" ? credential.identity : (credential.certificates[0] ?? new Uint8Array())
 
+const keyOf = (leaf: LeafNode): MemberKey => ({ clientId: clientIdOf(leaf.credential), signatureKey: leaf.signaturePublicKey })
+
 function membersOf(tree: RatchetTree): MlsMember[] {
-  return tree.flatMap((node, index) =>
-    node?.nodeType === "leaf" ? [{ leaf: index / 2, clientId: clientIdOf(node.leaf.credential), signatureKey: node.leaf.signaturePublicKey }] : [],
-  )
+  return tree.flatMap((node, index) => (node?.nodeType === "leaf" ? [{ leaf: index / 2, ...keyOf(node.leaf) }] : []))
 }
 
 function membersIn(groupInfo: GroupInfo): MlsMember[] {
@@ -120,7 +123,7 @@ class Engine implements MlsEngine {
     const lifetime = { notBefore: seconds(Date.now() - CLOCK_TOLERANCE_MS), notAfter: seconds(untilMs) }
     return generateKeyPackageWithKey(
       { credentialType: "basic", identity: clientId },
-      { versions: ["mls10"], ciphersuites: [this.#suite], extensions: [LAST_RESORT], proposals: [], credentials: ["basic"] },
+      { versions: ["mls10"], ciphersuites: [this.#suite], extensions: [LAST_RESORT, MLS_ONLY], proposals: [], credentials: ["basic"] },
       lifetime,
       isLastResort ? [{ extensionType: LAST_RESORT, extensionData: new Uint8Array() }] : [],
       { signKey, publicKey },
@@ -210,6 +213,21 @@ class Engine implements MlsEngine {
     return membersIn(groupInfo).some(({ signatureKey }) => isEqual(signatureKey, publicKey))
   }
 
+  async isVouchedFor(bytes: Uint8Array, members: readonly MemberKey[]): Promise<boolean> {
+    const { groupInfo } = decodeMessage(bytes, "a GroupInfo", "mls_group_info")
+    const { signature } = await this.crypto
+    const { groupId } = groupInfo.groupContext
+    const known = new Set(members.map(({ signatureKey }) => hex(signatureKey)))
+    for (const [index, node] of (ratchetTreeFromExtension(groupInfo) ?? []).entries()) {
+      if (node?.nodeType !== "leaf" || !known.has(hex(node.leaf.signaturePublicKey))) continue
+      const { leaf } = node
+      // Only leaves from updates and commits are signed together with the group id (RFC 9420 section 7.2).
+      if (leaf.leafNodeSource !== "key_package" && (await verifyLeafNodeSignature(leaf, groupId, index / 2, signature))) return true
+      if (index / 2 === groupInfo.signer && (await verifyGroupInfoSignature(groupInfo, leaf.signaturePublicKey, signature))) return true
+    }
+    return false
+  }
+
   load(bytes: Uint8Array, pastEpochs: number): MlsGroup {
     const state = decodeGroupState(new Uint8Array(bytes), 0)?.[0]
     if (!state) throw damaged("state of a group")
@@ -240,12 +258,18 @@ class Group implements MlsGroup {
     return this.state.privatePath.leafIndex
   }
 
+  get groupId(): Uint8Array {
+    return this.state.groupContext.groupId
+  }
+
   get epoch(): bigint {
     return this.state.groupContext.epoch
   }
 
   get members(): readonly MlsMember[] {
-    return membersOf(this.state.ratchetTree)
+    const proposals = Object.values(this.state.unappliedProposals)
+    const leaving = proposals.flatMap(({ proposal }) => (proposal.proposalType === "remove" ? [proposal.remove.removed] : []))
+    return membersOf(this.state.ratchetTree).map((member) => ({ ...member, isLeaving: leaving.includes(member.leaf) }))
   }
 
   get isRemoved(): boolean {
@@ -292,14 +316,16 @@ class Group implements MlsGroup {
     return encodeMessage({ wireformat: "mls_group_info", groupInfo })
   }
 
-  /** What other members have proposed, and any member can commit: changes of the membership. */
+  /** Removals, and updates that keep their name. An Add is left to its proposer, who has to name its recipient and answer for its key. */
   #committable(): ClientState["unappliedProposals"] {
     const entries = Object.entries(this.state.unappliedProposals)
     return Object.fromEntries(
       entries.filter(([, { proposal, senderLeafIndex }]) => {
-        const isChange = proposal.proposalType === "add" || proposal.proposalType === "remove" || proposal.proposalType === "update"
-        const isOwnUpdate = proposal.proposalType === "update" && senderLeafIndex === this.#ownLeaf
-        return senderLeafIndex !== undefined && isChange && !isOwnUpdate && !this.#removesSelf(proposal)
+        if (senderLeafIndex === undefined) return false
+        if (proposal.proposalType !== "update") return proposal.proposalType === "remove" && !this.#removesSelf(proposal)
+        const old = this.state.ratchetTree[senderLeafIndex * 2]
+        const keepsName = old?.nodeType === "leaf" && isEqual(keyOf(old.leaf).clientId, keyOf(proposal.update.leafNode).clientId)
+        return keepsName && senderLeafIndex !== this.#ownLeaf
       }),
     )
   }
@@ -355,7 +381,11 @@ class Group implements MlsGroup {
     // ts-mls 1.6.4 fails where whoever removes this client is new itself, or puts somebody new on its leaf: it then looks for this client's
     // place in the next epoch. So it is stopped when the commit is known to be a member's, or a valid external one.
     let isRemoved = false
+    const added: MemberKey[] = []
     const watch: IncomingMessageCallback = (incoming) => {
+      for (const { proposal } of incoming.kind === "commit" ? incoming.proposals : []) {
+        if (proposal.proposalType === "add") added.push(keyOf(proposal.add.keyPackage.leafNode))
+      }
       isRemoved = incoming.kind === "commit" && incoming.proposals.some(({ proposal }) => this.#removesSelf(proposal))
       return isRemoved ? "reject" : "accept"
     }
@@ -365,12 +395,14 @@ class Group implements MlsGroup {
       const isOwn = content.sender.senderType === "member" && content.sender.leafIndex === this.#ownLeaf
       if (isOwn && content.contentType === "commit") return { kind: "own" }
       const { newState } = await processPublicMessage(this.state, message.publicMessage, emptyPskIndex, crypto, watch)
-      return { kind: "handshake", next: after(newState) }
+      const path = content.contentType === "commit" && content.sender.senderType === "new_member_commit" ? content.commit.path : undefined
+      if (path) added.push(keyOf(path.leafNode))
+      return { kind: "handshake", next: after(newState), added }
     }
     const sender = await this.#sender(message, crypto)
     if (sender.leaf === this.#ownLeaf) return { kind: "own" }
     const done = await processPrivateMessage(this.state, message.privateMessage, emptyPskIndex, crypto, watch)
-    if (done.kind === "newState") return { kind: "handshake", next: after(done.newState) }
+    if (done.kind === "newState") return { kind: "handshake", next: after(done.newState), added }
     return { kind: "application", sender: sender.clientId, data: done.message, next: this.#next(done.newState) }
   }
 

@@ -6,7 +6,7 @@ import { toConcordatError } from "./error.js"
 import type { Gateway } from "./gateway.js"
 
 /** How long a client waits for others who cannot process the commit either, before it comes back by an external commit. */
-const PATIENCE_MS = 5_000
+const REPORT_TIMEOUT_MS = 5_000
 const PAUSE_MS = 250
 
 /** Where the group is after a commit was void, and what came meanwhile and holds. */
@@ -17,7 +17,7 @@ export interface Back {
 
 /** Says that this client cannot process the commit in entry `commitSeq`. Returns whether enough members do. */
 export async function isVoid(gateway: Gateway, groupId: Uint8Array, commitSeq: bigint): Promise<boolean> {
-  const deadline = Date.now() + PATIENCE_MS
+  const deadline = Date.now() + REPORT_TIMEOUT_MS
   do {
     try {
       const { voidSeq } = await gateway.call((api, options) => api.reportCommit({ groupId, commitSeq }, options))

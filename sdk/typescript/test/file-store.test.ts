@@ -1,8 +1,8 @@
 import assert from "node:assert/strict"
 import { spawnSync } from "node:child_process"
-import { appendFile, mkdtemp, readFile, stat, writeFile } from "node:fs/promises"
+import { appendFile, mkdtemp, readFile, stat, symlink, writeFile } from "node:fs/promises"
 import { tmpdir } from "node:os"
-import { join } from "node:path"
+import { join, relative } from "node:path"
 import { test } from "node:test"
 import { utf8 } from "../src/bytes.js"
 import { FileStore } from "../src/file-store.js"
@@ -38,8 +38,8 @@ test("a write that a crash cut short never was, wherever it was cut", async () =
   await store.write(changes({ a: "before" }))
   const before = (await readFile(path)).length
   await store.write(changes({ a: "after", b: "after" }))
-  await store.close()
   const whole = await readFile(path)
+  await store.close()
   for (let length = before; length < whole.length; length++) {
     await writeFile(path, whole.subarray(0, length))
     assert.deepEqual(await contents(path), { a: "before" }, `cut after ${length} bytes`)
@@ -92,4 +92,30 @@ test("one client at a time uses a file; a dead one does not count", async () => 
   assert.equal(open().signal, "SIGKILL")
   await appendFile(path, "")
   assert.deepEqual(await contents(path), {})
+})
+
+test("a file has one client, however its path is spelt and whoever has tried in vain", async () => {
+  const path = await newPath()
+  const store = await FileStore.open(path)
+  await symlink(path, `${path}.link`)
+  for (const other of [relative(".", path), `${path}.link`, path]) await assert.rejects(FileStore.open(other), { reason: "STATE_IN_USE" })
+  await store.close()
+  const both = await Promise.allSettled([FileStore.open(path), FileStore.open(`${path}.link`)])
+  assert.deepEqual(both.map(({ status }) => status).sort(), ["fulfilled", "rejected"])
+  for (const opened of both) if (opened.status === "fulfilled") await opened.value.close()
+})
+
+test("a write for which the disk has too little room fails, and spoils nothing", { skip: process.platform !== "linux" }, async () => {
+  const path = await newPath()
+  const store = await FileStore.open(path)
+  await store.write(changes({ a: "before" }))
+  const room = (bytes: string) => assert.equal(spawnSync("prlimit", ["--pid", `${process.pid}`, `--fsize=${bytes}:`]).status, 0)
+  process.on("SIGXFSZ", () => {})
+  room(`${(await stat(path)).size + 500}`)
+  await assert.rejects(store.write(changes({ b: "x".repeat(1000) })).finally(() => room("unlimited")))
+  await store.write(changes({ c: "after" }))
+  const crashed = `${path}.copy`
+  await writeFile(crashed, await readFile(path))
+  await store.close()
+  assert.deepEqual(await contents(crashed), { a: "before", c: "after" })
 })

@@ -10,8 +10,8 @@ export interface Person {
   next<N extends EventName>(name: N, fits?: (event: Events[N]) => boolean): Promise<Events[N]>
 }
 
-const NAMES: EventName[] = ["message", "joined", "commit", "superseded", "left", "missed", "unreadable", "problem"]
-const PATIENCE_MS = 30_000
+const NAMES: EventName[] = ["message", "joined", "commit", "keyChanged", "keysKeptLonger", "superseded", "left", "missed", "unreadable", "problem"]
+const TIMEOUT_MS = 30_000
 
 /** Remembers what a client tells. */
 export function person(client: Client): Person {
@@ -39,7 +39,7 @@ export function person(client: Client): Person {
             ([kind, event]) => `${kind} ${(event as { text?: string }).text ?? (event as { error?: Error }).error?.message ?? ""}`,
           )
           reject(new Error(`${client.id} waited in vain for "${name}"; it was told: ${seen.join("; ")}`))
-        }, PATIENCE_MS)
+        }, TIMEOUT_MS)
         waiting.add(look)
         look()
       }),
@@ -59,7 +59,7 @@ export async function open(address: string, id: string, { store = new MemoryStor
 
 /** Waits until all of them are in the same state of a group. */
 export async function agree(...groups: (Group | undefined)[]): Promise<void> {
-  const deadline = Date.now() + PATIENCE_MS
+  const deadline = Date.now() + TIMEOUT_MS
   const states = () => groups.map((group) => `${group?.epoch} ${group?.members} ${Buffer.from(group?.authenticator ?? []).toString("hex")}`)
   while (new Set(states()).size > 1) {
     if (Date.now() > deadline) throw new Error(`they do not agree: ${states().join("; ")}`)

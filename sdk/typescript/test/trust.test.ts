@@ -1,0 +1,158 @@
+// What a client does not believe, and what it does not lose.
+import assert from "node:assert/strict"
+import { readFile } from "node:fs/promises"
+import { join } from "node:path"
+import { after, before, test } from "node:test"
+import { Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect"
+import { createGrpcTransport } from "@connectrpc/connect-node"
+import { Gateway, type GetGroupInfoResponse } from "../gen/concordat/gateway/v1/gateway_pb.js"
+import { fromHex, idOf, nameOf, utf8 } from "../src/bytes.js"
+import { identify } from "../src/gateway.js"
+import { FileStore, type Group, MemoryStore, tsMls } from "../src/node.js"
+import { agree, open, type Person } from "./people.js"
+import { newFolder, openMls, type Running, startGateway } from "./programs.js"
+
+let gateway: Running
+const people: Person[] = []
+
+before(async () => {
+  gateway = await startGateway()
+})
+after(async () => {
+  await Promise.all(people.map(({ client }) => client.close()))
+  await gateway.stop()
+})
+
+async function meet(id: string, circumstances?: Parameters<typeof open>[2]): Promise<Person> {
+  const met = await open(gateway.address, id, { keyPackages: 3, ...circumstances })
+  people.push(met)
+  return met
+}
+
+async function together(creator: Person, other: Person): Promise<[Group, Group]> {
+  const group = await creator.client.create()
+  await group.invite(other.client.id)
+  return [group, (await other.next("joined", (event) => event.group.id === group.id)).group]
+}
+
+const api = (id: string) => createClient(Gateway, createGrpcTransport({ baseUrl: gateway.address, interceptors: [identify(id, undefined)] }))
+const texts = async (group: Group) => (await group.messages()).map(({ text }) => text)
+
+test("ids that differ invisibly have different names, which name them again", () => {
+  const ids = ["ann", "\ufeffann", "an\u200dn", "ann ", "ann\u00a0", "\u202enna", "\\u{feff}ann"]
+  const names = ids.map((id) => nameOf(utf8(id)))
+  assert.equal(new Set(names).size, ids.length)
+  for (const name of names) assert.match(name, /^[!-~]+$/)
+  assert.deepEqual(names.map(idOf), ids.map(utf8))
+  for (const plain of ["Ann Lee", "corp\\user", "علی\u200cرضا"]) assert.equal(nameOf(utf8(plain)), plain)
+})
+
+test("words are shown under a name only if that client submitted them", async () => {
+  let isMal = false
+  const weather: Interceptor = (next) => (isMal ? identify("mal", undefined)(next) : next)
+  const [ann, bob] = [await meet("ann", { weather: (next) => (request) => weather(next)(request) }), await meet("bob")]
+  const [group, bobs] = await together(ann, bob)
+  isMal = true
+  await group.send("pay the bill")
+  isMal = false
+  await group.send("good morning")
+  assert.equal((await bob.next("unreadable")).author, "mal")
+  await bobs.sync()
+  assert.deepEqual(await texts(bobs), ["good morning"])
+})
+
+test("a new key under a known name is told to all, its owner included, and kept", async () => {
+  const host = await meet("host")
+  for (const name of ["invited", "uninvited"]) {
+    const old = await meet(name)
+    const [group, olds] = await together(host, old)
+    await olds.update()
+    await group.sync()
+    assert.deepEqual(group.keyChanges, [])
+    const replacement = await meet(name)
+    await (name === "invited" ? group.invite(name) : replacement.client.join(group.id))
+    for (const [person, its] of [[host, group] as const, [old, olds] as const]) {
+      const { member, signatureKey, seq } = await person.next("keyChanged")
+      assert.deepEqual(its.keyChanges, [{ member: name, signatureKey, seq }])
+      assert.equal(member, name)
+    }
+  }
+})
+
+test("a member does not resync into a group that was made up under the same id, and is told of a longer retention", async () => {
+  let forged: Uint8Array | undefined
+  const weather: Interceptor = (next) => async (request) => {
+    const response = await next(request)
+    if (forged && !response.stream && request.method.name === "GetGroupInfo") (response.message as GetGroupInfoResponse).groupInfo = forged
+    return response
+  }
+  const [cem, dora] = [await meet("cem"), await meet("dora", { weather })]
+  const [group, doras] = await together(cem, dora)
+  const mls = tsMls()
+  const { keyPackage } = await api("forger").claimKeyPackage({ clientId: utf8("dora") })
+  const madeUp = await mls.create(await mls.newIdentity(utf8("cem")), fromHex(group.id), Date.now() + 3600_000, 5)
+  forged = (await madeUp.commit([keyPackage?.keyPackage as Uint8Array], [])).groupInfo
+  await assert.rejects(doras.rejoin(), { reason: "FOREIGN_STATE" })
+  await agree(group, doras)
+  forged = undefined
+  await doras.rejoin()
+  await agree(group, doras)
+  await api("cem").setPolicy({ groupId: fromHex(group.id), epoch: BigInt(group.epoch), policy: { pastEpochs: 60 } })
+  assert.equal((await dora.next("keysKeptLonger")).pastEpochs, 60)
+})
+
+test("messages and invitations that failed for now are made as soon as they can be", async () => {
+  let isDown = false
+  const weather: Interceptor = (next) => (request) => (isDown ? Promise.reject(new ConnectError("down", Code.Unavailable)) : next(request))
+  const [eve, finn, gus] = [await meet("eve", { weather, patienceMs: 100 }), await meet("finn"), await meet("gus")]
+  await meet("withdrawn")
+  const [group] = await together(eve, finn)
+  isDown = true
+  await assert.rejects(group.send("stored"), { isTemporary: true })
+  await assert.rejects(group.invite("ghost", "gus", "withdrawn", "gus"), { isTemporary: true })
+  await assert.rejects(
+    group.remove("withdrawn").then(() => group.update()),
+    { isTemporary: true },
+  )
+  isDown = false
+  await finn.next("message", ({ text }) => text === "stored")
+  await agree(group, (await gus.next("joined")).group)
+  assert.deepEqual(group.members, ["eve", "finn", "gus"])
+})
+
+test("a store that fails for a while loses nothing", async () => {
+  let isFull = false
+  const store = new (class extends MemoryStore {
+    override write(changes: Parameters<MemoryStore["write"]>[0]) {
+      return isFull ? Promise.reject(new Error("no space left")) : super.write(changes)
+    }
+  })()
+  const [hal, ida] = [await meet("hal"), await meet("ida", { store })]
+  const [group] = await together(hal, ida)
+  isFull = true
+  await group.send("while it is full")
+  await ida.next("problem", ({ error }) => error.reason === "STATE_UNWRITABLE")
+  isFull = false
+  await ida.next("message", ({ text }) => text === "while it is full")
+})
+
+test("what is forgotten, or beyond the limit, is gone from the file", async () => {
+  const path = join(await newFolder(), "jan.state")
+  const jan = await meet("jan", { store: await FileStore.open(path), keptMessages: 2 })
+  const group = await jan.client.create()
+  const stored = async () => (await readFile(path, "latin1")).match(/secret \d/g)?.filter((text, at, all) => all.indexOf(text) === at) ?? []
+  for (const n of [1, 2, 3]) await group.send(`secret ${n}`)
+  assert.deepEqual(await stored(), ["secret 2", "secret 3"])
+  await group.leave()
+  await group.forget()
+  assert.deepEqual(await stored(), [])
+})
+
+test("a name twice is invited once, and this client is not added to a DeMLS group", async () => {
+  const [kim, lou] = [await meet("kim"), await openMls("lou", gateway.address)]
+  const group = await kim.client.create()
+  await group.invite("lou", "lou")
+  assert.deepEqual(group.members, ["kim", "lou"])
+  await lou("create", "--kind", "demls")
+  await assert.rejects(lou("invite", "kim"), /cannot join DeMLS groups/)
+})
