@@ -11,9 +11,13 @@ use std::{
 use anyhow::Context;
 use axum::{
     Router,
-    extract::State,
-    http::{StatusCode, header::CONTENT_TYPE},
-    response::{Html, IntoResponse},
+    extract::{Request, State},
+    http::{
+        HeaderMap, StatusCode,
+        header::{CONTENT_TYPE, HOST, ORIGIN, X_FRAME_OPTIONS},
+    },
+    middleware::{self, Next},
+    response::{Html, IntoResponse, Response},
     routing::{get, put},
 };
 use ordering_service::{node::Node, status::status};
@@ -69,12 +73,12 @@ impl Page {
         };
         let address = format!("http://{}", incoming.local_addr());
         let shown = Arc::new(Shown { stage, is_watched: AtomicBool::new(false), story: OnceCell::new() });
-        // Pages of other addresses can send neither PUT nor DELETE here.
         let router = Router::new()
-            .route("/", get(async || Html(page)))
+            .route("/", get(async || ([(X_FRAME_OPTIONS, "DENY")], Html(page))))
             .route("/cluster", get(cluster))
             .route("/link", put(heal).delete(cut))
             .route("/steps", put(go_on))
+            .layer(middleware::from_fn(own_address_only))
             .with_state(Arc::clone(&shown));
         let served = AbortOnDropHandle::new(tokio::spawn(async move {
             if let Err(error) = axum::serve(incoming, router).await {
@@ -92,6 +96,24 @@ impl Page {
             story.stop().await;
         }
     }
+}
+
+/// Any site can make its own name resolve to 127.0.0.1 (DNS rebinding), and then needs no preflight to send requests here.
+async fn own_address_only(request: Request, next: Next) -> Response {
+    if is_own(request.headers()) {
+        next.run(request).await
+    } else {
+        (StatusCode::FORBIDDEN, "this page answers at 127.0.0.1 and localhost, and to itself only")
+            .into_response()
+    }
+}
+
+/// The port is not compared: a tunnel may forward another one.
+fn is_own(headers: &HeaderMap) -> bool {
+    let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else { return false };
+    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+    matches!(name, "127.0.0.1" | "localhost" | "[::1]")
+        && headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
 }
 
 async fn cluster(State(shown): State<Arc<Shown>>) -> impl IntoResponse {
@@ -152,4 +174,25 @@ async fn go_on(State(shown): State<Arc<Shown>>) -> StatusCode {
         story.go_on();
     }
     StatusCode::NO_CONTENT
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_requests_to_and_from_its_own_address_are_obeyed() {
+        let obeys = |host: &str, origin: Option<&str>| {
+            let mut headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
+            headers.extend(origin.map(|origin| (ORIGIN, origin.parse().unwrap())));
+            is_own(&headers)
+        };
+        assert!(obeys("127.0.0.1:7480", None));
+        assert!(obeys("localhost:7480", Some("http://localhost:7480")));
+        assert!(!obeys("other.example:7480", Some("http://other.example:7480")));
+        assert!(!obeys("localhost.other.example:7480", None));
+        assert!(!obeys("127.0.0.1:7480", Some("http://127.0.0.1:8080")));
+        assert!(!obeys("127.0.0.1:7480", Some("null")));
+        assert!(!is_own(&HeaderMap::new()));
+    }
 }
