@@ -219,6 +219,8 @@ pub(super) enum DgroupCommand {
     },
     /// Show the group, and how far this client has taken in the Send Group of each member.
     Status,
+    /// Leave the group for good, and delete it here with its messages. Gateways delete it when all who took part have left.
+    Delete,
 }
 
 /// The kinds of groups.

@@ -228,6 +228,9 @@ pub(super) async fn send(session: &Session, text: &[String], group: &GroupArg) -
 }
 
 pub(super) async fn leave(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
+    if let Group::Dimls(_) = session.group(group.id.as_deref()).await? {
+        bail!("a group of kind `dimls` is left with `dgroup delete`, which deletes its messages here, too");
+    }
     let group = session.logged(group.id.as_deref(), "leave").await?;
     session.client.leave(&group).await?;
     session.screen.say(match session.client.group(&group)?.status {

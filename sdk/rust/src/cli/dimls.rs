@@ -242,6 +242,19 @@ pub(super) async fn forget(session: &Session, id: &DgroupId) -> anyhow::Result<(
     Ok(session.client.forget_dgroup(id)?)
 }
 
+/// Leaves a DGroup at the gateways, and forgets it.
+pub(super) async fn delete(session: &Session, id: &DgroupId) -> anyhow::Result<()> {
+    session.reach().await?;
+    let remote = Remote::new(&session.gateway, session.client.id(), &session.security)?;
+    let is_deleted = remote.delete(id).await.map_err(Error::from)?;
+    forget(session, id).await?;
+    session.screen.say(match is_deleted {
+        true => "You were the last in the group: it is deleted, here and at the gateways.",
+        false => "You have left the group, and it is deleted here.",
+    });
+    Ok(())
+}
+
 /// Follows a DGroup and shows what is said after message `shown`.
 pub(super) async fn watch(session: &Session, id: &DgroupId, mut shown: u64) -> anyhow::Result<()> {
     let (dgroup, screen) = (session.open_dgroup(id)?, &session.screen);

@@ -39,7 +39,7 @@ pub(super) async fn forget(session: &Session, group: &GroupArg, anyway: bool) ->
             session.client.abandon_group(id)?;
         }
         Group::Dimls(_) if !anyway => bail!(
-            "nobody leaves a group of kind `dimls`, and once forgotten you do not come back into it: forget {called} with --anyway"
+            "you do not come back into a forgotten group of kind `dimls`: leave it with `dgroup delete`, or forget {called} with --anyway"
         ),
         Group::Dimls(id) => dimls::forget(session, id).await?,
     }

@@ -97,6 +97,7 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
                 DgroupCommand::Join => dimls::join(session).await.map(drop),
                 DgroupCommand::Send { text } => dimls::send(session, &group()?, text).await,
                 DgroupCommand::Status => dimls::status(session, &group()?).await,
+                DgroupCommand::Delete => dimls::delete(session, &group()?).await,
                 DgroupCommand::Watch { shown } => dimls::watch(session, &group()?, *shown).await,
             }
         }

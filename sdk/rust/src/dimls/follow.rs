@@ -132,7 +132,8 @@ fn is_final(error: &CallError) -> bool {
             | Code::FailedPrecondition
             | Code::Unimplemented
     );
-    refused && error.reason != Some(Reason::EpochAhead)
+    let is_over_quota = error.reason == Some(Reason::Quota) && error.retry_after.is_none();
+    is_over_quota || (refused && error.reason != Some(Reason::EpochAhead))
 }
 
 /// Follows the DGroup until the session cannot be used any more, the gateway refuses this client, or the future is dropped. A gateway that is

@@ -1,8 +1,8 @@
 //! The way to a gateway for DiMLS groups: `concordat.gateway.v1.DimlsGroups`.
 
 use concordat_proto::gateway::v1::{
-    CreateDgroupRequest, DimlsItem, DroppedItems, ListDgroupsRequest, StreamPosition, StreamPositions,
-    SubmitItemRequest, SubscribeItemsRequest, dimls_groups_client::DimlsGroupsClient,
+    CreateDgroupRequest, DeleteDgroupRequest, DimlsItem, DroppedItems, ListDgroupsRequest, StreamPosition,
+    StreamPositions, SubmitItemRequest, SubscribeItemsRequest, dimls_groups_client::DimlsGroupsClient,
     subscribe_items_response::Event,
 };
 use futures::{StreamExt, future::ready, stream::BoxStream};
@@ -78,6 +78,12 @@ impl Remote {
             self.gateway.clone().list_dgroups(self.line.timed(ListDgroupsRequest {})?).await?.into_inner();
         // What this version cannot read is for a newer one.
         Ok(listed.setups.iter().filter_map(|setup| Setup::decode(setup).ok()).collect())
+    }
+
+    /// Leaves or declines a DGroup for good. Returns whether that has deleted it: everybody who took part has left.
+    pub async fn delete(&self, dgroup: &DgroupId) -> Result<bool, CallError> {
+        let request = self.line.timed(DeleteDgroupRequest { dgroup_id: dgroup.to_bytes() })?;
+        Ok(self.gateway.clone().delete_dgroup(request).await?.into_inner().deleted)
     }
 
     /// Puts an item at its place. Returns up to where the gateway has the stream without a gap.

@@ -194,6 +194,8 @@ async fn a_dimls_message_is_sent_only_if_somebody_can_read_it() {
     bob.run(&["dgroup", "join"]).await;
     assert!(ann.run(&["send", "hello"]).await.contains("cy has not joined"));
     assert_eq!(bob.watch_until(&created[..16], "hello").await, ["ann: hello"]);
+    assert!(bob.run(&["dgroup", "delete"]).await.contains("have left"));
+    assert!(ann.run(&["dgroup", "delete"]).await.contains("at the gateways"));
     service.stop().await;
 }
 
