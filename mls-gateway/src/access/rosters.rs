@@ -197,15 +197,15 @@ impl Rosters {
             let _ = self.fanout.feed(group_id).await;
         }
         if self.fanout.live_position(group_id).is_some() || !matches!(freshness, Freshness::Current) {
-            let reading = self.reading.slot(group_id);
-            self.reading.account(group_id, 0);
-            let _alone = reading.lock().await;
-            if !self.fresh(group_id, freshness).is_some_and(|roster| roster.members.contains(client)) {
-                // Also answered without a quorum. A node that lags may not know the group yet.
-                metrics::roster_read("shown");
-                match self.read(group_id, None, false).await {
-                    Ok(_) | Err(GatewayError::GroupNotFound) => {}
-                    Err(error) => return Err(error),
+            if self.fresh(group_id, freshness).is_some() {
+                // The client may have been added since. Without the lock, behind which members would wait for strangers.
+                self.refresh(group_id).await?;
+            } else {
+                let reading = self.reading.slot(group_id);
+                self.reading.account(group_id, 0);
+                let _alone = reading.lock().await;
+                if self.fresh(group_id, freshness).is_none() {
+                    self.refresh(group_id).await?;
                 }
             }
             if let Some(roster) =
@@ -225,6 +225,16 @@ impl Rosters {
             }
         };
         Ok((standing, roster))
+    }
+
+    /// Reads what one node knows, which is also answered without a quorum.
+    async fn refresh(&self, group_id: &GroupId) -> Result<(), GatewayError> {
+        metrics::roster_read("shown");
+        match self.read(group_id, None, false).await {
+            // A node that lags may not know the group yet.
+            Ok(_) | Err(GatewayError::GroupNotFound) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     async fn read(

@@ -117,6 +117,19 @@ impl Group {
         }
     }
 
+    /// The group owes the removal of one of these leaves, or another client has removed it on a branch that is not decided yet.
+    pub(crate) async fn is_being_removed(
+        &self,
+        client: &ClientId,
+        leaves: &[LeafId],
+    ) -> Result<bool, StoreError> {
+        let owed = self.rows.fork()?.owed;
+        let core = self.core.lock().await;
+        let of_others =
+            core.unrecorded.iter().filter_map(|id| core.tree.get(id)).filter(|entry| entry.author != *client);
+        Ok(of_others.flat_map(|entry| &entry.facts.removes).chain(&owed).any(|leaf| leaves.contains(leaf)))
+    }
+
     /// Whether a client is shown an entry of a branch: one that was made in a state that it was in, or that leads to one.
     pub(crate) async fn shows(
         self: &Arc<Self>,

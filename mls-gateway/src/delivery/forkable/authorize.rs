@@ -150,6 +150,12 @@ impl Forkable {
             evidence,
             recipients: &recipients,
         })?;
+        // A resync removes its own old leaf, which the fork rules would take for the removal that they wait for.
+        if looked.sender == Sender::NewMemberCommit
+            && self.copy.is_being_removed(&entry.author, &entry.facts.removes).await?
+        {
+            return Err(Denial::Stranger.into());
+        }
         // No commit is voided here: a resync from its GroupInfo is the only way past one that nobody can process.
         if looked.kind == MessageKind::Commit && !looked.has_tree {
             return Err(Violation::NoTree.into());

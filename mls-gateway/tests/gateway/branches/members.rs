@@ -6,13 +6,14 @@ use concordat_proto::{
         GetHeadRequest, OfferBranchEntriesRequest, ReadBranchEntriesRequest, ReadEntriesRequest,
         SubscribeRequest, UploadBranchEntriesRequest, subscribe_response::Event,
     },
-    log::v1::content::Content,
+    log::v1::{self as log, Commit, content::Content},
 };
 use tonic::{Code, Status};
 
 use super::site::{GROUP, add, after, branch_entry, create, made_in, provisional, sites};
 use crate::support::{
     Client, Events, accepted, assert_refused, create_request, fake::FakeCluster, member::Member, submit,
+    until,
 };
 
 #[track_caller]
@@ -127,4 +128,42 @@ async fn who_is_removed_on_a_branch_is_cut_off_from_what_follows_there() {
     denied("Submit", bobs.submit(late).await);
     is_kept_out(&mut bobs, &secret).await;
     accepted(submit(&mut alices, made_in(&third, alice.say("we go on"))).await);
+}
+
+#[tokio::test]
+async fn a_removal_that_is_owed_is_not_settled_by_a_resync_of_whom_it_removes() {
+    let cluster = FakeCluster::start(3).await;
+    let mut site = sites(&cluster, 1, |_, _| false).await.remove(0);
+    site.guard().await;
+    let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
+    let (mut alices, mut bobs) = (site.client(b"alice"), site.client(b"bob"));
+    let first = create(&mut alices, &mut alice).await;
+    let second = add(&mut alices, &mut alice, &mut bob, &first).await;
+    let remove = made_in(&second, alice.commit(&[], &[1]));
+    alice.abandon();
+    let update = made_in(&second, alice.update());
+    let third = after(&second, &update);
+    accepted(submit(&mut alices, update).await);
+    alice.merge();
+
+    // The removal comes from a partition, when its epoch is over.
+    let commit = Commit { message: remove.message, group_info: remove.group_info, ..Commit::default() };
+    let content = Some(log::Content { content: Some(Content::Commit(commit)) });
+    let entry = log::BranchEntry {
+        parent_state_id: remove.parent_state_id,
+        author: "alice".into(),
+        content,
+        facts: None,
+    };
+    alices
+        .upload_branch_entries(UploadBranchEntriesRequest { group_id: GROUP.into(), entries: vec![entry] })
+        .await
+        .unwrap();
+    let resync = made_in(&third, bob.join_external(&alice.group_info(true)));
+    denied("a resync beside the branch", bobs.submit(resync.clone()).await);
+    until("the owed removal", async || {
+        cluster.get(|state| !state.forks.groups[GROUP].fork.state().owed.is_empty())
+    })
+    .await;
+    denied("a resync after the branch has lost", bobs.submit(resync).await);
 }
