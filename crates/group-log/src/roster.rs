@@ -321,9 +321,9 @@ impl Tenure {
         self.0.len() % 2 == 1
     }
 
-    /// For a member, the entry by which it last came in.
+    /// The entry by which the client last came in.
     pub fn since(&self) -> Option<u64> {
-        self.0.last().copied().filter(|_| self.is_member())
+        self.0.iter().copied().step_by(2).next_back()
     }
 
     /// For a former member, the entry that last removed it.

@@ -19,7 +19,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use service_kit::cache::growing_cache;
 
-use super::{Doors, Standing};
+use super::{Doors, Standing, Tenure};
 use crate::{
     cluster::Reader,
     error::GatewayError,
@@ -79,8 +79,8 @@ pub(crate) struct Rosters {
     cached: Mutex<Cached>,
     /// Lets one read serve all subscribers that a commit has reached.
     reading: Cache<()>,
-    /// Up to which entry former members may read.
-    removals: Mutex<LruCache<(GroupId, ClientId), u64>>,
+    /// What former members may read.
+    removals: Mutex<LruCache<(GroupId, ClientId), Tenure>>,
 }
 
 struct Cached {
@@ -117,11 +117,11 @@ impl Rosters {
         }
     }
 
-    /// Whether a client is known to have been removed only after the entry `seq`.
-    pub(crate) fn was_removed_after(&self, group_id: &GroupId, client: &ClientId, seq: u64) -> bool {
+    /// Whether a client is known as a former member that may read the entry after `seq`.
+    pub(crate) fn formerly_read(&self, group_id: &GroupId, client: &ClientId, seq: u64) -> bool {
         let is_member = self.cached(group_id).is_some_and(|roster| roster.members.contains(client));
         let key = (group_id.clone(), client.clone());
-        !is_member && self.removals.lock().get(&key).is_some_and(|until| *until > seq)
+        !is_member && self.removals.lock().get(&key).is_some_and(|tenure| tenure.covers_next(seq))
     }
 
     /// The roster as one node knows it now.
@@ -219,9 +219,9 @@ impl Rosters {
         let standing = match standing {
             _ if roster.members.contains(client) => Standing::Member,
             pb::Standing { until: 0, has_joined: false, .. } => Standing::Stranger,
-            pb::Standing { until, .. } => {
-                self.removals.lock().put((group_id.clone(), client.clone()), until);
-                Standing::Former { until }
+            pb::Standing { since, until, .. } => {
+                self.removals.lock().put((group_id.clone(), client.clone()), Tenure { since, until });
+                Standing::Former(Tenure { since, until })
             }
         };
         Ok((standing, roster))

@@ -8,12 +8,24 @@ use crate::{error::GatewayError, metrics};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Member,
-    /// It was in the group. It may read the log up to the entry `until`, which is 0 if its removal is not known.
-    Former {
-        until: u64,
-    },
+    /// It was in the group.
+    Former(Tenure),
     /// Nothing shows that it ever was in the group.
     Stranger,
+}
+
+/// The entries by which a former member came in and was removed. The default if they are not known.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Tenure {
+    pub since: u64,
+    pub until: u64,
+}
+
+impl Tenure {
+    /// Whether the entry after the one with this number is among them or between them.
+    pub(crate) fn covers_next(self, seq: u64) -> bool {
+        (self.since..=self.until).contains(&seq.saturating_add(1))
+    }
 }
 
 /// What a client submits.
@@ -71,7 +83,7 @@ impl Standing {
     /// What a client of this standing is told where only members may go on.
     pub(crate) fn denial(self) -> Denial {
         match self {
-            Self::Former { until } if until > 0 => Denial::Removed(until),
+            Self::Former(Tenure { until, .. }) if until > 0 => Denial::Removed(until),
             _ => Denial::Stranger,
         }
     }
@@ -99,7 +111,7 @@ pub(crate) fn authorize(act: Act, standing: Standing, doors: Doors) -> Result<Pe
         (Standing::Stranger, Act::Propose(Sender::NewMemberProposal)) => {
             doors.takes_join_requests.then_some(Permission::IfVerified).ok_or(Denial::NoJoinRequests)
         }
-        (Standing::Former { .. } | Standing::Stranger, _) => Err(standing.denial()),
+        (Standing::Former(_) | Standing::Stranger, _) => Err(standing.denial()),
     }
 }
 
@@ -139,7 +151,7 @@ mod tests {
     #[test]
     fn no_door_is_open_for_who_was_removed() {
         for until in [0, 9] {
-            assert_eq!(writes(Standing::Former { until }, true, true), [EXTERNAL]);
+            assert_eq!(writes(Standing::Former(Tenure { since: 0, until }), true, true), [EXTERNAL]);
         }
     }
 }

@@ -158,7 +158,7 @@ impl Group {
     ) -> Result<(), GatewayError> {
         let standing = match self {
             _ if delivery.access == Access::Everybody => Standing::Member,
-            Self::Ordered(group) if delivery.rosters.was_removed_after(&group.id, client, after) => {
+            Self::Ordered(group) if delivery.rosters.formerly_read(&group.id, client, after) => {
                 return Ok(());
             }
             Self::Ordered(group) => delivery.rosters.standing(&group.id, client, freshness).await?.0,
@@ -166,7 +166,7 @@ impl Group {
         };
         match standing {
             Standing::Member => Ok(()),
-            Standing::Former { until } if until > after => Ok(()),
+            Standing::Former(tenure) if tenure.covers_next(after) => Ok(()),
             standing => Err(standing.denial().into()),
         }
     }

@@ -102,7 +102,7 @@ impl Group {
                 let changes = self.epochs.windows(2).filter(|pair| (pair[0].1 ^ pair[1].1) & bit != 0);
                 let last = changes.map(|pair| pair[1].0).next_back().or((now & bit != 0).then_some(1));
                 let Ok(tenure) = self.tenure(&client);
-                assert_eq!(tenure.since().or(tenure.until()), last, "{:?}", self.epochs);
+                assert_eq!(tenure.until().or(tenure.since()), last, "{:?}", self.epochs);
             }
             if let [.., (_, before), _] = self.epochs[..]
                 && before & !now != 0

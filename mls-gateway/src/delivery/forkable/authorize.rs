@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use super::Forkable;
 use crate::{
-    access::{Access, Act, Denial, Doors, Handshake, Standing, Violation, authorize, judge},
+    access::{Access, Act, Denial, Doors, Handshake, Standing, Tenure, Violation, authorize, judge},
     delivery::Delivery,
     demls::Looked,
     error::GatewayError,
@@ -28,7 +28,7 @@ impl Forkable {
                 return Ok(Standing::Member);
             }
             if after <= self.copy.log_seq()? && self.copy.was_member_at(client, after).await? {
-                return Ok(Standing::Former { until: after + 1 });
+                return Ok(Standing::Former(Tenure { since: after, until: after + 1 }));
             }
             if !is_last {
                 self.catch_up(delivery).await;
@@ -36,7 +36,11 @@ impl Forkable {
         }
         let was_removed =
             (1..=self.copy.log_seq()?).contains(&after) && self.copy.was_member_at(client, after - 1).await?;
-        Ok(if was_removed { Standing::Former { until: after } } else { Standing::Stranger })
+        Ok(if was_removed {
+            Standing::Former(Tenure { since: after, until: after })
+        } else {
+            Standing::Stranger
+        })
     }
 
     /// Nobody is refused on the word of a copy that is behind: waits until it has what the cluster has, if that can be asked, or until
@@ -122,7 +126,7 @@ impl Forkable {
             answer.head.filter(|head| head.state_id == entry.parent.to_bytes()).ok_or(Denial::Stranger)?;
         let standing = match answer.standing {
             Some(standing) if !standing.has_joined => Standing::Stranger,
-            _ => Standing::Former { until: 0 },
+            _ => Standing::Former(Tenure::default()),
         };
         let commits = delivery.validator.last_commits(&self.copy.id, head.seq, true).await?;
         let doors = Doors { group_info_is_secret: !commits.may_have_removed, takes_join_requests: false };

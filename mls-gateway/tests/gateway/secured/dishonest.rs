@@ -76,7 +76,7 @@ async fn who_was_removed_comes_back_by_no_group_info_and_under_no_other_name() {
         let remove = ann.commit(&[], &[leaf(&dan)]);
         let removed_by = room.commit(&mut ann, &remove, &mut [&mut bob]).await.seq;
         let (seen_state, seen_info) = (room.state.clone(), remove.group_info);
-        denied(room.submit("dan", &Member::new("dan").join_external(&seen_info)).await, "member");
+        denied(room.submit("dan", &Member::new("dan").join_external(&seen_info)).await, "add");
         denied(
             room.submit("eve", &Member::new("eve").join_external(&seen_info)).await,
             "has seen this GroupInfo",

@@ -115,6 +115,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Admin, "ListGateways"),
     row(Server::Admin, "EvictGateway"),
     row(Server::Admin, "Backup"),
+    row(Server::Admin, "RecordBackup"),
     row(Server::Admin, "GetStatus"),
     row(Server::Admin, "Drain"),
     row(Server::Admin, "Examine"),

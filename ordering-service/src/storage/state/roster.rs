@@ -171,7 +171,7 @@ pub(super) fn store(batch: &mut Batch<'_>, group: &[u8], update: Option<Update>)
     for (client, tenure) in &tenures {
         let client = client.as_bytes();
         batch.put(&RowKey::Tenure { group, client }, tenure.encode());
-        match tenure.since() {
+        match tenure.since().filter(|_| tenure.is_member()) {
             Some(since) => batch.put_number(&RowKey::Seat { group, client }, since),
             None => batch.delete(&RowKey::Seat { group, client }),
         }
@@ -288,5 +288,6 @@ fn standing(rows: &Rows<'_>, group: &[u8], client: &[u8]) -> Result<pb::Standing
     let tenure = get_as(rows, &RowKey::Tenure { group, client }, |row| Tenure::decode(&row))?;
     let has_joined = tenure.is_some() || rows.get(&RowKey::Joined { client, group }.encode())?.is_some();
     let tenure = tenure.unwrap_or_default();
-    Ok(pb::Standing { is_member: tenure.is_member(), until: tenure.until().unwrap_or(0), has_joined })
+    let (since, until) = (tenure.since().unwrap_or(0), tenure.until().unwrap_or(0));
+    Ok(pb::Standing { is_member: tenure.is_member(), since, until, has_joined })
 }
