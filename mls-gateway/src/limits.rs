@@ -70,7 +70,7 @@ pub(crate) const NEARER_BY: Duration = Duration::from_millis(5);
 /// How long one read on one node may take before another node is asked.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the node that is asked for the entries which a log names may lag behind the node that showed the log.
-pub(crate) const NAMED_ENTRIES_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const NAMED_ENTRIES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before it is asked again.
 pub(crate) const NAMED_ENTRIES_PAUSE: Duration = Duration::from_millis(25);
 /// How long a read is tried on all nodes.
@@ -86,7 +86,7 @@ pub(crate) const DEAFNESS_EXCUSED_MAX: Duration = Duration::from_millis(250);
 pub(crate) const MODE_TICK: Duration = Duration::from_millis(50);
 /// A shard without a quorum for this long is unavailable: submissions fail at once. Until then they wait, because an
 /// election usually ends sooner.
-pub(crate) const SUSPECT_PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const SUSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a client is told to wait before it tries an unavailable group again.
 pub(crate) const NO_QUORUM_RETRY_AFTER: Duration = Duration::from_millis(1000);
 /// What a client is told to wait before it asks again what became of a submission.
@@ -114,7 +114,7 @@ pub(crate) const CATCH_UP_PAGE: u32 = 256;
 pub(crate) const BLOCKING_VALIDATION_BYTES: usize = 32 * 1024;
 
 /// How long an accepted commit waits to be merged into the public state, before that is left to the log.
-pub(crate) const MERGE_PATIENCE: Duration = Duration::from_millis(20);
+pub(crate) const MERGE_TIMEOUT: Duration = Duration::from_millis(20);
 
 // --- Fan-out ---
 
@@ -212,11 +212,11 @@ pub(crate) const BRANCH_IDS_MAX: usize = 1024;
 pub(crate) const BRANCH_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// How long a submission waits for the mode to be decided before its client is told to come back.
-pub(crate) const MODE_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const MODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the answer to the creation of a DeMLS group waits for the cluster to count on this gateway for it.
-pub(crate) const REGISTRATION_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a submission waits for the state that it was made in to become known here.
-pub(crate) const PARENT_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const PARENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// What a client is told to wait while branches are brought together.
 pub(crate) const RECONCILING_RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Between two acknowledgements of a group, in which nothing but commits happens.
@@ -259,11 +259,11 @@ pub(crate) const RELAY_DIGESTS_MAX: usize = 4096;
 /// Ids that an asker may name as known.
 pub(crate) const RELAY_HAVE_MAX: usize = 65_536;
 /// How long a sequencer that is not ready yet is waited for before the next one is asked.
-pub(crate) const SEQUENCER_PATIENCE: Duration = Duration::from_millis(400);
+pub(crate) const SEQUENCER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Pause before a sequencer that is not ready yet is asked again.
 pub(crate) const SEQUENCER_PAUSE: Duration = Duration::from_millis(20);
 /// How long a second gateway may take to write an entry before the answer names one copy.
-pub(crate) const SECOND_COPY_PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const SECOND_COPY_TIMEOUT: Duration = Duration::from_millis(500);
 
 // --- Clients, KeyPackages, Welcomes ---
 

@@ -25,7 +25,8 @@ use crate::{
     cluster::{Cluster, Identity},
     delivery::Delivery,
     demls::{
-        Keeping, Paths, Registry, Relay, RelayApi, Store, StoreError, Times, listen_to_peers, serve_relay,
+        Paths, Registry, Relay, RelayApi, RetentionConfig, Store, StoreError, Times, listen_to_peers,
+        serve_relay,
     },
     fanout::Fanout,
     grpc,
@@ -117,7 +118,7 @@ pub struct DemlsParts {
     /// Which callers of the relay are gateways.
     pub gatekeeper: Gatekeeper,
     /// How much it keeps of each group.
-    pub keeping: Keeping,
+    pub keeping: RetentionConfig,
 }
 
 impl DemlsParts {
@@ -130,7 +131,7 @@ impl DemlsParts {
             peers: Vec::new(),
             network: None,
             gatekeeper: Gatekeeper::open(),
-            keeping: Keeping::default(),
+            keeping: RetentionConfig::default(),
         }
     }
 }

@@ -101,9 +101,6 @@ pub struct RetentionConfig {
     pub look_every: Duration,
 }
 
-/// The former name of [`RetentionConfig`].
-pub type Keeping = RetentionConfig;
-
 impl Default for RetentionConfig {
     /// Everything is kept.
     fn default() -> Self {

@@ -26,7 +26,7 @@ use tonic::{
 
 use super::{
     chain::Chain,
-    limits::{MESSAGE_BYTES_MAX, RETRY_PAUSE, SETUP_ATTEMPT, SETUP_PATIENCE},
+    limits::{MESSAGE_BYTES_MAX, RETRY_PAUSE, SETUP_ATTEMPT, SETUP_TIMEOUT},
 };
 
 /// What became of a commit.
@@ -95,7 +95,7 @@ impl Client {
         loop {
             match call().await {
                 Ok(_) => return Ok(()),
-                Err(status) if is_temporary(&status) && begun.elapsed() < SETUP_PATIENCE => {
+                Err(status) if is_temporary(&status) && begun.elapsed() < SETUP_TIMEOUT => {
                     sleep(RETRY_PAUSE).await;
                 }
                 Err(status) => anyhow::bail!("{what} at `{}`: {status}", self.site),

@@ -36,7 +36,7 @@ pub(crate) const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 pub(crate) const SETUP_ATTEMPT: Duration = Duration::from_secs(3);
 
 /// For so long it is tried.
-pub(crate) const SETUP_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Pause before a submission is sent again.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);

@@ -1,4 +1,4 @@
-//! Every hash of the rules. Servers and clients compute them alike; nobody's claim about one is ever believed.
+//! Every hash of the rules. Servers and clients compute them alike.
 //!
 //! All are SHA-256 over a label and the parts in order. Labels and byte strings are preceded by their length, integers are
 //! 8 bytes, all big-endian; ids and hashes are 32 bytes as they are. So no two different inputs have the same encoding.

@@ -10,7 +10,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::QuorumBoard;
 use crate::{
-    limits::{MODE_TICK, SUSPECT_PATIENCE},
+    limits::{MODE_TICK, SUSPECT_TIMEOUT},
     metrics,
 };
 
@@ -109,7 +109,7 @@ pub enum Mode {
         /// Since when.
         since: Instant,
     },
-    /// There has been no quorum for [`SUSPECT_PATIENCE`]. Submissions are refused at once.
+    /// There has been no quorum for [`SUSPECT_TIMEOUT`]. Submissions are refused at once.
     Unavailable,
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn next(mode: Mode, has_quorum: bool, now: Instant) -> Mode {
     match mode {
         _ if has_quorum => Mode::Ordered,
         Mode::Ordered => Mode::Suspect { since: now },
-        Mode::Suspect { since } if now.duration_since(since) >= SUSPECT_PATIENCE => Mode::Unavailable,
+        Mode::Suspect { since } if now.duration_since(since) >= SUSPECT_TIMEOUT => Mode::Unavailable,
         unchanged => unchanged,
     }
 }
@@ -134,10 +134,10 @@ mod tests {
         let lost = Instant::now();
         let suspect = next(Mode::Ordered, false, lost);
         assert_eq!(suspect, Mode::Suspect { since: lost });
-        let early = lost + SUSPECT_PATIENCE - Duration::from_millis(1);
+        let early = lost + SUSPECT_TIMEOUT - Duration::from_millis(1);
         assert_eq!(next(suspect, false, early), suspect);
-        assert_eq!(next(suspect, false, lost + SUSPECT_PATIENCE), Mode::Unavailable);
-        assert_eq!(next(Mode::Unavailable, false, lost + SUSPECT_PATIENCE * 2), Mode::Unavailable);
+        assert_eq!(next(suspect, false, lost + SUSPECT_TIMEOUT), Mode::Unavailable);
+        assert_eq!(next(Mode::Unavailable, false, lost + SUSPECT_TIMEOUT * 2), Mode::Unavailable);
     }
 
     #[test]

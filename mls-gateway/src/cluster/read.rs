@@ -16,7 +16,7 @@ use super::pool::{NodeClient, Pool};
 use crate::{
     error::{GatewayError, final_answer},
     limits::{
-        BRANCH_IDS_MAX, NAMED_ENTRIES_PATIENCE, NAMED_ENTRIES_PAUSE, READ_DEADLINE, READ_TIMEOUT,
+        BRANCH_IDS_MAX, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, READ_DEADLINE, READ_TIMEOUT,
         RETRY_PAUSE_MAX,
     },
 };
@@ -87,7 +87,7 @@ impl Reader {
     ) -> Result<Vec<BranchEntry>, GatewayError> {
         let mut wanted: BTreeSet<EntryId> = ids.iter().copied().collect();
         let mut found = Vec::new();
-        let deadline = Instant::now() + NAMED_ENTRIES_PATIENCE;
+        let deadline = Instant::now() + NAMED_ENTRIES_TIMEOUT;
         while !wanted.is_empty() {
             let next = wanted.iter().take(BRANCH_IDS_MAX).map(EntryId::to_bytes).collect();
             let request = pb::ReadBranchEntriesRequest { group_id: group_id.to_bytes(), ids: next };

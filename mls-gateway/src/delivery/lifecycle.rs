@@ -30,7 +30,7 @@ use crate::{
     cluster::{Final, LogReader, choose_shard},
     demls::first_facts,
     error::GatewayError,
-    limits::{DIRECTORY_SHARD, READ_DEADLINE, REGISTRATION_PATIENCE, SHARDS_MAX},
+    limits::{DIRECTORY_SHARD, READ_DEADLINE, REGISTRATION_TIMEOUT, SHARDS_MAX},
     mls::{self, ParseError, Problem, PublicState},
 };
 
@@ -144,7 +144,7 @@ impl Delivery {
         let group = registry.used(&group_id, slot).await?;
         // Whoever is told that the group exists can go on with it here if the quorum is lost in the next moment. If it takes longer than
         // usual, the group exists all the same.
-        if !group.wait_until_it_may_fork(REGISTRATION_PATIENCE).await {
+        if !group.wait_until_it_may_fork(REGISTRATION_TIMEOUT).await {
             tracing::info!("a new group is not registered for yet");
         }
         Ok(accepted)

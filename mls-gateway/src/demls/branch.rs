@@ -21,7 +21,7 @@ use crate::{
 
 /// An entry of the tree and where it hangs.
 #[derive(Clone, Debug)]
-pub struct Hanging {
+pub struct PlacedEntry {
     pub entry: BranchEntry,
     /// The canonical state that its branch departs from.
     pub fork: StateId,
@@ -180,7 +180,7 @@ impl Group {
 
     /// Entries that came in from the number `from` on and that the log does not record, at most so many bytes; and the number to go on
     /// from. Parents come before children.
-    pub async fn arrivals(&self, from: u64) -> Result<(Vec<Hanging>, u64), StoreError> {
+    pub async fn arrivals(&self, from: u64) -> Result<(Vec<PlacedEntry>, u64), StoreError> {
         let core = self.core.lock().await;
         let mut next = from.max(core.first_arrival);
         let (mut found, mut bytes) = (Vec::new(), 0);
@@ -190,25 +190,25 @@ impl Group {
             }
             next += 1;
             if core.unrecorded.contains(id)
-                && let Some(hanging) = self.hanging(&core, id)?
+                && let Some(placed) = self.place(&core, id)?
             {
-                bytes += hanging.entry.size();
-                found.push(hanging);
+                bytes += placed.entry.size();
+                found.push(placed);
             }
         }
         Ok((found, next))
     }
 
     /// An entry of the tree, and where it hangs.
-    pub async fn find(&self, id: &EntryId) -> Result<Option<Hanging>, StoreError> {
+    pub async fn find(&self, id: &EntryId) -> Result<Option<PlacedEntry>, StoreError> {
         let core = self.core.lock().await;
-        if let Some(found) = self.hanging(&core, id)? {
+        if let Some(found) = self.place(&core, id)? {
             return Ok(Some(found));
         }
         drop(core);
         let Some(body) = self.rows.dead_body(id)? else { return Ok(None) };
         let entry = BranchEntry::try_from(body).map_err(|e| StoreError::damaged("the log", e))?;
-        self.hanging_dead(entry)
+        self.place_dead(entry)
     }
 
     /// The log has put the entry aside: it need not be in the copy here any more.
@@ -217,11 +217,11 @@ impl Group {
     }
 
     /// Where an entry hangs that the log has put aside.
-    pub(crate) fn hanging_dead(&self, entry: BranchEntry) -> Result<Option<Hanging>, StoreError> {
+    pub(crate) fn place_dead(&self, entry: BranchEntry) -> Result<Option<PlacedEntry>, StoreError> {
         let Some(Recorded::Dead(dead)) = self.rows.recorded(&entry.id())? else { return Ok(None) };
         let fork = self.canonical_state(dead.anchor_epoch)?;
         let epoch = dead.epoch.saturating_sub(u64::from(dead.is_state));
-        Ok(fork.map(|fork| Hanging { entry, fork, epoch }))
+        Ok(fork.map(|fork| PlacedEntry { entry, fork, epoch }))
     }
 
     fn canonical_state(&self, epoch: u64) -> Result<Option<StateId>, StoreError> {
@@ -231,18 +231,18 @@ impl Group {
         Ok(self.rows.head()?.filter(|head| head.epoch == epoch).map(|head| head.state_id))
     }
 
-    fn hanging(&self, core: &Core, id: &EntryId) -> Result<Option<Hanging>, StoreError> {
+    fn place(&self, core: &Core, id: &EntryId) -> Result<Option<PlacedEntry>, StoreError> {
         let Some(entry) = core.tree.get(id) else { return Ok(None) };
         let (mut at, mut commits) = (entry.parent, 0);
         loop {
             match self.rows.recorded(&at.into())? {
                 Some(Recorded::Canonical { epoch, is_state: true, .. }) => {
-                    return Ok(Some(Hanging { entry: entry.clone(), fork: at, epoch: epoch + commits }));
+                    return Ok(Some(PlacedEntry { entry: entry.clone(), fork: at, epoch: epoch + commits }));
                 }
                 Some(Recorded::Dead(dead)) if dead.is_state => {
                     let fork = self.canonical_state(dead.anchor_epoch)?;
                     let epoch = dead.epoch + commits;
-                    return Ok(fork.map(|fork| Hanging { entry: entry.clone(), fork, epoch }));
+                    return Ok(fork.map(|fork| PlacedEntry { entry: entry.clone(), fork, epoch }));
                 }
                 _ => {}
             }

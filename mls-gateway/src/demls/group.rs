@@ -64,19 +64,19 @@ pub struct Group {
     /// Who uses it here.
     pub(super) usage: Usage,
     /// How much of it is kept.
-    pub(super) keeping: Keeping,
+    pub(super) keeping: RetentionConfig,
 }
 
 /// How much a gateway keeps of each group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keeping {
+pub struct RetentionConfig {
     /// Entries of the copied log that are kept below the stable one, with their payload.
     pub log_entries: u64,
     /// Branches that the log does not make superfluous yet, in bytes.
     pub branch_bytes: usize,
 }
 
-impl Default for Keeping {
+impl Default for RetentionConfig {
     fn default() -> Self {
         Self { log_entries: LOG_ENTRIES_KEPT, branch_bytes: BRANCH_BYTES_PER_GROUP_MAX }
     }
@@ -149,7 +149,7 @@ impl Group {
         rows: GroupRows,
         id: GroupId,
         promise: Promise,
-        keeping: Keeping,
+        keeping: RetentionConfig,
     ) -> Result<Self, StoreError> {
         let mut states = States::new(rows.clone());
         let mut core = Core {

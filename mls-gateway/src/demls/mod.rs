@@ -20,8 +20,8 @@ mod store;
 mod subscription;
 mod times;
 
-pub(crate) use branch::Hanging;
-pub use group::{Group, GroupError, Keeping};
+pub(crate) use branch::PlacedEntry;
+pub use group::{Group, GroupError, RetentionConfig};
 pub(crate) use leaving::Watching;
 pub(crate) use log::read as read_log;
 pub(crate) use path::Paths;

@@ -16,7 +16,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    group::{Group, Keeping},
+    group::{Group, RetentionConfig},
     keeper, leaving,
     log::{self, Sink},
     path::Paths,
@@ -37,7 +37,7 @@ pub struct Registry {
     store: Arc<Store>,
     paths: Arc<Paths>,
     times: Times,
-    keeping: Keeping,
+    keeping: RetentionConfig,
     groups: Mutex<HashMap<GroupId, Served>>,
     kinds: Mutex<LruCache<GroupId, pb::GroupKind>>,
     /// Groups that are not simply ordered, or have something that the log lacks.
@@ -62,7 +62,7 @@ impl Registry {
         store: Arc<Store>,
         paths: Arc<Paths>,
         times: Times,
-        keeping: Keeping,
+        keeping: RetentionConfig,
     ) -> Result<Arc<Self>, StoreError> {
         let most = const { NonZeroUsize::new(KINDS_MAX).expect("the bound is not zero") };
         let registry = Arc::new_cyclic(|this| Self {

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     error::GatewayError,
-    limits::{RELAY_HOPS_MAX, SEQUENCER_PATIENCE, SEQUENCER_PAUSE},
+    limits::{RELAY_HOPS_MAX, SEQUENCER_PAUSE, SEQUENCER_TIMEOUT},
     metrics,
 };
 
@@ -94,7 +94,7 @@ async fn insist(
     sequencer: &group_log::fork::GatewayId,
     entry: &BranchEntry,
 ) -> Result<Option<Sequenced>, GatewayError> {
-    let patience = Instant::now() + SEQUENCER_PATIENCE;
+    let patience = Instant::now() + SEQUENCER_TIMEOUT;
     loop {
         match ask(group, paths, sequencer, entry).await? {
             Said::Done(sequenced) => return Ok(Some(sequenced)),

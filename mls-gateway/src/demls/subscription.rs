@@ -9,7 +9,7 @@ use concordat_proto::{
 use group_log::{ChainHash, CursorError, EntryId, View, fork::Mode};
 use tokio::sync::watch;
 
-use super::{branch::Hanging, group::Group, leaving::Watching, log, path::Paths, store::StoreError};
+use super::{branch::PlacedEntry, group::Group, leaving::Watching, log, path::Paths, store::StoreError};
 use crate::{
     cluster::{LogReader, modes::mode_to_wire},
     error::GatewayError,
@@ -169,8 +169,8 @@ impl Subscription {
             let (arrived, next) = self.group.arrivals(self.next_arrival).await?;
             let had_any = next != self.next_arrival;
             self.next_arrival = next;
-            let new = arrived.into_iter().filter(|hanging| !self.known.remove(&hanging.entry.id()));
-            let events: Vec<_> = new.map(|hanging| Event::BranchEntry(event(hanging))).collect();
+            let new = arrived.into_iter().filter(|placed| !self.known.remove(&placed.entry.id()));
+            let events: Vec<_> = new.map(|placed| Event::BranchEntry(event(placed))).collect();
             if !events.is_empty() || !had_any {
                 return Ok(events);
             }
@@ -179,12 +179,12 @@ impl Subscription {
 }
 
 /// A branch entry for a client.
-pub(crate) fn event(hanging: Hanging) -> BranchEvent {
+pub(crate) fn event(placed: PlacedEntry) -> BranchEvent {
     BranchEvent {
-        entry_id: hanging.entry.id().to_bytes(),
-        entry: Some(hanging.entry.into()),
-        fork_state_id: hanging.fork.to_bytes(),
-        epoch: hanging.epoch,
+        entry_id: placed.entry.id().to_bytes(),
+        entry: Some(placed.entry.into()),
+        fork_state_id: placed.fork.to_bytes(),
+        epoch: placed.epoch,
     }
 }
 

@@ -6,7 +6,7 @@ use service_kit::{net::SharedNetwork, rng::Randomness};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    DROPPED_PATIENCE, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX,
+    DROPPED_TIMEOUT, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX,
     link::Link,
     store::{Bounds, MeshStore, StoreError},
 };
@@ -44,7 +44,7 @@ impl DimlsParts {
             data_dir,
             bounds: Bounds { stream_bytes: STREAM_BYTES_MAX, total_bytes: TOTAL_BYTES_MAX },
             peers: Vec::new(),
-            dropped_patience: DROPPED_PATIENCE,
+            dropped_patience: DROPPED_TIMEOUT,
         }
     }
 

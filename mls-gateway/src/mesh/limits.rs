@@ -54,4 +54,4 @@ pub(crate) const LINK_PAUSE: std::ops::RangeInclusive<Duration> =
 /// How long a fetch may give nothing before the link counts as lost.
 pub(crate) const FETCH_SILENCE: Duration = Duration::from_secs(10);
 /// How long items that one gateway has dropped are waited for, in case another one still has them.
-pub const DROPPED_PATIENCE: Duration = Duration::from_secs(60 * 60);
+pub const DROPPED_TIMEOUT: Duration = Duration::from_secs(60 * 60);

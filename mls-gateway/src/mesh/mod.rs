@@ -21,6 +21,6 @@ pub(crate) use api::DimlsApi;
 pub(crate) use exchange::Exchange;
 pub use keep::{DimlsParts, KeepError};
 pub(crate) use limits::PEERS_MAX;
-pub use limits::{DROPPED_PATIENCE, STREAM_BYTES_MAX, TOTAL_BYTES_MAX};
+pub use limits::{DROPPED_TIMEOUT, STREAM_BYTES_MAX, TOTAL_BYTES_MAX};
 pub use server::{MeshGateway, MeshParts};
 pub use store::Bounds;

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::mesh::{
-    limits::{DROPPED_PATIENCE, ITEM_OVERHEAD_BYTES, PAGE_ITEMS},
+    limits::{DROPPED_TIMEOUT, ITEM_OVERHEAD_BYTES, PAGE_ITEMS},
     store::Bounds,
 };
 
@@ -148,7 +148,7 @@ impl World {
         let (now, other) = (self.now, Arc::clone(&self.gateways[from].store));
         let store = Arc::clone(&self.gateways[to].store);
         let puller =
-            self.gateways[to].pullers.entry(from).or_insert_with(|| Puller::new(store, DROPPED_PATIENCE));
+            self.gateways[to].pullers.entry(from).or_insert_with(|| Puller::new(store, DROPPED_TIMEOUT));
         let mut left = most;
         let due = puller.due().is_some_and(|due| due <= now);
         if due {
@@ -297,7 +297,7 @@ fn behind() -> World {
 #[test]
 fn what_one_has_dropped_is_waited_for_an_hour_and_a_third_that_comes_in_time_brings_it() {
     let mut world = behind();
-    world.now += DROPPED_PATIENCE - MINUTE;
+    world.now += DROPPED_TIMEOUT - MINUTE;
     world.meet(1, 2, LONG);
     assert_eq!(world.gateways[1].stream("ann").last, 50);
     world.meet(0, 1, LONG);
@@ -309,10 +309,10 @@ fn what_one_has_dropped_is_waited_for_an_hour_and_a_third_that_comes_in_time_bri
 #[test]
 fn what_nobody_brings_within_the_hour_is_given_up_and_said_and_a_restart_begins_the_hour_anew() {
     let mut world = behind();
-    world.now += DROPPED_PATIENCE / 2;
+    world.now += DROPPED_TIMEOUT / 2;
     world.gateways[1].restart();
     world.meet(1, 2, LONG);
-    world.now += DROPPED_PATIENCE - MINUTE;
+    world.now += DROPPED_TIMEOUT - MINUTE;
     world.meet(1, 2, LONG);
     assert_eq!(world.gateways[1].stream("ann").last, 50);
     world.now += MINUTE;

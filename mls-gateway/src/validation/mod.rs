@@ -24,7 +24,7 @@ pub(crate) use self::cache::Cache;
 use crate::{
     cluster::LogReader,
     error::GatewayError,
-    limits::{MERGE_PATIENCE, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX},
+    limits::{MERGE_TIMEOUT, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX},
     metrics::{self, Validation},
     mls::{Checked, Evidence, GroupInfoIn, MessageIn, Outline, PublicState},
 };
@@ -218,7 +218,7 @@ impl Validator {
     pub(crate) async fn accepted(&self, ticket: Ticket, accepted: &pb::Accepted) {
         let slot = self.cache.slot(&ticket.group_id);
         // Whoever waits for the answer must not wait for another's validation; the log tells the same later.
-        let Ok(mut guard) = timeout(MERGE_PATIENCE, slot.lock()).await else { return };
+        let Ok(mut guard) = timeout(MERGE_TIMEOUT, slot.lock()).await else { return };
         let known = &mut *guard;
         let Some(position) = known.position.as_mut() else { return };
         if position.epoch != ticket.epoch || known.generation != ticket.generation {

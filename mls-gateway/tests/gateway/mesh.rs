@@ -10,7 +10,7 @@ use concordat_proto::gateway::v1::{
 use group_log::{ClientId, dimls::Setup};
 use mls_gateway::{
     identity::CLIENT_KEY,
-    mesh::{Bounds, DROPPED_PATIENCE, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
+    mesh::{Bounds, DROPPED_TIMEOUT, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
 };
 use openmls::prelude::{BasicCredential, Ciphersuite, CredentialWithKey, MlsGroup};
 use openmls_basic_credential::SignatureKeyPair;
@@ -22,7 +22,7 @@ const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed2
 const WIDE: Bounds = Bounds { stream_bytes: STREAM_BYTES_MAX, total_bytes: TOTAL_BYTES_MAX };
 
 async fn gateway(dir: &Path, peers: &[String], bounds: Bounds, mesh: &str) -> MeshGateway {
-    patient(dir, peers, bounds, mesh, DROPPED_PATIENCE).await
+    patient(dir, peers, bounds, mesh, DROPPED_TIMEOUT).await
 }
 
 /// One that waits so long for what another has dropped.

@@ -19,7 +19,7 @@ use mls_gateway::{
     server::{DemlsParts, Gateway, Parts},
 };
 use ordering_service::{
-    config::{Compaction, Config, Keeping, Profile},
+    config::{Compaction, Config, Profile, RetentionConfig},
     node::Node,
     server::{Seams, Server},
     storage::space::FreeSpace,
@@ -168,7 +168,7 @@ impl World {
             self.client.add_address(&address_of(id));
         }
         let ip = Ipv4Addr::from(ip_of(party));
-        let mut keeping = Keeping::default();
+        let mut keeping = RetentionConfig::default();
         if self.common.shortens_logs {
             // With a limit for all groups no look is left out. No run reaches it.
             keeping.most = Retention { max_entries: Some(1 << 30), max_age_ms: None };

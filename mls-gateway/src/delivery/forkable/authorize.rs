@@ -10,7 +10,7 @@ use crate::{
     delivery::Delivery,
     demls::Looked,
     error::GatewayError,
-    limits::{DIRECTORY_SHARD, PARENT_PATIENCE},
+    limits::{DIRECTORY_SHARD, PARENT_TIMEOUT},
     mls::{Evidence, MessageKind},
 };
 
@@ -49,7 +49,7 @@ impl Forkable {
         let mut changes = self.copy.changes();
         self.until_live().await;
         if delivery.detour(self.copy.shard).is_some() || self.linearize(delivery).await.is_err() {
-            let _ = timeout(PARENT_PATIENCE, changes.changed()).await;
+            let _ = timeout(PARENT_TIMEOUT, changes.changed()).await;
         }
     }
 

@@ -15,7 +15,7 @@ use super::Forkable;
 use crate::{
     access::Freshness,
     delivery::{Delivery, Group, group_id},
-    demls::{Hanging, branch_entries, branch_event},
+    demls::{PlacedEntry, branch_entries, branch_event},
     error::GatewayError,
     limits::{BRANCH_IDS_MAX, BRANCH_PAGE_BYTES},
 };
@@ -91,11 +91,15 @@ impl Delivery {
 
 impl Forkable {
     /// From a node: the copy of the log here does not reach back to where it was put aside.
-    async fn put_aside(&self, delivery: &Delivery, id: &EntryId) -> Result<Option<Hanging>, GatewayError> {
+    async fn put_aside(
+        &self,
+        delivery: &Delivery,
+        id: &EntryId,
+    ) -> Result<Option<PlacedEntry>, GatewayError> {
         let bodies = delivery.cluster.reader.branch_entries(&self.copy.id, &[*id]).await?;
         let mut entries = bodies.into_iter().filter_map(|body| BranchEntry::try_from(body).ok());
         let Some(entry) = entries.find(|entry| entry.id() == *id) else { return Ok(None) };
-        Ok(self.copy.hanging_dead(entry)?)
+        Ok(self.copy.place_dead(entry)?)
     }
 }
 

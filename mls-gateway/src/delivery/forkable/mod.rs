@@ -17,7 +17,7 @@ use crate::{
     demls::{self, Registry, StoreError, for_client, read_log},
     error::GatewayError,
     fanout::cursor_error,
-    limits::{BRANCH_PAGE_BYTES, MODE_PATIENCE, READ_DEADLINE},
+    limits::{BRANCH_PAGE_BYTES, MODE_TIMEOUT, READ_DEADLINE},
     quota::Held,
 };
 
@@ -59,7 +59,7 @@ impl Forkable {
     async fn until_live(&self) {
         let mut live = self.copy.live();
         if !*live.borrow_and_update() && self.copy.mode() != Mode::Forked {
-            let _ = timeout(MODE_PATIENCE, live.wait_for(|live| *live)).await;
+            let _ = timeout(MODE_TIMEOUT, live.wait_for(|live| *live)).await;
         }
     }
 

@@ -23,7 +23,7 @@ use crate::{
     delivery::{Delivery, Queued, Submission},
     demls::{Group, GroupError, Looked, Sequenced, Watching, owed_indices, sequence, sequence_elsewhere},
     error::GatewayError,
-    limits::{MODE_PATIENCE, PARENT_PATIENCE, RETRY_PAUSE_MAX, SUBMIT_DEADLINE},
+    limits::{MODE_TIMEOUT, PARENT_TIMEOUT, RETRY_PAUSE_MAX, SUBMIT_DEADLINE},
 };
 
 /// A submission that was held against the state that it was made in.
@@ -87,7 +87,7 @@ impl Forkable {
             match outcome {
                 Some(Answered::Final(outcome)) => return Ok(*outcome),
                 Some(Answered::Reconciling(pause)) => {
-                    if started.elapsed() >= MODE_PATIENCE {
+                    if started.elapsed() >= MODE_TIMEOUT {
                         return Err(GatewayError::Reconciling);
                     }
                     group.report_again().await;
@@ -104,7 +104,7 @@ impl Forkable {
                 }
                 None => {
                     // It will be one or the other in a moment.
-                    let patience = started + MODE_PATIENCE;
+                    let patience = started + MODE_TIMEOUT;
                     // Or another gateway is about to have a branch.
                     let look = (Instant::now() + RETRY_PAUSE_MAX).min(patience);
                     let waited = timeout_at(look, modes.wait_for(|now| *now != mode)).await.map(drop);
@@ -135,7 +135,7 @@ impl Forkable {
         let content = submission.content.clone().ok_or_else(missing)?;
         let content = Content::try_from(content).map_err(GatewayError::bad_wire)?;
         // The log here may be a moment behind what the client has seen elsewhere.
-        let patience = if *group.live().borrow() { PARENT_PATIENCE } else { MODE_PATIENCE };
+        let patience = if *group.live().borrow() { PARENT_TIMEOUT } else { MODE_TIMEOUT };
         if !group.wait_for_state(&parent, patience).await? {
             return Err(GroupError::from(BranchRefusal::UnknownParent { parent }).into());
         }

@@ -41,7 +41,7 @@ pub(crate) use server::{RelayApi, serve};
 use crate::{
     cluster::{Final, is_final},
     error::GatewayError,
-    limits::{RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT, SECOND_COPY_PATIENCE},
+    limits::{RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT, SECOND_COPY_TIMEOUT},
 };
 
 /// The metadata key in which a gateway names itself to another: its 16 bytes.
@@ -129,7 +129,7 @@ impl Relay {
             });
         }
         drop(done);
-        timeout(SECOND_COPY_PATIENCE, stored.recv()).await.is_ok_and(|stored| stored.is_some())
+        timeout(SECOND_COPY_TIMEOUT, stored.recv()).await.is_ok_and(|stored| stored.is_some())
     }
 
     /// Passes a command on to a gateway that reaches the quorum of a shard, and gives its final outcome.

@@ -11,7 +11,7 @@ use concordat_proto::{
 };
 use group_log::{StateId, fork::ModeTimes, hash};
 use mls_gateway::{
-    demls::{Keeping, Times},
+    demls::{RetentionConfig, Times},
     server::{DemlsParts, Gateway, Parts},
 };
 use service_kit::{cut::CutNetwork, net::tcp_network, rng::Randomness};
@@ -44,7 +44,7 @@ pub struct Site {
     ordering: Vec<String>,
     peers: Vec<String>,
     times: Times,
-    keeping: Keeping,
+    keeping: RetentionConfig,
     members_only: bool,
     dir: PathBuf,
     _disk: TempDir,
@@ -78,7 +78,7 @@ pub async fn in_front_of(
             ordering: ordering.clone(),
             peers,
             times: times.clone(),
-            keeping: Keeping::default(),
+            keeping: RetentionConfig::default(),
             members_only: false,
             dir: disk.path().to_owned(),
             _disk: disk,

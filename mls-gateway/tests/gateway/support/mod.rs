@@ -156,7 +156,15 @@ impl Events {
     }
 
     pub async fn next(&mut self) -> Result<Event, Status> {
-        soon("an event", self.0.message()).await.map(|e| e.expect("the stream goes on").event.unwrap())
+        soon("an event", async {
+            loop {
+                // Heartbeats have none.
+                if let Some(event) = self.0.message().await?.expect("the stream goes on").event {
+                    return Ok(event);
+                }
+            }
+        })
+        .await
     }
 
     /// The next entry; other events are passed over.

@@ -25,7 +25,7 @@ use tonic::{Code, Request, Status};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a stream may be silent before it counts as a subscription to nothing.
-const STREAM_PATIENCE: Duration = Duration::from_millis(200);
+const STREAM_TIMEOUT: Duration = Duration::from_millis(200);
 /// Random messages for each method.
 const RANDOM_MESSAGES: usize = 60;
 const GROUP: &[u8] = b"the group";
@@ -97,7 +97,7 @@ async fn no_bytes_whatsoever_harm_a_gateway() {
         let mut inputs = junk::classics();
         inputs.extend((0..RANDOM_MESSAGES).map(|_| junk::plausible(&mut rng, 3)));
         inputs.extend((0..RANDOM_MESSAGES).map(|_| junk::spoiled(&good, &mut rng)));
-        let patience = if method.streams_answers { STREAM_PATIENCE } else { DEADLINE };
+        let patience = if method.streams_answers { STREAM_TIMEOUT } else { DEADLINE };
         for input in inputs {
             let length = input.len();
             match raw::call(&world.channel, &method, vec![input], world.dialer.metadata(ME), patience).await {

@@ -14,7 +14,7 @@ use testbed::{
 const PROGRESS: Duration = Duration::from_secs(60);
 
 /// How long the damaged node gets to do harm.
-const QUORUM_PATIENCE: Duration = Duration::from_secs(5);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy)]
 enum Damage {
@@ -61,7 +61,7 @@ async fn damaged_tail(kind: Damage) {
     damaged.service().start().unwrap();
     behind.service().wait_live().await.unwrap();
     // The time that these two would need to form a quorum and to accept something.
-    let went_on = load.progress(20, QUORUM_PATIENCE).await.is_ok();
+    let went_on = load.progress(20, QUORUM_TIMEOUT).await.is_ok();
     keeper.service().start().unwrap();
     keeper.service().wait_ready().await.unwrap();
     load.progress(100, PROGRESS).await.unwrap();

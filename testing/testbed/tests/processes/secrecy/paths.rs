@@ -30,7 +30,7 @@ use super::world::{PATIENCE, People, World};
 
 const QUIET: Duration = Duration::from_secs(2);
 /// How long a stream may be silent before it counts as a subscription to nothing.
-const STREAM_PATIENCE: Duration = Duration::from_millis(300);
+const STREAM_TIMEOUT: Duration = Duration::from_millis(300);
 /// Races for one epoch: in one of them somebody loses.
 const RACES: usize = 20;
 
@@ -191,7 +191,7 @@ pub async fn junk(world: &World, secrets: &mut Secrets) {
                     &method,
                     input,
                     dialer.metadata(world.id("mallory").as_bytes()),
-                    STREAM_PATIENCE,
+                    STREAM_TIMEOUT,
                 )
                 .await;
             }
