@@ -118,7 +118,7 @@ impl Authority {
     /// A certificate for `role`, reachable as `hosts` (DNS names and IP addresses).
     ///
     /// # Errors
-    /// A host is none.
+    /// A host is neither a DNS name nor an IP address.
     pub fn issue(&self, role: &Role, hosts: &[String], lifetime: Lifetime) -> Result<Issued, CertsError> {
         let mut params = params(&format!("concordat {}", role.kind().name()), lifetime);
         let uri = PeerIdentity::uri(&self.domain, role);
@@ -130,7 +130,7 @@ impl Authority {
     /// A certificate for a host that names no role, as public servers have.
     ///
     /// # Errors
-    /// A host is none.
+    /// A host is neither a DNS name nor an IP address.
     pub fn issue_public(&self, hosts: &[String], lifetime: Lifetime) -> Result<Issued, CertsError> {
         let mut params = params("concordat public", lifetime);
         params.subject_alt_names = CertificateParams::new(hosts.to_vec())?.subject_alt_names;

@@ -83,7 +83,7 @@ impl Folder {
     /// Issues one more certificate, or a new one in place of an old one. Returns where it is, without the ending.
     ///
     /// # Errors
-    /// A host is none, or a file cannot be written.
+    /// A host is neither a DNS name nor an IP address, or a file cannot be written.
     pub fn issue(&self, role: &Role, hosts: &[String], lifetime: Lifetime) -> Result<PathBuf, CertsError> {
         let name = file_name(role);
         self.store(&name, &self.authority.issue(role, hosts, lifetime)?)?;

@@ -28,7 +28,7 @@ impl Release {
     /// The secrets of all roles as manifests, with new certificates. Comments at the top say how the chart is told of them.
     ///
     /// # Errors
-    /// A name or a host is none.
+    /// A name or a host is malformed.
     pub fn secrets(&self, authority: &Authority, lifetime: Lifetime) -> Result<String, CertsError> {
         for name in [&self.name, &self.namespace] {
             let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';

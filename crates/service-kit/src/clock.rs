@@ -33,7 +33,7 @@ pub type SharedClock = Arc<dyn WallClock>;
 pub struct SystemClock;
 
 impl SystemClock {
-    /// The same clock, ready to be passed around.
+    /// The system clock as a [`SharedClock`].
     pub fn shared() -> SharedClock {
         Arc::new(Self)
     }

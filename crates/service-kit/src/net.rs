@@ -293,7 +293,7 @@ impl Incoming {
         Self { local, connections: connections.boxed(), connection_age }
     }
 
-    /// The same, with connections that are to be made anew after `age`.
+    /// Has connections replaced after `age`.
     #[must_use]
     pub(crate) fn with_connection_age(self, age: Duration) -> Self {
         Self { connection_age: age, ..self }

@@ -17,7 +17,7 @@ impl Randomness {
         Self::new(StdRng::from_os_rng())
     }
 
-    /// The same numbers for the same seed. Never for a real deployment.
+    /// Deterministic for a seed. Never for a real deployment.
     pub fn from_seed(seed: u64) -> Self {
         Self::new(StdRng::seed_from_u64(seed))
     }

@@ -127,7 +127,7 @@ impl Drain {
         self.begun.clone().cancelled_owned()
     }
 
-    /// The same as a token, for code that takes one.
+    /// A token that is cancelled when the drain begins.
     pub fn token(&self) -> CancellationToken {
         self.begun.clone()
     }

@@ -45,7 +45,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
     String::from_utf16_lossy(&units)
 }
 
-/// The same text with every PEM block on lines of its own: not indented, and not on the line on which the block before it ends, as in files
+/// `text` with every PEM block on lines of its own: not indented, and not on the line on which the block before it ends, as in files
 /// that were joined without a line end. A reader of PEM would pass over such blocks without a word.
 pub fn align_pem(text: &str) -> String {
     let apart = text.replace("----------BEGIN ", "-----\n-----BEGIN ");

@@ -27,7 +27,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 /// Connections are replaced after this time.
 const AGE: Duration = Duration::from_millis(20);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CHANNELS: u64 = 4;
 const CALLERS_PER_CHANNEL: usize = 4;
 /// Connections that each channel uses up on average.
@@ -102,7 +102,7 @@ async fn no_call_fails_while_connections_are_replaced_under_load() {
             callers.spawn(call_until(channel.clone(), Arc::clone(&world.connections), until));
         }
     }
-    let results = timeout(PATIENCE, callers.join_all()).await.expect("connections are replaced");
+    let results = timeout(TIMEOUT, callers.join_all()).await.expect("connections are replaced");
     let failed: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
     assert!(failed.is_empty(), "{} of {} callers lost a call: {failed:?}", failed.len(), results.len());
     assert!(results.into_iter().map(|calls| calls.unwrap()).sum::<u64>() > until);
@@ -117,7 +117,7 @@ async fn calls_go_on_beside_a_stream_that_keeps_the_old_connection() {
         HealthClient::new(channel.clone()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     watched.next().await.unwrap().unwrap();
     let calls = call_until(channel, Arc::clone(&world.connections), 10);
-    timeout(PATIENCE, calls).await.expect("connections are replaced").unwrap();
+    timeout(TIMEOUT, calls).await.expect("connections are replaced").unwrap();
     assert!(futures::poll!(watched.next()).is_pending(), "the stream goes on over its own connection");
 }
 
@@ -130,6 +130,6 @@ async fn a_channel_of_tonic_alone_loses_the_call_that_finds_the_connection_repla
         HealthClient::new(plain.clone()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     watched.next().await.unwrap().unwrap();
     let calls = call_until(plain, Arc::clone(&world.connections), 1000);
-    let lost = timeout(PATIENCE, calls).await.expect("connections are replaced").unwrap_err();
+    let lost = timeout(TIMEOUT, calls).await.expect("connections are replaced").unwrap_err();
     assert!(std::error::Error::source(&lost).is_some(), "it was lost on the way: {lost}");
 }

@@ -23,7 +23,7 @@ pub struct NoKey;
 /// The public key of a subscription.
 ///
 /// # Errors
-/// It is none.
+/// The bytes are not an uncompressed P-256 point.
 pub(crate) fn public_key(bytes: &[u8]) -> Result<PublicKey, NoKey> {
     match bytes.len() {
         65 => PublicKey::from_sec1_bytes(bytes).map_err(|_| NoKey),
@@ -34,7 +34,7 @@ pub(crate) fn public_key(bytes: &[u8]) -> Result<PublicKey, NoKey> {
 /// Encrypts `payload` for a device.
 ///
 /// # Errors
-/// Its key is none.
+/// The device's key is not a valid P-256 point.
 pub(super) fn seal(payload: &[u8], device: &[u8], auth: &[u8], rng: &Randomness) -> Result<Vec<u8>, NoKey> {
     // Not every number is a key, but nearly every one.
     let ours = std::iter::repeat_with(|| SecretKey::from_slice(&rng.bytes::<32>())).flatten().next();

@@ -16,7 +16,7 @@ pub struct Gatekeeper {
 
 impl Gatekeeper {
     /// Lets in holders of certificates of `domain`.
-    pub(crate) fn of_domain(domain: &str) -> Self {
+    pub fn of_domain(domain: &str) -> Self {
         Self { domain: Some(domain.into()) }
     }
 
