@@ -122,7 +122,8 @@ fn connect(world: &World, name: &'static str) -> anyhow::Result<GrpcTransport> {
 fn device(name: &'static str, transport: Arc<dyn Transport>) -> anyhow::Result<Client> {
     let mut store = Store::in_memory()?;
     Identity::create(&mut store, ClientId::new(name)?, DEFAULT_CIPHERSUITE)?;
-    let options = Options { one_time_key_packages: 1, ..Options::default() };
+    // A commit on an old GroupInfo loses every attempt, with a backoff after each.
+    let options = Options { one_time_key_packages: 1, max_commit_attempts: 3, ..Options::default() };
     // The simulated machine draws these bytes from the seed.
     Ok(Client::new(store, transport, options, Randomness::from_os())?)
 }

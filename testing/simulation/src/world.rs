@@ -189,8 +189,8 @@ impl World {
             segment_bytes: 1 << rng.random_range(12..20),
             ..Config::local(id, process.dir.clone())
         };
-        // At first some are of an older version, until they are restarted.
-        let rules = if process.lives == 1 && rng.random_ratio(1, 6) {
+        // At first some are of an older version, until they are restarted. Not under access control, which rests on the newest rules.
+        let rules = if process.lives == 1 && rng.random_ratio(1, 6) && !self.common.members_only {
             rng.random_range(0..NEWEST_RULES)
         } else {
             NEWEST_RULES
