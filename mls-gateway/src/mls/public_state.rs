@@ -26,6 +26,7 @@ use mls_rs::{
         proposal::Proposal,
     },
     identity::SigningIdentity,
+    mls_rs_codec::MlsSize,
     mls_rules::{ProposalInfo, ProposalSource},
 };
 use mls_rs_crypto_rustcrypto::RustCryptoProvider;
@@ -33,16 +34,15 @@ use mls_rs_crypto_rustcrypto::RustCryptoProvider;
 use super::{
     credential::{Credentials, client_in},
     evidence::{Add, Effect, Evidence, Leaf, Proposed, compare, leaves_by_client},
+    footprint::state_bytes,
     key_package::reference_of,
     outline::Outline,
     parse::{GroupInfoIn, MessageKind, ParseError, Problem, message},
 };
 use crate::wire::content;
 
-/// What a state counts for in the cache beside its leaves, in bytes.
-const STATE_BYTES: usize = 8 * 1024;
-/// What a leaf counts for, in bytes: the leaf itself and its share of the parents, as they are kept.
-const LEAF_BYTES: usize = 2 * 1024;
+/// What a proposal of the epoch counts for in the cache beside twice its length, in bytes.
+const PROPOSAL_BYTES: usize = 1024;
 
 type Config = WithIdentityProvider<Credentials, WithCryptoProvider<RustCryptoProvider, ExternalBaseConfig>>;
 
@@ -83,7 +83,8 @@ impl CommitInvalid {
 /// The public state of a group in one epoch.
 pub struct PublicState {
     group: ExternalGroup<Config>,
-    leaves: usize,
+    /// What it holds in memory.
+    bytes: usize,
     proposed: Proposed,
     /// A private proposal, or one of an unknown type, was accepted in this epoch: a commit may refer to what nobody here can read.
     pub hidden_proposals: bool,
@@ -130,10 +131,9 @@ impl PublicState {
             Err(MlsError::UnsupportedCipherSuite(_)) => return Ok(None),
             group => group.map_err(|error| invalid("group_info", error))?,
         };
-        let leaves = group.roster().member_identities_iter().count();
         Ok(Some(Self {
+            bytes: bytes_of(&group),
             group,
-            leaves,
             proposed: Proposed::default(),
             hidden_proposals: false,
             has_all_proposals: false,
@@ -217,7 +217,7 @@ impl PublicState {
 
     /// What it counts for in the cache, in bytes.
     pub(crate) fn estimated_bytes(&self) -> usize {
-        STATE_BYTES + self.leaves * LEAF_BYTES
+        self.bytes
     }
 
     /// Checks a handshake that was made in exactly this state.
@@ -258,6 +258,7 @@ impl PublicState {
             Proposal::Remove(remove) => _ = self.proposed.removals.insert(remove.to_remove()),
             _ => {}
         }
+        self.bytes += PROPOSAL_BYTES + 2 * proposal.proposal.mls_encoded_len();
         self.group.insert_proposal(proposal.cached_proposal());
     }
 
@@ -265,7 +266,7 @@ impl PublicState {
     pub fn merge(&mut self, staged: Staged) {
         self.has_ended = staged.successor().is_some();
         self.group = staged.next;
-        self.leaves = self.group.roster().member_identities_iter().count();
+        self.bytes = bytes_of(&self.group);
         self.proposed = Proposed::default();
         self.hidden_proposals = false;
         self.has_all_proposals = true;
@@ -389,6 +390,12 @@ impl Staged {
             format_args!("{} KeyPackageRefs, {both} of them added", welcomed.len()),
         ))
     }
+}
+
+/// Blank nodes and large leaves count, too: whoever creates a group chooses both.
+fn bytes_of(group: &ExternalGroup<Config>) -> usize {
+    let (tree, members) = (group.exported_tree(), group.roster().member_identities_iter().count());
+    state_bytes(tree.nodes().len(), members, tree.byte_size() + group.group_context().mls_encoded_len())
 }
 
 fn leaf(identity: &SigningIdentity) -> Leaf {
