@@ -115,10 +115,20 @@ impl Client {
     /// Waits for what happens next, and returns nothing once this client is stopped. Whoever stops waiting misses nothing.
     pub async fn next_event(&self) -> Option<Event> {
         let mut receivers = self.receivers.lock().await;
-        let Receivers { ordered, unordered } = &mut *receivers;
+        let Receivers { ordered, unordered, notices } = &mut *receivers;
         loop {
+            if let Some((group, notice)) = notices.pop_front() {
+                let group = Some(Group::new(&self.core, Id::Ordered(group)));
+                return Some(Event::Problem { group, text: notice.to_string() });
+            }
             let event = tokio::select! {
-                heard = ordered.recv() => heard.map(|heard| event::ordered(&self.core, heard)),
+                heard = ordered.recv() => heard.map(|heard| {
+                    let event = event::ordered(&self.core, heard);
+                    if !matches!(event, Some(Event::Message { .. })) {
+                        notices.extend(self.core.take_new_notices());
+                    }
+                    event
+                }),
                 heard = unordered.recv() => heard.map(|(id, heard)| event::unordered(&self.core, id, heard)),
                 () = self.core.stopped.cancelled() => return None,
             };

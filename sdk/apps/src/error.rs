@@ -84,10 +84,10 @@ impl From<DimlsError> for ConcordatError {
     fn from(error: DimlsError) -> Self {
         let text = error.to_string();
         match error {
-            DimlsError::Removed | DimlsError::NotMember | DimlsError::OtherDevice => Self::NotMember(text),
+            DimlsError::Removed | DimlsError::NotMember => Self::NotMember(text),
+            error if error.is_other_device() => Self::NotMember(text),
             DimlsError::Records(_) | DimlsError::Damaged(_) => Self::State(text),
             DimlsError::TooLong { .. } | DimlsError::Setup(_) => Self::Invalid(text),
-            DimlsError::NoReaders => Self::Refused(text),
             DimlsError::OutboxFull { .. } => Self::Unavailable(text),
             _ => Self::Failed(text),
         }

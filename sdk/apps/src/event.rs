@@ -90,13 +90,6 @@ pub enum Event {
         /// How many.
         events: u64,
     },
-    /// Something that the user should be shown. `notices` has it later, too.
-    Notice {
-        /// The group.
-        group: Arc<Group>,
-        /// What.
-        notice: Notice,
-    },
 }
 
 /// Something that changes who can read a group, or what this client has read of it.
@@ -149,7 +142,6 @@ pub(crate) fn ordered(core: &Arc<Core>, event: mls_client::Event) -> Option<Even
         }
         EventKind::Left { .. } | EventKind::Closed => Event::Left { group, by: None },
         EventKind::EntriesMissed { first, last } => Event::Missed { group, first, last },
-        EventKind::Notice(notice) => Event::Notice { group, notice: notice.into() },
         kind @ (EventKind::MessageRefused { .. }
         | EventKind::MessageUnreadable { .. }
         | EventKind::Stuck { .. }

@@ -164,7 +164,7 @@ impl Group {
     }
 
     /// Says something. Returns when it is in the log; in a DiMLS group, when it is stored: it is sent as soon as there is a way.
-    /// That fails while nobody else has joined.
+    /// Who has not joined never reads it.
     pub async fn send(&self, text: String) -> Result<(), ConcordatError> {
         self.send_data(text.into_bytes()).await
     }

@@ -1,6 +1,7 @@
 //! What an open client consists of, and the threads on which all of it works.
 
 use std::{
+    collections::VecDeque,
     fs,
     future::Future,
     io::Write,
@@ -76,6 +77,8 @@ pub(crate) async fn work<T: Send + 'static>(
 pub(crate) struct Receivers {
     pub(crate) ordered: broadcast::Receiver<mls_client::Event>,
     pub(crate) unordered: broadcast::Receiver<(DgroupId, Heard)>,
+    /// Taken from the state, and not told yet.
+    pub(crate) notices: VecDeque<(mls_client::GroupId, mls_client::Notice)>,
 }
 
 /// An open client. What works with it has a copy, and the state file is free when the last one is gone.
@@ -127,7 +130,8 @@ impl Core {
             return Err(error.into());
         }
         let dgroups = Dgroups::open(&client, gateway, &security)?;
-        let receivers = Receivers { ordered: client.events(), unordered: dgroups.events() };
+        let receivers =
+            Receivers { ordered: client.events(), unordered: dgroups.events(), notices: VecDeque::new() };
         let running = client.start();
         let core = Core {
             id,
@@ -174,6 +178,13 @@ impl Core {
             stopped.run_until_cancelled(called).await.unwrap_or(Err(ConcordatError::Stopped))
         }))
         .await
+    }
+
+    /// The notices that were not told yet. Not async: whoever stops waiting for an event must not lose them.
+    pub(crate) fn take_new_notices(&self) -> Vec<(mls_client::GroupId, mls_client::Notice)> {
+        let open = lock(&self.open).clone();
+        // Where the state cannot be written they stay new, and are told after a later event.
+        open.and_then(|open| open.client.take_new_notices().ok()).unwrap_or_default()
     }
 
     /// Shows this token from now on.

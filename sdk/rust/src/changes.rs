@@ -11,9 +11,9 @@ use crate::{
 };
 
 impl Base {
-    /// Tells a notice, which is stored with this operation.
+    /// Stores a notice with this operation, which must have an event as well: apps look for notices after events.
     pub(crate) fn notify(&mut self, notice: Notice) {
-        self.events.push(EventKind::Notice(notice));
+        self.notices.push(notice);
     }
 
     /// Tells the difference between the members of two states.

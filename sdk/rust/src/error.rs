@@ -109,17 +109,24 @@ pub enum Error {
         "members that a lost branch removed have to be removed first, which others do; synchronize, and try again"
     )]
     RemovalsFirst,
-    /// A gateway offers a state that nothing links to the one that this client holds.
-    #[error(
-        "the gateway offers a state of the group that no member whom this client knows has signed: it may be forged. If all members have changed since, `forget --anyway` the group and ask for an invitation"
-    )]
-    ForeignState,
     /// A bad argument.
     #[error("{0}")]
     Invalid(String),
 }
 
+const CHECKING_THE_STATE: &str = "checking the state that the gateway offers";
+
 impl Error {
+    pub(crate) fn foreign_state() -> Self {
+        let reason = "no member whom this client knows has signed it, so it may be forged. If all members have changed since, `forget --anyway` the group and ask for an invitation";
+        Error::Mls { what: CHECKING_THE_STATE, reason: reason.into() }
+    }
+
+    /// A gateway offers a state that nothing links to the one that this client holds.
+    pub fn is_foreign_state(&self) -> bool {
+        matches!(self, Error::Mls { what: CHECKING_THE_STATE, .. })
+    }
+
     /// This client cannot read on from its place: what comes next was given up, the log is another one or shorter than it was (after a
     /// cluster was restored from a backup), or a commit cannot be processed.
     pub(crate) fn is_out_of_place(&self) -> bool {

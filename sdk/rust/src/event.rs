@@ -5,7 +5,7 @@ use std::fmt;
 use group_log::{GroupId, StateId};
 
 use crate::{
-    store::{LeftReason, Notice, Place},
+    store::{LeftReason, Place},
     transport::Mode,
 };
 
@@ -180,8 +180,6 @@ pub enum EventKind {
         /// What does not fit.
         reason: String,
     },
-    /// Something that the user should be shown. [`Client::notices`](crate::Client::notices) has it later, too.
-    Notice(Notice),
 }
 
 // What was said must not end up in a log by accident.
@@ -220,7 +218,6 @@ impl fmt::Debug for EventKind {
             EventKind::Stuck { seq, reason } => write!(f, "Stuck(seq {seq}, {reason})"),
             EventKind::WelcomeUnusable { reason } => write!(f, "WelcomeUnusable({reason})"),
             EventKind::LogRejected { reason } => write!(f, "LogRejected({reason})"),
-            EventKind::Notice(_) => f.write_str("Notice"),
         }
     }
 }

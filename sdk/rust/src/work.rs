@@ -25,8 +25,8 @@ use crate::{
     limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
     provider::{Provider, Values},
     store::{
-        GroupRecord, IDENTITY, LeftReason, OutboxItem, OutboxKind, Position, Resolution, Resync, Status,
-        StoreError, StoredMessage, groups, namespace, notices,
+        GroupRecord, IDENTITY, LeftReason, Notice, OutboxItem, OutboxKind, Position, Resolution, Resync,
+        Status, StoreError, StoredMessage, groups, namespace, notices,
     },
 };
 
@@ -56,6 +56,7 @@ pub(crate) struct Base {
     pub(crate) messages: Vec<StoredMessage>,
     /// What this operation has to tell, in order.
     pub(crate) events: Vec<EventKind>,
+    pub(crate) notices: Vec<Notice>,
 }
 
 /// What there is to tell after an operation, and whether it has changed anything that others wait for.
@@ -106,7 +107,7 @@ impl<'a> Work<'a> {
         let (known, policy) = Work::last_known(db, crypto, &external.group)?;
         let group_info = external.read()?;
         if known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &group_info)) {
-            return Err(Error::ForeignState);
+            return Err(Error::foreign_state());
         }
         reason.check(&group_info, me)?;
         let (state, mut work) = if external.kind == GroupKind::Demls {
@@ -148,7 +149,7 @@ impl<'a> Work<'a> {
             // Anybody can make a Welcome from a published KeyPackage, and this one replaces a state that was held.
             let vouched = work.look(|mls| known.members.vouches_for_state(mls).then(|| Roster::of(mls)))?;
             work.record.resync = Some(known);
-            work.finish_resync(seq, &vouched.ok_or(Error::ForeignState)?);
+            work.finish_resync(seq, &vouched.ok_or_else(Error::foreign_state)?);
         }
         work.record.unconfirmed |= old_policy.is_none();
         work.tell_longer_retention(old_policy.unwrap_or_default());
@@ -365,7 +366,7 @@ impl DerefMut for Work<'_> {
 
 impl Base {
     pub(crate) fn new(group: GroupId, record: GroupRecord, outbox: Vec<OutboxItem>) -> Self {
-        Base { group, record, outbox, messages: Vec::new(), events: Vec::new() }
+        Base { group, record, outbox, messages: Vec::new(), events: Vec::new(), notices: Vec::new() }
     }
 
     /// Begins with a new state of a group, in place of what there was. What waits to be sent is kept.
@@ -512,12 +513,10 @@ impl Base {
         }
     }
 
-    /// Stores the notices among the events, and returns all events.
+    /// Stores the notices, and returns the events.
     pub(crate) fn into_events(self, db: &Connection) -> Result<Vec<Event>, Error> {
-        for event in &self.events {
-            if let EventKind::Notice(notice) = event {
-                notices::write(db, &self.group, notice)?;
-            }
+        for notice in &self.notices {
+            notices::write(db, &self.group, notice)?;
         }
         let group = self.group;
         Ok(self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect())

@@ -209,7 +209,7 @@ pub(super) async fn send(session: &Session, id: &DgroupId, text: &[String]) -> a
     let mut is_dropped = false;
     while let Ok(event) = events.try_recv() {
         is_dropped |=
-            matches!(event, Event::Rejected { seq: of, reason: Rejected::NotSent, .. } if of == seq);
+            matches!(&event, Event::Rejected { seq: of, reason, .. } if *of == seq && reason.is_not_sent());
         show_event(&session.screen, &event);
     }
     delivered?;
@@ -315,7 +315,8 @@ pub(super) async fn status(session: &Session, id: &DgroupId) -> anyhow::Result<(
         screen.say(format_args!("  name      {name}"));
     }
     screen.say("  kind      dimls: needs no order and no quorum");
-    let trouble = ended.borrow().clone().or_else(|| is_outdated.then(|| DimlsError::OtherDevice.to_string()));
+    let trouble =
+        ended.borrow().clone().or_else(|| is_outdated.then(|| DimlsError::other_device().to_string()));
     if let Some(trouble) = trouble {
         screen.say(format_args!("  trouble   {trouble}"));
     }

@@ -24,6 +24,12 @@ const PAGE: usize = 500;
 /// How often those are invited who were not there before.
 const AWAITED: Duration = Duration::from_secs(5);
 
+fn show_notices_of(session: &Session, event: &Event) {
+    if !matches!(event.kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. }) {
+        show_notices(session);
+    }
+}
+
 /// Shows a group's messages after number `shown`, and those that come.
 pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> anyhow::Result<()> {
     let (client, screen) = (&session.client, &session.screen);
@@ -43,8 +49,7 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
     let mut interrupted = pin!(interrupted());
     loop {
         tokio::select! {
-            event = events.recv() => match event {
-                Ok(Event { kind: EventKind::Notice(_), .. }) => show_notices(session),
+            event = events.recv() => match event.inspect(|event| show_notices_of(session, event)) {
                 Ok(Event { group, kind: EventKind::WelcomeUnusable { reason } }) => {
                     screen.note(show::unusable_invitation(&group, &reason));
                 }

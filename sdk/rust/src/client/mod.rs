@@ -216,7 +216,8 @@ impl Client {
         Ok(self.with_store(|store| store.notices(group))?)
     }
 
-    /// The notices of all groups that this call has not returned before, in this process or an earlier one.
+    /// The notices of all groups that this call has not returned before, in this process or an earlier one. Each comes with an event that is
+    /// not a message, so call this after those.
     pub fn take_new_notices(&self) -> Result<Vec<(GroupId, Notice)>, Error> {
         Ok(self.with_store(Store::take_new_notices)?)
     }

@@ -26,7 +26,7 @@ impl Client {
     /// Joins a group by an external commit: for a member that cannot follow any more, or for whoever was told the group's id. What can
     /// still be read is read first. Leaves that this client has in the group from another device are removed.
     ///
-    /// A member refuses a GroupInfo that no member whom it knows has signed, itself or in a leaf: [`Error::ForeignState`].
+    /// A member refuses a GroupInfo that no member whom it knows has signed, itself or in a leaf: [`Error::is_foreign_state`].
     pub async fn rejoin(&self, group: &GroupId) -> Result<(), Error> {
         let locks = self.locks(group);
         let _guard = locks.commit.lock().await;
@@ -100,7 +100,7 @@ impl Client {
         }
         match self.rejoin_locked(group, reason).await {
             Ok(()) => Ok(()),
-            Err(error @ Error::ForeignState) => {
+            Err(error) if error.is_foreign_state() => {
                 self.reject_log(group, &error.to_string());
                 Err(error)
             }

@@ -54,22 +54,25 @@ pub enum DimlsError {
         /// What came, in bytes.
         got: usize,
     },
-    /// Nobody else is in the own Send Group.
-    #[error(
-        "nobody else has joined the group yet, so nobody could read the message: it is not sent; send it when they have joined"
-    )]
-    NoReaders,
-    /// Another device has written, or writes, this client's stream.
-    #[error(
-        "another device takes part in this DiMLS group under this client's name, and the members know that one; go on there, or create a new group with the same members"
-    )]
-    OtherDevice,
     /// The policy cannot work.
     #[error("the policy is not usable: {0}")]
     Policy(&'static str),
 }
 
+const TAKING_PART: &str = "taking part";
+
 impl DimlsError {
+    /// The error for which [`is_other_device`](Self::is_other_device) is true.
+    pub fn other_device() -> Self {
+        let reason = "another device takes part in this DiMLS group under this client's name, and the members know that one; go on there, or create a new group with the same members";
+        Self::mls(TAKING_PART, reason)
+    }
+
+    /// Another device has written, or writes, this client's stream.
+    pub fn is_other_device(&self) -> bool {
+        matches!(self, DimlsError::Mls { what: TAKING_PART, .. })
+    }
+
     pub(super) fn mls(what: &'static str, reason: impl std::fmt::Display) -> Self {
         DimlsError::Mls { what, reason: reason.to_string() }
     }
@@ -111,7 +114,18 @@ pub enum Rejected {
     /// It needs a PSK that this client can never have.
     #[error("it needs the PSK of epoch {} of member {}, which this client does not have", .0.epoch, .0.owner)]
     NeverHeld(Node),
+}
+
+const KEYS_USED: &str =
+    "it was made from a state that was restored from a copy, and is not sent; send it again";
+
+impl Rejected {
+    pub(crate) fn not_sent() -> Self {
+        Rejected::Replayed(KEYS_USED.into())
+    }
+
     /// It is this client's own message, made by a restored state with keys that were used already.
-    #[error("it was made from a state that was restored from a copy, and is not sent; send it again")]
-    NotSent,
+    pub fn is_not_sent(&self) -> bool {
+        matches!(self, Rejected::Replayed(what) if what == KEYS_USED)
+    }
 }

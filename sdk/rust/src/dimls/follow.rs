@@ -84,14 +84,12 @@ impl<R: Records> Shared<R> {
         self.caught_up(wait).await;
         loop {
             let is_live = *link.borrow_and_update() == Link::Live;
-            let sent = self.with(|session| match session.is_outdated() {
-                true => Err(DimlsError::OtherDevice),
-                false if session.add_readers(clock.now_ms())? => session.protect(body),
-                false => Err(DimlsError::NoReaders),
-            });
-            let is_early = is_live && matches!(sent, Err(DimlsError::NoReaders));
-            if !is_early || timeout_at(deadline, link.changed()).await.is_err() {
-                return sent;
+            let has_readers = self.with(|session| match session.is_outdated() {
+                true => Err(DimlsError::other_device()),
+                false => session.add_readers(clock.now_ms()),
+            })?;
+            if has_readers || !is_live || !matches!(timeout_at(deadline, link.changed()).await, Ok(Ok(()))) {
+                return self.with(|session| session.protect(body));
             }
         }
     }
@@ -233,7 +231,7 @@ async fn round<R: Records>(
         if caught_up {
             if shared.lock().is_outdated() {
                 if past.resynced {
-                    return Err(DimlsError::OtherDevice.into());
+                    return Err(DimlsError::other_device().into());
                 }
                 tell(events, shared.lock().resync(clock.now_ms())?);
                 past.resynced = true;

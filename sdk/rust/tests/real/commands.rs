@@ -186,11 +186,11 @@ async fn a_state_stays_locked_after_its_own_process_has_opened_it_in_vain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dimls_message_is_sent_only_if_somebody_can_read_it() {
+async fn a_dimls_message_reaches_all_who_have_joined_and_the_others_are_named() {
     let service = Service::start().await;
     let (ann, bob) = (Person::new(&service, "ann", "ann").await, Person::new(&service, "bob", "bob").await);
     let created = ann.run(&["create", "--kind", "dimls", "--with", "bob", "--with", "cy"]).await;
-    assert!(ann.fail(&["send", "too early"]).await.contains("nobody else has joined"));
+    assert!(ann.run(&["send", "too early"]).await.contains("bob has not joined"));
     bob.run(&["dgroup", "join"]).await;
     assert!(ann.run(&["send", "hello"]).await.contains("cy has not joined"));
     assert_eq!(bob.watch_until(&created[..16], "hello").await, ["ann: hello"]);

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use concordat_proto::gateway::v1::{SubmitRequest, submit_response::Outcome};
 use mls_client::{
-    Client, Error, EventKind, GroupId, GroupKind, GrpcTransport, NewGroup, Notice, Options, Policy,
-    Randomness, Status, Transport,
+    Client, EventKind, GroupId, GroupKind, GrpcTransport, NewGroup, Notice, Options, Policy, Randomness,
+    Status, Transport,
 };
 use mls_rs::ExtensionList;
 
@@ -130,8 +130,8 @@ async fn a_member_does_not_resync_into_a_group_that_was_made_up_under_the_same_i
         false_ann.invite(&group, &[id("bob")]).await.unwrap();
         false_ann.update(&group).await.unwrap();
         // By the Welcome that waits, then by the GroupInfo.
-        assert!(matches!(bob.send(&group, "a secret").await, Err(Error::ForeignState)), "{kind:?}");
-        assert!(matches!(bob.rejoin(&group).await, Err(Error::ForeignState)));
+        assert!(bob.send(&group, "a secret").await.is_err_and(|error| error.is_foreign_state()), "{kind:?}");
+        assert!(bob.rejoin(&group).await.is_err_and(|error| error.is_foreign_state()));
         assert_eq!(bob.join_waiting(Duration::from_millis(500)).await.unwrap(), []);
         assert_eq!(bob.group(&group).unwrap().epoch_authenticator, held.epoch_authenticator);
         assert_eq!(read(&false_ann, &group).await, [""; 0]);

@@ -82,12 +82,12 @@ impl<R: Records> Session<R> {
 
     /// Begins the own Send Group again, after the items of the own stream that this state never made. To be called when everything that a
     /// gateway has was received. Messages in the outbox were encrypted with used keys: they are dropped, and told as
-    /// [`Rejected::NotSent`].
+    /// [`Rejected::is_not_sent`].
     pub fn resync(&mut self, now_ms: u64) -> Result<Vec<Event>, DimlsError> {
         let Some(ahead) = &self.ahead else { return Ok(Vec::new()) };
         // A state that has never had an item confirmed is no copy, unless the key in the stream says so.
         if !ahead.is_own_key.unwrap_or(!self.outbox.contains_key(&1)) {
-            return Err(DimlsError::OtherDevice);
+            return Err(DimlsError::other_device());
         }
         if self.record.removals.by(self.me).is_some() {
             return Err(DimlsError::Removed);
@@ -133,7 +133,7 @@ impl<R: Records> Session<R> {
             if protocol_message(&item.message)
                 .is_ok_and(|sent| sent.content_type() == ContentType::Application)
             {
-                events.push(Event::Rejected { owner: item.owner, seq, reason: Rejected::NotSent });
+                events.push(Event::Rejected { owner: item.owner, seq, reason: Rejected::not_sent() });
             }
         }
         Ok(events)
