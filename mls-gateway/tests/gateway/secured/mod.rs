@@ -64,7 +64,8 @@ async fn every_rpc_refuses_strangers_and_wrong_roles() {
     for (row, place) in walk(&world) {
         let (path, at) = (format!("{} at {place}", row.path()), row.server);
         let may = row.server.role();
-        let call = async |caller: Caller| world.call(&caller, row, &place, Bytes::new()).await;
+        let call_as = async |caller: Caller, may| world.call(&caller, row, &place, Bytes::new(), may).await;
+        let call = async |caller| call_as(caller, false).await;
 
         // Nobody: nodes and relays already end the handshake, gateways may be waiting for a token.
         let nobody = call(Caller::Nobody).await;
@@ -89,7 +90,7 @@ async fn every_rpc_refuses_strangers_and_wrong_roles() {
         // Another role.
         for (kind, role) in roles() {
             let issued = world.authority.issue(&role, &world.hosts, Lifetime::days(1)).unwrap();
-            let outcome = call(Caller::Certificate(issued)).await;
+            let outcome = call_as(Caller::Certificate(issued), kind == may).await;
             if kind == may {
                 assert!(!outcome.is_refusal(), "{path} refused the role {}: {outcome:?}", kind.name());
             } else {
@@ -102,7 +103,7 @@ async fn every_rpc_refuses_strangers_and_wrong_roles() {
             let unauthenticated = Outcome::Refused(Code::Unauthenticated, "UNAUTHENTICATED".into());
             let token =
                 |audience, seconds| Caller::Token(world.tokens.sign("ann", audience, seconds).unwrap());
-            assert!(!call(token("concordat", 60)).await.is_refusal(), "{path} with a token");
+            assert!(!call_as(token("concordat", 60), true).await.is_refusal(), "{path} with a token");
             let other_key = concordat_certs::TokenSigner::new().unwrap();
             for bad in [
                 token("concordat", -1),
@@ -152,7 +153,6 @@ async fn every_rpc_against_every_standing(kind: GroupKind) {
             assert!(!is_group || names_none, "{path} names no group");
             continue;
         };
-        let call = async |caller: Caller| world.call(&caller, row, &place, request(&story)).await;
         let denied = Outcome::Refused(Code::PermissionDenied, "PERMISSION_DENIED".into());
         // These speak of Ann's own name or of her DiMLS group, which the other members have no part in.
         let in_her_name = ["/CreateGroup", "/BeginGroup", "/UploadKeyPackages"]
@@ -165,7 +165,7 @@ async fn every_rpc_against_every_standing(kind: GroupKind) {
             for caller in
                 [world.client(name), Caller::Token(world.tokens.sign(name, "concordat", 600).unwrap())]
             {
-                let outcome = call(caller).await;
+                let outcome = world.call(&caller, row, &place, request(&story), may).await;
                 assert!(
                     if may { !outcome.is_refusal() } else { outcome == denied },
                     "{path} called by {name}: {outcome:?}"

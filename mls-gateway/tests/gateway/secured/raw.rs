@@ -13,8 +13,8 @@ use tonic::{
     transport::Channel,
 };
 
-/// How long a call that is let in may take to say so.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// A stream that is let in may say nothing. That is believed after this time.
+pub const SILENCE: Duration = Duration::from_secs(3);
 
 /// What became of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,8 +38,14 @@ impl Outcome {
     }
 }
 
-/// Calls `path` with one message, and looks at the first answer.
-pub async fn call(channel: Channel, path: &str, token: Option<&str>, message: Bytes) -> Outcome {
+/// Calls `path` with one message, and looks at the first answer. Without one within `wait`, the call was let in.
+pub async fn call(
+    channel: Channel,
+    path: &str,
+    token: Option<&str>,
+    message: Bytes,
+    wait: Duration,
+) -> Outcome {
     let mut grpc = tonic::client::Grpc::new(channel);
     if grpc.ready().await.is_err() {
         return Outcome::NoConnection;
@@ -61,7 +67,7 @@ pub async fn call(channel: Channel, path: &str, token: Option<&str>, message: By
             _ => Ok(()),
         }
     };
-    match tokio::time::timeout(PATIENCE, answered).await {
+    match tokio::time::timeout(wait, answered).await {
         Err(_) | Ok(Ok(())) => Outcome::LetIn,
         Ok(Err(status)) => match reason(&status) {
             Some(reason) => Outcome::Refused(status.code(), reason),

@@ -27,7 +27,7 @@ use service_kit::{
 use tonic::transport::{Channel, Endpoint};
 
 use super::{
-    raw::{Outcome, call},
+    raw::{Outcome, SILENCE, call},
     table::{Row, Server},
 };
 
@@ -124,13 +124,27 @@ impl World {
         Self { authority, stranger, tokens, hosts, dir, cluster, gateway, relay, mesh }
     }
 
-    /// Calls the RPC of a row at `address`.
-    pub async fn call(&self, caller: &Caller, row: &Row, address: &str, message: Bytes) -> Outcome {
+    /// Calls the RPC of a row at `address`. Unless the caller `may`, an answer is waited for: a slow refusal is not silence.
+    pub async fn call(
+        &self,
+        caller: &Caller,
+        row: &Row,
+        address: &str,
+        message: Bytes,
+        may: bool,
+    ) -> Outcome {
         let token = match caller {
             Caller::Token(token) => Some(token.as_str()),
             _ => None,
         };
-        call(self.channel(caller, address), &row.path(), token, message).await
+        call(
+            self.channel(caller, address),
+            &row.path(),
+            token,
+            message,
+            if may { SILENCE } else { crate::support::PATIENCE },
+        )
+        .await
     }
 
     /// Whoever has this certificate of the CA.
