@@ -46,6 +46,7 @@ impl Client {
     /// several who all want to leave.
     pub async fn leave(&self, group: &GroupId) -> Result<(), Error> {
         self.sync(group).await?;
+        self.finish_pending_commit(group).await?;
         let record = self.record(group)?;
         if record.proposals_pending && !record.leaving {
             // Others who leave as well are let go first.
@@ -58,6 +59,17 @@ impl Client {
         self.flush(group).await?;
         self.sync(group).await?;
         self.close_if_deserted(group).await
+    }
+
+    /// No proposal can be made beside a pending commit, such as one that a crash has left.
+    async fn finish_pending_commit(&self, group: &GroupId) -> Result<(), Error> {
+        let locks = self.locks(group);
+        let _guard = locks.commit.lock().await;
+        match self.pursue_pending(group).await {
+            // It has lost, and who leaves makes no other.
+            Err(Error::Leaving) => Ok(()),
+            pursued => pursued,
+        }
     }
 
     /// When all members have asked to leave, nobody is left who could commit that: the group ends.
@@ -91,6 +103,9 @@ impl Client {
     async fn drain_from_here(&self, group: &GroupId, until: Option<u64>) -> Result<(), Error> {
         let (mut backoff, most) = (self.backoff(), self.options().max_commit_attempts);
         let (mut attempts, mut caught_up) = (0, false);
+        if self.record(group)?.leaving {
+            self.finish_pending_commit(group).await?;
+        }
         loop {
             let item = match self.with(group, |work| work.next_item(until, self.me()))? {
                 Next::Done => return Ok(()),

@@ -224,7 +224,7 @@ async fn a_client_with_private_handshakes_uses_public_ones_where_the_group_does(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proposal_that_the_gateway_would_refuse_in_a_commit_keeps_nobody_from_sending() {
+async fn a_proposal_of_a_second_leaf_is_refused_and_keeps_nobody_from_sending() {
     let service = Service::start().await;
     let ann = service.client("ann").await;
     let (calls, none, group) = (service.transport("mal"), ExtensionList::new, GroupId::new("mal's").unwrap());
@@ -243,8 +243,9 @@ async fn a_proposal_that_the_gateway_would_refuse_in_a_commit_keeps_nobody_from_
 
     let twin = person("ann").generate_key_package_message(none(), none(), None).unwrap();
     let message = bytes(&mals.propose_add(twin, Vec::new()).unwrap());
-    calls.submit(SubmitRequest { message, ..SubmitRequest::default() }).await.unwrap();
-    assert!(ann.sync(&group).await.unwrap().proposals_pending);
+    let refused = calls.submit(SubmitRequest { message, ..SubmitRequest::default() }).await.unwrap_err();
+    assert!(refused.message.contains("a client has one leaf"), "{refused}");
+    assert!(!ann.sync(&group).await.unwrap().proposals_pending);
     ann.send(&group, "still here").await.unwrap();
     assert_eq!(ann.group(&group).unwrap().members, [b"ann".to_vec(), b"mal".to_vec()]);
     service.stop().await;
