@@ -25,10 +25,12 @@ const ADDED_AT_ONCE: usize = 100;
 /// What one may cost, beside its connection.
 const BYTES_MAX: f64 = 16_000.0;
 
-/// A device that has caught up.
+/// A device that has read its groups to their end.
 async fn listen(dialer: &Dialer, channel: Channel, number: u64) -> Streaming<ListenResponse> {
+    let seq = 1 + (FIRST + DEVICES).div_ceil(ADDED_AT_ONCE as u64);
     let groups = (1..=GROUPS).map(|group| ListenGroup {
         number: group,
+        cursor: Some(group_log::Cursor::Canonical { seq, chain: None }.into()),
         group_id: Bytes::copy_from_slice(&group.to_be_bytes()),
         ..ListenGroup::default()
     });
