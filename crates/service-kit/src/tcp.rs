@@ -203,7 +203,10 @@ mod tests {
         let address = incoming.local_addr().to_string();
         let error = TcpNetwork.listen(address.clone()).await.unwrap_err();
         assert!(error.to_string().contains(&address), "{error}");
-        drop(incoming);
+        // Bound, so that the port stays ours, and not listening.
+        let deaf = TcpSocket::new_v4().unwrap();
+        deaf.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = deaf.local_addr().unwrap().to_string();
         let error = TcpNetwork.dial(address.clone()).await.unwrap_err();
         assert!(error.to_string().contains(&address), "{error}");
     }
