@@ -1,12 +1,14 @@
 //! Devices that listen to their groups, in which nothing happens, cost a gateway next to nothing.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
         CreateGroupRequest, ListenGroup, ListenRequest, ListenResponse, gateway_client::GatewayClient,
         listen_response::Event,
     },
-    log::v1::{GroupKind, InboxCursor},
+    log::v1::{GroupKind, InboxCursor, PendingWelcome},
 };
 use service_kit::channel::Channel;
 use testbed::{
@@ -25,7 +27,22 @@ const ADDED_AT_ONCE: usize = 100;
 /// What one may cost, beside its connection.
 const BYTES_MAX: f64 = 16_000.0;
 
-/// A device that has read its groups to their end.
+/// Where a device's inbox ends. On a stream of its own: a stream keeps the buffer that it needed to catch up.
+async fn read_welcomes(dialer: &Dialer, channel: Channel, name: &str) -> InboxCursor {
+    let welcomes = Some(InboxCursor::default());
+    let request = ListenRequest { welcomes, until_caught_up: true, ..ListenRequest::default() };
+    let request = dialer.request(name.as_bytes(), request);
+    let mut stream = GatewayClient::new(channel).listen(request).await.unwrap().into_inner();
+    let mut ends = BTreeMap::new();
+    while let Some(response) = stream.message().await.unwrap() {
+        if let Some(Event::Welcome(PendingWelcome { cursor: Some(place), .. })) = response.event {
+            ends.extend(place.positions.into_iter().map(|at| (at.shard, at)));
+        }
+    }
+    InboxCursor { positions: ends.into_values().collect() }
+}
+
+/// A device that has read its inbox and its groups to their end.
 async fn listen(dialer: &Dialer, channel: Channel, number: u64) -> Streaming<ListenResponse> {
     let seq = 1 + (FIRST + DEVICES).div_ceil(ADDED_AT_ONCE as u64);
     let groups = (1..=GROUPS).map(|group| ListenGroup {
@@ -34,9 +51,10 @@ async fn listen(dialer: &Dialer, channel: Channel, number: u64) -> Streaming<Lis
         group_id: Bytes::copy_from_slice(&group.to_be_bytes()),
         ..ListenGroup::default()
     });
-    let (groups, welcomes) = (groups.collect(), Some(InboxCursor::default()));
+    let name = format!("device-{number}");
+    let (groups, welcomes) = (groups.collect(), Some(read_welcomes(dialer, channel.clone(), &name).await));
     let request = ListenRequest { groups, welcomes, ..ListenRequest::default() };
-    let request = dialer.request(format!("device-{number}").as_bytes(), request);
+    let request = dialer.request(name.as_bytes(), request);
     let mut stream = GatewayClient::new(channel).listen(request).await.unwrap().into_inner();
     while !matches!(stream.message().await.unwrap().unwrap().event, Some(Event::AllCaughtUp(_))) {}
     stream
