@@ -82,6 +82,10 @@ async fn work(
             continue;
         }
         let (what, result) = act(&group, me, &mut rng, &tally).await;
+        if matches!(&result, Err(Error::Call(error)) if error.code == tonic::Code::PermissionDenied) {
+            // The gateway may know of a removal before the member has read it. If there is none, the error counts.
+            let _ = me.client.sync(&group.id).await;
+        }
         match result {
             Ok(()) => {}
             Err(error) if is_expected(&error) || !me.is_in(&group.id) => {}

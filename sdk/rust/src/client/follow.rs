@@ -117,7 +117,11 @@ impl Client {
         while !missing.is_empty() {
             let asked = missing.iter().take(BRANCH_IDS).map(EntryId::to_bytes).collect();
             let request = ReadBranchEntriesRequest { group_id: group.to_bytes(), entry_ids: asked };
-            let answer = self.retry(|| self.transport().read_branch_entries(request.clone())).await?;
+            let answer = match self.retry(|| self.transport().read_branch_entries(request.clone())).await {
+                // Who was removed is shown no branches. It reads on without them, up to the commit that removed it.
+                Err(error) if error.reason == Some(pb::Reason::PermissionDenied) => break,
+                answer => answer?,
+            };
             let before = found.len();
             for event in answer.entries {
                 let Some(entry) = event.entry else { continue };
