@@ -30,6 +30,25 @@ async fn a_removal_on_a_branch_that_loses_is_made_again_before_anything_else() {
 }
 
 #[tokio::test]
+async fn a_removed_member_reads_past_a_branch_that_it_is_not_shown_up_to_its_removal() {
+    let story = story(&["ann", "bob", "cy"]).await;
+    let ([ann, bob, cy], group) = (&story.members[..], &story.group) else { unreachable!() };
+    story.net.split(&[0, 0, 1], Some(0));
+    assert!(is_provisional(&cy.update(group).await.unwrap()));
+    ann.update(group).await.unwrap();
+    story.net.heal();
+    story.net.pass(8);
+    ann.sync(group).await.unwrap();
+    assert!(story.net.marks(group).0 > 0, "the log names cy's commit before the removal");
+    ann.send(group, "goodbye").await.unwrap();
+    ann.remove(group, &[id("bob")]).await.unwrap();
+    story.net.show_no_branches_to(&id("bob"));
+    story.net.pass(8);
+    assert!(matches!(bob.sync(group).await.unwrap().status, Status::Left(_)));
+    assert_eq!(texts(bob, group), ["goodbye"]);
+}
+
+#[tokio::test]
 async fn with_private_handshakes_whoever_removed_somebody_does_it_again() {
     let options = Options { patience: Duration::ZERO, private_handshakes: true, ..impatient() };
     let story = story_with(&["ann", "bob", "cy"], &options).await;

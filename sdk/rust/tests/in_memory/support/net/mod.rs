@@ -46,6 +46,8 @@ pub(crate) struct World {
     pub(super) positions: u64,
     /// Gateways claim that this client is owed a removal.
     pub(super) claimed: Option<ClientId>,
+    /// Gateways show no entries of branches to this client, as to one that was removed.
+    pub(super) shown_no_branches: Option<ClientId>,
     /// Gateways do not follow what they order: an answer is lost before anybody hears of it.
     pub(super) deaf: bool,
     /// Welcomes are handed out on branches, too.
@@ -78,6 +80,7 @@ impl Net {
             inboxes: HashMap::new(),
             positions: 0,
             claimed: None,
+            shown_no_branches: None,
             deaf: false,
             welcomes_on_branches: false,
         };
@@ -98,6 +101,11 @@ impl Net {
     /// Welcomes of branch commits are delivered before the log has them.
     pub(crate) fn welcome_on_branches(&self) {
         self.change(|world| world.welcomes_on_branches = true);
+    }
+
+    /// Gateways refuse this client the entries of branches from now on.
+    pub(crate) fn show_no_branches_to(&self, client: &ClientId) {
+        self.change(|world| world.shown_no_branches = Some(client.clone()));
     }
 
     /// Gateways lie from now on: this client is owed a removal, they say.

@@ -137,7 +137,10 @@ impl Transport for NetTransport {
     }
 
     fn read_branch_entries(&self, request: ReadBranchEntriesRequest) -> Call<'_, ReadBranchEntriesResponse> {
-        self.call(move |world, site, _| world.read_branch(site, &request))
+        self.call(move |world, site, client| match &world.shown_no_branches {
+            Some(refused) if refused == client => Err(refusal(Reason::PermissionDenied)),
+            _ => world.read_branch(site, &request),
+        })
     }
 
     fn offer_branch_entries(
