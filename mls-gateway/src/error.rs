@@ -133,6 +133,11 @@ impl GatewayError {
         }
     }
 
+    /// Whether the group was deleted.
+    pub(crate) fn is_deleted(&self) -> bool {
+        matches!(self, Self::Refused(refused) if refused.is_deleted())
+    }
+
     /// If what was asked for was given up: the first entry that is left.
     pub(crate) fn oldest_kept(&self) -> Option<u64> {
         match self {

@@ -47,6 +47,8 @@ pub struct Quotas {
     pub client_claims: Rate,
     /// Streams (subscriptions, submissions, Welcomes) that one client holds open.
     pub client_streams: usize,
+    /// Groups with a log that one client has created and that still exist, in each data shard. The cluster counts them for all gateways.
+    pub client_groups: usize,
     pub group_subscriptions: usize,
     /// Submissions of one group that are under way at the same time.
     pub group_in_flight: usize,
@@ -66,6 +68,7 @@ impl Default for Quotas {
             client_reads: Rate { per_second: 2000, burst: 8000 },
             client_claims: Rate { per_second: 50, burst: 2000 },
             client_streams: 1000,
+            client_groups: 2_000_000,
             group_subscriptions: 50_000,
             group_in_flight: GROUP_IN_FLIGHT_MAX,
             group_in_flight_bytes: GROUP_IN_FLIGHT_BYTES_MAX,
@@ -91,6 +94,8 @@ pub struct Meter {
     /// Groups that clients follow, on however many streams.
     pub(crate) client_groups: Counts<ClientId>,
     pub(crate) client_demls_groups: Counts<ClientId>,
+    /// Sent with each create: the cluster keeps this count.
+    pub(crate) groups_per_creator: u32,
     pub(crate) group_subscriptions: Counts<GroupId>,
     /// Submissions under way: what waits for the cluster in the name of one group leaves room for the others.
     group_in_flight: Counts<GroupId, 2>,
@@ -109,6 +114,7 @@ impl Meter {
             write_bytes: Table::new("the client's quota", [("bytes", quotas.client_bytes)]),
             read_bytes: Table::new("the client's quota of reads", [("bytes", quotas.client_bytes)]),
             one_time_claims: Claims::default(),
+            groups_per_creator: u32::try_from(quotas.client_groups).unwrap_or(u32::MAX),
             receiving: Counts::new(
                 "the client's quota of requests that are still arriving",
                 [(" bytes", burst_bytes.max(RECEIVING_BYTES_MAX))],
@@ -349,6 +355,7 @@ mod tests {
             client_reads: rate(2),
             client_claims: rate(1),
             client_streams: 2,
+            client_groups: 2,
             group_subscriptions: 3,
             group_in_flight: 2,
             group_in_flight_bytes: 3000,

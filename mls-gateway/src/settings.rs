@@ -137,6 +137,10 @@ service_kit::settings! {
         /// Streams (subscriptions, submissions, Welcomes) that one client may hold open [default: 1000].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_STREAMS", value_name = "NUMBER")]
         pub quota_client_streams: Option<u64>,
+        /// MLS and DeMLS groups that one client may have created and not deleted, in each data shard. Counted by the cluster: set the
+        /// same at all gateways [default: 2000000].
+        #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_GROUPS", value_name = "NUMBER")]
+        pub quota_client_groups: Option<u64>,
         /// Subscriptions that one group may have open at this gateway [default: 50000].
         #[arg(long, env = "CONCORDAT_QUOTA_GROUP_SUBSCRIPTIONS", value_name = "NUMBER")]
         pub quota_group_subscriptions: Option<u64>,
@@ -232,6 +236,7 @@ impl Settings {
         }
         let counts = [
             ("quota_client_streams", self.quota_client_streams, &mut quotas.client_streams),
+            ("quota_client_groups", self.quota_client_groups, &mut quotas.client_groups),
             ("quota_group_subscriptions", self.quota_group_subscriptions, &mut quotas.group_subscriptions),
         ];
         for (key, set, count) in counts {

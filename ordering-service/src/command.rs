@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concordat_proto::ordering::v1::command::Command;
 
 use crate::{
-    feature_level::{KEY_PACKAGE_LIFETIMES, ROSTERS, VOIDS, WAKEUPS},
+    feature_level::{DELETIONS, KEY_PACKAGE_LIFETIMES, ROSTERS, VOIDS, WAKEUPS},
     types::{DIRECTORY, ShardId},
 };
 
@@ -53,6 +53,7 @@ impl<'a> Spec<'a> {
             C::AckWelcomes(c) => ("ack_welcomes", Data, 0, client(&c.client_id)),
             C::ReportCommit(c) => ("report_commit", Data, VOIDS, client(&c.client_id)),
             C::SetJoinRequests(c) => ("set_join_requests", Data, ROSTERS, client(&c.client_id)),
+            C::DeleteGroup(c) => ("delete_group", Data, DELETIONS, client(&c.client_id)),
             C::AssignGroup(_) => ("assign_group", Directory, 0, Gateway),
             C::UploadKeyPackages(c) => ("upload_key_packages", Directory, 0, client(&c.client_id)),
             // The owners of the KeyPackages may be clients of any gateway.
@@ -74,6 +75,7 @@ impl<'a> Spec<'a> {
             C::EvictGateway(_) => ("evict_gateway", Data, 0, Node),
             C::NoteGateways(_) => ("note_gateways", Data, 0, Node),
             C::PruneGroup(_) => ("prune_group", Data, 0, Node),
+            C::EraseGroup(_) => ("erase_group", Data, DELETIONS, Node),
             C::UseRules(_) => ("use_rules", Any, 0, Node),
         };
         Spec { name, shard, since, principal }

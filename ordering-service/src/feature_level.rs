@@ -20,6 +20,8 @@ pub(crate) const ENDS_AND_BEGINS: u32 = 3;
 pub(crate) const WAKEUPS: u32 = 4;
 /// Groups have a roster, a ReInit reserves its group id, and a full inbox drops the Welcomes of whoever sent the most.
 pub(crate) const ROSTERS: u32 = 5;
+/// Groups count against their creator's quota, and can be deleted.
+pub(crate) const DELETIONS: u32 = 5;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

@@ -65,7 +65,7 @@ pub struct NodeMetrics {
     pub entries_sent: Counter,
 }
 
-const OUTCOMES: [&str; 25] = [
+const OUTCOMES: [&str; 26] = [
     "accepted",
     "superseded",
     "refused",
@@ -91,6 +91,7 @@ const OUTCOMES: [&str; 25] = [
     "wakeups_taken",
     "wakeups_noted",
     "join_requests_set",
+    "group_deleted",
 ];
 
 impl NodeMetrics {
@@ -187,6 +188,7 @@ fn outcome_index(outcome: &Outcome) -> usize {
         Some(Kind::WakeupsTaken(_)) => 22,
         Some(Kind::WakeupsNoted(_)) => 23,
         Some(Kind::JoinRequestsSet(_)) => 24,
+        Some(Kind::GroupDeleted(_)) => 25,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Retention: the leader of a shard walks over its groups, and proposes to give up what is older or longer than the limits allow: those of
 //! its configuration, and those that a group chose for itself. What really goes is decided when the proposal is applied
-//! ([`group_log::prune`]). Every node then erases from its disk what went ([`erase`]).
+//! ([`group_log::prune`]). It also has the rest of deleted groups erased. Every node then erases from its disk what went ([`erase`]).
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -8,7 +8,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::ordering::v1::{Command, GroupPruned, PruneGroup, command, outcome::Outcome as Answer};
+use concordat_proto::ordering::v1::{
+    Command, EraseGroup, GroupDeleted, GroupPruned, PruneGroup, command, outcome::Outcome as Answer,
+};
 use futures::{StreamExt, stream};
 use group_log::{Head, Pruned};
 use service_kit::clock::ticker;
@@ -21,7 +23,7 @@ use crate::{
     error::ApiError,
     limits, metrics,
     node::{Node, blocking},
-    raft::shard::SharedShard,
+    raft::shard::{Shard, SharedShard},
 };
 
 /// A group, and the last entry of it that is to go.
@@ -126,6 +128,9 @@ pub(crate) async fn erase(node: Arc<Node>, stop: CancellationToken) {
 /// Gives up what is due, unless the shard is `idle`. Whether groups have limits; nothing if not all were looked at.
 async fn look(node: &Arc<Node>, shard: &SharedShard, idle: bool) -> Result<Option<bool>, ApiError> {
     let leads = || shard.view().leader == Some(node.identity.node_id);
+    if leads() {
+        erase_deleted(node, shard).await?;
+    }
     let (mut after, mut held, mut limited, mut all) = (None, 0, false, false);
     while !idle && leads() {
         let (reader, keeping, now_ms) =
@@ -185,4 +190,22 @@ async fn give_up(node: &Node, shard: &SharedShard, (group_id, upto_seq): Due) {
             return;
         }
     }
+}
+
+/// Erases what is left of deleted groups, step by step. What fails now is due at the next look.
+async fn erase_deleted(node: &Node, shard: &SharedShard) -> Result<(), ApiError> {
+    let reader = shard.reader().clone();
+    let groups = blocking(move || Ok(reader.groups_to_erase(limits::RETENTION_GROUPS)?)).await?;
+    let erase = |group_id: Bytes| async move {
+        let more = Some(Answer::GroupDeleted(GroupDeleted { erased: false }));
+        while erase_step(node, shard, group_id.clone()).await == more {}
+    };
+    stream::iter(groups).for_each_concurrent(limits::PRUNES_AT_ONCE, erase).await;
+    Ok(())
+}
+
+/// Deletes a group if it still exists, and erases some of its rows. Nothing if this node does not lead.
+pub(crate) async fn erase_step(node: &Node, shard: &Shard, group_id: Bytes) -> Option<Answer> {
+    propose(node, shard, Command { command: Some(command::Command::EraseGroup(EraseGroup { group_id })) })
+        .await
 }

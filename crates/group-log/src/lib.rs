@@ -20,6 +20,7 @@ mod turns;
 mod validate;
 mod view;
 
+pub mod deletion;
 pub mod dimls;
 pub mod fork;
 pub mod hash;

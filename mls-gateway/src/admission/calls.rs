@@ -45,6 +45,7 @@ const CALLS: &[(&str, usize, Traffic)] = &[
     ("Gateway/GetGroupInfo", SMALL, Reads),
     ("Gateway/ReportCommit", SMALL, Writes),
     ("Gateway/CloseGroup", SMALL, Writes),
+    ("Gateway/DeleteGroup", SMALL, Writes),
     ("Gateway/SetPolicy", 256 * KIB, Writes),
     ("Gateway/SetJoinRequests", SMALL, Writes),
     ("Gateway/UploadKeyPackages", 4096 * KIB, Writes),

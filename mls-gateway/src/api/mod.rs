@@ -211,6 +211,14 @@ impl Gateway for Api {
         Ok(Response::new(self.delivery.close_group(author, request.into_inner()).await?))
     }
 
+    async fn delete_group(
+        &self,
+        request: Request<pb::DeleteGroupRequest>,
+    ) -> Result<Response<pb::DeleteGroupResponse>, Status> {
+        let author = self.client(&request)?;
+        Ok(Response::new(self.delivery.delete_group(author, request.into_inner()).await?))
+    }
+
     async fn set_policy(
         &self,
         request: Request<pb::SetPolicyRequest>,

@@ -127,6 +127,10 @@ impl FollowedGroup {
                 self.sink.failed(GatewayError::Refused(refused));
                 Onward::Stop
             }
+            _ if refused.is_deleted() => {
+                self.sink.failed(GatewayError::Refused(refused));
+                Onward::Stop
+            }
             // It does not know the group or the entry yet, or cannot serve it now. If that lasts, the node lags.
             _ => {
                 node.refused_since.get_or_insert_with(Instant::now);

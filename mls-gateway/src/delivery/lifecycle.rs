@@ -18,6 +18,7 @@ use concordat_proto::{
 };
 use group_log::{
     ClientId, GroupId,
+    deletion::Denied,
     hash::create_state_id,
     limits::{MAX_COMMIT_BYTES, MAX_JOIN_REQUESTS, MAX_PAST_EPOCHS, MAX_RETAIN_HOURS, MAX_SEQ},
     roster::{Handshakes, RosterChange},
@@ -128,6 +129,7 @@ impl Delivery {
             facts,
             welcome,
             recipients,
+            group_quota: self.meter.groups_per_creator,
             roster: change.filter(|_| !is_demls).map(|change| Box::new((&change).into())),
             ..self.of_member(&group_id, author.clone(), epoch, Content::Create(create))
         };
@@ -158,7 +160,14 @@ impl Delivery {
         change: &mut RosterChange,
     ) -> Result<(), GatewayError> {
         let (standing, roster) =
-            self.rosters.standing(&group_id(predecessor)?, author, Freshness::Current).await?;
+            match self.rosters.standing(&group_id(predecessor)?, author, Freshness::Current).await {
+                Err(error) if error.is_deleted() => {
+                    return Err(taken(
+                        "the group id was reserved by a group that is deleted: choose another id",
+                    ));
+                }
+                standing => standing?,
+            };
         if standing != Standing::Member {
             return Err(taken(
                 "the group id is reserved for the members of another group: choose another id",
@@ -185,6 +194,7 @@ impl Delivery {
             Ok(_) | Err(GatewayError::GroupNotFound) => Err(taken(
                 "the group that the ReInit proposal names exists already: choose another id for it",
             )),
+            Err(error) if error.is_deleted() => Err(GatewayError::Refused(Denied::IdWasUsed.into())),
             Err(error) => Err(error),
         }
     }

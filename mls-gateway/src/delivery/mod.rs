@@ -2,6 +2,7 @@
 //!
 //! A group is opened once, as ordered or forkable ([`Group`]). Everything else is written against that, for both kinds.
 
+mod deletion;
 mod forkable;
 mod group;
 mod lifecycle;

@@ -145,7 +145,12 @@ impl Delivery {
         let joined = self.cluster.reader.groups(client, after, max, linearizable).await?;
         let last = joined.last().map(ClientGroup::encode_to_vec).unwrap_or_default();
         let groups = stream::iter(joined).map(|group| self.listed(client, group.group_id, linearizable));
-        let groups: Vec<_> = groups.buffered(LISTED_GROUPS_AT_ONCE).try_collect().await?;
+        // A group may be deleted between the list and the look at it.
+        let unless_deleted = |listed: Result<_, GatewayError>| match listed {
+            Err(error) if error.is_deleted() => Ok(None),
+            listed => listed,
+        };
+        let groups: Vec<_> = groups.buffered(LISTED_GROUPS_AT_ONCE).map(unless_deleted).try_collect().await?;
         Ok(ListGroupsResponse {
             groups: groups.into_iter().flatten().collect(),
             next_page_token: last.into(),

@@ -291,7 +291,7 @@ impl Group {
             let pause = SEQUENCER_PAUSE * 5;
             let wake = (tokio::time::Instant::now() + pause).min(deadline);
             let _ = tokio::time::timeout_at(wake, changes.changed()).await;
-            if tokio::time::Instant::now() >= deadline {
+            if tokio::time::Instant::now() >= deadline || self.check_exists().is_err() {
                 return Ok(false);
             }
         }
@@ -309,6 +309,7 @@ impl Group {
         let reached = async {
             loop {
                 changes.borrow_and_update();
+                self.check_exists()?;
                 if self.log_seq()? >= seq {
                     return Ok(());
                 }

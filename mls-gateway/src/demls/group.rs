@@ -247,6 +247,11 @@ impl Group {
         self.failed.lock().clone()
     }
 
+    /// Fails if the group was deleted: what the copy lacks or says no longer counts.
+    pub(crate) fn check_exists(&self) -> Result<(), GatewayError> {
+        self.failure().filter(GatewayError::is_deleted).map_or(Ok(()), Err)
+    }
+
     pub async fn digest(&self) -> Result<Digest, StoreError> {
         let core = self.core.lock().await;
         let mut digest = Digest { log_seq: self.log_seq()?, ..Digest::default() };

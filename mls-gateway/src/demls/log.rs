@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use tokio::{sync::Notify, time::sleep};
 use super::{
     group::Group,
     path::Paths,
+    registry::Registry,
     relay::with_bodies,
     store::{StoreError, StoredEntry},
 };
@@ -47,7 +48,8 @@ struct Inner {
     chain: Bytes,
     /// The head that was said to be the end.
     end: Option<u64>,
-    failed: bool,
+    /// Why no node can be followed.
+    failed: Option<GatewayError>,
 }
 
 impl Sink {
@@ -60,7 +62,7 @@ impl Sink {
             seq: head.map_or(0, |head| head.seq),
             chain: head.map(|head| head.chain.to_bytes()).unwrap_or_default(),
             end: None,
-            failed: false,
+            failed: None,
         };
         Ok(Arc::new(Self { group: group.id.clone(), inner: Mutex::new(inner), news: Notify::new() }))
     }
@@ -118,8 +120,14 @@ impl GroupSink for Sink {
         Ok(())
     }
 
-    fn failed(&self, _: GatewayError) {
-        self.inner.lock().failed = true;
+    fn failed(&self, error: GatewayError) {
+        let mut inner = self.inner.lock();
+        if error.is_deleted() {
+            // The entries that they name can no longer be fetched.
+            inner.queue.clear();
+        }
+        inner.failed = Some(error);
+        drop(inner);
         self.news.notify_one();
     }
 }
@@ -130,6 +138,7 @@ pub(super) async fn follow(
     sink: Arc<Sink>,
     followed: Arc<FollowedGroup>,
     paths: Arc<Paths>,
+    registry: Weak<Registry>,
 ) {
     let (mut direct, mut reach) = (paths.direct_changes(), paths.relay.changes());
     loop {
@@ -142,9 +151,16 @@ pub(super) async fn follow(
         if entries.is_empty() {
             let (end, failed) = {
                 let inner = sink.inner.lock();
-                (inner.end, inner.failed)
+                (inner.end, inner.failed.clone())
             };
-            if failed {
+            if failed.as_ref().is_some_and(GatewayError::is_deleted) {
+                let Some(registry) = registry.upgrade() else { return };
+                if let Err(error) = registry.deleted(&group.id).await {
+                    tracing::warn!(%error, "the copy of a deleted group stays until the next start");
+                }
+                return;
+            }
+            if failed.is_some() {
                 let detail = "every node has another log than this gateway: move its data directory away";
                 tracing::error!(detail, "a group can not be served any more");
                 *group.failed.lock() = Some(GatewayError::LogMismatch(detail.into()));
@@ -165,6 +181,10 @@ pub(super) async fn follow(
             continue;
         }
         if let Err(error) = write(&group, &paths, entries).await {
+            if error.is_deleted() {
+                sink.failed(error);
+                continue;
+            }
             tracing::warn!(%error, "entries of a log are not taken in");
             if matches!(error, GatewayError::Storage(_)) {
                 suspend_until_writable(&group).await;

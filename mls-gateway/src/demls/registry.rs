@@ -8,7 +8,7 @@ use std::{
 };
 
 use concordat_proto::log::v1 as pb;
-use group_log::{ClientId, GroupId};
+use group_log::{ClientId, GroupId, deletion::Denied};
 use lru::LruCache;
 use parking_lot::Mutex;
 use service_kit::cache::growing_cache;
@@ -209,6 +209,25 @@ impl Registry {
         Ok(())
     }
 
+    /// The cluster has deleted a group: its copy goes, branches included, and whoever waits for it is told.
+    pub(crate) async fn deleted(&self, id: &GroupId) -> Result<(), StoreError> {
+        self.kinds.lock().pop(id);
+        let Some(group) = self.get(id) else { return Ok(()) };
+        *group.failed.lock() = Some(GatewayError::Refused(Denied::Deleted.into()));
+        group.live.send_replace(true);
+        group.changed.send_replace(());
+        let mut core = group.core.lock().await;
+        if std::mem::replace(&mut core.gone, true) {
+            return Ok(());
+        }
+        // Nothing is awaited from here on: the task that follows the group ends with its place in the map.
+        let erased = group.rows.delete_all();
+        self.groups.lock().remove(id);
+        drop(core);
+        self.note(&group, false);
+        erased
+    }
+
     /// Groups that others are told of.
     pub fn unsettled(&self) -> BTreeMap<GroupId, Arc<Group>> {
         self.unsettled.lock().clone()
@@ -222,6 +241,8 @@ impl Registry {
     /// A group is settled, or not.
     pub(super) fn note(&self, group: &Arc<Group>, unsettled: bool) {
         let mut groups = self.unsettled.lock();
+        // Its keeper may look once more after a group is deleted.
+        let unsettled = unsettled && !group.failure().is_some_and(|failure| failure.is_deleted());
         let was = if unsettled {
             groups.insert(group.id.clone(), Arc::clone(group)).is_some()
         } else {
@@ -245,7 +266,13 @@ impl Registry {
         let paths = || Arc::clone(&self.paths);
         let keeping = keeper::keep(Arc::clone(&group), paths(), self.this.clone(), self.times.clone());
         let tasks = [
-            tokio::spawn(log::follow(Arc::clone(&group), sink, Arc::clone(&followed), paths())),
+            tokio::spawn(log::follow(
+                Arc::clone(&group),
+                sink,
+                Arc::clone(&followed),
+                paths(),
+                self.this.clone(),
+            )),
             tokio::spawn(keeping),
             tokio::spawn(reporting::attend(Arc::clone(&group), paths(), self.times.clone())),
         ];

@@ -6,18 +6,19 @@ use concordat_proto::{
     convert::gateway_id,
     log::v1::Refused,
     ordering::v1::{
-        AddLearnerRequest, AddLearnerResponse, BootstrapRequest, BootstrapResponse, DrainRequest,
-        DrainResponse, EvictGatewayRequest, EvictGatewayResponse, ExamineRequest, ExamineResponse,
-        GetStatusRequest, GetStatusResponse, ListGatewaysRequest, ListGatewaysResponse, PromoteRequest,
-        PromoteResponse, RecordBackupRequest, RecordBackupResponse, RemoveRequest, RemoveResponse,
-        SetLogFilterRequest, SetLogFilterResponse, TransferLeaderRequest, TransferLeaderResponse,
-        admin_server::Admin,
+        AddLearnerRequest, AddLearnerResponse, BootstrapRequest, BootstrapResponse, DeleteGroupRequest,
+        DeleteGroupResponse, DrainRequest, DrainResponse, EvictGatewayRequest, EvictGatewayResponse,
+        ExamineRequest, ExamineResponse, GetStatusRequest, GetStatusResponse, ListGatewaysRequest,
+        ListGatewaysResponse, PromoteRequest, PromoteResponse, RecordBackupRequest, RecordBackupResponse,
+        RemoveRequest, RemoveResponse, SetLogFilterRequest, SetLogFilterResponse, TransferLeaderRequest,
+        TransferLeaderResponse, admin_server::Admin,
     },
     raft::v1::{Voters, administer_request::Change},
 };
 use service_kit::telemetry::{self, TelemetryError};
 use tonic::{Request, Response, Status};
 
+use super::find;
 use crate::{
     backup, branches,
     cluster::{admit, bootstrap, change::administer, in_every_shard, leaders::hand_over_all},
@@ -123,6 +124,27 @@ impl Admin for AdminApi {
             administer(&self.node, shard, Change::EvictGateway(id.clone()), limits::ADMIN_TIMEOUT).await?;
         }
         Ok(Response::new(EvictGatewayResponse { groups }))
+    }
+
+    async fn delete_group(
+        &self,
+        request: Request<DeleteGroupRequest>,
+    ) -> Result<Response<DeleteGroupResponse>, Status> {
+        let group_id = request.into_inner().group_id;
+        find::check_group_id(&group_id).map_err(ApiError::from)?;
+        for shard in self.node.readable()?.iter().skip(1) {
+            linearize(&self.node, shard).await?;
+        }
+        let (node, id) = (self.node.clone(), group_id.clone());
+        let found = blocking(move || {
+            let shards = node.readable()?;
+            match find::group(shards, &id)? {
+                Some((shard, _)) => Ok(shard),
+                None => Ok(find::tombstone(shards, &id)?.ok_or_else(find::not_found)?),
+            }
+        });
+        administer(&self.node, &found.await?, Change::DeleteGroup(group_id), limits::ADMIN_TIMEOUT).await?;
+        Ok(Response::new(DeleteGroupResponse {}))
     }
 
     type BackupStream = backup::BackupStream;

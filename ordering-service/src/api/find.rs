@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use concordat_proto::log::v1::{CanonicalCursor, Reason, Refused};
-use group_log::{ChainHash, Cursor, CursorError, Head, Pruned, Refusal};
+use group_log::{ChainHash, Cursor, CursorError, Head, Pruned, Refusal, deletion::Denied};
 
 use crate::{
-    error::{malformed, refused, too_large},
+    error::{ApiError, malformed, refused, too_large},
     limits,
+    node::Node,
     raft::{shard::SharedShard, shards::Shards},
     storage::{ShardReader, StorageError},
     types::DIRECTORY,
@@ -50,6 +51,24 @@ pub(crate) fn group(shards: &Shards, group_id: &[u8]) -> Result<Option<(SharedSh
         }
     }
     Ok(None)
+}
+
+/// The data shard that has the tombstone of a group, as far as this node has applied. Blocks for a read of the disk.
+pub(crate) fn tombstone(shards: &Shards, group_id: &[u8]) -> Result<Option<SharedShard>, StorageError> {
+    for shard in shards.iter().filter(|shard| shard.id() != DIRECTORY) {
+        if shard.reader().is_deleted(group_id)? {
+            return Ok(Some(shard.clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// Why a read of a group has failed: if the group is deleted, for that reason, whatever the read met. Blocks for a read of the disk.
+pub(crate) fn explain(node: &Node, group_id: &[u8], error: ApiError) -> ApiError {
+    match node.readable().map(|shards| tombstone(shards, group_id)) {
+        Ok(Ok(Some(_))) => Refused::from(Denied::Deleted).into(),
+        _ => error,
+    }
 }
 
 /// Reads a cursor. An absent one is the place before the first entry.

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use concordat_proto::{
     convert::gateway_id,
     log::v1::Refused,
@@ -21,11 +22,17 @@ use tokio::{sync::watch, time::timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    read, submit,
+    find, read, submit,
     submit::{Admission, Answers, Caller, PASS_ON_KEY},
     subscribe, wakeups,
 };
-use crate::{error::ApiError, limits, node::Node, vouch::Vouched, watchers::Watching};
+use crate::{
+    error::ApiError,
+    limits,
+    node::{Node, blocking},
+    vouch::Vouched,
+    watchers::Watching,
+};
 
 /// The metadata key of `WatchQuorum` that names a gateway's process: the caller in a request, the previous caller in a response.
 const PROCESS_KEY: &str = "concordat-gateway-process";
@@ -44,6 +51,17 @@ impl OrderingApi {
     /// The clients that the caller speaks for.
     fn vouched<T>(&self, request: &Request<T>) -> Vouched {
         Vouched::of(&self.node.config.gateway_clients, request.extensions())
+    }
+
+    /// The answer to a read of a group, which may have been deleted before or during the read.
+    async fn of_group<T>(&self, group_id: Bytes, read: Result<T, ApiError>) -> Result<Response<T>, Status> {
+        match read {
+            Ok(answer) => Ok(Response::new(answer)),
+            Err(error) => {
+                let node = self.node.clone();
+                Err(blocking(move || Ok(find::explain(&node, &group_id, error))).await?.into())
+            }
+        }
     }
 }
 
@@ -71,11 +89,13 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<ReadEntriesRequest>,
     ) -> Result<Response<ReadEntriesResponse>, Status> {
-        Ok(Response::new(read::entries(&self.node, request.into_inner()).await?))
+        let group_id = request.get_ref().group_id.clone();
+        self.of_group(group_id, read::entries(&self.node, request.into_inner()).await).await
     }
 
     async fn get_head(&self, request: Request<GetHeadRequest>) -> Result<Response<GetHeadResponse>, Status> {
-        Ok(Response::new(read::head(&self.node, request.into_inner()).await?))
+        let group_id = request.get_ref().group_id.clone();
+        self.of_group(group_id, read::head(&self.node, request.into_inner()).await).await
     }
 
     async fn locate(&self, request: Request<LocateRequest>) -> Result<Response<LocateResponse>, Status> {
@@ -133,7 +153,8 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<ReadBranchEntriesRequest>,
     ) -> Result<Response<ReadBranchEntriesResponse>, Status> {
-        Ok(Response::new(read::branch_entries(&self.node, request.into_inner()).await?))
+        let group_id = request.get_ref().group_id.clone();
+        self.of_group(group_id, read::branch_entries(&self.node, request.into_inner()).await).await
     }
 
     type WatchQuorumStream = BoxStream<'static, Result<QuorumState, Status>>;

@@ -221,7 +221,8 @@ async fn group(
         }
         return Ok((shard, head));
     }
-    if linearizable {
+    // A deletion is for good, so no quorum is needed to tell of it.
+    if linearizable && !is_deleted(node, group_id).await? {
         for shard in node.readable()?.iter() {
             linearize(node, shard).await?;
         }
@@ -230,6 +231,11 @@ async fn group(
         }
     }
     Err(find::not_found().into())
+}
+
+async fn is_deleted(node: &Arc<Node>, group_id: &Bytes) -> Result<bool, ApiError> {
+    let (node, group_id) = (node.clone(), group_id.clone());
+    blocking(move || Ok(find::tombstone(node.readable()?, &group_id)?.is_some())).await
 }
 
 async fn lookup(node: &Arc<Node>, group_id: &Bytes) -> Result<Option<(SharedShard, Head)>, ApiError> {

@@ -6,9 +6,9 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use concordat_proto::ordering::v1::{
-    AddLearnerRequest, BootstrapRequest, DrainRequest, EvictGatewayRequest, GetStatusRequest,
-    GetStatusResponse, ListGatewaysRequest, NodeAddress, PromoteRequest, RemoveRequest, SetLogFilterRequest,
-    TransferLeaderRequest, admin_client::AdminClient,
+    AddLearnerRequest, BootstrapRequest, DeleteGroupRequest, DrainRequest, EvictGatewayRequest,
+    GetStatusRequest, GetStatusResponse, ListGatewaysRequest, NodeAddress, PromoteRequest, RemoveRequest,
+    SetLogFilterRequest, TransferLeaderRequest, admin_client::AdminClient,
 };
 use futures::future::BoxFuture;
 use group_log::fork::GatewayId;
@@ -154,6 +154,15 @@ enum Call {
         #[arg(long)]
         yes: bool,
     },
+    /// Delete an MLS or DeMLS group with its log, for all members and for good. Does it only with --yes.
+    DeleteGroup {
+        /// The group's id, in hexadecimal.
+        #[arg(value_name = "GROUP", value_parser = parse_group)]
+        group: Bytes,
+        /// Do it.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Hand the leadership of a shard to another voter that is caught up.
     TransferLeader {
         /// The shard; 0 is the directory.
@@ -268,6 +277,14 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
             print!("{}", table::gateways(&listed.into_inner().gateways));
         }
         Call::Evict { gateway, yes } => evict(&mut client, gateway, yes).await?,
+        Call::DeleteGroup { group, yes } => {
+            anyhow::ensure!(
+                yes,
+                "nothing was deleted. The members would lose what they have not read, and the id could not be used again: add --yes to do it"
+            );
+            client.delete_group(DeleteGroupRequest { group_id: group }).await.map_err(told)?;
+            println!("the group is deleted");
+        }
         Call::TransferLeader { shard, to } => {
             client.transfer_leader(TransferLeaderRequest { shard, to_node_id: to }).await.map_err(told)?;
             println!("node {to} leads shard {shard}");
@@ -350,10 +367,18 @@ async fn evict(client: &mut AdminClient<Channel>, gateway: GatewayId, yes: bool)
     Ok(())
 }
 
-fn parse_gateway(text: &str) -> Result<GatewayId, String> {
+fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digits = |at: usize| text.get(at..at + 2).and_then(|pair| u8::from_str_radix(pair, 16).ok());
-    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(digits).collect();
-    let id = bytes.and_then(|bytes| bytes.try_into().ok()).map(GatewayId);
+    (0..text.len()).step_by(2).map(digits).collect()
+}
+
+fn parse_group(text: &str) -> Result<Bytes, String> {
+    let id = from_hex(text).filter(|id| !id.is_empty());
+    id.map(Bytes::from).ok_or_else(|| format!("expected pairs of hexadecimal digits, got {text:?}"))
+}
+
+fn parse_gateway(text: &str) -> Result<GatewayId, String> {
+    let id = from_hex(text).and_then(|bytes| bytes.try_into().ok()).map(GatewayId);
     id.ok_or_else(|| format!("expected 32 hexadecimal digits, got {text:?}"))
 }
 

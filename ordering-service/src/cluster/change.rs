@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use concordat_proto::{
     convert::gateway_id,
     log::v1::Refused,
+    ordering::v1::outcome::Outcome,
     raft::v1::{
         AddLearner, AdministerRequest, AdministerResponse, Done, administer_request::Change,
         administer_response::Response,
@@ -16,6 +18,7 @@ use super::leaders::hand_over;
 use crate::{
     branches,
     error::ApiError,
+    feature_level::{self, DELETIONS},
     limits,
     node::Node,
     raft::{
@@ -23,6 +26,7 @@ use crate::{
         shard::{MemberChange, Shard, SharedShard},
         wire,
     },
+    retention,
     storage::types::Membership,
     types::NodeId,
 };
@@ -43,6 +47,18 @@ pub(crate) async fn carry_out(
         Change::Remove(node_id) => remove(node, shard, node_id, deadline).await,
         Change::HandOver(to) => hand_over(node, shard, to, deadline).await,
         Change::EvictGateway(id) => evict(node, shard, &id, deadline).await,
+        Change::DeleteGroup(id) => delete_group(node, shard, id).await,
+    }
+}
+
+async fn delete_group(node: &Node, shard: &Shard, group_id: Bytes) -> Result<Answer, ApiError> {
+    if !feature_level::is_active(shard, DELETIONS) {
+        feature_level::raise(node, shard).await;
+    }
+    match retention::erase_step(node, shard, group_id).await {
+        Some(Outcome::Refused(refused)) => Err(ApiError::Precondition(refused.message)),
+        Some(Outcome::GroupDeleted(_)) => Ok(Answer::Done),
+        _ => Ok(Answer::NotLeader),
     }
 }
 

@@ -124,6 +124,8 @@ impl TryFrom<Kind> for GroupCommand {
             | Kind::ClaimKeyPackages(_)
             | Kind::ReportCommit(_)
             | Kind::SetJoinRequests(_)
+            | Kind::DeleteGroup(_)
+            | Kind::EraseGroup(_)
             | Kind::RegisterWakeup(_)
             | Kind::ForgetWakeup(_)
             | Kind::TakeWakeups(_)

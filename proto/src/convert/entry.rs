@@ -24,6 +24,7 @@ impl From<Submission> for GroupSubmission {
             recipients: Vec::new(),
             sender: 0,
             roster: None,
+            group_quota: 0,
         }
     }
 }

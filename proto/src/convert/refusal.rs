@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use group_log::{CursorError, Refusal};
+use group_log::{CursorError, Refusal, deletion::Denied};
 
 use super::WireError;
 use crate::log::v1::{Reason, Refused};
@@ -66,6 +66,33 @@ pub(super) fn reason_and_facts(refusal: &Refusal) -> (Reason, Vec<(&'static str,
                 ("got", got),
             ]),
         ),
+    }
+}
+
+/// The fact that tells a deleted group from one that is only closed.
+pub const DELETED_FACT: &str = "deleted";
+
+impl Refused {
+    /// Whether it says that the group was deleted.
+    pub fn is_deleted(&self) -> bool {
+        self.reason() == Reason::GroupClosed && self.metadata.contains_key(DELETED_FACT)
+    }
+}
+
+impl From<Denied> for Refused {
+    fn from(denied: Denied) -> Self {
+        let (reason, facts) = match denied {
+            Denied::Deleted => (Reason::GroupClosed, vec![(DELETED_FACT, "true".into())]),
+            Denied::IdWasUsed => (Reason::GroupExists, vec![(DELETED_FACT, "true".into())]),
+            Denied::Quota { limit } => (
+                Reason::Quota,
+                vec![("what", "the client's quota of created groups".into()), ("limit", limit.to_string())],
+            ),
+            Denied::StateChanged => (Reason::OutcomeUnknown, vec![("retry_after_ms", "0".into())]),
+            Denied::RemovalsUndecided => (Reason::WrongState, Vec::new()),
+            _ => (Reason::PermissionDenied, Vec::new()),
+        };
+        refused(reason, denied, facts)
     }
 }
 

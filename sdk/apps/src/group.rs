@@ -163,6 +163,13 @@ impl Group {
         self.core.run(async move |open| Ok(open.client.leave(&id).await?)).await
     }
 
+    /// Deletes the group at the service, for all members: they lose what they have not read. Its creator may; other members 30 days after
+    /// it was closed. Its messages stay on this device.
+    pub async fn delete(&self) -> Result<(), ConcordatError> {
+        let id = self.ordered()?;
+        self.core.run(async move |open| Ok(open.client.delete_group(&id).await?)).await
+    }
+
     /// Says something. Returns when it is in the log; in a DiMLS group, when it is stored: it is sent as soon as there is a way.
     /// Who has not joined never reads it.
     pub async fn send(&self, text: String) -> Result<(), ConcordatError> {

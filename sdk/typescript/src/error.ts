@@ -23,6 +23,11 @@ export class ConcordatError extends Error {
 
 export const STATE_UNWRITABLE = "STATE_UNWRITABLE"
 
+/** Whether the gateway says that the group was deleted. */
+export function isDeleted(error: ConcordatError): boolean {
+  return error.reason === "GROUP_CLOSED" && "deleted" in error.facts
+}
+
 /** An error that no gateway explained is one of the way there, and those pass; but not if somebody on the way knows better. */
 const FINAL = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemented]
 

@@ -44,7 +44,7 @@ export interface Events {
   keysKeptLonger: { readonly group: Group; readonly pastEpochs: number }
   /** A commit of this client lost its epoch to another one. It is being built again. */
   superseded: { readonly group: Group; readonly seq: number; readonly by: string }
-  /** This client is no longer a member, or the group was closed. The keys of the group are deleted. */
+  /** This client is no longer a member, or the group was closed or deleted. The keys of the group are deleted. */
   left: { readonly group: Group; readonly reason: "left" | "removed" | "closed"; readonly by: string }
   /** These entries were given up by the servers, or cannot be read: the client has come back by an external commit and never sees them. */
   missed: { readonly group: Group; readonly first: number; readonly last: number }

@@ -32,7 +32,7 @@ import { fromHex, hex, idOf, isEqual, nameOf, toBytes } from "./bytes.js"
 import type { Position } from "./chain.js"
 import type { Client } from "./client.js"
 import type { MlsGroup } from "./engine.js"
-import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "./error.js"
+import { ConcordatError, isDeleted, STATE_UNWRITABLE, toConcordatError } from "./error.js"
 import type { ChatMessage, KeyChange } from "./events.js"
 import { Backoff, sleep } from "./gateway.js"
 import { Lock } from "./lock.js"
@@ -182,6 +182,17 @@ export class Group {
     }
   }
 
+  /**
+   * Deletes the group at the service, for all members: they lose what they have not read. Its creator may; other members 30 days after it
+   * was closed. Its messages stay here until `forget`.
+   */
+  async delete(): Promise<void> {
+    // What was said until now can never be read again. Who cannot read it may delete the group all the same.
+    await this.#read().catch(() => {})
+    await this.#client.gateway.call((api, options) => api.deleteGroup({ groupId: fromHex(this.id) }, options))
+    await this.#endDeleted(this.#client.self)
+  }
+
   /** Decrypted messages, one's own among them, in the order of the log: those after the entry `after`. */
   async messages(after = 0): Promise<ChatMessage[]> {
     const kept = (await this.#client.store.list(`message/${this.id}/`)).slice(-this.#client.keptMessages)
@@ -301,6 +312,15 @@ export class Group {
       } catch (cause) {
         if (signal.aborted) return
         const error = toConcordatError(cause)
+        // At once: reading the log finds the deletion, and ends the group.
+        if (
+          isDeleted(error) &&
+          (await this.#read().then(
+            () => !this.isFollowed,
+            () => false,
+          ))
+        )
+          return
         if (!NEEDS_RESYNC.includes(error.reason)) this.#client.tell(["problem", { group: this, error }])
         await (this.#isOpen(error) ? backoff.pause(error.retryAfterMs, signal) : sleep(REFUSED_PAUSE_MS, signal))
       }
@@ -406,11 +426,24 @@ export class Group {
       const maxEntries = seq === undefined ? PAGE_ENTRIES : Math.min(PAGE_ENTRIES, Number(seq - this.#record.seq))
       const request = { ...this.#place(), maxEntries, linearizable: true }
       // With a quorum's word, a log that ends before this client's place is not merely late.
-      const { entries, head } = await this.#client.gateway.call((api, options) => api.readEntries(request, options), ["CURSOR_AHEAD"])
+      const { entries, head } = await this.#client.gateway
+        .call((api, options) => api.readEntries(request, options), ["CURSOR_AHEAD"])
+        .catch(async (error: ConcordatError) => {
+          if (!isDeleted(error)) throw error
+          await this.#endDeleted(NOTHING)
+          if (seq !== undefined) throw error
+          return { entries: [], head: undefined }
+        })
       if (entries.length > 0) await this.#apply(entries)
       if (entries.length === 0 || (seq === undefined && this.#record.seq >= (head?.seq ?? 0n))) break
     }
     this.#isCurrent = true
+  }
+
+  #endDeleted(by: Uint8Array): Promise<void> {
+    return this.#edit(async (draft) => {
+      if (isFollowed(draft.record)) end(draft, Status.CLOSED, by)
+    })
   }
 
   /** Does something that needs the log. If that is gone, or this client cannot go on in it, it comes back first. */
@@ -494,6 +527,7 @@ export class Group {
       if (this.#isOpen(error)) throw error
       // Perhaps the log has moved on, and tells more than the refusal.
       if (kind !== Kind.CREATE) await this.#read()
+      if (isDeleted(error)) throw error
       const isRefused = await this.#edit(async (draft) => {
         const isSame = draft.record.change !== undefined && isEqual(draft.record.change.request, request)
         if (isSame) delete draft.record.change

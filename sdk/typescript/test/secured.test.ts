@@ -32,3 +32,21 @@ test("a token ends, and the client goes on with the next one", async () => {
     await stop()
   }
 })
+
+test("the creator deletes a group, and the other members are told", async () => {
+  const { address: gateway, ca, token, stop } = await startSecured()
+  try {
+    const signIn = async (id: string) => person(await connect({ id, state: new MemoryStore(), gateway, ca, token: await token(id, 3600) }))
+    const [ann, bob] = [await signIn("ann"), await signIn("bob")]
+    const group = await ann.client.create()
+    await group.invite("bob")
+    const { group: bobs } = await bob.next("joined")
+    await assert.rejects(bobs.delete(), { reason: "PERMISSION_DENIED" })
+    await group.delete()
+    await bob.next("left", ({ reason }) => reason === "closed")
+    assert.deepEqual([group.status, bobs.status], ["closed", "closed"])
+    await Promise.all([ann.client.close(), bob.client.close()])
+  } finally {
+    await stop()
+  }
+})

@@ -34,6 +34,7 @@ impl Forkable {
                 self.catch_up(delivery).await;
             }
         }
+        self.copy.check_exists()?;
         let was_removed =
             (1..=self.copy.log_seq()?).contains(&after) && self.copy.was_member_at(client, after - 1).await?;
         Ok(if was_removed {

@@ -78,6 +78,7 @@ impl Forkable {
         linearizable: bool,
     ) -> Result<group_log::Head, GatewayError> {
         self.until_live().await;
+        self.copy.check_exists()?;
         if linearizable {
             self.linearize(delivery).await?;
         }

@@ -137,6 +137,7 @@ impl Forkable {
         // The log here may be a moment behind what the client has seen elsewhere.
         let patience = if *group.live().borrow() { PARENT_TIMEOUT } else { MODE_TIMEOUT };
         if !group.wait_for_state(&parent, patience).await? {
+            group.check_exists()?;
             return Err(GroupError::from(BranchRefusal::UnknownParent { parent }).into());
         }
         let entry = BranchEntry { parent, author, content, facts: group_log::fork::CommitFacts::default() };

@@ -1,6 +1,7 @@
 //! Every RPC of every service, over real TLS sockets, called by those who must not: nobody, somebody whose proof has expired, somebody
 //! of another CA, somebody in another role, somebody of another group, and a member that was removed. A new RPC without a row fails.
 
+mod deletion;
 mod dimls;
 mod dishonest;
 mod expiry;
@@ -158,7 +159,8 @@ async fn every_rpc_against_every_standing(kind: GroupKind) {
         let in_her_name = ["/CreateGroup", "/BeginGroup", "/UploadKeyPackages"]
             .iter()
             .any(|method| row.path().ends_with(method));
-        let for_members = row.server == Server::Gateway && !in_her_name;
+        let for_the_creator = row.path().ends_with("/DeleteGroup");
+        let for_members = row.server == Server::Gateway && !in_her_name && !for_the_creator;
         for (name, may) in
             [("mallory", false), ("bob", false), ("ivy", for_members), ("rita", for_members), ("ann", true)]
         {

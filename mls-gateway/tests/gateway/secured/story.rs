@@ -5,10 +5,11 @@ use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
         BeginGroupRequest, CloseGroupRequest, CreateDgroupRequest, CreateGroupRequest, DeleteDgroupRequest,
-        DimlsItem, GetGroupInfoRequest, GetHeadRequest, OfferBranchEntriesRequest, ReadBranchEntriesRequest,
-        ReadEntriesRequest, ReportCommitRequest, SetJoinRequestsRequest, SetPolicyRequest, SubmitItemRequest,
-        SubmitRequest, SubmitStreamRequest, SubscribeItemsRequest, SubscribeRequest,
-        UploadBranchEntriesRequest, UploadKeyPackagesRequest, dimls_groups_client::DimlsGroupsClient,
+        DeleteGroupRequest, DimlsItem, GetGroupInfoRequest, GetHeadRequest, OfferBranchEntriesRequest,
+        ReadBranchEntriesRequest, ReadEntriesRequest, ReportCommitRequest, SetJoinRequestsRequest,
+        SetPolicyRequest, SubmitItemRequest, SubmitRequest, SubmitStreamRequest, SubscribeItemsRequest,
+        SubscribeRequest, UploadBranchEntriesRequest, UploadKeyPackagesRequest,
+        dimls_groups_client::DimlsGroupsClient,
     },
     log::v1::{GroupKind, Policy},
 };
@@ -131,6 +132,10 @@ pub fn close_group(story: &Story) -> Bytes {
 
 pub fn set_policy(story: &Story) -> Bytes {
     bytes(SetPolicyRequest { group_id: story.group_id.clone(), epoch: 0, policy: Some(Policy::default()) })
+}
+
+pub fn delete_group(story: &Story) -> Bytes {
+    bytes(DeleteGroupRequest { group_id: story.group_id.clone() })
 }
 
 pub fn set_join_requests(story: &Story) -> Bytes {

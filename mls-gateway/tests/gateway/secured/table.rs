@@ -114,6 +114,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Admin, "TransferLeader"),
     row(Server::Admin, "ListGateways"),
     row(Server::Admin, "EvictGateway"),
+    row(Server::Admin, "DeleteGroup"),
     row(Server::Admin, "Backup"),
     row(Server::Admin, "RecordBackup"),
     row(Server::Admin, "GetStatus"),
@@ -141,6 +142,8 @@ pub const ROWS: &[Row] = &[
     foreign(Server::Gateway, "CloseGroup", story::close_group),
     foreign(Server::Gateway, "SetPolicy", story::set_policy),
     foreign(Server::Gateway, "SetJoinRequests", story::set_join_requests),
+    // The last that names the group: it is gone once its creator has called.
+    foreign(Server::Gateway, "DeleteGroup", story::delete_group),
     foreign(Server::Gateway, "UploadKeyPackages", story::upload_key_packages),
     // Each group of a Listen call is judged by itself.
     row(Server::Gateway, "Listen"),

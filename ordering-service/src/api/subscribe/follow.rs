@@ -118,10 +118,12 @@ impl Follow {
     /// Reads the next page. Blocks for reads of the disk.
     pub(crate) fn read(self, node: &Arc<Node>) -> Page {
         let (confirmed, key) = (self.confirmed, self.key.clone());
-        match self.try_read(node) {
+        let is_group = matches!(self.topic(), Topic::Group);
+        let explained = |error| if is_group { find::explain(node, &key, error) } else { error };
+        match self.try_read(node).map_err(explained) {
             Ok(page) => page,
             Err(ApiError::Refused(refusal)) if refusal.reason() == Reason::Pruned => {
-                pruned(node, &key).unwrap_or_else(Page::end)
+                pruned(node, &key).map_err(explained).unwrap_or_else(Page::end)
             }
             Err(ApiError::Refused(refusal)) if may_lag(&refusal) && !confirmed => {
                 Page { responses: Vec::new(), next: Next::Confirm, entries: 0, bytes: 0 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{
     batch::Batch,
-    branches, directory, expected, forks, groups, inbox, key_packages,
+    branches, deletion, directory, expected, forks, groups, inbox, key_packages,
     keys::RowKey,
     prune, roster,
     shard::{Position, ShardState},
@@ -74,6 +74,8 @@ pub(crate) fn apply(state: &ShardState, entries: &[Committed]) -> Result<Vec<Out
     }
     batch.put(&RowKey::Position, encode_position(position.last_applied.as_ref(), &position.membership));
     let dropped = batch.dropped;
+    // Before the rows go, so that no reader has a head without them.
+    batch.deleted.iter().for_each(|group| state.uncache(group));
     let (changes, heads, advanced) = batch.finish();
     let last_applied = position.last_applied.map_or(0, |last| last.index);
     state.commit(changes, position, heads)?;
@@ -142,6 +144,9 @@ fn command(
     if since > 0 && batch.rules()? < since {
         return Ok((name, unknown_command(), false));
     }
+    if let Some(refusal) = deletion::refusal(batch, &command)? {
+        return Ok((name, refusal, false));
+    }
     let (answer, referenced) = match command {
         Kind::Group(submission) => groups::submit(batch, submission, origin)?,
         Kind::AckWelcomes(ack) => (inbox::acknowledge(batch, ack)?, false),
@@ -159,6 +164,8 @@ fn command(
         Kind::PruneGroup(command) => (prune::prune(batch, command, origin)?, false),
         Kind::ReportCommit(report) => (voids::report(batch, report, origin)?, false),
         Kind::SetJoinRequests(set) => (roster::set_join_requests(batch, set)?, false),
+        Kind::DeleteGroup(command) => (deletion::by_member(batch, command, origin)?, false),
+        Kind::EraseGroup(command) => (deletion::by_node(batch, command, origin)?, false),
         Kind::RegisterWakeup(_) | Kind::ForgetWakeup(_) | Kind::TakeWakeups(_) | Kind::NoteWakeups(_) => {
             (wakeups::command(batch, command, origin)?, false)
         }

@@ -29,6 +29,8 @@ pub(crate) struct Batch<'a> {
     /// The keys of `changes`, as far as they were there when a range was last asked for.
     ordered: RefCell<BTreeSet<Vec<u8>>>,
     groups: HashMap<Bytes, Known>,
+    /// Groups that this batch deletes: what is cached of them no longer holds.
+    pub(super) deleted: BTreeSet<Bytes>,
     /// Read once.
     rules: OnceCell<u32>,
     inboxes: BTreeMap<Bytes, u64>,
@@ -39,8 +41,18 @@ pub(crate) struct Batch<'a> {
 impl<'a> Batch<'a> {
     pub(crate) fn new(state: &'a ShardState) -> Result<Self, StorageError> {
         let rows = state.rows()?;
-        let (changes, ordered, groups, inboxes) = Default::default();
-        Ok(Batch { state, rows, changes, ordered, groups, rules: OnceCell::new(), inboxes, dropped: 0 })
+        let (changes, ordered, groups, deleted, inboxes) = Default::default();
+        Ok(Batch {
+            state,
+            rows,
+            changes,
+            ordered,
+            groups,
+            deleted,
+            rules: OnceCell::new(),
+            inboxes,
+            dropped: 0,
+        })
     }
 
     /// An empty batch with room for what so many entries change.
@@ -133,10 +145,20 @@ impl<'a> Batch<'a> {
     ) -> Result<Vec<Vec<u8>>, StorageError> {
         let (start, mut end) = (start.encode(), last.encode());
         end.push(0);
-        let mut changed = self.changed(&start, &end).into_iter().peekable();
+        self.keys_between(&start, end, max)
+    }
+
+    /// Keys from `start` to before `end`, in order, at most `max` of them.
+    pub(crate) fn keys_between(
+        &self,
+        start: &[u8],
+        end: Vec<u8>,
+        max: usize,
+    ) -> Result<Vec<Vec<u8>>, StorageError> {
+        let mut changed = self.changed(start, &end).into_iter().peekable();
         let present = |(key, value): Change<'_>| value.map(|_| key.to_vec());
         let mut keys = Vec::new();
-        self.rows.scan(&start, end, usize::MAX, |key, _| {
+        self.rows.scan(start, end, usize::MAX, |key, _| {
             while let Some(before) = changed.next_if(|(changed, _)| *changed < key) {
                 keys.extend(present(before));
             }
@@ -173,6 +195,9 @@ impl<'a> Batch<'a> {
     }
 
     pub(crate) fn head(&self, group: &[u8]) -> Result<Option<Head>, StorageError> {
+        if self.deleted.contains(group) {
+            return Ok(None);
+        }
         let changed = self.groups.get(group).map(|known| known.head);
         if let Some(head) = changed.or_else(|| self.state.cached_head(group)) {
             return Ok(Some(head));
@@ -182,7 +207,17 @@ impl<'a> Batch<'a> {
 
     /// All that is remembered of a group that changed lately.
     pub(crate) fn known(&self, group: &[u8]) -> Option<Known> {
+        if self.deleted.contains(group) {
+            return None;
+        }
         self.groups.get(group).cloned().or_else(|| self.state.known(group))
+    }
+
+    /// The group has no head from now on.
+    pub(crate) fn delete_head(&mut self, group: &Bytes) {
+        self.delete(&RowKey::Head { group });
+        self.groups.remove(group);
+        self.deleted.insert(group.clone());
     }
 
     /// What is remembered of a group from now on.
@@ -211,6 +246,7 @@ impl<'a> Batch<'a> {
         for (group, known) in &self.groups {
             advanced.push(Advanced::Group { group_id: group.clone(), seq: known.head.seq });
         }
+        advanced.extend(self.deleted.into_iter().map(|group_id| Advanced::Group { group_id, seq: 0 }));
         let inboxes = self.inboxes.into_iter();
         advanced.extend(inboxes.map(|(client_id, position)| Advanced::Inbox { client_id, position }));
         (self.changes, self.groups, advanced)

@@ -145,7 +145,7 @@ fn all_candidates(group: &[u8]) -> (RowKey<'_>, RowKey<'_>) {
     (RowKey::Candidate { group, id: &[0; 32] }, RowKey::Candidate { group, id: &[0xff; 32] })
 }
 
-fn fork_state(batch: &Batch<'_>, group: &[u8]) -> Result<ForkState, StorageError> {
+pub(super) fn fork_state(batch: &Batch<'_>, group: &[u8]) -> Result<ForkState, StorageError> {
     match batch.get(&RowKey::Fork { group })? {
         Some(row) => ForkState::decode(&row).map_err(|error| batch.rows.bad_row("a fork state", error)),
         None => Ok(ForkState::default()),

@@ -14,7 +14,7 @@ use group_log::{
 use super::{
     apply::Origin,
     batch::Batch,
-    epochs, expected, forks, heads, inbox,
+    deletion, epochs, expected, forks, heads, inbox,
     keys::RowKey,
     payload::Payloads,
     place::PayloadRef,
@@ -37,6 +37,7 @@ pub(super) fn submit(
 ) -> Result<(Outcome, bool), StorageError> {
     let (facts, after_void) = (submission.facts.take(), submission.after_void);
     let (ends_group, vouched) = (submission.ends_group, Vouched::take(batch, &mut submission)?);
+    let group_quota = submission.group_quota;
     let recipients = match submission.welcome.is_empty() {
         true => Vec::new(),
         false => std::mem::take(&mut submission.recipients),
@@ -51,6 +52,11 @@ pub(super) fn submit(
         Some(Known { head, past }) => (Some(head), past),
         None => (batch.head(&group)?, Past::default()),
     };
+    if head.is_none()
+        && let Err(denied) = deletion::admit_first(batch, &submission, group_quota)?
+    {
+        return Ok((Outcome::Refused(denied.into()), false));
+    }
     if has_branches(head.as_ref(), &submission.content) {
         return forks::submit(batch, submission, facts.as_ref(), origin);
     }
@@ -161,6 +167,9 @@ pub(super) fn store(
         for (index, client) in (0..).zip(order) {
             batch.put(&RowKey::Turn { group, index }, client.to_bytes());
         }
+    }
+    if let (EntryKind::Create, Some(creator)) = (record.kind, &record.author) {
+        deletion::count(batch, group, creator)?;
     }
     // Whoever creates a group, is welcomed, or commits is in it or comes in.
     if matches!(record.kind, EntryKind::Create | EntryKind::Commit)

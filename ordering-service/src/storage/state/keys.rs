@@ -29,6 +29,10 @@
 //! | 22 | client, group | nothing: the client came into the group |
 //! | 23 | client, position | who sent the Welcome |
 //! | 24 | group, client | since which entry the client is a member |
+//! | 28 | group | the client against whose quota it counts |
+//! | 29 | client | how many of its groups exist |
+//! | 2a | group | nothing: the tombstone of a deleted group |
+//! | 2b | group | the key of the next row of this deleted group to erase |
 //! | 30 | group | the shard it lives in |
 //! | 31 | group | the group whose ReInit names it |
 //! | 40 | client | counts and numbers of its KeyPackages |
@@ -75,6 +79,10 @@ const INBOX: u8 = 0x21;
 const JOINED: u8 = 0x22;
 const INVITER: u8 = 0x23;
 const SEAT: u8 = 0x24;
+const CREATOR: u8 = 0x28;
+const CREATED: u8 = 0x29;
+const TOMBSTONE: u8 = 0x2a;
+const ERASING: u8 = 0x2b;
 const SHARD_OF: u8 = 0x30;
 const PREDECESSOR: u8 = 0x31;
 const KEY_PACKAGES: u8 = 0x40;
@@ -122,6 +130,10 @@ pub(crate) enum RowKey<'a> {
     Predecessor { group: &'a [u8] },
     Inbox { client: &'a [u8] },
     Joined { client: &'a [u8], group: &'a [u8] },
+    Creator { group: &'a [u8] },
+    Created { client: &'a [u8] },
+    Tombstone { group: &'a [u8] },
+    Erasing { group: &'a [u8] },
     ShardOf { group: &'a [u8] },
     KeyPackages { client: &'a [u8] },
     KeyPackage { client: &'a [u8], number: u64 },
@@ -180,6 +192,10 @@ impl RowKey<'_> {
             RowKey::Predecessor { group } => key(PREDECESSOR).name(group),
             RowKey::Inbox { client } => key(INBOX).name(client),
             RowKey::Joined { client, group } => key(JOINED).name(client).name(group),
+            RowKey::Creator { group } => key(CREATOR).name(group),
+            RowKey::Created { client } => key(CREATED).name(client),
+            RowKey::Tombstone { group } => key(TOMBSTONE).name(group),
+            RowKey::Erasing { group } => key(ERASING).name(group),
             RowKey::ShardOf { group } => key(SHARD_OF).name(group),
             RowKey::KeyPackages { client } => key(KEY_PACKAGES).name(client),
             RowKey::KeyPackage { client, number } => key(KEY_PACKAGE).name(client).int(number),
@@ -198,6 +214,38 @@ impl RowKey<'_> {
             RowKey::Rules => key(RULES),
         };
     }
+}
+
+/// The kinds of rows whose keys begin with a group and that are erased after its deletion, in the order of keys. Records come before the
+/// reports that they refer to.
+const OF_A_GROUP: [u8; 16] = [
+    RECORD, COMMIT, RECENT, FORK, RECORDED, CANDIDATE, MEMBER, REPORTED, MARK, TURN, PRUNED, REPORTS,
+    REOPENED, ROSTER, TENURE, SEAT,
+];
+
+/// Rows of a group that refer to rows under other keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Referring {
+    Record,
+    Reported,
+    Tenure,
+}
+
+/// The ranges of keys (first, and after the last) that a deleted group leaves behind, in order.
+pub(crate) fn ranges_of(group: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>, Option<Referring>)> {
+    OF_A_GROUP.into_iter().map(move |tag| {
+        let mut first = Vec::new();
+        KeyBytes(&mut first).byte(tag).name(group);
+        // What follows the group is a number, a hash of 32 bytes, or a name, whose length begins with a low byte.
+        let end = [&first[..], &[0xff; 33]].concat();
+        let referring = match tag {
+            RECORD => Some(Referring::Record),
+            REPORTED => Some(Referring::Reported),
+            TENURE => Some(Referring::Tenure),
+            _ => None,
+        };
+        (first, end, referring)
+    })
 }
 
 /// What the key of a row says to those who walk over all rows.
@@ -224,7 +272,7 @@ pub(crate) fn row_kind(key: &[u8]) -> Result<RowKind, DecodeError> {
             | PRUNED | REPORTS | REOPENED | WELCOME | INBOX | JOINED | SHARD_OF | KEY_PACKAGES
             | KEY_PACKAGE | KEY_PACKAGE_REF | CLAIM | CLAIM_ORDER | LAST_RESORT | WAKEUPS | WAKEUP_DUE
             | OPEN | GROUP_OF | GATEWAY | OWED | NOTED | UNSTABLE | RULES | ROSTER | TENURE | SEAT
-            | INVITER | PREDECESSOR),
+            | INVITER | PREDECESSOR | CREATOR | CREATED | TOMBSTONE | ERASING),
         ) => Ok(RowKind::Plain),
         Some(&got) => Err(DecodeError::Value { what: "row tag", got: got.into() }),
         None => Err(DecodeError::Short { what: "row tag", needed: 1, left: 0 }),
@@ -355,6 +403,10 @@ mod tests {
             PREDECESSOR => RowKey::Predecessor { group: take_name(&mut rest) },
             INBOX => RowKey::Inbox { client: take_name(&mut rest) },
             JOINED => RowKey::Joined { client: take_name(&mut rest), group: take_name(&mut rest) },
+            CREATOR => RowKey::Creator { group: take_name(&mut rest) },
+            CREATED => RowKey::Created { client: take_name(&mut rest) },
+            TOMBSTONE => RowKey::Tombstone { group: take_name(&mut rest) },
+            ERASING => RowKey::Erasing { group: take_name(&mut rest) },
             SHARD_OF => RowKey::ShardOf { group: take_name(&mut rest) },
             KEY_PACKAGES => RowKey::KeyPackages { client: take_name(&mut rest) },
             KEY_PACKAGE => RowKey::KeyPackage { client: take_name(&mut rest), number: number() },
@@ -398,6 +450,10 @@ mod tests {
                 RowKey::Predecessor { group },
                 RowKey::Inbox { client },
                 RowKey::Joined { client, group: &b },
+                RowKey::Creator { group },
+                RowKey::Created { client },
+                RowKey::Tombstone { group },
+                RowKey::Erasing { group },
                 RowKey::ShardOf { group },
                 RowKey::KeyPackages { client },
                 RowKey::KeyPackage { client, number },

@@ -16,6 +16,7 @@ use super::{
     apply::Origin,
     batch::Batch,
     branches::LAST_GROUP,
+    deletion::is_deleted,
     groups, heads, key_packages,
     keys::{RowKey, trailing_name, trailing_number},
     payload::Payloads,
@@ -232,7 +233,8 @@ impl ShardReader {
                 match self.welcome(&payloads, client, position, row) {
                     Ok(welcome) => welcomes.push(welcome),
                     // It was given up in this very moment, together with its commit.
-                    Err(StorageError::Corrupt { .. }) if seq <= pruned_of(rows, &group)?.seq => {}
+                    Err(StorageError::Corrupt { .. })
+                        if seq <= pruned_of(rows, &group)?.seq || is_deleted(rows, &group)? => {}
                     Err(error) => return Err(error),
                 }
             }
@@ -254,11 +256,15 @@ impl ShardReader {
             }
             let end = RowKey::Joined { client, group: &LAST_GROUP }.encode();
             let mut groups = Vec::new();
-            rows.scan(&start, end, max, |key, _| {
+            rows.scan(&start, end, usize::MAX, |key, _| {
                 // The tag, and the client's name after its length.
                 let group = trailing_name(key, 2 + client.len());
-                groups.push(group.map_err(|error| rows.bad_row("a group of a client", error))?);
-                Ok(true)
+                let group = group.map_err(|error| rows.bad_row("a group of a client", error))?;
+                // The rows of a deleted group are erased step by step.
+                if groups.len() < max && !is_deleted(rows, &group)? {
+                    groups.push(group);
+                }
+                Ok(groups.len() < max)
             })?;
             Ok(groups)
         })

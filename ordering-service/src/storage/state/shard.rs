@@ -178,6 +178,11 @@ impl ShardState {
         self.groups.lock().peek(group).cloned()
     }
 
+    /// The group's head is read from the rows from now on.
+    pub(crate) fn uncache(&self, group: &[u8]) {
+        self.groups.lock().pop(group);
+    }
+
     /// Makes a batch visible, and what it changed.
     pub(crate) fn commit(
         &self,
@@ -454,7 +459,7 @@ impl Referrer for ShardState {
 pub enum Advanced {
     Group {
         group_id: Bytes,
-        /// Number of its newest entry.
+        /// Number of its newest entry; 0 if it was deleted.
         seq: u64,
     },
     Inbox {

@@ -154,6 +154,14 @@ pub(super) enum Command {
         #[arg(long)]
         anyway: bool,
     },
+    /// Delete a group at the service, for all members: one that you created, or that was closed 30 days ago.
+    Delete {
+        #[command(flatten)]
+        group: GroupArg,
+        /// Do it. The others lose what they have not read yet.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Renew this client's keys in a group.
     Update {
         #[command(flatten)]

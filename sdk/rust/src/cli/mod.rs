@@ -109,6 +109,7 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Status => commands::status(session).await,
         Command::Name { name, group } => groups::name(session, name.as_deref(), group).await,
         Command::Forget { group, anyway } => groups::forget(session, group, *anyway).await,
+        Command::Delete { group, yes } => groups::delete(session, group, *yes).await,
         Command::Update { group } => commands::update(session, group).await,
         Command::Remove { clients, group } => commands::remove(session, clients, group).await,
         Command::Leave { group } => commands::leave(session, group).await,

@@ -167,6 +167,13 @@ impl Session {
         head.is_err_and(|error| error.reason == Some(Reason::GroupNotFound))
     }
 
+    /// Whether the gateway says that a group was deleted.
+    pub(super) async fn is_deleted(&self, group: &GroupId) -> bool {
+        let request =
+            concordat_proto::gateway::v1::GetHeadRequest { group_id: group.to_bytes(), linearizable: false };
+        self.transport.get_head(request).await.is_err_and(|error| error.is_deleted())
+    }
+
     /// Whether the gateway was set up anew since this client came to it: it does not know a group that this client is in.
     pub(super) async fn is_anew(&self) -> anyhow::Result<bool> {
         let current = self.current()?;

@@ -217,7 +217,8 @@ impl Client {
                 kind: pb::GroupKind::from(record.kind()).into(),
                 policy: Some(record.policy().into()),
             };
-            let created = self.retry(|| self.transport().create_group(request.clone())).await;
+            let create = || self.transport().create_group(request.clone());
+            let created = self.retry_unless(create, has_too_many_groups).await;
             created.map(Outcome::Accepted)
         } else {
             let request = SubmitRequest { after_void: record.after_void, ..wire::submit_pending(pending) };
@@ -269,6 +270,10 @@ impl Client {
 
     async fn refused(&self, group: &GroupId, pending: &Pending, error: CallError) -> Result<(), Error> {
         let state = pending.state_id();
+        if error.is_deleted() {
+            self.find_deleted(group)?;
+            return Err(error.into());
+        }
         if let Some(seq) = after_void(&error) {
             // Perhaps the log tells more than the refusal.
             self.catch_up(group, 0).await?;
@@ -308,7 +313,7 @@ impl Client {
             }
         }
         // Whether a commit is accepted that got no answer nobody knows: it stays pending.
-        if error.is_final() {
+        if error.is_final() || (pending.kind == PendingKind::Create && has_too_many_groups(&error)) {
             if pending.kind == PendingKind::Commit && self.can_be_built_otherwise(group, pending, &error)? {
                 return Ok(());
             }
@@ -468,4 +473,9 @@ impl Client {
         }
         Ok(())
     }
+}
+
+/// The refusal of a create that waiting does not mend: other quotas hint at a delay.
+fn has_too_many_groups(error: &CallError) -> bool {
+    error.reason == Some(Reason::Quota) && error.retry_after.is_none()
 }

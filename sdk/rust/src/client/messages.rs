@@ -153,6 +153,9 @@ impl Client {
                             Ok(())
                         })?;
                     }
+                    if error.is_deleted() {
+                        self.find_deleted(group)?;
+                    }
                     return Err(error.into());
                 }
             }

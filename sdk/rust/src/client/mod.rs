@@ -3,6 +3,7 @@
 mod commits;
 mod counters;
 mod create;
+mod deletion;
 mod dimls;
 mod follow;
 mod inbox;

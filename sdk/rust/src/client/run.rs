@@ -140,6 +140,7 @@ impl Client {
                         tracing::debug!(%error, "a group can not be followed from here");
                         self.resync_after_jitter(group).await
                     }
+                    Err(Error::Call(error)) if error.is_deleted() => self.find_deleted(group),
                     followed => followed,
                 },
                 Err(error) => Err(error),

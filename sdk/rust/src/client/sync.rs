@@ -123,6 +123,10 @@ impl Client {
                     self.reject_log(group, &error.message);
                     return Err(error.into());
                 }
+                Err(error) if error.is_deleted() => {
+                    self.find_deleted(group)?;
+                    return if seq == 0 { Ok(()) } else { Err(error.into()) };
+                }
                 Err(error) if may_branch && linearizable && error.is_temporary() => {
                     linearizable = false;
                     continue;

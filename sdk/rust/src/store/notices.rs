@@ -34,9 +34,9 @@ pub enum Notice {
         /// Keys of so many past epochs are kept from now on.
         past_epochs: u32,
     },
-    /// A close entry, which no member signs, made this client delete its keys of the group.
+    /// A close entry or the group's deletion, which no member signs, made this client delete its keys of the group.
     Closed {
-        /// Who submitted it, as the gateway says.
+        /// Who submitted it, as the gateway says. Empty if the group was deleted.
         #[serde(with = "hexed")]
         by: Vec<u8>,
     },
@@ -59,6 +59,9 @@ impl fmt::Display for Notice {
                 f,
                 "by the group's policy, keys of {past_epochs} past epochs are kept: a stolen device reveals more"
             ),
+            Notice::Closed { by } if by.is_empty() => {
+                f.write_str("the gateway says that the group was deleted; its keys are deleted here, too")
+            }
             Notice::Closed { by } => {
                 write!(f, "the gateway says that {} closed the group; its keys are deleted", text::name(by))
             }

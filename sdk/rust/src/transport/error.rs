@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use concordat_proto::log::v1::Reason;
+use concordat_proto::{convert::DELETED_FACT, log::v1::Reason};
 use service_kit::status::StatusFacts;
 use tonic::{Code, Status};
 
@@ -83,6 +83,11 @@ impl CallError {
             _ => false,
         };
         !turned_away && !self.is_temporary()
+    }
+
+    /// Whether the gateway says that the group was deleted.
+    pub fn is_deleted(&self) -> bool {
+        self.reason == Some(Reason::GroupClosed) && self.facts.contains_key(DELETED_FACT)
     }
 
     fn describe(&self) -> String {

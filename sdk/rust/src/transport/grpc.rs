@@ -5,14 +5,15 @@ use concordat_proto::{
     gateway::v1::{
         AckWelcomesRequest, ChangeListenRequest, ChangeListenResponse, ClaimKeyPackageRequest,
         ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse, CloseGroupRequest,
-        CreateGroupRequest, ForgetWakeupRequest, ForgetWakeupResponse, GetGroupInfoRequest,
-        GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
-        ListWakeupsRequest, ListWakeupsResponse, ListenRequest, ListenResponse, OfferBranchEntriesRequest,
-        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, RegisterWakeupRequest, RegisterWakeupResponse, ReportCommitRequest,
-        ReportCommitResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
-        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
-        UploadKeyPackagesResponse, WatchWelcomesRequest, gateway_client::GatewayClient, submit_response,
+        CreateGroupRequest, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
+        ForgetWakeupResponse, GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest,
+        GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, ListWakeupsRequest, ListWakeupsResponse,
+        ListenRequest, ListenResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse,
+        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
+        RegisterWakeupRequest, RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse,
+        SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest,
+        UploadBranchEntriesResponse, UploadKeyPackagesRequest, UploadKeyPackagesResponse,
+        WatchWelcomesRequest, gateway_client::GatewayClient, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -149,6 +150,10 @@ impl Transport for GrpcTransport {
 
     fn close_group(&self, request: CloseGroupRequest) -> Call<'_, Accepted> {
         call!(self, close_group, request, accepted)
+    }
+
+    fn delete_group(&self, request: DeleteGroupRequest) -> Call<'_, DeleteGroupResponse> {
+        call!(self, delete_group, request)
     }
 
     fn set_policy(&self, request: SetPolicyRequest) -> Call<'_, Accepted> {

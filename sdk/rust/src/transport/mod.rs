@@ -10,13 +10,14 @@ use concordat_proto::{
     gateway::v1::{
         AckWelcomesRequest, ChangeListenRequest, ChangeListenResponse, ClaimKeyPackageRequest,
         ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse, CloseGroupRequest,
-        CreateGroupRequest, ForgetWakeupRequest, ForgetWakeupResponse, GetGroupInfoResponse, GetHeadRequest,
-        GetKeyPackageStatusResponse, ListWakeupsResponse, ListenRequest, ListenResponse,
-        OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
-        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, RegisterWakeupRequest,
-        RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse, SetPolicyRequest, SubmitRequest,
-        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
-        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchWelcomesRequest, submit_response,
+        CreateGroupRequest, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
+        ForgetWakeupResponse, GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusResponse,
+        ListWakeupsResponse, ListenRequest, ListenResponse, OfferBranchEntriesRequest,
+        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
+        ReadEntriesResponse, RegisterWakeupRequest, RegisterWakeupResponse, ReportCommitRequest,
+        ReportCommitResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
+        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
+        UploadKeyPackagesResponse, WatchWelcomesRequest, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -77,6 +78,10 @@ pub trait Transport: Send + Sync + 'static {
     }
     /// End a group.
     fn close_group(&self, request: CloseGroupRequest) -> Call<'_, Accepted>;
+    /// Delete a group with its log.
+    fn delete_group(&self, _: DeleteGroupRequest) -> Call<'_, DeleteGroupResponse> {
+        ready(Err(Status::unimplemented("this transport does not know DeleteGroup").into())).boxed()
+    }
     /// Change a group's policy.
     fn set_policy(&self, request: SetPolicyRequest) -> Call<'_, Accepted>;
     /// Store KeyPackages.

@@ -224,3 +224,16 @@ async fn a_dimls_member_goes_on_from_a_restored_state_and_a_new_device_is_told_t
     ann.watch_until(&group, "still here").await;
     service.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_is_deleted_by_its_creator_with_yes_and_the_others_are_told() {
+    let service = Service::start().await;
+    let (ann, bob) = (Person::new(&service, "ann", "ann").await, Person::new(&service, "bob", "bob").await);
+    ann.group_with(&bob, "mls").await;
+    assert!(bob.fail(&["delete", "--yes"]).await.contains("only its creator"));
+    assert!(ann.fail(&["delete"]).await.contains("--yes"));
+    assert!(ann.run(&["delete", "--yes"]).await.contains("is deleted"));
+    assert!(bob.fail(&["send", "anybody?"]).await.contains("the group was deleted"));
+    bob.run(&["forget"]).await;
+    service.stop().await;
+}

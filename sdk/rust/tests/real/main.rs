@@ -3,6 +3,7 @@
 
 mod a_year;
 mod commands;
+mod deletion;
 mod dimls_commands;
 mod dimls_gateways;
 mod forks;

@@ -2,6 +2,7 @@
 
 mod against_memory;
 mod batching;
+mod deletion;
 mod directory;
 mod forks;
 mod gap;

@@ -1,0 +1,47 @@
+//! Deleting a group at the service, and learning that somebody else has.
+
+use concordat_proto::gateway::v1::DeleteGroupRequest;
+use group_log::GroupId;
+
+use super::Client;
+use crate::{
+    error::Error,
+    event::EventKind,
+    store::{Notice, Status},
+};
+
+impl Client {
+    /// Deletes a group at the service, for all members: they lose what they have not read, and the id cannot be used again. Its creator
+    /// may, while it is a member; other members 30 days after the group was closed.
+    ///
+    /// The group is [closed](Status::Closed) here afterwards. Its messages stay until [`forget_group`](Client::forget_group).
+    pub async fn delete_group(&self, group: &GroupId) -> Result<(), Error> {
+        // What was said until now can never be read again. Who cannot read it may delete the group all the same.
+        if let Err(error) = self.catch_up(group, 0).await {
+            tracing::debug!(%error, "a group is deleted without having been read to its end");
+        }
+        let request = DeleteGroupRequest { group_id: group.to_bytes() };
+        self.retry(|| self.transport().delete_group(request.clone())).await?;
+        match self.end_deleted(group, None) {
+            // A creator that has lost its state can still free its quota.
+            Err(Error::UnknownGroup) => Ok(()),
+            ended => ended,
+        }
+    }
+
+    /// The gateway says that the group was deleted. No member signs that, so the user is told, as of a close entry.
+    pub(super) fn find_deleted(&self, group: &GroupId) -> Result<(), Error> {
+        self.end_deleted(group, Some(Notice::Closed { by: Vec::new() }))
+    }
+
+    fn end_deleted(&self, group: &GroupId, notice: Option<Notice>) -> Result<(), Error> {
+        self.with(group, |work| {
+            if !matches!(work.record.status, Status::Left(_) | Status::Closed) {
+                work.forget_state(Status::Closed)?;
+                notice.into_iter().for_each(|notice| work.notify(notice));
+                work.events.push(EventKind::Closed);
+            }
+            Ok(())
+        })
+    }
+}
