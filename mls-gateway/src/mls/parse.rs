@@ -312,6 +312,11 @@ fn is_dmls_epoch(mut bytes: &[u8]) -> bool {
     bytes.is_empty() && epoch.is_ok_and(|epoch| DMLS_EPOCH_BYTES.contains(&epoch.as_slice().len()))
 }
 
+/// Memory that the public state of a new group may hold, in bytes: this much, and a multiple of its GroupInfo's length. A tree without
+/// blank leaves takes less than 20 times its length.
+const FIRST_STATE_BYTES_FREE: usize = 2 * 1024 * 1024;
+const FIRST_STATE_BYTES_PER_BYTE: usize = 32;
+
 /// A GroupInfo and what is visible of it.
 #[derive(Debug, Clone)]
 pub struct GroupInfoIn {
@@ -329,6 +334,19 @@ pub struct GroupInfoIn {
     pub memory_bytes: usize,
     /// Memory that is taken beside that while the state is built, in bytes.
     pub build_bytes: usize,
+}
+
+impl GroupInfoIn {
+    /// Bounds the GroupInfo that creates a group. Anybody can send one and has a public state built from it, and a new group has not lost
+    /// members yet: its tree need not be as blank as a commit may leave one.
+    pub fn check_first(&self) -> Result<(), ParseError> {
+        let limit = FIRST_STATE_BYTES_FREE + FIRST_STATE_BYTES_PER_BYTE * self.bytes;
+        if self.memory_bytes <= limit {
+            return Ok(());
+        }
+        let parts = "bytes of memory for the mostly blank ratchet tree of a new group";
+        Err(ParseError::new("group_info", Problem::TooMany { parts, limit }))
+    }
 }
 
 /// Reads a GroupInfo.

@@ -30,12 +30,21 @@ fn a_group_of_thousands_may_lose_all_but_two_members_at_once() {
 }
 
 #[test]
+fn a_new_group_does_not_begin_with_a_large_blank_tree() {
+    let _alone = ALONE.blocking_lock();
+    let first = |nodes| mls::group_info(&hostile::sparse_tree(nodes)).unwrap().check_first();
+    first(2 * 1024 - 1).unwrap();
+    assert_eq!(first(2 * 8192 - 1).unwrap_err().reason(), Reason::TooLarge);
+}
+
+#[test]
 fn the_figures_of_a_group_info_are_what_its_state_takes() {
     let _alone = ALONE.blocking_lock();
     let check = |name: &str, bytes: &Bytes| {
         let gauge = Gauge::start();
         let info = mls::group_info(bytes).unwrap();
         let (memory, build) = (info.memory_bytes, info.build_bytes);
+        info.check_first().unwrap();
         let _state = Box::new(PublicState::build(info).unwrap().unwrap());
         let (held, peak) = (gauge.held(), gauge.peak());
         println!(
