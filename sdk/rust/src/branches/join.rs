@@ -118,6 +118,9 @@ pub(crate) fn join_external<'a>(
     let old = BranchWork::load(db, crypto, &external.group)?;
     let mut work = begin(db, crypto, external.group, record, old)?;
     work.put_node(canonical_state(external.state, NOWHERE, external.epoch, external.seq))?;
+    // Or a `Stable` entry in front of the commit would delete its state, as one that comes from nowhere.
+    let own = canonical_state(state, external.state, external.epoch + 1, 0);
+    work.put_node(KnownEntry { is_own: true, processed: false, verdict: None, ..own })?;
     work.store(StateChange::new().put(state, Some(external.state), join.next.state()?))?;
     Ok((state, work))
 }

@@ -1,6 +1,6 @@
 //! What happens to people and their phones happens in groups that may fork, too; see `tests/people.rs`.
 
-use std::fs;
+use std::{fs, sync::atomic::Ordering::SeqCst};
 
 use mls_client::{Options, Status};
 
@@ -26,6 +26,20 @@ async fn a_new_phone_takes_the_lost_ones_leaf_out() {
     story.net.pass(8);
     assert!(matches!(lost.sync(&story.group).await.unwrap().status, Status::Left(_)));
     assert_eq!(texts(&lost.client, &story.group), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn an_external_commit_outlives_a_stable_entry_in_front_of_it() {
+    let story = story(&["ann", "bob"]).await;
+    let (ann, folder) = (&story.members[0], tempfile::tempdir().unwrap());
+    ann.update(&story.group).await.unwrap();
+    let bob = Member::open(&story.net, folder.path(), "bob", 0);
+    bob.transport.lose_submissions.store(true, SeqCst);
+    bob.rejoin(&story.group).await.unwrap_err();
+    story.net.pass(8);
+    bob.transport.lose_submissions.store(false, SeqCst);
+    bob.resume(&story.group).await.unwrap();
+    assert_eq!(bob.group(&story.group).unwrap().status, Status::Active);
 }
 
 #[tokio::test]

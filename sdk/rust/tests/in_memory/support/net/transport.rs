@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering::SeqCst},
+    atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::SeqCst},
 };
 
 use bytes::Bytes;
@@ -39,6 +39,8 @@ pub(crate) struct NetTransport {
     pub(crate) faults: AtomicU64,
     /// The answers of the next calls are lost, so many.
     pub(crate) lose_answers: AtomicI64,
+    /// Submissions do not reach the gateway.
+    pub(crate) lose_submissions: AtomicBool,
     /// Calls until the client crashes; negative: never.
     pub(crate) crash_in: AtomicI64,
     /// The client has crashed: its call never returns.
@@ -54,6 +56,7 @@ impl NetTransport {
             site: AtomicUsize::new(site),
             faults: AtomicU64::new(0),
             lose_answers: AtomicI64::new(0),
+            lose_submissions: AtomicBool::new(false),
             crash_in: AtomicI64::new(-1),
             crashed: Arc::default(),
         }
@@ -108,6 +111,9 @@ impl Transport for NetTransport {
     }
 
     fn submit(&self, request: SubmitRequest) -> Call<'_, submit_response::Outcome> {
+        if self.lose_submissions.load(SeqCst) {
+            return async { Err(CallError::lost("the request was lost")) }.boxed();
+        }
         let net = self.net.clone();
         let answer = self.call(move |world, site, client| world.submit(site, client, request));
         let told = answer.inspect(move |answer| {
