@@ -75,9 +75,13 @@ async fn what_a_split_does_is_seen_in_the_metrics_of_both_services() {
     let [ann, bob, cy] = &clients[..] else { unreachable!() };
     let running: Vec<_> = clients.iter().map(Client::start).collect();
     let group = together(ann, &[bob, cy]).await;
+    // A gateway may fork once it knows that it is registered. It does when a later commit is stable, since it has acknowledged that.
+    nodes_tell(&cluster, "concordat_ordering_gateways_registered", "", |count| count >= 3.0).await;
+    until_answered("the log takes a commit", async || cy.update(&group).await, is_accepted).await;
     for site in 0..3 {
         gateway_tells(&cluster, site, "the group is ordered", |m| {
             value(m, "concordat_gateway_groups", "\"ordered\"") == 1.0
+                && m.sum("concordat_gateway_retained_states") == Some(0.0)
         })
         .await;
     }
