@@ -25,6 +25,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".")
         // Few submissions have one, and each is moved several times.
         .boxed(".concordat.ordering.v1.GroupSubmission.roster")
+        .boxed(".concordat.ordering.v1.GroupSubmission.attachments")
+        .boxed(".concordat.log.v1.Entry.attachments")
         .codec_path("crate::codec::SizedCodec")
         .compile_fds(descriptors)?;
     Ok(())

@@ -11,6 +11,7 @@
 
 mod access;
 mod api;
+mod attachments;
 mod cluster;
 mod delivery;
 mod fanout;

@@ -110,6 +110,12 @@ pub(crate) const LOOK_BACK_ENTRIES_MAX: u64 = 8192;
 pub(crate) const LOOK_BACK_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Entries in one page that validation reads.
 pub(crate) const CATCH_UP_PAGE: u32 = 256;
+/// Lean commits in a row without a checkpoint: so many are replayed at most to rebuild a ratchet tree.
+pub(crate) const CHECKPOINT_COMMITS_MAX: usize = 128;
+/// Entries that are read side by side for that.
+pub(crate) const BASIS_READS_AT_ONCE: usize = 16;
+/// What a commit takes for each member where the parent nodes are blank, in bytes. A group grows only while that fits beside its tree.
+pub(crate) const PATH_BYTES_PER_MEMBER: usize = 128;
 /// Inputs of at least this many bytes are validated on a thread of their own.
 pub(crate) const BLOCKING_VALIDATION_BYTES: usize = 32 * 1024;
 

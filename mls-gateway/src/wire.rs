@@ -12,8 +12,11 @@ pub(crate) fn content(entry: &Entry) -> Option<&Content> {
     entry.content.as_ref().and_then(|c| c.content.as_ref())
 }
 
-/// The GroupInfo that an entry carries, if it carries one.
+/// The GroupInfo that came with an entry, if one did. Beside a lean commit it may lack its ratchet tree.
 pub(crate) fn group_info(entry: &Entry) -> Option<&Bytes> {
+    if let Some(attachments) = &entry.attachments {
+        return Some(&attachments.group_info);
+    }
     match content(entry)? {
         Content::Create(create) => Some(&create.group_info),
         Content::Commit(commit) => Some(&commit.group_info).filter(|info| !info.is_empty()),
@@ -91,7 +94,7 @@ pub(crate) fn payload_bytes(entry: &Entry) -> usize {
         Some(Content::Commit(c)) => {
             let refs: usize =
                 c.recipients.iter().map(|r| RECIPIENT + r.client_id.len() + r.key_package_ref.len()).sum();
-            c.message.len() + c.welcome.len() + c.group_info.len() + refs
+            c.message.len() + c.welcome.len() + group_info(entry).map_or(0, Bytes::len) + refs
         }
         Some(Content::Application(a)) => a.message.len(),
         Some(Content::Side(m)) => m.ids.len() * 36,

@@ -24,6 +24,7 @@ use crate::{
     limits, metrics,
     node::{Node, blocking},
     raft::shard::{Shard, SharedShard},
+    storage::{ShardReader, StorageError},
 };
 
 /// A group, and the last entry of it that is to go.
@@ -137,8 +138,7 @@ async fn look(node: &Arc<Node>, shard: &SharedShard, idle: bool) -> Result<Optio
             (shard.reader().clone(), node.config.keeping.clone(), node.clock.now_ms());
         let looked = blocking(move || {
             let page = reader.groups_after(after.as_deref(), limits::RETENTION_GROUPS)?;
-            let made_at = |group: &Bytes, seq| reader.made_at_ms(group, seq);
-            Ok(judge(page, &keeping, now_ms, made_at)?)
+            Ok(judge(&reader, page, &keeping, now_ms)?)
         });
         let looked = looked.await?;
         held += looked.held;
@@ -159,19 +159,21 @@ async fn look(node: &Arc<Node>, shard: &SharedShard, idle: bool) -> Result<Optio
     Ok(all.then_some(limited))
 }
 
-fn judge<E>(
+fn judge(
+    reader: &ShardReader,
     page: Vec<(Bytes, Head, Pruned)>,
     keeping: &RetentionConfig,
     now_ms: u64,
-    mut made_at: impl FnMut(&Bytes, u64) -> Result<Option<u64>, E>,
-) -> Result<Looked, E> {
+) -> Result<Looked, StorageError> {
     let last =
         page.last().map(|(group, _, _)| group.clone()).filter(|_| page.len() >= limits::RETENTION_GROUPS);
     let (mut due, mut held, mut limited) = (Vec::new(), 0, false);
     for (group, head, pruned) in page {
         let limits = keeping.limits.of_group(&head.policy, &keeping.most);
         limited |= !limits.is_forever();
-        match limits.due(&head, &pruned, now_ms, |seq| made_at(&group, seq))? {
+        let upto = limits.due(&head, &pruned, now_ms, |seq| reader.made_at_ms(&group, seq))?;
+        let upto = upto.map(|upto| reader.sparing_checkpoints(&group, &head, upto)).transpose()?;
+        match upto.filter(|upto| *upto > pruned.seq) {
             Some(upto) => due.push((group, upto)),
             None => held += usize::from(limits.max_entries.is_some_and(|max| head.seq - pruned.seq > max)),
         }

@@ -23,6 +23,7 @@ mod view;
 pub mod deletion;
 pub mod dimls;
 pub mod fork;
+pub mod group_info;
 pub mod hash;
 pub mod key_package;
 pub mod limits;

@@ -1,10 +1,15 @@
 //! Reads: from the node that answered last, and from the others if it does not.
 
-use std::{collections::BTreeSet, future::Future, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    future::Future,
+    sync::Arc,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use bytes::Bytes;
 use concordat_proto::{
-    log::v1::{BranchEntry, CanonicalCursor, Head, InboxCursor, PendingWelcome, Wakeup},
+    log::v1::{Attachments, BranchEntry, CanonicalCursor, Head, InboxCursor, PendingWelcome, Wakeup},
     ordering::v1 as pb,
 };
 use futures::future::BoxFuture;
@@ -14,6 +19,7 @@ use tonic::{Code, Response, Status};
 
 use super::pool::{NodeClient, Pool};
 use crate::{
+    attachments::Basis,
     error::{GatewayError, final_answer},
     limits::{
         BRANCH_IDS_MAX, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, READ_DEADLINE, READ_TIMEOUT,
@@ -30,6 +36,18 @@ pub(crate) struct HeadAnswer {
     pub group_info: Bytes,
     /// The epoch that it describes.
     pub group_info_epoch: u64,
+    /// The entry that it came with. 0 from nodes that do not say it.
+    pub group_info_seq: u64,
+    /// In place of `group_info`, if that lacks its ratchet tree.
+    pub attachments: Option<Attachments>,
+}
+
+impl HeadAnswer {
+    /// Where the head's ratchet tree comes from, if its GroupInfo lacks it.
+    pub(crate) fn basis(&self) -> Option<Basis> {
+        let attachments = self.attachments.as_ref().filter(|_| self.group_info_epoch == self.head.epoch)?;
+        Basis::following(self.group_info_seq, attachments)
+    }
 }
 
 /// What validation needs to read of a log.
@@ -55,15 +73,41 @@ pub(crate) trait LogReader: Send + Sync + 'static {
 /// Reads from the cluster.
 pub struct Reader {
     pool: Arc<Pool>,
+    takes_attachments: AtomicBool,
 }
 
 impl Reader {
     /// Reads over `pool`.
     pub fn new(pool: Arc<Pool>) -> Self {
-        Self { pool }
+        Self { pool, takes_attachments: AtomicBool::new(false) }
     }
 
+    /// Whether a node has said that the cluster keeps what is attached to lean commits. An older leader would drop it without a word.
+    pub(crate) fn takes_attachments(&self) -> bool {
+        self.takes_attachments.load(Ordering::Relaxed)
+    }
+
+    async fn get_head(&self, request: pb::GetHeadRequest) -> Result<pb::GetHeadResponse, GatewayError> {
+        let answer: pb::GetHeadResponse =
+            self.ask(request, |mut client, request| async move { client.get_head(request).await }).await?;
+        self.takes_attachments.fetch_or(answer.takes_attachments, Ordering::Relaxed);
+        Ok(answer)
+    }
+
+    /// A page for clients.
     pub async fn page(
+        &self,
+        group_id: &GroupId,
+        cursor: CanonicalCursor,
+        max_entries: u32,
+        linearizable: bool,
+    ) -> Result<pb::ReadEntriesResponse, GatewayError> {
+        let mut page = self.page_with_attachments(group_id, cursor, max_entries, linearizable).await?;
+        page.entries.iter_mut().for_each(|entry| entry.attachments = None);
+        Ok(page)
+    }
+
+    async fn page_with_attachments(
         &self,
         group_id: &GroupId,
         cursor: CanonicalCursor,
@@ -169,7 +213,7 @@ impl Reader {
     ) -> Result<pb::GetHeadResponse, GatewayError> {
         let (group_id, roster) = (group_id.to_bytes(), Some(query));
         let request = pb::GetHeadRequest { group_id, linearizable, include_group_info: false, roster };
-        self.ask(request, |mut client, request| async move { client.get_head(request).await }).await
+        self.get_head(request).await
     }
 
     /// Whether each client that has uploaded KeyPackages has shown its key in one. A no is linearizable.
@@ -253,12 +297,13 @@ impl LogReader for Reader {
                 include_group_info,
                 roster: None,
             };
-            let call = |mut client: NodeClient, request| async move { client.get_head(request).await };
-            let answer: pb::GetHeadResponse = self.ask(request, call).await?;
+            let answer = self.get_head(request).await?;
             Ok(HeadAnswer {
                 head: answer.head.ok_or(GatewayError::Protocol("a head is missing"))?,
                 group_info: answer.group_info,
                 group_info_epoch: answer.group_info_epoch,
+                group_info_seq: answer.group_info_seq,
+                attachments: answer.attachments,
             })
         })
     }
@@ -271,6 +316,8 @@ impl LogReader for Reader {
         linearizable: bool,
     ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>> {
         let cursor = CanonicalCursor { seq: after, chain_hash: Bytes::new() };
-        Box::pin(async move { Ok(self.page(group_id, cursor, max, linearizable).await?.entries) })
+        Box::pin(
+            async move { Ok(self.page_with_attachments(group_id, cursor, max, linearizable).await?.entries) },
+        )
     }
 }

@@ -3,9 +3,10 @@
 use std::{future::poll_fn, pin::pin};
 
 use concordat_proto::{
+    convert::NEEDS_TREE,
     gateway::v1::{ReadEntriesResponse, submit_response::Outcome},
     log::v1::{CanonicalCursor, GroupKind, Head},
-    ordering::v1 as pb,
+    ordering::v1::{self as pb, GroupSubmission},
 };
 use group_log::{
     ChainHash, ClientId, GroupId,
@@ -15,6 +16,7 @@ use group_log::{
 use super::{Delivery, Group, Queued, Submission, submission::wrong_form};
 use crate::{
     access::{self, Access, Act, Denial, Freshness, Permission, Roster, Standing, Version, authorize, judge},
+    attachments::{attach, inline},
     cluster::{Final, HeadAnswer, LogReader},
     error::GatewayError,
     fanout::verify_page,
@@ -33,6 +35,8 @@ struct Pending {
     ticket: Option<Ticket>,
     /// The roster that a commit was made on, and what it changes.
     change: Option<(Roster, RosterChange)>,
+    /// A lean commit as it was submitted.
+    lean: Option<GroupSubmission>,
 }
 
 impl Ordered {
@@ -54,7 +58,8 @@ impl Ordered {
             Permission::IfVerified | Permission::IfReadable => None,
         };
         let mut pending = None;
-        if permission != Permission::IfReadable && (roster.is_some() || submission.message.public.is_some()) {
+        let is_checkable = submission.message.public.is_some() || submission.lacks_tree();
+        if permission != Permission::IfReadable && (roster.is_some() || is_checkable) {
             pending = Some(Box::pin(self.check(delivery, &mut submission, permission, roster)).await?);
         }
         let outsider = (permission == Permission::IfReadable).then(|| Box::new(submission.author.clone()));
@@ -64,17 +69,13 @@ impl Ordered {
                 // Polled once before the next in the queue may start: by then this one is on its way to its leader, if that is known.
                 let polled = ordering.as_mut().poll(context);
                 *queued = None;
-                polled.map(|outcome| match outcome? {
-                    Final::Accepted(accepted) => Ok(Outcome::Accepted(accepted)),
-                    Final::Superseded(superseded) => Ok(Outcome::Superseded(superseded)),
-                    _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
-                })
+                polled.map(|outcome| for_client(outcome?))
             })
             .await
         };
         match (outsider, pending) {
             (Some(client), _) => Box::pin(self.if_readable(delivery, &client, outcome)).await,
-            (None, Some(pending)) => Box::pin(self.remember(delivery, *pending, outcome?)).await,
+            (None, Some(pending)) => Box::pin(self.remember(delivery, shard, *pending, outcome)).await,
             (None, None) => outcome,
         }
     }
@@ -135,6 +136,9 @@ impl Ordered {
         if permission == Permission::IfVerified && ticket.is_none() {
             return Err(Denial::Stranger.into());
         }
+        if let (Some(info), Some(_), None) = (&submission.group_info, &evidence, &ticket) {
+            info.require_whole()?;
+        }
         let mut change = None;
         if let (Some(roster), Some(evidence)) = (roster, &evidence) {
             change =
@@ -149,7 +153,23 @@ impl Ordered {
             delivery.reserve(successor, &self.id).await?;
             submission.command.ends_group = true;
         }
-        Ok(Box::new(Pending { ticket, change }))
+        let mut lean = None;
+        if let Some((infos, basis)) = ticket.as_ref().and_then(Ticket::lean) {
+            if self.takes_attachments(delivery).await {
+                attach(&mut submission.command, infos, basis)?;
+                lean = Some(submission.command.clone());
+            } else {
+                inline(&mut submission.command, infos.whole.clone())?;
+            }
+        }
+        Ok(Box::new(Pending { ticket, change, lean }))
+    }
+
+    async fn takes_attachments(&self, delivery: &Delivery) -> bool {
+        let reader = &delivery.cluster.reader;
+        // Nodes say it with every head.
+        reader.takes_attachments()
+            || (reader.head(&self.id, false, false).await.is_ok() && reader.takes_attachments())
     }
 
     /// What a commit of the roster's epoch changes. A handshake of an earlier epoch is only told what became of it.
@@ -187,19 +207,30 @@ impl Ordered {
         Ok((kind == MessageKind::Commit).then_some(change))
     }
 
-    /// Brings the caches up to date with a handshake that was accepted.
+    /// Brings the caches up to date with a handshake that was accepted, if need be after submitting it again as a checkpoint.
     async fn remember(
         &self,
         delivery: &Delivery,
-        pending: Pending,
-        outcome: Outcome,
+        shard: u32,
+        mut pending: Pending,
+        mut outcome: Result<Outcome, GatewayError>,
     ) -> Result<Outcome, GatewayError> {
+        if matches!(&outcome, Err(GatewayError::Refused(refused)) if refused.metadata.contains_key(NEEDS_TREE))
+            && let (Some(command), Some((infos, _))) =
+                (&mut pending.lean, pending.ticket.as_ref().and_then(Ticket::lean))
+        {
+            delivery.validator.keep_every_tree(&self.id).await;
+            attach(command, infos, None)?;
+            outcome = delivery.order(shard, command.clone(), &self.id).await.and_then(for_client);
+        }
+        let outcome = outcome?;
         let Outcome::Accepted(accepted) = &outcome else { return Ok(outcome) };
         if let Some((roster, change)) = pending.change {
             delivery.rosters.committed(&self.id, roster, change, accepted);
         }
         if let Some(ticket) = pending.ticket {
-            delivery.validator.accepted(ticket, accepted).await;
+            let attachments = pending.lean.and_then(|command| command.attachments);
+            delivery.validator.accepted(ticket, accepted, attachments.as_deref()).await;
         }
         Ok(outcome)
     }
@@ -232,7 +263,7 @@ impl Ordered {
     }
 
     pub(super) async fn group_info(&self, delivery: &Delivery) -> Result<HeadAnswer, GatewayError> {
-        delivery.cluster.reader.head(&self.id, true, true).await
+        delivery.validator.group_info(&self.id).await
     }
 
     pub(super) async fn page(
@@ -252,6 +283,14 @@ impl Ordered {
         }
         verify_page(seq, chain.or((seq == 0).then_some(ChainHash::START)), &entries)?;
         Ok(ReadEntriesResponse { entries, head })
+    }
+}
+
+fn for_client(outcome: Final) -> Result<Outcome, GatewayError> {
+    match outcome {
+        Final::Accepted(accepted) => Ok(Outcome::Accepted(accepted)),
+        Final::Superseded(superseded) => Ok(Outcome::Superseded(superseded)),
+        _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
     }
 }
 

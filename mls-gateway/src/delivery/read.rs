@@ -92,7 +92,7 @@ impl Delivery {
         let group = self.open(group_id(&request.group_id)?, reader).await?;
         let shard = group.available(self).await?;
         group.require_member(self, reader, Freshness::ANY).await?;
-        let HeadAnswer { head, group_info, group_info_epoch } = group.group_info(self).await?;
+        let HeadAnswer { head, group_info, group_info_epoch, .. } = group.group_info(self).await?;
         group.require_member(self, reader, Freshness::Version((&head).into())).await?;
         if group_info.is_empty() || group_info_epoch != head.epoch {
             return Err(GatewayError::GroupInfoBehind { head_epoch: head.epoch, got: group_info_epoch });
@@ -169,9 +169,14 @@ impl Delivery {
         let answer = reader.roster(&group, query, linearizable).await?;
         let is_member = match (answer.roster, answer.standing) {
             (Some(_), Some(standing)) => standing.is_member,
-            // Deriving the roster of each group of a list would cost too much, and the list opens no door.
-            _ => mls::group_info(&reader.head(&group, linearizable, true).await?.group_info)
-                .is_ok_and(|info| info.members.is_none_or(|members| members.contains(client))),
+            _ => match reader.head(&group, linearizable, true).await? {
+                HeadAnswer { attachments: Some(_), .. } => {
+                    self.validator.members(&group, linearizable, None).await?.members.contains(client)
+                }
+                // Deriving the roster of each group of a list would cost too much, and the list opens no door.
+                HeadAnswer { group_info, .. } => mls::group_info(&group_info)
+                    .is_ok_and(|info| info.members.is_none_or(|members| members.contains(client))),
+            },
         };
         Ok(is_member.then_some(ListedGroup { group_id: id, kind: answer.head.unwrap_or_default().kind }))
     }

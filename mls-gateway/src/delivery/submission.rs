@@ -6,7 +6,7 @@ use concordat_proto::{
     log::v1::{self as log, WelcomeRecipient, content::Content},
     ordering::v1::GroupSubmission,
 };
-use group_log::{ClientId, GroupId, limits::MAX_COMMIT_BYTES};
+use group_log::{ClientId, GroupId, group_info::lacks_tree, limits::MAX_COMMIT_BYTES};
 use prost::Message;
 use tokio::sync::oneshot;
 
@@ -86,6 +86,8 @@ impl Submission {
                 if !group_info.is_empty() {
                     parsed_info = Some(Box::new(group_info_after(&message, &group_info)?));
                 }
+                // One without its tree goes into the log only once it is verified.
+                let group_info = if lacks_tree(&group_info) { Bytes::new() } else { group_info };
                 Content::Commit(log::Commit { message: bytes, welcome, group_info, recipients })
             }
         };
@@ -107,6 +109,11 @@ impl Submission {
             Content::Proposal(proposal) => Some((&proposal.message, &[])),
             _ => None,
         }
+    }
+
+    /// Its GroupInfo has the ratchet tree left out.
+    pub(super) fn lacks_tree(&self) -> bool {
+        self.group_info.as_ref().is_some_and(|info| info.without_tree.is_some())
     }
 
     /// Frees the box now, and not when the answer has come.

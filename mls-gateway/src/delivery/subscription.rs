@@ -122,6 +122,9 @@ impl Subscription {
         while events.is_empty() {
             if self.found.is_empty() {
                 self.found = self.source.next().await?;
+                if let Some(Event::Pruned(pruned)) = self.found.front_mut() {
+                    Box::pin(complete(delivery, self.group.id(), pruned)).await;
+                }
             }
             if self.found.is_empty() || delivery.access == Access::Everybody {
                 return Ok(std::mem::take(&mut self.found).into());
@@ -208,6 +211,16 @@ impl Source {
             Some(fanout::Event::Pruned(pruned)) => [Event::Pruned(pruned)].into(),
             Some(fanout::Event::Mode(mode)) => [Event::ModeChange(ModeChange { mode: mode.into() })].into(),
         })
+    }
+}
+
+/// Gives the event its GroupInfo, if the cluster has that only without the ratchet tree.
+async fn complete(delivery: &Delivery, id: &GroupId, pruned: &mut log::Pruned) {
+    if pruned.group_info.is_empty()
+        && let Ok(answer) = delivery.validator.group_info(id).await
+        && answer.group_info_epoch == answer.head.epoch
+    {
+        (pruned.head, pruned.group_info) = (Some(answer.head), answer.group_info);
     }
 }
 

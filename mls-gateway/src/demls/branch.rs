@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use concordat_proto::log::v1 as pb;
 use group_log::{
     Content, EntryId, EntryKind, StateId, View,
@@ -30,18 +31,29 @@ pub struct PlacedEntry {
 }
 
 impl Group {
-    /// Reads an entry as if nobody had said anything about it: what it is, and what it does to the membership.
+    /// Reads an entry as if nobody had said anything about it: what it is, and what it does to the membership. A GroupInfo gets its
+    /// ratchet tree back: on a branch each commit is whole, so that any member can bring it to another gateway.
     pub async fn look(self: &Arc<Self>, mut entry: BranchEntry) -> Result<(BranchEntry, Looked), GroupError> {
         let group = Arc::clone(self);
         let look = move || {
             let looked = group.look_now(&entry)?;
             entry.facts = looked.facts.clone();
+            if let (Content::Commit(commit), Some(infos)) = (&mut entry.content, &looked.group_infos) {
+                commit.group_info = infos.whole.clone();
+            }
             Ok((entry, looked))
         };
         match tokio::task::spawn_blocking(look).await {
             Ok(result) => result,
             Err(error) => Err(StoreError::Database(error.to_string()).into()),
         }
+    }
+
+    /// The whole GroupInfo of a state, if one came with the entry that leads to it.
+    pub(crate) async fn group_info(&self, state: StateId) -> Result<Option<Bytes>, StoreError> {
+        let states = Arc::clone(&self.states);
+        let found = tokio::task::spawn_blocking(move || states.lock().group_info(&state)).await;
+        found.unwrap_or_else(|error| Err(StoreError::Database(error.to_string())))
     }
 
     fn look_now(&self, entry: &BranchEntry) -> Result<Looked, GroupError> {

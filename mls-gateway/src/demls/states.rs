@@ -11,6 +11,7 @@ use bytes::Bytes;
 use group_log::{
     ClientId, Content, EntryId, EntryKind, Record, StateId, View,
     fork::{BranchEntry, CommitFacts, ForkView, Recorded},
+    group_info::{lacks_tree, with_tree},
     roster::{Handshakes, Sender},
 };
 use lru::LruCache;
@@ -20,11 +21,13 @@ use super::{
     store::{GroupRows, StoreError},
 };
 use crate::{
+    attachments::Basis,
     limits::{MEMBERS_PER_GROUP_MAX, PROPOSAL_SEARCH_ENTRIES_MAX, REPLAY_COMMITS_MAX, STATES_PER_GROUP_MAX},
     mls::{
-        self, Checked, CommitInvalid, Evidence, GroupInfoIn, MessageIn, MessageKind, Outline, ParseError,
-        Problem, PublicState,
+        self, Checked, CommitInvalid, Evidence, GroupInfoIn, GroupInfos, MessageIn, MessageKind, Outline,
+        ParseError, Problem, PublicState,
     },
+    wire,
 };
 
 /// What a handshake is, as far as it can be seen.
@@ -42,6 +45,9 @@ pub struct Looked {
     pub handshakes: Handshakes,
     /// It comes with a GroupInfo that has the ratchet tree.
     pub has_tree: bool,
+    /// For a lean commit: its GroupInfo, and the basis of the state that it was made in.
+    pub group_infos: Option<GroupInfos>,
+    pub basis: Option<Basis>,
 }
 
 /// Why a handshake is refused.
@@ -92,6 +98,7 @@ struct Source {
     commit: Option<(Bytes, StateId)>,
     /// Number of its entry, if it is canonical.
     seq: Option<u64>,
+    basis: Option<Basis>,
 }
 
 impl States {
@@ -123,6 +130,17 @@ impl States {
         Ok(Some(members))
     }
 
+    /// The whole GroupInfo of a state, if one came with the entry that leads to it.
+    pub(crate) fn group_info(&mut self, at: &StateId) -> Result<Option<Bytes>, StoreError> {
+        let Some(Source { group_info, .. }) = self.source(at)? else { return Ok(None) };
+        if !lacks_tree(&group_info) {
+            return Ok(Some(group_info).filter(|info| !info.is_empty()));
+        }
+        self.keep_state(at)?;
+        let tree = self.kept.get(at).and_then(PublicState::tree);
+        Ok(tree.and_then(|tree| with_tree(&group_info, &tree)).map(Bytes::from))
+    }
+
     /// Holds a message against the state that it was made in.
     pub(crate) fn look(&mut self, handshake: &Handshake<'_>) -> Result<Looked, LookError> {
         let MessageIn { kind, sender, .. } = *handshake.message;
@@ -134,6 +152,8 @@ impl States {
             evidence: None,
             handshakes: Handshakes::Undecided,
             has_tree: handshake.group_info.is_some_and(|info| info.members.is_some()),
+            group_infos: None,
+            basis: None,
         };
         if kind == MessageKind::Application {
             return Ok(looked);
@@ -142,7 +162,10 @@ impl States {
         looked.evidence = Some(evidence);
         let after = handshake.id.as_state();
         match checked {
-            None => looked.handshakes = self.handshakes(&handshake.parent)?,
+            None => {
+                handshake.group_info.map_or(Ok(()), GroupInfoIn::require_whole)?;
+                looked.handshakes = self.handshakes(&handshake.parent)?;
+            }
             Some(Checked::Proposal(_)) => {}
             Some(Checked::Commit(staged)) if staged.successor().is_some() => {
                 let problem =
@@ -150,6 +173,10 @@ impl States {
                 return Err(ParseError::new("message", problem).into());
             }
             Some(Checked::Commit(staged)) => {
+                if let Some(infos) = &staged.group_infos {
+                    (looked.has_tree, looked.group_infos) = (true, Some(infos.clone()));
+                    looked.basis = self.source(&handshake.parent)?.and_then(|source| source.basis);
+                }
                 if let Some(before) = self.rows.leaves(&handshake.parent)?
                     && let Some(facts) = before.facts(&staged.membership(), &after)
                 {
@@ -304,16 +331,22 @@ impl States {
         let id = EntryId::from(*state);
         if let Some(Recorded::Canonical { seq, is_state: true, .. }) = self.rows.recorded(&id)? {
             let Some(stored) = self.rows.entry(seq)? else { return Ok(None) };
+            let group_info = wire::group_info(&stored.entry).cloned().unwrap_or_default();
+            let basis = Basis::after(&stored.entry);
             let content = stored.entry.content.map(Content::try_from);
             let before = |record: Record| record.state_after;
             return Ok(match content {
-                Some(Ok(Content::Create(create))) => {
-                    Some(Source { group_info: create.group_info, commit: None, seq: Some(seq) })
+                Some(Ok(Content::Create(_))) => {
+                    Some(Source { group_info, commit: None, seq: Some(seq), basis })
                 }
-                Some(Ok(Content::Commit(commit))) => self.rows.record(seq.saturating_sub(1))?.map(|record| {
-                    let (group_info, commit) = (commit.group_info, Some((commit.message, before(record))));
-                    Source { group_info, commit, seq: Some(seq) }
-                }),
+                Some(Ok(Content::Commit(commit))) => {
+                    self.rows.record(seq.saturating_sub(1))?.map(|record| Source {
+                        group_info,
+                        commit: Some((commit.message, before(record))),
+                        seq: Some(seq),
+                        basis,
+                    })
+                }
                 _ => None,
             });
         }
@@ -326,6 +359,7 @@ impl States {
                 group_info: commit.group_info,
                 commit: Some((commit.message, parent)),
                 seq: None,
+                basis: None,
             }),
             _ => None,
         }))

@@ -190,7 +190,7 @@ pub(crate) fn event(placed: PlacedEntry) -> BranchEvent {
 
 /// An entry of the log for a client: who is owed a removal is named by leaf index, too.
 pub(crate) fn for_client(group: &Group, mut entry: pb::Entry) -> Result<pb::Entry, GatewayError> {
-    entry.facts = None;
+    (entry.facts, entry.attachments) = (None, None);
     if let Some(pb::Content { content: Some(Content::Side(side)) }) = &mut entry.content
         && !side.owed.is_empty()
     {

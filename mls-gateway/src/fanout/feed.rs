@@ -145,7 +145,8 @@ impl Feed {
         self.inner.lock().failed.clone()
     }
 
-    fn take_in(&self, inner: &mut Inner, entry: pb::Entry) -> Result<(), String> {
+    fn take_in(&self, inner: &mut Inner, mut entry: pb::Entry) -> Result<(), String> {
+        entry.attachments = None;
         if entry.seq <= inner.tip() {
             return Ok(());
         }

@@ -269,7 +269,7 @@ impl Footprint {
         rest.skip(2)?;
         self.context_extensions(rest)?;
         self.extensions(rest, |counted, kind, mut data| match kind {
-            RATCHET_TREE => counted.tree(data.vector()?),
+            RATCHET_TREE if !data.0.is_empty() => counted.tree(data.vector()?),
             _ => Ok(()),
         })
     }

@@ -18,5 +18,5 @@ pub(crate) use outline::Outline;
 pub use parse::{
     GroupInfoIn, MessageIn, MessageKind, ParseError, Problem, check_recipients, group_info, message, welcome,
 };
-pub use public_state::{Checked, CommitInvalid, Membership, PublicState};
+pub use public_state::{Checked, CommitInvalid, GroupInfos, Membership, PublicState};
 pub use unknown::is_self_remove;

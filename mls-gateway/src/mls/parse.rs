@@ -326,6 +326,8 @@ pub struct GroupInfoIn {
     pub epoch: u64,
     /// Who is in its ratchet tree, if it carries one (RFC 9420 section 12.4.3.3). Not verified yet.
     pub members: Option<BTreeSet<ClientId>>,
+    /// Its bytes, if its ratchet tree was left out ([`group_log::group_info`]).
+    pub without_tree: Option<Bytes>,
     /// The GroupInfo itself, its signature not verified yet.
     pub message: MlsMessage,
     /// Length on the wire, in bytes.
@@ -347,6 +349,14 @@ impl GroupInfoIn {
         let parts = "bytes of memory for the mostly blank ratchet tree of a new group";
         Err(ParseError::new("group_info", Problem::TooMany { parts, limit }))
     }
+
+    /// Refuses one whose ratchet tree was left out, where that cannot be put back.
+    pub(crate) fn require_whole(&self) -> Result<(), ParseError> {
+        let problem = Problem::Unexpected(
+            "its ratchet tree is left out, which needs a commit that the gateway can verify: submit the whole GroupInfo",
+        );
+        self.without_tree.as_ref().map_or(Ok(()), |_| Err(ParseError::new("group_info", problem)))
+    }
 }
 
 /// Reads a GroupInfo.
@@ -359,11 +369,13 @@ pub fn group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
     };
     let context = info.group_context();
     let tree = info.extensions().get(ExtensionType::RATCHET_TREE);
-    let members = tree.map(|tree| members(&tree.extension_data)).transpose();
+    let lacks_tree = tree.as_ref().is_some_and(|tree| tree.extension_data.is_empty());
+    let members = tree.filter(|_| !lacks_tree).map(|tree| members(&tree.extension_data)).transpose();
     Ok(GroupInfoIn {
         group_id: check_group_id(WHAT, context.group_id.clone())?,
         epoch: context.epoch,
         members: members.map_err(|error| undecodable(WHAT, error))?,
+        without_tree: lacks_tree.then(|| bytes.clone()),
         message,
         bytes: bytes.len(),
         memory_bytes: footprint.memory_bytes(),

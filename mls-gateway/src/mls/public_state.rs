@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use concordat_proto::log::v1::{Entry, Reason, content::Content};
-use group_log::ClientId;
+use group_log::{ClientId, group_info::with_tree, limits::MAX_COMMIT_BYTES};
 use mls_rs::{
     MlsMessage,
     error::MlsError,
@@ -39,7 +39,7 @@ use super::{
     outline::Outline,
     parse::{GroupInfoIn, MessageKind, ParseError, Problem, message},
 };
-use crate::wire::content;
+use crate::{limits::PATH_BYTES_PER_MEMBER, wire::content};
 
 /// What a proposal of the epoch counts for in the cache beside twice its length, in bytes.
 const PROPOSAL_BYTES: usize = 1024;
@@ -110,6 +110,15 @@ pub struct Staged {
     /// The group after it.
     next: ExternalGroup<Config>,
     commit: CommitMessageDescription,
+    /// If its GroupInfo came without the ratchet tree.
+    pub group_infos: Option<GroupInfos>,
+}
+
+/// The GroupInfo of a lean commit as it came, and as it was signed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupInfos {
+    pub without_tree: Bytes,
+    pub whole: Bytes,
 }
 
 /// What became of checking a handshake against a state.
@@ -144,6 +153,11 @@ impl PublicState {
     /// The epoch that it describes.
     pub fn epoch(&self) -> u64 {
         self.group.group_context().epoch
+    }
+
+    /// The ratchet tree, as the content of its extension.
+    pub(crate) fn tree(&self) -> Option<Vec<u8>> {
+        self.group.export_tree().ok()
     }
 
     /// The leaves that are not empty.
@@ -224,7 +238,9 @@ impl PublicState {
     pub fn check(&self, kind: MessageKind, message: MlsMessage) -> Result<Checked, CommitInvalid> {
         let mut next = self.group.clone();
         match next.process_incoming_message(message) {
-            Ok(Received::Commit(commit)) => Ok(Checked::Commit(Box::new(Staged { next, commit }))),
+            Ok(Received::Commit(commit)) => {
+                Ok(Checked::Commit(Box::new(Staged { next, commit, group_infos: None })))
+            }
             Ok(Received::Proposal(proposal)) => Ok(Checked::Proposal(Box::new(proposal))),
             Ok(_) => Err(CommitInvalid::new(kind, "it is neither a commit nor a proposal")),
             Err(error) => {
@@ -264,8 +280,12 @@ impl PublicState {
 
     /// Goes on to the state after an accepted commit, which must have been staged on this very state.
     pub fn merge(&mut self, staged: Staged) {
-        self.has_ended = staged.successor().is_some();
         self.group = staged.next;
+        self.begin_epoch(&staged.commit);
+    }
+
+    fn begin_epoch(&mut self, commit: &CommitMessageDescription) {
+        self.has_ended = matches!(commit.effect, CommitEffect::ReInit(_));
         self.bytes = bytes_of(&self.group);
         self.proposed = Proposed::default();
         self.hidden_proposals = false;
@@ -291,8 +311,8 @@ impl PublicState {
     /// The state after an accepted commit, unless it cannot be seen from outside.
     pub(crate) fn after_commit(mut self, bytes: &Bytes) -> Option<Self> {
         let public = message(bytes).ok()?.public?;
-        let Ok(Checked::Commit(staged)) = self.check(MessageKind::Commit, *public) else { return None };
-        self.merge(*staged);
+        let Ok(Received::Commit(commit)) = self.group.process_incoming_message(*public) else { return None };
+        self.begin_epoch(&commit);
         Some(self)
     }
 
@@ -365,8 +385,28 @@ impl Staged {
             let got = signer.map_or("none".into(), |signer| signer.to_string());
             return Err(ParseError::mismatch(WHAT, "signer", self.commit.committer, got));
         }
-        let received = self.next.process_incoming_message(info.message.clone());
-        received.map(drop).map_err(|error| invalid(WHAT, error))
+        let message = match &info.without_tree {
+            Some(without_tree) => self.put_tree_back(without_tree)?,
+            None => info.message.clone(),
+        };
+        self.next.process_incoming_message(message).map(drop).map_err(|error| invalid(WHAT, error))
+    }
+
+    fn put_tree_back(&mut self, without_tree: &Bytes) -> Result<MlsMessage, ParseError> {
+        const WHAT: &str = "group_info";
+        let tree = self.next.export_tree().map_err(|error| invalid(WHAT, error))?;
+        let whole =
+            with_tree(without_tree, &tree).ok_or_else(|| invalid(WHAT, "it has no place for a tree"))?;
+        // Or no commit could be a checkpoint any more, not even one that removes members.
+        let room = MAX_COMMIT_BYTES.saturating_sub(whole.len()) / PATH_BYTES_PER_MEMBER;
+        if self.membership().adds > 0 && self.next.roster().member_identities_iter().count() > room {
+            let problem =
+                Problem::TooMany { parts: "members beside a ratchet tree of this size", limit: room };
+            return Err(ParseError::new("the group", problem));
+        }
+        let message = MlsMessage::from_bytes(&whole).map_err(|error| invalid(WHAT, error))?;
+        self.group_infos = Some(GroupInfos { without_tree: without_tree.clone(), whole: whole.into() });
+        Ok(message)
     }
 
     /// Checks that a Welcome is for exactly the members that this commit adds.

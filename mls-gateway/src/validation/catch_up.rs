@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use concordat_proto::log::v1::{self as pb, content::Content};
-use group_log::GroupId;
+use group_log::{GroupId, group_info::lacks_tree};
 
 use super::{Known, Position, Validator};
 use crate::{
+    attachments::Basis,
     error::GatewayError,
     limits::{
         BLOCKING_VALIDATION_BYTES, CATCH_UP_ENTRIES_MAX, CATCH_UP_PAGE, LOOK_BACK_BYTES_MAX,
@@ -62,6 +63,10 @@ impl Validator {
             }
             after = last;
         }
+        let is_lost = known.position.as_ref().is_some_and(|position| position.state.is_none());
+        if is_lost && newest_info.as_ref().is_some_and(|(_, info)| lacks_tree(info)) {
+            return self.rebuild(known, group_id, true).await;
+        }
         self.recover_from(known, newest_info).await
     }
 
@@ -96,6 +101,7 @@ impl Validator {
                 known.generation += 1;
                 position.epoch = entry.epoch + 1;
                 position.fresh = false;
+                (position.basis, position.unread_commit) = (Basis::after(entry), None);
                 position.state = position.state.take().and_then(|state| state.after_commit(&commit.message));
                 if let Some(info) = group_info(entry) {
                     *newest_info = Some((entry.epoch + 1, info.clone()));
@@ -113,16 +119,24 @@ impl Validator {
         linearizable: bool,
     ) -> Result<(), GatewayError> {
         let answer = self.log.head(group_id, linearizable, true).await?;
-        let head = answer.head;
         known.generation += 1;
         known.position = None;
+        let (seq, epoch) = (answer.head.seq, answer.head.epoch);
         let info = mls::group_info(&answer.group_info).ok().filter(|info| info.members.is_some());
-        let fresh = info.is_some() && answer.group_info_epoch == head.epoch;
-        let state = match info {
-            Some(info) if fresh => self.build(info).await?.unwrap_or(None),
-            _ => self.replay(group_id, head.seq, linearizable).await?,
+        let mut basis = answer.basis();
+        let mut state = match (info.filter(|_| answer.group_info_epoch == epoch), &basis) {
+            (Some(info), _) => {
+                basis = (answer.group_info_seq > 0).then(|| Basis::checkpoint(answer.group_info_seq));
+                self.build(info).await?.unwrap_or(None)
+            }
+            (None, Some(basis)) => self.state_from(group_id, basis).await?,
+            (None, None) => None,
         };
-        known.position = Some(Position { seq: head.seq, epoch: head.epoch, state, fresh });
+        let fresh = state.is_some();
+        if !fresh {
+            (state, basis) = (self.replay(group_id, seq, linearizable).await?, None);
+        }
+        known.position = Some(Position { seq, epoch, state, fresh, basis, unread_commit: None });
         Ok(())
     }
 

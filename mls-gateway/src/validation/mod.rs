@@ -12,6 +12,7 @@
 mod cache;
 mod catch_up;
 mod members;
+mod trees;
 
 use std::sync::Arc;
 
@@ -22,11 +23,12 @@ use tokio::time::timeout;
 
 pub(crate) use self::cache::Cache;
 use crate::{
+    attachments::Basis,
     cluster::LogReader,
     error::GatewayError,
     limits::{MERGE_TIMEOUT, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX},
     metrics::{self, Validation},
-    mls::{Checked, Evidence, GroupInfoIn, MessageIn, Outline, PublicState},
+    mls::{Checked, Evidence, GroupInfoIn, GroupInfos, MessageIn, Outline, PublicState},
 };
 
 /// A handshake to validate, and what came with it.
@@ -57,9 +59,17 @@ pub(crate) struct Ticket {
     epoch: u64,
     generation: u64,
     checked: Checked,
+    /// For a lean commit: of the state that it was made in.
+    basis: Option<Basis>,
 }
 
 impl Ticket {
+    /// For a lean commit: its GroupInfo, and the basis that it may build on.
+    pub(crate) fn lean(&self) -> Option<(&GroupInfos, Option<&Basis>)> {
+        let Checked::Commit(staged) = &self.checked else { return None };
+        Some((staged.group_infos.as_ref()?, self.basis.as_ref()))
+    }
+
     /// It is a commit that adds or removes members and does nothing else.
     pub(crate) fn changes_members_only(&self) -> bool {
         match &self.checked {
@@ -89,6 +99,8 @@ struct Known {
     position: Option<Position>,
     /// Counts every change that is not a merge of one's own, so that a staged commit is never merged into another state.
     generation: u64,
+    /// The cluster wants each commit to be a checkpoint.
+    keeps_every_tree: bool,
 }
 
 struct Position {
@@ -98,8 +110,13 @@ struct Position {
     epoch: u64,
     /// Absent if the state cannot be followed from the outside.
     state: Option<PublicState>,
-    /// The state was built from the GroupInfo of this epoch and has followed no commit.
+    /// The state was built from the GroupInfo of this epoch, or from its basis, and has followed no commit since.
     fresh: bool,
+    /// Where its ratchet tree can be rebuilt from.
+    basis: Option<Basis>,
+    /// The commit that led here, while `basis` is still to be read from its entry. That this gateway has submitted it with a tree says
+    /// nothing: the same commit may have been accepted before, without one.
+    unread_commit: Option<u64>,
 }
 
 /// What has been done already for a handshake that does not validate.
@@ -176,12 +193,12 @@ impl Validator {
             let error = match checked.transpose() {
                 Ok(Some(checked)) => {
                     let evidence = Some(Evidence::Verified(state.effect(&checked)));
-                    let ticket = Ticket {
-                        group_id: group_id.clone(),
-                        epoch: *epoch,
-                        generation: known.generation,
-                        checked,
-                    };
+                    let (epoch, generation) = (*epoch, known.generation);
+                    let mut ticket =
+                        Ticket { group_id: group_id.clone(), epoch, generation, checked, basis: None };
+                    if ticket.lean().is_some() {
+                        ticket.basis = self.basis(known, group_id).await?;
+                    }
                     return Ok((Validated { evidence, ticket: Some(ticket) }, Validation::Passed));
                 }
                 Ok(None) => None,
@@ -215,7 +232,12 @@ impl Validator {
     }
 
     /// Goes on to the state after a handshake that the cluster has accepted.
-    pub(crate) async fn accepted(&self, ticket: Ticket, accepted: &pb::Accepted) {
+    pub(crate) async fn accepted(
+        &self,
+        ticket: Ticket,
+        accepted: &pb::Accepted,
+        attachments: Option<&pb::Attachments>,
+    ) {
         let slot = self.cache.slot(&ticket.group_id);
         // Whoever waits for the answer must not wait for another's validation; the log tells the same later.
         let Ok(mut guard) = timeout(MERGE_TIMEOUT, slot.lock()).await else { return };
@@ -235,6 +257,9 @@ impl Validator {
                 position.seq = accepted.seq;
                 position.epoch = accepted.epoch;
                 position.fresh = false;
+                position.basis =
+                    attachments.and_then(|attachments| Basis::following(accepted.seq, attachments));
+                position.unread_commit = position.basis.is_none().then_some(accepted.seq);
                 state.merge(*staged);
             }
             Checked::Commit(_) => {}
@@ -259,8 +284,9 @@ impl Validator {
         let mut known = slot.lock().await;
         // The same create again, long after: what is known is newer.
         if known.position.is_none() && accepted.epoch == state.epoch() {
+            let (seq, epoch, basis) = (accepted.seq, accepted.epoch, Some(Basis::checkpoint(accepted.seq)));
             known.position =
-                Some(Position { seq: accepted.seq, epoch: accepted.epoch, state: Some(state), fresh: true });
+                Some(Position { seq, epoch, state: Some(state), fresh: true, basis, unread_commit: None });
             known.generation += 1;
             self.settle(group_id, &known);
         }

@@ -19,7 +19,7 @@ use super::find::{self, check_client_id, check_group_id};
 use crate::{
     consensus::linearize,
     error::{ApiError, malformed, too_large},
-    limits,
+    feature_level, limits,
     node::{Node, blocking},
     raft::shard::SharedShard,
     types::ShardId,
@@ -71,8 +71,8 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
         // A GroupInfo that is newer than the head says so by its epoch.
         let head = shard.reader().head(&request.group_id)?.ok_or_else(find::not_found)?;
         let info = match request.include_group_info {
-            true => shard.reader().group_info(&request.group_id)?,
-            false => None,
+            true => shard.reader().group_info(&request.group_id)?.unwrap_or_default(),
+            false => Default::default(),
         };
         let head = shard.reader().log_head(&request.group_id, &head)?;
         let members = match &request.roster {
@@ -87,8 +87,11 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             standing: members.standing,
             creator: members.creator,
             shard: shard.id(),
-            group_info_epoch: info.as_ref().map_or(0, |info| info.epoch),
-            group_info: info.map(|info| info.message).unwrap_or_default(),
+            takes_attachments: feature_level::is_active(&shard, feature_level::ATTACHMENTS),
+            group_info_epoch: info.epoch,
+            group_info_seq: info.seq,
+            group_info: info.message,
+            attachments: info.attachments,
         })
     })
     .await

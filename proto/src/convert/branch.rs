@@ -150,6 +150,7 @@ impl From<LogEntry> for wire::Entry {
     fn from(entry: LogEntry) -> Self {
         wire::Entry {
             ends_group: false,
+            attachments: None,
             seq: entry.seq,
             chain_hash: entry.chain.to_bytes(),
             epoch: entry.epoch,

@@ -25,6 +25,7 @@ impl From<Submission> for GroupSubmission {
             sender: 0,
             roster: None,
             group_quota: 0,
+            attachments: None,
         }
     }
 }
@@ -55,6 +56,7 @@ impl From<Entry> for wire::Entry {
             content: Some(entry.content.into()),
             facts: None,
             ends_group: false,
+            attachments: None,
         }
     }
 }

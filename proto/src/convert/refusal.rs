@@ -7,6 +7,9 @@ use group_log::{CursorError, Refusal, deletion::Denied};
 use super::WireError;
 use crate::log::v1::{Reason, Refused};
 
+/// The fact by which a node refuses a lean commit that has to be a checkpoint.
+pub const NEEDS_TREE: &str = "needs_tree";
+
 /// A refusal from its parts.
 pub fn refused<'a>(
     reason: Reason,

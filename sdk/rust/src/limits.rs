@@ -18,6 +18,12 @@ pub const REPORT_PAUSE: Duration = Duration::from_millis(250);
 /// Members that one commit may add, remove or both.
 pub const MAX_INTENT_MEMBERS: usize = 256;
 
+/// From so many members on a group is large: a commit's path costs more than 3 kB while the parent nodes of the tree are blank.
+pub const LARGE_GROUP_MEMBERS: usize = 32;
+
+/// The first key update in a large group is drawn from a time this long for each member, so that those who join together take turns.
+pub const FIRST_UPDATE_SPREAD: Duration = Duration::from_secs(1);
+
 /// Commits that are tried in order to find the proposals of others that cannot be committed.
 pub const PROPOSAL_TRIALS: usize = 32;
 

@@ -1,5 +1,6 @@
 //! What goes to a gateway, made out of what is stored.
 
+use bytes::Bytes;
 use concordat_proto::{convert::WireError, gateway::v1::SubmitRequest, log::v1 as pb};
 use group_log::{
     ClientId, Commit, Content, Create, Cursor, GroupKind, IdLengthError, KeyPackageRef, Policy,
@@ -45,13 +46,15 @@ pub(crate) fn cursor(record: &GroupRecord) -> pb::Cursor {
     Cursor::Canonical { seq: record.seq, chain }.into()
 }
 
-/// What an entry with this pending commit or create would carry.
-pub(crate) fn pending_content(pending: &Pending, record: &GroupRecord) -> Result<Content, IdLengthError> {
+/// What an entry with this pending commit or create may carry: a lean commit, or all that was submitted.
+pub(crate) fn pending_contents(pending: &Pending, record: &GroupRecord) -> Vec<Content> {
     if pending.kind == PendingKind::Create {
         let (kind, policy) = (record.kind(), record.policy());
-        return Ok(Content::Create(Create { kind, policy, group_info: pending.group_info.clone().into() }));
+        return vec![Content::Create(Create { kind, policy, group_info: pending.group_info.clone().into() })];
     }
-    commit_content(pending)
+    let (message, none) = (pending.message.clone().into(), Bytes::new);
+    let lean = Commit { message, welcome: none(), group_info: none(), recipients: Vec::new() };
+    [Content::Commit(lean)].into_iter().chain(commit_content(pending)).collect()
 }
 
 /// What an entry with this pending commit would carry.

@@ -10,7 +10,7 @@ use std::{
 use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
 use group_log::{
     Accepted, ChainError, ChainVerifier, ClientId, EntryId, GroupId, GroupKind, Policy, StateId,
-    fork::LogEntry,
+    fork::{CommitFacts, Item, LogEntry},
 };
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
@@ -28,6 +28,7 @@ use crate::{
         GroupRecord, IDENTITY, LeftReason, Notice, OutboxItem, OutboxKind, Position, Resolution, Resync,
         Status, StoreError, StoredMessage, groups, namespace, notices,
     },
+    wire,
 };
 
 /// One group within a transaction.
@@ -199,10 +200,25 @@ impl<'a> Work<'a> {
     /// Applies this client's own pending create or commit as the entry that the gateway's answer describes. Returns false if the log itself
     /// has to be read.
     pub(crate) fn apply_own(&mut self, accepted: &Accepted, me: &ClientId) -> Result<bool, Error> {
-        match self {
-            Work::Single(work) => group::apply_own(work, accepted, me),
-            Work::Branching(_) => Ok(false),
-        }
+        let record = &self.record;
+        let Some(pending) = record.pending.as_ref().filter(|_| accepted.seq == record.seq + 1) else {
+            return Ok(accepted.seq <= record.seq);
+        };
+        let (epoch, state_id) = (pending.epoch, pending.state_id());
+        let entry = |content| LogEntry {
+            seq: accepted.seq,
+            chain: accepted.chain,
+            epoch,
+            state_id,
+            author: Some(me.clone()),
+            item: Item::Content(content),
+            facts: CommitFacts::default(),
+            bodies: Vec::new(),
+        };
+        // The chain hash tells which it is. Neither, if the gateway wrote it under another name.
+        let mut entries = wire::pending_contents(pending, record).into_iter().map(entry);
+        let Some(entry) = entries.find(|entry| self.verify(entry).is_ok()) else { return Ok(false) };
+        self.apply(&Followed { entry, owed_leaves: Vec::new() }, me).map(|()| true)
     }
 
     /// Builds a commit that does what is left of `intent` in the state that this client acts in. Returns the state that it leads to, or
@@ -217,7 +233,16 @@ impl<'a> Work<'a> {
             Work::Single(work) => group::build_commit(work, intent, me),
             Work::Branching(work) => branches::build_commit(work, intent, me),
         };
-        self.record.date_pending(now_ms);
+        let keeps_keys = match self {
+            Work::Single(work) => work
+                .mls
+                .as_ref()
+                .and_then(MlsGroup::pending_commit)
+                .is_some_and(|commit| commit.update_path_leaf_node().is_none()),
+            Work::Branching(_) => false,
+        };
+        let keys_since_ms = self.record.keys_since_ms.filter(|_| keeps_keys);
+        self.record.date_pending(keys_since_ms.unwrap_or(now_ms));
         built
     }
 

@@ -41,7 +41,14 @@ impl Change {
         self
     }
 
-    /// The same for a create that comes with a Welcome for these.
+    /// The same for a commit whose GroupInfo is kept beside its entry.
+    #[must_use]
+    pub fn with_group_info(mut self) -> Change {
+        (self.head.group_info_seq, self.head.group_info_epoch) = (self.seq, self.head.epoch);
+        self
+    }
+
+    /// The same for a create or a commit beside whose entry a Welcome for these is kept.
     #[must_use]
     pub fn welcoming(mut self, recipients: &[WelcomeRecipient]) -> Change {
         self.welcomes = welcome_notes(recipients);

@@ -6,6 +6,7 @@ mod submit;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use bytes::Bytes;
 use concordat_proto::{gateway::v1::ReadEntriesResponse, log::v1::Head};
 use group_log::{ChainHash, ClientId, Cursor, EntryId, GroupId, check_cursor, fork::Mode};
 use tokio::time::timeout;
@@ -104,8 +105,17 @@ impl Forkable {
     /// Where only another gateway reaches the quorum, the copy follows the log through that one, and is the newest that can be had.
     pub(super) async fn group_info(&self, delivery: &Delivery) -> Result<HeadAnswer, GatewayError> {
         let head = self.read_head(delivery, delivery.detour(self.copy.shard).is_none()).await?;
-        let group_info = self.copy.rows.group_info(&head)?.unwrap_or_default();
-        Ok(HeadAnswer { head: (&head).into(), group_info, group_info_epoch: head.group_info_epoch })
+        let (group_info, group_info_epoch) = match self.copy.group_info(head.state_id).await? {
+            Some(group_info) => (group_info, head.epoch),
+            None => (Bytes::new(), head.group_info_epoch),
+        };
+        Ok(HeadAnswer {
+            head: (&head).into(),
+            group_info,
+            group_info_epoch,
+            group_info_seq: 0,
+            attachments: None,
+        })
     }
 
     pub(super) async fn page(

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Forkable;
 use crate::{
+    attachments::{attach, inline},
     cluster::Final,
     delivery::{Delivery, Queued, Submission},
     demls::{Group, GroupError, Looked, Sequenced, Watching, owed_indices, sequence, sequence_elsewhere},
@@ -128,12 +129,17 @@ impl Forkable {
     ) -> Result<Prepared, GatewayError> {
         let group = &self.copy;
         let waits = Watching::begin(group);
-        let Submission { command: mut submission, author, .. } = *submission;
+        let Submission { command: mut submission, author, group_info, .. } = *submission;
         let parent = convert::state_id("parent_state_id", &submission.parent_state_id);
         let parent: StateId = parent.map_err(GatewayError::bad_wire)?;
         let missing = || GatewayError::Protocol("a submission without content");
         let content = submission.content.clone().ok_or_else(missing)?;
-        let content = Content::try_from(content).map_err(GatewayError::bad_wire)?;
+        let mut content = Content::try_from(content).map_err(GatewayError::bad_wire)?;
+        if let (Content::Commit(commit), Some(info)) =
+            (&mut content, group_info.and_then(|info| info.without_tree))
+        {
+            commit.group_info = info;
+        }
         // The log here may be a moment behind what the client has seen elsewhere.
         let patience = if *group.live().borrow() { PARENT_TIMEOUT } else { MODE_TIMEOUT };
         if !group.wait_for_state(&parent, patience).await? {
@@ -144,6 +150,13 @@ impl Forkable {
         let (entry, looked) = group.look(entry).await?;
         self.authorize_submission(delivery, &entry, &looked).await?;
         submission.facts = convert::facts_out(&entry.facts);
+        match &looked.group_infos {
+            Some(infos) if delivery.cluster.reader.takes_attachments() => {
+                attach(&mut submission, infos, looked.basis.as_ref())?
+            }
+            Some(infos) => inline(&mut submission, infos.whole.clone())?,
+            None => {}
+        }
         Ok(Prepared { _waits: waits, entry, looked, submission })
     }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use concordat_proto::{convert, log::v1 as pb, relay::v1::FetchLogResponse};
 use group_log::{
     ClientId, CommitRef, Content, EntryId, GroupId, Head, Record, StateId, View,
@@ -186,23 +185,6 @@ impl GroupRows {
             entries.push(stored);
         }
         Ok(entries)
-    }
-
-    /// The GroupInfo that came with the commit (or the create) which led to the head, if one did.
-    pub fn group_info(&self, head: &Head) -> Result<Option<Bytes>, StoreError> {
-        let led_here = match head.epoch.checked_sub(1) {
-            Some(before) => self.commit_ending(before)?.map(|commit| commit.seq),
-            None => Some(1),
-        };
-        // A group may begin in a later epoch.
-        let Some(stored) = self.entry(led_here.unwrap_or(1))? else { return Ok(None) };
-        let content = stored.entry.content.and_then(|content| content.content);
-        let info = match content {
-            Some(pb::content::Content::Commit(commit)) => commit.group_info,
-            Some(pb::content::Content::Create(create)) => create.group_info,
-            _ => Bytes::new(),
-        };
-        Ok(Some(info).filter(|info| !info.is_empty()))
     }
 
     /// A branch entry that the log calls dead.

@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use concordat_proto::{
+    convert::{self, NEEDS_TREE},
     log::v1::{Reason, Refused, content::Content},
     ordering::v1::{
         Command, GroupSubmission, NotLeader, Outcome, Overloaded, Submission, Unknown,
@@ -16,6 +17,7 @@ use concordat_proto::{
     raft::v1::SubmitRequest,
 };
 use futures::StreamExt;
+use group_log::{GroupKind, Head};
 use prost::Message;
 use service_kit::traces::{self, Stage};
 use tokio::{
@@ -32,7 +34,7 @@ use crate::{
     command::{ShardKind, Spec},
     disk_pressure,
     error::{malformed, refused, too_large},
-    feature_level::{self, ENDS_AND_BEGINS},
+    feature_level::{self, ATTACHMENTS, ENDS_AND_BEGINS},
     limits,
     node::Node,
     raft::{
@@ -174,6 +176,10 @@ impl Admission {
         {
             // Rare, and large.
             Box::pin(feature_level::raise(&self.node, shard)).await;
+            if !feature_level::is_active(shard, ATTACHMENTS) && brings_attachments(&submission) {
+                let busy = overloaded("the shard is not at the feature level of lean commits yet");
+                return submission.outbox.answer(submission.token, busy);
+            }
             if !feature_level::is_active(shard, ENDS_AND_BEGINS) && brings_welcome(&submission) {
                 let message = "some servers of the cluster are older than this call: update them, or create the group alone and add \
                                the others by a commit";
@@ -225,12 +231,27 @@ impl Admission {
         }
         match shard.reader().decided(group, self.node.clock.now_ms()) {
             Ok(Some(outcome)) => Look::decided(outcome),
+            Ok(None) if self.lacks_needed_tree(shard, group) => {
+                let message =
+                    "retention shortens the log of this group, so each commit has to bring its ratchet tree";
+                Look::refuse(convert::refused(Reason::Malformed, message, [(NEEDS_TREE, "true".to_owned())]))
+            }
             Ok(None) => {
                 let (shard_id, group_id) = (shard.id(), group.group_id.clone());
                 Look::Competes(shard, Epoch { shard: shard_id, group_id, number: group.epoch })
             }
             Err(error) => Look::decided(unknown(error)),
         }
+    }
+
+    /// Nothing after the newest checkpoint is ever deleted, so retention would wait for the next one.
+    fn lacks_needed_tree(&self, shard: &SharedShard, commit: &GroupSubmission) -> bool {
+        let is_shortened = |head: Head| {
+            head.kind == GroupKind::Mls
+                && (self.node.config.keeping.is_limited() || head.policy.has_retention())
+        };
+        commit.attachments.as_ref().is_some_and(|attachments| !attachments.basis.is_empty())
+            && shard.reader().head(&commit.group_id).is_ok_and(|head| head.is_some_and(is_shortened))
     }
 
     fn admit(&self, submission: Waiting, sink: Sink, admitted: &mut Admitted) {
@@ -320,6 +341,10 @@ fn read(command: &Bytes) -> Result<Box<Kind>, Refused> {
 /// It creates a group whose first members are welcomed. Older rules would let them wait for ever.
 fn brings_welcome(submission: &Waiting) -> bool {
     matches!(submission.read.as_deref(), Ok(Kind::Group(group)) if !group.welcome.is_empty())
+}
+
+fn brings_attachments(submission: &Waiting) -> bool {
+    matches!(submission.read.as_deref(), Ok(Kind::Group(group)) if group.attachments.is_some())
 }
 
 fn is_commit(group: &GroupSubmission) -> bool {

@@ -17,6 +17,7 @@ use prost::Message;
 
 use super::{
     apply::Origin,
+    attachments::Attached,
     batch::Batch,
     branches,
     groups::{self, GroupView},
@@ -31,6 +32,7 @@ pub(super) fn submit(
     batch: &mut Batch<'_>,
     submission: Submission,
     facts: Option<&log::CommitFacts>,
+    attached: &Attached,
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
     let facts = match facts_in(facts) {
@@ -38,7 +40,7 @@ pub(super) fn submit(
         Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
     };
     let group = submission.group_id.to_bytes();
-    run(batch, &group, &Command::Submit { submission, facts }, origin)
+    run(batch, &group, &Command::Submit { submission, facts }, attached, origin)
 }
 
 /// Decides about a command on a group's branches or gateways. True if the state now refers to the log entry.
@@ -48,7 +50,9 @@ pub(super) fn command(
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
     match GroupCommand::try_from(command) {
-        Ok(GroupCommand { group_id, command }) => run(batch, &group_id.to_bytes(), &command, origin),
+        Ok(GroupCommand { group_id, command }) => {
+            run(batch, &group_id.to_bytes(), &command, &Attached::default(), origin)
+        }
         Err(error) => Ok((Outcome::Refused(Refused::from(&error)), false)),
     }
 }
@@ -57,6 +61,7 @@ fn run(
     batch: &mut Batch<'_>,
     group: &Bytes,
     command: &Command,
+    attached: &Attached,
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
     let head = batch.head(group)?;
@@ -66,7 +71,7 @@ fn run(
     };
     let (answer, change) = apply(&view, command).map_err(|error| groups::damaged(batch, error))?;
     let referenced = match change {
-        Some(change) => store(batch, group, change, origin)?,
+        Some(change) => store(batch, group, change, attached, origin)?,
         None => false,
     };
     branches::seen(batch, command, &answer, origin)?;
@@ -84,6 +89,7 @@ fn store(
     batch: &mut Batch<'_>,
     group: &Bytes,
     change: ForkChange,
+    attached: &Attached,
     origin: Origin,
 ) -> Result<bool, StorageError> {
     let ForkChange { appended, fork, recorded, candidates_cleared, candidates, kept, members } = change;
@@ -101,10 +107,11 @@ fn store(
         let head_epoch = last.change.head.epoch;
         branches::note_unstable(batch, group, &kinds, head_epoch, fork.as_ref());
     }
-    for Appended { change, payload } in appended {
+    for Appended { mut change, payload } in appended {
         let place = match payload {
             Payload::Submission => {
                 referenced = true;
+                change = attached.onto(change);
                 PayloadRef::Submission { index }
             }
             Payload::Reported(id) => PayloadRef::Report(need_reported(batch, group, &id)?),

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use concordat_proto::{
-    convert,
     log::v1::{self as log, Refused},
     ordering::v1::{GroupSubmission, outcome::Outcome},
 };
@@ -13,6 +12,7 @@ use group_log::{
 
 use super::{
     apply::Origin,
+    attachments::Attached,
     batch::Batch,
     deletion, epochs, expected, forks, heads, inbox,
     keys::RowKey,
@@ -38,10 +38,7 @@ pub(super) fn submit(
     let (facts, after_void) = (submission.facts.take(), submission.after_void);
     let (ends_group, vouched) = (submission.ends_group, Vouched::take(batch, &mut submission)?);
     let group_quota = submission.group_quota;
-    let recipients = match submission.welcome.is_empty() {
-        true => Vec::new(),
-        false => std::mem::take(&mut submission.recipients),
-    };
+    let attached = Attached::take(batch, &mut submission)?;
     let mut offer = Offer { at_ms: origin.at_ms, members_only: submission.members_only };
     let submission = match Submission::try_from(submission) {
         Ok(submission) => submission,
@@ -58,7 +55,7 @@ pub(super) fn submit(
         return Ok((Outcome::Refused(denied.into()), false));
     }
     if has_branches(head.as_ref(), &submission.content) {
-        return forks::submit(batch, submission, facts.as_ref(), origin);
+        return forks::submit(batch, submission, facts.as_ref(), &attached.unwrap_or_default(), origin);
     }
     let is_commit = matches!(submission.content, Content::Commit(_));
     let is_create = matches!(submission.content, Content::Create(_));
@@ -68,10 +65,10 @@ pub(super) fn submit(
     {
         return Ok((Outcome::Refused(error.into()), false));
     }
-    let follows_newer = (ends_group || !recipients.is_empty()) && batch.rules()? >= ENDS_AND_BEGINS;
-    let recipients = match convert::recipients(recipients) {
-        Err(error) if follows_newer => return Ok((Outcome::Refused(Refused::from(&error)), false)),
-        recipients => recipients.unwrap_or_default(),
+    let ends_group = is_commit && ends_group && batch.rules()? >= ENDS_AND_BEGINS;
+    let attached = match attached {
+        Ok(attached) => attached,
+        Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
     };
     if let (true, Some(_), Some(head)) = (is_commit, &vouched, &head) {
         offer.members_only |= GroupRoster { batch, group: &group }.is_turn_of_nobody(head, origin.at_ms)?;
@@ -85,11 +82,7 @@ pub(super) fn submit(
         batch.state.check_expected(head.as_ref(), expected, &change.record);
     }
     let referenced = change.is_some();
-    let change = change.map(|change| match submission.content {
-        Content::Commit(_) if follows_newer && ends_group => change.ending_group(),
-        Content::Create(_) if follows_newer => change.welcoming(&recipients),
-        _ => change,
-    });
+    let change = change.map(|change| attached.onto(if ends_group { change.ending_group() } else { change }));
     if let Some(change) = change {
         if let Some(vouched) = vouched {
             let void_seq = reopened.map_or(0, |reopened| reopened.seq);
@@ -225,7 +218,10 @@ pub(super) fn superseded(
 fn winner(batch: &Batch<'_>, group: &[u8], seq: u64) -> Result<Option<log::Entry>, StorageError> {
     match record_row(batch, group, seq)? {
         Some(RecordRow { place: PayloadRef::Pruned, .. }) => Ok(None),
-        Some(row) => entry(&Payloads::new(&batch.rows), group, seq, row).map(Some),
+        // It goes on to a client.
+        Some(row) => {
+            Ok(Some(log::Entry { attachments: None, ..entry(&Payloads::new(&batch.rows), group, seq, row)? }))
+        }
         None if seq <= prune::pruned(batch, group)?.seq => Ok(None),
         None => Err(StorageError::Corrupt {
             what: format!("the state of shard {}", batch.state.shard),
@@ -250,7 +246,7 @@ pub(super) fn entry(
     seq: u64,
     row: RecordRow,
 ) -> Result<log::Entry, StorageError> {
-    let (content, facts) = payloads.content(group, seq, row.place)?;
+    let payload = payloads.payload(group, seq, row.place)?;
     let Record { epoch, state_id, chain, author, .. } = row.record;
     Ok(log::Entry {
         seq,
@@ -258,9 +254,7 @@ pub(super) fn entry(
         epoch,
         state_id: state_id.to_bytes(),
         author: author.map(|author| author.to_bytes()).unwrap_or_default(),
-        content: Some(content),
-        facts,
-        ends_group: false,
+        ..payload
     })
 }
 

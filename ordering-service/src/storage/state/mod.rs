@@ -2,6 +2,7 @@
 //! their members' KeyPackages.
 
 pub(crate) mod apply;
+mod attachments;
 mod batch;
 mod branches;
 mod changes;

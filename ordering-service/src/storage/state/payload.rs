@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
 use bytes::Bytes;
 use concordat_proto::{
-    log::v1::{BranchEntry, CommitFacts, Content, WelcomeRecipient, content::Content as Kind},
+    log::v1::{BranchEntry, Content, Entry, WelcomeRecipient, content::Content as Kind},
     ordering::v1::{Command, GroupSubmission, ReportBranches, RosterChange, command},
 };
 use prost::Message;
@@ -27,37 +27,27 @@ impl<'a> Payloads<'a> {
         Payloads { rows, reports: RefCell::default() }
     }
 
-    /// What the entry `seq` of a group carries, and what it does to the membership as far as that was submitted with it.
-    pub(super) fn content(
-        &self,
-        group: &[u8],
-        seq: u64,
-        place: PayloadRef,
-    ) -> Result<(Content, Option<CommitFacts>), StorageError> {
-        match place {
-            PayloadRef::Submission { index } => self.submission(index),
+    /// The entry `seq` of a group as far as its record does not say it: its content, its facts and its attachments.
+    pub(super) fn payload(&self, group: &[u8], seq: u64, place: PayloadRef) -> Result<Entry, StorageError> {
+        let (content, facts, attachments) = match place {
+            PayloadRef::Submission { index } => match self.command(index)? {
+                command::Command::Group(of) => (of.content, of.facts, of.attachments),
+                _ => return Err(self.bad("it is no group submission")),
+            },
             PayloadRef::Report(reported) => {
                 let entry = self.reported(reported)?;
-                let content = entry.content.ok_or_else(|| self.bad("it carries nothing"))?;
-                Ok((content, entry.facts))
+                (entry.content, entry.facts, None)
             }
-            PayloadRef::Pruned => Err(self.bad("it was given up")),
+            PayloadRef::Pruned => return Err(self.bad("it was given up")),
             PayloadRef::Mark => {
                 let row = self.rows.get(&RowKey::Mark { group, seq }.encode())?;
                 let row = row.ok_or_else(|| self.rows.bad_row("a mark", "it is missing"))?;
                 let mark = Content::decode(row).map_err(|error| self.rows.bad_row("a mark", error))?;
-                Ok((mark, None))
+                (Some(mark), None, None)
             }
-        }
-    }
-
-    fn submission(&self, index: u64) -> Result<(Content, Option<CommitFacts>), StorageError> {
-        match self.command(index)? {
-            command::Command::Group(GroupSubmission { content: Some(content), facts, .. }) => {
-                Ok((content, facts))
-            }
-            _ => Err(self.bad("it is no group submission")),
-        }
+        };
+        let content = content.ok_or_else(|| self.bad("it carries nothing"))?;
+        Ok(Entry { content: Some(content), facts, attachments, ..Entry::default() })
     }
 
     /// What the commit that came with this log entry does to the roster, if its gateway said so.
@@ -85,7 +75,7 @@ impl<'a> Payloads<'a> {
                 command::Command::Group(group) => group.content,
                 _ => None,
             },
-            place => Some(self.content(group, seq, place)?.0),
+            place => self.payload(group, seq, place)?.content,
         };
         match content.and_then(|content| content.content) {
             Some(Kind::Commit(commit)) => Ok((commit.welcome, commit.recipients)),

@@ -52,12 +52,16 @@ pub struct ShardReader {
 }
 
 /// The newest GroupInfo of a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupInfo {
     /// The epoch that it describes. Behind the head's if the last committers published none.
     pub epoch: u64,
-    /// MLSMessage with the GroupInfo.
+    /// The entry that it came with.
+    pub seq: u64,
+    /// MLSMessage with the GroupInfo. Empty if it lacks its ratchet tree.
     pub message: Bytes,
+    /// If it does: it, and where the tree comes from.
+    pub attachments: Option<log::Attachments>,
 }
 
 impl ShardReader {
@@ -181,10 +185,7 @@ impl ShardReader {
                     Err(StorageError::Corrupt { .. }) if self.is_replaced(rows, group, &head)? => {
                         newest = heads::head(rows, group)?;
                     }
-                    message => {
-                        return message
-                            .map(|message| Some(GroupInfo { epoch: head.group_info_epoch, message }));
-                    }
+                    info => return info.map(Some),
                 }
             }
         })
@@ -383,17 +384,21 @@ impl ShardReader {
     }
 }
 
-fn group_info_at(rows: &Rows<'_>, group: &[u8], head: &Head) -> Result<Bytes, StorageError> {
+fn group_info_at(rows: &Rows<'_>, group: &[u8], head: &Head) -> Result<GroupInfo, StorageError> {
     let seq = head.group_info_seq;
     let Some(row) = get_as(rows, &RowKey::Record { group, seq }, |row| RecordRow::decode(&row))? else {
         return Err(rows.bad_row("the record of a GroupInfo", "it is missing"));
     };
-    let (content, _) = Payloads::new(rows).content(group, seq, row.place)?;
-    match content.content {
-        Some(Content::Create(create)) => Ok(create.group_info),
-        Some(Content::Commit(commit)) => Ok(commit.group_info),
-        _ => Err(rows.bad_row("the entry of a GroupInfo", "it holds none")),
-    }
+    let entry = Payloads::new(rows).payload(group, seq, row.place)?;
+    let (message, attachments) = match (entry.attachments, entry.content.and_then(|content| content.content))
+    {
+        (Some(checkpoint), _) if checkpoint.basis.is_empty() => (checkpoint.group_info, None),
+        (Some(attachments), _) => (Bytes::new(), Some(*attachments)),
+        (None, Some(Content::Create(create))) => (create.group_info, None),
+        (None, Some(Content::Commit(commit))) => (commit.group_info, None),
+        _ => return Err(rows.bad_row("the entry of a GroupInfo", "it holds none")),
+    };
+    Ok(GroupInfo { epoch: head.group_info_epoch, seq, message, attachments })
 }
 
 pub(super) fn get_as<T, E: std::fmt::Display>(

@@ -103,9 +103,11 @@ impl VoidView for GroupView<'_, '_> {
     fn welcomed(&self, commit: u64) -> Result<Vec<ClientId>, StorageError> {
         let Some(row) = groups::record_row(self.batch, self.group, commit)? else { return Ok(Vec::new()) };
         let payloads = Payloads::new(&self.batch.rows);
-        let (content, _) = payloads.content(self.group, commit, row.place)?;
-        let Some(Content::Commit(commit)) = content.content else { return Ok(Vec::new()) };
-        let clients = commit.recipients.into_iter().map(|recipient| ClientId::new(recipient.client_id));
+        if row.record.kind != group_log::EntryKind::Commit {
+            return Ok(Vec::new());
+        }
+        let (_, recipients) = payloads.welcome(self.group, commit, row.place)?;
+        let clients = recipients.into_iter().map(|recipient| ClientId::new(recipient.client_id));
         clients.collect::<Result<_, _>>().map_err(|error| payloads.bad(error))
     }
 }

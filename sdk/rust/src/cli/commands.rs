@@ -76,7 +76,11 @@ pub(super) async fn create(
 pub(super) async fn invite(session: &Session, names: &[String], group: &GroupArg) -> anyhow::Result<()> {
     let clients = client_ids(names)?;
     let group = session.logged(group.id.as_deref(), "invite into").await?;
-    let Invited { committed, mut missing, .. } = session.client.invite_available(&group, &clients).await?;
+    let bar = session.screen.progress(clients.len());
+    let invited =
+        session.client.invite_with_progress(&group, &clients, |done| bar.set_position(done as u64)).await;
+    bar.finish_and_clear();
+    let Invited { committed, mut missing, .. } = invited?;
     let is_absent = |error: &Error| matches!(error, Error::Call(call) if call.reason == Some(Reason::KeyPackagesExhausted));
     // After a gateway was set up anew, its users come back one by one. Elsewhere an unknown name is a mistake.
     if missing.iter().any(|missing| is_absent(&missing.reason)) && session.is_anew().await? {

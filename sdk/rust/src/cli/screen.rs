@@ -9,7 +9,8 @@ use std::{
     thread,
 };
 
-use mls_client::text::for_terminal;
+use indicatif::ProgressBar;
+use mls_client::{limits::MAX_INTENT_MEMBERS, text::for_terminal};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -64,6 +65,16 @@ impl Screen {
     /// Prints what is for a person only, as safely.
     pub(super) fn note(&self, line: impl Display) {
         self.tell(&Told::Noted(for_terminal(line.to_string().as_bytes())));
+    }
+
+    /// A bar for work on so many members, if that takes several commits and a person watches this process.
+    pub(super) fn progress(&self, members: usize) -> ProgressBar {
+        if members <= MAX_INTENT_MEMBERS || matches!(self, Screen::Other(_)) {
+            return ProgressBar::hidden();
+        }
+        let bar = ProgressBar::new(members as u64);
+        bar.tick();
+        bar
     }
 
     /// Messages up to number `shown` are shown.

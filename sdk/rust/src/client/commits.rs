@@ -235,6 +235,10 @@ impl Client {
             Ok(Outcome::Accepted(accepted)) => {
                 Tally::count(&self.tally().accepted);
                 let (seq, accepted) = (accepted.seq, accepted.try_into()?);
+                // What came in between, and not the commit itself once more.
+                if self.record(group)?.seq + 1 < seq {
+                    self.read_up_to(group, seq - 1).await?;
+                }
                 if !self.with(group, |work| work.apply_own(&accepted, me))? {
                     self.catch_up(group, seq).await?;
                 }

@@ -24,7 +24,7 @@ const MLS_ONLY: ExtensionType = ExtensionType::Unknown(0xf0c1);
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Invited {
-    /// The commit that added everybody who could be invited.
+    /// The commit that added everybody who could be invited; the last one, if they were many.
     pub committed: Committed,
     /// Who could not be invited, and why.
     pub missing: Vec<NotInvited>,
@@ -64,7 +64,33 @@ impl Client {
     /// A member that has another key by now, because it has a new phone, gets a new leaf in place of the old one; and so does one that never
     /// came, if its invitation is gone with the old log.
     pub async fn invite_available(&self, group: &GroupId, clients: &[ClientId]) -> Result<Invited, Error> {
-        self.change(group, clients.iter().cloned().fold(Change::new(), Change::invite)).await
+        self.invite_with_progress(group, clients, |_| {}).await
+    }
+
+    /// [`invite_available`](Client::invite_available), which tells after each commit how many of the clients are dealt with. A commit adds
+    /// up to [`MAX_INTENT_MEMBERS`]. After an error those of the commits before it are members, and the same call invites the rest.
+    pub async fn invite_with_progress(
+        &self,
+        group: &GroupId,
+        clients: &[ClientId],
+        mut progress: impl FnMut(usize),
+    ) -> Result<Invited, Error> {
+        let (mut all, mut done) = (Invited { committed: Committed::NothingToDo, missing: Vec::new() }, 0);
+        // Once also for nobody: what others have proposed is committed.
+        loop {
+            let part = &clients[done..clients.len().min(done + MAX_INTENT_MEMBERS)];
+            let invited =
+                self.change(group, part.iter().cloned().fold(Change::new(), Change::invite)).await?;
+            all.missing.extend(invited.missing);
+            if invited.committed != Committed::NothingToDo {
+                all.committed = invited.committed;
+            }
+            done += part.len();
+            progress(done);
+            if done == clients.len() {
+                return Ok(all);
+            }
+        }
     }
 
     /// Gets a KeyPackage for everybody who is to be added; says for whom there is none. `whole`: then it fails, and nobody's is taken.

@@ -99,6 +99,15 @@ impl Client {
     /// Reads and applies the log up to entry `seq`; 0: everything that was accepted before the call. If a group may go on without a quorum
     /// and there is none, then everything that the gateway knows.
     pub(super) async fn catch_up(&self, group: &GroupId, seq: u64) -> Result<(), Error> {
+        self.read_log(group, seq, u64::MAX).await
+    }
+
+    /// The same, and no further than `seq`.
+    pub(super) async fn read_up_to(&self, group: &GroupId, seq: u64) -> Result<(), Error> {
+        self.read_log(group, seq, seq).await
+    }
+
+    async fn read_log(&self, group: &GroupId, seq: u64, last: u64) -> Result<(), Error> {
         let mut linearizable = true;
         loop {
             let record = self.record(group)?;
@@ -108,7 +117,7 @@ impl Client {
             let request = ReadEntriesRequest {
                 group_id: group.to_bytes(),
                 cursor: Some(wire::cursor(&record)),
-                max_entries: READ_PAGE_ENTRIES,
+                max_entries: (last - record.seq).min(READ_PAGE_ENTRIES.into()) as u32,
                 linearizable,
             };
             // With a quorum's word, a log that ends before this client's place is not merely late.

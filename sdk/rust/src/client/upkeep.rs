@@ -10,8 +10,9 @@ use tokio::time::sleep;
 use super::Client;
 use crate::{
     error::Error,
+    group::is_large,
     identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME},
-    limits::UPKEEP_INTERVAL,
+    limits::{FIRST_UPDATE_SPREAD, UPKEEP_INTERVAL},
     store::Status,
 };
 
@@ -20,7 +21,7 @@ use crate::{
 #[non_exhaustive]
 pub struct KeyPolicy {
     /// The age at which keys are renewed at the latest. Leaves are renewed up to a quarter earlier, each client at another time, so that a
-    /// large group is not flooded. A commit of one's own renews them as well.
+    /// large group is not flooded. A commit of one's own renews them as well, unless it only adds to a large group.
     pub renew_after: Duration,
     /// For how long a KeyPackage can be used to add this client: 84 days at most, and well longer than `renew_after`.
     pub key_package_lifetime: Duration,
@@ -52,21 +53,32 @@ impl Client {
     /// Renews this client's keys in a group whenever they are old. Never returns.
     pub(super) async fn keep_keys_young(&self, group: &GroupId) {
         loop {
-            if let Err(error) = self.renew_old_keys(group).await {
+            let first_update = self.renew_keys(group).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "keys in a group are not renewed now; trying again later");
-            }
-            sleep(self.keys().interval()).await;
+                None
+            });
+            sleep(first_update.unwrap_or(Duration::MAX).min(self.keys().interval())).await;
         }
     }
 
-    /// Renews this client's keys in a group if they are old. A running client does this by itself.
+    /// Renews this client's keys in a group if they are old, or if it has joined a large group a while ago and has not committed yet. A
+    /// running client does this by itself.
     pub async fn renew_old_keys(&self, group: &GroupId) -> Result<(), Error> {
+        self.renew_keys(group).await.map(drop)
+    }
+
+    /// Returns how long it is until the first key update, if that is still to come.
+    async fn renew_keys(&self, group: &GroupId) -> Result<Option<Duration>, Error> {
         let (record, now) = (self.record(group)?, self.now_ms());
         let is_busy = record.leaving || record.pending.is_some() || record.has_lost_its_place();
         if record.status != Status::Active || is_busy {
-            return Ok(());
+            return Ok(None);
         }
-        let Some((public, made_ms)) = self.look(group, keys_of)? else { return Ok(()) };
+        let Some((public, made_ms)) = self.look(group, keys_of)? else { return Ok(None) };
+        let mut first_update = None;
+        if made_ms.is_some() {
+            first_update = self.until_first_update(group, record.first_update_ms, now)?;
+        }
         // Not what a clock has said that was ahead.
         let since = match record.keys_since_ms.filter(|since| *since <= now) {
             Some(since) => since,
@@ -76,10 +88,30 @@ impl Client {
                 since
             }
         };
-        if now - since >= self.keys().longest_ms(&public) {
-            self.update(group).await?;
+        if now - since >= self.keys().longest_ms(&public) || first_update == Some(Duration::ZERO) {
+            return self.update(group).await.map(|_| None);
         }
-        Ok(())
+        Ok(first_update)
+    }
+
+    /// Until a member has committed, the parent nodes above its leaf are blank, and everybody's commits encrypt to it separately. Nothing
+    /// in a group so small that this does not matter.
+    fn until_first_update(
+        &self,
+        group: &GroupId,
+        drawn: Option<u64>,
+        now: u64,
+    ) -> Result<Option<Duration>, Error> {
+        let Some(members) = self.look(group, |mls| is_large(mls).then(|| mls.members().count()))? else {
+            return Ok(None);
+        };
+        let spread = FIRST_UPDATE_SPREAD.as_millis() as u64 * members as u64;
+        // Not what a clock has said that was ahead.
+        let due = drawn.filter(|due| *due <= now + spread).unwrap_or_else(|| now + self.rng().below(spread));
+        if drawn != Some(due) {
+            self.with_record(group, |record| record.first_update_ms = Some(due))?;
+        }
+        Ok(Some(Duration::from_millis(due.saturating_sub(now))))
     }
 
     /// Waits until the published KeyPackages may be too old.

@@ -6,10 +6,12 @@ use openmls::prelude::{
     CommitBuilder, Complete, Extension, ExtensionType, KeyPackage, KeyPackageIn, LeafNode, MlsGroup,
     MlsMessageBodyIn, MlsMessageIn, MlsMessageOut, Proposal, ProtocolVersion, StagedCommit,
 };
+use openmls::treesync::LeafNodeSource;
 use openmls_traits::{OpenMlsProvider, crypto::OpenMlsCrypto};
 
 use super::{
     intent::{Intent, Invitee},
+    leaves::is_large,
     plan::{Plan, Refs, Waiting, is_taken},
     work::GroupWork,
 };
@@ -64,11 +66,16 @@ fn staged<'a>(
     left_out: &Refs,
 ) -> Result<CommitBuilder<'a, Complete>, Error> {
     let failed = |e: &dyn std::fmt::Display| Error::mls("building a commit", e);
+    // A commit that only adds needs no path (RFC 9420 section 12.4), and in a large group the path is most of it. A leaf from a KeyPackage
+    // is renewed all the same: it is not signed for this group.
+    let has_committed = mls
+        .own_leaf_node()
+        .is_some_and(|leaf| !matches!(leaf.leaf_node_source(), LeafNodeSource::KeyPackage(_)));
+    let saves_path = !plan.rest.update && has_committed && is_large(mls);
     mls.commit_builder()
         .propose_adds(plan.added.iter().cloned())
         .propose_removals(plan.removed.iter().copied())
-        // Always with a path: every commit renews the committer's keys, and decentralized groups need it.
-        .force_self_update(true)
+        .force_self_update(!saves_path)
         .load_psks(provider.storage())
         .map_err(|e| failed(&e))?
         .create_group_info(true)

@@ -2,7 +2,7 @@
 
 use group_log::{
     ClientId, Commit, Content, Policy, Turns,
-    fork::{CommitFacts, Item, LogEntry},
+    fork::{Item, LogEntry},
 };
 use openmls::prelude::tls_codec::Deserialize;
 use openmls::{
@@ -57,34 +57,6 @@ pub(crate) fn went_back(work: &mut GroupWork, held: &[LogEntry], at: Position, m
     }
     work.record.after_void = at.seq;
     work.record.advance(at);
-}
-
-/// Applies this client's own pending create or commit as the entry that the gateway's answer describes. Returns false if the answer
-/// does not describe the next entry, or the gateway wrote it under another name: the log itself has to be read then.
-pub(crate) fn apply_own(
-    work: &mut GroupWork,
-    accepted: &group_log::Accepted,
-    me: &ClientId,
-) -> Result<bool, Error> {
-    let Some(pending) = work.record.pending.as_ref().filter(|_| accepted.seq == work.record.seq + 1) else {
-        return Ok(accepted.seq <= work.record.seq);
-    };
-    let Ok(content) = crate::wire::pending_content(pending, &work.record) else { return Ok(false) };
-    let entry = LogEntry {
-        seq: accepted.seq,
-        chain: accepted.chain,
-        epoch: pending.epoch,
-        state_id: pending.state_id(),
-        author: Some(me.clone()),
-        item: Item::Content(content),
-        facts: CommitFacts::default(),
-        bodies: Vec::new(),
-    };
-    match apply(work, &entry, me) {
-        Ok(()) => Ok(true),
-        Err(Error::Log(_)) => Ok(false),
-        Err(other) => Err(other),
-    }
 }
 
 fn created(work: &mut GroupWork, group_info: &[u8]) {

@@ -7,11 +7,15 @@ use openmls::{
     treesync::LeafNodeSource,
 };
 
-use crate::{error::Error, identity::client_id_of};
+use crate::{error::Error, identity::client_id_of, limits::LARGE_GROUP_MEMBERS};
 
 /// Leaf and client id of every member.
 pub(crate) fn members(mls: &MlsGroup) -> Vec<(LeafNodeIndex, Vec<u8>)> {
     mls.members().map(|m| (m.index, client_id_of(&m.credential).to_vec())).collect()
+}
+
+pub(crate) fn is_large(mls: &MlsGroup) -> bool {
+    mls.treesync().full_leaves().nth(LARGE_GROUP_MEMBERS - 1).is_some()
 }
 
 /// The client ids of all members.

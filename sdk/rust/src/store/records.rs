@@ -67,6 +67,9 @@ pub struct GroupRecord {
     /// Since when this client's leaf has its keys, in milliseconds since 1970, as far as it does not say that itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) keys_since_ms: Option<u64>,
+    /// When this client makes its first key update in a large group, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_update_ms: Option<u64>,
     /// Who is to be invited once it has KeyPackages at the gateway.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) awaited: Vec<MemberId>,
@@ -319,6 +322,7 @@ impl GroupRecord {
             after_void: 0,
             replaces_leaves: false,
             keys_since_ms: None,
+            first_update_ms: None,
             awaited: Vec::new(),
             deferred_invitations: Vec::new(),
             former_members: Vec::new(),

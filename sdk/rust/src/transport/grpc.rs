@@ -18,7 +18,7 @@ use concordat_proto::{
     log::v1::{Accepted, Head, PendingWelcome},
 };
 use futures::{FutureExt, StreamExt, future::ready};
-use group_log::ClientId;
+use group_log::{ClientId, group_info::without_tree};
 use service_kit::{
     channel::Channel,
     net::{SharedNetwork, tcp_network},
@@ -64,6 +64,13 @@ impl GrpcTransport {
     }
 }
 
+/// The same commit without the ratchet tree in its GroupInfo, if it is public: the gateway has the tree then.
+fn lean(request: &SubmitRequest) -> Option<SubmitRequest> {
+    const PUBLIC_MESSAGE: [u8; 4] = [0, 1, 0, 1];
+    request.message.strip_prefix(&PUBLIC_MESSAGE)?;
+    Some(SubmitRequest { group_info: without_tree(&request.group_info)?.into(), ..request.clone() })
+}
+
 fn missing(what: &str) -> CallError {
     CallError::from(Status::new(Code::DataLoss, format!("the answer lacks `{what}`; compare versions")))
 }
@@ -89,7 +96,19 @@ impl Transport for GrpcTransport {
     }
 
     fn submit(&self, request: SubmitRequest) -> Call<'_, submit_response::Outcome> {
-        call!(self, submit, request, outcome)
+        let Some(lean) = lean(&request) else { return call!(self, submit, request, outcome) };
+        let first: Call<'_, _> = call!(self, submit, lean, outcome);
+        async move {
+            match first.await {
+                // The gateway is older, or cannot follow the group.
+                Err(error) if error.facts.get("field").is_some_and(|field| field == "group_info") => {
+                    let whole: Call<'_, _> = call!(self, submit, request, outcome);
+                    whole.await
+                }
+                answer => answer,
+            }
+        }
+        .boxed()
     }
 
     fn subscribe(&self, request: SubscribeRequest) -> Call<'_, CallStream<SubscribeResponse>> {

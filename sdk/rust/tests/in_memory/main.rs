@@ -5,6 +5,7 @@ mod branches;
 mod conversation;
 mod dimls;
 mod interleavings;
+mod large_groups;
 mod people;
 mod running;
 mod splits;

@@ -8,6 +8,7 @@ mod dimls_commands;
 mod dimls_gateways;
 mod forks;
 mod gateway;
+mod lean_commits;
 mod service;
 mod successor;
 mod trust;

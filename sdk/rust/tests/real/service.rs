@@ -1,6 +1,10 @@
 //! One node with one data shard, so that inboxes have one order, and a gateway for all kinds of groups with access control.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use mls_client::{
     Client, DEFAULT_CIPHERSUITE, GroupId, GroupKind, GrpcTransport, Identity, NewGroup, Options, Randomness,
@@ -27,16 +31,19 @@ pub(crate) struct Service {
 impl Service {
     pub(crate) async fn start() -> Service {
         let folder = scratch().unwrap();
-        let cluster = DevCluster::start(&folder.join("cluster"), 1, 1).await.unwrap();
-        let network = tcp_network();
-        let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-        let mut parts = Parts::new(cluster.api_addresses(), incoming, network, Randomness::from_os());
-        parts.members_only = true;
-        parts.demls = Some(DemlsParts::new(folder.join("demls")));
-        parts.dimls = Some(DimlsParts::new(folder.join("dimls")));
-        let gateway = Gateway::start(parts).unwrap();
-        gateway.ready().await;
+        let cluster = DevCluster::start_with(&folder.join("cluster"), 1, 1, Default::default(), |config| {
+            config.keeping.look_every = Duration::from_millis(100)
+        })
+        .await
+        .unwrap();
+        let gateway = start_gateway(&cluster, &folder).await;
         Service { folder, cluster, gateway }
+    }
+
+    /// The same cluster behind a gateway that has nothing but its disk. Clients have to be opened again.
+    pub(crate) async fn restart_gateway(self) -> Service {
+        self.gateway.stop().await;
+        Service { gateway: start_gateway(&self.cluster, &self.folder).await, ..self }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -76,6 +83,18 @@ impl Service {
         self.gateway.stop().await;
         self.cluster.stop().await;
     }
+}
+
+async fn start_gateway(cluster: &DevCluster, folder: &Path) -> Gateway {
+    let network = tcp_network();
+    let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
+    let mut parts = Parts::new(cluster.api_addresses(), incoming, network, Randomness::from_os());
+    parts.members_only = true;
+    parts.demls = Some(DemlsParts::new(folder.join("demls")));
+    parts.dimls = Some(DimlsParts::new(folder.join("dimls")));
+    let gateway = Gateway::start(parts).unwrap();
+    gateway.ready().await;
+    gateway
 }
 
 /// Takes in invitations until the client is in the group.

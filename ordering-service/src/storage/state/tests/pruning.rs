@@ -1,8 +1,11 @@
-use concordat_proto::ordering::v1::{GroupPruned, PruneGroup};
+use concordat_proto::{
+    log::v1::Attachments,
+    ordering::v1::{GroupPruned, PruneGroup, UseRules},
+};
 use group_log::{ChainVerifier, limits::DEDUPE_WINDOW};
 
 use super::*;
-use crate::storage::StorageError;
+use crate::{feature_level::ATTACHMENTS, storage::StorageError};
 
 fn prune(group: &str, upto_seq: u64) -> Bytes {
     encode(Cmd::PruneGroup(PruneGroup { group_id: Bytes::copy_from_slice(group.as_bytes()), upto_seq }))
@@ -172,4 +175,48 @@ fn one_batch_or_many_come_to_the_same() {
         parts.apply([command]);
     }
     assert_eq!(whole.dump(), parts.dump());
+}
+
+/// A lean commit that welcomes bob.
+fn lean(epoch: u64, basis: &[u64]) -> Bytes {
+    let commit = Commit { message: format!("c{epoch}").into(), ..Commit::default() };
+    let attachments =
+        Attachments { group_info: format!("info {epoch}").into(), basis: basis.to_vec(), basis_bytes: 0 };
+    encode(Cmd::Group(GroupSubmission {
+        group_id: "g".into(),
+        author: "alice".into(),
+        epoch,
+        content: Some(Content { content: Some(Kind::Commit(commit)) }),
+        welcome: "welcome".into(),
+        recipients: vec![WelcomeRecipient { client_id: "bob".into(), key_package_ref: "package".into() }],
+        attachments: Some(attachments.into()),
+        ..GroupSubmission::default()
+    }))
+}
+
+#[test]
+fn no_checkpoint_goes_that_a_remaining_commit_builds_on() {
+    let mut machine = Machine::new(1);
+    machine.apply([encode(Cmd::UseRules(UseRules { rules: ATTACHMENTS })), create("g")]);
+    machine.apply([lean(0, &[1]), message("g", 1, "m"), lean(1, &[1, 2]), lean(2, &[]), lean(3, &[5])]);
+    let check = |machine: &Machine| {
+        let reader = &machine.reader;
+        let head = reader.head(b"g").unwrap().unwrap();
+        let spared: Vec<_> =
+            (1..6).map(|upto| reader.sparing_checkpoints(b"g", &head, upto).unwrap()).collect();
+        assert_eq!(spared, [0, 0, 0, 4, 4]);
+        let info = reader.group_info(b"g").unwrap().unwrap();
+        assert_eq!((info.seq, info.epoch, info.message.len()), (6, 4, 0));
+        assert_eq!(info.attachments.unwrap().group_info, "info 3");
+        assert_eq!(
+            reader.inbox(b"bob", 0, 10).unwrap().iter().map(|of| of.seq).collect::<Vec<_>>(),
+            [2, 4, 5, 6]
+        );
+    };
+    check(&machine);
+    let mut machine = machine.restart();
+    check(&machine);
+    check(&machine.copy_by_snapshot().machine);
+    machine.apply_one(prune("g", 4));
+    assert_eq!(machine.reader.inbox(b"bob", 0, 10).unwrap().len(), 2, "Welcomes go with their entries");
 }

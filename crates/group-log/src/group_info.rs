@@ -1,0 +1,128 @@
+//! A GroupInfo (RFC 9420 section 12.4.3) with its ratchet tree left out.
+//!
+//! The committer signs the whole GroupInfo and then empties its `ratchet_tree` extension. Whoever follows the group's public state puts the
+//! tree back, and has the bytes that were signed. So the tree travels only to those who join.
+
+use std::ops::Range;
+
+use tls_codec::vlen::{read_length, write_length};
+
+/// How an MLSMessage with a GroupInfo begins.
+const HEADER: [u8; 4] = [0, 1, 0, 4];
+const RATCHET_TREE: [u8; 2] = [0, 2];
+
+/// The content of the `ratchet_tree` extension, which is empty if the tree was left out. Nothing if `message` is no MLSMessage with a
+/// GroupInfo, or has no such extension.
+pub fn tree(message: &[u8]) -> Option<&[u8]> {
+    Some(&message[find(message)?.tree.content])
+}
+
+/// Whether the tree was left out.
+pub fn lacks_tree(message: &[u8]) -> bool {
+    tree(message).is_some_and(<[u8]>::is_empty)
+}
+
+/// The same GroupInfo with its tree left out. Nothing where [`tree`] finds nothing.
+pub fn without_tree(message: &[u8]) -> Option<Vec<u8>> {
+    with_tree(message, &[])
+}
+
+/// The same GroupInfo with `tree` as the content of its `ratchet_tree` extension. Nothing where [`tree`] finds nothing.
+pub fn with_tree(message: &[u8], tree: &[u8]) -> Option<Vec<u8>> {
+    let Found { extensions, tree: old } = find(message)?;
+    let (before, after) = (extensions.content.start..old.start, old.content.end..extensions.content.end);
+    let mut tree_length = Vec::new();
+    write_length(&mut tree_length, tree.len()).ok()?;
+    let mut changed = Vec::with_capacity(message.len() - old.content.len() + tree.len() + 6);
+    changed.extend_from_slice(&message[..extensions.start]);
+    write_length(&mut changed, before.len() + tree_length.len() + tree.len() + after.len()).ok()?;
+    for part in [&message[before], &tree_length, tree, &message[after.start..]] {
+        changed.extend_from_slice(part);
+    }
+    Some(changed)
+}
+
+/// Where a variable-length vector lies in a message.
+struct Vector {
+    /// Of its length.
+    start: usize,
+    content: Range<usize>,
+}
+
+impl Vector {
+    fn at(bytes: &[u8], start: usize) -> Option<Self> {
+        let mut rest = bytes.get(start..)?;
+        // RFC 9420 section 2.1.2 has no length of eight bytes.
+        rest.first().filter(|first| **first < 0xc0)?;
+        let (length, header) = read_length(&mut rest).ok()?;
+        (length <= rest.len()).then(|| Self { start, content: start + header..start + header + length })
+    }
+}
+
+struct Found {
+    extensions: Vector,
+    tree: Vector,
+}
+
+fn find(message: &[u8]) -> Option<Found> {
+    message.strip_prefix(&HEADER)?;
+    let end_of = |start| Vector::at(message, start).map(|vector| vector.content.end);
+    // The GroupContext: version and cipher suite, group id, epoch, tree hash, transcript hash, extensions.
+    let epoch = end_of(HEADER.len() + 4)?;
+    let extensions = Vector::at(message, end_of(end_of(end_of(epoch + 8)?)?)?)?;
+    let (within, mut at) = (&message[..extensions.content.end], extensions.content.start);
+    loop {
+        let data = Vector::at(within, at + 2)?;
+        if within[at..data.start] == RATCHET_TREE {
+            return Some(Found { extensions, tree: data });
+        }
+        at = data.content.end;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn vector(content: &[u8]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        write_length(&mut bytes, content.len()).unwrap();
+        [&bytes, content].concat()
+    }
+
+    fn group_info(extensions: &[(u16, &[u8])]) -> Vec<u8> {
+        let context =
+            [&[0, 1, 0, 1][..], &vector(b"g"), &[2; 8], &vector(&[3; 32]), &vector(&[4; 32]), &vector(&[])];
+        let extensions: Vec<u8> = extensions
+            .iter()
+            .flat_map(|(kind, data)| [&kind.to_be_bytes()[..], &vector(data)].concat())
+            .collect();
+        [&HEADER[..], &context.concat(), &vector(&extensions), b"tag, signer and signature"].concat()
+    }
+
+    #[test]
+    fn a_tree_of_any_length_is_put_back_where_it_was() {
+        for length in [1, 50, 63, 64, 16_383, 16_384, 100_000] {
+            let nodes = vec![7; length];
+            let whole = group_info(&[(4, b"before"), (2, &nodes), (9, b"after")]);
+            let lean = without_tree(&whole).unwrap();
+            assert_eq!(lean, group_info(&[(4, b"before"), (2, b""), (9, b"after")]));
+            assert!(lacks_tree(&lean) && !lacks_tree(&whole));
+            assert_eq!(tree(&whole), Some(&nodes[..]));
+            assert_eq!(with_tree(&lean, &nodes), Some(whole));
+        }
+    }
+
+    #[test]
+    fn no_tree_is_found_without_the_extension_or_in_broken_bytes() {
+        assert_eq!(without_tree(&group_info(&[(4, b"another")])), None);
+        let whole = group_info(&[(2, b"tree")]);
+        let end = find(&whole).unwrap().extensions.content.end;
+        assert!((0..end).all(|length| tree(&whole[..length]).is_none()));
+        for (at, byte) in (0..whole.len()).flat_map(|at| [0, 0x40, 0x80, 0xff].map(|byte| (at, byte))) {
+            let mut broken = whole.clone();
+            broken[at] = byte;
+            assert!(without_tree(&broken).is_none_or(|lean| lacks_tree(&lean)));
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Ratchet trees that were left out of GroupInfos: rebuilt from a checkpoint, and put back for those who join.
+
+use concordat_proto::log::v1::Entry;
+use futures::{StreamExt, TryStreamExt, stream};
+use group_log::{GroupId, group_info::with_tree};
+
+use super::{Known, Validator};
+use crate::{
+    attachments::Basis,
+    cluster::HeadAnswer,
+    error::GatewayError,
+    limits::{BASIS_READS_AT_ONCE, CHECKPOINT_COMMITS_MAX},
+    mls::{self, PublicState},
+    wire::group_info,
+};
+
+impl Validator {
+    /// The head with its whole GroupInfo, as the cluster has them now.
+    pub(crate) async fn group_info(&self, group_id: &GroupId) -> Result<HeadAnswer, GatewayError> {
+        let answer = self.log.head(group_id, true, true).await?;
+        let (Some(basis), Some(attachments)) = (answer.basis(), &answer.attachments) else {
+            return Ok(answer);
+        };
+        let tree_in = |known: &Known| {
+            let position =
+                known.position.as_ref().filter(|position| position.basis.as_ref() == Some(&basis))?;
+            position.state.as_ref()?.tree()
+        };
+        let slot = self.cache.slot(group_id);
+        let mut known = slot.lock().await;
+        let mut tree = tree_in(&known);
+        if tree.is_none() {
+            self.catch_up(&mut known, group_id, true).await?;
+            self.settle(group_id, &known);
+            tree = tree_in(&known);
+        }
+        if tree.is_none() {
+            // The group has gone on meanwhile. The lock is kept, so that a group costs one rebuild at a time.
+            tree = self.state_from(group_id, &basis).await?.and_then(|state| state.tree());
+        }
+        let whole = tree.and_then(|tree| with_tree(&attachments.group_info, &tree));
+        Ok(HeadAnswer { group_info: whole.unwrap_or_default().into(), ..answer })
+    }
+
+    /// From now on every commit of the group is a checkpoint, because retention shortens its log.
+    pub(crate) async fn keep_every_tree(&self, group_id: &GroupId) {
+        self.cache.slot(group_id).lock().await.keeps_every_tree = true;
+    }
+
+    /// The basis of the state that is kept, if the next commit may build on it.
+    pub(super) async fn basis(
+        &self,
+        known: &mut Known,
+        group_id: &GroupId,
+    ) -> Result<Option<Basis>, GatewayError> {
+        let Some(position) = known.position.as_mut().filter(|_| !known.keeps_every_tree) else {
+            return Ok(None);
+        };
+        if let Some(seq) = position.unread_commit {
+            position.basis = self.entry(group_id, seq).await?.as_ref().and_then(Basis::after);
+            position.unread_commit = None;
+        }
+        Ok(position.basis.clone())
+    }
+
+    /// The state after the last entry of `basis`, without the proposals of its epoch.
+    pub(super) async fn state_from(
+        &self,
+        group_id: &GroupId,
+        basis: &Basis,
+    ) -> Result<Option<PublicState>, GatewayError> {
+        let wanted = stream::iter(basis.entries.clone()).take(CHECKPOINT_COMMITS_MAX + 1);
+        let entries = wanted.map(|seq| self.entry(group_id, seq)).buffered(BASIS_READS_AT_ONCE);
+        let entries: Vec<Option<Entry>> = entries.try_collect().await?;
+        let rebuild = move || {
+            let entries: Vec<Entry> = entries.into_iter().collect::<Option<_>>()?;
+            let (checkpoint, commits) = entries.split_first()?;
+            let info = mls::group_info(group_info(checkpoint)?).ok()?;
+            let mut state = PublicState::build(info).ok()??.replay(commits)?;
+            state.has_all_proposals = false;
+            Some(state)
+        };
+        tokio::task::spawn_blocking(rebuild)
+            .await
+            .map_err(|_| GatewayError::Protocol("validation ended early"))
+    }
+
+    /// An entry that was accepted. Nothing if retention has deleted it.
+    async fn entry(&self, group_id: &GroupId, seq: u64) -> Result<Option<Entry>, GatewayError> {
+        let read = |linearizable| self.log.entries(group_id, seq.saturating_sub(1), 1, linearizable);
+        let page = match read(false).await {
+            Ok(page) if !page.is_empty() => Ok(page),
+            // The node that was asked may lag behind.
+            _ => read(true).await,
+        };
+        match page {
+            Err(error) if error.oldest_kept().is_some() => Ok(None),
+            page => Ok(page?.pop()),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! What lies beside an entry and is not part of it: the Welcome of a create, and the Welcome and the GroupInfo of a lean commit.
+
+use concordat_proto::{
+    convert::{self, WireError},
+    log::v1 as log,
+    ordering::v1::GroupSubmission,
+};
+use group_log::{Change, EntryKind, Head, WelcomeRecipient};
+
+use super::{batch::Batch, epochs, groups::record_row, payload::Payloads, reader::ShardReader};
+use crate::{
+    feature_level::{ATTACHMENTS, ENDS_AND_BEGINS},
+    storage::error::StorageError,
+};
+
+/// What a submission brings beside its content, as far as the feature level knows of it.
+#[derive(Default)]
+pub(super) struct Attached {
+    recipients: Vec<WelcomeRecipient>,
+    has_group_info: bool,
+    is_for_commits: bool,
+}
+
+impl Attached {
+    pub(super) fn take(
+        batch: &mut Batch<'_>,
+        submission: &mut GroupSubmission,
+    ) -> Result<Result<Self, WireError>, StorageError> {
+        let has_group_info = submission.attachments.take().is_some_and(|of| !of.group_info.is_empty());
+        let recipients = match submission.welcome.is_empty() {
+            true => Vec::new(),
+            false => std::mem::take(&mut submission.recipients),
+        };
+        let level = if has_group_info || !recipients.is_empty() { batch.rules()? } else { 0 };
+        if level < ENDS_AND_BEGINS {
+            return Ok(Ok(Self::default()));
+        }
+        let is_for_commits = level >= ATTACHMENTS;
+        Ok(convert::recipients(recipients).map(|recipients| Self {
+            recipients,
+            has_group_info,
+            is_for_commits,
+        }))
+    }
+
+    /// What the submission's entry changes, with this.
+    pub(super) fn onto(&self, mut change: Change) -> Change {
+        let is_commit = change.record.kind == EntryKind::Commit && self.is_for_commits;
+        let begins_group =
+            change.record.kind == EntryKind::Create && change.head.kind == group_log::GroupKind::Mls;
+        if (is_commit || begins_group) && !self.recipients.is_empty() {
+            change = change.welcoming(&self.recipients);
+        }
+        if is_commit && self.has_group_info { change.with_group_info() } else { change }
+    }
+}
+
+impl ShardReader {
+    /// How much of the entries up to `upto` may go, so that the ratchet tree can still be rebuilt of every state that is left.
+    pub(crate) fn sparing_checkpoints(
+        &self,
+        group: &[u8],
+        head: &Head,
+        upto: u64,
+    ) -> Result<u64, StorageError> {
+        let batch = Batch::new(&self.state)?;
+        let Some(last) = record_row(&batch, group, upto)? else { return Ok(0) };
+        let next_commit = epochs::commit_ending(&batch, group, Some(head), last.record.epoch_after)?;
+        let mut spared = upto;
+        for seq in next_commit.map(|commit| commit.seq).into_iter().chain([head.group_info_seq]) {
+            let Some(row) = record_row(&batch, group, seq)? else { return Ok(0) };
+            let log::Entry { attachments, .. } = Payloads::new(&batch.rows).payload(group, seq, row.place)?;
+            if let Some(checkpoint) = attachments.and_then(|of| of.basis.first().copied()) {
+                spared = spared.min(checkpoint.saturating_sub(1));
+            }
+        }
+        Ok(spared)
+    }
+}
