@@ -441,7 +441,7 @@ impl Client {
     ) -> Result<Option<Result<Outcome, CallError>>, Error> {
         let deadline = Instant::now() + self.options().patience;
         loop {
-            let submit = || self.transport().submit(request.clone());
+            let submit = || self.transport().submit_commit(request.clone());
             match self.retry_unless(submit, |error| is_others_turn(error) || is_ahead(error)).await {
                 Err(error) if is_others_turn(&error) && Instant::now() < deadline => {
                     Tally::count(&self.tally().retried);

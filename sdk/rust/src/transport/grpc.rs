@@ -96,14 +96,16 @@ impl Transport for GrpcTransport {
     }
 
     fn submit(&self, request: SubmitRequest) -> Call<'_, submit_response::Outcome> {
-        let Some(lean) = lean(&request) else { return call!(self, submit, request, outcome) };
-        let first: Call<'_, _> = call!(self, submit, lean, outcome);
+        call!(self, submit, request, outcome)
+    }
+
+    fn submit_commit(&self, request: SubmitRequest) -> Call<'_, submit_response::Outcome> {
+        let Some(lean) = lean(&request) else { return self.submit(request) };
         async move {
-            match first.await {
+            match self.submit(lean).await {
                 // The gateway is older, or cannot follow the group.
                 Err(error) if error.facts.get("field").is_some_and(|field| field == "group_info") => {
-                    let whole: Call<'_, _> = call!(self, submit, request, outcome);
-                    whole.await
+self.submit(request).await
                 }
                 answer => answer,
             }

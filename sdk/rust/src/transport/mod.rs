@@ -44,6 +44,11 @@ pub trait Transport: Send + Sync + 'static {
     fn create_group(&self, request: CreateGroupRequest) -> Call<'_, Accepted>;
     /// Submit one MLS message.
     fn submit(&self, request: SubmitRequest) -> Call<'_, submit_response::Outcome>;
+    /// [`submit`](Transport::submit) for a commit with its whole GroupInfo, which may leave the ratchet tree out on the way: then members
+    /// download the commit alone. A transport that wraps another one passes this on, too.
+    fn submit_commit(&self, request: SubmitRequest) -> Call<'_, submit_response::Outcome> {
+        self.submit(request)
+    }
     /// Follow a group.
     fn subscribe(&self, request: SubscribeRequest) -> Call<'_, CallStream<SubscribeResponse>>;
     /// Follow several groups on one stream. Where this is not known, each gets a subscription of its own.

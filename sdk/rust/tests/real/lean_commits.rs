@@ -41,7 +41,7 @@ async fn members_in_group_info(calls: &dyn Transport, group: &GroupId) -> usize 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_get_the_commit_alone_and_joiners_the_whole_tree_also_after_a_restart() {
+async fn members_get_the_commit_alone_and_joiners_the_whole_tree_also_at_a_new_gateway() {
     for kind in KINDS {
         let mut service = Service::start().await;
         let mut others = Vec::new();
@@ -56,7 +56,7 @@ async fn members_get_the_commit_alone_and_joiners_the_whole_tree_also_after_a_re
         for round in 0..6 {
             open(&service, ["ann", "bob"][round % 2]).update(&group).await.unwrap();
             assert_eq!(members_in_group_info(&*service.transport("cy"), &group).await, 8, "{kind:?}");
-            service = service.restart_gateway().await;
+            service = service.replace_gateway(&format!("gateway-{round}")).await;
             assert_eq!(members_in_group_info(&*service.transport("cy"), &group).await, 8, "{kind:?}");
         }
         let (ann, cy) = (open(&service, "ann"), service.device("new phone", "cy").await);

@@ -14,7 +14,10 @@ use mls_gateway::{
     mesh::DimlsParts,
     server::{DemlsParts, Gateway, Parts},
 };
-use ordering_service::dev::{DevCluster, scratch};
+use ordering_service::{
+    dev::{DevCluster, scratch},
+    server::Seams,
+};
 use service_kit::net::tcp_network;
 use tokio::time::timeout;
 
@@ -31,7 +34,7 @@ pub(crate) struct Service {
 impl Service {
     pub(crate) async fn start() -> Service {
         let folder = scratch().unwrap();
-        let cluster = DevCluster::start_with(&folder.join("cluster"), 1, 1, Default::default(), |config| {
+        let cluster = DevCluster::start_with(&folder.join("cluster"), 1, 1, Seams::system(), |config| {
             config.keeping.look_every = Duration::from_millis(100)
         })
         .await
@@ -40,10 +43,10 @@ impl Service {
         Service { folder, cluster, gateway }
     }
 
-    /// The same cluster behind a gateway that has nothing but its disk. Clients have to be opened again.
-    pub(crate) async fn restart_gateway(self) -> Service {
+    /// The same cluster behind a gateway that knows nothing yet. Clients have to be opened again.
+    pub(crate) async fn replace_gateway(self, name: &str) -> Service {
         self.gateway.stop().await;
-        Service { gateway: start_gateway(&self.cluster, &self.folder).await, ..self }
+        Service { gateway: start_gateway(&self.cluster, &self.folder.join(name)).await, ..self }
     }
 
     pub(crate) fn url(&self) -> String {
