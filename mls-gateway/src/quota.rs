@@ -19,6 +19,7 @@ use crate::{
         QUOTA_STREAMS_RETRY_AFTER, QUOTAS_REMEMBERED,
     },
     metrics,
+    mls::GroupInfos,
 };
 
 /// Bytes of one client's requests that have begun to arrive and are not whole, unless its burst of bytes is larger.
@@ -166,6 +167,11 @@ impl Meter {
             Traffic::Reads => &self.read_bytes,
         };
         table.take(client, [bytes as u64], self.clock.now_ms())
+    }
+
+    /// Takes the ratchet tree that a lean commit left out from its author's quota: it is hashed, and may be stored, as if it had come.
+    pub(crate) fn tree(&self, author: &ClientId, infos: &GroupInfos) -> Result<(), GatewayError> {
+        self.bytes(author, Traffic::Writes, infos.whole.len().saturating_sub(infos.without_tree.len()))
     }
 
     /// Takes one submission from a client's quota. Asked before the group's, so that a flood of one client uses up nothing of that.

@@ -82,9 +82,11 @@ impl Reader {
         Self { pool, takes_attachments: AtomicBool::new(false) }
     }
 
-    /// Whether a node has said that the cluster keeps what is attached to lean commits. An older leader would drop it without a word.
-    pub(crate) fn takes_attachments(&self) -> bool {
-        self.takes_attachments.load(Ordering::Relaxed)
+    /// Whether the cluster keeps what is attached to lean commits: an older leader would drop it without a word. Nodes say it with every
+    /// head, and it never ends, so they are asked until one has.
+    pub(crate) async fn takes_attachments(&self, group_id: &GroupId) -> bool {
+        let has_said = || self.takes_attachments.load(Ordering::Relaxed);
+        has_said() || (self.head(group_id, false, false).await.is_ok() && has_said())
     }
 
     async fn get_head(&self, request: pb::GetHeadRequest) -> Result<pb::GetHeadResponse, GatewayError> {

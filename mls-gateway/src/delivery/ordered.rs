@@ -155,7 +155,8 @@ impl Ordered {
         }
         let mut lean = None;
         if let Some((infos, basis)) = ticket.as_ref().and_then(Ticket::lean) {
-            if self.takes_attachments(delivery).await {
+            delivery.meter.tree(&submission.author, infos)?;
+            if delivery.cluster.reader.takes_attachments(&self.id).await {
                 attach(&mut submission.command, infos, basis)?;
                 lean = Some(submission.command.clone());
             } else {
@@ -163,13 +164,6 @@ impl Ordered {
             }
         }
         Ok(Box::new(Pending { ticket, change, lean }))
-    }
-
-    async fn takes_attachments(&self, delivery: &Delivery) -> bool {
-        let reader = &delivery.cluster.reader;
-        // Nodes say it with every head.
-        reader.takes_attachments()
-            || (reader.head(&self.id, false, false).await.is_ok() && reader.takes_attachments())
     }
 
     /// What a commit of the roster's epoch changes. A handshake of an earlier epoch is only told what became of it.

@@ -11,6 +11,7 @@ use concordat_proto::{
     log::v1::RemoveFirst,
     ordering::v1::{Command, GroupSubmission, command},
 };
+use futures::FutureExt;
 use group_log::{
     Accepted, Content, EntryKind, StateId, View,
     fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded},
@@ -150,14 +151,28 @@ impl Forkable {
         let (entry, looked) = group.look(entry).await?;
         self.authorize_submission(delivery, &entry, &looked).await?;
         submission.facts = convert::facts_out(&entry.facts);
-        match &looked.group_infos {
-            Some(infos) if delivery.cluster.reader.takes_attachments() => {
-                attach(&mut submission, infos, looked.basis.as_ref())?
+        if let Some(infos) = &looked.group_infos {
+            delivery.meter.tree(&entry.author, infos)?;
+            match self.takes_attachments(delivery).await {
+                true => attach(&mut submission, infos, looked.basis.as_ref())?,
+                false => inline(&mut submission, infos.whole.clone())?,
             }
-            Some(infos) => inline(&mut submission, infos.whole.clone())?,
-            None => {}
         }
         Ok(Prepared { _waits: waits, entry, looked, submission })
+    }
+
+    /// No branch waits for the cluster's answer to that.
+    async fn takes_attachments(&self, delivery: &Delivery) -> bool {
+        let (mut modes, asked) =
+            (self.copy.modes(), delivery.cluster.reader.takes_attachments(&self.copy.id));
+        if !self.registry.paths().is_direct(self.copy.shard) {
+            return asked.now_or_never().unwrap_or(false);
+        }
+        tokio::select! {
+            biased;
+            takes = asked => takes,
+            _ = modes.wait_for(|mode| *mode == Mode::Forked) => false,
+        }
     }
 
     /// Submits to the cluster, for as long as the group does not go on without it.

@@ -105,7 +105,7 @@ impl Transport for GrpcTransport {
             match self.submit(lean).await {
                 // The gateway is older, or cannot follow the group.
                 Err(error) if error.facts.get("field").is_some_and(|field| field == "group_info") => {
-self.submit(request).await
+                    self.submit(request).await
                 }
                 answer => answer,
             }
