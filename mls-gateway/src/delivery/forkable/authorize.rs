@@ -11,7 +11,7 @@ use crate::{
     demls::Looked,
     error::GatewayError,
     limits::{DIRECTORY_SHARD, PARENT_TIMEOUT},
-    mls::{Evidence, MessageKind},
+    mls::{Evidence, Leaf, MessageKind},
 };
 
 impl Forkable {
@@ -68,15 +68,15 @@ impl Forkable {
         Ok(self.copy.shows(client, &entry.try_into().map_err(GatewayError::bad_wire)?).await?)
     }
 
-    /// Whether the author of an entry may submit it now.
+    /// Whether the author of an entry may submit it now. Returns the leaves whose keys could not be held against the directory.
     pub(super) async fn authorize_submission(
         &self,
         delivery: &Delivery,
         entry: &BranchEntry,
         looked: &Looked,
-    ) -> Result<(), GatewayError> {
+    ) -> Result<Vec<Leaf>, GatewayError> {
         if delivery.access == Access::Everybody {
-            return Ok(());
+            return Ok(Vec::new());
         }
         if !self.copy.is_member_after(&entry.author, &entry.parent).await? {
             self.authorize_newcomer(delivery, entry, looked).await?;
@@ -97,7 +97,7 @@ impl Forkable {
             return Ok(());
         }
         self.require_in_parent(entry).await?;
-        self.judge(delivery, entry, looked).await
+        self.judge(delivery, entry, looked).await.map(drop)
     }
 
     async fn require_in_parent(&self, entry: &BranchEntry) -> Result<(), GatewayError> {
@@ -140,8 +140,8 @@ impl Forkable {
         delivery: &Delivery,
         entry: &BranchEntry,
         looked: &Looked,
-    ) -> Result<(), GatewayError> {
-        let Some(evidence) = &looked.evidence else { return Ok(()) };
+    ) -> Result<Vec<Leaf>, GatewayError> {
+        let Some(evidence) = &looked.evidence else { return Ok(Vec::new()) };
         let recipients: Vec<WelcomeRecipient> = match &entry.content {
             Content::Commit(commit) => commit.recipients.iter().cloned().map(Into::into).collect(),
             _ => Vec::new(),
@@ -166,9 +166,10 @@ impl Forkable {
             return Err(Violation::NoTree.into());
         }
         // In a partition the directory cannot be asked, and members go on adding with the KeyPackages that they have.
-        if self.registry.paths().is_direct(DIRECTORY_SHARD) {
-            delivery.check_keys(&judged.foreign_leaves).await?;
+        if !self.registry.paths().is_direct(DIRECTORY_SHARD) {
+            return Ok(judged.foreign_leaves);
         }
-        Ok(())
+        delivery.check_keys(&judged.foreign_leaves).await?;
+        Ok(Vec::new())
     }
 }

@@ -26,6 +26,7 @@ use crate::{
     demls::{Group, GroupError, Looked, Sequenced, Watching, owed_indices, sequence, sequence_elsewhere},
     error::GatewayError,
     limits::{MODE_TIMEOUT, PARENT_TIMEOUT, RETRY_PAUSE_MAX, SUBMIT_DEADLINE},
+    mls::Leaf,
 };
 
 /// A submission that was held against the state that it was made in.
@@ -34,6 +35,8 @@ struct Prepared {
     _waits: Watching,
     entry: BranchEntry,
     looked: Looked,
+    /// Leaves that it adds, if the directory was not reached then.
+    unchecked: Vec<Leaf>,
     submission: GroupSubmission,
 }
 
@@ -149,7 +152,7 @@ impl Forkable {
         }
         let entry = BranchEntry { parent, author, content, facts: group_log::fork::CommitFacts::default() };
         let (entry, looked) = group.look(entry).await?;
-        self.authorize_submission(delivery, &entry, &looked).await?;
+        let unchecked = self.authorize_submission(delivery, &entry, &looked).await?;
         submission.facts = convert::facts_out(&entry.facts);
         if let Some(infos) = &looked.group_infos {
             delivery.meter.tree(&entry.author, infos)?;
@@ -158,7 +161,7 @@ impl Forkable {
                 false => inline(&mut submission, infos.whole.clone())?,
             }
         }
-        Ok(Prepared { _waits: waits, entry, looked, submission })
+        Ok(Prepared { _waits: waits, entry, looked, unchecked, submission })
     }
 
     /// No branch waits for the cluster's answer to that.
@@ -186,7 +189,14 @@ impl Forkable {
         let news = delivery.news_in(&prepared.submission);
         let command = Command { command: Some(command::Command::Group(prepared.submission.clone())) };
         let mut modes = group.modes();
-        let ordering = self.registry.paths().submit(group.shard, &command);
+        let paths = self.registry.paths();
+        let ordering = async {
+            // The directory is also missed for a moment after a start or an election. Only another gateway's way leads past it.
+            if paths.is_direct(group.shard) || !paths.reaches_quorum(group.shard) {
+                delivery.check_keys(&prepared.unchecked).await?;
+            }
+            paths.submit(group.shard, &command).await
+        };
         tokio::pin!(ordering);
         // Polled once before the next in the queue may start.
         let first = futures::poll!(&mut ordering);
