@@ -20,7 +20,7 @@ use tower_http::cors::CorsLayer;
 
 use crate::{
     access::{Access, Rosters},
-    admission::Admission,
+    admission::{Admission, paced},
     api::Api,
     cluster::{Cluster, Identity},
     delivery::Delivery,
@@ -274,6 +274,13 @@ impl Gateway {
         self.api.fanout.followed_groups()
     }
 
+    /// Whether the node at `address` is believed to lead a shard, and has not been missed.
+    pub fn hears_leader(&self, address: &str) -> bool {
+        let board = &self.api.cluster.board;
+        let leads = |shard| board.leader(shard).is_some_and(|leader| leader == address);
+        board.shards().into_iter().any(leads) && !board.is_silent(address)
+    }
+
     /// Its DeMLS groups, if it serves any.
     pub fn demls(&self) -> Option<&Arc<Registry>> {
         self.api.demls.as_ref()
@@ -343,7 +350,7 @@ fn serve(
             .add_service(health::service(front.readiness, HEALTH_SERVICES))
             .add_service(reflection)
             .add_service(old_reflection)
-            .serve_with_incoming_shutdown(incoming, drain.begun())
+            .serve_with_incoming_shutdown(paced(incoming), drain.begun())
             .await;
         log_end("the API", served.map_err(io::Error::other), &drain);
         drop(hold);

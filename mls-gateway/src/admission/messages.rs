@@ -8,6 +8,9 @@ use concordat_proto::{convert, log::v1::Reason};
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body};
 
 use super::{
@@ -21,6 +24,8 @@ use crate::{error::GatewayError, identity::Principal, quota::Meter};
 pub(super) const PREFIX_BYTES: usize = 5;
 /// A message to the services that need no token (health, reflection), in bytes. It holds a name.
 const ANONYMOUS_MESSAGE_BYTES_MAX: usize = 1024;
+/// Memory for those of one call that its handler has not taken yet, in bytes: about a hundred questions.
+const ANONYMOUS_AHEAD_BYTES_MAX: usize = 24 * 1024;
 /// The key of the field `id` in a `SubmitStreamRequest`.
 const ID_KEY: u64 = (1 << 3) | VARINT;
 
@@ -46,13 +51,41 @@ pub(super) fn admitted(body: Body, account: Account) -> Body {
     }))
 }
 
-/// The body of any other call.
+/// The body of any other call. It is read as it arrives: behind a handler that waits for its answers to be taken, HTTP/2 would keep a whole
+/// window of it, for anybody and for any time.
 pub(super) fn anonymous(body: Body) -> Body {
-    into_body(stream::try_unfold(Reader::new(body), |mut reader| async move {
-        let Some((prefix, length)) = reader.prefix().await? else { return Ok(None) };
-        check_length(length, ANONYMOUS_MESSAGE_BYTES_MAX)?;
-        Ok(Some(([prefix, reader.take(length).await?], reader)))
+    // Bounded by the room that each message holds.
+    let (queue, queued) = mpsc::unbounded_channel();
+    let reading = AbortOnDropHandle::new(tokio::spawn(async move {
+        if let Err(status) = read_ahead(Reader::new(body), &queue).await {
+            // Fails only when the call has ended.
+            let _ = queue.send(Err(status));
+        }
+    }));
+    into_body(UnboundedReceiverStream::new(queued).map_ok(move |(message, _room)| {
+        let _reads_while_this_lives = &reading;
+        message
     }))
+}
+
+async fn read_ahead(
+    mut reader: Reader,
+    queue: &mpsc::UnboundedSender<Result<(Message, OwnedSemaphorePermit), Status>>,
+) -> Result<(), Status> {
+    let room = Arc::new(Semaphore::new(ANONYMOUS_AHEAD_BYTES_MAX));
+    while let Some((prefix, length)) = reader.prefix().await? {
+        check_length(length, ANONYMOUS_MESSAGE_BYTES_MAX)?;
+        let bytes = length + size_of::<Result<(Message, OwnedSemaphorePermit), Status>>();
+        let held = Arc::clone(&room).try_acquire_many_owned(bytes as u32).map_err(|_| {
+            let limit =
+                format_args!("{ANONYMOUS_AHEAD_BYTES_MAX} bytes; read the answers before asking more");
+            GatewayError::overloaded("the queue of this stream's questions", limit)
+        })?;
+        // Copies, so that the frames that they came in are not kept.
+        let message = [prefix, reader.take(length).await?].map(|part| Bytes::copy_from_slice(&part));
+        let _ = queue.send(Ok((message, held)));
+    }
+    Ok(())
 }
 
 fn into_body(messages: impl futures::Stream<Item = Result<Message, Status>> + Send + 'static) -> Body {

@@ -5,10 +5,11 @@
 pub mod calls;
 pub mod counts;
 mod messages;
+mod pacing;
 mod refusals;
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
 };
 
@@ -17,7 +18,8 @@ use http::{Request, Response};
 use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::{Layer, Service};
 
-use self::{calls::Call, messages::Account, refusals::Answering};
+pub(crate) use self::pacing::paced;
+use self::{calls::Call, messages::Account, pacing::Connection, refusals::Answering};
 use crate::{
     error::GatewayError,
     identity::{Authenticator, Caller, Principal},
@@ -89,10 +91,17 @@ where
             let request = request.map(messages::anonymous);
             return Either::Left(Answering::new(self.inner.call(request), None));
         };
+        let is_authenticated = request.extensions_mut().remove().map(|connection: Connection| {
+            request.extensions_mut().insert(connection.peer);
+            connection.is_authenticated
+        });
         let principal = match self.admission.authenticate(&mut request) {
             Ok(principal) => principal,
             Err(error) => return Either::Right(ready(Ok(Status::from(error).into_http()))),
         };
+        if let Some(is_authenticated) = is_authenticated {
+            is_authenticated.store(true, Ordering::Relaxed);
+        }
         request.extensions_mut().insert(principal.clone());
         let (refuse, refused) = call.is_streaming.then(refusals::channel).unzip();
         let account = Account { call, principal, meter: Arc::clone(&self.admission.meter), refuse };

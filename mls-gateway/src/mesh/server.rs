@@ -22,7 +22,7 @@ use super::{
     store::MeshStore,
 };
 use crate::{
-    admission::Admission,
+    admission::{Admission, paced},
     grpc,
     heartbeat::HeartbeatLayer,
     identity::{Authenticator, KeyRefreshLayer, TrustMetadata},
@@ -177,7 +177,7 @@ fn serve_clients(
             .add_service(service)
             .add_service(health::service(readiness, &[("concordat.gateway.v1.DimlsGroups", &[])]))
             .add_service(reflection)
-            .serve_with_incoming_shutdown(incoming, begun)
+            .serve_with_incoming_shutdown(paced(incoming), begun)
             .await;
         ended("the API", served, &drain);
         drop(hold);
