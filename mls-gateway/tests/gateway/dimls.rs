@@ -9,15 +9,15 @@ use concordat_proto::{
 };
 use group_log::{ClientId, dimls::Setup};
 use mls_gateway::{
-    identity::CLIENT_KEY,
     mesh::DimlsParts,
     server::{DemlsParts, Gateway},
 };
 use service_kit::net::tcp_network;
-use tonic::{Code, Request, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, transport::Channel};
 
 use crate::support::{
-    assert_refused, client, create_request, fake::FakeCluster, gateway, gateway_with, member::Member, soon,
+    assert_refused, channel, client, create_request, credentials::by, fake::FakeCluster, gateway,
+    gateway_with, member::Member, soon,
 };
 
 fn setup() -> Setup {
@@ -25,14 +25,8 @@ fn setup() -> Setup {
     Setup::new([9; 16], members, [1], 32).unwrap()
 }
 
-fn by<T>(name: &'static str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert_bin(CLIENT_KEY, MetadataValue::from_bytes(name.as_bytes()));
-    request
-}
-
-async fn calls(gateway: &Gateway) -> DimlsGroupsClient<Channel> {
-    DimlsGroupsClient::connect(format!("http://{}", gateway.address())).await.unwrap()
+fn calls(gateway: &Gateway) -> DimlsGroupsClient<Channel> {
+    DimlsGroupsClient::new(channel(gateway))
 }
 
 #[tokio::test]
@@ -59,7 +53,7 @@ async fn all_kinds_live_at_one_endpoint_and_dimls_needs_no_quorum() {
     let mut owner = Member::new("ann");
     let setup = setup();
     let id = setup.id();
-    let mut at_first = calls(&first).await;
+    let mut at_first = calls(&first);
     let create = CreateDgroupRequest { setup: setup.encode().into() };
     at_first.create_dgroup(by("ann", create)).await.unwrap();
     owner.create(id.send_group(&ClientId::new("ann").unwrap()).as_bytes());
@@ -74,7 +68,7 @@ async fn all_kinds_live_at_one_endpoint_and_dimls_needs_no_quorum() {
     assert_eq!(at_first.submit_item(by("ann", request)).await.unwrap().into_inner().contiguous, 1);
 
     // The other gateway pulls it from the relay of the first.
-    let mut at_second = calls(&second).await;
+    let mut at_second = calls(&second);
     soon("the group at the other gateway", async {
         while at_second
             .list_dgroups(by("bob", ListDgroupsRequest {}))
@@ -112,7 +106,6 @@ async fn the_log_refuses_kind_dimls_and_names_the_right_call() {
     assert!(error.message().contains("DimlsGroups/CreateDgroup"), "{error}");
     // Without a disk there are no DiMLS groups either, and the answer says what to do about it.
     let setup = setup().encode().into();
-    let error =
-        calls(&gateway).await.create_dgroup(by("ann", CreateDgroupRequest { setup })).await.unwrap_err();
+    let error = calls(&gateway).create_dgroup(by("ann", CreateDgroupRequest { setup })).await.unwrap_err();
     assert!(error.message().contains("--data-dir"), "{error}");
 }

@@ -152,7 +152,7 @@ async fn a_slow_subscriber_slows_nobody_and_loses_nothing() {
     let gateway = gateway(&cluster.addresses()).await;
     let (mut alice, mut calls) = (Member::new("alice"), client(&gateway, b"alice"));
     calls.create_group(create_request(alice.create(GROUP))).await.unwrap();
-    let mut slow_calls = client(&gateway, b"slow");
+    let mut slow_calls = client(&gateway, b"alice");
     let mut slow = Events::open(&mut slow_calls, GROUP, None).await;
     let mut fast = Events::open(&mut calls, GROUP, None).await;
     let text = "x".repeat(32 * 1024);

@@ -78,11 +78,11 @@ async fn of_two_concurrent_commits_one_wins_and_the_loser_gets_the_winner() {
     loser.process(&lost);
     assert_eq!(winner.authenticator(), loser.authenticator());
     let again = loser.update();
-    accepted(submit(&mut at_west, again).await);
+    accepted(submit(if alice_won { &mut at_west } else { &mut at_east }, again).await);
 
     // The same bytes again, at the other gateway: the same answers.
-    let (again_alice, again_bob) =
-        (submit(&mut at_west, from_alice).await, submit(&mut at_east, from_bob).await);
+    let again_alice = submit(&mut client(&west, b"alice"), from_alice).await;
+    let again_bob = submit(&mut client(&east, b"bob"), from_bob).await;
     let (again_won, again_lost) = if alice_won { (again_alice, again_bob) } else { (again_bob, again_alice) };
     assert_eq!(accepted(again_won), won);
     assert_eq!(superseded(again_lost).winner.unwrap(), lost);
@@ -156,7 +156,7 @@ async fn leader(address: &str, group: &'static [u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_joins_by_an_external_commit_to_the_published_group_info() {
+async fn a_client_joins_by_an_external_commit_to_the_group_info_that_a_member_hands_it() {
     let cluster = RealCluster::start().await;
     let gateway = gateway(&cluster.addresses()).await;
     let mut calls = client(&gateway, b"alice");
@@ -167,7 +167,7 @@ async fn a_client_joins_by_an_external_commit_to_the_published_group_info() {
     let mut carol = Member::new("carol");
     let mut carols = client(&gateway, b"carol");
     let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
-    let info = carols.get_group_info(request).await.unwrap().into_inner();
+    let info = calls.get_group_info(request).await.unwrap().into_inner();
     let head = info.head.unwrap();
     assert_eq!(head.epoch, alice.epoch());
     let joining = carol.join_external(&info.group_info);
@@ -205,8 +205,9 @@ async fn proposals_are_committed_by_somebody_else() {
     let mut calls = client(&gateway, b"alice");
     let (mut alice, mut bob) = pair(&mut calls, GROUP).await;
     let proposal = bob.propose_update();
-    let at = accepted(submit(&mut calls, proposal.clone()).await);
-    assert_eq!(accepted(submit(&mut calls, proposal).await), at, "the same bytes again");
+    let mut bobs = client(&gateway, b"bob");
+    let at = accepted(submit(&mut bobs, proposal.clone()).await);
+    assert_eq!(accepted(submit(&mut bobs, proposal).await), at, "the same bytes again");
     let mut follows = Events::open(&mut calls, GROUP, None).await;
     let entries = follows.entries(at.seq as usize).await;
     alice.process(entries.last().unwrap());
@@ -229,7 +230,8 @@ async fn policies_change_groups_end_and_ids_stay_taken() {
         "the same bytes again"
     );
     let other = create_request(Member::new("mallory").create(GROUP));
-    assert_refused(&calls.create_group(other).await.unwrap_err(), Code::AlreadyExists, "GROUP_EXISTS");
+    let refused = client(&gateway, b"mallory").create_group(other).await.unwrap_err();
+    assert_refused(&refused, Code::AlreadyExists, "GROUP_EXISTS");
 
     let group_id = Bytes::from_static(GROUP);
     let policy = Some(Policy { past_epochs: Some(2), ..Policy::default() });

@@ -8,14 +8,14 @@ use concordat_proto::{
 };
 use mls_gateway::{
     demls::Store,
-    server::{DemlsParts, Gateway, Parts},
+    server::{DemlsParts, Gateway},
 };
 use ordering_service::dev::{DevCluster, scratch};
 use service_kit::{net::tcp_network, rng::Randomness};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::{Code, Request};
 
-use crate::support::{client, create_request, member::Member, soon, until};
+use crate::support::{client, create_request, member::Member, parts, soon, until};
 
 /// A cluster of one node.
 async fn cluster() -> DevCluster {
@@ -28,10 +28,9 @@ fn id(cluster: &DevCluster) -> String {
 
 async fn start(clusters: &[&DevCluster], data_dir: &Path, cluster_id: Option<String>) -> Gateway {
     until("the storage is closed", async || Store::open(data_dir, &Randomness::from_os()).is_ok()).await;
-    let listen = async || tcp_network().listen("127.0.0.1:0".into()).await.unwrap();
-    let ordering = clusters.iter().flat_map(|cluster| cluster.api_addresses()).collect();
-    let mut parts = Parts::new(ordering, listen().await, tcp_network(), Randomness::from_os());
-    parts.admin = Some(listen().await);
+    let ordering: Vec<_> = clusters.iter().flat_map(|cluster| cluster.api_addresses()).collect();
+    let mut parts = parts(&ordering).await;
+    parts.admin = Some(tcp_network().listen("127.0.0.1:0".into()).await.unwrap());
     parts.demls = Some(DemlsParts::new(data_dir.to_owned()));
     parts.cluster_id = cluster_id;
     Gateway::start(parts).unwrap()

@@ -16,15 +16,14 @@ use concordat_proto::{
     log::v1::{CanonicalCursor, Cursor, Entry, InboxCursor, cursor::Chain},
 };
 use group_log::{ClientId, Content, Create, GroupId, GroupKind, MemoryLog, Policy, Submission};
-use mls_gateway::identity::CLIENT_KEY;
 use service_kit::status::StatusFacts;
 use tokio::{io::copy_bidirectional, runtime::Builder};
-use tonic::{Code, Status, Streaming, transport::Endpoint};
+use tonic::{Code, Status, Streaming};
 
 use crate::{
     support::{
-        Client, PATIENCE, accepted, assert_refused, client, create_request, fake::FakeCluster, gateway,
-        gateway_with, member::Member, pair, real::RealCluster, soon, submit, until,
+        Client, PATIENCE, accepted, assert_refused, channel_to, client, create_request, credentials::by,
+        fake::FakeCluster, gateway, member::Member, pair, real::RealCluster, soon, submit, until,
     },
     welcomes::invite,
 };
@@ -33,14 +32,14 @@ fn id(number: u64) -> Bytes {
     Bytes::copy_from_slice(&[number.to_be_bytes(), [7; 8]].concat())
 }
 
-/// A log with so many messages after its create.
+/// A log of Alice's group with so many messages after its create.
 fn log(group: &Bytes, messages: usize, size: usize) -> MemoryLog {
     let mut log = MemoryLog::new();
     let mut add = |content| {
-        let (group_id, author) = (GroupId::new(group.clone()).unwrap(), ClientId::new(&b"a"[..]).unwrap());
+        let (group_id, author) = (GroupId::new(group.clone()).unwrap(), ClientId::new("alice").unwrap());
         log.apply(&Submission { group_id, author, epoch: 0, parent_state_id: None, content });
     };
-    let group_info = Bytes::from_static(b"info");
+    let group_info = Member::new("alice").create(group);
     add(Content::Create(Create { kind: GroupKind::Mls, policy: Policy::default(), group_info }));
     for n in 0..messages {
         let mut message = vec![0; size.max(8)];
@@ -65,7 +64,7 @@ fn say(cluster: &FakeCluster, number: u64, words: &'static [u8]) {
     cluster.set(|state| {
         state.logs.get_mut(&id(number)).unwrap().apply(&Submission {
             group_id: GroupId::new(id(number)).unwrap(),
-            author: ClientId::new(&b"a"[..]).unwrap(),
+            author: ClientId::new("alice").unwrap(),
             epoch: 0,
             parent_state_id: None,
             content: Content::Application { message: Bytes::from_static(words) },
@@ -198,7 +197,7 @@ async fn quiet_groups_do_not_wait_for_a_busy_one_nor_anybody_for_a_slow_reader()
     const BUSY: usize = 10_000;
     let cluster = cluster_with(&[&[BUSY][..], &[1; 20]].concat(), 100).await;
     let gateway = gateway(&cluster.addresses()).await;
-    let mut slow = Device::open(&mut client(&gateway, b"slow"), (1..=21).map(from_start).collect()).await;
+    let mut slow = Device::open(&mut client(&gateway, b"alice"), (1..=21).map(from_start).collect()).await;
     let mut calls = client(&gateway, b"alice");
     let mut device = Device::open(&mut calls, (1..=21).map(from_start).collect()).await;
     let (mut quiet, mut busy) = (0, 0);
@@ -228,7 +227,7 @@ async fn a_device_with_500_quiet_groups_is_up_to_date_for_less_than_50_kb() {
         let last = entries.last().unwrap();
         ListenGroup { cursor: after(last.seq, last.chain_hash.clone()), ..from_start(number) }
     });
-    // Everything that goes over the wire is counted, HTTP/2 included.
+    // Everything that goes over the wire is counted, TLS and HTTP/2 included.
     let between = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (here, there) = (between.local_addr().unwrap(), gateway.address());
     let wire = tokio::spawn(async move {
@@ -236,8 +235,7 @@ async fn a_device_with_500_quiet_groups_is_up_to_date_for_less_than_50_kb() {
         let mut server = tokio::net::TcpStream::connect(there).await.unwrap();
         copy_bidirectional(&mut client, &mut server).await.unwrap()
     });
-    let channel = Endpoint::from_shared(format!("http://{here}")).unwrap().connect().await.unwrap();
-    let mut calls = GatewayClient::new(channel);
+    let mut calls = GatewayClient::new(channel_to(here));
     let welcomes = Some(InboxCursor::default());
     let request = ListenRequest {
         groups: groups.collect(),
@@ -245,9 +243,7 @@ async fn a_device_with_500_quiet_groups_is_up_to_date_for_less_than_50_kb() {
         until_caught_up: true,
         ..ListenRequest::default()
     };
-    let mut request = tonic::Request::new(request);
-    request.metadata_mut().insert_bin(CLIENT_KEY, tonic::metadata::MetadataValue::from_bytes(b"alice"));
-    let mut device = Device(calls.listen(request).await.unwrap().into_inner());
+    let mut device = Device(calls.listen(by("alice", request)).await.unwrap().into_inner());
     let (entries, caught_up) = device.all().await;
     assert_eq!((entries.len(), caught_up.len()), (0, GROUPS as usize));
     assert!(soon("the end", device.0.message()).await.unwrap().is_none(), "it was asked to end here");
@@ -259,7 +255,7 @@ async fn a_device_with_500_quiet_groups_is_up_to_date_for_less_than_50_kb() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_is_welcomed_and_removed_on_the_stream_that_it_has() {
     let cluster = RealCluster::start().await;
-    let gateway = gateway_with(&cluster.addresses(), |parts| parts.members_only = true).await;
+    let gateway = gateway(&cluster.addresses()).await;
     let (mut alices, mut bobs) = (client(&gateway, b"alice"), client(&gateway, b"bob"));
     let request = ListenRequest {
         listen_id: LISTEN_ID,
@@ -314,13 +310,13 @@ async fn a_client_that_has_lost_its_list_finds_the_groups_that_it_is_in() {
     let cluster = RealCluster::start().await;
     let gateway = gateway(&cluster.addresses()).await;
     let (mut alices, mut bobs) = (client(&gateway, b"alice"), client(&gateway, b"bob"));
-    let (bob, mut batch) = (Member::new("bob"), 0_u8);
+    let (mut hosts, bob, mut batch) = (client(&gateway, b"host"), Member::new("bob"), 0_u8);
     // Nodes that have just met do not know yet what the others know.
     until("the newer rules", async || {
         batch += 1;
         let names: BTreeSet<_> = (0..6).map(|n| Bytes::copy_from_slice(&[batch, n])).collect();
         for name in &names {
-            invite(&mut alices, name, &bob).await;
+            invite(&mut hosts, name, &bob).await;
         }
         listed(&mut bobs, 0).await.0.is_superset(&names)
     })
@@ -365,11 +361,11 @@ fn open_streams_do_not_keep_a_runtime_from_ending() {
             let cluster = cluster_with(&[1], 8).await;
             let gateway = gateway(&cluster.addresses()).await;
             let mut devices = Vec::new();
-            for name in 0..50 {
+            for _ in 0..50 {
                 let (groups, welcomes) = (vec![from_start(1)], Some(InboxCursor::default()));
                 let request = ListenRequest { groups, welcomes, ..ListenRequest::default() };
                 let mut device =
-                    Device(client(&gateway, &[name]).listen(request).await.unwrap().into_inner());
+                    Device(client(&gateway, b"alice").listen(request).await.unwrap().into_inner());
                 device.all().await;
                 devices.push(device);
             }

@@ -10,11 +10,10 @@ use concordat_proto::{
     },
     log::v1::{CanonicalCursor, Cursor, Entry, Policy, cursor::Chain},
 };
-use mls_gateway::server::Gateway;
 use tonic::{Code, Status};
 
 use crate::support::{
-    Client, Events, accepted, assert_refused, client, create_request, gateway_with,
+    Client, Events, accepted, assert_refused, client, create_request, gateway, gateway_with,
     member::{Member, tampered},
     outcome,
     real::RealCluster,
@@ -22,10 +21,6 @@ use crate::support::{
 };
 
 const GROUP: &[u8] = b"group";
-
-async fn strict(cluster: &RealCluster) -> Gateway {
-    gateway_with(&cluster.addresses(), |parts| parts.members_only = true).await
-}
 
 #[track_caller]
 fn denied<T: std::fmt::Debug>(what: &str, answer: Result<T, Status>) {
@@ -90,7 +85,7 @@ async fn group_of(calls: &mut Client, alice: &mut Member, others: &mut [&mut Mem
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_neither_writes_nor_reads_whatever_it_has_got_hold_of() {
     let cluster = RealCluster::start().await;
-    let (east, west) = (strict(&cluster).await, strict(&cluster).await);
+    let (east, west) = (gateway(&cluster.addresses()).await, gateway(&cluster.addresses()).await);
     let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
     let mut alices = client(&east, b"alice");
     group_of(&mut alices, &mut alice, &mut [&mut bob]).await;
@@ -115,7 +110,7 @@ async fn a_stranger_neither_writes_nor_reads_whatever_it_has_got_hold_of() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handshake_is_submitted_by_its_author_only_and_a_group_is_created_by_a_member() {
     let cluster = RealCluster::start().await;
-    let gateway = strict(&cluster).await;
+    let gateway = gateway(&cluster.addresses()).await;
     let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
     let (mut alices, mut bobs) = (client(&gateway, b"alice"), client(&gateway, b"bob"));
     denied("CreateGroup", bobs.create_group(create_request(alice.create(b"hers"))).await);
@@ -129,12 +124,12 @@ async fn a_handshake_is_submitted_by_its_author_only_and_a_group_is_created_by_a
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_removed_is_cut_off_from_that_commit_on_and_comes_back_by_being_added() {
     let cluster = RealCluster::start().await;
-    let east = strict(&cluster).await;
+    let east = gateway(&cluster.addresses()).await;
     let (mut alice, mut bob, mut cat) = (Member::new("alice"), Member::new("bob"), Member::new("cat"));
     let mut alices = client(&east, b"alice");
     group_of(&mut alices, &mut alice, &mut [&mut bob, &mut cat]).await;
     // Bob listens at one gateway and has not been seen at the other.
-    let west = strict(&cluster).await;
+    let west = gateway(&cluster.addresses()).await;
     let mut bobs = client(&west, b"bob");
     let mut listening = Events::open(&mut bobs, GROUP, None).await;
     listening.entries(2).await;
@@ -160,7 +155,7 @@ async fn who_is_removed_is_cut_off_from_that_commit_on_and_comes_back_by_being_a
     assert_refused(&ended, Code::PermissionDenied, "PERMISSION_DENIED");
 
     // Wherever he asks: he reads up to there, and does nothing else.
-    let fresh = strict(&cluster).await;
+    let fresh = gateway(&cluster.addresses()).await;
     for gateway in [&east, &west, &fresh] {
         let mut bobs = client(gateway, b"bob");
         for seq in [2, 3] {
@@ -199,7 +194,7 @@ async fn who_is_removed_is_cut_off_from_that_commit_on_and_comes_back_by_being_a
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_that_publish_no_group_info_are_followed_to_the_one_that_removes() {
     let cluster = RealCluster::start().await;
-    let east = strict(&cluster).await;
+    let east = gateway(&cluster.addresses()).await;
     let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
     let mut alices = client(&east, b"alice");
     group_of(&mut alices, &mut alice, &mut [&mut bob]).await;
@@ -210,7 +205,7 @@ async fn commits_that_publish_no_group_info_are_followed_to_the_one_that_removes
         seqs.push(accepted(submit(&mut alices, commit).await).seq);
         alice.merge();
     }
-    let fresh = strict(&cluster).await;
+    let fresh = gateway(&cluster.addresses()).await;
     for gateway in [&east, &fresh] {
         let mut bobs = client(gateway, b"bob");
         assert_eq!(read(&mut bobs, 2).await.unwrap().last().unwrap().seq, seqs[1]);
@@ -222,7 +217,7 @@ async fn commits_that_publish_no_group_info_are_followed_to_the_one_that_removes
 #[tokio::test(flavor = "multi_thread")]
 async fn who_has_a_group_info_comes_in_by_an_external_commit_of_its_own_and_by_no_other() {
     let cluster = RealCluster::start().await;
-    let gateway = strict(&cluster).await;
+    let gateway = gateway(&cluster.addresses()).await;
     let (mut alice, mut cat) = (Member::new("alice"), Member::new("cat"));
     let (mut alices, mut cats) = (client(&gateway, b"alice"), client(&gateway, b"cat"));
     group_of(&mut alices, &mut alice, &mut []).await;
@@ -241,7 +236,7 @@ async fn who_has_a_group_info_comes_in_by_an_external_commit_of_its_own_and_by_n
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_private_handshakes_a_published_tree_tells_who_was_removed() {
     let cluster = RealCluster::start().await;
-    let east = strict(&cluster).await;
+    let east = gateway(&cluster.addresses()).await;
     let (mut alice, mut bob) = (Member::private("alice"), Member::private("bob"));
     let mut alices = client(&east, b"alice");
     group_of(&mut alices, &mut alice, &mut [&mut bob]).await;
@@ -251,7 +246,7 @@ async fn behind_private_handshakes_a_published_tree_tells_who_was_removed() {
     let removal = accepted(submit(&mut alices, alice.commit(&[], &[leaf])).await);
     alice.merge();
     accepted(submit(&mut alices, alice.say("after")).await);
-    let fresh = strict(&cluster).await;
+    let fresh = gateway(&cluster.addresses()).await;
     for gateway in [&east, &fresh] {
         let mut bobs = client(gateway, b"bob");
         denied("Submit", bobs.submit(late.clone()).await);
@@ -264,7 +259,7 @@ async fn behind_private_handshakes_a_published_tree_tells_who_was_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_any_tree_the_members_are_who_created_it_and_who_was_welcomed() {
     let cluster = RealCluster::start().await;
-    let east = strict(&cluster).await;
+    let east = gateway(&cluster.addresses()).await;
     let (mut alice, mut bob) = (Member::private("alice"), Member::private("bob"));
     let mut alices = client(&east, b"alice");
     alice.create(GROUP);
@@ -278,7 +273,7 @@ async fn without_any_tree_the_members_are_who_created_it_and_who_was_welcomed() 
     alice.merge();
     bob.join(&welcome);
     let mut cat = Member::new("cat");
-    let fresh = strict(&cluster).await;
+    let fresh = gateway(&cluster.addresses()).await;
     for gateway in [&east, &fresh] {
         let mut bobs = client(gateway, b"bob");
         accepted(submit(&mut bobs, bob.say("hello")).await);
@@ -297,7 +292,7 @@ async fn without_any_tree_the_members_are_who_created_it_and_who_was_welcomed() 
 async fn who_is_a_member_does_not_depend_on_anybodys_lifetime() {
     const LIFETIME: Duration = Duration::from_secs(3);
     let cluster = RealCluster::start().await;
-    let east = strict(&cluster).await;
+    let east = gateway(&cluster.addresses()).await;
     let (mut alice, mut bob, cat) = (Member::new("alice"), Member::new("bob"), Member::new("cat"));
     let mut alices = client(&east, b"alice");
     alices.create_group(create_request(alice.create(GROUP))).await.unwrap();
@@ -311,7 +306,7 @@ async fn who_is_a_member_does_not_depend_on_anybodys_lifetime() {
     until("the end of the lifetime", async || SystemTime::now() > over).await;
 
     // A gateway that has just started knows the group from its GroupInfo only.
-    let west = strict(&cluster).await;
+    let west = gateway(&cluster.addresses()).await;
     let (mut alices, mut bobs, mut cats) =
         (client(&west, b"alice"), client(&west, b"bob"), client(&west, b"cat"));
     accepted(submit(&mut bobs, bob.say("still here")).await);
@@ -320,7 +315,7 @@ async fn who_is_a_member_does_not_depend_on_anybodys_lifetime() {
     broken.message = tampered(&broken.message);
     assert_refused(&alices.submit(broken).await.unwrap_err(), Code::InvalidArgument, "INVALID_COMMIT");
     accepted(submit(&mut alices, remove).await);
-    for gateway in [&east, &west, &strict(&cluster).await] {
+    for gateway in [&east, &west, &gateway(&cluster.addresses()).await] {
         is_kept_out(&mut client(gateway, b"cat")).await;
         read(&mut client(gateway, b"bob"), 0).await.unwrap();
     }
@@ -343,7 +338,7 @@ async fn who_was_removed_stays_out_after_a_commit_without_a_tree_wherever_the_ro
         alice.merge();
         accepted(submit(&mut alices, SubmitRequest { group_info: alice.group_info(false), ..update }).await);
 
-        let fresh = strict(&cluster).await;
+        let fresh = gateway(&cluster.addresses()).await;
         let [mut alices, mut bobs, mut cats] =
             ["alice", "bob", "cat"].map(|name| client(&fresh, name.as_bytes()));
         is_kept_out(&mut bobs).await;

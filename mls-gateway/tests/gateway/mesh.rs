@@ -9,14 +9,19 @@ use concordat_proto::gateway::v1::{
 };
 use group_log::{ClientId, dimls::Setup};
 use mls_gateway::{
-    identity::CLIENT_KEY,
     mesh::{Bounds, DROPPED_TIMEOUT, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
+    secured::Secured,
 };
 use openmls::prelude::{BasicCredential, Ciphersuite, CredentialWithKey, MlsGroup};
 use openmls_basic_credential::SignatureKeyPair;
 use openmls_rust_crypto::OpenMlsRustCrypto;
-use service_kit::{net::tcp_network, rng::Randomness};
-use tonic::{Code, Request, metadata::MetadataValue, transport::Channel};
+use service_kit::rng::Randomness;
+use tonic::{Code, transport::Channel};
+
+use crate::support::{
+    channel_to,
+    credentials::{by, secured},
+};
 
 const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519;
 const WIDE: Bounds = Bounds { stream_bytes: STREAM_BYTES_MAX, total_bytes: TOTAL_BYTES_MAX };
@@ -33,9 +38,9 @@ async fn patient(
     mesh: &str,
     patience: Duration,
 ) -> MeshGateway {
-    let network = tcp_network();
-    let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-    let mesh = network.listen(mesh.into()).await.unwrap();
+    let Secured { gateways, clients, authenticator, gatekeeper, .. } = secured();
+    let incoming = clients.listen("127.0.0.1:0".into()).await.unwrap();
+    let mesh = gateways.listen(mesh.into()).await.unwrap();
     let rng = Randomness::from_os();
     let dimls = DimlsParts {
         bounds,
@@ -43,19 +48,14 @@ async fn patient(
         dropped_patience: patience,
         ..DimlsParts::new(dir.into())
     };
-    MeshGateway::start(MeshParts::trusting(dimls, incoming, mesh, network, rng)).unwrap()
+    let parts = MeshParts::trusting(dimls, incoming, mesh, gateways, rng);
+    MeshGateway::start(MeshParts { authenticator, gatekeeper, ..parts }).unwrap()
 }
 
 type Calls = DimlsGroupsClient<Channel>;
 
-async fn calls(gateway: &MeshGateway) -> Calls {
-    DimlsGroupsClient::connect(format!("http://{}", gateway.address())).await.unwrap()
-}
-
-fn as_client<T>(name: &'static str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert_bin(CLIENT_KEY, MetadataValue::from_bytes(name.as_bytes()));
-    request
+fn calls(gateway: &MeshGateway) -> Calls {
+    DimlsGroupsClient::new(channel_to(gateway.address()))
 }
 
 fn setup() -> Setup {
@@ -89,19 +89,19 @@ fn messages(owner: &'static str, count: u64) -> Vec<DimlsItem> {
 
 async fn create(calls: &mut Calls) {
     let request = CreateDgroupRequest { setup: setup().encode().into() };
-    calls.create_dgroup(as_client("ann", request)).await.unwrap();
+    calls.create_dgroup(by("ann", request)).await.unwrap();
 }
 
 async fn submit(calls: &mut Calls, as_: &'static str, item: DimlsItem) -> Result<u64, tonic::Status> {
     let request = SubmitItemRequest { dgroup_id: setup().id().to_bytes(), item: Some(item) };
-    Ok(calls.submit_item(as_client(as_, request)).await?.into_inner().contiguous)
+    Ok(calls.submit_item(by(as_, request)).await?.into_inner().contiguous)
 }
 
 /// Reads until `last` of the stream of ann has come. Returns what came, `Err(to)` for what was dropped.
 async fn read(calls: &mut Calls, after: u64, last: u64) -> Vec<Result<u64, u64>> {
     let cursor = vec![StreamPosition { owner: Bytes::from_static(b"ann"), seq: after }];
     let request = SubscribeItemsRequest { dgroup_id: setup().id().to_bytes(), cursor };
-    let mut told = calls.subscribe_items(as_client("bob", request)).await.unwrap().into_inner();
+    let mut told = calls.subscribe_items(by("bob", request)).await.unwrap().into_inner();
     let mut came = Vec::new();
     tokio::time::timeout(Duration::from_secs(60), async {
         while came.last() != Some(&Ok(last)) {
@@ -130,7 +130,7 @@ async fn gateways_that_never_meet_are_served_by_a_third_that_meets_them_one_afte
     let path = |name: &str| dir.path().join(name);
     let first = gateway(&path("first"), &[], WIDE, "127.0.0.1:0").await;
     let at = first.mesh_address().to_string();
-    let mut ann = calls(&first).await;
+    let mut ann = calls(&first);
     create(&mut ann).await;
     for item in messages("ann", 5) {
         submit(&mut ann, "ann", item).await.unwrap();
@@ -138,13 +138,13 @@ async fn gateways_that_never_meet_are_served_by_a_third_that_meets_them_one_afte
     // The courier meets the first one, and keeps what it got over a restart.
     let courier = gateway(&path("courier"), &[at], WIDE, "127.0.0.1:0").await;
     knows(&courier).await;
-    assert_eq!(read(&mut calls(&courier).await, 0, 5).await.len(), 5);
+    assert_eq!(read(&mut calls(&courier), 0, 5).await.len(), 5);
     courier.stop().await;
     first.stop().await;
     let courier = gateway(&path("courier"), &[], WIDE, "127.0.0.1:0").await;
     let last = gateway(&path("last"), &[courier.mesh_address().to_string()], WIDE, "127.0.0.1:0").await;
     knows(&last).await;
-    let mut bob = calls(&last).await;
+    let mut bob = calls(&last);
     assert_eq!(read(&mut bob, 0, 5).await, [Ok(1), Ok(2), Ok(3), Ok(4), Ok(5)]);
     assert_eq!(read(&mut bob, 3, 5).await, [Ok(4), Ok(5)], "from a cursor");
 }
@@ -153,7 +153,7 @@ async fn gateways_that_never_meet_are_served_by_a_third_that_meets_them_one_afte
 async fn only_the_owner_writes_in_its_stream_and_nobody_twice_at_one_place() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = gateway(dir.path(), &[], WIDE, "127.0.0.1:0").await;
-    let mut calls = calls(&gateway).await;
+    let mut calls = calls(&gateway);
     create(&mut calls).await;
     let items = messages("ann", 3);
     let code = |result: Result<u64, tonic::Status>| result.unwrap_err().code();
@@ -178,7 +178,7 @@ async fn what_was_dropped_at_the_bound_is_said_to_readers_and_other_gateways() {
     let path = |name: &str| dir.path().join(name);
     let small = Bounds { stream_bytes: 2500, total_bytes: TOTAL_BYTES_MAX };
     let first = gateway(&path("first"), &[], small, "127.0.0.1:0").await;
-    let mut ann = calls(&first).await;
+    let mut ann = calls(&first);
     create(&mut ann).await;
     for item in messages("ann", 20) {
         submit(&mut ann, "ann", item).await.unwrap();
@@ -192,13 +192,13 @@ async fn what_was_dropped_at_the_bound_is_said_to_readers_and_other_gateways() {
     let first = gateway(&path("first"), &[], small, "127.0.0.1:0").await;
     let late = gateway(&path("late"), &[first.mesh_address().to_string()], WIDE, "127.0.0.1:0").await;
     knows(&late).await;
-    assert_eq!(read(&mut calls(&late).await, 0, 20).await, came);
+    assert_eq!(read(&mut calls(&late), 0, 20).await, came);
 }
 
 /// A gateway that has items 1 to `count` of ann, and stops.
 async fn filled(dir: &Path, items: &[DimlsItem], bounds: Bounds) {
     let gateway = gateway(dir, &[], bounds, "127.0.0.1:0").await;
-    let mut ann = calls(&gateway).await;
+    let mut ann = calls(&gateway);
     create(&mut ann).await;
     for item in items {
         submit(&mut ann, "ann", item.clone()).await.unwrap();
@@ -217,14 +217,14 @@ async fn what_one_gateway_has_dropped_a_third_may_still_bring() {
     filled(&path("large"), &items, WIDE).await;
     let small = gateway(&path("small"), &[], WIDE, "127.0.0.1:0").await;
     // Told after Ann's stream.
-    submit(&mut calls(&small).await, "bob", messages("bob", 1).remove(0)).await.unwrap();
+    submit(&mut calls(&small), "bob", messages("bob", 1).remove(0)).await.unwrap();
     let large_at = {
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         port.local_addr().unwrap().to_string()
     };
     let peers = [small.mesh_address().to_string(), large_at.clone()];
     let behind = gateway(&path("behind"), &peers, WIDE, "127.0.0.1:0").await;
-    let mut bob = calls(&behind).await;
+    let mut bob = calls(&behind);
     // The small one alone does not make it give up what is gone there.
     let has_bobs =
         async || behind.store().stream(&setup().id(), &ClientId::new("bob").unwrap()).unwrap().last == 1;
@@ -247,7 +247,7 @@ async fn what_nobody_brings_in_time_is_given_up_although_nothing_else_happens() 
     let peers = [small.mesh_address().to_string()];
     let patience = Duration::from_millis(700);
     let behind = patient(&path("behind"), &peers, WIDE, "127.0.0.1:0", patience).await;
-    let came = read(&mut calls(&behind).await, 2, 20).await;
+    let came = read(&mut calls(&behind), 2, 20).await;
     let Some(Err(dropped)) = came.first() else { panic!("{came:?}") };
     assert_eq!(came[1..], (dropped + 1..=20).map(Ok).collect::<Vec<_>>());
 }
@@ -259,7 +259,7 @@ async fn a_gateway_that_was_down_goes_on_where_it_was_and_keeps_what_it_had() {
     let items = messages("ann", 30);
     let first = gateway(&path("first"), &[], WIDE, "127.0.0.1:0").await;
     let at = first.mesh_address().to_string();
-    let mut ann = calls(&first).await;
+    let mut ann = calls(&first);
     create(&mut ann).await;
     for (round, some) in items.chunks(10).enumerate() {
         for item in some {
@@ -270,7 +270,7 @@ async fn a_gateway_that_was_down_goes_on_where_it_was_and_keeps_what_it_had() {
         knows(&second).await;
         let after = 10 * round as u64;
         let expected: Vec<_> = (after + 1..=after + 10).map(Ok).collect();
-        assert_eq!(read(&mut calls(&second).await, after, after + 10).await, expected);
+        assert_eq!(read(&mut calls(&second), after, after + 10).await, expected);
         second.stop().await;
     }
 }
@@ -281,17 +281,17 @@ async fn a_dgroup_that_its_members_have_left_is_deleted_at_every_gateway_and_the
     let first = gateway(&dir.path().join("first"), &[], WIDE, "127.0.0.1:0").await;
     let peers = [first.mesh_address().to_string()];
     let second = gateway(&dir.path().join("second"), &peers, WIDE, "127.0.0.1:0").await;
-    let mut here = calls(&first).await;
+    let mut here = calls(&first);
     create(&mut here).await;
     for name in ["ann", "bob"] {
         submit(&mut here, name, messages(name, 1).remove(0)).await.unwrap();
     }
     knows(&second).await;
     let follow = SubscribeItemsRequest { dgroup_id: setup().id().to_bytes(), cursor: Vec::new() };
-    let mut anns = calls(&second).await.subscribe_items(as_client("ann", follow)).await.unwrap().into_inner();
+    let mut anns = calls(&second).subscribe_items(by("ann", follow)).await.unwrap().into_inner();
     let mut delete = async |name| {
         let request = DeleteDgroupRequest { dgroup_id: setup().id().to_bytes() };
-        here.delete_dgroup(as_client(name, request)).await.unwrap().into_inner().deleted
+        here.delete_dgroup(by(name, request)).await.unwrap().into_inner().deleted
     };
     assert_eq!([delete("ann").await, delete("ann").await], [false; 2]);
     let end = crate::support::soon("the end of Ann's stream", async {
@@ -302,7 +302,7 @@ async fn a_dgroup_that_its_members_have_left_is_deleted_at_every_gateway_and_the
         }
     });
     crate::support::assert_refused(&end.await, Code::FailedPrecondition, "GROUP_CLOSED");
-    assert_eq!(read(&mut calls(&second).await, 0, 1).await, [Ok(1)], "Bob reads on");
+    assert_eq!(read(&mut calls(&second), 0, 1).await, [Ok(1)], "Bob reads on");
     assert_eq!([delete("bob").await, delete("bob").await], [true; 2]);
     crate::support::until("the deletion", async || second.store().bytes().unwrap() == 0).await;
     assert_eq!(first.store().bytes().unwrap(), 0);

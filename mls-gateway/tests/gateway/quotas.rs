@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 use crate::support::{
     Client, accepted, assert_refused, client, create_request, fake::FakeCluster, gateway, gateway_with,
-    member::Member, real::RealCluster, soon, submit, until,
+    member::Member, pair, real::RealCluster, soon, submit, until,
 };
 
 /// Of one length, so that where one does not fit no other does.
@@ -154,17 +154,17 @@ async fn entries_and_bytes_of_a_client_and_of_a_group_are_metered_each_by_itself
             parts.clock = Arc::new(ManualClock::at_ms(0));
         })
         .await;
-        let (mut here, mut there) = (Member::new("alice"), Member::new("carol"));
         let (mut alice, mut bob) = (client(&gateway, b"alice"), client(&gateway, b"bob"));
-        alice.create_group(create_request(here.create(b"here"))).await.unwrap();
-        client(&gateway, b"carol").create_group(create_request(there.create(b"there"))).await.unwrap();
+        let (mut here, mut bob_here) = pair(&mut alice, b"here").await;
+        let mut there = Member::new("alice");
+        alice.create_group(create_request(there.create(b"there"))).await.unwrap();
         let refused = until_refused(&mut alice, &mut here).await;
         let facts = assert_refused(&refused, Code::ResourceExhausted, "QUOTA");
         assert!(facts.retry_after.is_some(), "{whose}, {unit}");
         assert!(refused.message().contains(whose) && refused.message().contains(unit), "{refused}");
         // The client's is used up in every group, the group's for every client, and nobody else's is.
         let (same_group, same_client) =
-            (bob.submit(here.say(SAID)).await, alice.submit(there.say(SAID)).await);
+            (bob.submit(bob_here.say(SAID)).await, alice.submit(there.say(SAID)).await);
         let is_client = whose.contains("client");
         assert_eq!((same_group.is_ok(), same_client.is_ok()), (is_client, !is_client), "{whose}, {unit}");
     }
@@ -177,10 +177,8 @@ async fn streams_beyond_the_quota_are_refused_until_another_one_is_closed() {
         parts.quotas = Quotas { client_streams: 2, group_subscriptions: 3, ..Quotas::default() };
     })
     .await;
-    let mut alice = Member::new("alice");
     let mut calls = client(&gateway, b"alice");
-    let group_id = alice.create(b"group");
-    calls.create_group(create_request(group_id)).await.unwrap();
+    pair(&mut calls, b"group").await;
     let request = SubscribeRequest { group_id: Bytes::from_static(b"group"), ..SubscribeRequest::default() };
     let inbox = calls.watch_welcomes(WatchWelcomesRequest::default()).await.unwrap();
     let _followed = calls.subscribe(request.clone()).await.unwrap();

@@ -1,12 +1,12 @@
 //! Ways to leaders that the gateway does not reach itself.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use mls_gateway::limits::SUBMIT_DEADLINE;
 use service_kit::cut::CutNetwork;
 
 use crate::support::{
-    accepted, client, create_request, gateway_with, member::Member, real::RealCluster, submit,
+    accepted, client, create_request, gateway_with, member::Member, real::RealCluster, submit, until,
 };
 
 const GROUP: &[u8] = b"group";
@@ -19,13 +19,12 @@ async fn a_leader_that_is_cut_off_is_reached_through_another_node() {
     let (mut alice, mut calls) = (Member::new("alice"), client(&gateway, b"alice"));
     calls.create_group(create_request(alice.create(GROUP))).await.unwrap();
     for address in cluster.addresses() {
-        network.cut([address]);
+        network.cut([address.clone()]);
         let begun = Instant::now();
         accepted(submit(&mut calls, alice.update()).await);
         alice.merge();
         assert!(begun.elapsed() < SUBMIT_DEADLINE / 2, "it took {:?}", begun.elapsed());
-        // Long enough for a leader to be missed.
-        tokio::time::sleep(Duration::from_millis(1500)).await;
+        until("a leader that is cut off is missed", async || !gateway.hears_leader(&address)).await;
         accepted(submit(&mut calls, alice.update()).await);
         alice.merge();
     }

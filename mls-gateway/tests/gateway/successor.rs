@@ -22,7 +22,7 @@ use mls_rs_crypto_rustcrypto::RustCryptoProvider;
 use tonic::Code;
 
 use crate::support::{
-    Client, Events, accepted, assert_refused, client, create_request, gateway_with, member::Member, outcome,
+    Client, Events, accepted, assert_refused, client, create_request, gateway, member::Member, outcome,
     real::RealCluster, soon, submit, superseded,
 };
 
@@ -74,7 +74,7 @@ async fn welcome(calls: &mut Client) -> PendingWelcome {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_ends_with_a_reinit_and_one_other_follows_it() {
     let cluster = RealCluster::start().await;
-    let gateway = gateway_with(&cluster.addresses(), |parts| parts.members_only = true).await;
+    let gateway = gateway(&cluster.addresses()).await;
     let [mut alices, mut bobs, mut cats] =
         ["alice", "bob", "cat"].map(|name| client(&gateway, name.as_bytes()));
     let ((alice, bob), mut cat) = ((person("alice"), person("bob")), Member::new("cat"));
@@ -193,7 +193,7 @@ async fn a_group_ends_with_a_reinit_and_one_other_follows_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_for_one_member_alone_is_ordered_like_any_other() {
     let cluster = RealCluster::start().await;
-    let gateway = gateway_with(&cluster.addresses(), |_| {}).await;
+    let gateway = gateway(&cluster.addresses()).await;
     let (mut alice, mut calls) = (Member::new("alice"), client(&gateway, b"alice"));
     calls.create_group(create_request(alice.create(GROUP))).await.unwrap();
     // draft-ietf-mls-targeted-messages: group, epoch, recipient, authenticated data, data of the sender, ciphertext.

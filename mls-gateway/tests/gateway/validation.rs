@@ -69,7 +69,7 @@ async fn a_commit_that_refers_to_a_proposal_from_another_gateway_is_valid() {
     let cluster = FakeCluster::start(1).await;
     let (east, west) = (gateway(&cluster.addresses()).await, gateway(&cluster.addresses()).await);
     let (mut at_east, mut at_west) = (client(&east, b"bob"), client(&west, b"alice"));
-    let (mut alice, mut bob) = pair(&mut at_east, GROUP).await;
+    let (mut alice, mut bob) = pair(&mut client(&east, b"alice"), GROUP).await;
     let at = accepted(submit(&mut at_east, bob.propose_update()).await);
     let mut log = Events::open(&mut at_west, GROUP, None).await;
     alice.process(log.entries(at.seq as usize).await.last().unwrap());
@@ -155,8 +155,7 @@ async fn private_handshakes_pass_and_external_commits_to_them_are_still_validate
     }
     let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
     let info = calls.get_group_info(request).await.unwrap().into_inner().group_info;
-    let mut bob = Member::private("bob");
-    let joining = bob.join_external(&info);
+    let joining = Member::private("alice").join_external(&info);
     let bad = SubmitRequest { message: tampered(&joining.message), ..SubmitRequest::default() };
     refused(&mut calls, bad, Code::InvalidArgument, "INVALID_COMMIT").await;
     accepted(submit(&mut calls, joining).await);
@@ -230,23 +229,29 @@ async fn a_group_begins_only_with_a_group_info_that_is_valid() {
 }
 
 #[tokio::test]
-async fn who_comes_in_by_itself_takes_along_who_waits_to_be_gone() {
+async fn a_member_that_resyncs_takes_along_who_waits_to_be_gone() {
     let cluster = FakeCluster::start(1).await;
     let gateway = gateway(&cluster.addresses()).await;
     let mut calls = client(&gateway, b"alice");
     let (mut alice, mut bob) = pair(&mut calls, GROUP).await;
+    let mut carol = Member::new("carol");
+    let add = alice.commit(&[("carol", carol.key_package(false))], &[]);
+    accepted(submit(&mut calls, add.clone()).await);
+    alice.merge();
+    bob.process_message(&add.message);
     let update = alice.propose_update();
     let leaving = bob.leave();
-    for request in [&update, &leaving] {
-        accepted(submit(&mut calls, request.clone()).await);
-    }
+    accepted(submit(&mut calls, update).await);
+    accepted(submit(&mut client(&gateway, b"bob"), leaving.clone()).await);
     let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
     let info = calls.get_group_info(request).await.unwrap().into_inner();
     assert_eq!(info.self_removes, std::slice::from_ref(&leaving.message));
 
-    let mut carol = Member::new("carol");
+    // Such a commit cannot be verified, so it lets no stranger in.
+    let joining = Member::new("dave").join_external_without(&info.group_info, &info.self_removes);
+    refused(&mut client(&gateway, b"dave"), joining, Code::PermissionDenied, "PERMISSION_DENIED").await;
     let joining = carol.join_external_without(&info.group_info, &info.self_removes);
-    accepted(submit(&mut calls, joining.clone()).await);
+    accepted(submit(&mut client(&gateway, b"carol"), joining.clone()).await);
     alice.process_message(&leaving.message);
     alice.process_message(&joining.message);
     let names: Vec<_> = alice.group().members().map(|m| m.credential.serialized_content().to_vec()).collect();

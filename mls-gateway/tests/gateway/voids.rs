@@ -7,11 +7,10 @@ use concordat_proto::{
     },
     log::v1::{Head, content::Content},
 };
-use mls_gateway::server::Gateway;
 use tonic::{Code, Status};
 
 use crate::support::{
-    Client, Events, accepted, assert_refused, client, create_request, gateway_with,
+    Client, Events, accepted, assert_refused, client, create_request, gateway,
     member::{Member, tampered},
     outcome,
     real::RealCluster,
@@ -19,10 +18,6 @@ use crate::support::{
 };
 
 const GROUP: &[u8] = b"group";
-
-async fn strict(cluster: &RealCluster) -> Gateway {
-    gateway_with(&cluster.addresses(), |parts| parts.members_only = true).await
-}
 
 async fn report(calls: &mut Client, commit_seq: u64) -> Result<ReportCommitResponse, Status> {
     let request = ReportCommitRequest { group_id: Bytes::from_static(GROUP), commit_seq };
@@ -63,7 +58,7 @@ fn unusable(commit: SubmitRequest) -> SubmitRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_goes_on_before_a_commit_that_nobody_can_process_and_its_author_comes_back() {
     let cluster = RealCluster::start().await;
-    let (east, west) = (strict(&cluster).await, strict(&cluster).await);
+    let (east, west) = (gateway(&cluster.addresses()).await, gateway(&cluster.addresses()).await);
     let [mut alices, mut bobs, mut dans] = ["alice", "bob", "dan"].map(|name| client(&east, name.as_bytes()));
     let mut cats = client(&west, b"cat");
     let [mut alice, mut bob, mut cat] = three(&mut alices).await;
@@ -132,7 +127,7 @@ async fn a_group_goes_on_before_a_commit_that_nobody_can_process_and_its_author_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_somebody_uses_stays_whatever_others_say() {
     let cluster = RealCluster::start().await;
-    let gateway = strict(&cluster).await;
+    let gateway = gateway(&cluster.addresses()).await;
     let [mut alices, mut bobs, mut cats] =
         ["alice", "bob", "cat"].map(|name| client(&gateway, name.as_bytes()));
     let [mut alice, _, mut cat] = three(&mut alices).await;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
 use concordat_proto::{
     FILE_DESCRIPTOR_SET,
@@ -11,7 +10,6 @@ use concordat_proto::{
 use h2::{RecvStream, client::SendRequest};
 use mls_gateway::{
     admission::calls::Call,
-    identity::CLIENT_KEY,
     mesh::DimlsParts,
     server::{DemlsParts, Gateway},
 };
@@ -20,13 +18,13 @@ use prost_types::{
     DescriptorProto, FileDescriptorSet,
     field_descriptor_proto::{Label, Type},
 };
-use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::{
     ALONE, Gauge, KIB, MIB, hostile,
     support::{
-        assert_refused, client, create_request, fake::FakeCluster, gateway_with, member::Member, soon,
+        assert_refused, client, create_request, credentials, fake::FakeCluster, gateway_with, member::Member,
+        soon,
     },
 };
 
@@ -51,10 +49,7 @@ impl World {
             parts.dimls = Some(DimlsParts::new(dir.path().join("dimls")));
         })
         .await;
-        let socket = TcpStream::connect(gateway.address()).await.unwrap();
-        socket.set_nodelay(true).unwrap();
-        let (connection, driver) = h2::client::handshake(socket).await.unwrap();
-        tokio::spawn(driver);
+        let connection = connect(&gateway).await;
         let mut world = Self { gateway, connection, _kept: (cluster, dir) };
         // The connection's buffers and the tables of calls are no request's cost.
         world.call("/concordat.gateway.v1.Gateway/Submit", Some("first"), framed(&[0; MIB])).await;
@@ -66,7 +61,7 @@ impl World {
         let mut request =
             http::Request::post(format!("http://gateway{path}")).header("content-type", "application/grpc");
         if let Some(client) = client {
-            request = request.header(CLIENT_KEY, STANDARD_NO_PAD.encode(client));
+            request = request.header("authorization", credentials::bearer(client).as_bytes());
         }
         let (answer, mut sending) = self.connection.send_request(request.body(()).unwrap(), false).unwrap();
         sending.send_data(body, true).unwrap();
@@ -84,6 +79,13 @@ impl World {
         }
         (code, gauge.peak())
     }
+}
+
+async fn connect(gateway: &Gateway) -> SendRequest<Bytes> {
+    let socket = credentials::client_network().dial(gateway.address().to_string()).await.unwrap();
+    let (connection, driver) = h2::client::handshake(socket).await.unwrap();
+    tokio::spawn(driver);
+    connection
 }
 
 fn framed(message: &[u8]) -> Bytes {
@@ -195,17 +197,42 @@ async fn without_a_token_nothing_is_read() {
     let _alone = ALONE.lock().await;
     let (mut world, body) = (World::start().await, framed(&[0x12, 0].repeat(2_500_000)));
     let open = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch", "/no.Such/Call"];
-    for path in Call::all().iter().map(|call| call.path.as_str()).chain(open) {
-        let (code, peak) = world.call(path, None, body.slice(..16 * KIB)).await;
+    // One on which no token has been shown.
+    world.connection = connect(&world.gateway).await;
+    world.call("/no.Such/Call", None, body.slice(..8 * KIB)).await;
+    let paths = || Call::all().into_iter().map(|call| call.path.as_str()).chain(open);
+    for path in paths() {
+        let (code, peak) = world.call(path, None, body.slice(..8 * KIB)).await;
         assert!(peak <= 64_000, "{path}: {peak} bytes");
         assert!(
             code.is_some_and(|code| (code == Code::Unauthenticated) != open.contains(&path)),
             "{path}: {code:?}"
         );
-        // What is sent ahead before the refusal arrives lies in the buffers of HTTP/2 until the stream is reset.
-        let (_, peak) = world.call(path, None, body.clone()).await;
-        assert!(peak <= 2 * STREAM_WINDOW, "{path}, sent whole: {peak} bytes");
     }
+    for path in paths() {
+        // What is sent ahead is thrown away. The buffers of both ends of the connection are counted with it.
+        let (_, peak) = world.call(path, None, body.clone()).await;
+        assert!(peak <= STREAM_WINDOW / 2, "{path}, sent whole: {peak} bytes");
+    }
+}
+
+#[tokio::test]
+async fn questions_without_a_token_do_not_pile_up_behind_answers_that_are_not_read() {
+    let _alone = ALONE.lock().await;
+    let mut world = World::start().await;
+    let question = framed(&field(4, b"concordat.gateway.v1.Gateway"));
+    let questions = Bytes::from(question.repeat(STREAM_WINDOW / question.len()));
+    let path = "http://gateway/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
+    let request = http::Request::post(path).header("content-type", "application/grpc").body(()).unwrap();
+    let longer = framed(&vec![0; 2 * STREAM_WINDOW]);
+    let gauge = Gauge::start();
+    let (answer, mut sending) = world.connection.send_request(request, false).unwrap();
+    sending.send_data(questions.slice(..64 * question.len()), false).unwrap();
+    let _unread = soon("the beginning of the answer", answer).await.unwrap();
+    sending.send_data(questions.slice(64 * question.len()..), false).unwrap();
+    // Streams take turns, so a longer request is answered after all questions have arrived.
+    world.call("/concordat.gateway.v1.Gateway/Submit", Some("later"), longer.clone()).await;
+    assert!(gauge.held() < STREAM_WINDOW / 2, "{} bytes", gauge.held());
 }
 
 #[tokio::test]

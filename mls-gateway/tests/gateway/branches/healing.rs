@@ -71,11 +71,12 @@ async fn without_a_quorum_the_group_goes_on_and_its_branch_becomes_canonical() {
     told_mode(&mut events, Mode::Forked).await;
     assert_eq!(branch_entry(&mut events).await, second.to_bytes());
     let said = made_in(&second, bob.say("hello"));
-    let answer = provisional(submit(&mut calls, said.clone()).await);
+    let mut bobs = site.client(b"bob");
+    let answer = provisional(submit(&mut bobs, said.clone()).await);
     assert_eq!((answer.state_id, answer.epoch, answer.copies), (second.to_bytes(), 1, 1));
     assert_eq!(answer.fork_state_id, first.to_bytes());
     assert_eq!(
-        provisional(submit(&mut calls, said.clone()).await).entry_id,
+        provisional(submit(&mut bobs, said.clone()).await).entry_id,
         answer.entry_id,
         "the same again"
     );
@@ -88,7 +89,7 @@ async fn without_a_quorum_the_group_goes_on_and_its_branch_becomes_canonical() {
     };
     assert_eq!(alice.process_message(&message.message).as_deref(), Some("hello"));
     told_mode(&mut events, Mode::Ordered).await;
-    assert_eq!(accepted(submit(&mut calls, said).await).seq, 3, "final, and the same");
+    assert_eq!(accepted(submit(&mut bobs, said).await).seq, 3, "final, and the same");
     accepted(submit(&mut calls, made_in(&second, alice.update())).await);
 }
 
@@ -141,7 +142,7 @@ async fn a_gateway_that_is_killed_with_its_branch_brings_it_back() {
 async fn what_members_processed_outlives_the_gateway_that_accepted_it() {
     let cluster = FakeCluster::start(3).await;
     let sites = sites(&cluster, 2, |_, _| false).await;
-    let (mut there, mut here) = (sites[0].client(b"alice"), sites[1].client(b"bob"));
+    let (mut there, mut here) = (sites[0].client(b"alice"), sites[1].client(b"alice"));
     let mut alice = Member::new("alice");
     let first = create(&mut there, &mut alice).await;
     let mut events = Events::open(&mut here, GROUP, None).await;

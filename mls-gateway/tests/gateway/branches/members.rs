@@ -40,8 +40,7 @@ async fn is_kept_out(calls: &mut Client, id: &Bytes) {
 #[tokio::test]
 async fn who_is_no_member_is_kept_out_with_a_quorum_and_without() {
     let cluster = FakeCluster::start(3).await;
-    let mut site = sites(&cluster, 1, |_, _| false).await.remove(0);
-    site.guard().await;
+    let site = sites(&cluster, 1, |_, _| false).await.remove(0);
     let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
     let (mut alices, mut bobs) = (site.client(b"alice"), site.client(b"bob"));
     let mut mallorys = site.client(b"mallory");
@@ -75,7 +74,6 @@ async fn who_is_no_member_is_kept_out_with_a_quorum_and_without() {
 async fn who_is_removed_on_a_branch_is_cut_off_from_what_follows_there() {
     let cluster = FakeCluster::start(3).await;
     let mut site = sites(&cluster, 1, |_, _| false).await.remove(0);
-    site.guard().await;
     let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
     let (mut alices, mut bobs) = (site.client(b"alice"), site.client(b"bob"));
     let first = create(&mut alices, &mut alice).await;
@@ -133,8 +131,7 @@ async fn who_is_removed_on_a_branch_is_cut_off_from_what_follows_there() {
 #[tokio::test]
 async fn a_removal_that_is_owed_is_not_settled_by_a_resync_of_whom_it_removes() {
     let cluster = FakeCluster::start(3).await;
-    let mut site = sites(&cluster, 1, |_, _| false).await.remove(0);
-    site.guard().await;
+    let site = sites(&cluster, 1, |_, _| false).await.remove(0);
     let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
     let (mut alices, mut bobs) = (site.client(b"alice"), site.client(b"bob"));
     let first = create(&mut alices, &mut alice).await;

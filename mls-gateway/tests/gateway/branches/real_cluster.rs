@@ -27,7 +27,7 @@ async fn a_real_cluster_loses_its_quorum_and_takes_the_branch_over_when_it_is_ba
     let second = add(&mut one, &mut alice, &mut bob, &first).await;
     let mut events = Events::open(&mut two, GROUP, None).await;
     events.caught_up().await;
-    let mut three = sites[2].client(b"carol");
+    let mut three = sites[2].client(b"bob");
     let mut third_events = Events::open(&mut three, GROUP, None).await;
     third_events.caught_up().await;
     for site in &sites {

@@ -12,7 +12,7 @@ use concordat_proto::{
 use group_log::{StateId, fork::ModeTimes, hash};
 use mls_gateway::{
     demls::{RetentionConfig, Times},
-    server::{DemlsParts, Gateway, Parts},
+    server::{DemlsParts, Gateway},
 };
 use service_kit::{cut::CutNetwork, net::tcp_network, rng::Randomness};
 use tempfile::TempDir;
@@ -21,7 +21,7 @@ use crate::support::{
     Client, Events, client, create_request,
     fake::{DATA_SHARD, FakeCluster},
     member::Member,
-    outcome, soon, submit, until,
+    outcome, parts, soon, submit, until,
 };
 
 pub const GROUP: &[u8] = b"group";
@@ -45,7 +45,6 @@ pub struct Site {
     peers: Vec<String>,
     times: Times,
     keeping: RetentionConfig,
-    members_only: bool,
     dir: PathBuf,
     _disk: TempDir,
 }
@@ -79,7 +78,6 @@ pub async fn in_front_of(
             peers,
             times: times.clone(),
             keeping: RetentionConfig::default(),
-            members_only: false,
             dir: disk.path().to_owned(),
             _disk: disk,
         };
@@ -95,10 +93,8 @@ impl Site {
             Some(relay) => relay,
             None => tcp_network().listen(self.relay_address.clone()).await.unwrap(),
         };
-        let incoming = tcp_network().listen("127.0.0.1:0".into()).await.unwrap();
-        let mut parts =
-            Parts::new(self.ordering.clone(), incoming, self.network.shared(), Randomness::from_os());
-        parts.members_only = self.members_only;
+        let mut parts = parts(&self.ordering).await;
+        parts.network = self.network.shared();
         parts.demls = Some(DemlsParts {
             times: self.times.clone(),
             relay: Some(relay),
@@ -107,13 +103,6 @@ impl Site {
             ..DemlsParts::new(self.dir.clone())
         });
         self.gateway = Some(Gateway::start(parts).unwrap());
-    }
-
-    /// From now on groups are for their members only.
-    pub async fn guard(&mut self) {
-        self.members_only = true;
-        self.kill().await;
-        self.restart().await;
     }
 
     /// From now on it listens to the relay at this address, too.

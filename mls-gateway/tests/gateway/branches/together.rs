@@ -15,8 +15,8 @@ use crate::support::{
 };
 
 async fn ready(cluster: &FakeCluster, sites: &[Site]) {
-    for (n, site) in sites.iter().enumerate() {
-        let mut calls = site.client(&[n as u8 + 1]);
+    for site in sites {
+        let mut calls = site.client(b"alice");
         Events::open(&mut calls, GROUP, None).await.caught_up().await;
         site.registered(cluster).await;
     }
@@ -86,8 +86,7 @@ async fn a_gateway_that_is_cut_off_from_the_nodes_is_served_through_another() {
     let policy = Some(Policy { past_epochs: Some(3), ..Policy::default() });
     let set = SetPolicyRequest { group_id: GROUP.into(), epoch: 1, policy };
     calls.set_policy(set).await.unwrap().into_inner().accepted.unwrap();
-    let mut bob = Member::new("bob");
-    let mut request = create_request(bob.create(b"second"));
+    let mut request = create_request(Member::new("alice").create(b"second"));
     request.kind = concordat_proto::log::v1::GroupKind::Demls.into();
     calls.create_group(request).await.unwrap().into_inner().accepted.unwrap();
     let close = CloseGroupRequest { group_id: GROUP.into(), epoch: 1 };

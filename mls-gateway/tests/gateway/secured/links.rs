@@ -1,23 +1,26 @@
 //! Links between gateways under TLS: gateways with a certificate of the cluster's CA hear one another, and nobody else is heard or let in.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use concordat_certs::{Authority, Lifetime, TokenSigner};
+use futures::future::BoxFuture;
 use mls_gateway::{
     secured::{ClientArgs, Secured},
-    server::{DemlsParts, Gateway, Parts},
+    server::{DemlsParts, Gateway},
 };
 use ordering_service::dev::{DevCluster, scratch};
 use service_kit::{
-    net::{Incoming, tcp_network},
-    rng::Randomness,
+    net::{Incoming, Io, Network, tcp_network},
     tls::{Role, TlsArgs},
 };
 use time::OffsetDateTime;
+
+use crate::support::{parts, until};
 
 const DOMAIN: &str = "test.concordat";
 
@@ -26,6 +29,29 @@ struct Relaying {
     secured: Secured,
     incoming: Incoming,
     address: String,
+    dials: Arc<Dials>,
+}
+
+/// TCP that notes whom it dials.
+#[derive(Default)]
+struct Dials(Mutex<Vec<String>>);
+
+impl Dials {
+    /// A peer is dialed again only when an attempt has failed.
+    fn has_failed_with(&self, address: &str) -> bool {
+        self.0.lock().unwrap().iter().filter(|dialed| *dialed == address).count() > 1
+    }
+}
+
+impl Network for Dials {
+    fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Io>> {
+        self.0.lock().unwrap().push(address.clone());
+        tcp_network().dial(address)
+    }
+
+    fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Incoming>> {
+        tcp_network().listen(address)
+    }
 }
 
 /// Where a gateway's credentials are.
@@ -59,17 +85,17 @@ async fn relaying(dir: &Path, name: &str, age: Option<u64>) -> Relaying {
     };
     fs::write(path("tokens"), TokenSigner::new().unwrap().public_key()).unwrap();
     let clients = ClientArgs { token_keys: Some(path("tokens")), ..ClientArgs::default() };
-    let secured = Secured::new(tcp_network(), &tls, &clients).unwrap();
+    let dials = Arc::<Dials>::default();
+    let secured = Secured::new(dials.clone(), &tls, &clients).unwrap();
     let incoming = secured.gateways.listen("127.0.0.1:0".into()).await.unwrap();
     let address = incoming.local_addr().to_string();
-    Relaying { secured, incoming, address }
+    Relaying { secured, incoming, address, dials }
 }
 
 /// The nodes are reached in plaintext here: it is about the links only.
 async fn start(dir: &Path, nodes: &[String], relaying: Relaying, peers: Vec<String>) -> Gateway {
-    let Relaying { secured, incoming, address } = relaying;
-    let api = tcp_network().listen("127.0.0.1:0".into()).await.unwrap();
-    let mut parts = Parts::new(nodes.to_vec(), api, tcp_network(), Randomness::from_os());
+    let Relaying { secured, incoming, address, .. } = relaying;
+    let mut parts = parts(nodes).await;
     parts.demls = Some(DemlsParts {
         relay: Some(incoming),
         peers,
@@ -85,12 +111,7 @@ fn links(gateway: &Gateway) -> usize {
 }
 
 async fn until_linked(one: &Gateway, two: &Gateway) {
-    let linked = async {
-        while links(one) != 1 || links(two) != 1 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), linked).await.expect("the two are linked");
+    until("the two are linked", async || links(one) == 1 && links(two) == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,6 +128,7 @@ async fn gateways_of_one_authority_are_linked_and_those_of_another_are_not() {
     let two = relaying(&dir, "two", None).await;
     let foreign = relaying(&dir, "foreign", None).await;
     let addresses = [&one, &two, &foreign].map(|relaying| relaying.address.clone());
+    let dials = [&one, &two, &foreign].map(|relaying| Arc::clone(&relaying.dials));
     let but = |own: usize| -> Vec<String> {
         let others = addresses.iter().enumerate().filter(|(n, _)| *n != own);
         others.map(|(_, address)| address.clone()).collect()
@@ -115,11 +137,13 @@ async fn gateways_of_one_authority_are_linked_and_those_of_another_are_not() {
     let two = start(&dir, &nodes, two, but(1)).await;
     let foreign = start(&dir, &nodes, foreign, but(2)).await;
     until_linked(&one, &two).await;
-    // Both have tried the third, and it them, several times by now.
-    for _ in 0..20 {
+    until("both have tried the third, and it them", async || {
+        let attempts = [(0, 2), (1, 2), (2, 0), (2, 1)];
+        let have_failed = attempts.iter().all(|(from, to)| dials[*from].has_failed_with(&addresses[*to]));
         assert!(links(&one) <= 1 && links(&two) <= 1 && links(&foreign) == 0);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        have_failed
+    })
+    .await;
     for gateway in [one, two, foreign] {
         gateway.stop().await;
     }

@@ -1,5 +1,5 @@
 //! A cluster in memory that keeps the real rules and misbehaves on order: it loses replies, denies that it leads, forges entries, lags.
-//! It stands behind the real wire, so that everything above it is real.
+//! It stands behind the real wire, so that everything above it is real. It keeps no rosters, so gateways read the members from its logs.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

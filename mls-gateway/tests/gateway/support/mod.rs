@@ -1,12 +1,16 @@
 //! What the tests stand on: real OpenMLS members, gateways over real sockets, a real cluster, and a fake one that misbehaves on order.
+//!
+//! Gateways meet their clients as in production: with TLS, tokens and access control. Nodes and other gateways are reached in plaintext,
+//! which the tests in `secured` do not.
 
+pub mod credentials;
 pub mod fake;
 pub mod forks;
 pub mod member;
 pub mod push;
 pub mod real;
 
-use std::{future::Future, time::Duration};
+use std::{future::Future, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -16,10 +20,7 @@ use concordat_proto::{
     },
     log::v1::{Accepted, Cursor, Entry, GroupKind, Head, Superseded, cursor::Chain},
 };
-use mls_gateway::{
-    identity::CLIENT_KEY,
-    server::{Gateway, Parts},
-};
+use mls_gateway::server::{Gateway, Parts};
 use service_kit::{
     net::{Connector, tcp_network},
     rng::Randomness,
@@ -27,7 +28,7 @@ use service_kit::{
 };
 use tonic::{
     Code, Request, Status, Streaming,
-    metadata::MetadataValue,
+    metadata::AsciiMetadataValue,
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint},
 };
@@ -50,6 +51,17 @@ pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     .await;
 }
 
+/// What a gateway in front of these ordering nodes is made from.
+pub async fn parts(ordering: &[String]) -> Parts {
+    let secured = credentials::secured();
+    let incoming = secured.clients.listen("127.0.0.1:0".into()).await.unwrap();
+    Parts {
+        authenticator: secured.authenticator,
+        members_only: true,
+        ..Parts::new(ordering.to_vec(), incoming, tcp_network(), Randomness::from_os())
+    }
+}
+
 /// A gateway in front of these ordering nodes.
 pub async fn gateway(ordering: &[String]) -> Gateway {
     gateway_with(ordering, |_| {}).await
@@ -57,9 +69,7 @@ pub async fn gateway(ordering: &[String]) -> Gateway {
 
 /// The same, not made as usual.
 pub async fn gateway_with(ordering: &[String], change: impl FnOnce(&mut Parts)) -> Gateway {
-    let network = tcp_network();
-    let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-    let mut parts = Parts::new(ordering.to_vec(), incoming, network, Randomness::from_os());
+    let mut parts = parts(ordering).await;
     change(&mut parts);
     let gateway = Gateway::start(parts).unwrap();
     soon("the gateway", gateway.ready()).await;
@@ -67,26 +77,30 @@ pub async fn gateway_with(ordering: &[String], change: impl FnOnce(&mut Parts)) 
 }
 
 #[derive(Clone)]
-pub struct Named(Bytes);
+pub struct Token(AsciiMetadataValue);
 
-impl Interceptor for Named {
+impl Interceptor for Token {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().insert_bin(CLIENT_KEY, MetadataValue::from_bytes(&self.0));
+        request.metadata_mut().insert("authorization", self.0.clone());
         Ok(request)
     }
 }
 
-/// A connection to a gateway that names its client.
-pub type Client = GatewayClient<InterceptedService<Channel, Named>>;
+/// A connection to a gateway whose calls carry a client's token.
+pub type Client = GatewayClient<InterceptedService<Channel, Token>>;
 
 pub fn channel(gateway: &Gateway) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{}", gateway.address())).unwrap();
-    endpoint.connect_with_connector_lazy(Connector::new(tcp_network()))
+    channel_to(gateway.address())
+}
+
+pub fn channel_to(address: SocketAddr) -> Channel {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    endpoint.connect_with_connector_lazy(Connector::new(credentials::client_network()))
 }
 
 pub fn client(gateway: &Gateway, name: &[u8]) -> Client {
-    let named = Named(Bytes::copy_from_slice(name));
-    GatewayClient::with_interceptor(channel(gateway), named)
+    let token = Token(credentials::bearer(str::from_utf8(name).unwrap()));
+    GatewayClient::with_interceptor(channel(gateway), token)
         .max_decoding_message_size(32 << 20)
         .max_encoding_message_size(32 << 20)
 }
