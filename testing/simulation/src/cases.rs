@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use mls_client::GroupKind;
 use testbed::{load::Load, wait::until};
 use tokio::time::sleep;
 
@@ -40,8 +41,10 @@ pub enum Case {
     NeighbourDown,
     /// All machines stand still for a night.
     Night,
-    /// Under access control, a member poses as another client, is removed, and tries to come back.
+    /// Under access control, a member of an mls group poses as others, is removed, and tries to come back.
     DishonestMember,
+    /// The same in a demls group, where it is removed on a branch.
+    DishonestDemlsMember,
 }
 
 impl Case {
@@ -78,7 +81,8 @@ impl Case {
                 world.end_node(others[0], End::Killed)?;
                 sleep(Duration::from_secs(1)).await;
             }
-            Self::DishonestMember => dishonest::play(world).await?,
+            Self::DishonestMember => dishonest::play(world, GroupKind::Mls).await?,
+            Self::DishonestDemlsMember => dishonest::play(world, GroupKind::Demls).await?,
             Self::Night => machine::stand_still(Duration::from_secs(8 * 3600)),
         }
         Ok(load.progress(ANSWERS, SERVED_WITHIN).await?)

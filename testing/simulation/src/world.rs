@@ -93,7 +93,7 @@ pub struct Common {
     pub syncs: Syncs,
     /// Leaders look for logs to shorten all the time.
     pub shortens_logs: bool,
-    /// Gateways enforce access control.
+    /// Gateways enforce access control, and one alone serves DeMLS groups, too.
     pub members_only: bool,
 }
 
@@ -240,7 +240,7 @@ impl World {
             parts.site = site(party);
             parts.members_only = members_only;
             parts.dimls = Some(streams);
-            if !peers.is_empty() {
+            if !peers.is_empty() || members_only {
                 parts.demls = Some(DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) });
             }
             let gateway = match Gateway::start(parts) {

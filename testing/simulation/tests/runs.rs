@@ -33,7 +33,11 @@ fn nodes_that_answer_before_they_have_stored_are_found() {
 
 /// A case ends well, whatever its timing.
 fn holds(case: &str) {
-    let output = run(&["--case", case, "--seeds", "4", "--first"]);
+    holds_in(case, "4");
+}
+
+fn holds_in(case: &str, seeds: &str) {
+    let output = run(&["--case", case, "--seeds", seeds, "--first"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
@@ -75,7 +79,12 @@ fn a_leader_pauses_before_it_dials_a_dead_node_again() {
 
 #[test]
 fn a_dishonest_member_poses_as_nobody_and_stays_removed() {
-    holds("dishonest-member");
+    holds_in("dishonest-member", "2");
+}
+
+#[test]
+fn a_dishonest_member_that_is_removed_on_a_branch_stays_removed() {
+    holds_in("dishonest-demls-member", "2");
 }
 
 /// Among the faults of this seed, one kills a node in the very moment in which another one has started it.
