@@ -359,8 +359,7 @@ impl BranchWork<'_> {
     /// Deletes states (own pending ones among them) that do not descend from the state after entry `position`, and those that the
     /// log had put aside by then; and forgets what the log had decided by then.
     pub(super) fn settle_up_to(&mut self, position: u64) -> Result<(), Error> {
-        // Whoever is joining holds only the state after its external commit, which `external` decides about.
-        let Some(head) = self.head_at(position).filter(|_| self.record.status != Status::Joining) else {
+        let Some(head) = self.head_at(position) else {
             // This client has begun after that position, and keeps nothing from before.
             self.fork.stable = self.fork.stable.max(position);
             return Ok(());
