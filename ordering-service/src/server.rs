@@ -249,9 +249,14 @@ impl Running {
     /// Stops in order: out of the cluster, if Kubernetes wants fewer nodes; not ready, leadership handed over, streams ended, storage flushed
     /// and closed. Takes at most `limits::LEAVE_TIMEOUT`, `Config::stop_hold`, and `limits::SHUTDOWN_TIMEOUT` three times. When it returns the data directory can be opened again, unless somebody keeps a part
     /// of the node.
-    pub async fn stop(mut self) {
+    pub async fn stop(self) {
+        self.stop_with_interrupt(std::future::pending::<()>()).await;
+    }
+
+    /// As [`Self::stop`], but once `interrupt` completes the node no longer waits for the quorum's sake.
+    pub async fn stop_with_interrupt(mut self, interrupt: impl Future) {
         scale::leave(&self.node).await;
-        hold::until_dispensable(&self.node).await;
+        hold::until_dispensable(&self.node, interrupt).await;
         self.node.drain.cancel();
         self.readiness.part("raft").set_not_ready("stopping");
         if timeout(limits::SHUTDOWN_TIMEOUT, hand_over_all(&self.node)).await.is_err() {

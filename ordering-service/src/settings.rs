@@ -53,7 +53,7 @@ service_kit::settings! {
         #[arg(long, env = "CONCORDAT_STATEFUL_SET", value_name = "NAME")]
         pub stateful_set: Option<String>,
         /// When told to stop while the quorum depends on this node, keep serving for up to so many seconds, until enough other nodes are
-        /// ready. With --stateful-set it does not wait when all nodes are being stopped [default: 0].
+        /// ready or SIGINT follows. With --stateful-set it does not wait when all nodes are being stopped [default: 0].
         #[arg(long, env = "CONCORDAT_STOP_HOLD_SECONDS", value_name = "SECONDS")]
         pub stop_hold_seconds: Option<u64>,
         /// How far apart the nodes are: lan (round trips of at most 2 ms), region (30 ms) or wan (200 ms). The same at every node

@@ -9,6 +9,7 @@ use service_kit::{
     telemetry,
     tls::{PeerIdentity, Role, Security},
 };
+use tokio::signal::unix::{self, SignalKind};
 
 use crate::{
     server::{Running, Seams, Server},
@@ -36,7 +37,9 @@ pub(super) async fn run(serve: Serve) -> anyhow::Result<()> {
         }
         failure = running.failed() => Some(failure),
     };
-    running.stop().await;
+    // The kubelet does not shorten the grace period of a container that it is already stopping, and may repeat its SIGTERM.
+    let mut interrupts = unix::signal(SignalKind::interrupt())?;
+    running.stop_with_interrupt(interrupts.recv()).await;
     if let Some(failure) = failure {
         bail!("{failure}");
     }

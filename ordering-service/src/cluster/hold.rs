@@ -6,9 +6,10 @@
 use std::{collections::BTreeSet, io::ErrorKind, time::Duration};
 
 use service_kit::kubernetes;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::{
+    disk_pressure,
     node::Node,
     raft::{peer::Complaints, reach::is_quorum},
     storage::types::Membership,
@@ -33,15 +34,19 @@ enum Verdict {
     Needed,
 }
 
-/// Returns when this node can stop without taking a quorum with it, or after `stop_hold` at the latest.
-pub(crate) async fn until_dispensable(node: &Node) {
+/// Returns when this node can stop without taking a quorum with it, when `interrupt` completes, or after `stop_hold` at the latest.
+pub(crate) async fn until_dispensable(node: &Node, interrupt: impl Future) {
     let limit = node.config.stop_hold;
-    if !limit.is_zero() && timeout(limit, hold(node)).await.is_err() {
-        tracing::warn!(
-            ?limit,
-            "stopping although the quorum depends on this node: stop_hold_seconds are over"
-        );
+    if limit.is_zero() {
+        return;
     }
+    let cause = tokio::select! {
+        biased;
+        () = hold(node) => return,
+        () = sleep(limit) => "stop_hold_seconds are over",
+        _ = interrupt => "the wait was interrupted",
+    };
+    tracing::warn!(?limit, "stopping although the quorum depends on this node: {cause}");
 }
 
 /// Whether this node is so far behind that commits would stall if the quorum depended on it.
@@ -101,7 +106,11 @@ fn judge(node: &Node, mut answering: BTreeSet<NodeId>) -> Verdict {
     let shards = node.shards.get().into_iter().flat_map(|shards| shards.iter());
     // A node that was removed may not have received the membership without it.
     let own = shards.filter(|shard| !node.reach.proof(shard.id()).is_some_and(|proof| proof.without_me));
-    own.map(|shard| verdict(me, &shard.membership(), &answering)).max().unwrap_or(Verdict::Dispensable)
+    match own.map(|shard| verdict(me, &shard.membership(), &answering)).max() {
+        // Submissions are refused with this node as well, and the restart may bring the retention that frees its disk.
+        Some(Verdict::Needed) if disk_pressure::is_full(node) => Verdict::QuorumLost,
+        verdict => verdict.unwrap_or(Verdict::Dispensable),
+    }
 }
 
 fn verdict(me: NodeId, membership: &Membership, healthy_peers: &BTreeSet<NodeId>) -> Verdict {

@@ -12,6 +12,7 @@ use std::{
 use concordat_proto::ordering::v1::outcome::Outcome;
 use group_log::Retention;
 use ordering_service::{
+    config::Config,
     dev::{DevCluster, local_config, start_node},
     server::Seams,
     storage::space::FreeSpace,
@@ -33,9 +34,13 @@ impl FreeSpace for Disk {
 }
 
 async fn start() -> (Cluster, [Arc<Disk>; 3]) {
+    start_with(|_| {}).await
+}
+
+async fn start_with(adjust: impl Fn(&mut Config)) -> (Cluster, [Arc<Disk>; 3]) {
     let disks = [(); 3].map(|()| Arc::new(Disk(ROOMY_MIB.into())));
     let dir = tempfile::tempdir().unwrap();
-    let nodes = DevCluster::start_each(dir.path(), 3, 1, |id| seams(&disks, id), |_| {}).await.unwrap();
+    let nodes = DevCluster::start_each(dir.path(), 3, 1, |id| seams(&disks, id), adjust).await.unwrap();
     (Cluster::of(dir, nodes), disks)
 }
 
@@ -106,4 +111,14 @@ async fn a_leader_with_room_takes_submissions_only_while_a_quorum_has_room() {
     disks[0].0.store(ROOMY_MIB, Ordering::Relaxed);
     cluster.group_with("the other is full", 3).await;
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_node_does_not_wait_for_another_full_one_before_it_stops() {
+    let (mut cluster, disks) = start_with(|config| config.stop_hold = Duration::from_secs(3600)).await;
+    disks[..2].iter().for_each(|disk| disk.0.store(300, Ordering::Relaxed));
+    until("the node with room leads", async || cluster.leader(SHARD).await == 3).await;
+    refusal(&cluster).await;
+    let stopping = tokio::spawn(cluster.nodes[0].take().unwrap().stop());
+    until("the node stops", async || stopping.is_finished()).await;
 }

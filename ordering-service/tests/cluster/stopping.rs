@@ -59,3 +59,11 @@ async fn a_node_that_is_needed_stops_when_its_time_is_over() {
     let stopping = tokio::spawn(cluster.nodes[1].take().unwrap().stop());
     until("the node stops", async || stopping.is_finished()).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_needed_stops_when_it_is_interrupted() {
+    let mut cluster = Cluster::start_with(3, holding).await;
+    cluster.stop_node(3).await;
+    let stopping = tokio::spawn(cluster.nodes[1].take().unwrap().stop_with_interrupt(async {}));
+    until("the node stops", async || stopping.is_finished()).await;
+}
