@@ -64,7 +64,7 @@ pub enum GatewayError {
     Unreachable(String),
     #[error("the outcome is not known; submit the same bytes again to learn it")]
     OutcomeUnknown,
-    #[error("{what} is at its limit of {limit}; try again later")]
+    #[error("{what} is at its limit: {limit}; try again later")]
     Overloaded { what: &'static str, limit: String, retry_after: Duration },
     #[error("this gateway is stopping; go on with another one, from the last cursor")]
     Stopping,

@@ -216,6 +216,8 @@ pub(crate) const KNOWN_BRANCH_ENTRIES_MAX: usize = 4096;
 pub(crate) const BRANCH_IDS_MAX: usize = 1024;
 /// Payload of branch entries in one request or answer, in bytes.
 pub(crate) const BRANCH_PAGE_BYTES: usize = 4 * 1024 * 1024;
+/// The same in an answer to a client, unless one entry is larger. gRPC libraries take 4 MiB by default, framing and head included.
+pub(crate) const CLIENT_PAGE_BYTES: usize = 1024 * 1024;
 
 /// How long a submission waits for the mode to be decided before its client is told to come back.
 pub(crate) const MODE_TIMEOUT: Duration = Duration::from_secs(5);

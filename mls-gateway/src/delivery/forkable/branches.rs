@@ -17,7 +17,7 @@ use crate::{
     delivery::{Delivery, Group, group_id},
     demls::{PlacedEntry, branch_entries, branch_event},
     error::GatewayError,
-    limits::{BRANCH_IDS_MAX, BRANCH_PAGE_BYTES},
+    limits::{BRANCH_IDS_MAX, CLIENT_PAGE_BYTES},
 };
 
 impl Delivery {
@@ -40,7 +40,7 @@ impl Delivery {
                 continue;
             }
             bytes += size;
-            if bytes > BRANCH_PAGE_BYTES && !entries.is_empty() {
+            if bytes > CLIENT_PAGE_BYTES && !entries.is_empty() {
                 break;
             }
             entries.push(found);

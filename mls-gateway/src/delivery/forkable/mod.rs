@@ -18,7 +18,7 @@ use crate::{
     demls::{self, Registry, StoreError, for_client, read_log},
     error::GatewayError,
     fanout::cursor_error,
-    limits::{BRANCH_PAGE_BYTES, MODE_TIMEOUT, READ_DEADLINE},
+    limits::{CLIENT_PAGE_BYTES, MODE_TIMEOUT, READ_DEADLINE},
     quota::Held,
 };
 
@@ -130,7 +130,7 @@ impl Forkable {
         check_cursor(&copy.rows, &head, &Cursor::Canonical { seq, chain })
             .map_err(StoreError::from)?
             .map_err(|error| cursor_error(&error))?;
-        let entries = read_log(copy, self.registry.paths(), seq, max as usize, BRANCH_PAGE_BYTES).await?;
+        let entries = read_log(copy, self.registry.paths(), seq, max as usize, CLIENT_PAGE_BYTES).await?;
         let entries =
             entries.into_iter().map(|stored| for_client(copy, stored.entry)).collect::<Result<_, _>>()?;
         Ok(ReadEntriesResponse { entries, head: Some((&head).into()) })
