@@ -69,7 +69,7 @@ impl Default for Quotas {
             client_reads: Rate { per_second: 2000, burst: 8000 },
             client_claims: Rate { per_second: 50, burst: 2000 },
             client_streams: 1000,
-            client_groups: 2_000_000,
+            client_groups: 100_000,
             group_subscriptions: 50_000,
             group_in_flight: GROUP_IN_FLIGHT_MAX,
             group_in_flight_bytes: GROUP_IN_FLIGHT_BYTES_MAX,

@@ -138,7 +138,7 @@ service_kit::settings! {
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_STREAMS", value_name = "NUMBER")]
         pub quota_client_streams: Option<u64>,
         /// MLS and DeMLS groups that one client may have created and not deleted, in each data shard. Counted by the cluster: set the
-        /// same at all gateways [default: 2000000].
+        /// same at all gateways [default: 100000].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_GROUPS", value_name = "NUMBER")]
         pub quota_client_groups: Option<u64>,
         /// Subscriptions that one group may have open at this gateway [default: 50000].
