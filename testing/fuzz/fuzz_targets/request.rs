@@ -1,3 +1,5 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| _ = concordat_fuzz::request(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    concordat_fuzz::request(input);
+});
