@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use concordat_proto::{
-    log::v1::{Attachments, BranchEntry, CanonicalCursor, Head, InboxCursor, PendingWelcome, Wakeup},
+    log::v1::{Attachments, BranchEntry, CanonicalCursor, Head, InboxCursor, PendingWelcome, Reason, Wakeup},
     ordering::v1 as pb,
 };
 use futures::future::BoxFuture;
@@ -60,7 +60,8 @@ pub(crate) trait LogReader: Send + Sync + 'static {
         with_group_info: bool,
     ) -> BoxFuture<'a, Result<HeadAnswer, GatewayError>>;
 
-    /// The entries after `after`, at most `max`, possibly fewer.
+    /// The entries after `after`, at most `max`, possibly fewer. A node that has none of them may lag behind the one that told of them, so
+    /// then the quorum is asked.
     fn entries<'a>(
         &'a self,
         group_id: &'a GroupId,
@@ -317,9 +318,20 @@ impl LogReader for Reader {
         max: u32,
         linearizable: bool,
     ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>> {
-        let cursor = CanonicalCursor { seq: after, chain_hash: Bytes::new() };
-        Box::pin(
-            async move { Ok(self.page_with_attachments(group_id, cursor, max, linearizable).await?.entries) },
-        )
+        Box::pin(async move {
+            let read = |linearizable| {
+                let cursor = CanonicalCursor { seq: after, chain_hash: Bytes::new() };
+                self.page_with_attachments(group_id, cursor, max, linearizable)
+            };
+            let mut page = read(linearizable).await;
+            let lags = match &page {
+                Ok(page) => page.entries.is_empty(),
+                Err(error) => matches!(error.reason(), Reason::CursorAhead | Reason::GroupNotFound),
+            };
+            if lags && !linearizable {
+                page = read(true).await;
+            }
+            Ok(page?.entries)
+        })
     }
 }

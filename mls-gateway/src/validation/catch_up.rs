@@ -9,6 +9,7 @@ use group_log::{GroupId, group_info::lacks_tree};
 use super::{Known, Position, Validator};
 use crate::{
     attachments::Basis,
+    cluster::HeadAnswer,
     error::GatewayError,
     limits::{
         BLOCKING_VALIDATION_BYTES, CATCH_UP_ENTRIES_MAX, CATCH_UP_PAGE, LOOK_BACK_BYTES_MAX,
@@ -30,6 +31,21 @@ impl Validator {
         built.map_err(|_| GatewayError::Protocol("validation ended early"))
     }
 
+    /// A node that lags may not know a new group yet.
+    pub(super) async fn head(
+        &self,
+        group_id: &GroupId,
+        linearizable: bool,
+        with_group_info: bool,
+    ) -> Result<HeadAnswer, GatewayError> {
+        match self.log.head(group_id, linearizable, with_group_info).await {
+            Err(GatewayError::GroupNotFound) if !linearizable => {
+                self.log.head(group_id, true, with_group_info).await
+            }
+            answer => answer,
+        }
+    }
+
     /// Follows the log to its end, or starts over if that is cheaper.
     pub(super) async fn catch_up(
         &self,
@@ -40,7 +56,7 @@ impl Validator {
         let Some(from) = known.position.as_ref().map(|p| p.seq) else {
             return self.rebuild(known, group_id, linearizable).await;
         };
-        let head = self.log.head(group_id, linearizable, false).await?.head;
+        let head = self.head(group_id, linearizable, false).await?.head;
         if head.seq.saturating_sub(from) > CATCH_UP_ENTRIES_MAX {
             return self.rebuild(known, group_id, true).await;
         }
@@ -118,7 +134,7 @@ impl Validator {
         group_id: &GroupId,
         linearizable: bool,
     ) -> Result<(), GatewayError> {
-        let answer = self.log.head(group_id, linearizable, true).await?;
+        let answer = self.head(group_id, linearizable, true).await?;
         known.generation += 1;
         known.position = None;
         let (seq, epoch) = (answer.head.seq, answer.head.epoch);
@@ -224,16 +240,6 @@ impl Validator {
             while after < end {
                 let count = u32::try_from(end - after).unwrap_or(CATCH_UP_PAGE);
                 let part = match self.log.entries(group_id, after, count, linearizable).await {
-                    // The node that was asked lags behind the one that has the entry `last`.
-                    Ok(part) if part.is_empty() => self.log.entries(group_id, after, count, true).await,
-                    Err(error)
-                        if matches!(error.reason(), pb::Reason::CursorAhead | pb::Reason::GroupNotFound) =>
-                    {
-                        self.log.entries(group_id, after, count, true).await
-                    }
-                    part => part,
-                };
-                let part = match part {
                     Err(error) if error.oldest_kept().is_some_and(|oldest| after + 1 < oldest) => {
                         after = error.oldest_kept().map_or(end, |oldest| oldest - 1);
                         continue;

@@ -87,13 +87,7 @@ impl Validator {
 
     /// An entry that was accepted. Nothing if retention has deleted it.
     async fn entry(&self, group_id: &GroupId, seq: u64) -> Result<Option<Entry>, GatewayError> {
-        let read = |linearizable| self.log.entries(group_id, seq.saturating_sub(1), 1, linearizable);
-        let page = match read(false).await {
-            Ok(page) if !page.is_empty() => Ok(page),
-            // The node that was asked may lag behind.
-            _ => read(true).await,
-        };
-        match page {
+        match self.log.entries(group_id, seq.saturating_sub(1), 1, false).await {
             Err(error) if error.oldest_kept().is_some() => Ok(None),
             page => Ok(page?.pop()),
         }
