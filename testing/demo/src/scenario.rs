@@ -83,6 +83,9 @@ async fn with_cluster(
     progress.finish();
     let retried = retried_by_gateways(cluster).await;
     report::print(&groups, &tally, &crash, retried, &proofs, &findings);
+    for member in groups.iter().flat_map(|group| &group.members) {
+        member.stop().await;
+    }
     Ok(findings.is_empty())
 }
 

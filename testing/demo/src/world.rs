@@ -17,13 +17,20 @@ use crate::{
 pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) client: Client,
-    /// Follows the groups in the background for as long as it is held.
-    _running: Running,
+    /// Follows the groups in the background.
+    running: tokio::sync::Mutex<Option<Running>>,
 }
 
 impl Member {
     pub(crate) fn id(&self) -> &ClientId {
         self.client.id()
+    }
+
+    /// Returns when nothing works any more. A task that is still at work when the runtime ends panics at its next pause.
+    pub(crate) async fn stop(&self) {
+        if let Some(running) = self.running.lock().await.take() {
+            running.stop().await;
+        }
     }
 
     /// Whether this client takes part in the group now.
@@ -121,7 +128,7 @@ pub(crate) async fn open(
     let client = clients.open(&name, gateway, Store::open(path)?, Options::default(), rng)?;
     client.publish_key_packages().await?;
     let running = client.start();
-    Ok(Member { name, client, _running: running })
+    Ok(Member { name, client, running: Some(running).into() })
 }
 
 /// The founder creates the group and invites all but the bench by one commit.

@@ -31,6 +31,9 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<bool> {
     progress.done(&format!("act two: the network splits; seed {seed}"));
     let world = World::start(args.groups_per_kind(), seed, &progress).await?;
     let outcome = play(&world, &progress).await;
+    for member in world.groups.iter().flat_map(|group| group.everybody()) {
+        member.stop().await;
+    }
     progress.finish();
     if args.keep || !matches!(outcome, Ok(true)) {
         world.cluster.keep_dir();
