@@ -8,6 +8,9 @@ shift
 # A doc test is a plain program.
 [[ $program != */rust_out ]] || exec "$program" "$@"
 
+# Each of these tests runs a whole cluster of processes under load. With more at once, the clusters do little but elect leaders.
+[[ ${program##*/} != processes-* ]] || export RUST_TEST_THREADS=$(($(getconf _NPROCESSORS_ONLN) + 1))
+
 tests=$("$program" "$@" --list | sed -n 's/: test$//p')
 [[ -n $tests ]] || exit 0
 mapfile -t alone < <(grep -Ff <(awk '/^[^#]/ { print $1 }' "$scripts/../.config/depends-on-load.txt") <<<"$tests")
