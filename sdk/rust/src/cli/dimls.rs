@@ -50,12 +50,13 @@ pub(super) struct Dgroups(Arc<Mutex<BTreeMap<DgroupId, Arc<Dgroup>>>>);
 pub(super) struct Dgroup {
     shared: Arc<Shared<Client>>,
     remote: Remote,
+    /// Whoever wants them all subscribes before the follower starts.
+    events: broadcast::Sender<Event>,
     follower: OnceLock<Follower>,
 }
 
 /// Who takes in what comes, and sends what is to be sent.
 struct Follower {
-    events: broadcast::Sender<Event>,
     /// Why it has ended, if it has.
     ended: watch::Receiver<Option<String>>,
     task: JoinHandle<()>,
@@ -65,7 +66,12 @@ impl Dgroups {
     fn put(&self, session: &Session, dgroup: dimls::Session<Client>) -> anyhow::Result<Arc<Dgroup>> {
         let id = dgroup.id();
         let remote = Remote::new(&session.gateway, session.client.id(), &session.security)?;
-        let dgroup = Dgroup { shared: Shared::new(dgroup), remote, follower: OnceLock::new() };
+        let dgroup = Dgroup {
+            shared: Shared::new(dgroup),
+            remote,
+            events: broadcast::Sender::new(EVENTS),
+            follower: OnceLock::new(),
+        };
         Ok(Arc::clone(lock(&self.0).entry(id).or_insert(Arc::new(dgroup))))
     }
 
@@ -89,10 +95,10 @@ impl Dgroup {
     fn follow(&self) -> &Follower {
         self.follower.get_or_init(|| {
             let (sender, mut told) = mpsc::channel(EVENTS);
-            let (events, (end, ended)) = (broadcast::Sender::new(EVENTS), watch::channel(None));
+            let (end, ended) = watch::channel(None);
             let following =
                 follow(Arc::clone(&self.shared), self.remote.clone(), SystemClock::shared(), PULSE, sender);
-            let listeners = events.clone();
+            let listeners = self.events.clone();
             let task = tokio::spawn(async move {
                 let telling = async {
                     while let Some(event) = told.recv().await {
@@ -102,13 +108,15 @@ impl Dgroup {
                     std::future::pending::<()>().await;
                 };
                 tokio::select! {
+                    // Events go out before anybody sees what followed them.
+                    biased;
+                    () = telling => {}
                     done = following => {
                         let _ = end.send(Some(done.map_or_else(|error| error.to_string(), |()| "it has ended".into())));
                     }
-                    () = telling => {}
                 }
             });
-            Follower { events, ended, task }
+            Follower { ended, task }
         })
     }
 
@@ -203,7 +211,8 @@ pub(super) async fn join_if_served(session: &Session) -> anyhow::Result<usize> {
 /// Says something.
 pub(super) async fn send(session: &Session, id: &DgroupId, text: &[String]) -> anyhow::Result<()> {
     let dgroup = session.open_dgroup(id)?;
-    let mut events = dgroup.follow().events.subscribe();
+    let mut events = dgroup.events.subscribe();
+    dgroup.follow();
     let seq = dgroup.shared.send(text.join(" ").as_bytes(), &SystemClock::shared(), READERS_TIMEOUT).await?;
     let delivered = deliver(session, &dgroup).await;
     let mut is_dropped = false;
@@ -258,8 +267,8 @@ pub(super) async fn delete(session: &Session, id: &DgroupId) -> anyhow::Result<(
 /// Follows a DGroup and shows what is said after message `shown`.
 pub(super) async fn watch(session: &Session, id: &DgroupId, mut shown: u64) -> anyhow::Result<()> {
     let (dgroup, screen) = (session.open_dgroup(id)?, &session.screen);
-    let follower = dgroup.follow();
-    let (mut events, mut ended) = (follower.events.subscribe(), follower.ended.clone());
+    let mut events = dgroup.events.subscribe();
+    let mut ended = dgroup.follow().ended.clone();
     shown = show_messages(screen, &dgroup, shown)?;
     let mut interrupted = pin!(interrupted());
     loop {
