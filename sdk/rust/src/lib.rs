@@ -59,6 +59,7 @@ pub mod transport;
 mod changes;
 mod group;
 mod identity;
+mod open;
 mod provider;
 mod wire;
 mod work;

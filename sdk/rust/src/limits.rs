@@ -119,3 +119,8 @@ pub const MAX_NOTICES: u32 = 1000;
 
 /// Removed members of one group whose keys are remembered; the oldest beyond are forgotten.
 pub const MAX_FORMER_MEMBERS: usize = 64;
+
+/// Groups that stay open in memory between operations.
+pub(crate) const OPEN_GROUPS: usize = 64;
+/// Members of those groups together, at a few kilobytes each. The group that was used last stays open whatever its size.
+pub(crate) const OPEN_MEMBERS: usize = 4096;

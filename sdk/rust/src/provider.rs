@@ -1,12 +1,21 @@
 //! What OpenMLS works on during one operation: a crypto provider, and one namespace of the state file held in memory.
 
-use std::{collections::HashMap, fmt, sync::Arc};
+use std::{
+    collections::HashMap,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use openmls::prelude::KeyPackageBundle;
 use openmls_memory_storage::MemoryStorage;
 use openmls_rust_crypto::RustCrypto;
 use openmls_traits::OpenMlsProvider;
 use zeroize::Zeroize;
+
+use crate::store::epoch_secrets::{self, EpochSecrets};
 
 /// OpenMLS' key-values. Overwritten with zeros when they go.
 #[derive(Default, Clone, PartialEq, Eq)]
@@ -68,13 +77,15 @@ pub struct Changes<'a> {
 pub(crate) struct Provider {
     crypto: Arc<RustCrypto>,
     storage: MemoryStorage,
+    /// The values may differ from what is stored.
+    is_touched: AtomicBool,
 }
 
 impl Provider {
     /// Works on `values`, a namespace that was loaded from the state file.
     pub(crate) fn new(crypto: Arc<RustCrypto>, mut values: Values) -> Self {
         let values = std::mem::take(&mut values.0);
-        Provider { crypto, storage: MemoryStorage { values: values.into() } }
+        Provider { crypto, storage: MemoryStorage { values: values.into() }, is_touched: true.into() }
     }
 
     /// The same crypto over other values.
@@ -85,6 +96,18 @@ impl Provider {
     /// A copy of what OpenMLS has stored.
     pub(crate) fn values(&self) -> Values {
         Values(self.storage.values.read().unwrap_or_else(|p| p.into_inner()).clone())
+    }
+
+    /// Whether the values may have changed since this was last asked. Comparing them would take as long as the group is large.
+    pub(crate) fn take_touched(&self) -> bool {
+        self.is_touched.swap(false, Relaxed)
+    }
+
+    /// Takes the secrets of the current epoch out of the values, if OpenMLS has written them since.
+    pub(crate) fn take_epoch_secrets(&self) -> Option<EpochSecrets> {
+        let mut values = self.storage.values.write().unwrap_or_else(|p| p.into_inner());
+        let (_, value) = values.iter_mut().find(|(key, _)| key.starts_with(epoch_secrets::KEY))?;
+        EpochSecrets::split_off(value).inspect(|_| self.is_touched.store(true, Relaxed))
     }
 
     /// The KeyPackages whose private parts are held.
@@ -100,6 +123,7 @@ impl Provider {
         let mut values = self.storage.values.write().unwrap_or_else(|p| p.into_inner());
         values.values_mut().for_each(Zeroize::zeroize);
         values.clear();
+        self.is_touched.store(true, Relaxed);
     }
 }
 
@@ -121,6 +145,7 @@ impl OpenMlsProvider for Provider {
     type StorageProvider = MemoryStorage;
 
     fn storage(&self) -> &MemoryStorage {
+        self.is_touched.store(true, Relaxed);
         &self.storage
     }
 

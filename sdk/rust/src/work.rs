@@ -23,6 +23,7 @@ use crate::{
     group::{self, External, ExternalJoinReason, GroupWork, Intent, Invitation, Roster, members},
     identity::Identity,
     limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
+    open::Open,
     provider::{Provider, Values},
     store::{
         GroupRecord, IDENTITY, LeftReason, Notice, OutboxItem, OutboxKind, Position, Resolution, Resync,
@@ -64,16 +65,21 @@ pub(crate) struct Base {
 pub(crate) type Saved = (Vec<Event>, bool);
 
 impl<'a> Work<'a> {
-    /// Takes up a group from the store.
+    /// Takes up a group from the store, or from what the last operation has left open.
     pub(crate) fn load(
         db: &'a Connection,
         crypto: &'a Arc<RustCrypto>,
         group: &GroupId,
+        open: Option<Open>,
     ) -> Result<Option<Self>, Error> {
-        Ok(match groups::read_record(db, group)?.map(|record| record.kind()) {
-            None => None,
-            Some(GroupKind::Demls) => BranchWork::load(db, crypto, group)?.map(Work::Branching),
-            Some(_) => GroupWork::load(db, crypto, group)?.map(Work::Single),
+        let Some(record) = groups::read_record(db, group)? else { return Ok(None) };
+        let branching =
+            |record, open| BranchWork::resume(db, crypto, group, record, open).map(Work::Branching);
+        Ok(match open {
+            Some(Open::Single(open)) => Some(Work::Single(GroupWork::resume(group, record, *open))),
+            Some(Open::Branching(open)) => Some(branching(record, Some(*open))?),
+            None if record.may_branch() => Some(branching(record, None)?),
+            None => GroupWork::load(db, crypto, group)?.map(Work::Single),
         })
     }
 
@@ -164,7 +170,7 @@ impl<'a> Work<'a> {
         crypto: &Arc<RustCrypto>,
         group: &GroupId,
     ) -> Result<(Option<Resync>, Option<Policy>), Error> {
-        let Some(work) = Work::load(db, crypto, group)? else { return Ok((None, None)) };
+        let Some(work) = Work::load(db, crypto, group, None)? else { return Ok((None, None)) };
         let members = match &work {
             _ if !matches!(work.record.status, Status::Active | Status::Stuck { .. }) => None,
             Work::Single(work) => work.mls.as_ref().map(Roster::of),
@@ -176,9 +182,18 @@ impl<'a> Work<'a> {
 
     /// Writes what has changed.
     pub(crate) fn save(self, db: &Connection) -> Result<Saved, Error> {
+        Ok(self.suspend(db)?.0)
+    }
+
+    /// The same, and returns what the next operation can go on with once the transaction is committed.
+    pub(crate) fn suspend(self, db: &Connection) -> Result<(Saved, Option<Open>), Error> {
         match self {
-            Work::Single(work) => work.save(db),
-            Work::Branching(work) => work.save(),
+            Work::Single(work) => {
+                work.save(db).map(|(saved, open)| (saved, open.map(Box::new).map(Open::Single)))
+            }
+            Work::Branching(work) => {
+                work.save().map(|(saved, open)| (saved, open.map(Box::new).map(Open::Branching)))
+            }
         }
     }
 

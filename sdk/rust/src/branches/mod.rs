@@ -21,5 +21,5 @@ pub(crate) use self::{
     join::{join_external, join_welcome},
     repair::{Duty, duty, owe},
     send::{answered, encrypt},
-    work::BranchWork,
+    work::{BranchWork, OpenStates},
 };

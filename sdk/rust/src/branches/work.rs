@@ -1,6 +1,7 @@
 //! A DeMLS group as an operation sees it.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     ops::{Deref, DerefMut},
 };
@@ -29,10 +30,19 @@ pub(crate) struct BranchWork<'a> {
     /// The commits that are known, by the state that each leads to.
     pub(super) nodes: BTreeMap<StateId, KnownEntry>,
     pub(super) states: BranchStates,
+    /// The state that was used last, open, and exactly as it is stored.
+    last: Cell<Option<(StateId, DmlsGroup)>>,
     outbox_before: Vec<OutboxItem>,
     record_before: Option<GroupRecord>,
     pub(super) db: &'a Connection,
     pub(super) crypto: &'a RustCrypto,
+}
+
+/// What is kept in memory of such a group between operations.
+pub(crate) struct OpenStates {
+    states: BranchStates,
+    id: StateId,
+    pub(crate) last: DmlsGroup,
 }
 
 impl Deref for BranchWork<'_> {
@@ -62,8 +72,8 @@ pub(crate) fn begin<'a>(
     let base = Base::begin(group, record, old.as_deref());
     let (record_before, outbox_before) =
         old.map(|old| (old.record_before, old.outbox_before)).unwrap_or_default();
-    let nodes = BTreeMap::new();
-    let mut work = BranchWork { base, fork, nodes, states, outbox_before, record_before, db, crypto };
+    let (nodes, last) = (BTreeMap::new(), Cell::default());
+    let mut work = BranchWork { base, fork, nodes, states, last, outbox_before, record_before, db, crypto };
     work.forget_states()?;
     Ok(work)
 }
@@ -76,9 +86,26 @@ impl<'a> BranchWork<'a> {
         group: &GroupId,
     ) -> Result<Option<Self>, Error> {
         let Some(record) = groups::read_record(db, group)? else { return Ok(None) };
-        let states = BranchStates::open(&SqliteRecords::new(db), mls_group_id(group)).map_err(damaged)?;
+        Self::resume(db, crypto, group, record, None).map(Some)
+    }
+
+    /// The same with the record as it is stored, and with what the last operation has left open.
+    pub(crate) fn resume(
+        db: &'a Connection,
+        crypto: &'a RustCrypto,
+        group: &GroupId,
+        record: GroupRecord,
+        open: Option<OpenStates>,
+    ) -> Result<Self, Error> {
+        let (states, last) = match open {
+            Some(OpenStates { states, id, last }) => (states, Some((id, last))),
+            None => {
+                (BranchStates::open(&SqliteRecords::new(db), mls_group_id(group)).map_err(damaged)?, None)
+            }
+        };
         let outbox = outbox::read(db, group)?;
-        Ok(Some(BranchWork {
+        Ok(BranchWork {
+            last: Cell::new(last),
             fork: record.fork.clone().unwrap_or_default(),
             nodes: branch_entries::commits(db, group)?,
             states,
@@ -87,15 +114,15 @@ impl<'a> BranchWork<'a> {
             base: Base::new(group.clone(), record, outbox),
             db,
             crypto,
-        }))
+        })
     }
 
-    /// Writes what is not written yet.
-    pub(crate) fn save(mut self) -> Result<Saved, Error> {
+    /// Writes what is not written yet. Also returns what the next operation can go on with.
+    pub(crate) fn save(mut self) -> Result<(Saved, Option<OpenStates>), Error> {
         if self.record.status == Status::Active
             && let Some(current) = self.fork.current()
         {
-            self.record.proposals_pending = self.open(&current)?.mls().has_pending_proposals();
+            self.record.proposals_pending = self.look_at(&current, MlsGroup::has_pending_proposals)?;
         }
         self.record.fork = Some(self.fork.clone());
         let changed = self.record_before.as_ref() != Some(&self.record);
@@ -105,12 +132,27 @@ impl<'a> BranchWork<'a> {
         outbox::write(self.db, &self.group, &self.outbox_before, &self.outbox)?;
         messages::write(self.db, &self.group, &self.messages)?;
         let changed = changed || self.outbox != self.outbox_before;
-        Ok((self.base.into_events(self.db)?, changed))
+        let open = self.last.into_inner().map(|(id, last)| OpenStates { states: self.states, id, last });
+        Ok(((self.base.into_events(self.db)?, changed), open))
     }
 
-    /// Opens a state that is held.
+    /// Opens a state that is held. What is done to it is forgotten unless it is stored.
     pub(super) fn open(&self, state: &StateId) -> Result<DmlsGroup, Error> {
-        Ok(DmlsGroup::open(self.read(state)?)?)
+        match self.last.take() {
+            Some((id, last)) if id == *state => Ok(last),
+            other => {
+                self.last.set(other);
+                Ok(DmlsGroup::open(self.read(state)?)?)
+            }
+        }
+    }
+
+    /// A look at a state that is held. It stays open.
+    pub(super) fn look_at<T>(&self, state: &StateId, look: impl FnOnce(&MlsGroup) -> T) -> Result<T, Error> {
+        let opened = self.open(state)?;
+        let seen = look(opened.mls());
+        self.last.set(Some((*state, opened)));
+        Ok(seen)
     }
 
     pub(super) fn read(&self, state: &StateId) -> Result<EpochState, Error> {
@@ -119,12 +161,15 @@ impl<'a> BranchWork<'a> {
 
     /// Stores states: all of them belong together.
     pub(super) fn store(&mut self, change: StateChange<'_>) -> Result<(), Error> {
+        self.last.take();
         self.states.store(&mut SqliteRecords::new(self.db), change).map_err(damaged)
     }
 
     /// Stores one state again.
     pub(super) fn store_again(&mut self, state: StateId, mut opened: DmlsGroup) -> Result<(), Error> {
-        self.store(StateChange::new().put(state, None, opened.state()?))
+        self.store(StateChange::new().put(state, None, opened.state()?))?;
+        self.last.set(Some((state, opened)));
+        Ok(())
     }
 
     /// Keeps what is known of a commit or message.
@@ -179,7 +224,7 @@ impl<'a> BranchWork<'a> {
     /// The members of a state, if it is held.
     pub(crate) fn roster(&self, state: Option<StateId>) -> Result<Option<Roster>, Error> {
         let held = state.filter(|state| self.states.contains(state));
-        held.map(|state| Ok(Roster::of(self.open(&state)?.mls()))).transpose()
+        held.map(|state| self.look_at(&state, Roster::of)).transpose()
     }
 
     pub(crate) fn use_public_handshakes(&mut self) -> Result<(), Error> {
@@ -234,8 +279,7 @@ impl<'a> BranchWork<'a> {
 
     /// A look at the state that this client acts in.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&MlsGroup) -> T) -> Result<T, Error> {
-        let opened = self.open(&self.active()?)?;
-        Ok(look(opened.mls()))
+        self.look_at(&self.active()?, look)
     }
 
     /// Entries that branches have and the log does not, as far as this client took them in: their ids.
@@ -246,15 +290,14 @@ impl<'a> BranchWork<'a> {
     /// The group as a user sees it.
     pub(crate) fn view(&self) -> Result<GroupView, Error> {
         let current = self.fork.current().filter(|_| self.record.status != Status::Joining);
-        let opened = current.map(|state| self.open(&state)).transpose()?;
-        let mls = opened.as_ref().map(DmlsGroup::mls);
+        let of = |mls: &MlsGroup| GroupView { epoch: mls.epoch().as_u64(), ..self.base.view(Some(mls)) };
+        let view = current.map(|state| self.look_at(&state, of)).transpose()?;
         Ok(GroupView {
-            epoch: mls.map_or(self.record.epoch, |mls| mls.epoch().as_u64()),
             state_id: current.unwrap_or(self.record.state_id()),
             provisional: current.is_some_and(|state| state != self.record.state_id()),
             retained_states: self.states.ids().count(),
             repairing: !self.fork.owed.is_empty() || !self.fork.again.is_empty(),
-            ..self.base.view(mls)
+            ..view.unwrap_or_else(|| self.base.view(None))
         })
     }
 }

@@ -59,6 +59,7 @@ use crate::{
     limits::{
         BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, MAX_NAME_BYTES, ONE_TIME_KEY_PACKAGES,
     },
+    open::OpenGroups,
     store::{GroupRecord, Notice, Store, StoredMessage, groups},
     transport::Transport,
     work::{GroupView, Saved, Work},
@@ -106,6 +107,8 @@ pub struct Client {
 
 struct Inner {
     store: Mutex<Store>,
+    /// Used only while the store is locked.
+    open: Mutex<OpenGroups>,
     identity: Identity,
     crypto: Arc<RustCrypto>,
     transport: Arc<dyn Transport>,
@@ -157,6 +160,7 @@ impl Client {
         let unchecked = Mutex::new(store.group_ids()?.into_iter().collect());
         let inner = Inner {
             store: Mutex::new(store),
+            open: Mutex::default(),
             identity,
             crypto: Arc::default(),
             transport,
@@ -240,14 +244,14 @@ impl Client {
         if record.held_state().is_some() {
             return Err(Error::Invalid("this client is a member of the group; leave it first".into()));
         }
-        Ok(self.with_store(|store| store.delete_group(group))?)
+        self.transaction(|db| Ok(groups::delete(db, group)?))
     }
 
     /// Forgets a group that this client may still be a member of, with its secrets and messages. Nobody is told: this is for a group whose
     /// servers are gone. Otherwise [`leave`](Client::leave) it first.
     pub fn abandon_group(&self, group: &GroupId) -> Result<(), Error> {
         self.record(group)?;
-        Ok(self.with_store(|store| store.delete_group(group))?)
+        self.transaction(|db| Ok(groups::delete(db, group)?))
     }
 
     /// What this client calls a group. Nobody else sees it.
@@ -305,10 +309,12 @@ impl Client {
 
     /// Changes what is remembered of a group beside its secrets.
     fn with_record(&self, group: &GroupId, change: impl FnOnce(&mut GroupRecord)) -> Result<(), Error> {
-        self.transaction(|db| {
-            let mut record = groups::read_record(db, group)?.ok_or(Error::UnknownGroup)?;
-            change(&mut record);
-            Ok(groups::write_record(db, group, &record)?)
+        self.with_store(|store| {
+            store.transaction(|db| {
+                let mut record = groups::read_record(db, group)?.ok_or(Error::UnknownGroup)?;
+                change(&mut record);
+                Ok(groups::write_record(db, group, &record)?)
+            })
         })
     }
 
@@ -328,10 +334,19 @@ impl Client {
         group: &GroupId,
         work: impl FnOnce(&mut Work<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let (result, saved) = self.transaction(|db| {
-            let mut loaded = Work::load(db, &self.inner.crypto, group)?.ok_or(Error::UnknownGroup)?;
-            let result = work(&mut loaded)?;
-            Ok((result, loaded.save(db)?))
+        let (result, saved) = self.with_store(|store| {
+            let mut groups = lock(&self.inner.open);
+            let open = groups.take(group);
+            let (result, (saved, open)) = store.transaction(|db| {
+                let mut loaded =
+                    Work::load(db, &self.inner.crypto, group, open)?.ok_or(Error::UnknownGroup)?;
+                let result = work(&mut loaded)?;
+                Ok::<_, Error>((result, loaded.suspend(db)?))
+            })?;
+            if let Some(open) = open {
+                groups.put(group.clone(), open);
+            }
+            Ok::<_, Error>((result, saved))
         })?;
         self.publish_saved(saved);
         Ok(result)
@@ -349,8 +364,12 @@ impl Client {
         })
     }
 
+    /// Begins, replaces or deletes groups. None stays open.
     fn transaction<T>(&self, work: impl FnOnce(&Connection) -> Result<T, Error>) -> Result<T, Error> {
-        self.with_store(|store| store.transaction(|db| work(db)))
+        self.with_store(|store| {
+            lock(&self.inner.open).clear();
+            store.transaction(|db| work(db))
+        })
     }
 
     /// A look at the state that this client acts in.

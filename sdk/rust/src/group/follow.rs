@@ -7,7 +7,7 @@ use group_log::{
 use openmls::prelude::tls_codec::Deserialize;
 use openmls::{
     group::PastEpochDeletionPolicy,
-    prelude::{MlsMessageIn, ProcessedMessageContent, Proposal, ProtocolMessage, StagedCommit},
+    prelude::{ContentType, MlsMessageIn, ProcessedMessageContent, Proposal, ProtocolMessage, StagedCommit},
 };
 use openmls_traits::OpenMlsProvider;
 
@@ -272,8 +272,13 @@ fn decrypt(
     author: Option<&ClientId>,
     me: &ClientId,
 ) -> Result<Option<Said>, String> {
-    let mls = work.mls.as_mut().ok_or("the state is not there")?;
-    let processed = mls.process_message(&work.provider, parse(message)?).map_err(|e| e.to_string())?;
+    let (mls, message) = (work.mls.as_mut().ok_or("the state is not there")?, parse(message)?);
+    let processed = if message.content_type() == ContentType::Application && message.epoch() == mls.epoch() {
+        work.with_message(|mls, provider| mls.process_message(provider, message).map_err(|e| e.to_string()))
+            .ok_or("the state is not there")??
+    } else {
+        mls.process_message(&work.provider, message).map_err(|e| e.to_string())?
+    };
     let sender = crate::identity::client_id_of(processed.credential()).to_vec();
     match processed.into_content() {
         ProcessedMessageContent::ApplicationMessage(message) => {

@@ -6,6 +6,7 @@ mod follow;
 mod intent;
 mod join;
 mod leaves;
+mod message_provider;
 mod plan;
 mod roster;
 mod send;
@@ -21,5 +22,5 @@ pub(crate) use self::{
     plan::{Plan, Refs, Waiting, is_removal, is_taken},
     roster::{MemberKey, Roster},
     send::{encrypt, sent},
-    work::GroupWork,
+    work::{GroupWork, OpenState},
 };

@@ -9,21 +9,22 @@ use crate::{
     event::EventKind,
     identity::Identity,
     store::{OutboxItem, OutboxKind, Place, StoredMessage},
+    work::lost,
 };
 
 /// Makes the MLS message of the outbox item `id`, or makes it again in the current epoch.
 pub(crate) fn encrypt(work: &mut GroupWork, id: u64, me: &Identity) -> Result<(), Error> {
     work.check_active()?;
     let (epoch, state) = (work.record.epoch, work.record.state_id());
-    let item = work.base.outbox.iter_mut().find(|item| item.id == id);
-    let (Some(mls), Some(item)) = (work.mls.as_mut(), item) else {
-        return Ok(());
-    };
+    let Some(index) = work.outbox.iter().position(|item| item.id == id) else { return Ok(()) };
+    let item = work.outbox[index].clone();
     let message = match item.kind {
-        OutboxKind::Message => mls
-            .create_message(&work.provider, me.signer(), &item.body)
+        OutboxKind::Message => work
+            .with_message(|mls, provider| mls.create_message(provider, me.signer(), &item.body))
+            .ok_or_else(lost)?
             .map_err(|e| Error::mls("encrypting a message", e))?,
         OutboxKind::Leave => {
+            let mls = work.mls.as_mut().ok_or_else(lost)?;
             // One's own older proposal would be in the way of a new one in the same epoch.
             let own = Sender::Member(mls.own_leaf_index());
             let older: Vec<_> = mls
@@ -38,7 +39,7 @@ pub(crate) fn encrypt(work: &mut GroupWork, id: u64, me: &Identity) -> Result<()
             mls.leave_group(&work.provider, me.signer()).map_err(|e| Error::mls("proposing to leave", e))?
         }
     };
-    item.set_message(encode(&message)?, epoch, state);
+    work.outbox[index].set_message(encode(&message)?, epoch, state);
     Ok(())
 }
 

@@ -11,10 +11,11 @@ use openmls_rust_crypto::RustCrypto;
 use openmls_traits::OpenMlsProvider;
 use rusqlite::Connection;
 
+use super::message_provider::MessageProvider;
 use crate::{
     error::Error,
     provider::Provider,
-    store::{GroupRecord, GroupUpdate, Status, StoreError, StoredGroup, groups},
+    store::{GroupRecord, GroupUpdate, Status, StoreError, StoredGroup, epoch_secrets::EpochSecrets, groups},
     work::{Base, Saved, lost, mls_group_id},
 };
 
@@ -24,7 +25,16 @@ pub(crate) struct GroupWork {
     pub(crate) provider: Provider,
     /// OpenMLS' view of the state that is held; absent if none is.
     pub(crate) mls: Option<MlsGroup>,
+    /// The secrets of the current epoch, if they have changed and the provider has no newer ones.
+    secrets: Option<EpochSecrets>,
     old: Option<StoredGroup>,
+}
+
+/// What is kept in memory of such a group between operations.
+pub(crate) struct OpenState {
+    stored: StoredGroup,
+    provider: Provider,
+    pub(crate) mls: MlsGroup,
 }
 
 impl Deref for GroupWork {
@@ -49,18 +59,31 @@ impl GroupWork {
         group: &GroupId,
     ) -> Result<Option<Self>, Error> {
         let Some(stored) = groups::load(db, group)? else { return Ok(None) };
-        let provider = Provider::new(Arc::clone(crypto), stored.values.clone());
+        let whole = Provider::new(Arc::clone(crypto), stored.secrets.join(&stored.values));
         let mls = if stored.values.is_empty() {
             None
         } else {
-            MlsGroup::load(provider.storage(), &mls_group_id(group))
+            MlsGroup::load(whole.storage(), &mls_group_id(group))
                 .map_err(|e| StoreError::damaged("state of a group", e))?
         };
         if mls.is_none() && stored.record.held_state().is_some() {
             return Err(lost());
         }
+        let provider = whole.replace(stored.values.clone());
+        provider.take_touched();
+        Ok(Some(Self::of(group, stored, provider, mls)))
+    }
+
+    /// Goes on where the last operation ended, with the record as it is stored now.
+    pub(crate) fn resume(group: &GroupId, record: GroupRecord, open: OpenState) -> Self {
+        let OpenState { mut stored, provider, mls } = open;
+        stored.record = record;
+        Self::of(group, stored, provider, Some(mls))
+    }
+
+    fn of(group: &GroupId, stored: StoredGroup, provider: Provider, mls: Option<MlsGroup>) -> Self {
         let base = Base::new(group.clone(), stored.record.clone(), stored.outbox.clone());
-        Ok(Some(GroupWork { base, provider, mls, old: Some(stored) }))
+        GroupWork { base, provider, mls, secrets: None, old: Some(stored) }
     }
 
     /// Begins with a new state of a group. `old` is what the store holds of the group; it is replaced, except for what waits to be
@@ -76,25 +99,39 @@ impl GroupWork {
             record.number_after(&old.record);
         }
         let base = Base::begin(group, record, old.as_deref());
-        GroupWork { base, provider, mls: Some(mls), old: old.and_then(|work| work.old) }
+        GroupWork { base, provider, mls: Some(mls), secrets: None, old: old.and_then(|work| work.old) }
     }
 
-    /// Writes what has changed.
-    pub(crate) fn save(mut self, db: &Connection) -> Result<Saved, Error> {
+    /// Writes what has changed. Also returns what the next operation can go on with.
+    pub(crate) fn save(mut self, db: &Connection) -> Result<(Saved, Option<OpenState>), Error> {
         self.record.proposals_pending = self.mls.as_ref().is_some_and(MlsGroup::has_pending_proposals);
-        let values = self.provider.values();
-        let update = GroupUpdate {
-            old: self.old.as_ref(),
-            record: &self.record,
-            values: &values,
-            outbox: &self.outbox,
-            messages: &self.messages,
-        };
+        let GroupWork { base, provider, mls, mut secrets, old } = self;
+        let values = provider.take_touched().then(|| {
+            secrets = provider.take_epoch_secrets().or(secrets.take());
+            provider.take_touched();
+            provider.values()
+        });
+        let Base { record, outbox, messages, .. } = &base;
+        let update = GroupUpdate { old, record, values, secrets, outbox, messages };
         let changed = !update.is_empty();
-        if changed {
-            groups::write(db, &self.group, &update)?;
-        }
-        Ok((self.base.into_events(db)?, changed))
+        let stored = if changed { Some(groups::write(db, &base.group, update)?) } else { update.old };
+        // A commit that could not be merged may have left half of itself in memory.
+        let open = mls.zip(stored).filter(|_| record.status == Status::Active);
+        let open = open.map(|(mls, stored)| OpenState { stored, provider, mls });
+        Ok(((base.into_events(db)?, changed), open))
+    }
+
+    /// Encrypts or decrypts an application message of the current epoch. Nothing if no state is held.
+    pub(super) fn with_message<T>(
+        &mut self,
+        work: impl FnOnce(&mut MlsGroup, &MessageProvider<'_>) -> T,
+    ) -> Option<T> {
+        self.secrets = self.provider.take_epoch_secrets().or(self.secrets.take());
+        let before = self.secrets.as_ref().or(self.old.as_ref().map(|old| &old.secrets))?;
+        let provider = MessageProvider::new(self.provider.crypto(), before);
+        let result = work(self.mls.as_mut()?, &provider);
+        self.secrets = provider.into_written().or(self.secrets.take());
+        Some(result)
     }
 
     /// The group of an active member; a typed error for everybody else.

@@ -6,8 +6,8 @@ use group_log::{GroupId, StateId};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    NamespaceId, Store, StoreError, messages, messages::StoredMessage, namespace, outbox, outbox::OutboxItem,
-    records, records::GroupRecord,
+    NamespaceId, Store, StoreError, epoch_secrets, epoch_secrets::EpochSecrets, messages,
+    messages::StoredMessage, namespace, outbox, outbox::OutboxItem, records, records::GroupRecord,
 };
 use crate::provider::Values;
 
@@ -20,6 +20,8 @@ pub struct StoredGroup {
     pub values: Values,
     /// What waits to be in the log.
     pub outbox: Vec<OutboxItem>,
+    /// What belongs to `values` and is not in them.
+    pub(crate) secrets: EpochSecrets,
     /// Where `values` came from.
     namespace: Option<NamespaceId>,
 }
@@ -27,11 +29,13 @@ pub struct StoredGroup {
 /// What is written in one transaction.
 pub(crate) struct GroupUpdate<'a> {
     /// The group as it was loaded, if it was there.
-    pub(crate) old: Option<&'a StoredGroup>,
+    pub(crate) old: Option<StoredGroup>,
     /// The record from now on.
     pub(crate) record: &'a GroupRecord,
-    /// The values from now on, of the state that the record names as held.
-    pub(crate) values: &'a Values,
+    /// The values from now on, of the state that the record names as held. Nothing if they stay.
+    pub(crate) values: Option<Values>,
+    /// The same for the secrets of its epoch.
+    pub(crate) secrets: Option<EpochSecrets>,
     /// The outbox from now on.
     pub(crate) outbox: &'a [OutboxItem],
     /// Messages that were decrypted.
@@ -42,9 +46,12 @@ impl GroupUpdate<'_> {
     /// Whether nothing has changed.
     pub(crate) fn is_empty(&self) -> bool {
         let same = |old: &StoredGroup| {
-            old.record == *self.record && old.outbox == self.outbox && old.values == *self.values
+            old.record == *self.record
+                && old.outbox == self.outbox
+                && self.values.as_ref().is_none_or(|values| *values == old.values)
+                && self.secrets.as_ref().is_none_or(|secrets| *secrets == old.secrets)
         };
-        self.old.is_some_and(same) && self.messages.is_empty()
+        self.old.as_ref().is_some_and(same) && self.messages.is_empty()
     }
 }
 
@@ -63,7 +70,9 @@ impl Store {
 
     /// A group with the state that it holds.
     pub fn load_group(&self, group: &GroupId) -> Result<Option<StoredGroup>, StoreError> {
-        load(self.db(), group)
+        let whole =
+            |stored: StoredGroup| StoredGroup { values: stored.secrets.join(&stored.values), ..stored };
+        Ok(load(self.db(), group)?.map(whole))
     }
 
     /// Forgets a group with everything that belongs to it.
@@ -84,13 +93,14 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     Ok(())
 }
 
-/// A group with the state that it holds.
+/// A group with the state that it holds, the secrets of its epoch apart.
 pub(crate) fn load(db: &Connection, group: &GroupId) -> Result<Option<StoredGroup>, StoreError> {
     let Some(record) = read_record(db, group)? else { return Ok(None) };
     let held = record.held_state();
     let namespace = held.map(|state| namespace::find(db, group, &state)).transpose()?.flatten();
     let values = namespace.map(|id| namespace::values(db, id)).transpose()?.unwrap_or_default();
-    Ok(Some(StoredGroup { record, values, outbox: outbox::read(db, group)?, namespace }))
+    let secrets = namespace.map(|id| epoch_secrets::read(db, id)).transpose()?.unwrap_or_default();
+    Ok(Some(StoredGroup { record, values, outbox: outbox::read(db, group)?, secrets, namespace }))
 }
 
 /// A group's record.
@@ -111,33 +121,49 @@ pub(crate) fn write_record(db: &Connection, group: &GroupId, record: &GroupRecor
     Ok(())
 }
 
-/// Writes a group back.
-pub(crate) fn write(db: &Connection, group: &GroupId, update: &GroupUpdate<'_>) -> Result<(), StoreError> {
-    write_values(db, group, update)?;
-    write_record(db, group, update.record)?;
-    outbox::write(db, group, update.old.map_or(&[], |o| &o.outbox), update.outbox)?;
-    messages::write(db, group, update.messages)
+/// Writes a group back. Returns what is stored of it then.
+pub(crate) fn write(
+    db: &Connection,
+    group: &GroupId,
+    update: GroupUpdate<'_>,
+) -> Result<StoredGroup, StoreError> {
+    let GroupUpdate { old, record, values, secrets, outbox, messages } = update;
+    write_record(db, group, record)?;
+    outbox::write(db, group, old.as_ref().map_or(&[], |old| &old.outbox), outbox)?;
+    messages::write(db, group, messages)?;
+    let namespace = follow_state(db, group, old.as_ref().and_then(|old| old.namespace), record.held_state())?;
+    let (mut stored_values, mut stored_secrets) =
+        old.filter(|old| old.namespace == namespace).map(|old| (old.values, old.secrets)).unwrap_or_default();
+    if let (Some(id), Some(values)) = (namespace, values) {
+        namespace::write(db, id, &stored_values, &values)?;
+        stored_values = values;
+    }
+    if let (Some(id), Some(secrets)) = (namespace, secrets) {
+        epoch_secrets::write(db, id, &stored_secrets, &secrets)?;
+        stored_secrets = secrets;
+    }
+    let (record, outbox) = (record.clone(), outbox.to_vec());
+    Ok(StoredGroup { record, values: stored_values, outbox, secrets: stored_secrets, namespace })
 }
 
-/// The namespace follows the state that the record names: renamed while the state moves on, made when one is joined, deleted when
-/// none is held any more.
-fn write_values(db: &Connection, group: &GroupId, update: &GroupUpdate<'_>) -> Result<(), StoreError> {
-    let empty = Values::default();
-    let before = update.old.and_then(|old| old.namespace.map(|id| (id, &old.values)));
-    let held: Option<StateId> = update.record.held_state();
+/// The namespace follows the state that is held: renamed while the state moves on, made when one is joined, deleted when none is held
+/// any more.
+fn follow_state(
+    db: &Connection,
+    group: &GroupId,
+    before: Option<NamespaceId>,
+    held: Option<StateId>,
+) -> Result<Option<NamespaceId>, StoreError> {
     match (before, held) {
-        (Some((id, old)), Some(state)) => {
+        (Some(id), Some(state)) => {
             if namespace::find(db, group, &state)? != Some(id) {
                 namespace::rename(db, id, &state)?;
             }
-            namespace::write(db, id, old, update.values)
+            Ok(Some(id))
         }
-        (None, Some(state)) => {
-            let id = namespace::obtain(db, group, &state)?;
-            namespace::write(db, id, &empty, update.values)
-        }
-        (Some((id, _)), None) => namespace::delete(db, id),
-        (None, None) => Ok(()),
+        (None, Some(state)) => namespace::obtain(db, group, &state).map(Some),
+        (Some(id), None) => namespace::delete(db, id).map(|()| None),
+        (None, None) => Ok(None),
     }
 }
 

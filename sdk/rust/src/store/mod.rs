@@ -1,13 +1,14 @@
 //! The state of one client in one SQLite file.
 //!
 //! A group *state* is a namespace of OpenMLS key-values, named by (group, state id), so that several states of one group can stand
-//! side by side. An operation loads one namespace, works on it in memory, and writes what changed back in one transaction together
+//! side by side. An operation works on one namespace in memory, and writes what changed back in one transaction together
 //! with everything that belongs to it: cursor, head, pending commit, outbox and decrypted messages. A crash leaves the state before
 //! or the state after, never half.
 //!
 //! What is deleted is gone: pages are overwritten (`secure_delete`), and the rollback journal is cut to nothing at every commit.
 
 pub(crate) mod branch_entries;
+pub(crate) mod epoch_secrets;
 mod error;
 mod fork;
 pub(crate) mod groups;

@@ -3,7 +3,7 @@
 use group_log::{GroupId, StateId};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{Store, StoreError};
+use super::{Store, StoreError, epoch_secrets};
 use crate::provider::Values;
 
 /// A namespace in this file.
@@ -28,7 +28,7 @@ impl Store {
 
     /// All key-values of a namespace.
     pub fn values(&self, namespace: NamespaceId) -> Result<Values, StoreError> {
-        values(self.db(), namespace)
+        Ok(epoch_secrets::read(self.db(), namespace)?.join(&values(self.db(), namespace)?))
     }
 
     /// Copies one state of a group under another name: from then on both change on their own.
@@ -45,12 +45,16 @@ impl Store {
                 "INSERT INTO key_values (namespace, key, value) SELECT ?2, key, value FROM key_values WHERE namespace = ?1",
                 params![source.0, copy.0],
             )?;
+            tx.execute(
+                "INSERT INTO epoch_secrets (namespace, part, value) SELECT ?2, part, value FROM epoch_secrets WHERE namespace = ?1",
+                params![source.0, copy.0],
+            )?;
             Ok(copy)
         })
     }
 }
 
-/// All key-values of a namespace.
+/// All key-values of a namespace, without its [`epoch_secrets`].
 pub(crate) fn values(db: &Connection, namespace: NamespaceId) -> Result<Values, StoreError> {
     let mut query = db.prepare_cached("SELECT key, value FROM key_values WHERE namespace = ?1")?;
     let mut rows = query.query([namespace.0])?;

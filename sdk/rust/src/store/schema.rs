@@ -8,7 +8,7 @@ use super::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 4] = [
+const VERSIONS: [&str; 5] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -107,6 +107,15 @@ const VERSIONS: [&str; 4] = [
     );
     CREATE INDEX notices_by_group ON notices (group_id, id);
     CREATE INDEX new_notices ON notices (id) WHERE is_new;
+",
+    "
+    -- The message secrets of the current epoch, apart from the other key-values of their state (store::epoch_secrets).
+    CREATE TABLE epoch_secrets (
+        namespace INTEGER NOT NULL REFERENCES namespaces (id) ON DELETE CASCADE,
+        part INTEGER NOT NULL,
+        value BLOB NOT NULL,
+        PRIMARY KEY (namespace, part)
+    ) WITHOUT ROWID;
 ",
 ];
 

@@ -27,9 +27,10 @@ fn values(entries: &[(&str, &[u8])]) -> Values {
 }
 
 fn save(store: &mut Store, record: &GroupRecord, values: &Values, outbox: &[OutboxItem]) {
-    let old = store.load_group(&group()).unwrap();
-    let update = GroupUpdate { old: old.as_ref(), record, values, outbox, messages: &[] };
-    store.transaction(|tx| groups::write(tx, &group(), &update)).unwrap();
+    let old = groups::load(store.db(), &group()).unwrap();
+    let update =
+        GroupUpdate { old, record, values: Some(values.clone()), secrets: None, outbox, messages: &[] };
+    store.transaction(|tx| groups::write(tx, &group(), update)).unwrap();
 }
 
 /// Whether the bytes are in the file or in anything beside it.
@@ -194,5 +195,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 4, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 5, got: 99 })));
 }
