@@ -385,3 +385,12 @@ pub(crate) const CLIENT_STREAM_WINDOW: u32 = 1024 * 1024;
 /// The same for all streams of one connection, in bytes. h2 ends a connection on which it holds more small frames than one for each 512
 /// bytes of this: it has to be enough for a request on every stream, from the first moment on.
 pub(crate) const CLIENT_CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+
+/// Bytes of ratchet trees that were rebuilt for new members, and are kept for the next one.
+pub(crate) const REBUILT_TREES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Such trees of one group. An invitation of 10 000 takes 40 commits.
+pub(crate) const REBUILT_TREES_PER_GROUP_MAX: usize = 64;
+/// After the stable position of a DeMLS group has moved, a node is asked so soon what retention has deleted. The pause then doubles.
+pub(crate) const PRUNED_CHECK_MIN: Duration = Duration::from_secs(1);
+/// The longest such pause.
+pub(crate) const PRUNED_CHECK_MAX: Duration = Duration::from_secs(60);

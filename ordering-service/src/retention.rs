@@ -12,7 +12,7 @@ use concordat_proto::ordering::v1::{
     Command, EraseGroup, GroupDeleted, GroupPruned, PruneGroup, command, outcome::Outcome as Answer,
 };
 use futures::{StreamExt, stream};
-use group_log::{Head, Pruned};
+use group_log::{GroupKind, Head, Pruned, prunable};
 use service_kit::clock::ticker;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -171,8 +171,12 @@ fn judge(
     for (group, head, pruned) in page {
         let limits = keeping.limits.of_group(&head.policy, &keeping.most);
         limited |= !limits.is_forever();
-        let upto = limits.due(&head, &pruned, now_ms, |seq| reader.made_at_ms(&group, seq))?;
-        let upto = upto.map(|upto| reader.sparing_checkpoints(&group, &head, upto)).transpose()?;
+        let last = match head.kind {
+            GroupKind::Demls if !limits.is_forever() => reader.prunable_with_branches(&group)?,
+            _ => prunable(&head),
+        };
+        let upto = limits.due_up_to(last, &head, &pruned, now_ms, |seq| reader.made_at_ms(&group, seq))?;
+        let upto = upto.map(|upto| reader.sparing_checkpoints(&group, &head, upto, last + 1)).transpose()?;
         match upto.filter(|upto| *upto > pruned.seq) {
             Some(upto) => due.push((group, upto)),
             None => held += usize::from(limits.max_entries.is_some_and(|max| head.seq - pruned.seq > max)),

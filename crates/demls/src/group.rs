@@ -36,6 +36,7 @@ pub struct DmlsGroup {
     before_staging: Option<KvStorage>,
     /// Counts stagings, so that a merge knows whether its commit was the last one staged.
     stagings: u64,
+    welcomes_lack_tree: bool,
 }
 
 impl DmlsGroup {
@@ -63,7 +64,7 @@ impl DmlsGroup {
         if !belongs {
             return Err(DemlsError::KeysMismatch);
         }
-        Ok(DmlsGroup { mls, state, before_staging: None, stagings: 0 })
+        Ok(DmlsGroup { mls, state, before_staging: None, stagings: 0, welcomes_lack_tree: false })
     }
 
     /// The first state of a member: one epoch came into being, and old message secrets are left to the states they belong to.
@@ -82,7 +83,7 @@ impl DmlsGroup {
             &mut Outcome::default(),
         )?;
         let state = EpochState { group_id: mls.group_id().clone(), values, keys: Some(keys) };
-        Ok(DmlsGroup { mls, state, before_staging: None, stagings: 0 })
+        Ok(DmlsGroup { mls, state, before_staging: None, stagings: 0, welcomes_lack_tree: false })
     }
 
     /// The underlying group, to look at.
@@ -128,6 +129,12 @@ impl DmlsGroup {
     pub fn set_configuration(&mut self, config: &MlsGroupJoinConfig) -> Result<(), DemlsError> {
         self.ready()?;
         Ok(self.mls.set_configuration(&self.state.values, config)?)
+    }
+
+    /// Commits that are made from this opened state leave the ratchet tree out of their Welcome and their GroupInfo. New members pass it to
+    /// [`DmlsGroup::join`].
+    pub fn leave_tree_out_of_welcomes(&mut self) {
+        self.welcomes_lack_tree = true;
     }
 
     /// An application message of this state, as a DMLSMessage.

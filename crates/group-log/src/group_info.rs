@@ -11,10 +11,26 @@ use tls_codec::vlen::{read_length, write_length};
 const HEADER: [u8; 4] = [0, 1, 0, 4];
 const RATCHET_TREE: [u8; 2] = [0, 2];
 
-/// The content of the `ratchet_tree` extension, which is empty if the tree was left out. Nothing if `message` is no MLSMessage with a
-/// GroupInfo, or has no such extension.
+/// The content of the `ratchet_tree` extension, which is empty if the tree was left out; or the tree that follows a GroupInfo without that
+/// extension. Nothing if `message` is no MLSMessage with a GroupInfo, or has neither.
 pub fn tree(message: &[u8]) -> Option<&[u8]> {
-    Some(&message[find(message)?.tree.content])
+    match find(message) {
+        Some(found) => Some(&message[found.tree.content]),
+        None => split(message).1,
+    }
+}
+
+/// The MLSMessage, and the ratchet tree that follows it if its GroupInfo was signed without one (RFC 9420 section 12.4.3.3).
+pub fn split(message: &[u8]) -> (&[u8], Option<&[u8]>) {
+    let start_of_tree = || {
+        let confirmation_tag = Vector::at(message, extensions(message)?.content.end)?;
+        let signature = Vector::at(message, confirmation_tag.content.end + size_of::<u32>())?;
+        let tree = Vector::at(message, signature.content.end)?;
+        let is_apart =
+            tree.content.end == message.len() && !tree.content.is_empty() && find(message).is_none();
+        is_apart.then_some(tree.start)
+    };
+    start_of_tree().map_or((message, None), |at| (&message[..at], Some(&message[at..])))
 }
 
 /// Whether the tree was left out.
@@ -22,12 +38,12 @@ pub fn lacks_tree(message: &[u8]) -> bool {
     tree(message).is_some_and(<[u8]>::is_empty)
 }
 
-/// The same GroupInfo with its tree left out. Nothing where [`tree`] finds nothing.
+/// The same GroupInfo with its tree left out. Nothing if it has no `ratchet_tree` extension.
 pub fn without_tree(message: &[u8]) -> Option<Vec<u8>> {
     with_tree(message, &[])
 }
 
-/// The same GroupInfo with `tree` as the content of its `ratchet_tree` extension. Nothing where [`tree`] finds nothing.
+/// The same GroupInfo with `tree` as the content of its `ratchet_tree` extension. Nothing if it has none.
 pub fn with_tree(message: &[u8], tree: &[u8]) -> Option<Vec<u8>> {
     let Found { extensions, tree: old } = find(message)?;
     let (before, after) = (extensions.content.start..old.start, old.content.end..extensions.content.end);
@@ -64,12 +80,16 @@ struct Found {
     tree: Vector,
 }
 
-fn find(message: &[u8]) -> Option<Found> {
+fn extensions(message: &[u8]) -> Option<Vector> {
     message.strip_prefix(&HEADER)?;
     let end_of = |start| Vector::at(message, start).map(|vector| vector.content.end);
     // The GroupContext: version and cipher suite, group id, epoch, tree hash, transcript hash, extensions.
     let epoch = end_of(HEADER.len() + 4)?;
-    let extensions = Vector::at(message, end_of(end_of(end_of(epoch + 8)?)?)?)?;
+    Vector::at(message, end_of(end_of(end_of(epoch + 8)?)?)?)
+}
+
+fn find(message: &[u8]) -> Option<Found> {
+    let extensions = extensions(message)?;
     let (within, mut at) = (&message[..extensions.content.end], extensions.content.start);
     loop {
         let data = Vector::at(within, at + 2)?;
@@ -97,7 +117,15 @@ mod tests {
             .iter()
             .flat_map(|(kind, data)| [&kind.to_be_bytes()[..], &vector(data)].concat())
             .collect();
-        [&HEADER[..], &context.concat(), &vector(&extensions), b"tag, signer and signature"].concat()
+        [
+            &HEADER[..],
+            &context.concat(),
+            &vector(&extensions),
+            &vector(b"tag"),
+            &[0; 4],
+            &vector(b"signature"),
+        ]
+        .concat()
     }
 
     #[test]
@@ -110,6 +138,19 @@ mod tests {
             assert!(lacks_tree(&lean) && !lacks_tree(&whole));
             assert_eq!(tree(&whole), Some(&nodes[..]));
             assert_eq!(with_tree(&lean, &nodes), Some(whole));
+        }
+    }
+
+    #[test]
+    fn a_tree_may_follow_only_a_group_info_that_has_no_place_for_one() {
+        let (bare, nodes) = (group_info(&[(4, b"another")]), vector(b"nodes"));
+        let both = [&bare[..], &nodes].concat();
+        assert_eq!((split(&both), tree(&both)), ((&bare[..], Some(&nodes[..])), Some(&nodes[..])));
+        assert_eq!(without_tree(&both), None);
+        let with = |extension: &[u8]| [&group_info(&[(2, extension)])[..], &nodes].concat();
+        for other in [with(b"tree"), with(b""), [&both[..], &[0]].concat(), [&bare[..], &[0]].concat(), bare]
+        {
+            assert_eq!(split(&other), (&other[..], None));
         }
     }
 

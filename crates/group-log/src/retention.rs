@@ -8,7 +8,8 @@
 //! - which commit ended which epoch, forever, so the same commit again gets the same answer;
 //! - records of the last [`DEDUPE_WINDOW`] entries and of the first, by which submissions are recognised when they come again;
 //! - the chain hash of the last entry given up: what is left is checked against it;
-//! - every log of a DeMLS group: a gateway that is to carry on without a quorum needs it from the beginning.
+//!
+//! Logs of DeMLS groups have rules of their own: [`fork::prune`](crate::fork::prune).
 
 use std::ops::RangeInclusive;
 
@@ -88,10 +89,21 @@ impl Retention {
         head: &Head,
         pruned: &Pruned,
         now_ms: u64,
+        made_at: impl FnMut(u64) -> Result<Option<u64>, E>,
+    ) -> Result<Option<u64>, E> {
+        self.due_up_to(prunable(head), head, pruned, now_ms, made_at)
+    }
+
+    /// The same where `last` is the last entry that may be given up.
+    pub fn due_up_to<E>(
+        &self,
+        last: u64,
+        head: &Head,
+        pruned: &Pruned,
+        now_ms: u64,
         mut made_at: impl FnMut(u64) -> Result<Option<u64>, E>,
     ) -> Result<Option<u64>, E> {
         let by_entries = self.max_entries.map_or(0, |kept| head.seq.saturating_sub(kept));
-        let last = prunable(head);
         let mut due = by_entries.min(last);
         if let Some(max_age) = self.max_age_ms {
             // Entries lie in the order of their times, but for what the clocks of two leaders differ: a little early or late.

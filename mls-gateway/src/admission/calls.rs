@@ -43,6 +43,7 @@ const CALLS: &[(&str, usize, Traffic)] = &[
     ("Gateway/UploadBranchEntries", LARGE, Writes),
     ("Gateway/GetHead", SMALL, Reads),
     ("Gateway/GetGroupInfo", SMALL, Reads),
+    ("Gateway/GetRatchetTree", SMALL, Reads),
     ("Gateway/ReportCommit", SMALL, Writes),
     ("Gateway/CloseGroup", SMALL, Writes),
     ("Gateway/DeleteGroup", SMALL, Writes),

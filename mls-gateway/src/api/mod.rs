@@ -195,6 +195,15 @@ impl Gateway for Api {
         Ok(Response::new(self.delivery.get_group_info(&reader, request.into_inner()).await?))
     }
 
+    async fn get_ratchet_tree(
+        &self,
+        request: Request<pb::GetRatchetTreeRequest>,
+    ) -> Result<Response<pb::GetRatchetTreeResponse>, Status> {
+        let reader = self.client(&request)?;
+        self.meter.read(&reader)?;
+        Ok(Response::new(self.delivery.get_ratchet_tree(&reader, request.into_inner()).await?))
+    }
+
     async fn report_commit(
         &self,
         request: Request<pb::ReportCommitRequest>,

@@ -29,6 +29,10 @@ pub trait GroupSink: Send + Sync + 'static {
     fn caught_up(&self, head: Head) -> Result<(), String>;
     /// The group can not be followed any longer, on no node.
     fn failed(&self, error: GatewayError);
+    /// Retention has deleted what follows the cursor. True if the sink moves its cursor past that by itself.
+    fn pass_pruned(&self) -> bool {
+        false
+    }
 }
 
 /// A group that is followed, on one node after another.
@@ -122,6 +126,7 @@ impl FollowedGroup {
     fn refused(&self, node: &mut Seen, refused: Refused) -> Onward {
         match refused.reason() {
             Reason::CursorMismatch => self.mismatch(node, refused.message),
+            Reason::Pruned if self.sink.pass_pruned() => Onward::AskAgain,
             // This gateway was away for longer than entries are kept: whoever listened here was, too.
             Reason::Pruned => {
                 self.sink.failed(GatewayError::Refused(refused));

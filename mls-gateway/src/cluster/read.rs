@@ -158,6 +158,22 @@ impl Reader {
         Ok(found)
     }
 
+    /// What is kept of the next entries of a DeMLS group that retention has deleted.
+    pub async fn pruned_entries(
+        &self,
+        group_id: &GroupId,
+        after_seq: u64,
+    ) -> Result<pb::ReadPrunedEntriesResponse, GatewayError> {
+        let call = |mut client: NodeClient, request| async move {
+            match client.read_pruned_entries(request).await {
+                // An older node deletes none.
+                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(Default::default())),
+                answer => answer,
+            }
+        };
+        self.ask(pb::ReadPrunedEntriesRequest { group_id: group_id.to_bytes(), after_seq }, call).await
+    }
+
     /// The shard that a group lives in, if it exists.
     pub async fn locate(&self, group_id: &GroupId, linearizable: bool) -> Result<Option<u32>, GatewayError> {
         let request = pb::LocateRequest { group_id: group_id.to_bytes(), linearizable };

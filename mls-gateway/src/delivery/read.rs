@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
-        GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest, GetHeadResponse, ListGroupsRequest,
-        ListGroupsResponse, ListedGroup, ReadEntriesRequest, ReadEntriesResponse,
+        GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest, GetHeadResponse, GetRatchetTreeRequest,
+        GetRatchetTreeResponse, ListGroupsRequest, ListGroupsResponse, ListedGroup, ReadEntriesRequest,
+        ReadEntriesResponse,
     },
     ordering::v1::{ClientGroup, RosterQuery},
 };
@@ -12,13 +13,14 @@ use futures::{StreamExt, TryStreamExt, stream};
 use group_log::ClientId;
 use prost::Message;
 
-use super::{Delivery, group_id, subscription::canonical};
+use super::{Delivery, Group, group_id, subscription::canonical};
 use crate::{
     access::Freshness,
     cluster::{HeadAnswer, LogReader},
     error::GatewayError,
-    limits::{LISTED_GROUPS_AT_ONCE, LISTED_GROUPS_MAX, READ_PAGE_DEFAULT, READ_PAGE_MAX},
+    limits::{LISTED_GROUPS_AT_ONCE, LISTED_GROUPS_MAX, READ_DEADLINE, READ_PAGE_DEFAULT, READ_PAGE_MAX},
     mls,
+    quota::Traffic,
     wire::changes_members,
 };
 
@@ -103,6 +105,28 @@ impl Delivery {
             Some(_) => Vec::new(),
         };
         Ok(GetGroupInfoResponse { group_info, head: Some(head), self_removes })
+    }
+
+    /// For whoever may read what follows that entry: the commit that removes a client shows it no tree.
+    pub(crate) async fn get_ratchet_tree(
+        &self,
+        reader: &ClientId,
+        request: GetRatchetTreeRequest,
+    ) -> Result<GetRatchetTreeResponse, GatewayError> {
+        let (group, seq) = (self.open(group_id(&request.group_id)?, reader).await?, request.seq);
+        let no_tree =
+            || GatewayError::bad_field("seq", "a commit that came with a ratchet tree, and is kept", seq);
+        group.require_reader(self, reader, seq, Freshness::ANY).await?;
+        let entry = self.validator.entry(group.id(), seq).await?.ok_or_else(no_tree)?;
+        if let Group::Forkable(group) = &group {
+            group.copy.wait_for_entry(seq, READ_DEADLINE).await?;
+        }
+        group.require_reader(self, reader, seq, Freshness::Entry(seq)).await?;
+        // The commits that are replayed for it cost as much as if they had been submitted.
+        let replayed = entry.attachments.as_ref().map_or(0, |attachments| attachments.basis_bytes);
+        self.meter.bytes(reader, Traffic::Writes, replayed as usize)?;
+        let ratchet_tree = self.validator.tree_after(group.id(), &entry).await?.ok_or_else(no_tree)?;
+        Ok(GetRatchetTreeResponse { ratchet_tree })
     }
 
     pub(crate) async fn list_groups(

@@ -2,12 +2,15 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::{Arc, atomic::AtomicUsize},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize},
+    },
 };
 
 use group_log::{
     EntryId, GroupId, Head, StateId, View,
-    fork::{BranchRefusal, BranchTree, ForkView, Item, Mark, Mode, Recorded},
+    fork::{BranchRefusal, BranchTree, ForkView, Item, Mark, Mode, PrunedEntry, Recorded},
 };
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard, Notify, watch};
@@ -50,6 +53,8 @@ pub struct Group {
     pub rows: GroupRows,
     /// Submissions whose outcome is not known.
     pub in_doubt: AtomicUsize,
+    /// Retention applies, so the cluster wants each commit to be a checkpoint.
+    pub(crate) keeps_every_tree: AtomicBool,
     /// Wakes those who look after the group.
     pub wake: Notify,
     pub(super) states: Arc<Mutex<States>>,
@@ -206,6 +211,7 @@ impl Group {
             shard: promise.shard,
             rows,
             in_doubt: AtomicUsize::new(0),
+            keeps_every_tree: AtomicBool::new(false),
             wake: Notify::new(),
             states: Arc::new(Mutex::new(states)),
             core: AsyncMutex::new(core),
@@ -318,6 +324,39 @@ impl Group {
         }
         self.changed.send_replace(());
         self.wake.notify_waiters();
+        Ok(())
+    }
+
+    /// The same for entries that retention has deleted.
+    pub(super) async fn append_pruned(&self, entries: &[PrunedEntry]) -> Result<(), StoreError> {
+        let mut core = self.core.lock().await;
+        if core.gone {
+            return Ok(());
+        }
+        let known = self.log_seq()?;
+        for pruned in entries.iter().filter(|pruned| pruned.entry.seq > known) {
+            self.rows.append_pruned(pruned, core.oldest)?;
+            core.oldest = pruned.entry.seq + 1;
+            core.unrecorded.remove(&pruned.id);
+            if let Some(Mark::Side { ids, .. } | Mark::Late { ids }) = pruned.entry.mark() {
+                ids.iter().for_each(|id| _ = core.unrecorded.remove(id));
+            }
+        }
+        self.prune(&mut core)?;
+        core.count_retained(&self.rows)?;
+        drop(core);
+        self.changed.send_replace(());
+        self.wake.notify_waiters();
+        Ok(())
+    }
+
+    /// Deletes the payloads up to the entry `seq`, as the cluster has. Not while that is beyond what is stable here.
+    pub(super) async fn forget_up_to(&self, seq: u64) -> Result<(), StoreError> {
+        let mut core = self.core.lock().await;
+        if !core.gone && (core.oldest..self.rows.fork()?.stable).contains(&seq) {
+            self.rows.prune_log(core.oldest, seq + 1)?;
+            core.oldest = seq + 1;
+        }
         Ok(())
     }
 

@@ -20,6 +20,7 @@ use super::{
     path::Paths,
     registry::Registry,
     relay::with_bodies,
+    retention::{keep_pruning, pass_pruned},
     store::{StoreError, StoredEntry},
 };
 use crate::{
@@ -50,6 +51,8 @@ struct Inner {
     end: Option<u64>,
     /// Why no node can be followed.
     failed: Option<GatewayError>,
+    /// Retention has deleted what follows the last entry queued.
+    is_pruned: bool,
 }
 
 impl Sink {
@@ -63,6 +66,7 @@ impl Sink {
             chain: head.map(|head| head.chain.to_bytes()).unwrap_or_default(),
             end: None,
             failed: None,
+            is_pruned: false,
         };
         Ok(Arc::new(Self { group: group.id.clone(), inner: Mutex::new(inner), news: Notify::new() }))
     }
@@ -130,10 +134,31 @@ impl GroupSink for Sink {
         drop(inner);
         self.news.notify_one();
     }
+
+    fn pass_pruned(&self) -> bool {
+        self.inner.lock().is_pruned = true;
+        self.news.notify_one();
+        true
+    }
 }
 
-/// Writes what is delivered, for good.
+/// Keeps the copy like the cluster's log, for good.
 pub(super) async fn follow(
+    group: Arc<Group>,
+    sink: Arc<Sink>,
+    followed: Arc<FollowedGroup>,
+    paths: Arc<Paths>,
+    registry: Weak<Registry>,
+) {
+    tokio::select! {
+        biased;
+        () = write_all(Arc::clone(&group), sink, followed, Arc::clone(&paths), registry) => {}
+        () = keep_pruning(&group, &paths) => {}
+    }
+}
+
+/// Writes what is delivered.
+async fn write_all(
     group: Arc<Group>,
     sink: Arc<Sink>,
     followed: Arc<FollowedGroup>,
@@ -149,10 +174,23 @@ pub(super) async fn follow(
         let news = sink.news.notified();
         let entries = sink.take();
         if entries.is_empty() {
-            let (end, failed) = {
-                let inner = sink.inner.lock();
-                (inner.end, inner.failed.clone())
+            let (end, failed, is_pruned) = {
+                let mut inner = sink.inner.lock();
+                (inner.end, inner.failed.clone(), std::mem::take(&mut inner.is_pruned))
             };
+            if is_pruned {
+                match pass_pruned(&group, &paths).await {
+                    Ok(true) => {}
+                    Ok(false) => sleep(DUTY_PAUSE).await,
+                    Err(error) => {
+                        tracing::warn!(%error, "the beginning of a log that retention has shortened is not taken in");
+                        sleep(DUTY_PAUSE).await;
+                    }
+                }
+                begin_again(&group, &sink);
+                followed.request_resend();
+                continue;
+            }
             if failed.as_ref().is_some_and(GatewayError::is_deleted) {
                 let Some(registry) = registry.upgrade() else { return };
                 if let Err(error) = registry.deleted(&group.id).await {

@@ -14,6 +14,7 @@ mod path;
 mod registry;
 mod relay;
 mod reporting;
+mod retention;
 mod sequence;
 mod states;
 mod store;

@@ -128,7 +128,12 @@ impl Footprint {
         match rest.u16()? {
             1 => counted.public_message(rest)?,
             3 => counted.welcome(rest)?,
-            4 => counted.group_info(rest)?,
+            4 => {
+                counted.group_info(rest)?;
+                if let Some(tree) = group_log::group_info::split(message).1 {
+                    counted.tree(Reader(tree).vector()?)?;
+                }
+            }
             5 => counted.key_package(rest)?,
             _ => {}
         }

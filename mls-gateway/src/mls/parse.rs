@@ -328,6 +328,8 @@ pub struct GroupInfoIn {
     pub members: Option<BTreeSet<ClientId>>,
     /// Its bytes, if its ratchet tree was left out ([`group_log::group_info`]).
     pub without_tree: Option<Bytes>,
+    /// The ratchet tree that followed it, if it was signed without one.
+    pub tree_apart: Option<Bytes>,
     /// The GroupInfo itself, its signature not verified yet.
     pub message: MlsMessage,
     /// Length on the wire, in bytes.
@@ -363,19 +365,29 @@ impl GroupInfoIn {
 pub fn group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
     const WHAT: &str = "group_info";
     let (message, footprint, rest) = decode_first(WHAT, bytes, MAX_COMMIT_BYTES, &[4], WIRE_FORMATS[4])?;
-    ends(WHAT, bytes, rest)?;
+    let tree_apart = group_log::group_info::split(bytes).1;
+    if tree_apart != Some(rest) {
+        ends(WHAT, bytes, rest)?;
+    }
     let Some(info) = message.as_group_info() else {
         return Err(wrong_type(WHAT, WIRE_FORMATS[4], "another"));
     };
     let context = info.group_context();
     let tree = info.extensions().get(ExtensionType::RATCHET_TREE);
     let lacks_tree = tree.as_ref().is_some_and(|tree| tree.extension_data.is_empty());
-    let members = tree.filter(|_| !lacks_tree).map(|tree| members(&tree.extension_data)).transpose();
+    let members = tree
+        .as_ref()
+        .filter(|_| !lacks_tree)
+        .map(|tree| &tree.extension_data[..])
+        .or(tree_apart)
+        .map(members)
+        .transpose();
     Ok(GroupInfoIn {
         group_id: check_group_id(WHAT, context.group_id.clone())?,
         epoch: context.epoch,
         members: members.map_err(|error| undecodable(WHAT, error))?,
         without_tree: lacks_tree.then(|| bytes.clone()),
+        tree_apart: tree_apart.map(|tree| bytes.slice_ref(tree)),
         message,
         bytes: bytes.len(),
         memory_bytes: footprint.memory_bytes(),

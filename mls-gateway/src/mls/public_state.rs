@@ -22,8 +22,8 @@ use mls_rs::{
         builder::{ExternalBaseConfig, WithCryptoProvider, WithIdentityProvider},
     },
     group::{
-        CommitEffect, CommitMessageDescription, ProposalMessageDescription, ProposalSender, Sender,
-        proposal::Proposal,
+        CommitEffect, CommitMessageDescription, ExportedTree, ProposalMessageDescription, ProposalSender,
+        Sender, proposal::Proposal,
     },
     identity::SigningIdentity,
     mls_rs_codec::MlsSize,
@@ -136,7 +136,9 @@ impl PublicState {
         if info.members.is_none() {
             return Ok(None);
         }
-        let group = match observer().observe_group(info.message, None, None) {
+        let tree = info.tree_apart.map(|tree| ExportedTree::from_bytes(&tree)).transpose();
+        let tree = tree.map_err(|error| invalid("group_info", error))?;
+        let group = match observer().observe_group(info.message, tree, None) {
             Err(MlsError::UnsupportedCipherSuite(_)) => return Ok(None),
             group => group.map_err(|error| invalid("group_info", error))?,
         };
@@ -384,6 +386,10 @@ impl Staged {
         if signer != Some(self.commit.committer) {
             let got = signer.map_or("none".into(), |signer| signer.to_string());
             return Err(ParseError::mismatch(WHAT, "signer", self.commit.committer, got));
+        }
+        if info.tree_apart.as_ref().is_some_and(|tree| !self.next.export_tree().is_ok_and(|own| *tree == own))
+        {
+            return Err(invalid(WHAT, "the ratchet tree that follows it is not the one after the commit"));
         }
         let message = match &info.without_tree {
             Some(without_tree) => self.put_tree_back(without_tree)?,

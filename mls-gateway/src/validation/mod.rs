@@ -14,7 +14,7 @@ mod catch_up;
 mod members;
 mod trees;
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::log::v1 as pb;
@@ -26,7 +26,7 @@ use crate::{
     attachments::Basis,
     cluster::LogReader,
     error::GatewayError,
-    limits::{MERGE_TIMEOUT, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX},
+    limits::{MERGE_TIMEOUT, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX, REBUILT_TREES_BYTES_MAX},
     metrics::{self, Validation},
     mls::{Checked, Evidence, GroupInfoIn, GroupInfos, MessageIn, Outline, PublicState},
 };
@@ -91,6 +91,8 @@ impl Ticket {
 pub(crate) struct Validator {
     log: Arc<dyn LogReader>,
     cache: Cache<Known>,
+    /// Ratchet trees that were rebuilt, each with the number of its commit's entry, the newest first.
+    trees: Cache<VecDeque<(u64, Bytes)>>,
 }
 
 /// What is known of one group.
@@ -130,7 +132,11 @@ enum Effort {
 impl Validator {
     /// Reads what it needs to follow the groups from `log`.
     pub(crate) fn new(log: Arc<dyn LogReader>) -> Self {
-        Self { log, cache: Cache::new(PUBLIC_STATES_MAX, PUBLIC_STATES_BYTES_MAX) }
+        Self {
+            log,
+            cache: Cache::new(PUBLIC_STATES_MAX, PUBLIC_STATES_BYTES_MAX),
+            trees: Cache::new(PUBLIC_STATES_MAX, REBUILT_TREES_BYTES_MAX),
+        }
     }
 
     /// Accounts for what is remembered of a group now.

@@ -1,17 +1,21 @@
 //! Ratchet trees that were left out of GroupInfos: rebuilt from a checkpoint, and put back for those who join.
 
+use bytes::Bytes;
 use concordat_proto::log::v1::Entry;
 use futures::{StreamExt, TryStreamExt, stream};
-use group_log::{GroupId, group_info::with_tree};
+use group_log::{
+    GroupId,
+    group_info::{self, with_tree},
+};
 
 use super::{Known, Validator};
 use crate::{
     attachments::Basis,
     cluster::HeadAnswer,
     error::GatewayError,
-    limits::{BASIS_READS_AT_ONCE, CHECKPOINT_COMMITS_MAX},
+    limits::{BASIS_READS_AT_ONCE, CHECKPOINT_COMMITS_MAX, REBUILT_TREES_PER_GROUP_MAX},
     mls::{self, PublicState},
-    wire::group_info,
+    wire,
 };
 
 impl Validator {
@@ -34,12 +38,49 @@ impl Validator {
             self.settle(group_id, &known);
             tree = tree_in(&known);
         }
-        if tree.is_none() {
-            // The group has gone on meanwhile. The lock is kept, so that a group costs one rebuild at a time.
-            tree = self.state_from(group_id, &basis).await?.and_then(|state| state.tree());
-        }
+        drop(known);
+        let tree = match tree {
+            Some(tree) => Some(tree.into()),
+            // The group has gone on meanwhile.
+            None => self.rebuilt_tree(group_id, answer.group_info_seq, &basis).await?,
+        };
         let whole = tree.and_then(|tree| with_tree(&attachments.group_info, &tree));
         Ok(HeadAnswer { group_info: whole.unwrap_or_default().into(), ..answer })
+    }
+
+    /// The ratchet tree of the state after a commit or a create, if it came with one.
+    pub(crate) async fn tree_after(
+        &self,
+        group_id: &GroupId,
+        entry: &Entry,
+    ) -> Result<Option<Bytes>, GatewayError> {
+        let Some((info, basis)) = wire::group_info(entry).zip(Basis::after(entry)) else { return Ok(None) };
+        match group_info::tree(info) {
+            Some([]) | None => self.rebuilt_tree(group_id, entry.seq, &basis).await,
+            Some(tree) => Ok(Some(info.slice_ref(tree))),
+        }
+    }
+
+    /// The tree after the entry `seq`. A group costs one rebuild at a time, and those who were added together share one.
+    async fn rebuilt_tree(
+        &self,
+        group_id: &GroupId,
+        seq: u64,
+        basis: &Basis,
+    ) -> Result<Option<Bytes>, GatewayError> {
+        let slot = self.trees.slot(group_id);
+        let mut trees = slot.lock().await;
+        if let Some((_, tree)) = trees.iter().find(|(of, _)| *of == seq) {
+            return Ok(Some(tree.clone()));
+        }
+        let rebuilt = self.state_from(group_id, basis).await;
+        let tree = rebuilt.map(|state| state.and_then(|state| state.tree()).map(Bytes::from));
+        if let Ok(Some(tree)) = &tree {
+            trees.truncate(REBUILT_TREES_PER_GROUP_MAX - 1);
+            trees.push_front((seq, tree.clone()));
+        }
+        self.trees.account(group_id, trees.iter().map(|(_, tree)| tree.len()).sum());
+        tree
     }
 
     /// From now on every commit of the group is a checkpoint, because retention shortens its log.
@@ -75,7 +116,7 @@ impl Validator {
         let rebuild = move || {
             let entries: Vec<Entry> = entries.into_iter().collect::<Option<_>>()?;
             let (checkpoint, commits) = entries.split_first()?;
-            let info = mls::group_info(group_info(checkpoint)?).ok()?;
+            let info = mls::group_info(wire::group_info(checkpoint)?).ok()?;
             let mut state = PublicState::build(info).ok()??.replay(commits)?;
             state.has_all_proposals = false;
             Some(state)
@@ -86,10 +127,10 @@ impl Validator {
     }
 
     /// An entry that was accepted. Nothing if retention has deleted it.
-    async fn entry(&self, group_id: &GroupId, seq: u64) -> Result<Option<Entry>, GatewayError> {
+    pub(crate) async fn entry(&self, group_id: &GroupId, seq: u64) -> Result<Option<Entry>, GatewayError> {
         match self.log.entries(group_id, seq.saturating_sub(1), 1, false).await {
             Err(error) if error.oldest_kept().is_some() => Ok(None),
-            page => Ok(page?.pop()),
+            page => Ok(page?.pop().filter(|entry| entry.seq == seq)),
         }
     }
 }

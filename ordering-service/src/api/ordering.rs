@@ -13,8 +13,9 @@ use concordat_proto::{
         GetHeadRequest, GetHeadResponse, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
         GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, LocateRequest,
         LocateResponse, QuorumState, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, SubmitRequest, SubscribeRequest,
-        SubscribeResponse, WatchQuorumRequest, ordering_server::Ordering,
+        ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, ReadPrunedEntriesRequest,
+        ReadPrunedEntriesResponse, SubmitRequest, SubscribeRequest, SubscribeResponse, WatchQuorumRequest,
+        ordering_server::Ordering,
     },
 };
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
@@ -155,6 +156,14 @@ impl Ordering for OrderingApi {
     ) -> Result<Response<ReadBranchEntriesResponse>, Status> {
         let group_id = request.get_ref().group_id.clone();
         self.of_group(group_id, read::branch_entries(&self.node, request.into_inner()).await).await
+    }
+
+    async fn read_pruned_entries(
+        &self,
+        request: Request<ReadPrunedEntriesRequest>,
+    ) -> Result<Response<ReadPrunedEntriesResponse>, Status> {
+        let group_id = request.get_ref().group_id.clone();
+        self.of_group(group_id, read::pruned_entries(&self.node, request.into_inner()).await).await
     }
 
     type WatchQuorumStream = BoxStream<'static, Result<QuorumState, Status>>;

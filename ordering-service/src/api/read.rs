@@ -10,7 +10,8 @@ use concordat_proto::{
         CheckSignatureKeysRequest, CheckSignatureKeysResponse, ClientGroup, GetHeadRequest, GetHeadResponse,
         GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, ListGroupsRequest, ListGroupsResponse,
         LocateRequest, LocateResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse,
-        ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, SignatureKey,
+        ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse,
+        ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, SignatureKey,
     },
 };
 use group_log::{Head, limits::MAX_WELCOME_RECIPIENTS};
@@ -65,6 +66,17 @@ pub(crate) async fn branch_entries(
 }
 
 /// A group's head.
+pub(crate) async fn pruned_entries(
+    node: &Arc<Node>,
+    request: ReadPrunedEntriesRequest,
+) -> Result<ReadPrunedEntriesResponse, ApiError> {
+    let (shard, _) = group(node, &request.group_id, false).await?;
+    blocking(move || {
+        Ok(shard.reader().pruned_entries(&request.group_id, request.after_seq, limits::ENTRIES_BYTES)?)
+    })
+    .await
+}
+
 pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<GetHeadResponse, ApiError> {
     let (shard, _) = group(node, &request.group_id, request.linearizable).await?;
     blocking(move || {

@@ -99,9 +99,17 @@ pub(crate) fn lifetime(now_ms: u64, length: Duration) -> Lifetime {
 
 /// What every leaf of this client says that it can do.
 pub(crate) fn capabilities(ciphersuite: Ciphersuite) -> Capabilities {
+    capabilities_with(ciphersuite, None)
+}
+
+/// A private-use extension type. A client that lists it in a KeyPackage fetches the ratchet tree if its Welcome has none.
+pub(crate) const FETCHES_TREES: ExtensionType = ExtensionType::Unknown(0xf0c2);
+
+/// The same with one more extension type.
+pub(crate) fn capabilities_with(ciphersuite: Ciphersuite, extension: Option<ExtensionType>) -> Capabilities {
     Capabilities::builder()
         .ciphersuites(vec![ciphersuite])
-        .extensions(vec![ExtensionType::LastResort])
+        .extensions([ExtensionType::LastResort].into_iter().chain(extension).collect())
         .proposals(vec![ProposalType::SelfRemove])
         .build()
 }

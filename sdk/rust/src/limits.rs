@@ -124,3 +124,5 @@ pub const MAX_FORMER_MEMBERS: usize = 64;
 pub(crate) const OPEN_GROUPS: usize = 64;
 /// Members of those groups together, at a few kilobytes each. The group that was used last stays open whatever its size.
 pub(crate) const OPEN_MEMBERS: usize = 4096;
+/// From so many members on, a Welcome leaves the ratchet tree out if all its recipients can fetch it. Below, the tree has under 2 kB.
+pub(crate) const TREE_APART_MEMBERS: usize = 8;

@@ -112,18 +112,18 @@ impl<'a> Work<'a> {
         reason: ExternalJoinReason,
     ) -> Result<(StateId, Self), Error> {
         let (known, policy) = Work::last_known(db, crypto, &external.group)?;
-        let group_info = external.read()?;
-        if known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &group_info)) {
+        let published = external.read()?;
+        if known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published)) {
             return Err(Error::foreign_state());
         }
-        reason.check(&group_info, me)?;
+        reason.check(&published.tree, me)?;
         let (state, mut work) = if external.kind == GroupKind::Demls {
-            let (state, work) = branches::join_external(db, crypto, me, external, group_info, private)?;
+            let (state, work) = branches::join_external(db, crypto, me, external, published, private)?;
             (state, Work::Branching(work))
         } else {
             let old = GroupWork::load(db, crypto, &external.group)?;
             let provider = Provider::new(Arc::clone(crypto), Values::default());
-            let (state, work) = group::join_external(provider, me, external, group_info, old, private)?;
+            let (state, work) = group::join_external(provider, me, external, published, old, private)?;
             (state, Work::Single(work))
         };
         work.record.resync = known;

@@ -127,6 +127,8 @@ impl DmlsGroup {
             .load_psks(provider.storage())
             .map_err(boxed)
             .and_then(|builder| {
+                let builder =
+                    if self.welcomes_lack_tree { builder.use_ratchet_tree_extension(false) } else { builder };
                 builder
                     .create_group_info(true)
                     .build(provider.rand(), provider.crypto(), signer, takes)
@@ -273,5 +275,11 @@ fn next(
     keys: Option<EpochKeys>,
 ) -> DmlsGroup {
     values.delete_kind(Kind::EncryptionKeyPair);
-    DmlsGroup { mls, state: EpochState { group_id, values, keys }, before_staging: None, stagings: 0 }
+    DmlsGroup {
+        mls,
+        state: EpochState { group_id, values, keys },
+        before_staging: None,
+        stagings: 0,
+        welcomes_lack_tree: false,
+    }
 }

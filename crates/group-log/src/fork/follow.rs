@@ -19,7 +19,7 @@ use crate::{
     head::Head,
     ids::{ChainHash, ClientId, EntryId, GroupId, StateId},
     refusal::Refusal,
-    rules::{Decision, Made, apply},
+    rules::{Decision, Made, NewEntry, apply},
     turns::Offer,
 };
 
@@ -61,6 +61,25 @@ impl LogEntry {
             Item::Content(content) => Some(Entry { seq, chain, epoch, state_id, author, content }),
             Item::Mark(_) => None,
         }
+    }
+}
+
+/// What is kept of an entry that retention has deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PrunedEntry {
+    /// The entry without MLS messages and bodies.
+    pub entry: LogEntry,
+    /// The id that it had with them.
+    pub id: EntryId,
+    /// For a Side or a Late mark, what the log says about the entries that it names, in its order.
+    pub dead: Vec<Dead>,
+}
+
+impl PrunedEntry {
+    /// Puts one together.
+    pub fn new(entry: LogEntry, id: EntryId, dead: Vec<Dead>) -> Self {
+        PrunedEntry { entry, id, dead }
     }
 }
 
@@ -115,6 +134,56 @@ pub fn follow<V: ForkView>(
         return Ok(Err(error));
     }
     Ok(check(&draft, entry).map(|()| draft.finish().unwrap_or_default()))
+}
+
+/// The same for an entry that retention has deleted. What only its payload could prove is believed: its id, its chain hash, what is owed
+/// and what has lost. The first entry that is kept is checked against the last of these hashes.
+pub fn follow_pruned<V: ForkView>(
+    view: &V,
+    pruned: &PrunedEntry,
+) -> Read<Result<ForkChange, FollowError>, V> {
+    let mut draft = Draft::new(view)?;
+    if let Err(error) = step_pruned(&mut draft, pruned)? {
+        return Ok(Err(error));
+    }
+    Ok(check(&draft, &pruned.entry).map(|()| draft.finish().unwrap_or_default()))
+}
+
+fn step_pruned<V: ForkView>(
+    draft: &mut Draft<'_, V>,
+    pruned: &PrunedEntry,
+) -> Read<Result<(), FollowError>, V> {
+    let PrunedEntry { entry, id, dead } = pruned;
+    let (seq, head) = (entry.seq, draft.head);
+    match (&entry.item, head) {
+        (Item::Content(content), _) if (content.kind() == EntryKind::Create) == head.is_none() => {
+            if let Some(head) = head.filter(|head| entry.epoch > head.epoch) {
+                return Ok(Err(ChainError::Epoch { seq, expected: head.epoch, got: entry.epoch }.into()));
+            }
+            let made =
+                Made { epoch: entry.epoch, author: entry.author.as_ref(), content, offer: Offer::default() };
+            let new = NewEntry { head, id: *id, state_id: entry.state_id, chain: Some(entry.chain) };
+            let mut change = new.change(draft, &made)?;
+            change.recent_put = change.recent_put.filter(|_| content.kind() == EntryKind::PolicyChange);
+            draft.take(change, &entry.facts, Payload::Submission)?;
+        }
+        (Item::Mark(mark @ (Mark::Side { ids, .. } | Mark::Late { ids })), Some(head)) => {
+            if let Some(id) = ids.get(dead.len()) {
+                return Ok(Err(FollowError::MissingBody { seq, id: *id }));
+            }
+            if let Mark::Side { owed, .. } = mark {
+                draft.fork.owed = owed.iter().copied().collect();
+            }
+            draft.append_mark(head, mark.clone())?;
+            for (id, dead) in ids.iter().zip(dead) {
+                // What its ancestors say is in `dead` already.
+                draft.bury(*id, &head.state_id, Dead { seq, ..*dead })?;
+            }
+        }
+        (Item::Mark(stable), Some(head)) => return follow_mark(draft, head, entry, stable),
+        _ => return Ok(Err(FollowError::WrongKind { seq })),
+    }
+    Ok(Ok(()))
 }
 
 fn step<V: ForkView>(

@@ -121,7 +121,7 @@ fn nothing_goes_while_nobody_could_come_back() {
 }
 
 #[test]
-fn a_demls_group_is_kept_whole() {
+fn the_rules_for_ordered_logs_leave_a_demls_group_alone() {
     let mut log = MemoryLog::new();
     log.apply(&submission("g", "ann", 0, create_as(GroupKind::Demls, Policy::default(), "info")));
     log.apply(&submission("g", "ann", 0, published("commit")));

@@ -6,7 +6,7 @@ use std::{
 };
 
 use concordat_proto::{
-    convert,
+    convert::{self, NEEDS_TREE},
     gateway::v1::{AcceptedProvisional, submit_response::Outcome},
     log::v1::RemoveFirst,
     ordering::v1::{Command, GroupSubmission, command},
@@ -66,7 +66,7 @@ impl Forkable {
         mut queued: Option<Queued>,
     ) -> Result<Outcome, GatewayError> {
         let (group, bytes) = (&self.copy, submission.bytes);
-        let prepared = self.prepare(delivery, submission).await?;
+        let mut prepared = self.prepare(delivery, submission).await?;
         let _under_way = delivery.meter.group(&group.id, bytes)?;
         let started = Instant::now();
         let (mut modes, mut in_doubt) = (group.modes(), None);
@@ -97,6 +97,15 @@ impl Forkable {
                     }
                     group.report_again().await;
                     sleep(pause).await;
+                }
+                Some(Answered::NeedsTree) => {
+                    group.keeps_every_tree.store(true, Ordering::Relaxed);
+                    let infos = prepared.looked.group_infos.as_ref();
+                    attach(
+                        &mut prepared.submission,
+                        infos.ok_or(GatewayError::Protocol("a tree is missing"))?,
+                        None,
+                    )?;
                 }
                 Some(Answered::Unknown) => {
                     if started.elapsed() >= SUBMIT_DEADLINE {
@@ -157,6 +166,9 @@ impl Forkable {
         if let Some(infos) = &looked.group_infos {
             delivery.meter.tree(&entry.author, infos)?;
             match self.takes_attachments(delivery).await {
+                true if group.keeps_every_tree.load(Ordering::Relaxed) => {
+                    attach(&mut submission, infos, None)?
+                }
                 true => attach(&mut submission, infos, looked.basis.as_ref())?,
                 false => inline(&mut submission, infos.whole.clone())?,
             }
@@ -224,6 +236,12 @@ impl Forkable {
             Ok(Final::RemoveFirst(owed)) => Answered::Final(Box::new(remove_first(group, owed)?)),
             Ok(Final::Reconciling(retry)) => {
                 Answered::Reconciling(Duration::from_millis(retry.retry_after_ms.into()).min(RETRY_PAUSE_MAX))
+            }
+            Ok(Final::Refused(refused))
+                if refused.metadata.contains_key(NEEDS_TREE)
+                    && prepared.submission.attachments.as_ref().is_some_and(|of| !of.basis.is_empty()) =>
+            {
+                Answered::NeedsTree
             }
             Ok(Final::Refused(refused)) => return Err(GatewayError::Refused(refused)),
             Ok(_) => return Err(GatewayError::Protocol("an outcome that does not belong to the command")),
@@ -298,6 +316,8 @@ impl Forkable {
 enum Answered {
     Final(Box<Outcome>),
     Reconciling(Duration),
+    /// Retention applies: the commit has to be a checkpoint.
+    NeedsTree,
     Unknown,
 }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use concordat_proto::{convert, log::v1 as pb, relay::v1::FetchLogResponse};
 use group_log::{
     ClientId, CommitRef, Content, EntryId, GroupId, Head, Record, StateId, View,
-    fork::{BranchEntry, Candidate, ForkChange, ForkState, ForkView, LeafId, LogEntry, Recorded, follow},
+    fork::{
+        BranchEntry, Candidate, ForkChange, ForkState, ForkView, LeafId, LogEntry, PrunedEntry, Recorded,
+        follow, follow_pruned,
+    },
 };
 use prost::Message;
 use rocksdb::WriteBatch;
@@ -77,6 +80,18 @@ impl GroupRows {
         self.put_leaves(&mut batch, &change, &entry)?;
         self.store.write(batch)?;
         Ok(entry)
+    }
+
+    /// The same for an entry that retention has deleted. Payloads before it go, too: what is kept of a log has no gaps.
+    pub(crate) fn append_pruned(&self, pruned: &PrunedEntry, oldest: u64) -> Result<(), StoreError> {
+        let change = follow_pruned(self, pruned)??;
+        let mut batch = WriteBatch::default();
+        self.put_change(&mut batch, &change);
+        self.put_leaves(&mut batch, &change, &pruned.entry)?;
+        if oldest < pruned.entry.seq {
+            batch.delete_range(self.numbered(ENTRY, oldest), self.numbered(ENTRY, pruned.entry.seq));
+        }
+        self.store.write(batch)
     }
 
     fn put_change(&self, batch: &mut WriteBatch, change: &ForkChange) {

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
         BeginGroupRequest, CloseGroupRequest, CreateDgroupRequest, CreateGroupRequest, DeleteDgroupRequest,
-        DeleteGroupRequest, DimlsItem, GetGroupInfoRequest, GetHeadRequest, OfferBranchEntriesRequest,
-        ReadBranchEntriesRequest, ReadEntriesRequest, ReportCommitRequest, SetJoinRequestsRequest,
-        SetPolicyRequest, SubmitItemRequest, SubmitRequest, SubmitStreamRequest, SubscribeItemsRequest,
-        SubscribeRequest, UploadBranchEntriesRequest, UploadKeyPackagesRequest,
+        DeleteGroupRequest, DimlsItem, GetGroupInfoRequest, GetHeadRequest, GetRatchetTreeRequest,
+        OfferBranchEntriesRequest, ReadBranchEntriesRequest, ReadEntriesRequest, ReportCommitRequest,
+        SetJoinRequestsRequest, SetPolicyRequest, SubmitItemRequest, SubmitRequest, SubmitStreamRequest,
+        SubscribeItemsRequest, SubscribeRequest, UploadBranchEntriesRequest, UploadKeyPackagesRequest,
         dimls_groups_client::DimlsGroupsClient,
     },
     log::v1::{GroupKind, Policy},
@@ -118,6 +118,11 @@ pub fn get_head(story: &Story) -> Bytes {
 
 pub fn get_group_info(story: &Story) -> Bytes {
     bytes(GetGroupInfoRequest { group_id: story.group_id.clone() })
+}
+
+/// Of the first state, in which Ann was alone.
+pub fn get_ratchet_tree(story: &Story) -> Bytes {
+    bytes(GetRatchetTreeRequest { group_id: story.group_id.clone(), seq: 1 })
 }
 
 /// No commit, so that the group stays as it is.

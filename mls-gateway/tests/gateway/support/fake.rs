@@ -335,6 +335,13 @@ impl Ordering for FakeNode {
         Ok(Response::new(pb::ReadBranchEntriesResponse { entries }))
     }
 
+    async fn read_pruned_entries(
+        &self,
+        _: Request<pb::ReadPrunedEntriesRequest>,
+    ) -> Result<Response<pb::ReadPrunedEntriesResponse>, Status> {
+        Ok(Response::new(pb::ReadPrunedEntriesResponse::default()))
+    }
+
     async fn get_head(
         &self,
         request: Request<pb::GetHeadRequest>,

@@ -17,7 +17,7 @@ use concordat_proto::{
     raft::v1::SubmitRequest,
 };
 use futures::StreamExt;
-use group_log::{GroupKind, Head};
+use group_log::Head;
 use prost::Message;
 use service_kit::traces::{self, Stage};
 use tokio::{
@@ -246,10 +246,7 @@ impl Admission {
 
     /// Nothing after the newest checkpoint is ever deleted, so retention would wait for the next one.
     fn lacks_needed_tree(&self, shard: &SharedShard, commit: &GroupSubmission) -> bool {
-        let is_shortened = |head: Head| {
-            head.kind == GroupKind::Mls
-                && (self.node.config.keeping.is_limited() || head.policy.has_retention())
-        };
+        let is_shortened = |head: Head| self.node.config.keeping.is_limited() || head.policy.has_retention();
         commit.attachments.as_ref().is_some_and(|attachments| !attachments.basis.is_empty())
             && shard.reader().head(&commit.group_id).is_ok_and(|head| head.is_some_and(is_shortened))
     }

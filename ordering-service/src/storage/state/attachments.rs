@@ -2,7 +2,7 @@
 
 use concordat_proto::{
     convert::{self, WireError},
-    log::v1 as log,
+    log::v1::{self as log, content::Content},
     ordering::v1::GroupSubmission,
 };
 use group_log::{Change, EntryKind, Head, WelcomeRecipient};
@@ -56,20 +56,30 @@ impl Attached {
 }
 
 impl ShardReader {
-    /// How much of the entries up to `upto` may go, so that the ratchet tree can still be rebuilt of every state that is left.
+    /// How much of the entries up to `upto` may go, so that the ratchet tree can still be rebuilt of every state that is left, and of
+    /// the one after the commit `needed`.
     pub(crate) fn sparing_checkpoints(
         &self,
         group: &[u8],
         head: &Head,
         upto: u64,
+        needed: u64,
     ) -> Result<u64, StorageError> {
         let batch = Batch::new(&self.state)?;
         let Some(last) = record_row(&batch, group, upto)? else { return Ok(0) };
         let next_commit = epochs::commit_ending(&batch, group, Some(head), last.record.epoch_after)?;
         let mut spared = upto;
-        for seq in next_commit.map(|commit| commit.seq).into_iter().chain([head.group_info_seq]) {
+        for seq in next_commit.map(|commit| commit.seq).into_iter().chain([needed]) {
             let Some(row) = record_row(&batch, group, seq)? else { return Ok(0) };
-            let log::Entry { attachments, .. } = Payloads::new(&batch.rows).payload(group, seq, row.place)?;
+            let log::Entry { attachments, content, .. } =
+                Payloads::new(&batch.rows).payload(group, seq, row.place)?;
+            if let Some(Content::Commit(commit)) = content.and_then(|content| content.content)
+                && seq == needed
+                && commit.group_info.is_empty()
+                && attachments.is_none()
+            {
+                return Ok(0);
+            }
             if let Some(checkpoint) = attachments.and_then(|of| of.basis.first().copied()) {
                 spared = spared.min(checkpoint.saturating_sub(1));
             }

@@ -68,7 +68,7 @@ fn release_record(
             match row.place {
                 PayloadRef::Submission { index } => inbox::withdraw(batch, &client, index)?,
                 // Its position is that of the command which made the branch canonical, and no row says which that was.
-                _ => withdraw_all(batch, &client, group)?,
+                _ => withdraw_up_to(batch, &client, group, u64::MAX)?,
             }
         }
     }
@@ -78,13 +78,18 @@ fn release_record(
     Ok(())
 }
 
-/// Withdraws every Welcome to the group that waits for a client.
-fn withdraw_all(batch: &mut Batch<'_>, client: &Bytes, group: &Bytes) -> Result<(), StorageError> {
+/// Withdraws the Welcomes that wait for a client and came with the group's entries up to `seq`. Those of one position go together.
+pub(super) fn withdraw_up_to(
+    batch: &mut Batch<'_>,
+    client: &Bytes,
+    group: &Bytes,
+    seq: u64,
+) -> Result<(), StorageError> {
     let [first, last] = [0, u64::MAX].map(|position| RowKey::Welcome { client, position });
     for (key, value) in batch.range(&first, &last)? {
         let read = trailing_number(&key).and_then(|position| Ok((position, WelcomeRow::decode_all(value)?)));
         let (position, welcomes) = read.map_err(|error| batch.rows.bad_row("a waiting Welcome", error))?;
-        if welcomes.iter().any(|welcome| welcome.group == *group) {
+        if welcomes.iter().all(|welcome| welcome.group == *group && welcome.seq <= seq) {
             inbox::withdraw(batch, client, position)?;
         }
     }

@@ -64,11 +64,7 @@ fn run(
     attached: &Attached,
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
-    let head = batch.head(group)?;
-    let view = ForkedGroup {
-        view: GroupView { batch, group, head, expected: None },
-        payloads: Payloads::new(&batch.rows),
-    };
+    let view = ForkedGroup::new(batch, group)?;
     let (answer, change) = apply(&view, command).map_err(|error| groups::damaged(batch, error))?;
     let referenced = match change {
         Some(change) => store(batch, group, change, attached, origin)?,
@@ -169,12 +165,17 @@ fn need_reported(batch: &Batch<'_>, group: &[u8], id: &EntryId) -> Result<Report
 }
 
 /// A DeMLS group as the rules see it.
-struct ForkedGroup<'a, 'b> {
+pub(super) struct ForkedGroup<'a, 'b> {
     view: GroupView<'a, 'b>,
     payloads: Payloads<'a>,
 }
 
-impl ForkedGroup<'_, '_> {
+impl<'a, 'b> ForkedGroup<'a, 'b> {
+    pub(super) fn new(batch: &'a Batch<'b>, group: &'a Bytes) -> Result<Self, StorageError> {
+        let view = GroupView { batch, group, head: batch.head(group)?, expected: None };
+        Ok(Self { view, payloads: Payloads::new(&batch.rows) })
+    }
+
     fn row<T>(
         &self,
         key: &RowKey<'_>,

@@ -246,16 +246,20 @@ pub(super) fn entry(
     seq: u64,
     row: RecordRow,
 ) -> Result<log::Entry, StorageError> {
-    let payload = payloads.payload(group, seq, row.place)?;
-    let Record { epoch, state_id, chain, author, .. } = row.record;
-    Ok(log::Entry {
+    Ok(with_record(payloads.payload(group, seq, row.place)?, seq, row.record))
+}
+
+/// A payload with what its record says.
+pub(super) fn with_record(payload: log::Entry, seq: u64, record: Record) -> log::Entry {
+    let Record { epoch, state_id, chain, author, .. } = record;
+    log::Entry {
         seq,
         chain_hash: chain.to_bytes(),
         epoch,
         state_id: state_id.to_bytes(),
         author: author.map(|author| author.to_bytes()).unwrap_or_default(),
         ..payload
-    })
+    }
 }
 
 /// One group as the rules see it.

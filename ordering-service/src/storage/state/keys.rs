@@ -17,7 +17,7 @@
 //! | 16 | group, entry id | an entry that waits for the close of a collection |
 //! | 17 | group, leaf | nothing: the leaf is a member at the head |
 //! | 18 | group, entry id | log index and position in the report that brought the entry |
-//! | 19 | group, seq | what the cluster itself wrote into the log |
+//! | 19 | group, seq | what the cluster itself wrote into the log, or what is kept of a deleted entry of a DeMLS group |
 //! | 1a | group, place | the client at this place of the order in which members commit |
 //! | 1b | group | what was pruned of the log |
 //! | 1c | group, seq | who cannot process the commit |

@@ -21,6 +21,7 @@ pub(crate) mod machine;
 mod payload;
 pub(crate) mod place;
 mod prune;
+mod prune_forks;
 mod reader;
 mod roster;
 pub(crate) mod rows;

@@ -90,7 +90,7 @@ impl<'a> Payloads<'a> {
         entry.ok_or_else(|| self.bad("the report has no such entry"))
     }
 
-    fn report(&self, index: u64) -> Result<Rc<ReportBranches>, StorageError> {
+    pub(super) fn report(&self, index: u64) -> Result<Rc<ReportBranches>, StorageError> {
         let mut reports = self.reports.borrow_mut();
         if let Some((_, report)) = reports.iter().find(|(known, _)| *known == index) {
             return Ok(report.clone());

@@ -9,7 +9,7 @@ use concordat_proto::{
     log::v1::Refused,
     ordering::v1::{GroupPruned, PruneGroup, outcome::Outcome},
 };
-use group_log::{EntryKind, Head, Prune, Pruned};
+use group_log::{EntryKind, GroupKind, Head, Prune, Pruned};
 
 use super::{
     apply::Origin,
@@ -20,12 +20,16 @@ use super::{
     heads, inbox,
     keys::{RowKey, trailing_name, trailing_number},
     payload::Payloads,
-    place::PayloadRef,
+    place::{PayloadRef, ReportedAt},
+    prune_forks,
     reader::{ShardReader, get_as},
     rows::RecordRow,
     shard::Rows,
 };
 use crate::storage::error::StorageError;
+
+/// How many marks are passed over in search of a time. A close puts at most 64 into a log.
+const MARKS_IN_A_ROW: usize = 1024;
 
 /// Carries out one step.
 pub(super) fn prune(
@@ -39,18 +43,26 @@ pub(super) fn prune(
     };
     let head = batch.head(&group)?;
     let view = GroupView { batch, group: &group, head, expected: None };
-    let step = group_log::prune(&view, command.upto_seq).map_err(|error| groups::damaged(batch, error))?;
+    let has_branches = head.is_some_and(|head| head.kind == GroupKind::Demls);
+    let step = match has_branches {
+        true => prune_forks::step(batch, &group, command.upto_seq)?,
+        false => group_log::prune(&view, command.upto_seq).map_err(|error| groups::damaged(batch, error))?,
+    };
     let Some(Prune { contents, records, pruned }) = step else {
         let pruned_seq = pruned(batch, &group)?.seq;
         return Ok(Outcome::GroupPruned(GroupPruned { pruned_seq, entries: 0 }));
     };
     let entries = contents.end() - contents.start() + 1;
-    // Records go, sooner or later: what they say of epochs stays.
-    for seq in (*contents.start()).max(2)..=contents.end() + 1 {
-        epochs::keep(batch, &group, seq)?;
-    }
-    for seq in contents {
-        give_up(batch, &group, seq, origin)?;
+    if has_branches {
+        prune_forks::give_up(batch, &group, contents, origin)?;
+    } else {
+        // Records go, sooner or later: what they say of epochs stays.
+        for seq in (*contents.start()).max(2)..=contents.end() + 1 {
+            epochs::keep(batch, &group, seq)?;
+        }
+        for seq in contents {
+            give_up(batch, &group, seq, origin)?;
+        }
     }
     for seq in records {
         batch.delete(&RowKey::Record { group: &group, seq });
@@ -63,7 +75,7 @@ fn give_up(batch: &mut Batch<'_>, group: &Bytes, seq: u64, origin: Origin) -> Re
     let Some(row) = groups::record_row(batch, group, seq)? else {
         return Err(batch.rows.bad_row("a record", "it is missing"));
     };
-    // Only logs of MLS groups are pruned: nothing in them came with a report.
+    // Nothing in the log of an MLS group came with a report.
     match row.place {
         PayloadRef::Submission { index } => {
             if matches!(row.record.kind, EntryKind::Commit | EntryKind::Create) {
@@ -163,15 +175,21 @@ impl ShardReader {
         })
     }
 
-    /// When an entry came into the log: the leader's wall clock, in milliseconds since 1970. Nothing if that is not kept.
+    /// When an entry came into the log: the leader's wall clock, in milliseconds since 1970. Nothing if that is not kept. A mark has
+    /// no time of its own, and counts as old as the entry after it.
     pub fn made_at_ms(&self, group: &[u8], seq: u64) -> Result<Option<u64>, StorageError> {
         self.read(|rows| {
-            let row = get_as(rows, &RowKey::Record { group, seq }, |row| RecordRow::decode(&row))?;
-            match row.map(|row| row.place) {
-                Some(PayloadRef::Submission { index }) => Ok(Some(rows.command(index)?.at_ms)),
-                Some(PayloadRef::Report(at)) => Ok(Some(rows.command(at.index)?.at_ms)),
-                Some(PayloadRef::Mark | PayloadRef::Pruned) | None => Ok(None),
+            for seq in (seq..).take(MARKS_IN_A_ROW) {
+                let row = get_as(rows, &RowKey::Record { group, seq }, |row| RecordRow::decode(&row))?;
+                match row.map(|row| row.place) {
+                    Some(PayloadRef::Submission { index } | PayloadRef::Report(ReportedAt { index, .. })) => {
+                        return Ok(Some(rows.command(index)?.at_ms));
+                    }
+                    Some(PayloadRef::Mark) => {}
+                    Some(PayloadRef::Pruned) | None => break,
+                }
             }
+            Ok(None)
         })
     }
 

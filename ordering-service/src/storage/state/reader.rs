@@ -300,7 +300,7 @@ impl ShardReader {
     }
 
     /// Records after `after_seq`, in order, at most `max`.
-    fn records(
+    pub(super) fn records(
         &self,
         rows: &Rows<'_>,
         group: &[u8],

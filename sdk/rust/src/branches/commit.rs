@@ -47,6 +47,9 @@ pub(crate) fn build_commit(
         return Ok(None);
     }
     let recipients = plan.recipients(work.crypto, opened.mls(), &left_out)?;
+    if plan.has_tree_apart(opened.mls()) {
+        opened.leave_tree_out_of_welcomes();
+    }
     let mut own = make(&mut opened, &left_out)?;
     let group_info = own.next.group_info(work.crypto, me.signer(), true)?;
     let state = hash::commit_state_id(&current, &own.message);

@@ -1,7 +1,7 @@
 //! Joining: by a Welcome, or by an external commit to the newest GroupInfo.
 
 use group_log::StateId;
-use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome, group_info::VerifiableGroupInfo};
+use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome};
 use openmls_rust_crypto::RustCrypto;
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
 use rusqlite::Connection;
@@ -14,7 +14,7 @@ use crate::{
     demls::{DmlsGroup, epoch_in, states::StateChange},
     error::Error,
     event::EventKind,
-    group::{External, Invitation, encode, join_config},
+    group::{External, Invitation, Published, encode, join_config},
     identity::{Identity, capabilities},
     provider::Provider,
     store::{GroupRecord, Position, Status, branch_entries::KnownEntry},
@@ -36,7 +36,7 @@ pub(crate) fn join_welcome<'a>(
     let welcome = invitation.read()?;
     let key_package = take_key_package(provider, &welcome)?;
     let config = join_config(policy, private_handshakes);
-    let mut joined = DmlsGroup::join(crypto, &config, welcome, &key_package, None)?;
+    let mut joined = DmlsGroup::join(crypto, &config, welcome, &key_package, invitation.tree.clone())?;
     invitation.check(joined.mls())?;
     let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
     let provisional = invitation.seq == 0;
@@ -96,7 +96,7 @@ pub(crate) fn join_external<'a>(
     crypto: &'a RustCrypto,
     me: &Identity,
     external: External,
-    group_info: VerifiableGroupInfo,
+    Published { group_info, tree }: Published,
     private_handshakes: bool,
 ) -> Result<(StateId, BranchWork<'a>), Error> {
     let failed = |e: &dyn std::fmt::Display| Error::mls("joining by an external commit", e);
@@ -108,7 +108,7 @@ pub(crate) fn join_external<'a>(
         me.signer(),
         &config,
         group_info,
-        None,
+        Some(tree),
         &epoch,
         me.credential(),
         leaf,

@@ -3,11 +3,12 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use concordat_proto::{
-    gateway::v1::{AckWelcomesRequest, GetHeadRequest, WatchWelcomesRequest},
+    gateway::v1::{AckWelcomesRequest, GetHeadRequest, GetRatchetTreeRequest, WatchWelcomesRequest},
     log::v1::{PendingWelcome, Reason},
 };
 use futures::StreamExt;
 use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId};
+use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
 use tokio::time::timeout;
 
 use super::Client;
@@ -170,6 +171,7 @@ impl Client {
             group: group.clone(),
             kind,
             welcome: welcome.welcome.to_vec(),
+            tree: None,
             seq: welcome.seq,
             // On a branch there is none.
             chain: match welcome.seq {
@@ -180,10 +182,21 @@ impl Client {
             state: StateId::from_slice(&welcome.state_id).map_err(broken)?,
         };
         let private = self.options().private_handshakes;
-        let (used_up, saved) = self.transaction(|db| {
-            let (used_up, work) = Work::join_welcome(db, &self.inner.crypto, invitation, policy, private)?;
-            Ok((used_up, work.save(db)?))
-        })?;
+        let join = |invitation| {
+            self.transaction(|db| {
+                let (used_up, work) =
+                    Work::join_welcome(db, &self.inner.crypto, invitation, policy, private)?;
+                Ok((used_up, work.save(db)?))
+            })
+        };
+        let (used_up, saved) = match join(invitation.clone()) {
+            // Whether a Welcome has the ratchet tree shows only when it is decrypted.
+            Err(error @ (Error::Mls { .. } | Error::Demls(_))) if !error.is_storage() => {
+                let tree = self.ratchet_tree(group, welcome.seq).await?.ok_or(error)?;
+                join(Invitation { tree: Some(tree), ..invitation })?
+            }
+            joined => joined?,
+        };
         self.publish_saved(saved);
         // If it was the one of last resort: the less often that one is used, the better.
         if !used_up && let Err(error) = self.renew_last_resort().await {
@@ -197,6 +210,16 @@ impl Client {
             self.catch_up(group, welcome.seq).await?;
         }
         Ok(true)
+    }
+
+    /// The ratchet tree after the commit in the entry `seq`, if the gateway has it. Joining verifies it.
+    async fn ratchet_tree(&self, group: &GroupId, seq: u64) -> Result<Option<RatchetTreeIn>, Error> {
+        let request = GetRatchetTreeRequest { group_id: group.to_bytes(), seq };
+        match self.retry(|| self.transport().get_ratchet_tree(request.clone())).await {
+            Ok(answer) => Ok(RatchetTreeIn::tls_deserialize_exact(answer.ratchet_tree).ok()),
+            Err(error) if error.is_temporary() => Err(error.into()),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Reads a group whose invitation was taken back. Returns whether this client is a member after all.

@@ -19,7 +19,7 @@ use super::{Client, invite::named};
 use crate::{
     error::Error,
     group::MemberId,
-    identity::{capabilities, lifetime},
+    identity::{FETCHES_TREES, capabilities_with, lifetime},
     limits::{CLAIM_CLIENTS, UPLOAD_BATCH},
     provider::Provider,
     store::IDENTITY,
@@ -144,6 +144,7 @@ impl Client {
 
     fn make_key_packages(&self, last_resort: &[bool]) -> Result<Vec<bytes::Bytes>, Error> {
         let (me, suite, now) = (self.me(), self.me().ciphersuite(), self.now_ms());
+        let fetches_trees = self.transport().fetches_trees().then_some(FETCHES_TREES);
         self.with_store(|store| {
             let before = store.values(IDENTITY)?;
             let provider = Provider::new(Arc::clone(&self.inner.crypto), before.clone());
@@ -151,7 +152,7 @@ impl Client {
             let mut made = Vec::new();
             for last_resort in last_resort {
                 let builder = KeyPackage::builder()
-                    .leaf_node_capabilities(capabilities(suite))
+                    .leaf_node_capabilities(capabilities_with(suite, fetches_trees))
                     .key_package_lifetime(lifetime(now, self.keys().key_package_lifetime));
                 let builder = if *last_resort { builder.mark_as_last_resort() } else { builder };
                 let bundle = builder

@@ -20,7 +20,7 @@ use crate::{
     identity::{Identity, client_id_of},
     provider::Provider,
     store::{Pending, PendingKind, Recipient},
-    work::lost,
+    work::{lost, mls_group_id},
 };
 
 /// Builds a commit that does what is left of `intent` in the current epoch. Returns the state that it leads to, or nothing if there
@@ -50,11 +50,24 @@ pub(crate) fn build(work: &mut GroupWork, intent: &Intent, me: &Identity) -> Res
     let mut pending = Pending::new(PendingKind::Commit, plan.rest, epoch, parent, state);
     pending.message = message;
     pending.welcome = welcome.as_ref().map(encode).transpose()?.unwrap_or_default();
-    pending.group_info = group_info.as_ref().map(encode).transpose()?.unwrap_or_default();
+    pending.group_info = match group_info {
+        Some(group_info) => encode(&group_info)?,
+        None => group_info_after_pending(work, me)?,
+    };
     pending.recipients = recipients;
     pending.members_only = members_only;
-    record.pending = Some(pending);
+    work.record.pending = Some(pending);
     Ok(Some(state))
+}
+
+/// OpenMLS leaves the tree out of the Welcome and the GroupInfo together, and whoever resyncs needs it there.
+fn group_info_after_pending(work: &mut GroupWork, me: &Identity) -> Result<Vec<u8>, Error> {
+    let failed = |e: &dyn std::fmt::Display| Error::mls("making a GroupInfo", e);
+    let copy = work.copy_of_provider();
+    let next = MlsGroup::load(copy.storage(), &mls_group_id(&work.group)).map_err(|e| failed(&e))?;
+    let mut next = next.ok_or_else(lost)?;
+    next.merge_pending_commit(&copy).map_err(|e| failed(&e))?;
+    encode(&next.export_group_info(copy.crypto(), me.signer(), true).map_err(|e| failed(&e))?)
 }
 
 /// The commit, made and not yet kept.
@@ -72,14 +85,15 @@ fn staged<'a>(
         .own_leaf_node()
         .is_some_and(|leaf| !matches!(leaf.leaf_node_source(), LeafNodeSource::KeyPackage(_)));
     let saves_path = !plan.rest.update && has_committed && is_large(mls);
+    let has_tree = !plan.has_tree_apart(mls);
     mls.commit_builder()
         .propose_adds(plan.added.iter().cloned())
         .propose_removals(plan.removed.iter().copied())
         .force_self_update(!saves_path)
         .load_psks(provider.storage())
         .map_err(|e| failed(&e))?
-        .create_group_info(true)
-        .use_ratchet_tree_extension(true)
+        .create_group_info(has_tree)
+        .use_ratchet_tree_extension(has_tree)
         .build(provider.rand(), provider.crypto(), me.signer(), |queued| is_taken(queued, left_out))
         .map_err(|e| failed(&e))
 }

@@ -4,7 +4,7 @@ use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId, hash};
 use openmls::prelude::tls_codec::Deserialize;
 use openmls::prelude::{
     JoinBuilder, LeafNodeParameters, MlsGroup, MlsMessageBodyIn, MlsMessageIn, ProcessedWelcome,
-    PublicMessageIn, Welcome, group_info::VerifiableGroupInfo,
+    PublicMessageIn, RatchetTreeIn, Welcome, group_info::VerifiableGroupInfo,
 };
 use openmls_traits::OpenMlsProvider;
 
@@ -19,10 +19,13 @@ use crate::{
 };
 
 /// A Welcome, and the place in the log where it was accepted.
+#[derive(Clone)]
 pub(crate) struct Invitation {
     pub(crate) group: GroupId,
     pub(crate) kind: GroupKind,
     pub(crate) welcome: Vec<u8>,
+    /// If the Welcome has none.
+    pub(crate) tree: Option<RatchetTreeIn>,
     pub(crate) seq: u64,
     pub(crate) chain: ChainHash,
     pub(crate) epoch: u64,
@@ -70,6 +73,12 @@ pub(crate) struct External {
     pub(crate) self_removes: Vec<Vec<u8>>,
 }
 
+/// What an external commit starts from.
+pub(crate) struct Published {
+    pub(crate) group_info: VerifiableGroupInfo,
+    pub(crate) tree: RatchetTreeIn,
+}
+
 impl External {
     fn proposals(&self) -> Vec<PublicMessageIn> {
         let read = |message: &Vec<u8>| match MlsMessageIn::tls_deserialize_exact(message).ok()?.extract() {
@@ -79,17 +88,23 @@ impl External {
         self.self_removes.iter().filter_map(read).collect()
     }
 
-    /// The GroupInfo, not verified yet.
-    pub(crate) fn read(&self) -> Result<VerifiableGroupInfo, Error> {
+    /// The GroupInfo and its ratchet tree, not verified yet.
+    pub(crate) fn read(&self) -> Result<Published, Error> {
         let failed = |e: &dyn std::fmt::Display| Error::mls("joining by an external commit", e);
-        let message = MlsMessageIn::tls_deserialize_exact(&self.group_info).map_err(|e| failed(&e))?;
+        let (message, tree_apart) = group_log::group_info::split(&self.group_info);
+        let message = MlsMessageIn::tls_deserialize_exact(message).map_err(|e| failed(&e))?;
         let MlsMessageBodyIn::GroupInfo(group_info) = message.extract() else {
             return Err(failed(&"the GroupInfo is another kind of message"));
         };
         if *group_info.group_id() != mls_group_id(&self.group) || group_info.epoch().as_u64() != self.epoch {
             return Err(Error::Protocol("the GroupInfo is of another group or epoch than the head".into()));
         }
-        Ok(group_info)
+        let tree = match (group_info.extensions().ratchet_tree(), tree_apart) {
+            (Some(extension), _) => extension.ratchet_tree().clone(),
+            (None, Some(tree)) => RatchetTreeIn::tls_deserialize_exact(tree).map_err(|e| failed(&e))?,
+            (None, None) => return Err(failed(&"the GroupInfo has no ratchet tree")),
+        };
+        Ok(Published { group_info, tree })
     }
 
     /// What is remembered of the group while the external commit `message` is pending, and the state that it leads to.
@@ -121,16 +136,12 @@ pub(crate) enum ExternalJoinReason {
 
 impl ExternalJoinReason {
     /// Refuses whoever is not in the group that it wants back into.
-    pub(crate) fn check(self, group_info: &VerifiableGroupInfo, me: &Identity) -> Result<(), Error> {
+    pub(crate) fn check(self, tree: &RatchetTreeIn, me: &Identity) -> Result<(), Error> {
         let key = me.credential().signature_key;
         let there = match self {
             ExternalJoinReason::Requested => true,
-            ExternalJoinReason::Resync => {
-                has_leaf(group_info, |_, signature_key| signature_key == key.as_slice())?
-            }
-            ExternalJoinReason::Invited => {
-                has_leaf(group_info, |client, _| client == me.client_id().as_bytes())?
-            }
+            ExternalJoinReason::Resync => has_leaf(tree, |_, signature_key| signature_key == key.as_slice()),
+            ExternalJoinReason::Invited => has_leaf(tree, |client, _| client == me.client_id().as_bytes()),
         };
         if there { Ok(()) } else { Err(Error::NotMember("it was removed while it was away".into())) }
     }
@@ -151,8 +162,11 @@ pub(crate) fn join_welcome(
     let processed =
         ProcessedWelcome::new_from_welcome(&provider, &config, welcome).map_err(|e| failed(&e))?;
     // Other members' leaves may be older than the lifetimes that they once had: whoever is silent keeps nobody out.
-    let staged =
-        JoinBuilder::new(&provider, processed).skip_lifetime_validation().build().map_err(|e| failed(&e))?;
+    let mut builder = JoinBuilder::new(&provider, processed).skip_lifetime_validation();
+    if let Some(tree) = invitation.tree.clone() {
+        builder = builder.with_ratchet_tree(tree);
+    }
+    let staged = builder.build().map_err(|e| failed(&e))?;
     let mls = staged.into_group(&provider).map_err(|e| failed(&e))?;
     invitation.check(&mls)?;
 
@@ -184,7 +198,7 @@ pub(crate) fn join_external(
     provider: Provider,
     me: &Identity,
     external: External,
-    group_info: VerifiableGroupInfo,
+    Published { group_info, tree }: Published,
     old: Option<GroupWork>,
     private_handshakes: bool,
 ) -> Result<(StateId, GroupWork), Error> {
@@ -193,6 +207,7 @@ pub(crate) fn join_external(
         let leaf = LeafNodeParameters::builder().with_capabilities(capabilities(me.ciphersuite())).build();
         MlsGroup::external_commit_builder()
             .with_proposals(proposals)
+            .with_ratchet_tree(tree.clone())
             .with_config(join_config(external.policy, private_handshakes))
             .skip_lifetime_validation()
             .build_group(&provider, group_info.clone(), me.credential())

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use openmls::{
-    prelude::{LeafNodeIndex, MlsGroup, Proposal, Sender, group_info::VerifiableGroupInfo},
+    prelude::{LeafNodeIndex, MlsGroup, Proposal, RatchetTreeIn, Sender},
     treesync::LeafNodeSource,
 };
 
-use crate::{error::Error, identity::client_id_of, limits::LARGE_GROUP_MEMBERS};
+use crate::{identity::client_id_of, limits::LARGE_GROUP_MEMBERS};
 
 /// Leaf and client id of every member.
 pub(crate) fn members(mls: &MlsGroup) -> Vec<(LeafNodeIndex, Vec<u8>)> {
@@ -73,18 +73,7 @@ pub(crate) fn is_deserted(mls: &MlsGroup) -> bool {
     mls.members().all(|member| leaving.contains(&member.index))
 }
 
-/// Whether a leaf in the state that a GroupInfo describes belongs to a client, or to one of its keys. Nothing is verified yet: whoever
-/// joins by this GroupInfo does that.
-pub(crate) fn has_leaf(
-    group_info: &VerifiableGroupInfo,
-    is_own: impl Fn(&[u8], &[u8]) -> bool,
-) -> Result<bool, Error> {
-    let tree = group_info
-        .extensions()
-        .ratchet_tree()
-        .ok_or_else(|| Error::mls("reading a GroupInfo", "it has no ratchet tree"))?;
-    Ok(tree
-        .ratchet_tree()
-        .leaves()
-        .any(|leaf| is_own(client_id_of(leaf.credential()), leaf.signature_key().as_slice())))
+/// Whether a leaf in a ratchet tree belongs to a client, or to one of its keys. Nothing is verified yet: whoever joins with it does that.
+pub(crate) fn has_leaf(tree: &RatchetTreeIn, is_own: impl Fn(&[u8], &[u8]) -> bool) -> bool {
+    tree.leaves().any(|leaf| is_own(client_id_of(leaf.credential()), leaf.signature_key().as_slice()))
 }

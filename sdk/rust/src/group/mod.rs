@@ -17,7 +17,7 @@ pub(crate) use self::{
     commit::{build as build_commit, encode, validate},
     create::{create, first_record, join_config, sender_ratchets, wire_format},
     follow::{apply, went_back},
-    join::{External, ExternalJoinReason, Invitation, join_external, join_welcome},
+    join::{External, ExternalJoinReason, Invitation, Published, join_external, join_welcome},
     leaves::{Seat, former_leaves, is_deserted, is_large, members, seats},
     plan::{Plan, Refs, Waiting, is_removal, is_taken},
     roster::{MemberKey, Roster},

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     error::Error,
-    identity::{Identity, client_id_of},
-    limits::PROPOSAL_TRIALS,
+    identity::{FETCHES_TREES, Identity, client_id_of},
+    limits::{PROPOSAL_TRIALS, TREE_APART_MEMBERS},
     store::{GroupRecord, Recipient},
 };
 
@@ -62,6 +62,16 @@ impl Plan {
     /// Whether the commit would do anything if none of the proposals that wait were in it.
     pub(crate) fn stands_alone(&self) -> bool {
         !self.rest.is_done() || !self.removed.is_empty()
+    }
+
+    /// Whether the Welcome leaves the ratchet tree out: that is worth it, and everybody whom it is for fetches trees.
+    pub(crate) fn has_tree_apart(&self, mls: &MlsGroup) -> bool {
+        let fetches =
+            |added: &KeyPackage| added.leaf_node().capabilities().extensions().contains(&FETCHES_TREES);
+        !self.added.is_empty()
+            && mls.treesync().full_leaves().count() + self.added.len() >= TREE_APART_MEMBERS
+            && self.added.iter().all(fetches)
+            && !mls.pending_proposals().any(|queued| matches!(queued.proposal(), Proposal::Add(_)))
     }
 
     /// Whom the Welcome is for: also those whom others have proposed to add.

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use openmls::{
-    prelude::{LeafNode, MlsGroup, OpenMlsSignaturePublicKey, Verifiable, group_info::VerifiableGroupInfo},
+    prelude::{LeafNode, MlsGroup, OpenMlsSignaturePublicKey, Verifiable},
     treesync::LeafNodeSource,
 };
 use openmls_traits::crypto::OpenMlsCrypto;
 use serde::{Deserialize, Serialize};
 
+use super::join::Published;
 use crate::{identity::client_id_of, store::hexed};
 
 /// A leaf's client id and signature key.
@@ -58,13 +59,9 @@ impl Roster {
 
     /// Whether one of these members has signed the GroupInfo, or a leaf in its tree for this very group. A gateway can make up a group with
     /// the same id from published KeyPackages, but neither of these.
-    pub(crate) fn vouches_for(&self, crypto: &impl OpenMlsCrypto, group_info: &VerifiableGroupInfo) -> bool {
-        let tree = group_info.extensions().ratchet_tree().and_then(|tree| {
-            tree.ratchet_tree()
-                .clone()
-                .into_verified(group_info.ciphersuite(), crypto, group_info.group_id())
-                .ok()
-        });
+    pub(crate) fn vouches_for(&self, crypto: &impl OpenMlsCrypto, published: &Published) -> bool {
+        let Published { group_info, tree } = published;
+        let tree = tree.clone().into_verified(group_info.ciphersuite(), crypto, group_info.group_id()).ok();
         let scheme = group_info.ciphersuite().signature_algorithm();
         let has_signed = |key: &MemberKey| {
             OpenMlsSignaturePublicKey::new(key.signature_key.clone().into(), scheme)

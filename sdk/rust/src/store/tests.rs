@@ -1,11 +1,11 @@
 //! What the file promises: whole transactions, states side by side, one process, and that deleted means gone.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId};
 
 use super::*;
-use crate::provider::Values;
+use crate::{Identity, provider::Values, work::Work};
 
 fn group() -> GroupId {
     GroupId::new("a group").unwrap()
@@ -181,6 +181,57 @@ fn a_file_of_version_4_opens_with_its_groups_messages_and_notices() {
         matches!(&store.notices(group).unwrap()[..], [Notice::KeyChanged { member, .. }] if member == b"bob")
     );
     assert_eq!(store.take_new_notices().unwrap(), []);
+}
+
+#[test]
+fn files_of_versions_4_and_5_go_on_and_keep_no_secret_that_a_message_has_used() {
+    for sample in [&include_bytes!("samples/version-4.state")[..], include_bytes!("samples/version-5.state")]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("state");
+        fs::write(&path, sample).unwrap();
+        let mut store = Store::open(&path).unwrap();
+        let (me, crypto) = (Identity::load(&store).unwrap().unwrap(), Arc::default());
+        let group = store.group_ids().unwrap().remove(0);
+        let mut used = Vec::new();
+        // Each from the file, as the next command would.
+        for _ in 0..3 {
+            let values = store.load_group(&group).unwrap().unwrap().values;
+            let (_, secrets) = values.iter().find(|(key, _)| key.starts_with(epoch_secrets::KEY)).unwrap();
+            let secrets: serde_json::Value = serde_json::from_slice(secrets).unwrap();
+            let ratchets = &secrets[epoch_secrets::FIELD]["secret_tree"]["application_sender_ratchets"];
+            used.extend(ratchets[0].pointer("/EncryptionRatchet/secret/value/vec").map(ToString::to_string));
+            let encrypt = |db: &rusqlite::Transaction<'_>| {
+                let mut work = Work::load(db, &crypto, &group, None)?.unwrap();
+                work.outbox.clear();
+                work.enqueue(b"hello".to_vec())?;
+                work.next_item(None, &me)?;
+                work.save(db)
+            };
+            store.transaction(encrypt).unwrap();
+        }
+        assert!(used.len() >= 2 && used[0] != used[1], "the ratchet goes on from file to file");
+        assert!(!used.iter().any(|secret| on_disk(folder.path(), secret.as_bytes())));
+    }
+}
+
+#[test]
+fn a_message_rewrites_one_part_of_the_secrets_however_large_the_group() {
+    let secrets = |ratchet: &str| {
+        let blank = "null,".repeat(5000);
+        epoch_secrets::EpochSecrets::new(
+            format!(r#"{{"secret_tree":{{"ratchets":[{blank}{ratchet},{blank}null]}}}}}}"#).into(),
+        )
+    };
+    let store = Store::in_memory().unwrap();
+    let [none, before, after] = [Default::default(), secrets("null"), secrets(r#"{"secret":[1,2,3]}"#)];
+    epoch_secrets::write(store.db(), IDENTITY, &none, &before).unwrap();
+    let rows = store.db().total_changes();
+    epoch_secrets::write(store.db(), IDENTITY, &before, &after).unwrap();
+    assert_eq!(store.db().total_changes() - rows, 1);
+    assert_eq!(epoch_secrets::read(store.db(), IDENTITY).unwrap(), after);
+    epoch_secrets::write(store.db(), IDENTITY, &after, &none).unwrap();
+    assert_eq!(epoch_secrets::read(store.db(), IDENTITY).unwrap(), none);
 }
 
 #[test]

@@ -7,13 +7,14 @@ use concordat_proto::{
         ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse, CloseGroupRequest,
         CreateGroupRequest, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
         ForgetWakeupResponse, GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest,
-        GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, ListWakeupsRequest, ListWakeupsResponse,
-        ListenRequest, ListenResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse,
-        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
-        RegisterWakeupRequest, RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse,
-        SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest,
-        UploadBranchEntriesResponse, UploadKeyPackagesRequest, UploadKeyPackagesResponse,
-        WatchWelcomesRequest, gateway_client::GatewayClient, submit_response,
+        GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, GetRatchetTreeRequest,
+        GetRatchetTreeResponse, ListWakeupsRequest, ListWakeupsResponse, ListenRequest, ListenResponse,
+        OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, RegisterWakeupRequest,
+        RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse, SetPolicyRequest, SubmitRequest,
+        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
+        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchWelcomesRequest,
+        gateway_client::GatewayClient, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -159,6 +160,14 @@ impl Transport for GrpcTransport {
 
     fn get_head(&self, request: GetHeadRequest) -> Call<'_, Head> {
         call!(self, get_head, request, head)
+    }
+
+    fn fetches_trees(&self) -> bool {
+        true
+    }
+
+    fn get_ratchet_tree(&self, request: GetRatchetTreeRequest) -> Call<'_, GetRatchetTreeResponse> {
+        call!(self, get_ratchet_tree, request)
     }
 
     fn get_group_info(&self, group_id: Bytes) -> Call<'_, GetGroupInfoResponse> {

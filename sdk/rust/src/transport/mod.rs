@@ -12,12 +12,12 @@ use concordat_proto::{
         ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse, CloseGroupRequest,
         CreateGroupRequest, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
         ForgetWakeupResponse, GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusResponse,
-        ListWakeupsResponse, ListenRequest, ListenResponse, OfferBranchEntriesRequest,
-        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, RegisterWakeupRequest, RegisterWakeupResponse, ReportCommitRequest,
-        ReportCommitResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
-        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
-        UploadKeyPackagesResponse, WatchWelcomesRequest, submit_response,
+        GetRatchetTreeRequest, GetRatchetTreeResponse, ListWakeupsResponse, ListenRequest, ListenResponse,
+        OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, RegisterWakeupRequest,
+        RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse, SetPolicyRequest, SubmitRequest,
+        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
+        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchWelcomesRequest, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -77,6 +77,14 @@ pub trait Transport: Send + Sync + 'static {
     fn get_head(&self, request: GetHeadRequest) -> Call<'_, Head>;
     /// The newest GroupInfo, with the head that it belongs to.
     fn get_group_info(&self, group_id: Bytes) -> Call<'_, GetGroupInfoResponse>;
+    /// Whether [`get_ratchet_tree`](Transport::get_ratchet_tree) is implemented. Then KeyPackages say that Welcomes need no tree.
+    fn fetches_trees(&self) -> bool {
+        false
+    }
+    /// The ratchet tree after a commit, for a Welcome that has none.
+    fn get_ratchet_tree(&self, _: GetRatchetTreeRequest) -> Call<'_, GetRatchetTreeResponse> {
+        ready(Err(Status::unimplemented("this transport does not know GetRatchetTree").into())).boxed()
+    }
     /// Say that a commit cannot be processed. A transport that does not know the call leaves it to external commits to go on.
     fn report_commit(&self, _request: ReportCommitRequest) -> Call<'_, ReportCommitResponse> {
         ready(Err(Status::unimplemented("this transport does not know ReportCommit").into())).boxed()

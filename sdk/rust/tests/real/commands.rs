@@ -213,7 +213,8 @@ async fn a_dimls_member_goes_on_from_a_restored_state_and_a_new_device_is_told_t
         }
         fs::copy(&copy, &bob.state).unwrap();
         let (back, welcome) = (format!("back {round}"), format!("welcome {round}"));
-        assert!(bob.run(&["send", &back]).await.contains("restored from a copy"));
+        let said = bob.run(&["send", &back]).await;
+        assert!(said.contains("restored from a copy"), "round {round}: {said}");
         ann.watch_until(&group, &back).await;
         ann.run(&["send", &welcome]).await;
         bob.watch_until(&group, &welcome).await;

@@ -4,6 +4,7 @@
 mod a_year;
 mod commands;
 mod deletion;
+mod demls_retention;
 mod dimls_commands;
 mod dimls_gateways;
 mod forks;
@@ -11,6 +12,7 @@ mod gateway;
 mod lean_commits;
 mod service;
 mod successor;
+mod trees_apart;
 mod trust;
 
 use std::{sync::Arc, time::Duration};

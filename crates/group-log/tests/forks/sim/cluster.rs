@@ -3,8 +3,11 @@
 use std::rc::Rc;
 
 use group_log::{
-    Content, Submission,
-    fork::{Answer, Command, CommitFacts, Item, Mark, MemoryFork, Report},
+    Content, EntryId, Submission,
+    fork::{
+        self, Answer, BranchEntry, Command, CommitFacts, Item, LogEntry, Mark, MemoryFork, PrunedEntry,
+        Recorded, Report,
+    },
 };
 
 use super::world::{Checked, Ent, It, Mask, World, bits, gateway_id, group_id};
@@ -67,10 +70,28 @@ impl World {
         };
         let entry = self.cluster.log_entry(seq, facts).expect("it was just appended");
         let mut view = self.views.last().map_or_else(MemoryFork::new, |view| (**view).clone());
+        self.follow_pruned(&view, &entry, id)?;
         view.follow(&group_id(), &entry).map_err(|error| format!("FOLLOWER: {error}"))?;
         Rc::make_mut(&mut self.views).push(Rc::new(view));
         self.log.extend(item);
         Ok(())
+    }
+
+    /// Whoever gets an entry without its payload comes to the same state.
+    fn follow_pruned(&self, view: &MemoryFork, entry: &LogEntry, id: EntryId) -> Checked {
+        let verdict = |body: &BranchEntry| match self.cluster.verdict(&body.id()) {
+            Some(Recorded::Dead(dead)) => Some(dead),
+            _ => None,
+        };
+        let mut bare = LogEntry { bodies: Vec::new(), ..entry.clone() };
+        match &mut bare.item {
+            Item::Content(Content::Commit(commit)) => commit.message.clear(),
+            Item::Content(Content::Application { message }) => message.clear(),
+            _ => {}
+        }
+        let pruned = PrunedEntry::new(bare, id, entry.bodies.iter().filter_map(verdict).collect());
+        let (with, without) = (fork::follow(view, &group_id(), entry), fork::follow_pruned(view, &pruned));
+        if with == without { Ok(()) } else { Err(format!("PRUNED: {without:?} in place of {with:?}")) }
     }
 
     pub fn submission(&self, index: usize) -> Command {

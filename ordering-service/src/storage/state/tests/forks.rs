@@ -1,6 +1,9 @@
 //! DeMLS groups: what the rules decide is stored, found again, and carried over by restarts and snapshots.
 
-use concordat_proto::convert::{self, GroupCommand, log_entry};
+use concordat_proto::{
+    convert::{self, GroupCommand, log_entry},
+    ordering::v1::{PruneGroup, UseRules},
+};
 use group_log::{
     ChainVerifier, ClientId, Commit as LogCommit, Content as LogContent, GroupId, GroupKind as Kinds,
     KeyPackageRef, StateId, Submission, WelcomeRecipient as Recipient,
@@ -386,4 +389,55 @@ fn payloads_of_reports_survive_a_purge_and_travel_in_snapshots() {
         copy.machine.reader.fork_state(b"forked").unwrap(),
         machine.reader.fork_state(b"forked").unwrap()
     );
+}
+
+#[test]
+fn retention_stops_at_the_stable_state_and_a_report_goes_with_its_last_entry() {
+    let (mut machine, first) = forked();
+    let prune = |machine: &mut Machine| {
+        machine
+            .apply_one(encode(Cmd::PruneGroup(PruneGroup { group_id: "forked".into(), upto_seq: u64::MAX })));
+        machine.reader.pruned(b"forked").unwrap().seq
+    };
+    let acknowledge = |machine: &mut Machine, position| {
+        machine.apply(
+            [GATEWAY, OTHER]
+                .map(|gateway| group_command(ForkCommand::Ack { gateway, registration: 0, position })),
+        );
+    };
+    let reports = |machine: &Machine| machine.dump().iter().filter(|(key, _)| key[0] == 0x04).count();
+    let won = on_branch(first, a_commit("won", &["dan"]), by(1));
+    let more = on_branch(won.id().as_state(), a_commit("more", &[]), by(2));
+    let lost = on_branch(first, a_commit("lost", &[]), by(3));
+    report(&mut machine, GATEWAY, vec![won.clone(), more.clone(), lost.clone()]);
+    close(&mut machine, 1);
+    submit(&mut machine, more.id().as_state(), 2, a_commit("last", &[]), by(1));
+    assert_eq!(kinds(&machine), ["create", "commit", "commit", "side", "commit"]);
+    let whole = log(&machine.reader);
+
+    acknowledge(&mut machine, 4);
+    assert_eq!(prune(&mut machine), 0, "older nodes keep these logs whole");
+    machine.apply_one(encode(Cmd::UseRules(UseRules { rules: crate::feature_level::DEMLS_RETENTION })));
+    assert_eq!((prune(&mut machine), reports(&machine)), (2, 1));
+    assert_eq!(machine.reader.inbox(b"dan", 0, 9).unwrap(), []);
+    acknowledge(&mut machine, 5);
+    assert_eq!((prune(&mut machine), reports(&machine)), (4, 0));
+
+    let mut machine = machine.restart().copy_by_snapshot().machine;
+    assert_eq!(machine.reader.branch_entries(b"forked", &[lost.id().0], usize::MAX).unwrap(), []);
+    assert!(matches!(
+        machine.reader.entries(b"forked", 3, 9, usize::MAX),
+        Err(crate::storage::StorageError::Pruned(_))
+    ));
+    let kept = machine.reader.pruned_entries(b"forked", 0, usize::MAX).unwrap().entries;
+    assert_eq!(kept.iter().map(|kept| kept.recorded.len()).collect::<Vec<_>>(), [0, 0, 0, 1]);
+    for (kept, whole) in kept.into_iter().zip(whole) {
+        assert!(!format!("{kept:?}").contains("group info"));
+        let kept = log_entry(kept.entry.unwrap(), Vec::new()).unwrap();
+        assert_eq!((kept.chain, kept.item.kind(), kept.facts), (whole.chain, whole.item.kind(), whole.facts));
+    }
+    let late = on_branch(lost.id().as_state(), a_message("late"), CommitFacts::default());
+    report(&mut machine, OTHER, vec![late]);
+    let newest = machine.reader.entries(b"forked", 4, 9, usize::MAX).unwrap().pop().unwrap();
+    assert!(matches!(log_entry(newest, Vec::new()).unwrap().mark(), Some(Mark::Late { .. })));
 }

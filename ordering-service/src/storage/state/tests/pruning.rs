@@ -202,8 +202,9 @@ fn no_checkpoint_goes_that_a_remaining_commit_builds_on() {
     let check = |machine: &Machine| {
         let reader = &machine.reader;
         let head = reader.head(b"g").unwrap().unwrap();
-        let spared: Vec<_> =
-            (1..6).map(|upto| reader.sparing_checkpoints(b"g", &head, upto).unwrap()).collect();
+        let spared: Vec<_> = (1..6)
+            .map(|upto| reader.sparing_checkpoints(b"g", &head, upto, head.group_info_seq).unwrap())
+            .collect();
         assert_eq!(spared, [0, 0, 0, 4, 4]);
         let info = reader.group_info(b"g").unwrap().unwrap();
         assert_eq!((info.seq, info.epoch, info.message.len()), (6, 4, 0));

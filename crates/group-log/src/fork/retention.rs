@@ -1,0 +1,29 @@
+//! Retention in a log that has branches. It may begin with the commit that leads to the stable state: no branch can win from before it.
+//!
+//! Only payloads go. Records stay, so that an entry which is reported after any time is still placed by its parent, and answered as late.
+
+use crate::{
+    content::GroupKind,
+    fork::{draft::Read, view::ForkView},
+    limits::MAX_PRUNED_AT_ONCE,
+    retention::{Prune, Pruned},
+    rules::record,
+};
+
+/// The last entry that may be given up.
+pub fn prunable<V: ForkView>(view: &V) -> Read<u64, V> {
+    let Some(head) = view.head()?.filter(|head| head.kind == GroupKind::Demls) else { return Ok(0) };
+    let ended = view.fork()?.stable_epoch.checked_sub(1).filter(|epoch| *epoch >= head.first_epoch);
+    let commit = ended.map(|epoch| view.commit_ending(epoch)).transpose()?.flatten();
+    Ok(commit.map_or(0, |commit| commit.seq - 1))
+}
+
+/// What is given up of the entries up to `upto`, after `before`: at most [`MAX_PRUNED_AT_ONCE`] at once.
+pub fn prune<V: ForkView>(view: &V, before: &Pruned, upto: u64) -> Read<Option<Prune>, V> {
+    let last = upto.min(prunable(view)?).min(before.seq.saturating_add(MAX_PRUNED_AT_ONCE));
+    if last <= before.seq {
+        return Ok(None);
+    }
+    let pruned = Pruned { seq: last, chain: record(view, last)?.chain, ..*before };
+    Ok(Some(Prune { contents: before.seq + 1..=last, records: before.records + 1..=before.records, pruned }))
+}
