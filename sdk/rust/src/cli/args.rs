@@ -259,12 +259,12 @@ impl RetentionArgs {
     /// The policy of a new group.
     ///
     /// # Errors
-    /// Something is to be let go of a group whose log is kept whole.
+    /// Retention is chosen for a group that has no log.
     pub(super) fn policy(&self, kind: KindArg) -> anyhow::Result<Policy> {
         let chosen = self.retain_entries.is_some() || self.retain_hours.is_some();
         ensure!(
-            kind == KindArg::Mls || !chosen,
-            "the log of a group of another kind than `mls` is kept whole: leave out --retain-entries and --retain-hours"
+            kind != KindArg::Dimls || !chosen,
+            "a `dimls` group has no log: leave out --retain-entries and --retain-hours"
         );
         let (retain_entries, retain_hours) =
             (self.retain_entries.unwrap_or_default(), self.retain_hours.unwrap_or_default());
@@ -324,7 +324,8 @@ mod tests {
         let chosen = create(&["--retain-hours", "48"]).unwrap();
         assert_eq!((chosen.retain_entries, chosen.retain_hours), (0, 48));
         assert_eq!(create(&["--kind", "demls"]).unwrap(), Policy::default());
-        assert!(create(&["--kind", "demls", "--retain-entries", "5"]).is_err());
+        assert_eq!(create(&["--kind", "demls", "--retain-entries", "5"]).unwrap().retain_entries, 5);
+        assert!(create(&["--kind", "dimls", "--retain-entries", "5"]).is_err());
         assert!(Args::try_parse_from(["mls-client", "create", "--retain-hours", "0"]).is_err());
     }
 }

@@ -34,10 +34,7 @@ const BACK_WITHIN: Duration = Duration::from_secs(30);
 pub async fn play(world: &World, kind: GroupKind) -> anyhow::Result<()> {
     let mut play = Play::begin(world, kind).await?;
     play.speak_as_others().await?;
-    // DeMLS groups take no turns, and their logs are kept whole.
-    if kind == GroupKind::Mls {
-        play.take_the_group().await?;
-    }
+    play.take_the_group(kind).await?;
 
     let (Play { mallory, group, .. }, old) = (&play, play.group_info().await?);
     let commit = mallory.wire.submission_of(mallory.client.update(group)).await?;
@@ -117,7 +114,7 @@ impl<'w> Play<'w> {
         self.members_are(&["ann", "bob", "mallory"]).await
     }
 
-    async fn take_the_group(&mut self) -> anyhow::Result<()> {
+    async fn take_the_group(&mut self, kind: GroupKind) -> anyhow::Result<()> {
         self.trouble()?;
         let turns = |order: &[&'static str]| {
             let order = order.iter().map(|name| (*name).into()).collect();
@@ -129,7 +126,10 @@ impl<'w> Play<'w> {
             ("all turns for herself", turns(&["mallory"])),
         ];
         let (mallory, epoch) = (connect(self.world, "mallory")?, self.ann.client.group(&self.group)?.epoch);
-        for (what, policy) in policies {
+        // DeMLS groups take no turns.
+        for (what, policy) in
+            policies.into_iter().filter(|(_, policy)| kind == GroupKind::Mls || policy.turns.is_none())
+        {
             let request =
                 pb::SetPolicyRequest { group_id: self.group.to_bytes(), epoch, policy: Some(policy) };
             denied(what, answer(|| mallory.set_policy(request.clone())).await?)?;
