@@ -247,10 +247,10 @@ pub(super) enum KindArg {
 /// How much of the log of a new group is kept. The cluster keeps no more than its operator allows.
 #[derive(Debug, clap::Args, Serialize, Deserialize)]
 pub(super) struct RetentionArgs {
-    /// With `--kind mls`: so many of the newest entries of its log are kept. By default as many as the cluster keeps.
+    /// Not for `dimls`: so many of the newest entries of its log are kept. By default as many as the cluster keeps.
     #[arg(long, value_name = "ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
     retain_entries: Option<u64>,
-    /// With `--kind mls`: entries are kept for so many hours. By default as long as the cluster keeps them.
+    /// Not for `dimls`: entries are kept for so many hours. By default as long as the cluster keeps them.
     #[arg(long, value_name = "HOURS", value_parser = clap::value_parser!(u32).range(1..))]
     retain_hours: Option<u32>,
 }

@@ -34,7 +34,7 @@ const BACK_WITHIN: Duration = Duration::from_secs(30);
 pub async fn play(world: &World, kind: GroupKind) -> anyhow::Result<()> {
     let mut play = Play::begin(world, kind).await?;
     play.speak_as_others().await?;
-    play.take_the_group(kind).await?;
+    play.take_the_group().await?;
 
     let (Play { mallory, group, .. }, old) = (&play, play.group_info().await?);
     let commit = mallory.wire.submission_of(mallory.client.update(group)).await?;
@@ -114,7 +114,7 @@ impl<'w> Play<'w> {
         self.members_are(&["ann", "bob", "mallory"]).await
     }
 
-    async fn take_the_group(&mut self, kind: GroupKind) -> anyhow::Result<()> {
+    async fn take_the_group(&mut self) -> anyhow::Result<()> {
         self.trouble()?;
         let turns = |order: &[&'static str]| {
             let order = order.iter().map(|name| (*name).into()).collect();
@@ -127,6 +127,7 @@ impl<'w> Play<'w> {
         ];
         let (mallory, epoch) = (connect(self.world, "mallory")?, self.ann.client.group(&self.group)?.epoch);
         // DeMLS groups take no turns.
+        let kind = self.kind;
         for (what, policy) in
             policies.into_iter().filter(|(_, policy)| kind == GroupKind::Mls || policy.turns.is_none())
         {
