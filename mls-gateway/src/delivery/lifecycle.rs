@@ -222,8 +222,10 @@ impl Delivery {
         check_policy(&policy)?;
         let (group, shard) = self.open_to_govern(&request.group_id, &author, request.epoch).await?;
         let _under_way = self.meter.group(group.id(), 0)?;
-        if self.access == Access::MembersOnly {
-            self.judge_policy(&group, &author, request.epoch, &policy).await?;
+        match (self.access, &group) {
+            (Access::Everybody, _) => {}
+            (_, Group::Ordered(_)) => self.judge_policy(group.id(), &author, request.epoch, &policy).await?,
+            (_, Group::Forkable(group)) => group.judge_policy(self, &author, &policy).await?,
         }
         let content = Content::PolicyChange(log::PolicyChange { policy: Some(policy) });
         let submission = self.of_member(group.id(), author, request.epoch, content);
@@ -232,31 +234,20 @@ impl Delivery {
 
     async fn judge_policy(
         &self,
-        group: &Group,
+        id: &GroupId,
         author: &ClientId,
         epoch: u64,
         policy: &log::Policy,
     ) -> Result<(), GatewayError> {
-        let id = group.id();
         let answer = self.cluster.reader.roster(id, RosterQuery::default(), true).await?;
         let head = answer.head.ok_or(GatewayError::Protocol("a head is missing"))?;
         if epoch > head.epoch {
             return Err(GatewayError::EpochAhead { head_epoch: head.epoch, got: epoch });
         }
-        let is_creator = answer.creator == author.as_bytes();
-        if let Group::Forkable(_) = group {
-            // The cluster refuses turns in such a group, and says why.
-            let retention = log::Policy { turns: None, ..*policy };
-            return Ok(authorize_policy(
-                &head.policy.unwrap_or_default(),
-                &retention,
-                &BTreeSet::new(),
-                is_creator,
-            )?);
-        }
         let (_, roster) = self.rosters.standing(id, author, Freshness::Version((&head).into())).await?;
         // Of an epoch that is over the cluster takes nothing new, and says so.
         if roster.version.epoch == epoch {
+            let is_creator = answer.creator == author.as_bytes();
             authorize_policy(&head.policy.unwrap_or_default(), policy, &roster.members, is_creator)?;
         }
         Ok(())

@@ -1,12 +1,21 @@
 //! Who writes to and reads a forkable group, judged by the states that this gateway has: also on a branch, and without the cluster.
 
-use concordat_proto::{gateway::v1::BranchEvent, log::v1::WelcomeRecipient, ordering::v1::RosterQuery};
-use group_log::{ClientId, Content, fork::BranchEntry, roster::Sender};
+use std::collections::BTreeSet;
+
+use concordat_proto::{
+    gateway::v1::BranchEvent,
+    log::v1::{Policy, WelcomeRecipient},
+    ordering::v1::RosterQuery,
+};
+use group_log::{ClientId, Content, View, fork::BranchEntry, roster::Sender};
 use tokio::time::timeout;
 
 use super::Forkable;
 use crate::{
-    access::{Access, Act, Denial, Doors, Handshake, Standing, Tenure, Violation, authorize, judge},
+    access::{
+        Access, Act, Denial, Doors, Handshake, Standing, Tenure, Violation, authorize, authorize_policy,
+        judge,
+    },
     delivery::Delivery,
     demls::Looked,
     error::GatewayError,
@@ -66,6 +75,21 @@ impl Forkable {
         }
         let Some(entry) = event.entry.clone() else { return Ok(false) };
         Ok(self.copy.shows(client, &entry.try_into().map_err(GatewayError::bad_wire)?).await?)
+    }
+
+    /// Whether a member may set this policy.
+    pub(in crate::delivery) async fn judge_policy(
+        &self,
+        delivery: &Delivery,
+        author: &ClientId,
+        policy: &Policy,
+    ) -> Result<(), GatewayError> {
+        let head = self.read_head(delivery, delivery.detour(self.copy.shard).is_none()).await?;
+        let is_creator =
+            self.copy.rows.record(1)?.is_some_and(|create| create.author.as_ref() == Some(author));
+        // The cluster refuses turns in such a group, and says why.
+        let retention = Policy { turns: None, ..*policy };
+        Ok(authorize_policy(&head.policy.into(), &retention, &BTreeSet::new(), is_creator)?)
     }
 
     /// Whether the author of an entry may submit it now. Returns the leaves whose keys could not be held against the directory.

@@ -120,9 +120,9 @@ pub fn get_group_info(story: &Story) -> Bytes {
     bytes(GetGroupInfoRequest { group_id: story.group_id.clone() })
 }
 
-/// Of the first state, in which Ann was alone.
+/// Of a state after everybody's removal.
 pub fn get_ratchet_tree(story: &Story) -> Bytes {
-    bytes(GetRatchetTreeRequest { group_id: story.group_id.clone(), seq: 1 })
+    bytes(GetRatchetTreeRequest { group_id: story.group_id.clone(), seq: 1000 })
 }
 
 /// No commit, so that the group stays as it is.
