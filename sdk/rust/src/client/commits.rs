@@ -461,11 +461,12 @@ impl Client {
         let watch = async {
             let mut log = self.subscribe(group).await?;
             while let Some(response) = log.next().await {
-                if let Some(Event::Entry(entry)) = response?.event
-                    && let Some(Content::Commit(_) | Content::PolicyChange(_)) =
-                        entry.content.and_then(|c| c.content)
-                {
-                    return Ok(());
+                let Some(Event::Entry(entry)) = response?.event else { continue };
+                match entry.content.and_then(|c| c.content) {
+                    Some(Content::Commit(_)) => return Ok(()),
+                    // Left unread, it would end the next wait at once, too.
+                    Some(Content::PolicyChange(_)) => return self.read_up_to(group, entry.seq).await,
+                    _ => {}
                 }
             }
             Err(Error::from(CallError::lost("the gateway ended the stream")))
