@@ -328,6 +328,11 @@ impl World {
         self.nodes.lock().get(&id).filter(|process| process.is_up).map(|process| process.host)
     }
 
+    /// Where a node keeps its data; one that has ended will start from there.
+    pub fn disk(&self, id: u64) -> Option<PathBuf> {
+        self.nodes.lock().get(&id).map(|process| process.dir.clone())
+    }
+
     /// The node itself, for whoever looks into it for a moment.
     pub fn node(&self, id: u64) -> Option<Arc<Node>> {
         let nodes = self.nodes.lock();

@@ -2,11 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 mod branches;
-mod conversation;
 mod dimls;
-mod interleavings;
-mod large_groups;
-mod people;
-mod running;
 mod splits;
 mod support;

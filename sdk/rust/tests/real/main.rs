@@ -9,6 +9,7 @@ mod dimls_gateways;
 mod forks;
 mod gateway;
 mod lean_commits;
+mod running;
 mod service;
 mod successor;
 mod trust;

@@ -1,6 +1,6 @@
 //! Everybody's KeyPackages, as gateways hand them out.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -93,16 +93,6 @@ impl Directory {
             self.claims.insert((client_id.clone(), request.claim_id.clone()), claimed);
         }
         answer
-    }
-
-    /// What a client has published.
-    pub(crate) fn references(&self, client: &ClientId) -> BTreeSet<Bytes> {
-        self.stored
-            .get(client.as_bytes())
-            .into_iter()
-            .flatten()
-            .map(|kp| kp.key_package_ref.clone())
-            .collect()
     }
 
     pub(crate) fn status(&self, client: &ClientId) -> GetKeyPackageStatusResponse {

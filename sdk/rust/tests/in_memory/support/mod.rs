@@ -1,16 +1,13 @@
 //! A gateway in memory, for real clients with real MLS: the shipping rules over one log per group, and a network that loses things.
 
 mod directory;
-pub(crate) mod gateway;
 pub(crate) mod net;
-pub(crate) mod transport;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::time::Duration;
 
-use mls_client::{Client, ClientId, DEFAULT_CIPHERSUITE, Identity, Options, Randomness, Store};
-use openmls::prelude::Ciphersuite;
+use mls_client::{Client, ClientId, Options};
 
-pub(crate) use self::{directory::Directory, gateway::FakeGateway, transport::FakeTransport};
+pub(crate) use self::directory::Directory;
 
 /// A client id.
 pub(crate) fn id(name: &str) -> ClientId {
@@ -32,43 +29,6 @@ pub(crate) fn impatient() -> Options {
         longest_pause: Duration::ZERO,
         ..Options::default()
     }
-}
-
-/// Opens the client `name` with its state in `folder`, making an identity the first time.
-pub(crate) fn open(folder: &Path, name: &str, transport: Arc<FakeTransport>, rng: &Randomness) -> Client {
-    let mut store = Store::open(&folder.join(name)).unwrap();
-    if Identity::load(&store).unwrap().is_none() {
-        Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();
-    }
-    Client::new(store, transport, impatient(), rng.fork()).unwrap()
-}
-
-/// A client whose state lives in memory.
-pub(crate) fn client(gateway: &FakeGateway, name: &str) -> Client {
-    client_of(gateway, name, DEFAULT_CIPHERSUITE)
-}
-
-/// The same with another cipher suite.
-pub(crate) fn client_of(gateway: &FakeGateway, name: &str, suite: Ciphersuite) -> Client {
-    let mut store = Store::in_memory().unwrap();
-    Identity::create(&mut store, id(name), suite).unwrap();
-    let transport = Arc::new(FakeTransport::new(gateway.clone(), id(name), Randomness::from_seed(1)));
-    Client::new(store, transport, impatient(), Randomness::from_os()).unwrap()
-}
-
-/// Clients that have published KeyPackages, the first in a group with all others.
-pub(crate) async fn group_of(gateway: &FakeGateway, names: &[&str]) -> (Vec<Client>, mls_client::GroupId) {
-    let clients: Vec<_> = names.iter().map(|name| client(gateway, name)).collect();
-    for client in &clients {
-        client.publish_key_packages().await.unwrap();
-    }
-    let group = clients[0].create_group(Default::default()).await.unwrap();
-    let others: Vec<_> = names[1..].iter().map(|name| id(name)).collect();
-    clients[0].invite(&group, &others).await.unwrap();
-    for client in &clients[1..] {
-        assert_eq!(client.join_waiting(QUIET).await.unwrap(), std::slice::from_ref(&group));
-    }
-    (clients, group)
 }
 
 /// How long to wait for something that waits already, or never comes.

@@ -1,21 +1,20 @@
 //! Random interleavings of several clients' operations over a network that loses requests and answers, with clients that crash in the
 //! middle of a call and start again from their state file. `CONCORDAT_SEED` is the first seed, `CONCORDAT_SEEDS` how many; 1 replays one run.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, sync::atomic::Ordering::SeqCst};
+use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use group_log::Content;
-use mls_client::{Client, Error, EventKind, GroupId, NewGroup, Randomness, Status};
+use group_log::{Content, fork::Item};
+use mls_client::{Client, Error, EventKind, GroupId, NewGroup, Options, Randomness, Status};
 
-use crate::support::{FakeGateway, FakeTransport, QUIET, assert_agreement, id, open, seed};
+use crate::support::{Member, QUIET, Service, assert_agreement, id, seed, simulate_seeds};
 
 const NAMES: [&str; 5] = ["ann", "bob", "cy", "dan", "eve"];
 const ROUNDS: u64 = 14;
 
 struct Slot {
     name: &'static str,
-    transport: Arc<FakeTransport>,
-    client: Client,
+    client: Member,
 }
 
 #[derive(Debug, Clone)]
@@ -71,36 +70,27 @@ fn is_fair(error: &Error) -> bool {
 }
 
 /// One client's step in a round. Returns whether the client has crashed.
-async fn perform(slot: &Slot, group: &GroupId, step: Step, seed: u64) -> bool {
-    let crashed = Arc::clone(&slot.transport.crashed);
-    tokio::select! {
-        biased;
-        outcome = act(&slot.client, group, step.clone()) => {
-            if let Err(error) = outcome {
-                assert!(is_fair(&error), "seed {seed}: {} {step:?}: {error:?}", slot.name);
-            }
-            false
-        }
-        () = crashed.notified() => true,
+async fn perform(slot: &Slot, group: &GroupId, step: Step) -> bool {
+    let outcome = slot.client.transport.unless_crashed(act(&slot.client, group, step.clone())).await;
+    if let Some(Err(error)) = &outcome {
+        assert!(is_fair(error), "{} {step:?}: {error:?}", slot.name);
     }
+    outcome.is_none()
 }
 
-fn restart(folder: &Path, slot: Slot, rng: &Randomness) -> Slot {
-    let Slot { name, transport, client } = slot;
+fn open(service: &Service, name: &'static str) -> Slot {
+    Slot { name, client: service.open(name, 0, Options { one_time_key_packages: 4, ..Options::default() }) }
+}
+
+fn restart(service: &Service, Slot { name, client }: Slot) -> Slot {
     drop(client);
-    let client = open(folder, name, Arc::clone(&transport), rng);
-    Slot { name, transport, client }
+    open(service, name)
 }
 
-async fn scenario(seed: u64) {
-    let (rng, gateway) = (Randomness::from_seed(seed), FakeGateway::default());
-    let folder = tempfile::tempdir().unwrap();
-    let mut slots: Vec<Slot> = Vec::new();
-    for name in NAMES {
-        let transport = Arc::new(FakeTransport::new(gateway.clone(), id(name), rng.fork()));
-        let client = open(folder.path(), name, Arc::clone(&transport), &rng);
-        client.publish_key_packages().await.unwrap();
-        slots.push(Slot { name, transport, client });
+async fn scenario(service: &Service) {
+    let (rng, mut slots) = (&service.rng, Vec::from(NAMES.map(|name| open(service, name))));
+    for slot in &slots {
+        slot.client.publish_key_packages().await.unwrap();
     }
     let mut groups = Vec::new();
     for (creator, other) in [(0, 1), (1, 2)] {
@@ -114,39 +104,30 @@ async fn scenario(seed: u64) {
     for round in 0..ROUNDS {
         let mut acts = Vec::new();
         for slot in &slots {
-            slot.transport.faults.store(faults, SeqCst);
-            let crash = if rng.below(4) == 0 { rng.below(8) as i64 } else { -1 };
-            slot.transport.crash_in.store(crash, SeqCst);
+            slot.client.transport.faults().percent = faults;
+            slot.client.transport.faults().crash_in = (rng.below(4) == 0).then(|| rng.below(8));
             let group = &groups[rng.below(groups.len() as u64) as usize];
-            let step = draw(&rng, format!("{} in round {round}", slot.name));
-            acts.push(perform(slot, group, step, seed));
+            let step = draw(rng, format!("{} in round {round}", slot.name));
+            acts.push(perform(slot, group, step));
         }
         let crashed = join_all(acts).await;
-        for slot in &slots {
-            slot.transport.crash_in.store(-1, SeqCst);
-        }
         let all = std::mem::take(&mut slots).into_iter().zip(crashed);
-        slots = all
-            .map(|(slot, crashed)| if crashed { restart(folder.path(), slot, &rng) } else { slot })
-            .collect();
+        slots = all.map(|(slot, crashed)| if crashed { restart(service, slot) } else { slot }).collect();
     }
 
     // The network heals, everybody starts again, and finishes what was begun.
-    slots = slots.into_iter().map(|slot| restart(folder.path(), slot, &rng)).collect();
-    for slot in &slots {
-        slot.transport.faults.store(0, SeqCst);
-    }
+    slots = slots.into_iter().map(|slot| restart(service, slot)).collect();
     for _ in 0..2 {
         for slot in &slots {
-            finish(&slot.client, &groups, seed).await;
+            finish(&slot.client, &groups).await;
         }
     }
     for group in &groups {
-        check(&slots, group, &gateway, seed).await;
+        check(&slots, group, service).await;
     }
 }
 
-async fn finish(client: &Client, groups: &[GroupId], seed: u64) {
+async fn finish(client: &Client, groups: &[GroupId]) {
     let mut events = client.events();
     client.join_waiting(QUIET).await.unwrap();
     for group in groups {
@@ -154,7 +135,7 @@ async fn finish(client: &Client, groups: &[GroupId], seed: u64) {
             [client.resume(group).await, client.sync(group).await.map(drop), client.flush(group).await]
         {
             if let Err(error) = outcome {
-                assert!(is_fair(&error), "seed {seed}: {error:?}");
+                assert!(is_fair(&error), "{error:?}");
             }
         }
     }
@@ -163,35 +144,32 @@ async fn finish(client: &Client, groups: &[GroupId], seed: u64) {
             event.kind,
             EventKind::MessageUnreadable { .. } | EventKind::Stuck { .. } | EventKind::LogRejected { .. }
         );
-        assert!(!bad, "seed {seed}: {event:?}");
+        assert!(!bad, "{event:?}");
     }
 }
 
 /// All members agree, they are who they should be, and everybody has read every message exactly once.
-async fn check(slots: &[Slot], group: &GroupId, gateway: &FakeGateway, seed: u64) {
+async fn check(slots: &[Slot], group: &GroupId, service: &Service) {
     let views: BTreeMap<_, _> =
         slots.iter().filter_map(|slot| Some((slot.name, slot.client.group(group).ok()?))).collect();
     let active = |slot: &&Slot| views.get(slot.name).is_some_and(|view| view.status == Status::Active);
     let members: Vec<_> = slots.iter().filter(active).collect();
     for (name, view) in &views {
-        assert!(
-            !matches!(view.status, Status::Stuck { .. } | Status::Joining),
-            "seed {seed}: {name} {view:?}"
-        );
-        assert!(!view.commit_pending, "seed {seed}: {name}");
+        assert!(!matches!(view.status, Status::Stuck { .. } | Status::Joining), "{name} {view:?}");
+        assert!(!view.commit_pending, "{name}");
     }
     if members.is_empty() {
         return;
     }
-    let clients: Vec<_> = members.iter().map(|slot| &slot.client).collect();
+    let clients: Vec<_> = members.iter().map(|slot| &*slot.client).collect();
     let agreed = assert_agreement(&clients, group).await;
     let names: Vec<_> = members.iter().map(|slot| slot.name.as_bytes().to_vec()).collect();
-    assert_eq!(agreed.members, names, "seed {seed}");
+    assert_eq!(agreed.members, names);
 
-    let sent: Vec<_> = gateway
+    let sent: Vec<_> = service
         .log(group)
         .into_iter()
-        .filter(|entry| matches!(entry.content, Content::Application { .. }))
+        .filter(|entry| matches!(entry.item, Item::Content(Content::Application { .. })))
         .map(|entry| (entry.seq, entry.epoch))
         .collect();
     for slot in members {
@@ -199,26 +177,17 @@ async fn check(slots: &[Slot], group: &GroupId, gateway: &FakeGateway, seed: u64
         let messages = slot.client.messages(group, 0, usize::MAX).unwrap();
         let due = sent.iter().filter(|(_, epoch)| *epoch >= view.joined_epoch);
         for (seq, epoch) in due {
-            assert!(
-                messages.iter().any(|m| m.seq == *seq),
-                "seed {seed}: {} lacks {seq} of {epoch}",
-                slot.name
-            );
+            assert!(messages.iter().any(|m| m.seq == *seq), "{} lacks {seq} of {epoch}", slot.name);
         }
         let mut bodies: Vec<_> = messages.into_iter().map(|m| m.body).collect();
         let all = bodies.len();
         bodies.sort();
         bodies.dedup();
-        assert_eq!(bodies.len(), all, "seed {seed}: {} got a message twice", slot.name);
+        assert_eq!(bodies.len(), all, "{} got a message twice", slot.name);
     }
 }
 
-#[tokio::test]
-async fn nothing_is_lost_and_everybody_agrees() {
-    let first = seed(1);
-    let seeds = std::env::var("CONCORDAT_SEEDS").map_or(24, |n| n.parse().expect("a number"));
-    for seed in first..first + seeds {
-        println!("seed {seed}");
-        scenario(seed).await;
-    }
+#[test]
+fn nothing_is_lost_and_everybody_agrees() {
+    simulate_seeds(1, seed(), 24, scenario);
 }

@@ -1,0 +1,10 @@
+//! `mls-client` with real MLS against the shipping gateways and node, with access control, on simulated machines.
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "a panic is the report")]
+
+mod conversation;
+mod interleavings;
+mod large_groups;
+mod people;
+mod running;
+mod support;

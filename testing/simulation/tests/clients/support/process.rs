@@ -1,0 +1,81 @@
+//! A process holds one simulation. So each test starts its own program again, once for each seed, and runs there.
+
+use std::{env, panic, process::Command, thread, time::Duration};
+
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+use simulation::machine;
+use tokio::{runtime::Builder, time::timeout};
+
+use super::Service;
+
+/// Set in the process that runs one seed.
+const RUN: &str = "SIMULATED_SEED";
+/// Its exit status if the test passed. Not 0, which a program that ran no test has as well.
+const PASSED: i32 = 42;
+/// In simulated time.
+const DEADLINE: Duration = Duration::from_secs(3600);
+
+fn number(variable: &str) -> Option<u64> {
+    env::var(variable).ok().map(|text| text.parse().expect("a number"))
+}
+
+/// Runs a scripted test behind one gateway. The seed draws only its timing and keys.
+pub(crate) fn simulate(test: impl AsyncFnOnce(&Service)) {
+    simulate_seeds(1, 1, 1, test);
+}
+
+/// The first seed of a randomized test.
+pub(crate) fn seed() -> u64 {
+    number("CONCORDAT_SEED").unwrap_or(1)
+}
+
+/// Runs a test behind so many gateways with `seeds` seeds from `first` on, or as many as `CONCORDAT_SEEDS` says. Returns what the runs printed.
+pub(crate) fn simulate_seeds(
+    gateways: u64,
+    first: u64,
+    seeds: u64,
+    test: impl AsyncFnOnce(&Service),
+) -> String {
+    if let Some(seed) = number(RUN) {
+        run_here(seed, gateways, test);
+    }
+    machine::fix_addresses();
+    let name = thread::current().name().expect("a test's thread has its name").to_owned();
+    let mut printed = String::new();
+    for seed in first..first + number("CONCORDAT_SEEDS").unwrap_or(seeds) {
+        let disks = tempfile::tempdir().unwrap();
+        let output = Command::new("/proc/self/exe")
+            .args(["--exact", &name, "--nocapture"])
+            .current_dir(disks.path())
+            .env_clear()
+            .envs(env::vars_os().filter(|(name, _)| name == "CONCORDAT_LOG"))
+            .env(RUN, seed.to_string())
+            .output()
+            .unwrap();
+        let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        assert_eq!(output.status.code(), Some(PASSED), "seed {seed} fails:\n{stderr}{stdout}");
+        printed += &stdout;
+    }
+    printed
+}
+
+fn run_here(seed: u64, gateways: u64, test: impl AsyncFnOnce(&Service)) -> ! {
+    // One thread runs at a time, and waking the next one on another processor is slow. Where this is refused, runs only take longer.
+    let mut processor = CpuSet::new();
+    processor.set(sched_getcpu());
+    let _ = sched_setaffinity(None, &processor);
+    service_kit::telemetry::init(false, "warn").unwrap();
+    // Also a panic in a gateway or the node fails the test.
+    panic::set_hook(Box::new(|panicked| {
+        println!("after {:.3} s {panicked}", machine::now().as_secs_f64());
+        machine::exit(101);
+    }));
+    // It calibrates the processor's clock against the system's, which has to be the real one for that.
+    thread::spawn(service_kit::metrics::recorder).join().unwrap().unwrap();
+    machine::begin(seed);
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let run = async { Box::pin(test(&Service::start(seed, gateways).await)).await };
+        timeout(DEADLINE, run).await.expect("the test ends");
+        machine::exit(PASSED)
+    })
+}

@@ -1,0 +1,202 @@
+//! The real transport, with faults: it loses requests and answers, disturbs streams, and lets its client crash in a call.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use concordat_proto::{
+    gateway::v1::{self as pb, listen_response, submit_response::Outcome, subscribe_response},
+    log::v1::{Accepted, Head, InboxCursor, PendingWelcome, Reason},
+};
+use futures::{FutureExt, StreamExt, TryFutureExt, future::pending, stream};
+use mls_client::{
+    CallError, ClientId, GrpcTransport, Randomness, Security, Transport,
+    transport::{Call, CallStream},
+};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{sync::Notify, time::sleep};
+use tonic::{Code, Status};
+
+use super::Service;
+
+/// What goes wrong.
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// How many of a hundred calls fail, half of them after they had their effect. As many events of streams come twice, or are the last.
+    pub(crate) percent: u64,
+    /// The client crashes after so many further calls.
+    pub(crate) crash_in: Option<u64>,
+    /// The client's token has expired.
+    pub(crate) expired: bool,
+    /// The gateway is of a version without `Listen` and `ClaimKeyPackages`.
+    pub(crate) old_gateway: bool,
+    /// Given in the place of the newest GroupInfo.
+    pub(crate) group_info: Option<pb::GetGroupInfoResponse>,
+    /// Delivered once, before those of the inbox.
+    pub(crate) welcomes: Vec<PendingWelcome>,
+}
+
+pub(crate) struct FaultyTransport {
+    gateways: Vec<GrpcTransport>,
+    /// The gateway that the client is connected to.
+    pub(crate) site: Mutex<usize>,
+    rng: Randomness,
+    faults: Mutex<Faults>,
+    crashed: Notify,
+}
+
+impl FaultyTransport {
+    pub(super) fn new(service: &Service, client: ClientId, site: usize) -> Self {
+        let ground = service.world.ground();
+        let connect = |address: &String| {
+            GrpcTransport::over(Arc::clone(ground.caller.network()), address, &client, &Security::default())
+                .unwrap()
+        };
+        FaultyTransport {
+            gateways: ground.gateways.iter().map(connect).collect(),
+            site: Mutex::new(site),
+            rng: service.rng.fork(),
+            faults: Mutex::default(),
+            crashed: Notify::new(),
+        }
+    }
+
+    pub(crate) fn faults(&self) -> MutexGuard<'_, Faults> {
+        self.faults.lock()
+    }
+
+    /// What `work` returns, or nothing if the client crashes in it.
+    pub(crate) async fn unless_crashed<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = self.crashed.notified() => None,
+        }
+    }
+
+    fn gateway(&self) -> &GrpcTransport {
+        &self.gateways[*self.site.lock()]
+    }
+
+    /// Lets other calls overtake, then makes this one; or fails, before or after it.
+    fn call<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
+        let mut faults = self.faults();
+        let (delay, fails) = (self.rng.below(3), self.rng.below(100) < faults.percent);
+        let (expired, crashes, after) = (faults.expired, faults.crash_in == Some(0), self.rng.below(2) == 1);
+        faults.crash_in = faults.crash_in.and_then(|calls| calls.checked_sub(1));
+        async move {
+            if expired {
+                return Err(CallError::refused(
+                    Code::Unauthenticated,
+                    Reason::Unauthenticated,
+                    "the token expired",
+                ));
+            }
+            sleep(Duration::from_millis(delay)).await;
+            let answer = if (fails || crashes) && !after { Err(lost()) } else { call.await };
+            if crashes {
+                self.crashed.notify_one();
+                pending::<()>().await;
+            }
+            match answer {
+                Ok(_) if fails => {
+                    Err(CallError::refused(Code::Unavailable, Reason::OutcomeUnknown, "no answer"))
+                }
+                Err(_) if fails => Err(lost()),
+                answer => answer,
+            }
+        }
+        .boxed()
+    }
+
+    /// A call that older gateways do not know.
+    fn new_call<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
+        if self.faults().old_gateway {
+            return async { Err(Status::unimplemented("an older gateway").into()) }.boxed();
+        }
+        self.call(call)
+    }
+
+    /// Some entries of the stream come again later, and it ends now and then.
+    fn disturbed<'a, T: Clone + Send + 'static>(
+        &'a self,
+        call: Call<'a, CallStream<T>>,
+        is_entry: fn(&T) -> bool,
+    ) -> Call<'a, CallStream<T>> {
+        let (percent, rng, mut first) = (self.faults().percent, self.rng.fork(), None);
+        let disturb = move |event: Result<T, CallError>| {
+            let mut events = vec![event];
+            if events[0].as_ref().is_ok_and(is_entry) {
+                let again = first.get_or_insert_with(|| events[0].clone());
+                events.extend((rng.below(100) < percent).then(|| again.clone()));
+                events.extend((rng.below(100) < percent).then(|| Err(lost())));
+            }
+            stream::iter(events)
+        };
+        call.map_ok(|events| events.flat_map(disturb).boxed()).boxed()
+    }
+}
+
+fn lost() -> CallError {
+    CallError::lost("the connection was lost")
+}
+
+macro_rules! pass_on {
+    ($($via:ident $call:ident($request:ty) -> $answer:ty;)*) => {
+        $(fn $call(&self, request: $request) -> Call<'_, $answer> {
+            self.$via(self.gateway().$call(request))
+        })*
+    };
+}
+
+impl Transport for FaultyTransport {
+    pass_on! {
+        call create_group(pb::CreateGroupRequest) -> Accepted;
+        call submit(pb::SubmitRequest) -> Outcome;
+        call submit_commit(pb::SubmitRequest) -> Outcome;
+        call read_entries(pb::ReadEntriesRequest) -> pb::ReadEntriesResponse;
+        call read_branch_entries(pb::ReadBranchEntriesRequest) -> pb::ReadBranchEntriesResponse;
+        call offer_branch_entries(pb::OfferBranchEntriesRequest) -> pb::OfferBranchEntriesResponse;
+        call upload_branch_entries(pb::UploadBranchEntriesRequest) -> pb::UploadBranchEntriesResponse;
+        call get_head(pb::GetHeadRequest) -> Head;
+        call report_commit(pb::ReportCommitRequest) -> pb::ReportCommitResponse;
+        call close_group(pb::CloseGroupRequest) -> Accepted;
+        call set_policy(pb::SetPolicyRequest) -> Accepted;
+        call upload_key_packages(pb::UploadKeyPackagesRequest) -> pb::UploadKeyPackagesResponse;
+        call claim_key_package(pb::ClaimKeyPackageRequest) -> pb::ClaimKeyPackageResponse;
+        call ack_welcomes(pb::AckWelcomesRequest) -> u32;
+        new_call claim_key_packages(pb::ClaimKeyPackagesRequest) -> pb::ClaimKeyPackagesResponse;
+        new_call change_listen(pb::ChangeListenRequest) -> pb::ChangeListenResponse;
+    }
+
+    fn key_package_status(&self) -> Call<'_, pb::GetKeyPackageStatusResponse> {
+        self.call(self.gateway().key_package_status())
+    }
+
+    fn get_group_info(&self, group: Bytes) -> Call<'_, pb::GetGroupInfoResponse> {
+        let forged = self.faults().group_info.clone();
+        forged.map_or_else(
+            || self.call(self.gateway().get_group_info(group)),
+            |info| async { Ok(info) }.boxed(),
+        )
+    }
+
+    fn subscribe(&self, request: pb::SubscribeRequest) -> Call<'_, CallStream<pb::SubscribeResponse>> {
+        let events = self.call(self.gateway().subscribe(request));
+        self.disturbed(events, |told| matches!(told.event, Some(subscribe_response::Event::Entry(_))))
+    }
+
+    fn listen(&self, request: pb::ListenRequest) -> Call<'_, CallStream<pb::ListenResponse>> {
+        let events = self.new_call(self.gateway().listen(request));
+        self.disturbed(events, |told| matches!(told.event, Some(listen_response::Event::Entry(_))))
+    }
+
+    fn watch_welcomes(&self, request: pb::WatchWelcomesRequest) -> Call<'_, CallStream<PendingWelcome>> {
+        let with_extra = |inbox| {
+            // With this cursor their acknowledgement drops nothing from the inbox.
+            let placeless = |welcome| Ok(PendingWelcome { cursor: Some(InboxCursor::default()), ..welcome });
+            let extra = std::mem::take(&mut self.faults().welcomes);
+            stream::iter(extra).map(placeless).chain(inbox).boxed()
+        };
+        self.call(self.gateway().watch_welcomes(request)).map_ok(with_extra).boxed()
+    }
+}
