@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use group_log::{GroupId, fork::GatewayId};
 use mls_gateway::demls::{GroupRows, Times};
-use tokio::time::sleep;
 use tonic::Code;
 
 use super::site::{GROUP, Site, add, after, create, in_front_of, made_in, provisional, times};
@@ -92,43 +91,6 @@ async fn a_group_that_nobody_uses_is_let_go_and_followed_again_when_somebody_ask
         })
     })
     .await;
-}
-
-#[tokio::test]
-async fn a_gateway_with_a_branch_does_not_let_go_before_the_branch_is_stable() {
-    let cluster = FakeCluster::start(3).await;
-    let sites = sites(&cluster).await;
-    let (mut there, mut here) = (sites[0].client(b"alice"), sites[1].client(b"bob"));
-    let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
-    let first = create(&mut there, &mut alice).await;
-    let subscribed = subscribe(&mut there).await;
-    let second = add(&mut there, &mut alice, &mut bob, &first).await;
-    let events = subscribe(&mut here).await;
-    for site in &sites {
-        site.registered(&cluster).await;
-    }
-    cluster.set(|state| state.no_quorum = true);
-    let branch = made_in(&second, bob.update());
-    provisional(submit(&mut here, branch.clone()).await);
-    drop((events, subscribed));
-    // Far longer than it takes to let go of an idle group.
-    sleep(IDLE * 4).await;
-    assert!(sites.iter().all(|site| holds_group(site) && number(&cluster, site).is_some()));
-
-    cluster.set(|state| state.no_quorum = false);
-    for site in &sites {
-        is_let_go(&cluster, site).await;
-    }
-    cluster.get(|state| {
-        let fork = &state.forks.groups[GROUP].fork;
-        assert_eq!(fork.current().unwrap().state_id, after(&second, &branch));
-        assert!(fork.state().pending_marks.is_empty());
-        assert_eq!(
-            fork.state().stable_epoch,
-            fork.current().unwrap().epoch,
-            "everything became stable before"
-        );
-    });
 }
 
 #[tokio::test]

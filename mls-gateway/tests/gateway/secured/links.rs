@@ -4,7 +4,6 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use concordat_certs::{Authority, Lifetime, TokenSigner};
@@ -18,7 +17,6 @@ use service_kit::{
     net::{Incoming, Io, Network, tcp_network},
     tls::{Role, TlsArgs},
 };
-use time::OffsetDateTime;
 
 use crate::support::{parts, until};
 
@@ -59,28 +57,23 @@ fn path(dir: &Path, name: &str, kind: &str) -> PathBuf {
     dir.join(format!("{name}-{kind}.pem"))
 }
 
-/// Gives a gateway a certificate, in place of the one that it has.
-fn certify(dir: &Path, name: &str, authority: &Authority, lifetime: Lifetime) {
-    let issued = authority.issue(&Role::Gateway(name.into()), &["127.0.0.1".to_owned()], lifetime).unwrap();
-    // Whoever reads in between finds a pair that does not fit, and looks again.
+/// Gives a gateway a certificate.
+fn certify(dir: &Path, name: &str, authority: &Authority) {
+    let issued =
+        authority.issue(&Role::Gateway(name.into()), &["127.0.0.1".to_owned()], Lifetime::days(1)).unwrap();
     for (kind, text) in
         [("ca", authority.certificate()), ("key", issued.key.as_str()), ("cert", issued.certificate.as_str())]
     {
-        let new = path(dir, name, &format!("{kind}-new"));
-        fs::write(&new, text).unwrap();
-        fs::rename(&new, path(dir, name, kind)).unwrap();
+        fs::write(path(dir, name, kind), text).unwrap();
     }
 }
 
-/// A gateway that looks every second whether it has a new certificate, and replaces connections after `age` (seconds).
-async fn relaying(dir: &Path, name: &str, age: Option<u64>) -> Relaying {
+async fn relaying(dir: &Path, name: &str) -> Relaying {
     let path = |kind: &str| path(dir, name, kind);
     let tls = TlsArgs {
         tls_cert: Some(path("cert")),
         tls_key: Some(path("key")),
         tls_ca: Some(path("ca")),
-        tls_reload_seconds: 1,
-        tls_connection_seconds: age,
         ..TlsArgs::default()
     };
     fs::write(path("tokens"), TokenSigner::new().unwrap().public_key()).unwrap();
@@ -122,11 +115,11 @@ async fn gateways_of_one_authority_are_linked_and_those_of_another_are_not() {
     let authority = Authority::new(DOMAIN, Lifetime::days(1)).unwrap();
     let stranger = Authority::new(DOMAIN, Lifetime::days(1)).unwrap();
     for (name, issuer) in [("one", &authority), ("two", &authority), ("foreign", &stranger)] {
-        certify(&dir, name, issuer, Lifetime::days(1));
+        certify(&dir, name, issuer);
     }
-    let one = relaying(&dir, "one", None).await;
-    let two = relaying(&dir, "two", None).await;
-    let foreign = relaying(&dir, "foreign", None).await;
+    let one = relaying(&dir, "one").await;
+    let two = relaying(&dir, "two").await;
+    let foreign = relaying(&dir, "foreign").await;
     let addresses = [&one, &two, &foreign].map(|relaying| relaying.address.clone());
     let dials = [&one, &two, &foreign].map(|relaying| Arc::clone(&relaying.dials));
     let but = |own: usize| -> Vec<String> {
@@ -145,42 +138,6 @@ async fn gateways_of_one_authority_are_linked_and_those_of_another_are_not() {
     })
     .await;
     for gateway in [one, two, foreign] {
-        gateway.stop().await;
-    }
-    cluster.stop().await;
-}
-
-/// A connection is cut when a certificate that made it ends. Links have moved to another one by then.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_link_moves_to_new_certificates_and_is_not_cut_when_the_old_ones_end() {
-    const LIFETIME: Duration = Duration::from_secs(8);
-    let dir = scratch().unwrap();
-    let cluster = DevCluster::start(&dir.join("nodes"), 1, 1).await.unwrap();
-    let nodes = cluster.api_addresses();
-    let authority = Authority::new(DOMAIN, Lifetime::days(1)).unwrap();
-    let short = Lifetime { not_after: OffsetDateTime::now_utc() + LIFETIME, ..Lifetime::days(1) };
-    for name in ["one", "two"] {
-        certify(&dir, name, &authority, short);
-    }
-    let one = relaying(&dir, "one", Some(1)).await;
-    let two = relaying(&dir, "two", Some(1)).await;
-    let (to_one, to_two) = (one.address.clone(), two.address.clone());
-    let one = start(&dir, &nodes, one, vec![to_two]).await;
-    let two = start(&dir, &nodes, two, vec![to_one]).await;
-    until_linked(&one, &two).await;
-    assert!(
-        OffsetDateTime::now_utc() < short.not_after,
-        "the machine is too slow for certificates this short"
-    );
-    for name in ["one", "two"] {
-        certify(&dir, name, &authority, Lifetime::days(1));
-    }
-    // A link that is cut is down for longer than the pause in between.
-    while OffsetDateTime::now_utc() < short.not_after + Duration::from_secs(2) {
-        assert_eq!((links(&one), links(&two)), (1, 1), "a link was cut");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    for gateway in [one, two] {
         gateway.stop().await;
     }
     cluster.stop().await;

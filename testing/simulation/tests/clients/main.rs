@@ -2,9 +2,11 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
+mod branches;
 mod conversation;
 mod interleavings;
 mod large_groups;
 mod people;
 mod running;
+mod splits;
 mod support;

@@ -1,5 +1,7 @@
 //! What the tests share. All times here are simulated ones, which no load on the real machine changes.
 
+mod history;
+mod partitions;
 mod process;
 mod service;
 mod transport;
@@ -9,6 +11,7 @@ use std::time::Duration;
 use mls_client::{Client, ClientId, GroupId, GroupView, NewGroup, Options};
 
 pub(crate) use self::{
+    partitions::SITES,
     process::{seed, simulate, simulate_seeds},
     service::{DATA_SHARD, Member, Service},
     transport::FaultyTransport,

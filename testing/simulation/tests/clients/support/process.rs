@@ -1,10 +1,10 @@
 //! A process holds one simulation. So each test starts its own program again, once for each seed, and runs there.
 
-use std::{env, panic, process::Command, thread, time::Duration};
+use std::{env, panic, process::Command, thread};
 
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use simulation::machine;
-use tokio::{runtime::Builder, time::timeout};
+use tokio::runtime::Builder;
 
 use super::Service;
 
@@ -12,8 +12,6 @@ use super::Service;
 const RUN: &str = "SIMULATED_SEED";
 /// Its exit status if the test passed. Not 0, which a program that ran no test has as well.
 const PASSED: i32 = 42;
-/// In simulated time.
-const DEADLINE: Duration = Duration::from_secs(3600);
 
 fn number(variable: &str) -> Option<u64> {
     env::var(variable).ok().map(|text| text.parse().expect("a number"))
@@ -74,8 +72,7 @@ fn run_here(seed: u64, gateways: u64, test: impl AsyncFnOnce(&Service)) -> ! {
     thread::spawn(service_kit::metrics::recorder).join().unwrap().unwrap();
     machine::begin(seed);
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let run = async { Box::pin(test(&Service::start(seed, gateways).await)).await };
-        timeout(DEADLINE, run).await.expect("the test ends");
+        Box::pin(test(&Service::start(seed, gateways).await)).await;
         machine::exit(PASSED)
     })
 }

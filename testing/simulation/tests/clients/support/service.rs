@@ -1,32 +1,47 @@
 //! One node, gateways in front of it, and clients at them.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use concordat_proto::log::v1::PendingWelcome;
-use group_log::fork::LogEntry;
+use group_log::fork::{GatewayId, LogEntry};
 use mls_client::{Client, DEFAULT_CIPHERSUITE, GroupId, Identity, Options, Randomness, Store, Transport};
 use ordering_service::{config::Profile, storage::ShardReader};
+use parking_lot::Mutex;
 use simulation::{
     machine::Syncs,
     wire::{LOCAL, Wire},
     world::{Common, End, World},
 };
 
-use super::{FaultyTransport, id, until};
+use super::{FaultyTransport, history::History, id, until};
 
-const NODE: u64 = 1;
+pub(super) const NODE: u64 = 1;
 pub(crate) const DATA_SHARD: u32 = 1;
 
 pub(crate) struct Service {
     pub(crate) seed: u64,
     pub(crate) rng: Randomness,
     pub(crate) world: World,
+    pub(crate) history: Arc<Mutex<History>>,
+    /// The site whose gateway is lost, if one is.
+    pub(crate) lost: OnceLock<(usize, GatewayId)>,
 }
 
 /// A client, with the faults of its way to the gateway.
 pub(crate) struct Member {
     pub(crate) client: Client,
     pub(crate) transport: Arc<FaultyTransport>,
+}
+
+impl Member {
+    pub(crate) fn move_to(&self, site: usize) {
+        *self.transport.site.lock() = site;
+    }
 }
 
 impl std::ops::Deref for Member {
@@ -54,7 +69,8 @@ impl Service {
         world.start_node(NODE).unwrap();
         world.bootstrap().await.unwrap();
         (1..=gateways).for_each(|number| world.start_gateway(number).unwrap());
-        let service = Service { seed, rng: Randomness::from_seed(seed), world };
+        let (history, lost) = Default::default();
+        let service = Service { seed, rng: Randomness::from_seed(seed), world, history, lost };
         service.ready().await;
         service
     }

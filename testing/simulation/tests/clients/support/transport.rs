@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{self as pb, listen_response, submit_response::Outcome, subscribe_response},
-    log::v1::{Accepted, Head, InboxCursor, PendingWelcome, Reason},
+    log::v1::{Accepted, Head, InboxCursor, PendingWelcome, Reason, content::Content},
 };
 use futures::{FutureExt, StreamExt, TryFutureExt, future::pending, stream};
 use mls_client::{
@@ -16,13 +16,19 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::sleep};
 use tonic::{Code, Status};
 
-use super::Service;
+use super::{Service, history::History};
 
 /// What goes wrong.
 #[derive(Default)]
 pub(crate) struct Faults {
     /// How many of a hundred calls fail, half of them after they had their effect. As many events of streams come twice, or are the last.
     pub(crate) percent: u64,
+    /// Submissions do not reach the gateway.
+    pub(crate) lose_submissions: bool,
+    /// The answer to the next call is lost.
+    pub(crate) lose_answer: bool,
+    /// The gateway lies in each `Side` entry that it is asked for: the removal of this leaf is owed.
+    pub(crate) claim_owed: Option<u32>,
     /// The client crashes after so many further calls.
     pub(crate) crash_in: Option<u64>,
     /// The client's token has expired.
@@ -36,6 +42,8 @@ pub(crate) struct Faults {
 }
 
 pub(crate) struct FaultyTransport {
+    client: ClientId,
+    history: Arc<Mutex<History>>,
     gateways: Vec<GrpcTransport>,
     /// The gateway that the client is connected to.
     pub(crate) site: Mutex<usize>,
@@ -53,6 +61,8 @@ impl FaultyTransport {
         };
         FaultyTransport {
             gateways: ground.gateways.iter().map(connect).collect(),
+            client,
+            history: Arc::clone(&service.history),
             site: Mutex::new(site),
             rng: service.rng.fork(),
             faults: Mutex::default(),
@@ -82,6 +92,8 @@ impl FaultyTransport {
         let mut faults = self.faults();
         let (delay, fails) = (self.rng.below(3), self.rng.below(100) < faults.percent);
         let (expired, crashes, after) = (faults.expired, faults.crash_in == Some(0), self.rng.below(2) == 1);
+        let (fails, after) =
+            if std::mem::take(&mut faults.lose_answer) { (true, true) } else { (fails, after) };
         faults.crash_in = faults.crash_in.and_then(|calls| calls.checked_sub(1));
         async move {
             if expired {
@@ -106,6 +118,16 @@ impl FaultyTransport {
             }
         }
         .boxed()
+    }
+
+    /// A submission, which the history learns of, with its answer.
+    fn submission<'a>(&'a self, request: &pb::SubmitRequest, call: Call<'a, Outcome>) -> Call<'a, Outcome> {
+        if self.faults().lose_submissions {
+            return async { Err(lost()) }.boxed();
+        }
+        let Some(id) = self.history.lock().submit(&self.client, request) else { return self.call(call) };
+        let note = move |told| move |outcome: &Outcome| self.history.lock().answer(&id, outcome, told);
+        self.call(call.inspect_ok(note(false)).boxed()).inspect_ok(note(true)).boxed()
     }
 
     /// A call that older gateways do not know.
@@ -151,9 +173,6 @@ macro_rules! pass_on {
 impl Transport for FaultyTransport {
     pass_on! {
         call create_group(pb::CreateGroupRequest) -> Accepted;
-        call submit(pb::SubmitRequest) -> Outcome;
-        call submit_commit(pb::SubmitRequest) -> Outcome;
-        call read_entries(pb::ReadEntriesRequest) -> pb::ReadEntriesResponse;
         call read_branch_entries(pb::ReadBranchEntriesRequest) -> pb::ReadBranchEntriesResponse;
         call offer_branch_entries(pb::OfferBranchEntriesRequest) -> pb::OfferBranchEntriesResponse;
         call upload_branch_entries(pb::UploadBranchEntriesRequest) -> pb::UploadBranchEntriesResponse;
@@ -166,6 +185,28 @@ impl Transport for FaultyTransport {
         call ack_welcomes(pb::AckWelcomesRequest) -> u32;
         new_call claim_key_packages(pb::ClaimKeyPackagesRequest) -> pb::ClaimKeyPackagesResponse;
         new_call change_listen(pb::ChangeListenRequest) -> pb::ChangeListenResponse;
+    }
+
+    fn submit(&self, request: pb::SubmitRequest) -> Call<'_, Outcome> {
+        self.submission(&request, self.gateway().submit(request.clone()))
+    }
+
+    fn submit_commit(&self, request: pb::SubmitRequest) -> Call<'_, Outcome> {
+        self.submission(&request, self.gateway().submit_commit(request.clone()))
+    }
+
+    fn read_entries(&self, request: pb::ReadEntriesRequest) -> Call<'_, pb::ReadEntriesResponse> {
+        let lie = |mut page: pb::ReadEntriesResponse| {
+            for content in
+                page.entries.iter_mut().filter_map(|entry| entry.content.as_mut()?.content.as_mut())
+            {
+                if let Content::Side(side) = content {
+                    side.owed_leaf_indices.extend(self.faults().claim_owed);
+                }
+            }
+            page
+        };
+        self.call(self.gateway().read_entries(request)).map_ok(lie).boxed()
     }
 
     fn key_package_status(&self) -> Call<'_, pb::GetKeyPackageStatusResponse> {
@@ -194,7 +235,10 @@ impl Transport for FaultyTransport {
         let with_extra = |inbox| {
             // With this cursor their acknowledgement drops nothing from the inbox.
             let placeless = |welcome| Ok(PendingWelcome { cursor: Some(InboxCursor::default()), ..welcome });
-            let extra = std::mem::take(&mut self.faults().welcomes);
+            let mut extra = std::mem::take(&mut self.faults().welcomes);
+            if let Some(early) = &mut self.history.lock().early_welcomes {
+                extra.extend(early.remove(self.client.as_bytes()).unwrap_or_default());
+            }
             stream::iter(extra).map(placeless).chain(inbox).boxed()
         };
         self.call(self.gateway().watch_welcomes(request)).map_ok(with_extra).boxed()

@@ -1,4 +1,5 @@
 //! Groups that need no order.
+#![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 mod attacker;
 mod links;

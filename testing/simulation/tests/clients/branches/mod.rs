@@ -1,0 +1,9 @@
+//! DeMLS groups through forks, each rule of a client as a story: the network is cut by hand.
+
+mod deletion;
+mod following;
+mod idle;
+mod people;
+mod repairs;
+mod running;
+pub(crate) mod story;

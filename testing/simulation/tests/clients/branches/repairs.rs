@@ -1,0 +1,161 @@
+//! After a branch has lost: removals first, then what was done there, once more.
+
+use mls_client::{Change, Error, Options, Status};
+
+use super::story::{at_three_sites, finish, heal_and_check, is_provisional, story, story_with};
+use crate::support::{QUIET, id, impatient, texts};
+
+#[test]
+fn a_removal_on_a_branch_that_loses_is_made_again_before_anything_else() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy", "mallory"]).await;
+        let ([ann, bob, cy, mallory], group) = (&members[..], &group) else { unreachable!() };
+        mallory.move_to(0);
+        service.split(&[0, 0, 1], Some(0)).await;
+        assert!(is_provisional(&cy.remove(group, &[id("mallory")]).await.unwrap()));
+        // Mallory provokes a commit on the other side.
+        mallory.update(group).await.unwrap();
+        service.heal().await;
+        // Whatever bob wants, the removal comes first.
+        bob.sync(group).await.unwrap();
+        assert!(bob.group(group).unwrap().repairing);
+        bob.send(group, "without mallory").await.unwrap();
+        assert!(!bob.group(group).unwrap().members.contains(&b"mallory".to_vec()));
+        heal_and_check(service, group, &members).await;
+        assert!(matches!(mallory.group(group).unwrap().status, Status::Left(_)));
+        assert!(texts(mallory, group).is_empty());
+        assert_eq!(texts(ann, group), ["without mallory"]);
+    });
+}
+
+#[test]
+fn a_removed_member_reads_past_a_branch_that_it_is_not_shown_up_to_its_removal() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy"]).await;
+        let ([ann, bob, cy], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 0, 1], Some(0)).await;
+        assert!(is_provisional(&cy.update(group).await.unwrap()));
+        ann.update(group).await.unwrap();
+        service.heal().await;
+        service.stable(group).await;
+        ann.sync(group).await.unwrap();
+        assert!(service.marks(group).0 > 0, "the log names cy's commit before the removal");
+        ann.send(group, "goodbye").await.unwrap();
+        ann.remove(group, &[id("bob")]).await.unwrap();
+        service.stable(group).await;
+        assert!(matches!(bob.sync(group).await.unwrap().status, Status::Left(_)));
+        assert_eq!(texts(bob, group), ["goodbye"]);
+    });
+}
+
+#[test]
+fn with_private_handshakes_whoever_removed_somebody_does_it_again() {
+    at_three_sites(async |service| {
+        let options = Options { private_handshakes: true, ..impatient() };
+        let (members, group) = story_with(service, &["ann", "bob", "cy"], options).await;
+        let ([ann, bob, cy], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 0, 1], Some(0)).await;
+        assert!(is_provisional(&cy.remove(group, &[id("bob")]).await.unwrap()));
+        ann.update(group).await.unwrap();
+        heal_and_check(service, group, &members).await;
+        assert!(matches!(bob.group(group).unwrap().status, Status::Left(_)));
+        let (a, c) = (ann.group(group).unwrap(), cy.group(group).unwrap());
+        assert_eq!((a.epoch_authenticator, a.members), (c.epoch_authenticator, c.members));
+    });
+}
+
+#[test]
+fn a_gateway_cannot_have_somebody_removed_whom_no_branch_removed() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy"]).await;
+        let ([ann, bob, cy], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 0, 1], Some(0)).await;
+        cy.update(group).await.unwrap();
+        ann.update(group).await.unwrap();
+        members.iter().for_each(|member| member.transport.faults().claim_owed = Some(1));
+        service.heal().await;
+        ann.sync(group).await.unwrap();
+        ann.resume(group).await.unwrap();
+        assert!(ann.group(group).unwrap().members.contains(&b"bob".to_vec()));
+        heal_and_check(service, group, &members).await;
+        assert_eq!(bob.group(group).unwrap().members.len(), 3);
+    });
+}
+
+#[test]
+fn whoever_added_somebody_on_a_branch_that_lost_adds_it_again() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy"]).await;
+        let ([ann, _, cy], group) = (&members[..], &group) else { unreachable!() };
+        let zoe = service.open("zoe", 2, impatient());
+        zoe.publish_key_packages().await.unwrap();
+        let invitation =
+            Change::new().invite_with(id("zoe"), ann.claim_key_package(&id("zoe")).await.unwrap());
+        service.history.lock().early_welcomes = Some(Default::default());
+        service.split(&[0, 0, 1], Some(0)).await;
+        cy.commit(group, invitation).await.unwrap();
+        // She joins, and cannot replace her KeyPackage without a quorum.
+        assert!(zoe.join_waiting(QUIET).await.unwrap_err().is_temporary());
+        cy.send(group, "welcome, zoe").await.unwrap();
+        zoe.sync(group).await.unwrap();
+        assert_eq!(texts(&zoe, group), ["welcome, zoe"]);
+        ann.update(group).await.unwrap();
+        service.heal().await;
+        // Gateways let her read again once cy has added her again. Until she takes that Welcome in, she waits.
+        finish(cy, group).await;
+        assert_eq!(zoe.sync(group).await.unwrap().status, Status::Waiting);
+        assert!(matches!(zoe.send(group, "x").await, Err(Error::NotMember(_))));
+        let mut members = members;
+        members.push(zoe);
+        heal_and_check(service, group, &members).await;
+        assert_eq!(members[3].group(group).unwrap().members.len(), 4);
+    });
+}
+
+#[test]
+fn what_a_removed_member_added_is_not_added_again() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "mallory"]).await;
+        let ([ann, _, mallory], group) = (&members[..], &group) else { unreachable!() };
+        let zoe = service.open("zoe", 2, impatient());
+        zoe.publish_key_packages().await.unwrap();
+        let invitation =
+            Change::new().invite_with(id("zoe"), ann.claim_key_package(&id("zoe")).await.unwrap());
+        service.split(&[0, 0, 1], Some(0)).await;
+        mallory.commit(group, invitation).await.unwrap();
+        ann.remove(group, &[id("mallory")]).await.unwrap();
+        let mut members = members;
+        members.push(zoe);
+        heal_and_check(service, group, &members).await;
+        assert_eq!(members[0].group(group).unwrap().members, [b"ann".to_vec(), b"bob".to_vec()]);
+    });
+}
+
+#[test]
+fn a_message_that_comes_too_late_is_sent_again_by_its_author() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy"]).await;
+        let ([ann, bob, cy], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 0, 1], Some(0)).await;
+        cy.send(group, "better late").await.unwrap();
+        // Its gateway does not come back, and is not waited for: the others delete what the message could be read with.
+        service.lose(2);
+        service.evict_lost().await;
+        for member in [ann, bob] {
+            member.sync(group).await.unwrap();
+            member.update(group).await.unwrap();
+            service.stable(group).await;
+        }
+        for member in [ann, bob] {
+            member.sync(group).await.unwrap();
+        }
+        let (_, late, stable) = service.marks(group);
+        assert!(late == 0 && stable > 0, "{late} {stable}");
+        cy.move_to(0);
+        heal_and_check(service, group, &members).await;
+        assert!(service.marks(group).1 > 0, "what cy brought is late, and in the log");
+        for member in [ann, bob] {
+            assert_eq!(texts(member, group), ["better late"]);
+        }
+    });
+}
