@@ -1,9 +1,9 @@
-//! Real clients with real MLS in one process, over networks in memory that lose, delay and repeat what they carry.
+//! `mls-client` with real MLS against the shipping gateways and node, with access control, on simulated machines.
+#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 mod branches;
 mod conversation;
-mod dimls;
 mod interleavings;
 mod large_groups;
 mod people;
