@@ -396,7 +396,7 @@ mod tests {
         }
     }
 
-    /// The part for `continent` of the run that docs/benchmarks.md shows.
+    /// A run on `continent`.
     const RECORDED: &str = include_str!("../recorded/topology.json");
 
     fn ask_of(

@@ -75,4 +75,52 @@ pub(crate) const SETTLED_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Commits at each size of a group.
-pub(crate) const MEMBERS_COMMITS: usize = 50;
+pub(crate) const MEMBERS_COMMITS: usize = 100;
+
+/// How long one attempt may take of what is done before a load: groups are created, turns are set.
+pub(crate) const SETUP_ATTEMPT: Duration = Duration::from_secs(10);
+
+/// For so long it is tried.
+pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Pause before a call is made again whose outcome is not known.
+pub(crate) const RESEND_PAUSE: Duration = Duration::from_millis(10);
+
+/// Groups or clients that are set up at the same time.
+pub(crate) const SET_UP_AT_ONCE: usize = 32;
+
+/// Longest commit that is read back.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Members of a group, unless they are what grows.
+pub(crate) const MEMBERS: usize = 16;
+
+/// Commits that are prepared for each second of a load: with one in flight, and at most. Between these it grows with the square root.
+pub(crate) const COMMITS_PREPARED: (f64, f64) = (1000.0, 6000.0);
+
+/// The same for application messages.
+pub(crate) const MESSAGES_PREPARED: (f64, f64) = (2000.0, 25_000.0);
+
+/// Commits or messages that are prepared for one load at most. They are kept in memory.
+pub(crate) const PREPARED_MAX: usize = 500_000;
+
+/// Commits or messages of one client at least: with fewer, the first client has run out before the last has begun.
+pub(crate) const PREPARED_EACH_MIN: usize = 8;
+
+/// Commits in flight while the gateway's processor time is measured by the size of the groups.
+pub(crate) const SIZES_IN_FLIGHT: usize = 64;
+
+/// Times that each processor checks the signatures of a commit to see what that takes.
+pub(crate) const SIGNATURE_SAMPLES: usize = 500;
+
+/// Where there is no bar, a long step says how far it is so often.
+pub(crate) const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+/// Groups that are prepared before they are created, where there are many.
+pub(crate) const PREPARED_GROUPS: usize = 500;
+
+/// Messages by which a client's cost of one is measured.
+pub(crate) const CLIENT_MESSAGES: usize = 100;
+
+/// Groups that an idle device listens to.
+pub(crate) const DEVICE_GROUPS: usize = 5;

@@ -15,6 +15,11 @@ use serde::Serialize;
 
 use crate::limits::{DISK_SAMPLES, WAKE_SAMPLES};
 
+/// How many threads can run at once.
+pub(crate) fn processors() -> usize {
+    thread::available_parallelism().map_or(1, Into::into)
+}
+
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Machine {
     pub(crate) processor: String,

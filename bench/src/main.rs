@@ -2,9 +2,12 @@
 
 mod advise;
 mod args;
+mod client;
+mod devices;
 mod limits;
 mod machine;
 mod measure;
+mod mls;
 mod page;
 mod peers;
 mod process;

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     limits::{APPEND_DEADLINE, LATENCY_MAX, RETRY_PAUSE},
@@ -22,10 +23,11 @@ use crate::{
     systems::{Append, Slot},
 };
 
-/// How long to load.
+/// How long to load. Where the appends were prepared, the warm-up ends early when a client has used a quarter of its own, and the load when one
+/// has none left.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
-    /// Appends that begin in this time are made, but not counted.
+    /// Appends that end in this time are made, but not counted.
     pub(crate) warm_up: Duration,
     /// The time that counts, after it.
     pub(crate) measured: Duration,
@@ -34,8 +36,10 @@ pub(crate) struct Window {
 /// What was measured.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    /// Appends that began and ended in the window.
+    /// Appends that ended in the window.
     pub(crate) accepted: u64,
+    /// Appends in all, also before and after it.
+    pub(crate) made: u64,
     /// Refusals of correct appends, which were tried again. Their latency counts from the first attempt.
     pub(crate) refused: u64,
     /// From the first attempt to the answer, in nanoseconds.
@@ -44,6 +48,8 @@ pub(crate) struct Measured {
     pub(crate) elapsed: Duration,
     /// Processor time of all servers in the window.
     pub(crate) server_cpu: Duration,
+    /// The part of it that the last of them used: the gateway, where there is one.
+    pub(crate) last_server_cpu: Duration,
     /// Processor time of this process in the window.
     pub(crate) client_cpu: Duration,
 }
@@ -52,6 +58,11 @@ impl Measured {
     /// Appends a second.
     pub(crate) fn per_second(&self) -> f64 {
         self.accepted as f64 / self.elapsed.as_secs_f64()
+    }
+
+    /// A processor time of the window for each append, in microseconds.
+    pub(crate) fn each_us(&self, time: Duration) -> f64 {
+        time.as_secs_f64() * 1e6 / self.accepted as f64
     }
 
     /// A quantile of the latency, in milliseconds.
@@ -73,59 +84,78 @@ pub(crate) async fn closed_loop(
     window: Window,
     servers: &[u32],
 ) -> anyhow::Result<Measured> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let begin = Instant::now() + window.warm_up;
-    let end = begin + window.measured;
+    let signals = Arc::new(Signals::default());
     let mut clients = JoinSet::new();
     for slot in slots {
-        clients.spawn(client(slot, payload.clone(), begin, end, stop.clone()));
+        clients.spawn(client(slot, payload.clone(), Arc::clone(&signals)));
     }
-    let this = [std::process::id()];
-    sleep(window.warm_up).await;
-    let before = (cpu_time(servers), cpu_time(&this));
-    sleep(window.measured).await;
-    let after = (cpu_time(servers), cpu_time(&this));
-    stop.store(true, Ordering::Relaxed);
+    let (this, last) = ([std::process::id()], &servers[servers.len().saturating_sub(1)..]);
+    let now = || (Instant::now(), [servers, last, &this].map(cpu_time));
+    // Either way the time is over.
+    let _ = timeout(window.warm_up, signals.warm.cancelled()).await;
+    let (begin, before) = now();
+    let _ = timeout(window.measured, signals.ran_out.cancelled()).await;
+    let (end, after) = now();
+    signals.stop.store(true, Ordering::Relaxed);
+    let [server_cpu, last_server_cpu, client_cpu] = [0, 1, 2].map(|of| after[of].saturating_sub(before[of]));
     let mut measured = Measured {
         accepted: 0,
+        made: 0,
         refused: 0,
         latencies: histogram()?,
-        elapsed: window.measured,
-        server_cpu: after.0.saturating_sub(before.0),
-        client_cpu: after.1.saturating_sub(before.1),
+        elapsed: end - begin,
+        server_cpu,
+        last_server_cpu,
+        client_cpu,
     };
     // One deadline for all: a timer for each append would take the servers' processor time.
     let (deadline, late) =
         (Instant::now() + APPEND_DEADLINE, || format!("no answer within {APPEND_DEADLINE:?}"));
-    while let Some(ended) = timeout_at(deadline, clients.join_next()).await.with_context(late)? {
-        let (latencies, refused) = ended??;
-        measured.refused += refused;
-        measured.accepted += latencies.len() as u64;
-        latencies.into_iter().for_each(|nanoseconds| measured.latencies.saturating_record(nanoseconds));
+    while let Some(appends) = timeout_at(deadline, clients.join_next()).await.with_context(late)? {
+        let appends = appends??;
+        measured.made += appends.len() as u64;
+        for done in appends.iter().filter(|done| (begin..end).contains(&done.ended)) {
+            measured.accepted += 1;
+            measured.refused += done.refused;
+            measured.latencies.saturating_record(u64::try_from(done.took.as_nanos())?);
+        }
     }
-    anyhow::ensure!(measured.accepted > 0, "nothing was accepted in {:?}", window.measured);
+    anyhow::ensure!(measured.accepted > 0, "nothing was accepted in {:?}", measured.elapsed);
     Ok(measured)
 }
 
-/// One client. Returns the latencies of its appends in the window, in nanoseconds, and how many attempts were refused.
-async fn client(
-    mut slot: Slot,
-    payload: Bytes,
-    begin: Instant,
-    end: Instant,
-    stop: Arc<AtomicBool>,
-) -> anyhow::Result<(Vec<u64>, u64)> {
-    let (mut latencies, mut refused) = (Vec::new(), 0);
-    while !stop.load(Ordering::Relaxed) {
-        let started = Instant::now();
-        let refusals = append(&mut slot, &payload).await?;
-        let ended = Instant::now();
-        if started >= begin && ended < end {
-            refused += refusals;
-            latencies.push(u64::try_from((ended - started).as_nanos())?);
+/// Between the clients and the one who keeps the time.
+#[derive(Default)]
+struct Signals {
+    warm: CancellationToken,
+    ran_out: CancellationToken,
+    stop: AtomicBool,
+}
+
+/// One append.
+struct Done {
+    ended: Instant,
+    took: Duration,
+    refused: u64,
+}
+
+/// One client.
+async fn client(mut slot: Slot, payload: Bytes, signals: Arc<Signals>) -> anyhow::Result<Vec<Done>> {
+    let (mut appends, prepared) = (Vec::new(), slot.left());
+    while !signals.stop.load(Ordering::Relaxed) {
+        if prepared.is_some_and(|prepared| appends.len() == prepared / 4) {
+            signals.warm.cancel();
         }
+        if prepared == Some(appends.len()) {
+            signals.ran_out.cancel();
+            break;
+        }
+        let started = Instant::now();
+        let refused = append(&mut slot, &payload).await?;
+        let ended = Instant::now();
+        appends.push(Done { ended, took: ended - started, refused });
     }
-    Ok((latencies, refused))
+    Ok(appends)
 }
 
 /// Appends once, however many attempts that takes. Returns how many were refused.

@@ -97,6 +97,13 @@ pub(crate) fn memory(id: u32) -> anyhow::Result<Memory> {
     Ok(Memory { resident: bytes("VmRSS")?, anonymous: bytes("RssAnon")? })
 }
 
+/// Bytes that this process has had written to disks, in whole pages (proc_pid_io(5)).
+pub(crate) fn written() -> anyhow::Result<u64> {
+    let io = fs::read_to_string("/proc/self/io").context("reading /proc/self/io")?;
+    let bytes = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
+    Ok(bytes.context("/proc/self/io has no write_bytes")?.parse()?)
+}
+
 /// Bytes of all files below a folder.
 pub(crate) fn disk_usage(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };

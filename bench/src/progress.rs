@@ -8,6 +8,8 @@ use std::{
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
+use crate::limits::PROGRESS_EVERY;
+
 /// Shows how far a benchmark has come.
 pub(crate) struct Progress {
     bar: ProgressBar,
@@ -15,6 +17,8 @@ pub(crate) struct Progress {
     begun: Instant,
     /// When the last step was done.
     last: Mutex<Instant>,
+    /// When a long step last said how far it is.
+    told: Mutex<Instant>,
 }
 
 impl Progress {
@@ -28,12 +32,22 @@ impl Progress {
         }
         bar.enable_steady_tick(Duration::from_millis(200));
         let begun = Instant::now();
-        Self { bar, plain, begun, last: Mutex::new(begun) }
+        Self { bar, plain, begun, last: Mutex::new(begun), told: Mutex::new(begun) }
     }
 
     /// What goes on now.
     pub(crate) fn now(&self, text: impl Into<String>) {
         self.bar.set_message(text.into());
+    }
+
+    /// How far a long step is: now and then a line where there is no bar.
+    pub(crate) fn meanwhile(&self, text: String) {
+        let mut told = self.told.lock();
+        if self.plain && told.max(*self.last.lock()).elapsed() >= PROGRESS_EVERY {
+            *told = Instant::now();
+            eprintln!("[{:>6.1} s] {text}", self.begun.elapsed().as_secs_f64());
+        }
+        self.now(text);
     }
 
     /// One step is done: a line that stays, with the time since the beginning and that of the step.

@@ -42,6 +42,15 @@ impl<C: Serialize, R: Serialize> Report<C, R> {
         table.flush()?;
         Ok([html, json, csv])
     }
+
+    /// Writes a plot beside them, as `<benchmark>-<started_at>-<name>.svg`, unless it has no curve.
+    pub(crate) fn write_plot(&self, dir: &Path, name: &str, svg: &str) -> anyhow::Result<()> {
+        if !svg.starts_with("<svg") {
+            return Ok(());
+        }
+        let path = dir.join(format!("{}-{}-{name}.svg", self.benchmark, self.started_at));
+        fs::write(&path, svg).with_context(|| format!("writing {}", path.display()))
+    }
 }
 
 /// Seconds since 1970.

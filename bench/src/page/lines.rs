@@ -8,13 +8,50 @@ const LEFT: f64 = 64.0;
 const WIDTH: f64 = 480.0;
 const HEIGHT: f64 = 240.0;
 const LEGEND: f64 = 330.0;
+const FIGURE_COLOURS: [&str; COLOURS] = ["#0969da", "#bc4c00", "#8250df", "#1a7f37", "#bf3989", "#9a6700"];
+
+/// The name of a curve, and its points.
+pub(crate) type Line = (String, Vec<(f64, f64)>);
 
 /// Curves over a size on a logarithmic axis: a name and the points of each. One curve needs no legend.
-pub(crate) fn lines(lines: &[(String, Vec<(f64, f64)>)]) -> Result<String, Error> {
+pub(crate) fn lines(lines: &[Line]) -> Result<String, Error> {
+    plot(lines, false)
+}
+
+/// The same as an SVG file of its own. With `from_zero` the values are on a linear axis, however far apart they are.
+pub(crate) fn figure(title: &str, sizes: &str, lines: &[Line], from_zero: bool) -> Result<String, Error> {
+    let (width, height) = (LEFT + WIDTH + LEGEND, HEIGHT + 90.0);
+    let plot = plot(lines, from_zero)?;
+    let Some((_, marks)) = plot.strip_suffix("</svg>").and_then(|plot| plot.split_once('>')) else {
+        return Ok(plot);
+    };
+    let mut svg = format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\"><style>\
+         text{{fill:#1b1f24;font:13px system-ui,sans-serif}}.grid{{stroke:#d0d7de}}polyline{{fill:none;stroke-width:2.5}}\
+         .again{{stroke-dasharray:6 4}}"
+    );
+    for (number, colour) in FIGURE_COLOURS.iter().enumerate() {
+        write!(svg, "polyline.c{number}{{stroke:{colour}}}circle.c{number}{{fill:{colour}}}")?;
+    }
+    writeln!(
+        svg,
+        "</style><rect width=\"{width}\" height=\"{height}\" rx=\"8\" fill=\"#fff\"/>\
+         <text x=\"16\" y=\"24\" style=\"font-weight:600\">{}</text><g transform=\"translate(0 36)\">{marks}</g>\
+         <text x=\"{}\" y=\"{}\" text-anchor=\"middle\">{}</text></svg>",
+        escape(title),
+        LEFT + WIDTH / 2.0,
+        height - 12.0,
+        escape(sizes)
+    )?;
+    Ok(svg)
+}
+
+fn plot(lines: &[Line], from_zero: bool) -> Result<String, Error> {
     let points = || lines.iter().flat_map(|(_, points)| points.iter().copied());
+    let values = points().map(|(_, y)| y);
     let (Some(x), Some(y)) = (
         Scale::logarithmic(points().map(|(x, _)| x), LEFT, LEFT + WIDTH),
-        Scale::fitting(points().map(|(_, y)| y), HEIGHT, 10.0),
+        if from_zero { Scale::linear(values, HEIGHT, 10.0) } else { Scale::fitting(values, HEIGHT, 10.0) },
     ) else {
         return Ok(NOTHING.into());
     };

@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use crate::report::Report;
 
 pub(crate) use self::{
-    lines::lines,
+    lines::{Line, figure, lines},
     marks::{Mark, bars, dots},
 };
 

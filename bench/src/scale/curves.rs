@@ -1,4 +1,4 @@
-//! The curves themselves.
+//! The curves over members, shards and subscribers, and the bare ones over groups and the length of a log.
 
 use std::{
     collections::HashSet,
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{SubscribeRequest, gateway_client::GatewayClient, subscribe_response::Event},
@@ -20,6 +20,8 @@ use futures::{
     future::{ready, try_join_all},
     stream,
 };
+use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use prost::Message;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -29,26 +31,23 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
-use tonic::transport::Channel;
 
 use super::{Plan, Point};
 use crate::{
+    client::Client,
     limits::{
-        ANSWER_DEADLINE, APPEND_DEADLINE, CREATED_AT_ONCE, GROWN_AT_ONCE, LEADER_DEADLINE, MEMBERS_COMMITS,
-        PUBLISHED_AHEAD, SETTLED_WITHIN, SUBSCRIBERS_PER_CONNECTION,
+        ANSWER_DEADLINE, APPEND_DEADLINE, COMMITS_PREPARED, CREATED_AT_ONCE, GROWN_AT_ONCE, LEADER_DEADLINE,
+        MEMBERS, MEMBERS_COMMITS, PUBLISHED_AHEAD, SETTLED_WITHIN, SUBSCRIBERS_PER_CONNECTION,
     },
     measure::{Window, append, closed_loop, histogram},
+    mls::{self, Chains, Group, Made, Path, Wanted},
     process::{Memory, cpu_time, disk_usage, memory},
     progress::Progress,
-    systems::{
-        Append, Concordat, GatewaySlot, OrderingSlot, Running, Setup, Slot, Speaker, Stream, Submissions,
-        System, listen, named,
-    },
-    topology::{Answer, Chains, Client},
+    systems::{Append, Concordat, OrderingSlot, Slot, Speaker, Stream, Work, listen},
 };
 
 const DATA_SHARDS: u32 = 2;
-const PAYLOAD: &[u8] = &[7; 1024];
+pub(super) const PAYLOAD: &[u8] = &[7; 1024];
 
 /// Groups of one node: what an idle group costs in memory and on disk, how long a restart takes, and whether a commit
 /// to any of them gets slower.
@@ -105,10 +104,10 @@ pub(super) async fn groups(plan: &Plan, progress: &Progress) -> anyhow::Result<V
     Ok(points)
 }
 
-const MIB: f64 = 1024.0 * 1024.0;
+pub(super) const MIB: f64 = 1024.0 * 1024.0;
 
 /// Commits at each size.
-const SAMPLES: usize = 500;
+pub(super) const SAMPLES: usize = 500;
 
 /// A cluster of one.
 struct Alone(Concordat);
@@ -137,7 +136,7 @@ impl Alone {
     }
 
     /// One commit to each of these groups, one after the other.
-    async fn commit_to(&self, numbers: &[u64]) -> anyhow::Result<hdrhistogram::Histogram<u64>> {
+    async fn commit_to(&self, numbers: &[u64]) -> anyhow::Result<Histogram<u64>> {
         let stream = Stream::open(self.cluster().node(1).address()).await?;
         let mut latencies = histogram()?;
         for number in numbers {
@@ -209,7 +208,7 @@ pub(super) async fn log_length(plan: &Plan, progress: &Progress) -> anyhow::Resu
         try_join_all(senders).await?;
         let slots = vec![Slot::Ordering(slot.again())];
         let measured = closed_loop(slots, &payload, plan.window, &system.processes()).await?;
-        let cpu = measured.server_cpu.as_secs_f64() * 1e6 / measured.accepted as f64;
+        let cpu = measured.each_us(measured.server_cpu);
         for (measure, value) in [
             ("commit p50 ms, one in flight", measured.quantile_ms(0.5)),
             ("commit p99 ms, one in flight", measured.quantile_ms(0.99)),
@@ -228,38 +227,56 @@ pub(super) async fn log_length(plan: &Plan, progress: &Progress) -> anyhow::Resu
     Ok(points)
 }
 
+/// Submits commits to their groups, one after the other. Latencies in nanoseconds.
+pub(super) async fn commit_each(
+    client: &Client,
+    commits: impl Iterator<Item = (&str, &Made)>,
+) -> anyhow::Result<Histogram<u64>> {
+    let mut latencies = histogram()?;
+    for (group, made) in commits {
+        let begun = Instant::now();
+        client.commit_alone(group, made, ANSWER_DEADLINE, ANSWER_DEADLINE).await?;
+        latencies.saturating_record(u64::try_from(begun.elapsed().as_nanos())?);
+    }
+    Ok(latencies)
+}
+
 /// Members of one group: how long a commit is, and how long it takes through a gateway.
-pub(super) async fn members(plan: &Plan, progress: &Progress) -> anyhow::Result<Vec<Point>> {
+pub(super) async fn members(
+    plan: &Plan,
+    chains: &Chains<'_>,
+    progress: &Progress,
+) -> anyhow::Result<Vec<Point>> {
     let dir = plan.scratch()?;
-    let options =
-        ClusterOptions { gateways: 1, dir: Some(dir.path().to_owned()), ..ClusterOptions::insecure() };
-    let cluster = Cluster::start(options).await?;
-    let gateway = cluster.gateway_addresses().remove(0);
-    let client = Client::new("here", &gateway)?;
-    let (chains, mut points) = (Chains::default(), Vec::new());
+    let system = Concordat::start_as(plan.cluster(&dir)).await?;
+    let (client, mut points) = (system.client()?, Vec::new());
+    client.introduce(usize::try_from(plan.members.iter().copied().max().unwrap_or_default())?).await?;
+    let growth = match plan.path {
+        Path::Real => "logarithmic from 32 members on",
+        Path::Bare => "linear: only one member ever commits",
+    };
     for size in &plan.members {
+        let chain = chains
+            .get("members", 1, Wanted::commits(usize::try_from(*size)?, MEMBERS_COMMITS))
+            .await?
+            .remove(0);
         progress.now(format!("a group of {size} members"));
-        let members = usize::try_from(*size)?;
-        let chains = chains.get("members", members, 1, MEMBERS_COMMITS + 1).await?;
-        let chain = chains.first().context("no chain was built")?;
-        client.create(chain).await?;
-        let mut latencies = histogram()?;
-        for (number, commit) in chain.commits.iter().enumerate() {
-            let begun = Instant::now();
-            let answer = client.commit(commit, ANSWER_DEADLINE, ANSWER_DEADLINE).await?;
-            ensure!(answer == Some(Answer::Accepted), "a commit without a rival got {answer:?}");
-            // The first adds everybody.
-            if number > 0 {
-                latencies.saturating_record(u64::try_from(begun.elapsed().as_nanos())?);
-            }
-        }
+        client.create(&chain).await?;
+        let latencies =
+            commit_each(&client, chain.commits.iter().map(|made| (chain.id.as_str(), made))).await?;
+        let got = client
+            .download(chain.id.as_bytes(), mls::name(&chain.id, 0).as_bytes(), 1 + chain.epoch(0))
+            .await?;
         let mut point = |measure, value, expected| {
             points.push(Point { of: "members of a group", size: *size, measure, value, expected });
         };
-        point("bytes of a commit", chain.commit_bytes() as f64, "linear: only one member ever commits");
+        point("bytes of a commit", chain.commit_bytes() as f64, growth);
+        let upload = chain.commits.iter().map(|made| made.request.encoded_len()).sum::<usize>();
+        point("bytes that its author uploads", (upload / MEMBERS_COMMITS) as f64, "as the commit");
+        point("bytes that a reader downloads", (got.bytes / MEMBERS_COMMITS) as f64, "as the commit");
         let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e6;
-        point("commit p50 ms through a gateway", ms(0.5), "constant, then linear in the bytes");
-        point("commit p99 ms through a gateway", ms(0.99), "constant, then linear in the bytes");
+        point("commit p50 ms through a gateway", ms(0.5), "constant, then linear in what is signed");
+        point("commit p99 ms through a gateway", ms(0.99), "constant, then linear in what is signed");
         progress.done(&format!(
             "a group of {size} members: {} bytes, p50 {:.2} ms",
             chain.commit_bytes(),
@@ -272,27 +289,42 @@ pub(super) async fn members(plan: &Plan, progress: &Progress) -> anyhow::Result<
 const IN_FLIGHT: usize = 256;
 
 /// Data shards of a cluster on this machine: more shards mean smaller batches for each sync.
-pub(super) async fn shards(plan: &Plan, progress: &Progress) -> anyhow::Result<Vec<Point>> {
+pub(super) async fn shards(
+    plan: &Plan,
+    chains: &Chains<'_>,
+    progress: &Progress,
+) -> anyhow::Result<Vec<Point>> {
     let payload = Bytes::from(vec![7; 1024]);
     let mut points = Vec::new();
     for data_shards in &plan.shards {
         progress.now(format!("{data_shards} data shards"));
         let dir = plan.scratch()?;
-        let setup = Setup {
-            data: dir.path().to_owned(),
-            etcd: None,
-            nats_server: None,
-            data_shards: *data_shards,
-            without_sha: false,
+        let gateways = u64::from(plan.path == Path::Real);
+        let options = ClusterOptions { gateways, data_shards: *data_shards, ..plan.cluster(&dir) };
+        let system = Concordat::start_as(options).await?;
+        let slots = if plan.path == Path::Real {
+            let commits = COMMITS_PREPARED.1 * plan.window.measured.as_secs_f64();
+            let chains = chains
+                .get("shards", IN_FLIGHT, Wanted::commits(MEMBERS, commits as usize / IN_FLIGHT))
+                .await?;
+            system.client()?.introduce(MEMBERS).await?;
+            system.prepared_slots(&chains, Work::Commits).await?
+        } else {
+            system.ordering_slots(IN_FLIGHT).await?.into_iter().map(Slot::Ordering).collect()
         };
-        let system = Running::start(System::Concordat, &setup).await?;
-        let slots = system.slots(IN_FLIGHT).await?;
+        let disk = || disk_usage(system.cluster.node(1).data_dir());
+        let before = disk();
         let measured = closed_loop(slots, &payload, plan.window, &system.processes()).await?;
-        let cpu = measured.server_cpu.as_secs_f64() * 1e6 / measured.accepted as f64;
+        let cpu = measured.each_us(measured.server_cpu);
         for (measure, value, expected) in [
             ("commits/s with 256 in flight", measured.per_second(), "falls slowly: smaller batches"),
             ("commit p50 ms with 256 in flight", measured.quantile_ms(0.5), "grows slowly"),
             ("server CPU us a commit", cpu, "grows slowly"),
+            (
+                "bytes of a node's disk a commit",
+                disk().saturating_sub(before) as f64 / measured.made as f64,
+                "constant",
+            ),
         ] {
             points.push(Point { of: "data shards", size: u64::from(*data_shards), measure, value, expected });
         }
@@ -307,34 +339,39 @@ const DELIVERIES: u64 = 100;
 /// Subscribers of one group at one gateway: what a commit costs, and how long until the last of them has it.
 pub(super) async fn subscribers(plan: &Plan, progress: &Progress) -> anyhow::Result<Vec<Point>> {
     let dir = plan.scratch()?;
-    let options =
-        ClusterOptions { gateways: 1, dir: Some(dir.path().to_owned()), ..ClusterOptions::insecure() };
-    let system = Concordat::start_as(options).await?;
-    let gateway = system.cluster.gateways().first().cloned().context("no gateway")?;
-    let process = gateway.service().id().context("the gateway does not run")?;
-    let payload = Bytes::from(vec![7; 1024]);
+    let system = Concordat::start_as(plan.cluster(&dir)).await?;
+    let process = system.gateway()?.service().id().context("the gateway does not run")?;
+    let client = system.client()?;
+    client.introduce(MEMBERS).await?;
     let mut points = Vec::new();
     for size in &plan.subscribers {
         progress.now(format!("{size} subscribers"));
-        let submissions = Submissions::open(gateway.address()).await?;
-        let mut slot = GatewaySlot::create(submissions, system.group_id()).await?;
+        let id = system.group_id();
+        let mut group = Group::found(&id, MEMBERS, plan.path)?;
+        client.create_from(&id, &group.group_info, &group.commits).await?;
         let before = memory(process)?;
-        let audience = Audience::gather(gateway.address(), slot.group(), *size).await?;
+        let audience = Audience::gather(&system, &id, *size).await?;
         let with = memory(process)?;
         let (mut accepted, mut delivered) = (histogram()?, histogram()?);
         for commit in 1..=DELIVERIES {
+            let made = group.update(0)?;
+            group.accept(made.clone())?;
             let begun = Instant::now();
-            slot.append(&payload).await?;
+            client.commit_alone(&id, &made, ANSWER_DEADLINE, ANSWER_DEADLINE).await?;
             accepted.saturating_record(u64::try_from(begun.elapsed().as_nanos())?);
             audience.received(commit * size).await?;
             delivered.saturating_record(u64::try_from(begun.elapsed().as_nanos())?);
         }
-        let p50 = |latencies: &hdrhistogram::Histogram<u64>| latencies.value_at_quantile(0.5) as f64 / 1e6;
+        let p50 = |latencies: &Histogram<u64>| latencies.value_at_quantile(0.5) as f64 / 1e6;
         let each = (with.resident as f64 - before.resident as f64) / *size as f64 / 1024.0;
         progress.now(format!("{size} subscribers: as many entries as they take"));
-        let published = audience
-            .flow(plan.window, process, DELIVERIES, async |number| slot.send(&unique(number)).await)
-            .await?;
+        // Made as they are needed: beside more than a few subscribers that costs next to nothing.
+        let group = Mutex::new(group);
+        let publish = async |_| {
+            let message = group.lock().message(PAYLOAD)?;
+            client.send(&id, message).await
+        };
+        let published = audience.flow(plan.window, process, DELIVERIES, publish).await?;
         drop(audience);
         let floor = floor_of_delivery(plan, *size).await?;
         for (measure, value, expected) in [
@@ -360,7 +397,7 @@ fn unique(number: u64) -> Vec<u8> {
     payload
 }
 
-/// The same bytes, read, framed and written over HTTP/2 by a process that does nothing else.
+/// The same bytes, read, framed and written over HTTP/2 without TLS by a process that does nothing else.
 async fn floor_of_delivery(plan: &Plan, size: u64) -> anyhow::Result<Flow> {
     let dir = plan.scratch()?;
     let speaker = Speaker::start(dir.path()).await?;
@@ -396,17 +433,18 @@ struct Audience {
 
 impl Audience {
     /// Subscribes so many times, and returns when each is live.
-    async fn gather(address: &str, group: &str, size: u64) -> anyhow::Result<Self> {
+    async fn gather(system: &Concordat, group: &str, size: u64) -> anyhow::Result<Self> {
         let mut audience = Self::new(size);
-        let mut client: Option<GatewayClient<Channel>> = None;
+        let (gateway, dialer, mut client) = (system.gateway()?, system.cluster.client_dialer()?, None);
         for number in 0..size {
             if number % SUBSCRIBERS_PER_CONNECTION == 0 {
-                client = Some(GatewayClient::connect(format!("http://{address}")).await?);
+                client = Some(GatewayClient::new(dialer.channel(gateway.address())));
             }
             let client = client.as_mut().context("not connected")?;
             let request =
                 SubscribeRequest { group_id: group.to_owned().into(), ..SubscribeRequest::default() };
-            let mut events = client.subscribe(named(request)).await?.into_inner();
+            let request = dialer.request(mls::name(group, 0).as_bytes(), request);
+            let mut events = client.subscribe(request).await?.into_inner();
             while !matches!(
                 events.message().await?.context("a subscription ended")?.event,
                 Some(Event::CaughtUp(_))

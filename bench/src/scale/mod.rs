@@ -1,6 +1,8 @@
 //! `bench scale`: what more of something costs. Each curve prints its points beside the growth that is expected.
 
+mod clients;
 mod curves;
+mod real;
 
 use std::{fmt::Write, path::PathBuf, time::Duration};
 
@@ -8,12 +10,16 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 use serde::Serialize;
+use tempfile::TempDir;
+use testbed::ClusterOptions;
 
 use crate::{
     args::{self, Common},
+    devices::KINDS,
     machine::Machine,
     measure::Window,
-    page::{self, escape, lines},
+    mls::{Chains, Path},
+    page::{self, escape, figure, lines},
     process::version,
     progress::Progress,
     report::{self, Report},
@@ -27,14 +33,18 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let binary = testbed::find_binary("ordering-service")?;
     let versions = [("concordat".to_owned(), version(&binary, &["--version"])?)].into();
     let progress = Progress::new(plan.steps());
-    let mut points = Vec::new();
+    let (mut points, chains) = (Vec::new(), Chains::new(plan.path, &progress));
     for curve in &plan.curves {
-        let measured = match curve {
-            Curve::Groups => curves::groups(&plan, &progress).await,
-            Curve::LogLength => curves::log_length(&plan, &progress).await,
-            Curve::Members => curves::members(&plan, &progress).await,
-            Curve::Subscribers => curves::subscribers(&plan, &progress).await,
-            Curve::Shards => curves::shards(&plan, &progress).await,
+        let measured = match (curve, plan.path) {
+            (Curve::Groups, Path::Real) => real::groups(&plan, &chains, &progress).await,
+            (Curve::Groups, Path::Bare) => curves::groups(&plan, &progress).await,
+            (Curve::LogLength, Path::Real) => real::log_length(&plan, &chains, &progress).await,
+            (Curve::LogLength, Path::Bare) => curves::log_length(&plan, &progress).await,
+            (Curve::Members, _) => curves::members(&plan, &chains, &progress).await,
+            (Curve::Subscribers, _) => curves::subscribers(&plan, &progress).await,
+            (Curve::Shards, _) => curves::shards(&plan, &chains, &progress).await,
+            (Curve::Client, _) => clients::client(&plan, &progress).await,
+            (Curve::Devices, _) => clients::devices(&plan, &chains, &progress).await,
         };
         points.extend(measured.with_context(|| format!("the curve {curve:?}"))?);
     }
@@ -52,17 +62,27 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     };
     let out = args::results(options.common.out.as_deref())?;
     let [page, json, csv] = report.write(&out, &page(&report)?)?;
+    for (name, title, unit) in [
+        ("client", "What a message costs mls-client, ms", "ms to "),
+        ("download", "What a member downloads, bytes", "bytes a reader downloads "),
+    ] {
+        let svg = figure(title, "members", &of_clients(&report.results, unit), true)?;
+        report.write_plot(&out, name, &svg)?;
+    }
     println!("seed {}; written to {}, {} and {}", plan.seed, page.display(), json.display(), csv.display());
     Ok(())
 }
 
 pub(crate) const HELP: &str = "\
-  bench scale --quick                           small sizes, half a minute
-  bench scale                                   up to a million groups: a few minutes
-  bench scale --curves groups --max-groups 1000000
+  bench scale --quick                           small sizes, a minute
+  bench scale                                   about five minutes
+  bench scale --curves client                   what a message and a commit cost mls-client, by the size of the group
+  bench scale --bare --curves groups            a million groups
 
 Curves: groups (memory, disk, restart and commit latency of one node), log-length (a commit to a long log), members (of one group), subscribers (of one \
-group at one gateway), shards (throughput with 256 in flight).";
+group at one gateway), shards (throughput with 256 in flight), client (mls-client in groups of each kind), devices (idle ones at one gateway).
+
+The load is real MLS in groups of 16, through a gateway with TLS, tokens, validation and access control, unless --bare is given.";
 
 /// `bench scale`.
 #[derive(Debug, Args)]
@@ -72,9 +92,12 @@ pub(crate) struct Options {
     /// Which curves, separated by commas. By default all.
     #[arg(long, value_enum, value_delimiter = ',')]
     curves: Vec<Curve>,
-    /// The most groups of one node. By default a million; quick: 10000.
+    /// The most groups of one node. By default 10000, quick: 1000; with --bare a million, quick: 10000.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
     max_groups: Option<u64>,
+    /// For comparison: without TLS, tokens and access control. Commits are private, or opaque bytes that go straight to the nodes.
+    #[arg(long)]
+    bare: bool,
 }
 
 /// What grows.
@@ -91,6 +114,10 @@ pub(super) enum Curve {
     Subscribers,
     /// Data shards of a cluster.
     Shards,
+    /// Members of the group that `mls-client` sends to and reads.
+    Client,
+    /// Idle devices at one gateway.
+    Devices,
 }
 
 /// Curves that can be measured.
@@ -101,6 +128,9 @@ pub(super) struct Plan {
     pub(super) members: Vec<u64>,
     pub(super) subscribers: Vec<u64>,
     pub(super) shards: Vec<u32>,
+    pub(super) client_members: Vec<u64>,
+    pub(super) devices: Vec<u64>,
+    pub(super) path: Path,
     pub(super) window: Window,
     pub(super) seed: u64,
     pub(super) data: PathBuf,
@@ -115,6 +145,9 @@ pub(crate) struct Configuration {
     members: Vec<u64>,
     subscribers: Vec<u64>,
     shards: Vec<u32>,
+    client_members: Vec<u64>,
+    devices: Vec<u64>,
+    path: Path,
     seconds: u64,
 }
 
@@ -122,7 +155,14 @@ impl Options {
     /// Fills in what was not given.
     pub(super) fn plan(&self) -> anyhow::Result<Plan> {
         let quick = self.common.quick;
-        let max_groups = self.max_groups.unwrap_or(if quick { 10_000 } else { 1_000_000 });
+        // Real groups and messages take long to make.
+        let (groups, entries) = match (self.bare, quick) {
+            (false, true) => (1_000, 1_000),
+            (false, false) => (10_000, 100_000),
+            (true, true) => (10_000, 10_000),
+            (true, false) => (1_000_000, 1_000_000),
+        };
+        let max_groups = self.max_groups.unwrap_or(groups);
         let up_to = |max: u64, sizes: &[u64]| sizes.iter().copied().filter(|size| *size <= max).collect();
         let mut groups: Vec<u64> = up_to(max_groups, &[1_000, 10_000, 100_000, 1_000_000]);
         if groups.last() != Some(&max_groups) {
@@ -135,16 +175,17 @@ impl Options {
                 self.curves.clone()
             },
             groups,
-            log_lengths: up_to(
-                if quick { 10_000 } else { 1_000_000 },
-                &[1, 1_000, 10_000, 100_000, 1_000_000],
-            ),
+            log_lengths: up_to(entries, &[1, 1_000, 10_000, 100_000, 1_000_000]),
             members: up_to(if quick { 128 } else { 1_000 }, &[2, 16, 128, 1_000]),
             subscribers: up_to(if quick { 100 } else { 2_000 }, &[1, 10, 100, 1_000, 2_000]),
             shards: if quick { vec![1, 4] } else { vec![1, 2, 4, 8, 16] },
+            client_members: if quick { vec![4, 64] } else { vec![4, 100, 1_000] },
+            // Fewer than the 1024 files that a process may open by default.
+            devices: if quick { vec![150] } else { vec![300, 900] },
+            path: Path::of(self.bare),
             window: Window {
                 warm_up: Duration::from_millis(500),
-                measured: Duration::from_secs(if quick { 2 } else { 3 }),
+                measured: Duration::from_secs(if quick { 1 } else { 2 }),
             },
             seed: self.common.seed.unwrap_or_else(rand::random),
             data: args::data(self.common.data_dir.as_deref())?,
@@ -161,6 +202,8 @@ impl Plan {
             Curve::Members => self.members.len(),
             Curve::Subscribers => self.subscribers.len(),
             Curve::Shards => self.shards.len(),
+            Curve::Client => 2 * self.client_members.len(),
+            Curve::Devices => self.devices.len(),
         };
         self.curves.iter().map(steps).sum()
     }
@@ -173,12 +216,20 @@ impl Plan {
             members: self.members.clone(),
             subscribers: self.subscribers.clone(),
             shards: self.shards.clone(),
+            client_members: self.client_members.clone(),
+            devices: self.devices.clone(),
+            path: self.path,
             seconds: self.window.measured.as_secs(),
         }
     }
 
+    /// Three nodes and a gateway with their data in `dir`.
+    pub(super) fn cluster(&self, dir: &TempDir) -> ClusterOptions {
+        ClusterOptions { gateways: 1, dir: Some(dir.path().to_owned()), ..self.path.cluster() }
+    }
+
     /// A folder for the servers' data, which goes when this is dropped.
-    pub(super) fn scratch(&self) -> anyhow::Result<tempfile::TempDir> {
+    pub(super) fn scratch(&self) -> anyhow::Result<TempDir> {
         Ok(tempfile::Builder::new().prefix("scale-").tempdir_in(&self.data)?)
     }
 }
@@ -243,6 +294,20 @@ pub(super) fn page(report: &Report<Configuration, Point>) -> anyhow::Result<Stri
         text.push_str("</div>");
     }
     page::page(report, "What more of something costs", &text)
+}
+
+/// The curves of `mls-client` whose measure begins with `unit`, for each kind of group.
+fn of_clients(points: &[Point], unit: &str) -> Vec<page::Line> {
+    let mut lines = Vec::new();
+    for (of, measures) in curves(points) {
+        let Some((_, kind)) = KINDS.iter().find(|(_, kind)| of.split(' ').any(|word| word == *kind)) else {
+            continue;
+        };
+        for (measure, _, points) in measures {
+            lines.extend(measure.strip_prefix(unit).map(|what| (format!("{kind}: {what}"), points)));
+        }
+    }
+    lines
 }
 
 /// What was measured, its expected growth, and its points.

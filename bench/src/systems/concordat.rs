@@ -20,7 +20,7 @@ use concordat_proto::{
 use futures::stream::poll_fn;
 use group_log::hash::INSTRUCTIONS_VARIABLE;
 use prost::Message;
-use testbed::{Cluster, ClusterOptions, mls_bytes::group_info};
+use testbed::{Cluster, ClusterOptions, cluster::Gateway, mls_bytes::group_info};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
@@ -29,14 +29,21 @@ use super::{
     gateway::{GatewaySlot, Submissions},
     waiting::Waiting,
 };
-use crate::limits::{BATCH, CONNECTIONS, STREAM_QUEUE};
+use crate::{
+    client::Client,
+    limits::{BATCH, CONNECTIONS, STREAM_QUEUE},
+    mls::Path,
+};
 
-/// All load comes from one client, which is given more than any machine can do.
-const QUOTAS: [(&str, &str); 4] = [
+/// The load comes from few clients. Their rate limits are counted as ever, and are more than any machine can do.
+const QUOTAS: [(&str, &str); 7] = [
     ("--quota-client-entries", "1000000000"),
     ("--quota-client-bytes", "1000000000000"),
     ("--quota-client-streams", "1000000"),
     ("--quota-client-reads", "1000000000"),
+    ("--quota-client-claims", "1000000"),
+    ("--quota-group-entries", "1000000000"),
+    ("--quota-group-bytes", "1000000000000"),
 ];
 
 /// A running cluster.
@@ -47,14 +54,14 @@ pub(crate) struct Concordat {
 
 impl Concordat {
     /// Starts three nodes, and a gateway if the work goes through one.
-    pub(crate) async fn start(setup: &Setup, gateway: bool) -> anyhow::Result<Self> {
+    pub(crate) async fn start(setup: &Setup, path: Path, gateway: bool) -> anyhow::Result<Self> {
         let off = setup.without_sha.then(|| (INSTRUCTIONS_VARIABLE.to_owned(), "off".to_owned()));
         Self::start_as(ClusterOptions {
             env: off.into_iter().collect(),
             data_shards: setup.data_shards,
             gateways: u64::from(gateway),
             dir: Some(setup.data.clone()),
-            ..ClusterOptions::insecure()
+            ..path.cluster()
         })
         .await
     }
@@ -70,7 +77,23 @@ impl Concordat {
         format!("bench-group-{:012}", self.next_group.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Processes of nodes and gateways.
+    /// The first gateway.
+    pub(crate) fn gateway(&self) -> anyhow::Result<Arc<Gateway>> {
+        self.cluster.gateways().into_iter().next().context("the cluster has no gateway")
+    }
+
+    /// A connection to it.
+    pub(crate) fn client(&self) -> anyhow::Result<Client> {
+        Ok(Client::new("here", self.gateway()?.address(), self.cluster.client_dialer()?))
+    }
+
+    /// A connection to it with a stream of submissions, on the bare path.
+    pub(crate) async fn submissions(&self) -> anyhow::Result<Submissions> {
+        let dialer = self.cluster.client_dialer()?;
+        Submissions::open(dialer.channel(self.gateway()?.address()), dialer.metadata(b"bench")).await
+    }
+
+    /// Processes of nodes, and then of gateways.
     pub(crate) fn processes(&self) -> Vec<u32> {
         let nodes = self.cluster.nodes().into_iter().filter_map(|node| node.service().id());
         let gateways = self.cluster.gateways().into_iter().filter_map(|gateway| gateway.service().id());
@@ -89,10 +112,10 @@ impl Concordat {
     }
 
     pub(super) async fn slots(&self, count: usize) -> anyhow::Result<Vec<Slot>> {
-        if let Some(gateway) = self.cluster.gateways().first() {
+        if !self.cluster.gateways().is_empty() {
             let mut connections = Vec::new();
             for _ in 0..CONNECTIONS.min(count) {
-                connections.push(Submissions::open(gateway.address()).await?);
+                connections.push(self.submissions().await?);
             }
             let of = |n: usize| connections[n % connections.len()].clone();
             let slots = (0..count).map(|n| GatewaySlot::create(of(n), self.group_id()));

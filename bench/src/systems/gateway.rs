@@ -1,4 +1,4 @@
-//! Through a gateway: the public API's stream of submissions, with MLS messages as clients send them.
+//! Through a gateway: the public API's stream of submissions, and bare commits over it.
 
 use std::sync::Arc;
 
@@ -6,18 +6,16 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
-        CreateGroupRequest, SubmitRequest, SubmitStreamRequest, SubmitStreamResponse,
+        CreateGroupRequest, SubmitRequest, SubmitResponse, SubmitStreamRequest, SubmitStreamResponse,
         gateway_client::GatewayClient, submit_response, submit_stream_response::Result as Answer,
     },
     log::v1::GroupKind,
 };
-use testbed::{
-    mls_bytes::{ContentType, group_info, private_message},
-    raw::name_client,
-};
+use service_kit::channel::Channel;
+use testbed::mls_bytes::{ContentType, group_info, private_message};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Streaming, transport::Channel};
+use tonic::{Extensions, Request, Streaming, metadata::MetadataMap};
 
 use super::{Append, waiting::Waiting};
 use crate::limits::STREAM_QUEUE;
@@ -29,36 +27,34 @@ pub(crate) struct Submissions(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     client: GatewayClient<Channel>,
+    /// Names the client.
+    caller: MetadataMap,
     requests: mpsc::Sender<SubmitStreamRequest>,
     waiting: Arc<Waiting<Answer>>,
 }
 
 impl Submissions {
-    /// Connects to `address` (host:port).
-    pub(crate) async fn open(address: &str) -> anyhow::Result<Self> {
-        let client = GatewayClient::connect(format!("http://{address}")).await;
-        let mut client = client.with_context(|| format!("connecting to {address}"))?;
+    /// Opens the stream in the name of `caller`.
+    pub(crate) async fn open(channel: Channel, caller: MetadataMap) -> anyhow::Result<Self> {
+        let mut client = GatewayClient::new(channel);
         let (requests, queue) = mpsc::channel(STREAM_QUEUE);
-        let answers = client.submit_stream(named(ReceiverStream::new(queue))).await;
-        let answers = answers.with_context(|| format!("submitting to {address}"))?;
+        let request = Request::from_parts(caller.clone(), Extensions::default(), ReceiverStream::new(queue));
+        let answers = client.submit_stream(request).await.context("opening a stream of submissions")?;
         let waiting = Arc::new(Waiting::new());
         tokio::spawn(tell(answers.into_inner(), waiting.clone()));
-        Ok(Self(Arc::new(Inner { client, requests, waiting })))
+        Ok(Self(Arc::new(Inner { client, caller, requests, waiting })))
     }
 
-    async fn submit(&self, request: SubmitRequest) -> anyhow::Result<Answer> {
+    /// Submits, and waits for the answer.
+    pub(crate) async fn submit(&self, request: SubmitRequest) -> anyhow::Result<SubmitResponse> {
         let (id, answered) = self.0.waiting.begin()?;
         let room = self.0.requests.reserve().await.context("the stream has ended")?;
         room.send(SubmitStreamRequest { id, request: Some(request) });
-        answered.await.context("the stream ended before the answer")
+        match answered.await.context("the stream ended before the answer")? {
+            Answer::Response(response) => Ok(response),
+            Answer::Error(status) => bail!("the gateway refused: {}", String::from_utf8_lossy(&status)),
+        }
     }
-}
-
-/// Names this client, as every call must.
-pub(crate) fn named<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    name_client(request.metadata_mut(), b"bench");
-    request
 }
 
 async fn tell(mut answers: Streaming<SubmitStreamResponse>, waiting: Arc<Waiting<Answer>>) {
@@ -82,7 +78,8 @@ impl GatewaySlot {
             kind: GroupKind::Mls.into(),
             policy: None,
         };
-        let created = submissions.0.client.clone().create_group(named(request)).await?.into_inner();
+        let request = Request::from_parts(submissions.0.caller.clone(), Extensions::default(), request);
+        let created = submissions.0.client.clone().create_group(request).await?.into_inner();
         let epoch = created.accepted.context("a group was created without an answer")?.epoch;
         Ok(Self { submissions, group, epoch })
     }
@@ -91,30 +88,12 @@ impl GatewaySlot {
     pub(crate) async fn append(&mut self, payload: &Bytes) -> anyhow::Result<Append> {
         let message = private_message(self.group.as_bytes(), self.epoch, ContentType::Commit, payload);
         let request = SubmitRequest { message, ..SubmitRequest::default() };
-        let response = match self.submissions.submit(request).await? {
-            Answer::Response(response) => response,
-            Answer::Error(status) => bail!("the gateway refused: {}", String::from_utf8_lossy(&status)),
-        };
-        match response.outcome {
+        match self.submissions.submit(request).await?.outcome {
             Some(submit_response::Outcome::Accepted(accepted)) => {
                 self.epoch = accepted.epoch;
                 Ok(Append::Done)
             }
             other => bail!("a correct commit was answered with {other:?}"),
         }
-    }
-
-    /// Sends an application message of this epoch, as members do without waiting for one another.
-    pub(crate) async fn send(&self, payload: &[u8]) -> anyhow::Result<()> {
-        let message = private_message(self.group.as_bytes(), self.epoch, ContentType::Application, payload);
-        match self.submissions.submit(SubmitRequest { message, ..SubmitRequest::default() }).await? {
-            Answer::Response(_) => Ok(()),
-            Answer::Error(status) => bail!("the gateway refused: {}", String::from_utf8_lossy(&status)),
-        }
-    }
-
-    /// The group's id.
-    pub(crate) fn group(&self) -> &str {
-        &self.group
     }
 }

@@ -8,9 +8,10 @@ mod etcd;
 mod floor;
 mod gateway;
 mod jetstream;
+mod prepared;
 mod waiting;
 
-use std::{fmt, path::PathBuf};
+use std::{fmt, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -19,17 +20,25 @@ use serde::Serialize;
 pub(crate) use self::{
     concordat::{Concordat, OrderingSlot, Stream},
     floor::{NodeOptions as FloorNodeOptions, Speaker, listen, run_node as run_floor_node},
-    gateway::{GatewaySlot, Submissions, named},
+    gateway::Submissions,
+    prepared::Work,
 };
-use self::{etcd::Etcd, floor::Floor, jetstream::JetStream};
+use self::{etcd::Etcd, floor::Floor, gateway::GatewaySlot, jetstream::JetStream};
+use crate::mls::{Path, Signatures};
 
 /// A system, set up in one way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum System {
-    /// Concordat, straight to the leaders of its shards.
+    /// Concordat as it is deployed, with TLS, tokens, validation and access control: real commits, one call each.
+    ConcordatCommits,
+    /// The same with real application messages.
+    ConcordatMessages,
+    /// The same messages, over a stream of submissions for each client.
+    ConcordatMessagesStream,
+    /// Bare: opaque bytes in plaintext, straight to the leaders of Concordat's shards.
     Concordat,
-    /// Concordat, through one gateway.
+    /// Bare: the same through one gateway, which checks only their framing.
     ConcordatGateway,
     /// etcd: one transaction an append.
     Etcd,
@@ -39,6 +48,8 @@ pub(crate) enum System {
     JetstreamDefault,
     /// No service: three processes that pass an append on, sync it and answer over gRPC, without agreeing on anything.
     Floor,
+    /// The floor, after the three signatures of a commit were checked. That is done by the clients, on the same processors.
+    FloorCommits,
 }
 
 impl System {
@@ -49,7 +60,22 @@ impl System {
 
     /// Whether it is what this repository builds.
     pub(crate) fn is_ours(self) -> bool {
+        self.is_bare() || self.work().is_some()
+    }
+
+    /// Whether it is Concordat without what a deployment checks.
+    pub(crate) fn is_bare(self) -> bool {
         matches!(self, Self::Concordat | Self::ConcordatGateway)
+    }
+
+    /// What its clients submit, if that is real and has to be prepared.
+    pub(crate) fn work(self) -> Option<Work> {
+        match self {
+            Self::ConcordatCommits => Some(Work::Commits),
+            Self::ConcordatMessages => Some(Work::Messages),
+            Self::ConcordatMessagesStream => Some(Work::StreamedMessages),
+            _ => None,
+        }
     }
 }
 
@@ -86,12 +112,17 @@ impl Running {
     /// Starts three nodes with empty disks, and returns when they have a leader.
     pub(crate) async fn start(system: System, setup: &Setup) -> anyhow::Result<Self> {
         Ok(match system {
-            System::Concordat => Self::Concordat(Box::new(Concordat::start(setup, false).await?)),
-            System::ConcordatGateway => Self::Concordat(Box::new(Concordat::start(setup, true).await?)),
+            System::ConcordatCommits | System::ConcordatMessages | System::ConcordatMessagesStream => {
+                Self::Concordat(Box::new(Concordat::start(setup, Path::Real, true).await?))
+            }
+            System::Concordat | System::ConcordatGateway => {
+                let gateway = system == System::ConcordatGateway;
+                Self::Concordat(Box::new(Concordat::start(setup, Path::Bare, gateway).await?))
+            }
             System::Etcd => Self::Etcd(Etcd::start(setup).await?),
             System::Jetstream => Self::JetStream(JetStream::start(setup, true).await?),
             System::JetstreamDefault => Self::JetStream(JetStream::start(setup, false).await?),
-            System::Floor => Self::Floor(Floor::start(setup).await?),
+            System::Floor | System::FloorCommits => Self::Floor(Floor::start(setup).await?),
         })
     }
 
@@ -123,6 +154,9 @@ pub(crate) enum Slot {
     Etcd(etcd::EtcdSlot),
     JetStream(jetstream::JetStreamSlot),
     Floor(floor::Stream),
+    Prepared(Box<prepared::PreparedSlot>),
+    /// Checks signatures before each append.
+    Checking(floor::Stream, Arc<Signatures>),
 }
 
 /// What became of one attempt.
@@ -135,7 +169,17 @@ pub(crate) enum Append {
 }
 
 impl Slot {
-    /// One attempt to append `payload`.
+    /// How many appends it can still make, if they were prepared.
+    pub(crate) fn left(&self) -> Option<usize> {
+        if let Self::Prepared(slot) = self { Some(slot.left()) } else { None }
+    }
+
+    /// A client of the floor that checks these signatures before each append. Any other stays as it is.
+    pub(crate) fn checking(self, signatures: &Arc<Signatures>) -> Self {
+        if let Self::Floor(stream) = self { Self::Checking(stream, Arc::clone(signatures)) } else { self }
+    }
+
+    /// One attempt to append `payload`, or the next of what was prepared.
     pub(crate) async fn append(&mut self, payload: &Bytes) -> anyhow::Result<Append> {
         match self {
             Self::Ordering(slot) => slot.append(payload).await,
@@ -143,6 +187,11 @@ impl Slot {
             Self::Etcd(slot) => slot.append(payload).await,
             Self::JetStream(slot) => slot.append(payload).await,
             Self::Floor(slot) => slot.append(payload).await,
+            Self::Prepared(slot) => slot.append().await,
+            Self::Checking(slot, signatures) => {
+                signatures.check()?;
+                slot.append(payload).await
+            }
         }
     }
 }

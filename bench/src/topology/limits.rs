@@ -32,15 +32,6 @@ pub(crate) const ATTEMPT_DEADLINE: Duration = Duration::from_secs(10);
 /// The same while links are cut or a leader is dead: what is lost should be noticed soon.
 pub(crate) const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 
-/// The same for what is done before a load: groups are created, turns are set.
-pub(crate) const SETUP_ATTEMPT: Duration = Duration::from_secs(3);
-
-/// For so long it is tried.
-pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Pause before a submission is sent again.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);
-
 /// Time between two probes of one site.
 pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(50);
 
@@ -59,14 +50,8 @@ pub(crate) const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
 /// Latencies above this count as this.
 pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(120);
 
-/// Groups that are set up at the same time.
-pub(crate) const SET_UP_AT_ONCE: usize = 32;
-
 /// Groups of one load.
 pub(crate) const GROUPS_MAX: usize = 512;
-
-/// Longest commit that is read back.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// An application message of a group without an order, in bytes before encryption.
 pub(crate) const MESSAGE_BYTES: usize = 32;
@@ -86,3 +71,6 @@ pub(crate) const ITEMS_CORE: f64 = 0.25;
 
 /// How long the members of a DGroup may take to come together.
 pub(crate) const DGROUP_DEADLINE: Duration = Duration::from_secs(180);
+
+/// Key updates of `mls-client` by which the service's share of a commit is measured.
+pub(crate) const ADDED_COMMITS: usize = 11;

@@ -7,20 +7,19 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt};
 use hdrhistogram::Histogram;
-use rand::{Rng, SeedableRng};
-use rand_chacha::ChaCha8Rng;
 use testbed::wait::until;
 use tokio::{task::JoinSet, time::sleep_until};
 
 use super::{
-    chain::{Chain, Chains},
-    client::{Answer, Arrivals},
-    limits::{
-        ATTEMPT_DEADLINE, DELIVERY_DEADLINE, GROUPS_MAX, LATENCY_MAX, SET_UP_AT_ONCE, TIMER_RESOLUTION,
-    },
+    limits::{ATTEMPT_DEADLINE, DELIVERY_DEADLINE, GROUPS_MAX, LATENCY_MAX, TIMER_RESOLUTION},
     world::World,
 };
-use crate::process::cpu_time;
+use crate::{
+    client::Arrivals,
+    limits::SET_UP_AT_ONCE,
+    mls::{Authors, Chain, Chains, Wanted},
+    process::cpu_time,
+};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
@@ -73,11 +72,18 @@ fn groups(load: &Load) -> usize {
     (wanted.ceil() as usize).clamp(1, GROUPS_MAX)
 }
 
-pub(crate) async fn run(world: &World, chains: &Chains, load: Load, name: &str) -> anyhow::Result<Loaded> {
+pub(crate) async fn run(
+    world: &World,
+    chains: &Chains<'_>,
+    load: Load,
+    name: &str,
+) -> anyhow::Result<Loaded> {
     let count = groups(&load);
     let total = (load.rate * load.time.as_secs_f64()).ceil() as usize;
-    let each = total.div_ceil(count) + 1;
-    let chains = chains.get(name, load.members, count, each).await?;
+    let each = total.div_ceil(count);
+    // Where members take turns anybody may want to commit, whosever turn it is.
+    let authors = if load.turn.is_some() { Authors::Drawn(load.seed) } else { Authors::Founder };
+    let chains = chains.get(name, count, Wanted { authors, ..Wanted::commits(load.members, each) }).await?;
     let commit_bytes = chains.first().map_or(0, |chain| chain.commit_bytes());
     let turns = world.turns();
     let arrivals = Arc::new(Arrivals::default());
@@ -85,11 +91,8 @@ pub(crate) async fn run(world: &World, chains: &Chains, load: Load, name: &str) 
         let client = world.clients[turns[i % turns.len()]].clone();
         async move {
             client.create(&chain).await?;
-            // The first commit adds everybody else, and is not of the kind that is measured.
-            client.commit(&chain.commits[0], ATTEMPT_DEADLINE, ATTEMPT_DEADLINE).await?;
             if let Some(turn) = load.turn {
-                let order = (0..load.members).map(member).collect();
-                client.take_turns(&chain, 1, order, turn).await?;
+                client.take_turns(&chain, load.members, turn).await?;
             }
             anyhow::Ok(())
         }
@@ -100,7 +103,9 @@ pub(crate) async fn run(world: &World, chains: &Chains, load: Load, name: &str) 
         |chain: &Arc<Chain>| world.clients.iter().map(|c| c.follow(&chain.id, &arrivals)).collect::<Vec<_>>();
     let _followers: Vec<_> = chains.iter().flat_map(follow_everywhere).collect();
     let sites = world.clients.len();
-    let ready = || chains.iter().all(|chain| arrivals.last(&chain.id, 0, sites).is_some()).then_some(());
+    let ready = || {
+        chains.iter().all(|chain| arrivals.last(&chain.id, chain.epoch(0) - 1, sites).is_some()).then_some(())
+    };
     until("every site to follow every group", DELIVERY_DEADLINE, ready).await?;
 
     let (bytes, cpu) = (world.links.all_bytes(), cpu_time(&world.processes()));
@@ -108,11 +113,10 @@ pub(crate) async fn run(world: &World, chains: &Chains, load: Load, name: &str) 
     let mut senders = JoinSet::new();
     for (i, chain) in chains.iter().enumerate() {
         let (chain, clients, turns) = (Arc::clone(chain), world.clients.clone(), turns.clone());
-        let mut rng = ChaCha8Rng::seed_from_u64(load.seed ^ i as u64);
         senders.spawn(async move {
             let mut done = Vec::new();
-            for epoch in 1..each {
-                let number = (epoch - 1) * count + i;
+            for nth in 0..each {
+                let number = nth * count + i;
                 let scheduled = begun + Duration::from_secs_f64(number as f64 / load.rate);
                 if scheduled >= begun + load.time {
                     break;
@@ -120,23 +124,12 @@ pub(crate) async fn run(world: &World, chains: &Chains, load: Load, name: &str) 
                 sleep_until(scheduled.into()).await;
                 let now = Instant::now();
                 let due = if now - scheduled <= TIMER_RESOLUTION { now } else { scheduled };
-                let message = &chain.commits[epoch];
-                let (site, answer) = if load.turn.is_some() {
-                    // Anybody may want to, whosever turn it is.
-                    let who = rng.random_range(0..load.members);
-                    let site = turns[who % turns.len()];
-                    let client = &clients[site];
-                    let answer =
-                        client.commit_as(&member(who), message, ATTEMPT_DEADLINE, LATENCY_MAX).await?;
-                    (site, answer)
-                } else {
-                    let site = turns[number % turns.len()];
-                    (site, clients[site].commit(message, ATTEMPT_DEADLINE, LATENCY_MAX).await?)
-                };
-                anyhow::ensure!(answer == Some(Answer::Accepted), "a commit without a rival got {answer:?}");
-                done.push(Done { group: i, epoch: epoch as u64, due, answered: Instant::now(), site });
+                let made = &chain.commits[nth];
+                let site = turns[if load.turn.is_some() { made.leaf } else { number } % turns.len()];
+                clients[site].commit_alone(&chain.id, made, ATTEMPT_DEADLINE, LATENCY_MAX).await?;
+                done.push(Done { group: i, epoch: chain.epoch(nth), due, answered: Instant::now(), site });
             }
-            Ok(done)
+            anyhow::Ok(done)
         });
     }
     let mut done = Vec::new();
@@ -176,11 +169,6 @@ pub(crate) async fn run(world: &World, chains: &Chains, load: Load, name: &str) 
         }
     }
     Ok(loaded)
-}
-
-/// The client id of a member, where members take turns.
-pub(crate) fn member(number: usize) -> String {
-    format!("member-{number}")
 }
 
 fn histogram() -> anyhow::Result<Histogram<u64>> {

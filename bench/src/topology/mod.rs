@@ -2,8 +2,7 @@
 //!
 //! Real processes at emulated sites ([`links`]), real MLS commits, an open loop: latencies count from the moment that a commit was due.
 
-mod chain;
-mod client;
+mod added;
 mod crossover;
 mod dimls;
 mod limits;
@@ -29,12 +28,11 @@ use self::{
 use crate::{
     args::{self, Common},
     machine::Machine,
+    mls::{Chains, Path},
     progress::Progress,
     report::{self, Report},
 };
 
-pub(crate) use chain::Chains;
-pub(crate) use client::{Answer, Client};
 pub(crate) use crossover::{OVERLAP_HIGH, overlap, told as crossover};
 pub(crate) use dimls::{MESSAGES, UPDATES};
 pub(crate) use results::Row;
@@ -61,12 +59,12 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let machine = Machine::look(&plan.data)?;
     let started_at = report::now();
     let progress = Progress::new(plan.runs());
-    let (chains, sync) = (Chains::default(), machine.disk.append_p50());
+    let (chains, sync) = (Chains::new(plan.path, &progress), machine.disk.append_p50());
     let mut rows = Vec::new();
     for members in &plan.sizes {
         progress.now(format!("what an update costs in a group of {members}"));
-        let members = *members;
-        rows.extend(tokio::task::spawn_blocking(move || sizes::run(members)).await??);
+        let (members, path) = (*members, plan.path);
+        rows.extend(tokio::task::spawn_blocking(move || sizes::run(members, path)).await??);
         progress.done(&format!("what an update costs in a group of {members}"));
     }
     for topology in &plan.topologies {
@@ -82,6 +80,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     }
     progress.finish();
     println!("{}", results::latencies(&rows));
+    println!("{}", results::added(&rows));
     println!("{}", results::costs(&rows));
     println!("{}", results::splits(&rows));
     println!("{}", results::sizes(&rows));
@@ -109,6 +108,8 @@ pub(crate) const HELP: &str = "\
   bench topology --quick                        metro and continent, in under three minutes
   bench topology --seconds 10                   all presets, shorter loads: some three quarters of an hour
   bench topology                                all presets: about an hour and a half
+
+The load is public lean commits through gateways with TLS, tokens, validation and access control, unless --bare is given.
 
 Presets: one-rack, metro, region, continent, planet, planet-5, planet-7, mesh. Any TOML file of the same kind works as well; they are in \
 bench/topologies. Writes an HTML page that opens without a network, CSV and JSON.";
@@ -139,12 +140,16 @@ pub(crate) struct Options {
     /// Seconds that a leader is dead and that a site is cut off.
     #[arg(long)]
     fault_seconds: Option<f64>,
+    /// For comparison: private commits without a GroupInfo, and no TLS, tokens or access control.
+    #[arg(long)]
+    bare: bool,
 }
 
 /// What is to be measured.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) topologies: Vec<Topology>,
+    pub(crate) path: Path,
     pub(crate) seed: u64,
     pub(crate) data: PathBuf,
     pub(crate) rate: f64,
@@ -160,6 +165,7 @@ pub(crate) struct Plan {
 #[derive(Debug, Serialize)]
 pub(crate) struct Configuration {
     pub(crate) topologies: Vec<Topology>,
+    pub(crate) path: Path,
     pub(crate) rate_per_s: f64,
     pub(crate) seconds: f64,
     pub(crate) fault_seconds: f64,
@@ -185,6 +191,7 @@ impl Options {
         };
         let plan = Plan {
             topologies: named.iter().map(|name| Topology::find(name)).collect::<anyhow::Result<_>>()?,
+            path: Path::of(self.bare),
             seed: self.common.seed.unwrap_or_else(|| rand::random::<u32>().into()),
             data: args::data(self.common.data_dir.as_deref())?,
             rate: self.rate.unwrap_or(40.0),
@@ -229,6 +236,11 @@ impl Plan {
         self.sizes.len() + self.topologies.len() * (ordered + self.sizes.len())
     }
 
+    /// Members of the largest group.
+    pub(crate) fn largest(&self) -> usize {
+        self.members.iter().chain(&self.sizes).chain(&self.contention).copied().fold(2, usize::max)
+    }
+
     /// The longest that the network makes a commit take on any of the topologies.
     pub(crate) fn slowest(&self) -> Duration {
         self.topologies.iter().map(slowest_of).max().unwrap_or_default()
@@ -248,6 +260,7 @@ impl Plan {
         let missing = MISSING.iter().map(|(design, why)| ((*design).into(), (*why).into())).collect();
         Configuration {
             topologies: self.topologies.clone(),
+            path: self.path,
             rate_per_s: self.rate,
             seconds: self.time.as_secs_f64(),
             fault_seconds: self.fault.as_secs_f64(),

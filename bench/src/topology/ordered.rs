@@ -7,29 +7,33 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
 use links::Cut;
 use parking_lot::Mutex;
 use serde::Serialize;
 use testbed::wait::until;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::{
+    task::{JoinSet, block_in_place},
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Plan,
-    chain::{Chain, Chains},
-    client::{Answer, Arrivals, Client},
+    Plan, added,
     limits::{
         ATTEMPT_DEADLINE, DELIVERY_DEADLINE, PROBE_DEADLINE, PROBE_EVERY, PROBES_BESIDE, RECOVERY_DEADLINE,
         TURN_MEMBERS_MAX, TURNS_RATE,
     },
-    load::{self, Load, member},
+    load::{self, Load},
     results::Row,
     spec::Topology,
     split,
     world::{Design, HOME_NODE, World, slowest_of},
 };
-use crate::progress::Progress;
+use crate::{
+    client::{Answer, Arrivals, Client},
+    mls::{Authors, Chain, Chains, Group, Path as LoadPath, Wanted},
+    progress::Progress,
+};
 
 /// One design on one topology.
 pub(crate) struct Ordered<'a> {
@@ -38,7 +42,7 @@ pub(crate) struct Ordered<'a> {
     pub(crate) sync: Duration,
     pub(crate) topology: &'a Topology,
     pub(crate) design: Design,
-    pub(crate) chains: &'a Chains,
+    pub(crate) chains: &'a Chains<'a>,
     pub(crate) progress: &'a Progress,
 }
 
@@ -69,7 +73,7 @@ impl Ordered<'_> {
     pub(crate) async fn measure(&self, dir: &Path) -> anyhow::Result<Vec<Row>> {
         let label = self.label();
         self.progress.now(format!("{label}: starting the processes"));
-        let world = World::start(self.design, self.topology, dir, self.plan.seed).await?;
+        let world = World::start(self.design, self.topology, dir, self.plan).await?;
         self.progress.done(&format!("{label}: all processes run"));
         let mut rows = self.loads(&world).await?;
         let contention = self.contention(&world, &mut rows).await?;
@@ -135,7 +139,7 @@ impl Ordered<'_> {
         let mut at_once = Vec::new();
         for members in &self.plan.contention {
             self.progress.now(format!("{}: {members} members commit at once", self.label()));
-            at_once.push(commit_at_once(world, self.chains, *members).await?);
+            at_once.push(commit_at_once(world, self.plan.path, *members).await?);
         }
         self.progress.done(&format!("{}: contention", self.label()));
         if self.has_turns() {
@@ -156,7 +160,9 @@ impl Ordered<'_> {
     async fn split(&self, world: &World, dir: &Path, rows: &mut Vec<Row>) -> anyhow::Result<()> {
         self.progress.now(format!("{}: the network is split", self.of("demls")));
         world.lead_from_home().await?;
-        if let Some(split) = split::run(world, self.plan.fault, dir, self.plan.seed).await? {
+        if let Some(members) = split::members(world, dir, self.plan.seed).await? {
+            rows.extend(added::run(world, &members, &self.plan.sizes, self.sync).await?);
+            let split = split::run(world, &members, self.plan.fault).await?;
             if let Some(row) = rows.first_mut() {
                 row.client_bytes_per_commit = Some(split.mls_bytes_per_commit);
             }
@@ -178,72 +184,67 @@ pub(crate) struct Contention {
     pub(crate) all_done_ms: f64,
 }
 
-/// Each member commits once. Losers go on with the next epoch when everybody has been answered.
-async fn commit_at_once(world: &World, chains: &Chains, members: usize) -> anyhow::Result<Contention> {
-    let chain = group(chains, "contention", members).await?;
+/// Each member commits once. Losers go on with the next epoch when everybody has been answered. The clock stands while they make their commits:
+/// here they share one machine.
+async fn commit_at_once(world: &World, path: LoadPath, members: usize) -> anyhow::Result<Contention> {
+    let id = format!("contention-of-{members}");
+    let mut group = block_in_place(|| Group::found(&id, members.max(2), path))?;
     let turns = world.turns();
-    world.clients[turns[0]].create(&chain).await?;
-    world.clients[turns[0]].commit(&chain.commits[0], ATTEMPT_DEADLINE, ATTEMPT_DEADLINE).await?;
-    let begun = Instant::now();
-    let (mut left, mut epoch, mut wasted): (Vec<usize>, _, _) = ((0..members).collect(), 1, 0_usize);
+    world.clients[turns[0]].create_from(&id, &group.group_info, &group.commits).await?;
+    let (mut left, mut took, mut wasted): (Vec<usize>, _, _) =
+        ((0..members).collect(), Duration::ZERO, 0_usize);
     while !left.is_empty() {
-        let mut rivals = JoinSet::new();
-        for member in &left {
-            let member = *member;
-            let client = world.clients[turns[member % turns.len()]].clone();
-            let number = u8::try_from(member % 250)?;
-            let Some(message) = chain.rival(epoch, number) else { anyhow::bail!("the chain is too short") };
+        let commits = block_in_place(|| {
+            left.iter().map(|leaf| group.update(*leaf)).collect::<anyhow::Result<Vec<_>>>()
+        })?;
+        let (begun, mut rivals) = (Instant::now(), JoinSet::new());
+        for made in commits {
+            let (client, id) = (world.clients[turns[made.leaf % turns.len()]].clone(), id.clone());
             rivals.spawn(async move {
-                let answer = client.commit(&message, ATTEMPT_DEADLINE, ATTEMPT_DEADLINE).await?;
-                anyhow::Ok((member, answer))
+                let answer = client.commit(&id, &made, ATTEMPT_DEADLINE, ATTEMPT_DEADLINE).await?;
+                anyhow::Ok((made, answer))
             });
         }
-        let mut winners = 0;
+        let mut winners = Vec::new();
         while let Some(answered) = rivals.join_next().await {
             match answered?? {
-                (member, Some(Answer::Accepted)) => {
-                    winners += 1;
-                    left.retain(|m| *m != member);
-                }
+                (made, Some(Answer::Accepted)) => winners.push(made),
                 (_, Some(Answer::Superseded)) => wasted += 1,
                 (_, None) => anyhow::bail!("a commit was not decided within {ATTEMPT_DEADLINE:?}"),
             }
         }
-        anyhow::ensure!(winners == 1, "epoch {epoch} has {winners} winners");
-        epoch += 1;
+        took += begun.elapsed();
+        anyhow::ensure!(winners.len() == 1, "epoch {} has {} winners", group.commits.len(), winners.len());
+        left.retain(|leaf| *leaf != winners[0].leaf);
+        group.accept(winners.remove(0))?;
     }
-    Ok(Contention {
-        members,
-        wasted_per_commit: wasted as f64 / members as f64,
-        all_done_ms: millis(begun.elapsed()),
-    })
+    Ok(Contention { members, wasted_per_commit: wasted as f64 / members as f64, all_done_ms: millis(took) })
 }
 
 /// The same in a group whose members take turns: each commits when it has the commit of the one before it.
 async fn commit_in_turn(
     world: &World,
-    chains: &Chains,
+    chains: &Chains<'_>,
     members: usize,
     turn: Duration,
 ) -> anyhow::Result<Contention> {
-    let chain = group(chains, "in-turn", members).await?;
+    let wanted = Wanted { authors: Authors::InOrder, ..Wanted::commits(members.max(2), members) };
+    let chain = chains.get(&format!("in-turn-of-{members}"), 1, wanted).await?.remove(0);
     let turns = world.turns();
     let first = &world.clients[turns[0]];
     first.create(&chain).await?;
-    first.commit(&chain.commits[0], ATTEMPT_DEADLINE, ATTEMPT_DEADLINE).await?;
     let arrivals = Arc::new(Arrivals::default());
     let _followers: Vec<_> = world.clients.iter().map(|client| client.follow(&chain.id, &arrivals)).collect();
-    let ready = || arrivals.last(&chain.id, 0, world.clients.len()).map(drop);
+    let ready = || arrivals.last(&chain.id, chain.epoch(0) - 1, world.clients.len()).map(drop);
     until("every site to follow the group", DELIVERY_DEADLINE, ready).await?;
-    first.take_turns(&chain, 1, (0..members).map(member).collect(), turn).await?;
+    first.take_turns(&chain, members.max(2), turn).await?;
     let begun = Instant::now();
     let mut wasted = 0_usize;
     for number in 0..members {
         let client = &world.clients[turns[number % turns.len()]];
-        let has_last = || arrivals.is_at(&chain.id, number as u64, &client.site).then_some(());
+        let has_last = || arrivals.is_at(&chain.id, chain.epoch(number) - 1, &client.site).then_some(());
         until("a commit to arrive", DELIVERY_DEADLINE, has_last).await?;
-        let message = &chain.commits[number + 1];
-        match client.commit_as(&member(number), message, ATTEMPT_DEADLINE, ATTEMPT_DEADLINE).await? {
+        match client.commit(&chain.id, &chain.commits[number], ATTEMPT_DEADLINE, ATTEMPT_DEADLINE).await? {
             Some(Answer::Accepted) => {}
             Some(Answer::Superseded) => wasted += 1,
             None => anyhow::bail!("a commit was not decided within {ATTEMPT_DEADLINE:?}"),
@@ -254,12 +255,6 @@ async fn commit_in_turn(
         wasted_per_commit: wasted as f64 / members as f64,
         all_done_ms: millis(begun.elapsed()),
     })
-}
-
-/// The group of one level: each of its members commits once, after the one that has added them.
-async fn group(chains: &Chains, name: &str, members: usize) -> anyhow::Result<Arc<Chain>> {
-    let built = chains.get(&format!("{name}-of-{members}"), members.max(2), 1, members + 1).await?;
-    built.into_iter().next().context("no chain was built")
 }
 
 fn millis(duration: Duration) -> f64 {
@@ -293,10 +288,10 @@ struct Probes {
 }
 
 impl Probes {
-    async fn start(world: &World, chains: &Chains, time: Duration) -> anyhow::Result<Self> {
+    async fn start(world: &World, chains: &Chains<'_>, time: Duration) -> anyhow::Result<Self> {
         let most = (time.as_secs_f64() / PROBE_EVERY.as_secs_f64()).ceil() as usize + 2;
         let (mut sites, mut tasks, stop) = (Vec::new(), JoinSet::new(), CancellationToken::new());
-        let chains = chains.get("probe", 2, world.clients.len(), most).await?;
+        let chains = chains.get("probe", world.clients.len(), Wanted::commits(2, most)).await?;
         for (client, chain) in world.clients.iter().zip(chains) {
             client.create(&chain).await?;
             let accepted = Accepted::default();
@@ -367,7 +362,7 @@ async fn probe(
     for commit in &chain.commits {
         loop {
             let answer = tokio::select! {
-                answer = client.commit(commit, PROBE_DEADLINE, PROBE_DEADLINE) => answer?,
+                answer = client.commit(&chain.id, commit, PROBE_DEADLINE, PROBE_DEADLINE) => answer?,
                 () = stop.cancelled() => return Ok(()),
             };
             match answer {
@@ -385,7 +380,7 @@ async fn probe(
 }
 
 /// Kills the leader and starts it again; then cuts the home site off and heals the links.
-async fn suffer_faults(world: &World, chains: &Chains, lasting: Duration) -> anyhow::Result<Faults> {
+async fn suffer_faults(world: &World, chains: &Chains<'_>, lasting: Duration) -> anyhow::Result<Faults> {
     // Both faults, recovery after each, and some service before.
     let probes = Probes::start(world, chains, lasting * 3 + PROBES_BESIDE).await?;
     let begun = Instant::now();

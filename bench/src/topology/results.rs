@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Configuration,
+    added::CLIENTS,
     crossover::{Pair, pairs, told},
     dimls::UPDATES,
     load::Loaded,
@@ -52,6 +53,8 @@ pub(crate) struct Row {
     pub(crate) sessions: Option<usize>,
     pub(crate) undelivered: u64,
     pub(crate) commit_bytes: usize,
+    /// What a member downloads for one: the messages of its subscription, without the framing of HTTP/2 and TLS.
+    pub(crate) reader_bytes: Option<usize>,
     pub(crate) site_bytes_per_commit: f64,
     pub(crate) cpu_ms_per_commit: f64,
     pub(crate) fault_lasted_s: Option<f64>,
@@ -73,6 +76,8 @@ pub(crate) struct Row {
     /// What a member stores that follows `followed` others.
     pub(crate) stored_bytes: Option<usize>,
     pub(crate) followed: Option<usize>,
+    /// Time to make one update.
+    pub(crate) make_update_us: Option<u64>,
     /// Time to take in one update.
     pub(crate) receive_update_us: Option<u64>,
     /// Members take turns of this length.
@@ -171,6 +176,59 @@ pub(crate) fn latencies(rows: &[Row]) -> Table {
         ]);
     }
     table
+}
+
+/// What the service adds to a key update: a member's download beyond the MLS commit, and the time until the last member has taken it in beyond
+/// what MLS alone and the network take.
+pub(crate) fn added(rows: &[Row]) -> Table {
+    let mut table = table([
+        "topology",
+        "kind",
+        "members",
+        "MLS B",
+        "added B a member",
+        "to the last member ms",
+        "MLS alone ms",
+        "network and sync ms",
+        "added ms",
+    ]);
+    for row in rows {
+        let Some(Added { kind, bytes, mls_ms, floor_ms, ms: added }) = Added::of(row, rows) else { continue };
+        table.add_row([
+            row.topology.clone(),
+            kind.to_owned(),
+            row.group_size.to_string(),
+            row.commit_bytes.to_string(),
+            bytes.to_string(),
+            ms(row.delivery_p50_ms),
+            ms(mls_ms),
+            ms(floor_ms),
+            ms(added),
+        ]);
+    }
+    table
+}
+
+struct Added<'a> {
+    kind: &'a str,
+    bytes: usize,
+    /// Making the commit and taking it in once, in memory.
+    mls_ms: f64,
+    floor_ms: f64,
+    ms: f64,
+}
+
+impl<'a> Added<'a> {
+    /// Nothing unless `row` is of key updates that real clients made and took in.
+    fn of(row: &'a Row, rows: &[Row]) -> Option<Self> {
+        let kind = row.design.strip_suffix(CLIENTS).unwrap_or(&row.design);
+        let alone = rows
+            .iter()
+            .find(|of| of.topology == ANY && of.design == kind && of.group_size == row.group_size)?;
+        let mls_ms = (alone.make_update_us? + alone.receive_update_us?) as f64 / 1e3;
+        let (bytes, floor_ms) = (row.reader_bytes?.saturating_sub(row.commit_bytes), row.delivery_floor_ms?);
+        Some(Self { kind, bytes, mls_ms, floor_ms, ms: row.delivery_p50_ms - mls_ms - floor_ms })
+    }
 }
 
 /// MLS beside DiMLS for every size that was measured both ways.
@@ -353,6 +411,20 @@ pub(crate) fn page(report: &Report<Configuration, Row>) -> anyhow::Result<String
          in; line at the floor (the longest of the shortest ways from the sender's site + one measured sync).</p>{}",
         all(&|row| (row.delivery_p50_ms, Some(row.delivery_p99_ms), row.delivery_floor_ms))?
     )?;
+    let added = |of: fn(&Added<'_>) -> f64| {
+        let mark = |row| {
+            let value = of(&Added::of(row, rows)?);
+            Some(Mark { label: label(row), colour: colour(&row.design), value, whisker: None, line: None })
+        };
+        dots(&rows.iter().filter_map(mark).collect::<Vec<_>>())
+    };
+    write!(
+        text,
+        "<h2>What the service adds to a key update</h2><h3>Bytes a member, beyond the MLS commit</h3>{}<h3>Milliseconds until the last \
+         member has taken it in, beyond MLS alone, the network and one sync</h3>{}",
+        added(|added| added.bytes as f64)?,
+        added(|added| added.ms)?
+    )?;
     write!(
         text,
         "<h2>Bytes between sites for each commit</h2>{}",
@@ -460,4 +532,35 @@ fn outages(rows: &[Row]) -> Vec<Mark> {
         Mark { label: label(row), colour: colour(&row.design), value, whisker: None, line }
     };
     rows.iter().filter(|row| row.fault_lasted_s.is_some()).map(mark).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_added_is_what_neither_mls_nor_the_network_explains() {
+        let row = |topology: &str, design: &str, group_size| Row {
+            topology: topology.into(),
+            design: design.into(),
+            group_size,
+            ..Row::default()
+        };
+        let alone = |design, size, us| Row {
+            make_update_us: Some(us),
+            receive_update_us: Some(1000),
+            ..row(ANY, design, size)
+        };
+        let rows = [alone("demls", 4, 9000), alone("mls", 16, 9000), alone("demls", 16, 2000)];
+        let measured = Row {
+            commit_bytes: 1700,
+            reader_bytes: Some(1900),
+            delivery_p50_ms: 110.0,
+            delivery_floor_ms: Some(100.0),
+            ..row("far", "demls clients", 16)
+        };
+        let added = Added::of(&measured, &rows).unwrap();
+        assert_eq!((added.kind, added.bytes, added.ms), ("demls", 200, 7.0));
+        assert!(Added::of(&rows[2], &rows).is_none());
+    }
 }

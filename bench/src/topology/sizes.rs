@@ -17,35 +17,33 @@ use openmls::prelude::{
 };
 use openmls_rust_crypto::{OpenMlsRustCrypto, RustCrypto};
 
-use super::{
-    chain::{Chain, public_key_package},
-    dimls::UPDATES,
-    results::Row,
-};
-use crate::topology::chain::{SUITE, key_package, member};
+use super::{dimls::UPDATES, results::Row};
+use crate::mls::{Group, Path, SUITE, credential, key_package, people};
 
 /// Commits that are measured in each group.
-const COMMITS: usize = 4;
+const COMMITS: usize = 5;
 
 /// Rows for one size: `mls`, `demls` and `dimls`.
-pub(crate) fn run(members: usize) -> anyhow::Result<Vec<Row>> {
-    let others = (1..members).map(public_key_package).collect::<anyhow::Result<Vec<_>>>()?;
-    let chain = Chain::build(format!("size-{members}").as_bytes(), &others, COMMITS)?;
+pub(crate) fn run(members: usize, path: Path) -> anyhow::Result<Vec<Row>> {
+    let others: Vec<_> = people(members)?.iter().map(|person| person.key_package.clone()).collect();
     let row = |design: &str| Row {
         topology: ANY.into(),
         design: design.into(),
         group_size: members,
         ..Row::default()
     };
-    let (commit_bytes, stored_bytes) = (chain.commit_bytes(), Some(chain.stored_bytes));
-    let receive_update_us = Some(measure_mls(&others, COMMITS)?);
-    let mls = Row { commit_bytes, stored_bytes, receive_update_us, ..row("mls") };
-    let measured = measure_demls(members, COMMITS).with_context(|| format!("a DeMLS group of {members}"))?;
+    let stored_bytes = Some(Group::found(&format!("size-{members}"), members, path)?.stored_bytes());
+    let (commit_bytes, [make_update_us, receive_update_us]) = measure_mls(&others, COMMITS, path)?;
+    let (make_update_us, receive_update_us) = (Some(make_update_us), Some(receive_update_us));
+    let mls = Row { commit_bytes, stored_bytes, make_update_us, receive_update_us, ..row("mls") };
+    let measured =
+        measure_demls(members, COMMITS, path).with_context(|| format!("a DeMLS group of {members}"))?;
     let demls = Row {
         commit_bytes: measured.commit_bytes,
         stored_bytes: Some(measured.stored_bytes),
         client_bytes_per_commit: Some(measured.kept_bytes_per_commit as f64),
         receive_update_us: Some(measured.receive_update_us),
+        make_update_us: Some(measured.make_update_us),
         ..row("demls")
     };
     let measured = measure(members).with_context(|| format!("a DiMLS group of {members}"))?;
@@ -56,6 +54,8 @@ pub(crate) fn run(members: usize) -> anyhow::Result<Vec<Row>> {
         stored_bytes: Some(measured.stored_bytes),
         followed: Some(measured.followed),
         receive_update_us: Some(measured.receive_update_us),
+        // An UPDATE is such a commit in its sender's Send Group.
+        make_update_us,
         ..row(UPDATES)
     };
     Ok(vec![mls, demls, dimls])
@@ -80,16 +80,16 @@ pub(super) struct Measured {
     pub(super) stored_bytes: usize,
     /// What each commit adds to that while the states before it are kept, too.
     pub(super) kept_bytes_per_commit: usize,
+    /// Time to make a commit, in microseconds.
+    pub(super) make_update_us: u64,
     /// Time to take in a commit, storing left out, in microseconds.
     pub(super) receive_update_us: u64,
 }
 
-const POLICY: WireFormatPolicy = PURE_CIPHERTEXT_WIRE_FORMAT_POLICY;
-
-fn create_config() -> MlsGroupCreateConfig {
+fn create_config(path: Path) -> MlsGroupCreateConfig {
     MlsGroupCreateConfig::builder()
         .ciphersuite(SUITE)
-        .wire_format_policy(POLICY)
+        .wire_format_policy(path.wire_format())
         .use_ratchet_tree_extension(true)
         .build()
 }
@@ -99,22 +99,25 @@ fn median_us(mut took: Vec<Duration>) -> u64 {
     took.get(took.len() / 2).map_or(0, |took| took.as_micros() as u64)
 }
 
-/// The time to take in a commit in a plain MLS group of a founder and as many as `others`, in microseconds.
-fn measure_mls(others: &[KeyPackage], commits: usize) -> anyhow::Result<u64> {
+/// A commit in a plain MLS group of a founder and as many as `others`: its length, and the microseconds to make it and to take it in.
+fn measure_mls(others: &[KeyPackage], commits: usize, path: Path) -> anyhow::Result<(usize, [u64; 2])> {
     let (at_founder, at_follower) = (OpenMlsRustCrypto::default(), OpenMlsRustCrypto::default());
-    let ((signer, credential), config) = (member(0)?, create_config());
+    let ((signer, credential), config) = (credential("founder")?, create_config(path));
     let mut founder = MlsGroup::new(&at_founder, &signer, &config, credential)?;
-    let mut packages = vec![key_package(1, &at_follower)?.key_package().clone()];
+    let mut packages = vec![key_package(1, &at_follower)?.1.key_package().clone()];
     packages.extend(others.iter().skip(1).cloned());
     let (_, welcome, _) = founder.add_members(&at_founder, &signer, &packages)?;
     let welcome =
         StagedWelcome::new_from_welcome(&at_follower, config.join_config(), received(&welcome)?, None)?;
     let mut follower = welcome.into_group(&at_follower)?;
-    let mut took = Vec::new();
+    let (mut bytes, mut made, mut took) = (0, Vec::new(), Vec::new());
     for _ in 0..commits {
         founder.merge_pending_commit(&at_founder)?;
+        let begun = Instant::now();
         let commit = founder.self_update(&at_founder, &signer, LeafNodeParameters::default())?;
         let commit = commit.into_commit().to_bytes()?;
+        made.push(begun.elapsed());
+        bytes = commit.len();
         let begun = Instant::now();
         let message = MlsMessageIn::tls_deserialize_exact(commit)?.try_into_protocol_message()?;
         match follower.process_message(&at_follower, message)?.into_content() {
@@ -125,21 +128,19 @@ fn measure_mls(others: &[KeyPackage], commits: usize) -> anyhow::Result<u64> {
         }
         took.push(begun.elapsed());
     }
-    Ok(median_us(took))
+    Ok((bytes, [made, took].map(median_us)))
 }
 
 /// A group of so many members, and commits that renew the founder's keys.
-fn measure_demls(members: usize, commits: usize) -> anyhow::Result<Measured> {
+fn measure_demls(members: usize, commits: usize, path: Path) -> anyhow::Result<Measured> {
     let crypto = RustCrypto::default();
     let id = GroupId::from_slice(format!("size-{members}").as_bytes());
-    let (signer, credential) = member(0)?;
-    let config = create_config();
+    let (signer, credential) = credential("founder")?;
+    let config = create_config(path);
     let mut founder = DmlsGroup::create(&crypto, &signer, &config, id.clone(), credential)?;
-    let follower = key_package(1, &OpenMlsRustCrypto::default())?;
+    let (_, follower) = key_package(1, &OpenMlsRustCrypto::default())?;
     let mut packages = vec![follower.key_package().clone()];
-    for number in 2..members {
-        packages.push(key_package(number, &OpenMlsRustCrypto::default())?.key_package().clone());
-    }
+    packages.extend(people(members)?.iter().skip(1).map(|person| person.key_package.clone()));
     let own = founder.commit(&crypto, &signer, |builder| builder.propose_adds(packages))?;
     let welcome = own.welcome.context("a commit that adds has a Welcome")?;
     let mut founder = own.next;
@@ -149,9 +150,11 @@ fn measure_demls(members: usize, commits: usize) -> anyhow::Result<Measured> {
     let mut states = BranchStates::open(&records, id.clone())?;
     states.store(&mut records, StateChange::new().put(state(0), None, follower.state()?))?;
     let stored_bytes = records.bytes(id.as_slice());
-    let (mut commit_bytes, mut took) = (0, Vec::new());
+    let (mut commit_bytes, mut made, mut took) = (0, Vec::new(), Vec::new());
     for number in 1..=commits {
+        let begun = Instant::now();
         let own = founder.commit(&crypto, &signer, |builder| builder)?;
+        made.push(begun.elapsed());
         commit_bytes += own.message.len();
         let begun = Instant::now();
         let staged = match follower.process(&crypto, DmlsMessage::decode(&own.message)?)? {
@@ -170,6 +173,7 @@ fn measure_demls(members: usize, commits: usize) -> anyhow::Result<Measured> {
         commit_bytes: commit_bytes / commits,
         stored_bytes,
         kept_bytes_per_commit: (records.bytes(id.as_slice()) - stored_bytes) / commits,
+        make_update_us: median_us(made),
         receive_update_us: median_us(took),
     })
 }
@@ -195,7 +199,7 @@ mod tests {
 
     #[test]
     fn real_messages_are_measured() {
-        let rows = run(4).unwrap();
+        let rows = run(4, Path::Real).unwrap();
         assert_eq!(rows.iter().map(|row| row.design.as_str()).collect::<Vec<_>>(), ["mls", "demls", UPDATES]);
         assert!(rows.iter().all(|row| row.commit_bytes > 100 && row.stored_bytes.unwrap() > 1000));
         assert!(rows.iter().all(|row| row.receive_update_us > Some(0)));
@@ -206,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_commit_grows_with_the_group_and_what_is_kept_for_it_is_bounded() {
-        let (small, large) = (measure_demls(2, 3).unwrap(), measure_demls(32, 3).unwrap());
+        let (small, large) =
+            (measure_demls(2, 3, Path::Real).unwrap(), measure_demls(32, 3, Path::Real).unwrap());
         assert!(small.commit_bytes > 200 && large.commit_bytes > small.commit_bytes);
         assert!(large.stored_bytes > small.stored_bytes);
         // docs/demls.md: 10 kB for the PPRF, and what is new in the state.

@@ -9,12 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
 use links::Cut;
-use mls_client::{
-    Client, ClientId, Committed, DEFAULT_CIPHERSUITE, GroupId, GroupKind, GrpcTransport, Identity, NewGroup,
-    Options, Randomness, Running, Status, Store,
-};
+use mls_client::{Client, ClientId, Committed, GroupId, GroupKind, NewGroup, Randomness, Running, Status};
 use parking_lot::Mutex;
 use testbed::wait::until;
 use tokio::{task::JoinSet, time::sleep};
@@ -25,6 +21,7 @@ use super::{
     results::Row,
     world::World,
 };
+use crate::devices;
 
 /// What was measured. Milliseconds.
 #[derive(Debug, Clone, Copy)]
@@ -48,37 +45,38 @@ pub(crate) struct Split {
     pub(crate) split_bytes_per_commit: f64,
 }
 
-struct Member {
-    site: String,
-    client: Client,
+/// A running client with its state in a file.
+pub(super) struct Member {
+    pub(super) site: String,
+    pub(super) client: Client,
     file: PathBuf,
     _running: Running,
 }
 
-/// Measures on a world whose links are whole and which is led from home.
-pub(crate) async fn run(
-    world: &World,
-    lasting: Duration,
-    dir: &Path,
-    seed: u64,
-) -> anyhow::Result<Option<Split>> {
-    let home = world.topology.home.clone();
+/// One member at each site that has any, the one at home first. Nothing without members on both sides of a cut around the home site.
+pub(super) async fn members(world: &World, dir: &Path, seed: u64) -> anyhow::Result<Option<Vec<Member>>> {
+    let (folder, clients) = (dir.join("clients"), world.cluster.clients());
+    std::fs::create_dir_all(&folder)?;
     let mut members = Vec::new();
     for (site, gateway) in world.topology.sites.iter().zip(world.cluster.gateways()) {
         if site.members > 0 {
             let rng = Randomness::from_seed(seed.wrapping_add(members.len() as u64));
-            members.push(open(&site.name, gateway.address(), dir, rng).await?);
+            let (name, file) = (format!("split-{}", site.name), folder.join(format!("{}.state", site.name)));
+            let client = devices::open(&clients, gateway.address(), &name, Some(&file), rng).await?;
+            members.push(Member { site: site.name.clone(), _running: client.start(), client, file });
         }
     }
-    // Without members on both sides there is nothing to see.
-    let Some(at_home) = members.iter().position(|member| member.site == home).filter(|_| members.len() > 1)
-    else {
-        return Ok(None);
-    };
-    let mls = found(&members, at_home, GroupKind::Mls).await?;
-    let mls_bytes_per_commit = storage(&members[at_home], &mls).await?;
-    let group = found(&members, at_home, GroupKind::Demls).await?;
-    let bytes_per_commit = storage(&members[at_home], &group).await?;
+    members.sort_by_key(|member| member.site != world.topology.home);
+    Ok((members.len() > 1 && members[0].site == world.topology.home).then_some(members))
+}
+
+/// Measures on a world whose links are whole and which is led from home.
+pub(super) async fn run(world: &World, members: &[Member], lasting: Duration) -> anyhow::Result<Split> {
+    let home = world.topology.home.clone();
+    let mls = found(members, &[], GroupKind::Mls).await?;
+    let mls_bytes_per_commit = storage(&members[0], &mls).await?;
+    let group = found(members, &[], GroupKind::Demls).await?;
+    let bytes_per_commit = storage(&members[0], &group).await?;
 
     let before: u64 = members.iter().map(Member::stored).sum();
     let cut = Instant::now();
@@ -86,7 +84,7 @@ pub(crate) async fn run(
     let stop = CancellationToken::new();
     let (first, counts) = (Arc::new(Mutex::new(None)), Arc::new([AtomicU64::new(0), AtomicU64::new(0)]));
     let mut committers = JoinSet::new();
-    for member in &members {
+    for member in members {
         let (client, group, is_home) = (member.client.clone(), group.clone(), member.site == home);
         let (stop, first, counts) = (stop.clone(), Arc::clone(&first), Arc::clone(&counts));
         committers.spawn(async move {
@@ -120,11 +118,11 @@ pub(crate) async fn run(
     world.links.heal_all();
     let healed = Instant::now();
     let settled =
-        until("one state at every site", RECOVERY_DEADLINE, || is_settled(&members, &group).then_some(()));
+        until("one state at every site", RECOVERY_DEADLINE, || is_settled(members, &group).then_some(()));
     let converged = settled.await.ok().map(|()| healed.elapsed());
     let commits = (home_commits + others_commits).max(1) * members.len() as u64;
     let first_on_branch = *first.lock();
-    Ok(Some(Split {
+    Ok(Split {
         members: members.len(),
         lasted: lasting,
         first_on_branch,
@@ -134,7 +132,7 @@ pub(crate) async fn run(
         bytes_per_commit,
         mls_bytes_per_commit,
         split_bytes_per_commit: during.saturating_sub(before) as f64 / commits as f64,
-    }))
+    })
 }
 
 impl Member {
@@ -145,25 +143,16 @@ impl Member {
     }
 }
 
-async fn open(site: &str, gateway: &str, dir: &Path, rng: Randomness) -> anyhow::Result<Member> {
-    let folder = dir.join("clients");
-    std::fs::create_dir_all(&folder)?;
-    let file = folder.join(format!("{site}.state"));
-    let id = ClientId::new(format!("split-{site}").into_bytes())?;
-    let mut store = Store::open(&file)?;
-    Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
-    let transport = Arc::new(GrpcTransport::new(&format!("http://{gateway}"), &id)?);
-    let client = Client::new(store, transport, Options::default(), rng)?;
-    client.publish_key_packages().await.with_context(|| format!("a client at `{site}`"))?;
-    let running = client.start();
-    Ok(Member { site: site.to_owned(), client, file, _running: running })
-}
-
-async fn found(members: &[Member], founder: usize, kind: GroupKind) -> anyhow::Result<GroupId> {
-    let client = &members[founder].client;
+/// A group of the first member, which the others have joined. Those who are `absent` are added, too.
+pub(super) async fn found(
+    members: &[Member],
+    absent: &[ClientId],
+    kind: GroupKind,
+) -> anyhow::Result<GroupId> {
+    let client = &members[0].client;
     let group = client.create_group(NewGroup { kind, ..NewGroup::default() }).await?;
-    let others = members.iter().enumerate().filter(|(i, _)| *i != founder);
-    let others: Vec<ClientId> = others.map(|(_, member)| member.client.id().clone()).collect();
+    let others: Vec<ClientId> =
+        members[1..].iter().map(|member| member.client.id()).chain(absent).cloned().collect();
     client.invite(&group, &others).await?;
     let all_in = || {
         let is_in = |m: &Member| m.client.group(&group).is_ok_and(|view| view.status == Status::Active);

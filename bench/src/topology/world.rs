@@ -11,10 +11,11 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    client::Client,
+    Plan,
     limits::{DATA_SHARDS, RECOVERY_DEADLINE, TURN_SLACK},
     spec::{Event, Topology},
 };
+use crate::client::Client;
 
 /// How commits are put into an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -54,9 +55,9 @@ impl World {
         design: Design,
         topology: &Topology,
         dir: &Path,
-        seed: u64,
+        plan: &Plan,
     ) -> anyhow::Result<Self> {
-        let links = Arc::new(topology.links(seed)?);
+        let links = Arc::new(topology.links(plan.seed)?);
         // The first node forms the cluster.
         let mut voters = vec![topology.home.clone()];
         if design == Design::Consensus {
@@ -75,17 +76,18 @@ impl World {
             node_args,
             dir: Some(dir.to_owned()),
             placement: Some(Placement { links: Arc::clone(&links), nodes: voters.clone(), gateways }),
-            ..ClusterOptions::insecure()
+            ..plan.path.cluster()
         };
         let cluster = Cluster::start(options).await.context("starting the processes")?;
         let mut clients = Vec::new();
         for (site, gateway) in topology.sites.iter().zip(cluster.gateways()) {
             if site.members > 0 {
-                clients.push(Client::new(&site.name, gateway.address())?);
+                clients.push(Client::new(&site.name, gateway.address(), cluster.client_dialer()?));
             }
         }
         let world = Self { topology: topology.clone(), links, cluster, clients, voters };
         world.lead_from_home().await?;
+        world.clients.first().context("no site has members")?.introduce(plan.largest()).await?;
         Ok(world)
     }
 

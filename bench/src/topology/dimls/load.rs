@@ -5,12 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use concordat_proto::gateway::v1::{DimlsItem, SubscribeItemsResponse, subscribe_items_response::Event};
 use links::Cut;
+use mls_client::dimls::Item;
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::time::{sleep, sleep_until};
 
 use super::{Gateways, members::Members};
 use crate::{
+    client::GRPC_PREFIX_BYTES,
     limits::POLL_INTERVAL,
     process::cpu_time,
     topology::{
@@ -136,6 +140,8 @@ pub(super) struct Trace {
     /// Number of the sender's site.
     pub(super) site: usize,
     pub(super) bytes: usize,
+    /// Of the message of a subscription that brings it.
+    pub(super) reader_bytes: usize,
     /// When it was to be sent.
     pub(super) due: Instant,
     /// When its sender knew that its gateway keeps it.
@@ -155,9 +161,12 @@ pub(super) struct Journal {
 
 impl Journal {
     /// An item was made. To be called before it is handed to anybody.
-    pub(super) fn sent(&self, key: (usize, u64), site: usize, bytes: usize, due: Instant) {
-        let none = (0, due);
-        let trace = Trace { site, bytes, due, accepted: None, arrived: none, taken: none };
+    pub(super) fn sent(&self, sender: usize, site: usize, item: &Item, due: Instant) {
+        let (key, bytes, none) = ((sender, item.seq), item.bytes(), (0, due));
+        let Item { owner, seq, message, welcome } = item.clone();
+        let event = Some(Event::Item(DimlsItem { owner: owner.to_bytes(), seq, message, welcome }));
+        let reader_bytes = GRPC_PREFIX_BYTES + SubscribeItemsResponse { event }.encoded_len();
+        let trace = Trace { site, bytes, reader_bytes, due, accepted: None, arrived: none, taken: none };
         self.traces.lock().insert(key, trace);
     }
 
@@ -205,7 +214,8 @@ mod tests {
         journal.taken((0, 1));
         assert_eq!(journal.open(2), 0, "what was not sent on purpose is not noted");
         let due = Instant::now();
-        journal.sent((0, 1), 3, 100, due);
+        let owner = mls_client::ClientId::new("ann".to_owned()).unwrap();
+        journal.sent(0, 3, &Item { owner, seq: 1, message: "text".into(), welcome: "".into() }, due);
         journal.arrived((0, 1));
         journal.taken((0, 1));
         journal.taken((0, 1));

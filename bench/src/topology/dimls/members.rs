@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt, future::ready};
 use mls_client::{
-    ClientId, DEFAULT_CIPHERSUITE, Identity, Security, Store,
+    ClientId, DEFAULT_CIPHERSUITE, Identity, Store,
     dimls::{
         DgroupId, Event, Item, MemoryRecords, Policy, Session, Setup,
         remote::{Delivery, Remote},
@@ -27,9 +27,9 @@ use super::{
     load::{Journal, What},
 };
 use crate::{
-    limits::POLL_INTERVAL,
+    limits::{POLL_INTERVAL, SET_UP_AT_ONCE},
     topology::{
-        limits::{DGROUP_DEADLINE, MESSAGE_BYTES, SESSIONS_AT_SITE, SET_UP_AT_ONCE, SMALL_DGROUP},
+        limits::{DGROUP_DEADLINE, MESSAGE_BYTES, SESSIONS_AT_SITE, SMALL_DGROUP},
         spec::Topology,
     },
 };
@@ -94,8 +94,7 @@ impl Members {
         let chosen = sessions(&sites);
         for (number, id) in ids.iter().enumerate() {
             let site = sites[number];
-            let url = format!("http://{}", gateways.addresses[site]);
-            let remote = Remote::new(&url, id, &Security::default())?;
+            let remote = gateways.clients.remote(id, &gateways.addresses[site])?;
             remotes.push(remote.clone());
             if chosen.contains(&number) {
                 let path = dir.join(format!("dgroup-{count}-member-{number}.state"));
@@ -306,8 +305,7 @@ impl Worker {
                     What::Message => self.session.protect(&[7; MESSAGE_BYTES])?,
                 };
                 let made = self.session.outbox().find(|item| item.seq == seq);
-                let bytes = made.map_or(0, Item::bytes);
-                self.journal.sent((self.number, seq), self.site, bytes, due);
+                self.journal.sent(self.number, self.site, made.context("an item is not in the outbox")?, due);
             }
         }
         Ok(())

@@ -8,7 +8,8 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use anyhow::Context;
 use hdrhistogram::Histogram;
 use links::Links;
-use testbed::{Ports, wait::eventually};
+use service_kit::tls::Role;
+use testbed::{Cluster, ClusterOptions, Ports, cluster::Clients, wait::eventually};
 use tokio::net::TcpStream;
 
 use self::{
@@ -68,7 +69,7 @@ impl Measurement<'_> {
         let label = format!("dimls on {}, groups of {count}", topology.name);
         progress.now(format!("{label}: its members come together"));
         // A mesh of its own, so that nothing of another group is in its gateways.
-        let gateways = Gateways::start(topology, dir, plan.seed).await?;
+        let gateways = Gateways::start(topology, dir, plan).await?;
         let mut members = Members::start(topology, &gateways, count, dir, plan.seed)
             .await
             .with_context(|| format!("{label}: its members do not come together"))?;
@@ -107,11 +108,12 @@ fn row(
 ) -> anyhow::Result<Row> {
     let mut accepted = histogram()?;
     let (mut arrived, mut taken, mut to_floor) = (histogram()?, histogram()?, histogram()?);
-    let (mut floor_ms, mut undelivered, mut bytes) = (0.0, 0, 0);
+    let (mut floor_ms, mut undelivered, mut bytes, mut downloaded) = (0.0, 0, 0, 0);
     for trace in &sent.traces {
         let floor = floor(topology, trace) + sync;
         floor_ms += millis(floor) / sent.traces.len() as f64;
         bytes += trace.bytes;
+        downloaded += trace.reader_bytes;
         if let Some(at) = trace.accepted {
             accepted.saturating_record(micros(at - trace.due));
         }
@@ -156,6 +158,7 @@ fn row(
         undelivered,
         sessions: Some(sessions),
         commit_bytes: bytes / sent.traces.len().max(1),
+        reader_bytes: Some(downloaded / sent.traces.len().max(1)),
         site_bytes_per_commit: sent.site_bytes as f64 / items,
         cpu_ms_per_commit: millis(sent.server_cpu) / items,
         ..Row::default()
@@ -196,30 +199,43 @@ pub(super) struct Gateways {
     pub(super) links: Arc<Links>,
     /// host:port where the site's members connect.
     pub(super) addresses: Vec<String>,
+    pub(super) clients: Clients,
     processes: Vec<Process>,
 }
 
 impl Gateways {
-    pub(super) async fn start(topology: &Topology, dir: &Path, seed: u64) -> anyhow::Result<Self> {
-        let links = Arc::new(topology.links(seed)?);
+    pub(super) async fn start(topology: &Topology, dir: &Path, plan: &Plan) -> anyhow::Result<Self> {
+        let links = Arc::new(topology.links(plan.seed)?);
+        // Only for its certificates and tokens.
+        let cluster =
+            Cluster::prepare(ClusterOptions { nodes: 0, dir: Some(dir.to_owned()), ..plan.path.cluster() })?;
         let binary = testbed::find_binary("mls-gateway")?;
         let mut ports = Ports::new();
         let mut ends = Vec::new();
         for _ in &topology.sites {
             ends.push([ports.take()?, ports.take()?, ports.take()?]);
         }
-        let mut gateways = Self { links, addresses: Vec::new(), processes: Vec::new() };
+        let mut gateways =
+            Self { links, addresses: Vec::new(), clients: cluster.clients(), processes: Vec::new() };
         for (at, [api, mesh, admin]) in ends.iter().enumerate() {
             let site = &topology.sites[at].name;
-            let mut args = vec!["mesh".to_owned(), "--insecure-dev".into()];
+            let mut args = vec!["mesh".to_owned()];
+            args.extend(match cluster.certificates() {
+                Some(certificates) => {
+                    certificates.arguments(Role::Gateway(at.to_string()), &api.to_string())?
+                }
+                None => vec!["--insecure-dev".into()],
+            });
             let mut flag = |name: &str, value: String| args.extend([name.to_owned(), value]);
             flag("--data-dir", dir.join(site).display().to_string());
             flag("--listen", api.to_string());
             flag("--mesh-listen", mesh.to_string());
             flag("--admin-listen", admin.to_string());
             for (other, [_, target, _]) in ends.iter().enumerate().filter(|(other, _)| *other != at) {
-                let peer = gateways.links.open(site, &topology.sites[other].name, &target.to_string())?;
-                flag("--peer", peer);
+                // Known by the address in its certificate, and reached over the link.
+                let link = gateways.links.open(site, &topology.sites[other].name, &target.to_string())?;
+                flag("--peer", target.to_string());
+                flag("--resolve", format!("{target}={link}"));
             }
             gateways.processes.push(Process::start(&binary, &args, dir.join(format!("{site}.log")))?);
             gateways.addresses.push(api.to_string());
