@@ -29,8 +29,10 @@ cargo build --locked --workspace --bins
 build -Cprofile-generate -Cllvm-args=-runtime-counter-relocation
 
 echo "=== 2 of 3: counting"
-train bench peers --out "$work" --systems concordat,concordat-gateway --levels 1,16,256,1024 --rounds 1
-train bench peers --out "$work" --systems concordat-gateway --levels 256 --rounds 1 --without-sha
+# The path that clients take: real commits and messages, with TLS, tokens, validation and access control.
+real=concordat-commits,concordat-messages,concordat-messages-stream
+train bench peers --out "$work" --systems $real --levels 1,16,256 --sizes 4,128 --rounds 1 --prepared 20000
+train bench peers --out "$work" --systems concordat-commits,concordat-messages --levels 256 --rounds 1 --prepared 5000 --without-sha
 train bench scale --out "$work" --quick
 train concordat-demo --quick
 # Sparse: what did not run, such as other cipher suites, is optimized as usual, and not for its size.
