@@ -90,9 +90,11 @@ impl Chain {
 pub(crate) struct Chains<'a> {
     pub(crate) path: Path,
     progress: &'a Progress,
-    /// By name and members.
-    built: Mutex<BTreeMap<(String, usize), Vec<Arc<Chain>>>>,
+    built: Mutex<BTreeMap<Key, Vec<Arc<Chain>>>>,
 }
+
+/// The name of some chains, and the members of each.
+type Key = (String, usize);
 
 impl<'a> Chains<'a> {
     pub(crate) fn new(path: Path, progress: &'a Progress) -> Self {
