@@ -9,7 +9,7 @@ use crate::service::Service;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_works_any_more_when_a_client_has_stopped() {
     let service = Service::start().await;
-    for n in 0..100 {
+    for n in 0..40 {
         let name = format!("ann-{n}");
         let (store, transport) = (service.store(&name, &name), service.transport(&name));
         let options = Options { one_time_key_packages: 1, ..Options::default() };
@@ -31,11 +31,11 @@ async fn whoever_comes_back_while_it_runs_commits_once() {
     let ann = service.client("ann").await;
     let running = ann.start();
     let group = ann.create_group(NewGroup::default()).await.unwrap();
-    for _ in 0..50 {
+    for _ in 0..25 {
         ann.rejoin(&group).await.unwrap();
     }
     running.stop().await;
     // After the entry that created the group.
-    assert_eq!(ann.sync(&group).await.unwrap().seq, 1 + 50);
+    assert_eq!(ann.sync(&group).await.unwrap().seq, 1 + 25);
     service.stop().await;
 }

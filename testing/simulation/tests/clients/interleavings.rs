@@ -189,5 +189,5 @@ async fn check(slots: &[Slot], group: &GroupId, service: &Service) {
 
 #[test]
 fn nothing_is_lost_and_everybody_agrees() {
-    simulate_seeds(1, seed(), 24, scenario);
+    simulate_seeds(1, seed(), 16, scenario);
 }

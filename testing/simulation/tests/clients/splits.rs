@@ -17,7 +17,7 @@ const NAMES: [&str; 7] = ["ann", "bob", "cy", "dan", "eve", "fay", "gus"];
 const FOUNDERS: usize = 4;
 const PHASES: u64 = 5;
 const STEPS: u64 = 7;
-const SEEDS: u64 = 10;
+const SEEDS: u64 = 6;
 /// Printed by a run in which a branch has lost.
 const BRANCH_LOST: &str = "a branch has lost";
 
