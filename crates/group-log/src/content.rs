@@ -43,7 +43,7 @@ pub struct Policy {
     /// Application messages are accepted for this many epochs before the current one: 0 to [`MAX_PAST_EPOCHS`].
     pub past_epochs: u32,
     /// So many of the newest entries are kept, or fewer if the cluster keeps no more: 0 to [`MAX_SEQ`](crate::limits::MAX_SEQ). 0 leaves it
-    /// to the cluster. Of logs of MLS groups only; others are kept whole.
+    /// to the cluster.
     pub retain_entries: u64,
     /// Entries are kept for so many hours, or for a shorter time if the cluster keeps none longer: 0 to [`MAX_RETAIN_HOURS`]. 0 leaves it to
     /// the cluster.
