@@ -120,7 +120,7 @@ pub(crate) const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 pub(crate) const PREPARED_GROUPS: usize = 500;
 
 /// Messages by which a client's cost of one is measured.
-pub(crate) const CLIENT_MESSAGES: usize = 40;
+pub(crate) const CLIENT_MESSAGES: usize = 100;
 
 /// Groups that an idle device listens to.
 pub(crate) const DEVICE_GROUPS: usize = 5;
