@@ -38,7 +38,7 @@ pub(super) async fn client(plan: &Plan, progress: &Progress) -> anyhow::Result<V
         let system = Concordat::start_as(options).await?;
         let (clients, gateway) = (system.cluster.clients(), system.gateway()?);
         let open = async |leaf: usize| {
-            let (name, rng) = (name("group", leaf), Randomness::from_seed(plan.seed ^ leaf as u64));
+            let (name, rng) = (at_leaf(leaf), Randomness::from_seed(plan.seed ^ leaf as u64));
             let file = (leaf < 2).then(|| dir.path().join(format!("{name}.state")));
             devices::open(&clients, gateway.address(), &name, file.as_deref(), rng).await
         };
@@ -49,9 +49,8 @@ pub(super) async fn client(plan: &Plan, progress: &Progress) -> anyhow::Result<V
         }
         // One more than the members, to be invited in the end.
         let names = (1..=members).filter(|leaf| *leaf == members || !leaf.is_power_of_two());
-        devices::absent(&clients, gateway.address(), names.map(|leaf| name("group", leaf))).await?;
-        let invited =
-            (1..=members).map(|leaf| ClientId::new(name("group", leaf))).collect::<Result<_, _>>()?;
+        devices::absent(&clients, gateway.address(), names.map(at_leaf)).await?;
+        let invited = (1..=members).map(|leaf| ClientId::new(at_leaf(leaf))).collect::<Result<_, _>>()?;
         let group = Members { system: &system, founder: open(0).await?, present, invited };
         for (kind, called) in KINDS {
             let of =
@@ -64,6 +63,11 @@ pub(super) async fn client(plan: &Plan, progress: &Progress) -> anyhow::Result<V
         }
     }
     Ok(points)
+}
+
+/// `mls-client` gives those whom one commit adds their leaves in the order of their names.
+fn at_leaf(leaf: usize) -> String {
+    format!("member-{leaf:05}")
 }
 
 /// The founder sends, and the member at leaf 1 reads. Both have their state in a file.
