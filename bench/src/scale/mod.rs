@@ -92,7 +92,7 @@ pub(crate) struct Options {
     /// Which curves, separated by commas. By default all.
     #[arg(long, value_enum, value_delimiter = ',')]
     curves: Vec<Curve>,
-    /// The most groups of one node. By default 10000, quick: 1000; with --bare a million, quick: 10000.
+    /// The most groups of one node. By default 1000; with --bare a million, quick: 10000.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
     max_groups: Option<u64>,
     /// For comparison: without TLS, tokens and access control. Commits are private, or opaque bytes that go straight to the nodes.
@@ -158,7 +158,7 @@ impl Options {
         // Real groups and messages take long to make.
         let (groups, entries) = match (self.bare, quick) {
             (false, true) => (1_000, 1_000),
-            (false, false) => (10_000, 100_000),
+            (false, false) => (1_000, 100_000),
             (true, true) => (10_000, 10_000),
             (true, false) => (1_000_000, 1_000_000),
         };
