@@ -222,9 +222,10 @@ impl Delivery {
         check_policy(&policy)?;
         let (group, shard) = self.open_to_govern(&request.group_id, &author, request.epoch).await?;
         let _under_way = self.meter.group(group.id(), 0)?;
-        // DeMLS groups take no turns, and their logs are kept whole.
-        if let (Access::MembersOnly, Group::Ordered(_)) = (self.access, &group) {
-            self.judge_policy(group.id(), &author, request.epoch, &policy).await?;
+        match (self.access, &group) {
+            (Access::Everybody, _) => {}
+            (_, Group::Ordered(_)) => self.judge_policy(group.id(), &author, request.epoch, &policy).await?,
+            (_, Group::Forkable(group)) => group.judge_policy(self, &author, &policy).await?,
         }
         let content = Content::PolicyChange(log::PolicyChange { policy: Some(policy) });
         let submission = self.of_member(group.id(), author, request.epoch, content);

@@ -6,6 +6,7 @@ mod follow;
 mod intent;
 mod join;
 mod leaves;
+mod message_provider;
 mod plan;
 mod roster;
 mod send;
@@ -16,10 +17,10 @@ pub(crate) use self::{
     commit::{build as build_commit, encode, validate},
     create::{create, first_record, join_config, sender_ratchets, wire_format},
     follow::{apply, went_back},
-    join::{External, ExternalJoinReason, Invitation, join_external, join_welcome},
+    join::{External, ExternalJoinReason, Invitation, Published, join_external, join_welcome},
     leaves::{Seat, former_leaves, is_deserted, is_large, members, seats},
     plan::{Plan, Refs, Waiting, is_removal, is_taken},
     roster::{MemberKey, Roster},
     send::{encrypt, sent},
-    work::GroupWork,
+    work::{GroupWork, OpenState},
 };

@@ -4,13 +4,16 @@
 mod a_year;
 mod commands;
 mod deletion;
+mod demls_retention;
 mod dimls_commands;
 mod dimls_gateways;
 mod forks;
 mod gateway;
 mod lean_commits;
+mod running;
 mod service;
 mod successor;
+mod trees_apart;
 mod trust;
 
 use std::{sync::Arc, time::Duration};

@@ -1,6 +1,0 @@
-//! Groups that need no order.
-
-mod attacker;
-mod links;
-mod session;
-mod world;
