@@ -65,7 +65,7 @@ pub(crate) async fn branch_entries(
     .await
 }
 
-/// A group's head.
+/// What is kept of the deleted entries of a DeMLS group.
 pub(crate) async fn pruned_entries(
     node: &Arc<Node>,
     request: ReadPrunedEntriesRequest,
@@ -77,6 +77,7 @@ pub(crate) async fn pruned_entries(
     .await
 }
 
+/// A group's head.
 pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<GetHeadResponse, ApiError> {
     let (shard, _) = group(node, &request.group_id, request.linearizable).await?;
     blocking(move || {

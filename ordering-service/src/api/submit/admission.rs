@@ -17,7 +17,7 @@ use concordat_proto::{
     raft::v1::SubmitRequest,
 };
 use futures::StreamExt;
-use group_log::Head;
+use group_log::{GroupKind, Head};
 use prost::Message;
 use service_kit::traces::{self, Stage};
 use tokio::{
@@ -34,7 +34,7 @@ use crate::{
     command::{ShardKind, Spec},
     disk_pressure,
     error::{malformed, refused, too_large},
-    feature_level::{self, ATTACHMENTS, ENDS_AND_BEGINS},
+    feature_level::{self, ATTACHMENTS, DEMLS_RETENTION, ENDS_AND_BEGINS},
     limits,
     node::Node,
     raft::{
@@ -246,7 +246,10 @@ impl Admission {
 
     /// Nothing after the newest checkpoint is ever deleted, so retention would wait for the next one.
     fn lacks_needed_tree(&self, shard: &SharedShard, commit: &GroupSubmission) -> bool {
-        let is_shortened = |head: Head| self.node.config.keeping.is_limited() || head.policy.has_retention();
+        let is_shortened = |head: Head| {
+            (self.node.config.keeping.is_limited() || head.policy.has_retention())
+                && (head.kind == GroupKind::Mls || feature_level::is_active(shard, DEMLS_RETENTION))
+        };
         commit.attachments.as_ref().is_some_and(|attachments| !attachments.basis.is_empty())
             && shard.reader().head(&commit.group_id).is_ok_and(|head| head.is_some_and(is_shortened))
     }
