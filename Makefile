@@ -34,9 +34,14 @@ demo: ready ## Real processes and MLS groups, with TLS and tokens: a leader's cr
 	$(TARGET_DIR)/debug/concordat-demo $(ARGS)
 
 .PHONY: dev
-dev: ready ## Three nodes and a gateway in one process, to try clients on; the programs are in target/debug
+dev: ready ## Three nodes and a gateway in one process, to try clients on, with a page for browsers; the programs are in target/debug
 	$(CARGO) build $(PROGRAMS)
+	@$(MAKE) --no-print-directory page || echo "Going on without the page."
 	$(TARGET_DIR)/debug/mls-gateway dev $(ARGS)
+
+.PHONY: page
+page: ## Build the page of `mls-gateway dev`, with the client in WebAssembly; needs Node.js 20, and installs Rust's target and clang
+	cd sdk/typescript && { [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund; } && npm run --silent page
 
 .PHONY: bench
 bench: ready ## Measure against etcd and JetStream on this machine; ARGS="peers --quick", ARGS=scale, ARGS=--help
@@ -140,6 +145,10 @@ chart: ready ## Check the Helm chart, its alerts and dashboards, and the Dockerf
 .PHONY: lint
 lint: ready ## Check with clippy; warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+
+.PHONY: lint-web
+lint-web: ## The same for what is compiled to WebAssembly only
+	sdk/web/build.sh --lint
 
 .PHONY: fmt
 fmt: ## Format the code

@@ -20,8 +20,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Kept whole for gRPC reflection.
     let out = PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin");
     fs::write(out, prost::Message::encode_to_vec(&descriptors))?;
+    let has_sockets = !env::var("CARGO_CFG_TARGET_FAMILY")?.contains("wasm");
     // Message bytes are sliced out of the frame they came in, not copied.
     tonic_prost_build::configure()
+        .build_server(has_sockets)
+        .build_transport(has_sockets)
         .bytes(".")
         // Few submissions have one, and each is moved several times.
         .boxed(".concordat.ordering.v1.GroupSubmission.roster")

@@ -43,3 +43,46 @@ jobs:
           docker push "$IMAGE"
           gh release create "$TAG" --verify-tag --title "Concordat $VERSION" \
             --notes "See CHANGELOG.md. The programs need glibc 2.36 or newer (Debian 12, Ubuntu 24.04). Image: $IMAGE" concordat-*.tar.gz*
+
+  android:
+    needs: release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+      - run: rustup target add aarch64-linux-android x86_64-linux-android && cargo install --locked cargo-ndk
+      - name: The library for phones and emulators, and the Kotlin that calls it
+        run: |
+          cargo ndk --target arm64-v8a --target x86_64 --platform 24 --output-dir android/jniLibs build --locked --release -p concordat-apps
+          sdk/apps/build.sh "$RUNNER_TEMP/packages"
+          cp -r sdk/apps/kotlin/made/sources android/kotlin
+          cp -r sdk/apps/python/notices android/notices
+          zip -r concordat-android.zip android
+      - run: gh release upload "$GITHUB_REF_NAME" concordat-android.zip
+        env:
+          GH_TOKEN: ${{ github.token }}
+
+  ios:
+    needs: release
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+      - run: rustup target add aarch64-apple-ios aarch64-apple-ios-sim
+      - name: The framework for phones and simulators, and the Swift that calls it
+        run: |
+          sdk/apps/build.sh "$RUNNER_TEMP/packages"
+          swift=$RUNNER_TEMP/packages/swift
+          mkdir headers ios
+          cp "$swift"/*.h headers && cp "$swift"/*.modulemap headers/module.modulemap && cp "$swift"/*.swift ios
+          cp -r sdk/apps/python/notices ios/notices
+          libraries=()
+          for target in aarch64-apple-ios aarch64-apple-ios-sim; do
+            cargo rustc --locked --release -p concordat-apps --lib --crate-type staticlib --target "$target"
+            libraries+=(-library "target/$target/release/libconcordat.a" -headers headers)
+          done
+          xcodebuild -create-xcframework "${libraries[@]}" -output ios/concordatFFI.xcframework
+          zip -r concordat-ios.zip ios
+      - run: gh release upload "$GITHUB_REF_NAME" concordat-ios.zip
+        env:
+          GH_TOKEN: ${{ github.token }}

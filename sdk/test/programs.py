@@ -40,6 +40,7 @@ class Gateway:
             if line.startswith("Ctrl-C"):
                 break
         self.address = re.search(r"^gateway\s+(\S+)$", greeting, re.M)[1]
+        self.page = re.search(r"^page\s+(http://[^:]+:\d+)", greeting, re.M)[1]
         threading.Thread(target=self.process.stdout.read, daemon=True).start()
 
     def stop(self):

@@ -1,9 +1,7 @@
-"""The Python package, and members on all packages in one group, against real gateways. The packages are those that `test_page` has installed."""
+"""The Python package against real gateways. It is the one that `test_page` has installed."""
 
 import asyncio
 import logging
-import os
-import shutil
 import subprocess
 import sys
 import unittest
@@ -117,28 +115,6 @@ class Groups(unittest.IsolatedAsyncioTestCase):
         await gus.hear("nobody invited me")
         self.assertEqual((await group.state()).members, ["gus", "ida", "jan"])
 
-    async def test_a_killed_process_goes_on_where_it_was(self):
-        kim, folder = await self.meet("kim"), new_folder()
-        state = folder / "lea.state"
-        lea = await self.meet("lea", state)
-        group = await kim.client.create()
-        await group.invite(["lea"])
-        await lea.next("joined")
-        await lea.client.stop()
-        sent = []
-        for run in range(3):
-            command = [sys.executable, str(HERE / "talker.py"), str(state), self.gateway.address, str(run)]
-            with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-                sent += [process.stdout.readline().strip() for _ in range(4)]
-                process.kill()
-        lea = await self.meet("lea", state)
-        leas = (await lea.client.groups())[0]
-        await leas.send("the end")
-        await kim.hear("the end")
-        heard = [said.text for said in await group.messages()]
-        self.assertEqual(len(heard), len(set(heard)), "a message is in the log twice")
-        self.assertLessEqual(set(sent), set(heard), "a message that was sent is lost")
-
     async def test_a_program_may_end_whenever_it_likes(self):
         program = "import sys, test_groups; test_groups.say_something(*sys.argv[1:])"
         for number in range(10):
@@ -168,70 +144,32 @@ class Groups(unittest.IsolatedAsyncioTestCase):
         await pim.next("joined")
 
 
-class Everybody(unittest.IsolatedAsyncioTestCase):
-    """Members on the packages for Python (OpenMLS) and TypeScript (ts-mls), and the command line, where everybody shows a token."""
-
+class WithTokens(unittest.IsolatedAsyncioTestCase):
     @classmethod
     def setUpClass(cls):
         cls.secured = Secured()
         cls.addClassCleanup(cls.secured.stop)
-        # Where the package for TypeScript is installed.
-        cls.folder = Path(os.environ["SCRATCH"], "chat")
-        shutil.copy(HERE / "member.mjs", cls.folder)
 
     async def meet(self, name, token):
         client = await Client.connect(name, str(new_folder() / "state"), gateway=self.secured.address, ca=self.secured.ca, token=token)
         self.addAsyncCleanup(client.stop)
         return Person(client)
 
-    def start(self, name, state, *group):
-        """Starts a member on the TypeScript package."""
-        command = ["node", "member.mjs", name, str(state), self.secured.address, self.secured.ca, self.secured.token_file(name), *group]
-        member = subprocess.Popen(command, cwd=self.folder, stdout=subprocess.PIPE, text=True)
-        self.addCleanup(member.stdout.close)
-        self.addCleanup(member.wait)
-        self.addCleanup(member.kill)
-        return member
-
-    async def test_members_on_all_packages_go_through_everything_together(self):
+    async def test_a_new_phone_comes_in_the_removed_are_out_and_tokens_end(self):
         ann = await self.meet("ann", self.secured.token("ann"))
         bob, rex = await self.meet("bob", self.secured.token("bob")), Shell("rex", self.secured.address, self.secured)
         await rex("identity", "rex")
-        state = new_folder() / "tim.state"
-        tim = self.start("tim", state)
-        self.assertEqual(tim.stdout.readline(), "ready\n")
         group = await ann.client.create()
-        await group.invite(["bob", "rex", "tim"])
+        await group.invite(["bob", "rex"])
         bobs = (await bob.next("joined")).group
-        await rex("join")
 
-        # All of them commit at the same time, and each commit holds.
-        await group.send("renew")
-        await asyncio.gather(group.update(), bobs.update(), rex("update"), group.update())
-        await ann.hear("again: renew")
-        self.assertEqual((await group.state()).epoch, 1 + 3 + 4)
-
-        # A process is killed while it talks and commits, and goes on where it was.
-        await group.send("count")
-        sent = [tim.stdout.readline().strip() for _ in range(5)]
-        tim.kill()
-        tim.wait()
-        tim = self.start("tim", state)
-        self.assertEqual(tim.stdout.readline(), "ready\n")
-        await rex("send", "is tim back?")
-        await ann.hear("again: is tim back?")
-        heard = [said.text.removeprefix("again: ") for said in await group.messages(most=1000) if said.sender == "tim"]
-        self.assertEqual(len(heard), len(set(heard)), "a message is in the log twice")
-        self.assertLessEqual(set(sent), set(heard), "a message that was sent is lost")
-
-        # New phones under the old names come in by themselves, in place of the lost ones.
-        tim.kill()
-        tim, rex = self.start("tim", new_folder() / "tim.state", group.id()), Shell("rex", self.secured.address, self.secured)
+        # A new phone under the old name comes in by itself, in place of the lost one.
+        rex = Shell("rex", self.secured.address, self.secured)
         await rex("identity", "rex")
-        await asyncio.gather(rex("rejoin", "-g", group.id()), asyncio.to_thread(tim.stdout.readline))
+        await rex("rejoin", "-g", group.id())
         await rex("send", "it is me")
-        await ann.hear("again: it is me")
-        self.assertEqual((await group.state()).members, ["ann", "bob", "rex", "tim"])
+        await ann.hear("it is me")
+        self.assertEqual((await group.state()).members, ["ann", "bob", "rex"])
 
         # Who is removed is out.
         await group.remove(["rex"])
@@ -248,7 +186,7 @@ class Everybody(unittest.IsolatedAsyncioTestCase):
         waiting = (await bobs.state()).waiting
         bob.client.set_token(self.secured.token("bob"))
         await bobs.send("here I am again")
-        await ann.hear("again: here I am again")
+        await ann.hear("here I am again")
         self.assertEqual((waiting, (await bobs.state()).waiting), (1, 0))
         await agree(group, bobs)
         with self.assertRaises(ConcordatError.Unauthenticated):

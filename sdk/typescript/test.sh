@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # All tests of the package, and of the .proto files that it is made from: `npm test`, or `npm test -- test/engine.test.ts` for some.
-# Installs what it needs but Node.js 20 and git. The project's programs are in CONCORDAT_BIN, CARGO_TARGET_DIR/debug or target/release;
+# Installs what it needs but Node.js 20, Rust and git. The project's programs are in CONCORDAT_BIN, CARGO_TARGET_DIR/debug or target/release;
 # a Chromium is in CHROMIUM or on the PATH, and root gets Debian's.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
@@ -25,8 +25,16 @@ if git -C ../.. cat-file -e "$PUBLISHED^{commit}" 2>/dev/null; then
 else
   echo "SKIPPED: whether programs for the API of $PUBLISHED keep working. This clone lacks that commit: git fetch --unshallow" >&2
 fi
-npx buf generate
+# Builds the core, the generated code and the page, too. The tests in browsers use the packed package.
+packed=node_modules/.packed/node_modules/@concordat/client
+rm -rf "$packed" && mkdir -p "$packed"
+npm pack --silent --pack-destination "$packed" >/dev/null
+tar -xzf "$packed"/*.tgz -C "$packed" --strip-components 1
 npm run --silent lint
 [ $# -gt 0 ] || set -- test/*.test.ts
 # A few at the same time: they mostly wait. Each file has a cluster of its own.
-exec node --import tsx --test --test-concurrency=2 --test-reporter=spec "$@"
+run() { node --import tsx --test --test-concurrency=2 --test-reporter=spec "$@"; }
+run "$@"
+# What both clients can do holds for the one on ts-mls, too.
+mapfile -t both < <(grep -l '\bLEGACY\b' "$@")
+((${#both[@]} == 0)) || ENGINE=ts-mls run "${both[@]}"

@@ -1,21 +1,19 @@
 //! The wall clock, passed in. Use `tokio::time` for everything that measures how long something takes.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
-use tokio::time::{Interval, MissedTickBehavior};
+use web_time::{SystemTime, UNIX_EPOCH};
 
 /// Ticks now, and then after each `period`. Ticks that were missed are not made up for: a machine that was paused for a night would run through
 /// all of them at once.
-pub fn ticker(period: Duration) -> Interval {
+#[cfg(not(target_family = "wasm"))]
+pub fn ticker(period: std::time::Duration) -> tokio::time::Interval {
     #[allow(clippy::disallowed_methods)]
     let mut ticks = tokio::time::interval(period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     ticks
 }
 

@@ -2,8 +2,6 @@
 
 mod page;
 mod sites;
-mod story;
-mod tree;
 
 use std::path::{Path, PathBuf};
 
@@ -35,6 +33,12 @@ pub(crate) struct Dev {
     /// host:port where clients connect; loopback only.
     #[arg(long, env = "CONCORDAT_LISTEN", default_value = "127.0.0.1:7400")]
     listen: String,
+    /// host:port of the page for browsers; loopback only. Without it 127.0.0.1:7480, or a free port if that is taken.
+    #[arg(long, env = "CONCORDAT_PAGE_LISTEN")]
+    page_listen: Option<String>,
+    /// The page, as `make page` builds it. Without it, the one in the checkout that this program was built in.
+    #[arg(long, env = "CONCORDAT_PAGE_FILE")]
+    page_file: Option<PathBuf>,
     /// Where the cluster keeps its data. Without it, a folder that is deleted in the end.
     #[arg(long, env = "CONCORDAT_DATA_DIR")]
     data_dir: Option<PathBuf>,
@@ -50,6 +54,7 @@ impl Dev {
         let sites = Sites::new()?;
         let network = sites.network(NORTH);
         let incoming = listen(&network, "API", &self.listen, true).await?;
+        let page_incoming = page::listen(&network, self.page_listen.as_deref()).await?;
         let folder = Folder::open(self.data_dir)?;
         let seams = |node| Seams { network: sites.network(Sites::of_node(node)), ..Seams::system() };
         let cluster = DevCluster::start_each(folder.path(), NODES, DATA_SHARDS, seams, |_| {})
@@ -67,8 +72,9 @@ impl Dev {
             ordering: cluster.api_addresses(),
             gateway: format!("http://{}", gateway.address()),
             folder: folder.path().to_owned(),
+            file: self.page_file.unwrap_or_else(|| page::BUILT.into()),
         };
-        let page = Page::start(&network, stage).await?;
+        let page = Page::start(page_incoming, stage);
         println!("{}", greeting(&gateway, &cluster, &folder, &page));
         let told = until_told_to_stop(&gateway).await;
         page.stop().await;
@@ -84,11 +90,12 @@ fn greeting(gateway: &Gateway, cluster: &DevCluster, folder: &Folder, page: &Pag
         Folder::Kept(path) => format!("kept in {}", path.display()),
         Folder::Temporary(_) => "deleted when this stops; keep it with --data-dir DIR".to_owned(),
     };
+    let advice = if page.is_built() { "open it in two windows" } else { page::NOT_BUILT };
     format!(
         "gateway        http://{address}\n\
          ordering nodes {nodes}\n\
          data           {data}\n\
-         page           {}: open it in two windows\n\
+         page           {}: {advice}\n\
          \n\
          Talk over it, in two more terminals:\n\
          \x20 export CONCORDAT_GATEWAY=http://{address}\n\

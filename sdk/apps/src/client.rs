@@ -79,13 +79,13 @@ impl Client {
     /// what is said after that.
     pub async fn create_dimls(&self, others: Vec<String>) -> Result<Arc<Group>, ConcordatError> {
         let others = client_ids(&others)?;
-        let id = self.core.run(async move |open| open.dgroups.create(others)).await?;
+        let id = self.core.run(async move |open| Ok(open.dgroups.create(others)?)).await?;
         Ok(Group::new(&self.core, Id::Dimls(id)))
     }
 
     /// Takes part in every DiMLS group that names this client. Returns those that are new.
     pub async fn join_dimls(&self) -> Result<Vec<Arc<Group>>, ConcordatError> {
-        let new = self.core.run(async move |open| open.dgroups.join().await).await?;
+        let new = self.core.run(async move |open| Ok(open.dgroups.join().await?)).await?;
         Ok(new.into_iter().map(|id| Group::new(&self.core, Id::Dimls(id))).collect())
     }
 

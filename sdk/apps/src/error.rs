@@ -2,7 +2,7 @@
 
 use mls_client::{
     CallError, Error,
-    dimls::{DimlsError, SetupError, records::RecordsError},
+    dimls::{DimlsError, groups::DgroupsError},
     store::StoreError,
 };
 use tonic::Code;
@@ -68,15 +68,12 @@ impl From<StoreError> for ConcordatError {
     }
 }
 
-impl From<RecordsError> for ConcordatError {
-    fn from(error: RecordsError) -> Self {
-        Self::State(error.to_string())
-    }
-}
-
-impl From<SetupError> for ConcordatError {
-    fn from(error: SetupError) -> Self {
-        Self::Invalid(error.to_string())
+impl From<DgroupsError> for ConcordatError {
+    fn from(error: DgroupsError) -> Self {
+        match error {
+            DgroupsError::Client(error) => error.into(),
+            DgroupsError::Session(error) => error.into(),
+        }
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use mls_client::{EventKind, LeftReason, Mode, Place, StoredMessage, dimls, dimls::DgroupId};
+use mls_client::{
+    EventKind, LeftReason, Mode, Place, StoredMessage,
+    dimls::{self, DgroupId, groups::Heard},
+};
 
 use crate::{
-    dgroups::Heard,
     group::{ChatMessage, Group, Id, received, stored},
     open::{Core, name_of},
 };

@@ -8,7 +8,6 @@ use mls_client::{
 };
 
 use crate::{
-    dgroups::READERS_TIMEOUT,
     error::ConcordatError,
     event::Notice,
     open::{Core, client_ids, name_of},
@@ -147,10 +146,7 @@ impl Group {
                     Id::Ordered(id) => {
                         open.client.update(&id).await?;
                     }
-                    Id::Dimls(id) => {
-                        let now = mls_client::SystemClock::shared().now_ms();
-                        open.dgroups.session(&id)?.with(|session| session.update(now))?;
-                    }
+                    Id::Dimls(id) => open.dgroups.update(&id)?,
                 }
                 Ok(())
             })
@@ -186,8 +182,7 @@ impl Group {
                         open.client.send(&id, data).await?;
                     }
                     Id::Dimls(id) => {
-                        let clock = mls_client::SystemClock::shared();
-                        open.dgroups.session(&id)?.send(&data, &clock, READERS_TIMEOUT).await?;
+                        open.dgroups.send(&id, &data).await?;
                     }
                 }
                 Ok(())

@@ -4,7 +4,6 @@
 //! that makes it. A call that is given up goes on: what it wanted is stored.
 
 mod client;
-mod dgroups;
 mod error;
 mod event;
 mod group;

@@ -13,7 +13,13 @@ use std::{
 pub(crate) use mls_client::text::name as name_of;
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Running, Security,
-    Store, dimls::DgroupId, text::parse_name,
+    Store,
+    dimls::{
+        DgroupId,
+        groups::{Dgroups, Heard},
+        remote::Remote,
+    },
+    text::parse_name,
 };
 use tempfile::NamedTempFile;
 use tokio::{
@@ -23,10 +29,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{
-    dgroups::{Dgroups, Heard},
-    error::ConcordatError,
-};
+use crate::error::ConcordatError;
 
 /// Threads that do the work of all clients of the process.
 const THREADS: usize = 2;
@@ -129,7 +132,7 @@ impl Core {
         {
             return Err(error.into());
         }
-        let dgroups = Dgroups::open(&client, gateway, &security)?;
+        let dgroups = Dgroups::open(&client, Remote::new(gateway, &id, &security)?)?;
         let receivers =
             Receivers { ordered: client.events(), unordered: dgroups.events(), notices: VecDeque::new() };
         let running = client.start();

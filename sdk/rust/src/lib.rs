@@ -52,6 +52,8 @@ pub mod dimls;
 pub mod error;
 pub mod event;
 pub mod limits;
+#[doc(hidden)]
+pub mod runtime;
 pub mod store;
 pub mod text;
 pub mod transport;
@@ -81,5 +83,7 @@ pub use service_kit::{
     rng::Randomness,
 };
 pub use store::{LeftReason, Notice, Place, Status, Store, StoredMessage};
-pub use transport::{CallError, GrpcTransport, Mode, Security, Transport};
+#[cfg(not(target_family = "wasm"))]
+pub use transport::Security;
+pub use transport::{CallError, GrpcTransport, Mode, Transport};
 pub use work::GroupView;

@@ -113,7 +113,9 @@ impl<'a> Work<'a> {
     ) -> Result<(StateId, Self), Error> {
         let (known, policy) = Work::last_known(db, crypto, &external.group)?;
         let published = external.read()?;
-        if known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published)) {
+        if reason != ExternalJoinReason::Unvouched
+            && known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published))
+        {
             return Err(Error::foreign_state());
         }
         reason.check(&published.tree, me)?;
@@ -556,7 +558,7 @@ impl Base {
     /// Stores the notices, and returns the events.
     pub(crate) fn into_events(self, db: &Connection) -> Result<Vec<Event>, Error> {
         for notice in &self.notices {
-            notices::write(db, &self.group, notice)?;
+            notices::write(db, &self.group, notice, self.record.seq)?;
         }
         let group = self.group;
         Ok(self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect())

@@ -1,116 +1,116 @@
-// The chat: every window is a person, and all are in one group.
-import { type Client, ConcordatError, connect, type Events, type Group } from "../src/browser.js"
+// The chat: this window's person in the DeMLS group of all windows.
+import { type ChatMessage, type Client, ConcordatError, connect, type Group } from "../src/browser.js"
 import { element } from "./element.js"
+import type { Site, Told } from "./tree.js"
 
-const PEOPLE = ["Ann", "Bob", "Carla", "Dan", "Erika", "Farid", "Gina", "Hugo"]
-/** Put in by the gateway that serves the page. */
-const GATEWAY = "http://gateway.invalid"
-const NAME = "concordat person"
-const GROUP = "concordat group"
-
-const [said, log, text] = [element("said"), element("log"), element<HTMLInputElement>("text")]
-
-function add(list: HTMLElement, kind: string, line: string, above?: string): void {
-  const item = document.createElement("li")
-  item.className = kind
-  if (above) item.append(Object.assign(document.createElement("small"), { textContent: above }))
-  item.append(line)
-  list.append(item)
-  item.scrollIntoView({ block: "nearest" })
+export interface Person {
+  name: string
+  site: Site
+  group: string
+  gateway: string
 }
 
-/** The person of this window: the same after a reload, and otherwise the first that no other window is. */
-async function arrive(): Promise<Client> {
-  const last = sessionStorage.getItem(NAME)
-  for (const id of [...(last ? [last] : []), ...PEOPLE]) {
+const PAUSE_MS = 500
+const [said, text] = [element("said"), element<HTMLInputElement>("text")]
+
+const complain = (message: string) => {
+  element("problem").textContent = message
+}
+
+/** Puts `words` into a line of the chat, which is a new one by default. */
+function write(words: string, above: string, kind: string, line = said.appendChild(document.createElement("li"))): HTMLLIElement {
+  line.className = kind
+  line.replaceChildren(Object.assign(document.createElement("small"), { textContent: above }), words)
+  said.scrollTop = said.scrollHeight
+  return line
+}
+
+/** The first window creates the group, and the others let themselves in. Both need a quorum. */
+async function enter(client: Client, id: string): Promise<Group> {
+  for (let isMissing = false; ; ) {
+    const known = client.group(id)
+    if (known?.status === "member") return known
     try {
-      const client = await connect({ id, state: `concordat ${id}`, gateway: GATEWAY })
-      sessionStorage.setItem(NAME, id)
-      return client
+      if (!isMissing) return await client.join(id)
+      const group = await client.create({ kind: "demls", id })
+      await group.update()
     } catch (error) {
-      if (!(error instanceof ConcordatError && error.reason === "STATE_IN_USE")) throw error
+      if (!(error instanceof ConcordatError && (error.isTemporary || ["GROUP_NOT_FOUND", "GROUP_EXISTS"].includes(error.reason)))) throw error
+      isMissing = error.reason === "GROUP_NOT_FOUND"
+      if (error.isTemporary) await new Promise((resolve) => setTimeout(resolve, PAUSE_MS))
     }
   }
-  throw new Error("Everybody is here already. Close a window first.")
 }
 
-/** The group that all windows share. The first one creates it; a development gateway that was started anew knows no old one. */
-function enter(client: Client): Promise<Group> {
-  return navigator.locks.request(GROUP, async () => {
-    const id = localStorage.getItem(GROUP)
-    const known = id ? client.group(id) : undefined
-    try {
-      if (known?.status === "member") await known.sync()
-      else if (id) return await client.join(id)
-      if (known?.status === "member") return known
-    } catch (error) {
-      if (!(error instanceof ConcordatError && error.reason === "GROUP_NOT_FOUND")) throw error
-    }
-    const group = await client.create()
-    localStorage.setItem(GROUP, group.id)
-    return group
-  })
-}
+export async function talk({ name, site, group: id, gateway }: Person, link: { hasChanged: boolean }): Promise<void> {
+  document.title = `${name} · Concordat`
+  element("me").textContent = `You are ${name}, in the ${site}`
+  element("members").textContent = "Coming in needs a quorum …"
+  const client = await connect({ id: name, state: `concordat ${id} ${name}`, gateway, keyPackages: 1, patienceMs: 2 ** 40 })
 
-const names = (people: readonly string[]) => people.join(", ")
-
-function told({ seq, epoch, by, added, removed }: Events["commit"]): string {
-  const changes = [added.length > 0 ? `${names(added)} came in` : "", removed.length > 0 ? `${names(removed)} left` : ""].filter(Boolean)
-  return `${seq} · epoch ${epoch} begins: ${by} ${changes.length > 0 ? `committed, ${changes.join(", ")}` : "renewed the keys"}`
-}
-
-async function talk(): Promise<void> {
-  const client = await arrive()
-  document.title = `${client.id} · Concordat`
-  element("me").textContent = `You are ${client.id}`
-  const show = (group: Group) => {
-    element("members").textContent = `Here: ${names(group.members)} · epoch ${group.epoch}`
+  let telling: Promise<unknown> = Promise.resolve()
+  const tell = (told: Told) => {
+    telling = telling.then(() => fetch("told", { method: "POST", body: JSON.stringify(told) })).catch(() => {})
   }
-  client.on("message", ({ group, seq, sender, text, isOwn, data }) => {
-    add(said, isOwn ? "own" : "", text, isOwn ? undefined : sender)
-    add(log, "", `${seq} · ${data.length} bytes of ${sender}, which no server can read`)
-    show(group)
+  const lines = new Map<number, { line: HTMLLIElement; message: ChatMessage }>()
+  /** Typed, and not accepted by a gateway yet. */
+  const waiting: { words: string; line: HTMLLIElement }[] = []
+  const counts = new Map<string, number>()
+  const show = (message: ChatMessage) => {
+    const { seq, sender, epoch, text, isOwn, isProvisional } = message
+    let line = lines.get(seq)?.line
+    if (!line) {
+      const at = isOwn ? waiting.findIndex(({ words }) => words === text) : -1
+      if (at >= 0) line = waiting.splice(at, 1)[0]?.line
+      // Names the message to the picture without saying anything about its text.
+      const key = `${sender} ${epoch}`
+      counts.set(key, (counts.get(key) ?? 0) + 1)
+      tell({ site, type: "message", id: `${key} ${counts.get(key)}` })
+    }
+    const above = [isOwn ? "" : sender, isProvisional ? "provisional" : ""].filter(Boolean).join(" · ")
+    lines.set(seq, { message, line: write(text, above, `${isOwn ? "own" : ""} ${isProvisional ? "provisional" : ""}`, line) })
+  }
+  const showMembers = ({ members, epoch }: Group) => {
+    element("members").textContent = `Here: ${members.join(", ")} · epoch ${epoch}`
+  }
+  client.on("message", (message) => {
+    complain("")
+    show(message)
   })
-  client.on("commit", (event) => {
-    add(log, "commit", told(event))
-    show(event.group)
+  client.on("settled", ({ seq }) => {
+    const known = lines.get(seq)
+    if (known) show({ ...known.message, isProvisional: false })
   })
-  client.on("keyChanged", ({ member }) => add(log, "lost", `${member} has a new key: a new device, or somebody else under that name`))
-  client.on("superseded", ({ by }) => add(log, "lost", `${by} was faster: your commit lost the race, and is built again`))
-  client.on("problem", ({ error }) => {
-    element("problem").textContent = error.message
+  client.on("commit", ({ group, state = "", epoch, by, isProvisional = false }) => {
+    tell({ site, type: "commit", state, epoch, by, isProvisional })
+    showMembers(group)
   })
-  const group = await enter(client)
-  for (const { text, isOwn, sender } of await group.messages()) add(said, isOwn ? "own" : "", text, isOwn ? undefined : sender)
-  show(group)
+  client.on("wentBack", ({ from, to }) => tell({ site, type: "wentBack", from, to }))
+  client.on("keyChanged", ({ member }) => complain(`${member} has a new key: a new device, or somebody else under that name`))
+  client.on("problem", ({ error }) => complain(error.message))
+  for (const message of (await client.group(id)?.messages()) ?? []) show(message)
+  const group = await enter(client, id)
+  showMembers(group)
   text.disabled = false
-  text.focus()
+  text.focus({ preventScroll: true })
 
-  const attempt = (work: Promise<unknown>) =>
-    work.then(
-      () => {
-        element("problem").textContent = ""
-      },
-      (error: Error) => {
-        element("problem").textContent = error.message
-      },
-    )
+  const renewKeys = () => group.update().catch((error: Error) => complain(error.message))
   element("say").addEventListener("submit", (event) => {
     event.preventDefault()
-    if (text.value.trim()) attempt(group.send(text.value))
+    const words = text.value
+    if (!words.trim()) return
     text.value = ""
+    const line = write(words, "on its way", "own waiting")
+    waiting.push({ words, line })
+    const sent = group.send(words)
+    sent.catch((error: ConcordatError) => error.isTemporary || write(words, `not sent: ${error.message}`, "own failed", line))
+    if (link.hasChanged) sent.then(renewKeys, () => {})
+    link.hasChanged = false
   })
   const race = new BroadcastChannel("concordat race")
-  race.onmessage = () => attempt(group.update())
+  race.onmessage = renewKeys
   element("race").addEventListener("click", () => {
     race.postMessage("go")
-    attempt(group.update())
-  })
-}
-
-export function startChat(): void {
-  talk().catch((error: Error) => {
-    element("me").textContent = "This did not work"
-    element("problem").textContent = error.message
+    renewKeys()
   })
 }

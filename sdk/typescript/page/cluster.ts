@@ -1,30 +1,18 @@
-// The cluster: two sites, the link between them, and a DeMLS group with a member at each. Everything is drawn anew from what the program tells.
+// The cluster: two sites, the link between them, and the commits of the chat's group. Everything is drawn anew from what the program tells.
 import { element } from "./element.js"
+import { type Commit, grow, SITES, type Site, type Told, type Tree } from "./tree.js"
 
-type SiteName = "north" | "south"
-type Mode = "ordered" | "suspect" | "forked" | "reconciling"
-
-interface Commit {
-  id: string
-  parent: string | null
-  epoch: number
-  by: string
-  place: "canonical" | "branch" | "aside"
-  said: { by: string; text: string; read: boolean }[]
-  merges: string[]
-}
-
-interface Cluster {
+export interface Cluster {
   isCut: boolean
-  sites: { name: SiteName; nodes: { id: number; leads: number[]; hasQuorum: boolean }[] }[]
-  group: { commits: Commit[]; heads: Partial<Record<SiteName, string>>; modes: Partial<Record<SiteName, Mode>> } | null
-  rests: boolean
+  sites: { name: Site; nodes: { id: number; leads: number[]; hasQuorum: boolean }[] }[]
+  group: string
+  told: Told[]
 }
 
 const PAUSE_MS = 400
-const [COLUMN, LANE, RADIUS, MARGIN] = [58, 78, 15, 48]
-
-const isShown = () => !element("cluster").hidden && document.visibilityState === "visible"
+const [COLUMN, LANE, RADIUS, MARGIN] = [62, 78, 15, 56]
+/** Messages that are drawn below one commit. */
+const DOTS = 5
 
 function made(name: string, attributes: Record<string, string | number>, ...children: (Node | string)[]): SVGElement {
   const node = document.createElementNS("http://www.w3.org/2000/svg", name)
@@ -33,17 +21,14 @@ function made(name: string, attributes: Record<string, string | number>, ...chil
   return node
 }
 
-function explain({ isCut, group, rests }: Cluster): string {
-  if (!group) return "A group with a member at each site begins …"
-  const south = group.modes.south ?? "ordered"
-  const isApart = group.heads.north !== group.heads.south && group.commits.some(({ place }) => place === "branch")
-  if (isCut && south === "forked") return "The south has no quorum. Its member goes on all the same, on a branch; the north goes on in the log."
+function explain({ isCut, sites }: Cluster, { commits }: Tree): string {
+  const isAlone = sites.some(({ nodes }) => nodes.every(({ hasQuorum }) => !hasQuorum))
+  if (isCut && isAlone) return "The south has no quorum. Its people go on all the same, provisionally; the north goes on in the log."
   if (isCut) return "The link is cut. The south waits for as long as an election may take, and then goes on alone."
-  if (isApart || south !== "ordered") return "The link is back. The halves tell each other what they did, and come together."
-  if (rests) return "The members rest."
-  return group.commits.some(({ place }) => place === "aside")
+  if (commits.some(({ place }) => place === "branch")) return "The link is back. The halves tell each other what they did, and come together."
+  return commits.some(({ place }) => place === "aside")
     ? "Everybody is in one state again, and has read what was said on the branch."
-    : "One log for both sites. Cut the link, and see what becomes of it."
+    : "One log for both sites. Cut the link, and go on typing in both."
 }
 
 function drawSites({ sites, isCut }: Cluster): void {
@@ -84,7 +69,7 @@ function lanesOf(commits: readonly Commit[]): Map<string, number> {
   return lanes
 }
 
-function drawGroup({ commits, heads }: NonNullable<Cluster["group"]>): void {
+function drawGroup({ commits, heads }: Tree): void {
   const box = element("tree")
   const isAtEnd = box.scrollLeft + box.clientWidth >= box.scrollWidth - COLUMN
   const lanes = lanesOf(commits)
@@ -103,16 +88,16 @@ function drawGroup({ commits, heads }: NonNullable<Cluster["group"]>): void {
   ])
   const circles = commits.map(({ id, epoch, by, place, said }) => {
     const [x, y] = at.get(id) ?? [0, 0]
-    const told = said.map(({ by, text, read }) => `${by}: ${text}${read ? "" : " (not read at the other site yet)"}`)
-    const here = Object.entries(heads).flatMap(([site, head]) => (head === id ? [site] : []))
+    const dots = said.slice(-DOTS)
+    const here = SITES.filter((site) => heads[site] === id)
     return made(
       "g",
       { class: place, transform: `translate(${x} ${y})` },
-      made("title", {}, [`Epoch ${epoch}, by the member in the ${by}`, ...told].join("\n")),
+      made("title", {}, `Epoch ${epoch}, by ${by}`),
       made("circle", { r: RADIUS }),
       made("text", { class: "epoch", y: 4 }, String(epoch)),
-      ...said.map(({ read }, i) =>
-        made("circle", { class: read ? "said read" : "said", r: 3.5, cx: (i - (said.length - 1) / 2) * 10, cy: RADIUS + 9 }),
+      ...dots.map(({ read }, i) =>
+        made("circle", { class: read ? "said read" : "said", r: 3.5, cx: (i - (dots.length - 1) / 2) * 10, cy: RADIUS + 9 }),
       ),
       ...(here.length > 0 ? [made("text", { class: "head", y: -RADIUS - 7 }, here.join(" + "))] : []),
     )
@@ -122,32 +107,30 @@ function drawGroup({ commits, heads }: NonNullable<Cluster["group"]>): void {
   if (isAtEnd) box.scrollLeft = box.scrollWidth
 }
 
-function draw(cluster: Cluster): void {
-  element("state").textContent = explain(cluster)
-  element("go-on").hidden = !cluster.rests
-  drawSites(cluster)
-  if (cluster.group && cluster.group.commits.length > 0) drawGroup(cluster.group)
-}
+export const look = async (): Promise<Cluster> => (await fetch("cluster")).json()
 
-async function look(): Promise<void> {
-  try {
-    const answer = await fetch("cluster")
-    draw(await answer.json())
-  } catch {
-    element("state").textContent = "The program that shows this page has ended. Start it again: mls-gateway dev"
-  }
-}
-
-export function startCluster(): void {
-  const ask = async (path: string, method: string) => {
-    await fetch(path, { method }).catch(() => {})
-    await look()
-  }
+/** Draws the cluster from now on, and tells `changed` whenever the link is cut or mended. */
+export function showCluster(group: string, changed: () => void): void {
+  let drawn = ""
   const link = element("link")
-  link.addEventListener("click", () => ask("link", link.classList.contains("cut") ? "PUT" : "DELETE"))
-  element("go-on").addEventListener("click", () => ask("steps", "PUT"))
+  const draw = async () => {
+    const cluster = await look().catch(() => undefined)
+    const seen = JSON.stringify(cluster)
+    if (seen === drawn) return
+    drawn = seen
+    if (cluster?.group !== group) {
+      element("state").textContent = cluster ? "The program was started anew: reload this page." : "The program has ended. Start it again: mls-gateway dev"
+      return
+    }
+    if (cluster.isCut !== link.classList.contains("cut")) changed()
+    const tree = grow(cluster.told, cluster.isCut)
+    element("state").textContent = explain(cluster, tree)
+    drawSites(cluster)
+    if (tree.commits.length > 0) drawGroup(tree)
+  }
+  link.addEventListener("click", () => fetch("link", { method: link.classList.contains("cut") ? "PUT" : "DELETE" }).then(draw, draw))
   const repeat = async () => {
-    if (isShown()) await look()
+    if (document.visibilityState === "visible") await draw()
     setTimeout(repeat, PAUSE_MS)
   }
   repeat()

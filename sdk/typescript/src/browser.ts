@@ -1,6 +1,9 @@
 // In browsers: gRPC-Web, and the state in IndexedDB.
 import { createGrpcWebTransport } from "@connectrpc/connect-web"
-import { Client, type ClientOptions } from "./client.js"
+import { Client, isOfFormat1 } from "./client.js"
+import { Host } from "./core/host.js"
+import { share } from "./core/tabs.js"
+import type { ClientOptions } from "./options.js"
 import { identify } from "./gateway.js"
 import { IndexedDbStore } from "./indexeddb-store.js"
 import type { Store } from "./store.js"
@@ -9,7 +12,7 @@ export * from "./index.js"
 export { IndexedDbStore }
 
 export interface ConnectOptions extends ClientOptions {
-  /** Where the client keeps its state: the name of a database, or any {@link Store}. It holds the client's private keys. */
+  /** Where the client keeps its state: the name of a database, or any {@link Store}. It holds the client's private keys. Tabs that name the same database share one client. */
   readonly state: string | Store
   /** The gateway's address. Default: where the page is from. */
   readonly gateway?: string
@@ -19,5 +22,11 @@ export interface ConnectOptions extends ClientOptions {
 export async function connect(options: ConnectOptions): Promise<Client> {
   const { gateway = location.origin, id, token, state } = options
   const transport = createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)] })
-  return Client.open(typeof state === "string" ? await IndexedDbStore.open(state) : state, transport, options)
+  if (typeof state !== "string") return Client.open(state, transport, options)
+  const unlocked = await IndexedDbStore.openUnlocked(state)
+  const isAlone = await isOfFormat1(unlocked, options).finally(() => unlocked.close())
+  if (isAlone) return Client.open(await IndexedDbStore.open(state), transport, options)
+  return Client.onCore(options, (tell) =>
+    share(state, options, tell, async (tell) => Host.open(await IndexedDbStore.openUnlocked(state), transport, options, tell)),
+  )
 }

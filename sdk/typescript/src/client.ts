@@ -1,115 +1,82 @@
 // A client: one device, one identity, its groups.
-
-import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
+import { fromBinary } from "@bufbuild/protobuf"
 import type { Transport } from "@connectrpc/connect"
-import { GroupSchema, type Identity, IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
-import { GroupKind, type PendingWelcome } from "../gen/concordat/log/v1/log_pb.js"
-import { pastEpochsOf } from "./apply.js"
-import { fromHex, hex, isEqual, nameOf, randomBytes, toBytes } from "./bytes.js"
-import { PAST_EPOCHS } from "./chain.js"
-import { Directory } from "./directory.js"
-import type { MlsEngine } from "./engine.js"
-import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "./error.js"
+import { IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
+import { core } from "../wasm/index.js"
+import { Groups } from "./core/groups.js"
+import { Host } from "./core/host.js"
+import type { Core, Request, Tell } from "./core/protocol.js"
+import { ConcordatError } from "./error.js"
 import { type EventName, type Events, type Listener, Listeners, type Told } from "./events.js"
-import { Backoff, Gateway, sleep, type Token } from "./gateway.js"
-import { Group } from "./group.js"
+import type { Group, NewGroup } from "./group.js"
+import type { ClientOptions } from "./options.js"
 import type { Store } from "./store.js"
-import { tsMls } from "./ts-mls.js"
 
-const FORMAT = 1
-/** Reasons that whoever has sent a Welcome can keep up for ever. Other Welcomes do not wait for them to pass. */
-const IN_SENDERS_HANDS = ["GROUP_INFO_BEHIND", "CONTENTION", "EPOCH_AHEAD"]
-const DAY_MS = 24 * 3600_000
-
-export interface ClientOptions {
-  /** The client's id, 1 to 128 bytes: what its token or certificate says. One id is one device. */
-  readonly id: string
-  /** A JWT, or what returns a valid one whenever it is asked. Not needed by a gateway for development. */
-  readonly token?: Token
-  /** How long a call is tried again before it fails, in milliseconds. What it wanted is not lost: it is tried again later. Default: 30 000. */
-  readonly patienceMs?: number
-  /** KeyPackages that are kept with the gateway, each for one invitation. Default: 20. */
-  readonly keyPackages?: number
-  /** How long keys are good that others use to add this client, in milliseconds; they are renewed when a third is left. Default: 84 days. */
-  readonly keyLifetimeMs?: number
-  /** Decrypted messages that are kept of each group; the oldest ones go. Default: 10 000. */
-  readonly keptMessages?: number
-  /** Default: ts-mls. */
-  readonly engine?: MlsEngine
+/** What `PushSubscription.toJSON()` of a browser returns. */
+export interface PushSubscription {
+  readonly endpoint?: string
+  readonly keys?: Readonly<Record<string, string>>
 }
 
-export class Client {
-  /** @internal */ readonly store: Store
-  /** @internal */ readonly engine: MlsEngine
-  /** @internal */ readonly gateway: Gateway
-  /** @internal */ readonly directory: Directory
-  /** @internal */ readonly keptMessages: number
-  readonly #closed: AbortController
-  readonly #listeners = new Listeners()
-  readonly #groups = new Map<string, Group>()
-  readonly #running = new Set<Promise<void>>()
-  readonly #followed = new Set<Group>()
-  readonly #lifetimeMs: number
-  #identity: Identity
+/** What the core and the client on ts-mls both offer. */
+interface Backend {
+  readonly id: string
+  readonly groups: Group[]
+  group(id: string): Group | undefined
+  create(group: NewGroup): Promise<Group>
+  join(id: string): Promise<Group>
+  close(): Promise<void>
+  tell: (event: Told) => void
+}
 
-  private constructor(store: Store, identity: Identity, engine: MlsEngine, transport: Transport, options: ClientOptions, closed: AbortController) {
-    this.store = store
-    this.engine = engine
-    this.#identity = identity
-    this.keptMessages = Math.max(1, options.keptMessages ?? 10_000)
-    this.#closed = closed
-    this.#lifetimeMs = options.keyLifetimeMs ?? 84 * DAY_MS
-    const renewsToken = typeof options.token === "function"
-    this.gateway = new Gateway(transport, options.patienceMs ?? 30_000, renewsToken, this.#closed.signal)
-    this.directory = new Directory(this, options.keyPackages ?? 20, this.#lifetimeMs)
+/** Whether a state is one of the client on ts-mls, or is to become one. */
+export async function isOfFormat1(store: Store, { engine }: ClientOptions): Promise<boolean> {
+  if (engine || !core) return true
+  const stored = await store.get("identity")
+  return stored !== undefined && fromBinary(IdentitySchema, stored).format === 1
+}
+
+const fromBase64Url = (text = "") => Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (char) => char.charCodeAt(0))
+
+export class Client {
+  readonly #backend: Backend
+  readonly #listeners = new Listeners()
+
+  private constructor(backend: Backend) {
+    this.#backend = backend
+    backend.tell = (event) => this.tell(event)
   }
 
   /** Takes up the client in `store`, or makes a new one there, and begins to work. A new one is ready to be invited when this returns. */
   static async open(store: Store, transport: Transport, options: ClientOptions, closed = new AbortController()): Promise<Client> {
     try {
-      return await Client.#open(store, transport, options, closed)
+      if (await isOfFormat1(store, options)) return new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))
     } catch (error) {
       await store.close()
       throw error
     }
+    const client = await Client.onCore(options, (tell) => Host.open(store, transport, options, tell))
+    closed.signal.addEventListener("abort", () => client.close().catch(() => {}))
+    return client
   }
 
-  static async #open(store: Store, transport: Transport, options: ClientOptions, closed: AbortController): Promise<Client> {
-    const engine = options.engine ?? tsMls()
-    const clientId = toBytes(options.id)
-    const stored = await store.get("identity")
-    const identity = stored ? fromBinary(IdentitySchema, stored) : create(IdentitySchema, { format: FORMAT, clientId, engine: engine.name })
-    const refuse = (why: string) => new ConcordatError("STATE_UNKNOWN", `this state ${why}`)
-    if (identity.format !== FORMAT) throw refuse(`has format ${identity.format}, and this version reads ${FORMAT}: use a newer one`)
-    if (identity.engine !== engine.name) throw refuse(`was written by the engine "${identity.engine}", not "${engine.name}"`)
-    if (!isEqual(identity.clientId, clientId)) throw refuse(`is that of ${nameOf(identity.clientId)}, not of ${options.id}`)
-    if (!stored) {
-      identity.keys = await engine.newIdentity(clientId)
-      await store.write(new Map([["identity", toBinary(IdentitySchema, identity)]]))
-    }
-    const client = new Client(store, identity, engine, transport, options, closed)
-    for (const [key, value] of await store.list("group/")) {
-      const id = key.slice("group/".length)
-      client.#groups.set(id, new Group(client, id, fromBinary(GroupSchema, value)))
-    }
-    for (const group of client.groups) await group.trim().catch((cause) => client.#report(cause))
-    if (client.publishedUntilMs === 0) await client.directory.publish()
-    client.#begin()
-    return client
+  /** @internal */
+  static async onCore({ id }: ClientOptions, open: (tell: Tell) => Promise<Core>): Promise<Client> {
+    return new Client(await Groups.open(id, open))
   }
 
   /** This client's id. */
   get id(): string {
-    return nameOf(this.self)
+    return this.#backend.id
   }
 
   /** All groups that this client knows, also those that it has left. */
   get groups(): Group[] {
-    return [...this.#groups.values()]
+    return this.#backend.groups
   }
 
   group(id: string): Group | undefined {
-    return this.#groups.get(id.toLowerCase())
+    return this.#backend.group(id.toLowerCase())
   }
 
   /** Calls `listener` for each such event from now on. Returns what ends that. */
@@ -127,72 +94,46 @@ export class Client {
     })
   }
 
-  /** Begins a group with this client as its only member. */
-  async create(): Promise<Group> {
-    const groupId = randomBytes(16)
-    const mls = await this.engine.create(this.identity, groupId, this.directory.newUntilMs, PAST_EPOCHS)
-    return this.#enter(this.#known(hex(groupId)), (group) => group.begin(mls))
+  /** Begins a group: by default an MLS group with this client as its only member. */
+  async create(group: NewGroup = {}): Promise<Group> {
+    if ((group.kind ?? "mls") !== "mls" || group.id || group.members) this.#needCore("create() with options")
+    return this.#backend.create(group)
   }
 
   /** Joins a group by its id, without an invitation: by an external commit. The gateway has to let this client see the group. */
-  async join(id: string): Promise<Group> {
-    return this.#enter(this.#known(hex(fromHex(id))), (group) => group.rejoin())
+  join(id: string): Promise<Group> {
+    return this.#backend.join(id)
   }
 
-  async #enter(group: Group, work: (group: Group) => Promise<void>): Promise<Group> {
-    try {
-      await work(group)
-      return group
-    } finally {
-      // If the gateway did not answer in time, that goes on in the background.
-      if (group.isFollowed) this.#follow(group)
-      else if (group.seq === 0) this.forget(group)
-    }
+  /** Takes part in every DiMLS group that names this client. Returns those that are new. */
+  async joinDimls(): Promise<Group[]> {
+    return this.#needCore("joinDimls()").joinDimls()
+  }
+
+  /** Takes in the invitations that wait, and reads all groups to their end: what a service worker does when it is woken. */
+  async sync(): Promise<void> {
+    await this.#ask("sync()", { type: "syncAll" })
+  }
+
+  /** The `applicationServerKey` with which to subscribe to a push service. Empty if the gateway does not sign its wake-ups. */
+  async wakeupKey(): Promise<Uint8Array<ArrayBuffer>> {
+    return this.#ask("wakeupKey()", { type: "wakeupKey" })
+  }
+
+  /** Has the gateway post to a push service when something arrives while this client does not listen. Repeat it at every start. */
+  async registerWakeup({ endpoint = "", keys }: PushSubscription): Promise<void> {
+    const [publicKey, authSecret] = [fromBase64Url(keys?.p256dh), fromBase64Url(keys?.auth)]
+    await this.#ask("registerWakeup()", { type: "registerWakeup", endpoint, publicKey, authSecret })
+  }
+
+  /** Ends that for one endpoint, or for all. */
+  async forgetWakeup(endpoint = ""): Promise<void> {
+    await this.#ask("forgetWakeup()", { type: "forgetWakeup", endpoint })
   }
 
   /** Stops, and lets go of the state. What is unfinished goes on when the client is opened again. */
-  async close(): Promise<void> {
-    this.#closed.abort()
-    await Promise.all(this.#running)
-    // What fails here is trimmed at the next start.
-    await Promise.allSettled(this.groups.map((group) => group.trim()))
-    await this.store.close()
-  }
-
-  // --- What its parts use -----------------------------------------------------------------------------------------------------------
-
-  /** @internal */
-  get self(): Uint8Array {
-    return this.#identity.clientId
-  }
-
-  /** @internal */
-  get identity(): Uint8Array {
-    return this.#identity.keys
-  }
-
-  /** @internal */
-  get publishedUntilMs(): number {
-    return Number(this.#identity.publishedUntilMs)
-  }
-
-  /** @internal */
-  async published(untilMs: number): Promise<void> {
-    this.#identity = { ...this.#identity, publishedUntilMs: BigInt(untilMs) }
-    await this.write(new Map([["identity", toBinary(IdentitySchema, this.#identity)]]))
-  }
-
-  /** @internal A write that fails, as on a full disk, has changed nothing and is worth repeating. */
-  async write(changes: ReadonlyMap<string, Uint8Array | undefined>): Promise<void> {
-    await this.store.write(changes).catch((cause) => {
-      const message = `the state cannot be written: ${toConcordatError(cause).message}; check the disk and its free space`
-      throw new ConcordatError(STATE_UNWRITABLE, message, {}, true, 0, { cause })
-    })
-  }
-
-  /** @internal */
-  forget(group: Group): void {
-    this.#groups.delete(group.id)
+  close(): Promise<void> {
+    return this.#backend.close()
   }
 
   /** @internal */
@@ -200,121 +141,12 @@ export class Client {
     this.#listeners.tell(event)
   }
 
-  // --- What it does by itself -------------------------------------------------------------------------------------------------------
-
-  #known(id: string): Group {
-    const group = this.#groups.get(id) ?? new Group(this, id, create(GroupSchema))
-    this.#groups.set(id, group)
-    return group
+  #ask<T>(what: string, request: Request): Promise<T> {
+    return this.#needCore(what).request(request)
   }
 
-  #begin(): void {
-    this.#run((signal) => this.#takeInWelcomes(signal))
-    this.#run((signal) => this.#renewKeys(signal))
-    for (const group of this.#groups.values()) this.#follow(group)
-  }
-
-  #run(work: (signal: AbortSignal) => Promise<void>): void {
-    const running = work(this.#closed.signal).catch((cause) => this.#report(cause))
-    this.#running.add(running)
-    running.finally(() => this.#running.delete(running))
-  }
-
-  #report(cause: unknown): void {
-    if (!this.#closed.signal.aborted) this.tell(["problem", { error: toConcordatError(cause) }])
-  }
-
-  #follow(group: Group): void {
-    if (this.#followed.has(group) || !group.isFollowed) return
-    this.#followed.add(group)
-    this.#run((signal) => group.follow(signal).finally(() => this.#followed.delete(group)))
-  }
-
-  async #takeInWelcomes(signal: AbortSignal): Promise<void> {
-    const backoff = new Backoff()
-    while (!signal.aborted) {
-      try {
-        for await (const { welcome } of this.gateway.stream((api, options) => api.watchWelcomes({}, options), signal)) {
-          backoff.reset()
-          if (welcome) await this.#takeIn(welcome)
-        }
-      } catch (cause) {
-        this.#report(cause)
-        await backoff.pause(toConcordatError(cause).retryAfterMs, signal)
-      }
-    }
-  }
-
-  async #takeIn(welcome: PendingWelcome): Promise<void> {
-    const { cursor, groupId } = welcome
-    const group = this.#known(hex(groupId))
-    try {
-      if (welcome.kind !== GroupKind.MLS)
-        throw new ConcordatError("WRONG_KIND", `${group.id} is no group of the kind MLS: this client cannot join it`)
-      await this.#join(group, welcome)
-    } catch (cause) {
-      const error = toConcordatError(cause)
-      if (this.gateway.isWorthRepeating(error) && !IN_SENDERS_HANDS.includes(error.reason)) throw cause
-      // Not acknowledged: perhaps it is for another device of the same name. It is not in the way of the next.
-      return this.#report(cause)
-    } finally {
-      if (group.isFollowed) this.#follow(group)
-      else if (group.seq === 0) this.forget(group)
-    }
-    if (group.status === "member") await this.#endedFor(group.id)?.succeeded()
-    await this.gateway.call((api, options) => api.ackWelcomes(cursor ? { cursor } : {}, options))
-    await this.directory.publish()
-  }
-
-  /** The group that ended for this one. */
-  #endedFor(id: string): Group | undefined {
-    return this.groups.find(({ next }) => next === id)
-  }
-
-  async #join(group: Group, { groupId, seq, chainHash, stateId, welcome, keyPackageRefs }: PendingWelcome): Promise<void> {
-    // Perhaps this client was removed and then added again: the log tells, and is read up to there first.
-    if (group.isFollowed) await group.sync()
-    // Anybody can make a Welcome from a published KeyPackage, so none replaces a state that follows the log.
-    if (group.status === "member" || BigInt(group.seq) > seq) return
-    try {
-      const own = await this.directory.keysOf(keyPackageRefs)
-      if (!own) throw new ConcordatError("WELCOME_UNUSABLE", `the Welcome to ${group.id} is for keys that this device does not have: invite it again`)
-      // Whoever was removed since is not shown the head, but may still read what was said while it was a member.
-      const { head } = await this.gateway
-        .call((api, options) => api.getHead({ groupId }, options))
-        .catch((error: ConcordatError) => (error.reason === "PERMISSION_DENIED" ? { head: undefined } : Promise.reject(error)))
-      const pastEpochs = pastEpochsOf(head?.policy)
-      const join = () => this.engine.join(welcome, own.keys, pastEpochs, this.#endedFor(group.id)?.last)
-      const mls = await join().catch(async (cause) => {
-        // Perhaps it follows a group whose end this client has not read yet.
-        for (const other of this.groups) if (other.isFollowed && !this.#endedFor(group.id)) await other.sync()
-        if (!this.#endedFor(group.id)) throw cause
-        return join()
-      })
-      if (mls.groupId && !isEqual(mls.groupId, groupId))
-        throw new ConcordatError("WELCOME_UNUSABLE", `the Welcome to ${group.id} leads to another group`)
-      // What is void since then the log tells.
-      const afterVoid = head && head.voidSeq <= seq ? head.voidSeq : 0n
-      await group.welcomed(mls, { seq, chainHash, stateId, pastEpochs, afterVoid }, own.lastResort ? undefined : `keys/${hex(own.ref)}`)
-      if (own.lastResort) await this.directory.renewLastResort()
-      if (!head) await group.readUntilRemoval()
-    } catch (cause) {
-      if (this.gateway.isWorthRepeating(toConcordatError(cause))) throw cause
-      // If this device was added all the same, it takes the place of the leaf that it cannot use.
-      if (!(await group.joinWithoutWelcome())) throw cause
-    }
-  }
-
-  /** Keys end, so they are renewed before: KeyPackages, and leaves that this client has not renewed by a commit. */
-  async #renewKeys(signal: AbortSignal): Promise<void> {
-    while (!signal.aborted) {
-      try {
-        await this.directory.publish()
-        for (const group of this.#groups.values()) await group.renewLeaf(this.directory.renewBeforeMs)
-      } catch (cause) {
-        this.#report(cause)
-      }
-      await sleep(Math.min(this.#lifetimeMs / 10, DAY_MS), signal)
-    }
+  #needCore(what: string): Groups {
+    if (this.#backend instanceof Groups) return this.#backend
+    throw new ConcordatError("UNSUPPORTED", `${what} needs the built-in core, and this client runs on ts-mls: begin a new state, without \`engine\``)
   }
 }

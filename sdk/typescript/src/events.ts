@@ -3,7 +3,7 @@ import type { ConcordatError } from "./error.js"
 import type { Group } from "./group.js"
 
 export interface ChatMessage {
-  /** Its number in the group's log. After the cluster was restored from a backup it is higher than that, so that it keeps rising. */
+  /** Rises from message to message. In an MLS group it is the number in the log, unless the cluster was restored from a backup. */
   readonly seq: number
   readonly epoch: number
   /** The client that signed and submitted it. */
@@ -12,6 +12,8 @@ export interface ChatMessage {
   readonly data: Uint8Array
   /** The data as UTF-8. */
   readonly text: string
+  /** It was sent without a quorum, in a DeMLS group: its place is decided later (event `settled`). It is not lost either way. */
+  readonly isProvisional?: boolean
 }
 
 /** A known name has another signature key: a new device, or somebody who can authenticate under that name. */
@@ -37,7 +39,17 @@ export interface Events {
     readonly by: string
     readonly added: readonly string[]
     readonly removed: readonly string[]
+    /** Names the new state, in hex: in a DeMLS group several may have one epoch. */
+    readonly state?: string
+    /** Accepted without a quorum, so its `seq` is 0. It is told again if the log takes it; otherwise `wentBack` follows. */
+    readonly isProvisional?: boolean
   }
+  /** The log has decided about a provisional message. */
+  settled: { readonly group: Group; readonly seq: number }
+  /** The branch that this client stood on has lost. Its messages stay, and its changes are made again. */
+  wentBack: { readonly group: Group; readonly from: string; readonly to: string | undefined }
+  /** A DeMLS group goes on without a quorum, or has one again. */
+  quorum: { readonly group: Group; readonly isThere: boolean }
   /** To be shown to the user. `group.keyChanges` has it later, too. */
   keyChanged: KeyChange & { readonly group: Group }
   /** The group's policy, which no member signs, makes this client keep the keys of more past epochs. That weakens forward secrecy. */

@@ -26,6 +26,7 @@ export class FileStore implements Store {
   readonly #turn = new Lock()
   #file: FileHandle
   #size = HEADER.length
+  #presentBytes = 0
   /** The file has values that were replaced or deleted since. */
   #hasOldValues = false
   #hasDeleted = false
@@ -85,7 +86,11 @@ export class FileStore implements Store {
   }
 
   async #apply(changes: Changes): Promise<void> {
-    for (const key of changes.keys()) this.#hasOldValues ||= (await this.#values.get(key)) !== undefined
+    for (const [key, value] of changes) {
+      const old = await this.#values.get(key)
+      this.#hasOldValues ||= old !== undefined
+      this.#presentBytes += (value ? key.length + value.length : 0) - (old ? key.length + old.length : 0)
+    }
     await this.#values.write(changes)
   }
 
@@ -107,9 +112,8 @@ export class FileStore implements Store {
       this.#isTorn = false
       this.#size += bytes.length
       await this.#apply(changes)
-      const present = (await this.#values.list("")).reduce((size, [key, value]) => size + key.length + value.length, 0)
       this.#hasDeleted ||= [...changes.values()].includes(undefined)
-      if (this.#hasDeleted || this.#size > 2 * present + SLACK_BYTES) await this.#compact()
+      if (this.#hasDeleted || this.#size > 2 * this.#presentBytes + SLACK_BYTES) await this.#compact()
     })
   }
 

@@ -16,7 +16,11 @@ export class IndexedDbStore implements Store {
 
   /** Opens the database, or makes it. Fails if another tab uses it. */
   static async open(name: string): Promise<IndexedDbStore> {
-    const release = await claim(name)
+    return IndexedDbStore.openUnlocked(name, await claim(name))
+  }
+
+  /** @internal For whoever only looks, or holds the lock already. */
+  static async openUnlocked(name: string, release = () => {}): Promise<IndexedDbStore> {
     // Without this Safari deletes the keys after a week without a visit. Not awaited: Firefox asks the user.
     navigator.storage?.persist?.().catch(() => {})
     try {
@@ -65,10 +69,13 @@ const result = <T>(request: IDBRequest<T>): Promise<T> =>
     request.onerror = () => reject(request.error)
   })
 
+/** The Web Lock of whoever writes to a state. */
+export const lockOf = (name: string) => `concordat ${name}`
+
 /** Held until it is released or the tab is gone. */
 function claim(name: string): Promise<() => void> {
   return new Promise((resolve, reject) => {
-    const holding = navigator.locks.request(`concordat ${name}`, { ifAvailable: true }, (lock) => {
+    const holding = navigator.locks.request(lockOf(name), { ifAvailable: true }, (lock) => {
       if (!lock) throw new ConcordatError("STATE_IN_USE", `another tab uses the state ${name}: each client needs one of its own`)
       return new Promise<void>((release) => resolve(release))
     })

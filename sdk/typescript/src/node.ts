@@ -1,7 +1,8 @@
 // On Node.js: gRPC, and the state in a file.
 import { setMaxListeners } from "node:events"
 import { createGrpcTransport } from "@connectrpc/connect-node"
-import { Client, type ClientOptions } from "./client.js"
+import { Client } from "./client.js"
+import type { ClientOptions } from "./options.js"
 import { FileStore } from "./file-store.js"
 import { identify } from "./gateway.js"
 import type { Store } from "./store.js"

@@ -1,9 +1,10 @@
-// The package in a real browser, over gRPC-Web, with its state in IndexedDB.
+// The packed package in a real browser, over gRPC-Web, with its state in IndexedDB.
 import assert from "node:assert/strict"
 import { once } from "node:events"
 import { createServer, type Server } from "node:http"
 import type { AddressInfo } from "node:net"
 import { after, before, test } from "node:test"
+import { gzipSync } from "node:zlib"
 import { build } from "esbuild"
 import type { Browser, Page } from "playwright-core"
 import type * as library from "../src/browser.js"
@@ -14,18 +15,34 @@ let gateway: Running
 let browser: Browser
 let pages: Server
 
+/** What an app's service worker does when it is woken. */
+const WOKEN = `
+  import { connect } from "@concordat/client"
+  const woken = async (options) => {
+    const client = await connect(options)
+    const heard = []
+    client.on("message", ({ text }) => heard.push(text))
+    await client.sync()
+    await client.close()
+    return heard
+  }
+  onpush = (event) => event.waitUntil(woken(event.data.json()).catch(String).then((heard) => new BroadcastChannel("woken").postMessage(heard)))`
+
+async function bundle(contents: string, splitting = false): Promise<Uint8Array> {
+  const stdin = { contents, resolveDir: `${import.meta.dirname}/../node_modules/.packed` }
+  const { outputFiles } = await build({ stdin, bundle: true, format: "esm", minify: true, write: false, splitting, outdir: "out" })
+  return Buffer.concat(outputFiles.filter(({ text }) => !splitting || !text.includes("ratchetTree:")).map(({ contents }) => contents))
+}
+
 before(async () => {
-  const { outputFiles } = await build({
-    entryPoints: [`${import.meta.dirname}/../src/browser.ts`],
-    bundle: true,
-    format: "esm",
-    minify: true,
-    write: false,
-  })
+  const scripts = new Map([
+    ["/client.js", await bundle(`export { connect } from "@concordat/client"`)],
+    ["/woken.js", await bundle(WOKEN)],
+  ])
   pages = createServer((request, response) => {
-    const isScript = request.url === "/client.js"
-    response.setHeader("content-type", isScript ? "text/javascript" : "text/html")
-    response.end(isScript ? outputFiles[0]?.contents : "<!doctype html><title>A page</title>")
+    const script = scripts.get(request.url ?? "")
+    response.setHeader("content-type", script ? "text/javascript" : "text/html")
+    response.end(script ?? "<!doctype html><title>A page</title>")
   }).listen(0, "127.0.0.1")
   await once(pages, "listening")
   gateway = await startGateway()
@@ -43,7 +60,7 @@ declare global {
 }
 
 /** Opens a page and the client `id` in it. */
-async function visit(page: Page, id: string): Promise<void> {
+async function visit(page: Page, id: string, address = gateway.address): Promise<void> {
   await page.goto(`http://127.0.0.1:${(pages.address() as AddressInfo).port}/`)
   await page.evaluate(
     async ([script, id, gateway]) => {
@@ -52,7 +69,7 @@ async function visit(page: Page, id: string): Promise<void> {
       globalThis.client = await connect({ id: id as string, state: id as string, gateway: gateway as string })
       client.on("message", ({ sender, text }) => heard.push(`${sender}: ${text}`))
     },
-    ["/client.js", id, gateway.address],
+    ["/client.js", id, address],
   )
 }
 
@@ -81,13 +98,78 @@ test("a page and a program talk; the page is closed, opened again, and goes on",
   await bob.client.close()
 })
 
-test("two tabs do not use one state", async () => {
+test("an app downloads at most 1.5 MB, unless it has a state of format 1", async () => {
+  const { length } = gzipSync(await bundle(`export { connect } from "@concordat/client"`, true), { level: 9 })
+  assert.ok(length > 1_000_000 && length <= 1_500_000, `${length} bytes`)
+})
+
+test("tabs share one state, whose core runs in a worker, and go on when the first of them is closed", async () => {
   const context = await browser.newContext()
   const [first, second] = [await context.newPage(), await context.newPage()]
   await visit(first, "eve")
-  await assert.rejects(visit(second, "eve"), /another tab uses the state eve/)
-  await first.close()
   await visit(second, "eve")
+  assert.deepEqual([first.workers().length, second.workers().length], [1, 0])
+  const id = await second.evaluate(async () => {
+    const group = await client.create()
+    await group.send("from the second")
+    return group.id
+  })
+  await first.waitForFunction((id) => heard.includes("eve: from the second") && client.group(id)?.status === "member", id)
+  await first.close()
+  const said = await second.evaluate(async (id) => {
+    await client.group(id)?.send("alone")
+    return (await client.group(id)?.messages())?.map(({ text }) => text)
+  }, id)
+  assert.deepEqual(said, ["from the second", "alone"])
+})
+
+test("a service worker that is woken joins and reads while no page has the client", async () => {
+  const [tab, gus] = [await (await browser.newContext()).newPage(), await open(gateway.address, "gus")]
+  await visit(tab, "fay")
+  await tab.evaluate(() => client.close())
+  const group = await gus.client.create({ members: ["fay"] })
+  await group.send("wake up")
+  const devTools = await tab.context().newCDPSession(tab)
+  const registered = new Promise<string>((resolve) =>
+    devTools.on("ServiceWorker.workerRegistrationUpdated", ({ registrations: [one] }) => one && resolve(one.registrationId)),
+  )
+  await devTools.send("ServiceWorker.enable")
+  await tab.evaluate(async () => {
+    new BroadcastChannel("woken").addEventListener("message", ({ data }) => heard.push(`woken: ${data}`))
+    await navigator.serviceWorker.register("/woken.js", { type: "module" })
+    await navigator.serviceWorker.ready
+  })
+  const data = JSON.stringify({ id: "fay", state: "fay", gateway: gateway.address })
+  await devTools.send("ServiceWorker.deliverPushMessage", { origin: new URL(tab.url()).origin, registrationId: await registered, data })
+  await tab.waitForFunction(() => heard.length > 0)
+  assert.deepEqual(await tab.evaluate(() => heard), ["woken: wake up"])
+  await gus.client.close()
+})
+
+test("two browsers talk on both sides of a cut, and have read everything after it", async () => {
+  const ask = (method: string, path: string) => fetch(`${gateway.page}/${path}`, { method })
+  const { gateways } = await (await ask("POST", "people")).json()
+  const [north, south] = [await (await browser.newContext()).newPage(), await (await browser.newContext()).newPage()]
+  await visit(north, "nina", gateways.north)
+  await visit(south, "sam", gateways.south)
+  await north.evaluate(async () => void (await (await client.create({ kind: "demls", members: ["sam"] })).send("before")))
+  await south.waitForFunction(() => heard.includes("nina: before"))
+  await ask("DELETE", "link")
+  const talk = async () => {
+    const [group] = client.groups
+    await group?.update()
+    await group?.send("apart")
+    return (await group?.messages())?.map(({ sender, isProvisional }) => `${sender} ${isProvisional}`)
+  }
+  const apart = await Promise.all([north.evaluate(talk), south.evaluate(talk)])
+  assert.deepEqual(apart, [
+    ["nina false", "nina false"],
+    ["nina false", "sam true"],
+  ])
+  await south.evaluate(() => void client.on("settled", () => heard.push("settled")))
+  await ask("PUT", "link")
+  await north.waitForFunction(() => heard.includes("sam: apart"), null, { timeout: 90_000 })
+  await south.waitForFunction(() => heard.includes("nina: apart") && heard.includes("settled"), null, { timeout: 90_000 })
 })
 
 test("only pages of allowed origins may call", async () => {

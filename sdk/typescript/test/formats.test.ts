@@ -22,3 +22,15 @@ test("a state of format 1 opens without a gateway: its group, its messages, and 
     await ann.close()
   }
 })
+
+test("a state of format 2 opens without a gateway: its groups of all kinds, and their messages", async () => {
+  const state = join(await newFolder(), "ann.state")
+  await copyFile(join(import.meta.dirname, "samples/format-2.state"), state)
+  const ann = await connect({ id: "ann", state, gateway: "http://127.0.0.1:1", patienceMs: 100 })
+  assert.deepEqual(ann.groups.map(({ kind }) => kind).sort(), ["demls", "dimls", "mls"])
+  for (const group of ann.groups) {
+    assert.deepEqual([group.status, group.members], ["member", ["ann", "bob"]])
+    assert.equal((await group.messages()).at(-1)?.text, "kept by format 2")
+  }
+  await ann.close()
+})

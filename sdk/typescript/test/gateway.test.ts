@@ -7,8 +7,9 @@ import { join } from "node:path"
 import { after, before, test } from "node:test"
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
 import { build } from "esbuild"
+import { utf8 } from "../src/bytes.js"
 import { connect, FileStore } from "../src/node.js"
-import { agree, open, type Person, person } from "./people.js"
+import { agree, ENGINE, LEGACY, open, type Person, person, plainApi } from "./people.js"
 import { newFolder, openMls, type Running, startGateway } from "./programs.js"
 
 let gateway: Running
@@ -162,7 +163,7 @@ test("a killed process loses nothing, wherever it was", async () => {
   const uma = await meet("uma")
   const group = await uma.client.create()
   const state = join(folder, "vic.state")
-  const first = person(await connect({ id: "vic", state, gateway: gateway.address }))
+  const first = person(await connect({ id: "vic", state, gateway: gateway.address, ...ENGINE }))
   await group.invite("vic")
   await first.next("joined")
   await first.client.close()
@@ -182,7 +183,7 @@ test("a killed process loses nothing, wherever it was", async () => {
     await ended
     sent += lines
   }
-  const vic = person(await connect({ id: "vic", state, gateway: gateway.address }))
+  const vic = person(await connect({ id: "vic", state, gateway: gateway.address, ...ENGINE }))
   people.push(vic)
   const vics = vic.client.group(group.id)
   await vics?.send("the end")
@@ -202,7 +203,7 @@ test("a client that was restored from yesterday's copy goes on, and is understoo
   const [state, copy] = [join(folder, "wim.state"), join(folder, "copy")]
   const xia = await meet("xia")
   const group = await xia.client.create()
-  const wim = person(await connect({ id: "wim", state, gateway: gateway.address }))
+  const wim = person(await connect({ id: "wim", state, gateway: gateway.address, ...ENGINE }))
   await group.invite("wim")
   const { group: wims } = await wim.next("joined")
   await wims.send("before the copy")
@@ -211,7 +212,7 @@ test("a client that was restored from yesterday's copy goes on, and is understoo
   await wim.client.close()
   await rm(state)
   await copyFile(copy, state)
-  const again = person(await connect({ id: "wim", state, gateway: gateway.address }))
+  const again = person(await connect({ id: "wim", state, gateway: gateway.address, ...ENGINE }))
   people.push(again)
   await again.client.group(group.id)?.send("restored")
   assert.equal((await xia.next("message", ({ text }) => text === "restored")).sender, "wim")
@@ -256,9 +257,9 @@ test("a policy changes, its entry is checked like any other, and members commit 
   const group = await fee.client.create()
   await group.invite("gus")
   const { group: guss } = await gus.next("joined")
-  const policy = { pastEpochs: 7, retainEntries: 1000n, retainHours: 5, turns: { turnMs: 500, order: [fee.client.self, gus.client.self] } }
+  const policy = { pastEpochs: 7, retainEntries: 1000n, retainHours: 5, turns: { turnMs: 500, order: [utf8("fee"), utf8("gus")] } }
   const request = { groupId: Buffer.from(group.id, "hex"), epoch: BigInt(group.epoch), policy }
-  const { accepted } = await fee.client.gateway.call((api, options) => api.setPolicy(request, options))
+  const { accepted } = await plainApi(gateway.address, "fee").setPolicy(request)
   await Promise.all([guss.update(), group.update()])
   await agree(group, guss)
   assert.equal(group.epoch, 3)
@@ -272,7 +273,7 @@ test("who has no KeyPackage is named and costs the others nothing, and a strange
   for (let attempt = 0; attempt < 3; attempt++) {
     await assert.rejects(group.invite("eli", "ghost"), { reason: "KEY_PACKAGES_EXHAUSTED", message: /ghost cannot be added/ })
   }
-  const left = await eli.client.gateway.call((api, options) => api.getKeyPackageStatus({}, options))
+  const left = await plainApi(gateway.address, "eli").getKeyPackageStatus({})
   assert.equal(left.oneTimeLeft, 3, "one was claimed, and is kept for the next attempt")
   await group.invite("eli")
   await eli.next("joined")
@@ -282,10 +283,10 @@ test("who has no KeyPackage is named and costs the others nothing, and a strange
 
 test("a state is of one client, one engine and one format", async () => {
   const path = join(await newFolder(), "eve.state")
-  const eve = await connect({ id: "eve", state: path, gateway: gateway.address })
-  await assert.rejects(connect({ id: "eve", state: path, gateway: gateway.address }), { reason: "STATE_IN_USE" })
+  const eve = await connect({ id: "eve", state: path, gateway: gateway.address, ...ENGINE })
+  await assert.rejects(connect({ id: "eve", state: path, gateway: gateway.address, ...ENGINE }), { reason: "STATE_IN_USE" })
   await eve.close()
-  await assert.rejects(connect({ id: "eva", state: path, gateway: gateway.address }), { reason: "STATE_UNKNOWN", message: /of eve, not of eva/ })
+  await assert.rejects(connect({ id: "eva", state: path, gateway: gateway.address, ...ENGINE }), { reason: "STATE_UNKNOWN", message: /of eve, not of eva/ })
   const store = await FileStore.open(path)
   assert.ok(await store.get("identity"))
   await store.close()

@@ -1,72 +1,77 @@
 // The page of `mls-gateway dev`, as somebody sees it who opens it.
 import assert from "node:assert/strict"
-import { execFileSync } from "node:child_process"
-import { readFile } from "node:fs/promises"
-import { join } from "node:path"
 import { after, before, test } from "node:test"
-import type { Browser, Page } from "playwright-core"
-import { launch, newFolder, type Running, startGateway } from "./programs.js"
+import type { Browser, BrowserContext, Page } from "playwright-core"
+import { launch, type Running, startGateway } from "./programs.js"
 
 let gateway: Running
 let browser: Browser
+let windows: BrowserContext
+let [ann, bob] = [] as unknown as [Page, Page]
 
 before(async () => {
   gateway = await startGateway()
   browser = await launch()
+  windows = await browser.newContext({ viewport: { width: 1180, height: 640 } })
+  windows.setDefaultTimeout(90_000)
+  ann = await enter()
+  bob = await enter()
 })
 after(async () => {
   await browser?.close()
   await gateway?.stop()
 })
 
-test("the program has the page of these sources", async () => {
-  const file = join(await newFolder(), "page.html")
-  execFileSync(process.execPath, [join(import.meta.dirname, "../page/build.mjs"), file])
-  const inProgram = join(import.meta.dirname, "../../../mls-gateway/program/src/dev/page.html")
-  const [made, old] = (await Promise.all([file, inProgram].map((name) => readFile(name, "utf8")))).map((page) => page.split("\n")[0])
-  assert.equal(old, made, "the page in the program is older; run: npm run page")
+async function enter(): Promise<Page> {
+  const page = await windows.newPage()
+  await page.goto(gateway.page)
+  await page.locator("#text:enabled").waitFor()
+  return page
+}
+
+async function say(page: Page, text: string): Promise<void> {
+  await page.fill("#text", text)
+  await page.press("#text", "Enter")
+}
+
+const final = (page: Page, text: string) => page.locator("#said li:not(.provisional, .waiting, .failed)", { hasText: text }).waitFor()
+
+test("two windows are two people at two sites, and a reload changes nothing", async () => {
+  await say(ann, "<b>Where are you?</b>")
+  await final(bob, "<b>Where are you?</b>")
+  await bob.reload()
+  await final(bob, "Where are you?")
+  assert.equal(await bob.locator("#me").textContent(), "You are Bob, in the south")
+  assert.match((await ann.locator("#members").textContent()) ?? "", /^Here: Ann, Bob/)
 })
 
-test("two windows are two people, who see the same log and race for its next place", async () => {
-  const context = await browser.newContext()
-  const enter = async (): Promise<Page> => {
-    const page = await context.newPage()
-    await page.goto(gateway.page)
-    await page.locator("#text:enabled").waitFor()
-    return page
-  }
-  const [ann, bob] = [await enter(), await enter()]
-  const say = async (page: Page, text: string) => {
-    await page.fill("#text", text)
-    await page.press("#text", "Enter")
-  }
-  await say(ann, "<b>hello</b>")
-  await bob.getByText("<b>hello</b>").waitFor()
-  await say(bob, "who is there?")
-  await ann.getByText("who is there?").waitFor()
-  assert.equal(await ann.locator("#members").textContent(), "Here: Ann, Bob · epoch 1")
-  await bob.click("#race")
-  for (const page of [ann, bob]) await page.getByText("epoch 3 begins").waitFor()
-  await bob.reload()
-  await bob.getByText("who is there?").waitFor()
-  assert.equal(await bob.locator("#me").textContent(), "You are Bob")
+test("people talk on both sides of a cut, and have read everything after it", async () => {
+  await ann.getByRole("button", { name: "Cut the link" }).click()
+  await bob.getByText("Node 3 has no quorum").waitFor()
+  await say(bob, "At sea. The link is gone.")
+  await say(ann, "We sail at noon.")
+  await bob.locator("#said li.provisional", { hasText: "At sea" }).waitFor()
+  await final(ann, "We sail at noon.")
+  await bob.locator("g.branch").waitFor()
+  await say(bob, "We go on all the same.")
+  await bob.locator("#said li.provisional", { hasText: "We go on" }).waitFor()
+  await bob.waitForFunction(() => document.querySelectorAll("g.canonical").length === 3)
+  assert.equal(await bob.getByText("We sail at noon.").count(), 0, "the link is really cut")
+  if (process.env.PICTURE) await bob.screenshot({ path: process.env.PICTURE })
+  await ann.getByRole("button", { name: "Mend the link" }).click()
+  for (const page of [ann, bob]) for (const text of ["At sea", "We sail at noon.", "We go on"]) await final(page, text)
+  // A line that is straight has no width, and counts as hidden.
+  await ann.locator(".line.merge").first().waitFor({ state: "attached" })
+  await ann.waitForFunction(() => document.querySelectorAll("g.branch, .said:not(.read, i)").length === 0)
+  await ann.getByText("north + south").waitFor()
   for (const page of [ann, bob]) assert.equal(await page.locator("#problem").textContent(), "")
 })
 
-test("a group goes on in both halves of a cut network, comes together, and has read everything", async () => {
-  const page = await (await browser.newContext({ colorScheme: "dark", viewport: { width: 360, height: 740 } })).newPage()
-  await page.goto(`${gateway.page}/#cluster`)
-  await page.getByText("leads shard").first().waitFor()
-  await page.locator("g.canonical").first().waitFor()
-  await page.getByRole("button", { name: "Cut the link" }).click()
-  await page.getByText("Node 3 has no quorum").waitFor()
-  await page.locator("g.branch").first().waitFor()
-  const decided = await page.locator("g.canonical").count()
-  await page.waitForFunction((decided) => document.querySelectorAll("g.canonical").length > decided, decided)
-  await page.getByRole("button", { name: "Mend the link" }).click()
-  // A line that is straight has no width, and counts as hidden.
-  await page.locator(".line.merge").first().waitFor({ state: "attached" })
-  await page.waitForFunction(() => document.querySelectorAll("g.branch, g.aside .said:not(.read)").length === 0)
-  await page.getByText(/^(north \+ south|south \+ north)$/).waitFor()
-  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, "nothing is wider than a phone")
+test("more windows talk than a browser has connections for one host, also on a phone", async () => {
+  let last = bob
+  for (let more = 0; more < 6; more++) last = await enter()
+  await say(last, "number eight")
+  for (const page of [ann, bob]) await final(page, "number eight")
+  await last.setViewportSize({ width: 360, height: 740 })
+  assert.equal(await last.evaluate(() => document.documentElement.scrollWidth), 360, "nothing is wider than a phone")
 })

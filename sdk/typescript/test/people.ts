@@ -1,8 +1,17 @@
 // Clients of this package, as the tests use them.
-import type { Interceptor } from "@connectrpc/connect"
+import { createClient, type Interceptor } from "@connectrpc/connect"
 import { createGrpcTransport } from "@connectrpc/connect-node"
+import { Gateway } from "../gen/concordat/gateway/v1/gateway_pb.js"
 import { identify } from "../src/gateway.js"
-import { Client, type ClientOptions, type EventName, type Events, type Group, MemoryStore, type Store } from "../src/node.js"
+import { Client, type ClientOptions, type EventName, type Events, type Group, MemoryStore, type Store, tsMls } from "../src/node.js"
+
+/** The tests that name this run twice: on the core, and on the client that states of format 1 need. */
+export const LEGACY = process.env.ENGINE === "ts-mls"
+export const ENGINE = LEGACY ? { engine: tsMls() } : {}
+
+/** Calls as a client of a gateway for development, without the library. */
+export const plainApi = (address: string, id: string) =>
+  createClient(Gateway, createGrpcTransport({ baseUrl: address, interceptors: [identify(id, undefined)] }))
 
 export interface Person {
   readonly client: Client
@@ -10,7 +19,7 @@ export interface Person {
   next<N extends EventName>(name: N, fits?: (event: Events[N]) => boolean): Promise<Events[N]>
 }
 
-const NAMES: EventName[] = ["message", "joined", "commit", "keyChanged", "keysKeptLonger", "superseded", "left", "missed", "unreadable", "problem"]
+const NAMES: EventName[] = ["message", "joined", "commit", "keyChanged", "keysKeptLonger", "superseded", "left", "missed", "unreadable", "problem", "settled", "quorum"]
 const TIMEOUT_MS = 30_000
 
 /** Remembers what a client tells. */
@@ -54,7 +63,7 @@ export interface Circumstances extends Partial<ClientOptions> {
 
 export async function open(address: string, id: string, { store = new MemoryStore(), weather, ...options }: Circumstances = {}): Promise<Person> {
   const interceptors = [identify(id, options.token), ...(weather ? [weather] : [])]
-  return person(await Client.open(store, createGrpcTransport({ baseUrl: address, interceptors }), { id, ...options }))
+  return person(await Client.open(store, createGrpcTransport({ baseUrl: address, interceptors }), { id, ...ENGINE, ...options }))
 }
 
 /** Waits until all of them are in the same state of a group. */
@@ -64,5 +73,15 @@ export async function agree(...groups: (Group | undefined)[]): Promise<void> {
   while (new Set(states()).size > 1) {
     if (Date.now() > deadline) throw new Error(`they do not agree: ${states().join("; ")}`)
     await new Promise((resolve) => setTimeout(resolve, 20))
+  }
+}
+
+/** A store that counts what is written to it. */
+export class Counting extends MemoryStore {
+  bytes = 0
+
+  override write(changes: Parameters<MemoryStore["write"]>[0]): Promise<void> {
+    for (const value of changes.values()) this.bytes += value?.length ?? 0
+    return super.write(changes)
   }
 }

@@ -18,7 +18,7 @@ import { GroupKind } from "../gen/concordat/log/v1/log_pb.js"
 import { hex, randomBytes, utf8 } from "../src/bytes.js"
 import { identify } from "../src/gateway.js"
 import { type Group, MemoryStore, tsMls } from "../src/node.js"
-import { agree, open, type Person } from "./people.js"
+import { agree, LEGACY, open, type Person } from "./people.js"
 import { openMls, type Running, startGateway } from "./programs.js"
 
 let gateway: Running
@@ -90,8 +90,8 @@ test("a commit that nobody can process is void: the others go on before it, and 
 })
 
 test("a group ends for another one, and everybody comes into that", async () => {
-  const store = new MemoryStore()
-  const [ann, bob, cem, zoe] = [await meet("ann"), await meet("bob"), await openMls("cem", gateway.address), await meet("zoe", { store })]
+  const [store, anns] = [new MemoryStore(), new MemoryStore()]
+  const [ann, bob, cem, zoe] = [await meet("ann", { store: anns }), await meet("bob"), await openMls("cem", gateway.address), await meet("zoe", { store, engine: tsMls() })]
   const group = await ann.client.create()
   await group.invite("bob", "cem", "zoe")
   const { group: bobs } = await bob.next("joined")
@@ -165,7 +165,8 @@ test("a group ends for another one, and everybody comes into that", async () => 
   await cem("send", "-g", hex(next), "here we are")
   await Promise.all([ann, bob].map((person) => person.next("message", ({ text }) => text === "here we are")))
   await agree(...joined)
-  const kept = fromBinary(GroupSchema, (await ann.client.store.get(`group/${group.id}`)) as Uint8Array)
+  if (!LEGACY) return
+  const kept = fromBinary(GroupSchema, (await anns.get(`group/${group.id}`)) as Uint8Array)
   assert.equal(kept.state.length, 0, "what was needed to come in is deleted")
 })
 

@@ -3,13 +3,12 @@ import assert from "node:assert/strict"
 import { readFile } from "node:fs/promises"
 import { join } from "node:path"
 import { after, before, test } from "node:test"
-import { Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect"
-import { createGrpcTransport } from "@connectrpc/connect-node"
-import { Gateway, type GetGroupInfoResponse } from "../gen/concordat/gateway/v1/gateway_pb.js"
+import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
+import type { GetGroupInfoResponse } from "../gen/concordat/gateway/v1/gateway_pb.js"
 import { fromHex, idOf, nameOf, utf8 } from "../src/bytes.js"
 import { identify } from "../src/gateway.js"
 import { FileStore, type Group, MemoryStore, tsMls } from "../src/node.js"
-import { agree, open, type Person } from "./people.js"
+import { agree, LEGACY, open, type Person, plainApi } from "./people.js"
 import { newFolder, openMls, type Running, startGateway } from "./programs.js"
 
 let gateway: Running
@@ -35,7 +34,7 @@ async function together(creator: Person, other: Person): Promise<[Group, Group]>
   return [group, (await other.next("joined", (event) => event.group.id === group.id)).group]
 }
 
-const api = (id: string) => createClient(Gateway, createGrpcTransport({ baseUrl: gateway.address, interceptors: [identify(id, undefined)] }))
+const api = (id: string) => plainApi(gateway.address, id)
 const texts = async (group: Group) => (await group.messages()).map(({ text }) => text)
 
 test("ids that differ invisibly have different names, which name them again", () => {
@@ -148,11 +147,13 @@ test("what is forgotten, or beyond the limit, is gone from the file", async () =
   assert.deepEqual(await stored(), [])
 })
 
-test("a name twice is invited once, and this client is not added to a DeMLS group", async () => {
+test("a name twice is invited once, and only who can join a DeMLS group is added to one", async () => {
   const [kim, lou] = [await meet("kim"), await openMls("lou", gateway.address)]
   const group = await kim.client.create()
   await group.invite("lou", "lou")
   assert.deepEqual(group.members, ["kim", "lou"])
   await lou("create", "--kind", "demls")
-  await assert.rejects(lou("invite", "kim"), /cannot join DeMLS groups/)
+  if (LEGACY) return assert.rejects(lou("invite", "kim"), /cannot join DeMLS groups/)
+  await lou("invite", "kim")
+  await kim.next("joined", ({ group }) => group.kind === "demls")
 })

@@ -158,14 +158,34 @@ pub(super) fn anonymous_client(ca: Option<(&Path, &[u8])>) -> Result<ClientConfi
             let servers = servers(path, roots, watch::channel(Arc::new(revoked)).1)?;
             builder.dangerous().with_custom_certificate_verifier(servers)
         }
+        // iOS does not hand out its roots.
+        #[cfg(target_os = "ios")]
+        None => {
+            let verifier = rustls_platform_verifier::Verifier::new(Arc::clone(builder.crypto_provider()));
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(
+                verifier
+                    .map_err(|_| TlsError::Arguments("the roots of the system cannot be used: name a CA"))?,
+            ))
+        }
+        #[cfg(not(target_os = "ios"))]
         None => {
             let mut store = RootCertStore::empty();
             // Roots that do not decode are left out, as every other program on the machine does.
-            store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            store.add_parsable_certificates(system_roots());
             builder.with_root_certificates(store)
         }
     };
     Ok(for_grpc(builder.with_no_client_auth()))
+}
+
+#[cfg(not(target_os = "ios"))]
+fn system_roots() -> Vec<rustls::pki_types::CertificateDer<'static>> {
+    /// From Android 14 on, the first is kept up to date and the second is not.
+    const ANDROID: [&str; 2] = ["/apex/com.android.conscrypt/cacerts", "/system/etc/security/cacerts"];
+    match ANDROID.iter().map(Path::new).find(|folder| cfg!(target_os = "android") && folder.is_dir()) {
+        Some(folder) => rustls_native_certs::load_certs_from_paths(None, Some(folder)).certs,
+        None => rustls_native_certs::load_native_certs().certs,
+    }
 }
 
 fn for_grpc(mut config: ClientConfig) -> ClientConfig {

@@ -1,40 +1,48 @@
-//! The page of `mls-gateway dev`: a chat in which every window is a person, and the cluster, whose network can be cut in two.
+//! The page of `mls-gateway dev`: every window is a person at one of two sites, in one DeMLS group, and the link between the sites can be cut.
 
 use std::{
+    collections::VecDeque,
     path::PathBuf,
     sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU32, Ordering::Relaxed},
     },
 };
 
 use anyhow::Context;
 use axum::{
     Router,
-    extract::{Request, State},
+    extract::{DefaultBodyLimit, Request, State},
     http::{
         HeaderMap, StatusCode,
         header::{CONTENT_TYPE, HOST, ORIGIN, X_FRAME_OPTIONS},
     },
     middleware::{self, Next},
     response::{Html, IntoResponse, Response},
-    routing::{get, put},
+    routing::{get, post, put},
+};
+use mls_gateway::{
+    server::{DemlsParts, Gateway, Parts},
+    web::Pages,
 };
 use ordering_service::{node::Node, status::status};
 use serde_json::{Value, json};
-use service_kit::net::SharedNetwork;
+use service_kit::{
+    net::{Incoming, SharedNetwork},
+    rng::Randomness,
+};
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    sites::{NORTH, SOUTH, Sites},
-    story::Story,
-};
+use super::sites::{NORTH, SOUTH, Sites};
 
-/// Made by `npm run page` in sdk/typescript, whose tests compare it.
-const PAGE: &str = include_str!("page.html");
-/// Stands in the page for the gateway's address.
-const GATEWAY: &str = "http://gateway.invalid";
+/// Where `make page` puts it. It has the client in WebAssembly, which not every machine can build.
+pub(super) const BUILT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../sdk/typescript/page/dist/page.html");
+pub(super) const NOT_BUILT: &str = "not built; run `make page` in a checkout, or name one with --page-file";
+/// What windows have told of the group, and is kept for its picture.
+const TOLD: usize = 600;
+const TOLD_BYTES: usize = 512;
 /// Where the page is, unless something else is there: browsers keep what a page has stored under its address.
 const ADDRESS: &str = "127.0.0.1:7480";
 
@@ -47,6 +55,8 @@ pub(super) struct Stage {
     /// Where the gateway in the north is.
     pub(super) gateway: String,
     pub(super) folder: PathBuf,
+    /// The page itself.
+    pub(super) file: PathBuf,
 }
 
 /// A page that is served as long as this lives.
@@ -59,25 +69,39 @@ pub(super) struct Page {
 
 struct Shown {
     stage: Stage,
-    /// The group begins when somebody looks.
-    is_watched: AtomicBool,
-    story: OnceCell<Story>,
+    /// In hex. Each run has another one, so windows can tell that what they have stored is of an earlier run.
+    group: String,
+    people: AtomicU32,
+    /// Started when somebody comes.
+    south: OnceCell<Gateway>,
+    told: Mutex<VecDeque<Value>>,
+}
+
+pub(super) async fn listen(network: &SharedNetwork, address: Option<&str>) -> anyhow::Result<Incoming> {
+    let listen = async |address| mls_gateway::cli::listen(network, "page", address, true).await;
+    match (listen(address.unwrap_or(ADDRESS)).await, address) {
+        (Err(_), None) => listen("127.0.0.1:0").await,
+        (incoming, _) => incoming,
+    }
 }
 
 impl Page {
-    pub(super) async fn start(network: &SharedNetwork, stage: Stage) -> anyhow::Result<Self> {
-        let page = PAGE.replace(GATEWAY, &stage.gateway);
-        let incoming = match network.listen(ADDRESS.to_owned()).await {
-            Ok(incoming) => incoming,
-            Err(_) => network.listen("127.0.0.1:0".to_owned()).await.context("cannot serve the page")?,
-        };
+    pub(super) fn start(incoming: Incoming, stage: Stage) -> Self {
         let address = format!("http://{}", incoming.local_addr());
-        let shown = Arc::new(Shown { stage, is_watched: AtomicBool::new(false), story: OnceCell::new() });
+        let group = hex::encode(Randomness::from_os().bytes::<16>());
+        let shown = Arc::new(Shown {
+            stage,
+            group,
+            people: 0.into(),
+            south: OnceCell::new(),
+            told: Mutex::default(),
+        });
         let router = Router::new()
-            .route("/", get(async || ([(X_FRAME_OPTIONS, "DENY")], Html(page))))
+            .route("/", get(page))
             .route("/cluster", get(cluster))
+            .route("/people", post(arrive))
+            .route("/told", post(tell).layer(DefaultBodyLimit::max(TOLD_BYTES)))
             .route("/link", put(heal).delete(cut))
-            .route("/steps", put(go_on))
             .layer(middleware::from_fn(own_address_only))
             .with_state(Arc::clone(&shown));
         let served = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -85,15 +109,19 @@ impl Page {
                 tracing::warn!(%error, "the page cannot be served any more");
             }
         }));
-        Ok(Self { address, shown, served })
+        Self { address, shown, served }
+    }
+
+    pub(super) fn is_built(&self) -> bool {
+        self.shown.stage.file.is_file()
     }
 
     pub(super) async fn stop(self) {
         self.served.abort();
         let _ = self.served.await;
         self.shown.stage.sites.heal();
-        if let Some(story) = Arc::into_inner(self.shown).and_then(|shown| shown.story.into_inner()) {
-            story.stop().await;
+        if let Some(south) = Arc::into_inner(self.shown).and_then(|shown| shown.south.into_inner()) {
+            south.stop().await;
         }
     }
 }
@@ -116,22 +144,67 @@ fn is_own(headers: &HeaderMap) -> bool {
         && headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
 }
 
-async fn cluster(State(shown): State<Arc<Shown>>) -> impl IntoResponse {
-    if !shown.is_watched.swap(true, Relaxed) {
-        tokio::spawn(begin(Arc::clone(&shown)));
+type Refused = (StatusCode, String);
+
+fn failed(error: anyhow::Error) -> Refused {
+    (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}"))
+}
+
+fn as_json(value: &Value) -> Response {
+    ([(CONTENT_TYPE, "application/json")], value.to_string()).into_response()
+}
+
+async fn page(State(shown): State<Arc<Shown>>) -> Response {
+    match tokio::fs::read(&shown.stage.file).await {
+        Ok(page) => ([(X_FRAME_OPTIONS, "DENY")], Html(page)).into_response(),
+        Err(_) => (StatusCode::NOT_FOUND, format!("The page is {NOT_BUILT}.")).into_response(),
     }
+}
+
+async fn cluster(State(shown): State<Arc<Shown>>) -> Response {
     let Stage { sites, nodes, .. } = &shown.stage;
-    let story = shown.story.get();
     let at = |site| nodes.iter().filter(move |node| Sites::of_node(node.identity.node_id) == site);
     let site =
         |name| json!({ "name": name, "nodes": at(name).map(|node| describe(node)).collect::<Vec<_>>() });
-    let whole = json!({
+    as_json(&json!({
         "isCut": sites.is_cut(),
         "sites": [site(NORTH), site(SOUTH)],
-        "group": story.map(|story| json!(*story.tree())),
-        "rests": story.is_some_and(Story::rests),
-    });
-    ([(CONTENT_TYPE, "application/json")], whole.to_string())
+        "group": shown.group,
+        "told": *shown.told.lock().unwrap_or_else(PoisonError::into_inner),
+    }))
+}
+
+/// Gives a new window its number, and the gateways of both sites.
+async fn arrive(State(shown): State<Arc<Shown>>) -> Result<Response, Refused> {
+    let south = shown.south.get_or_try_init(|| start_south(&shown.stage)).await.map_err(failed)?;
+    Ok(as_json(&json!({
+        "number": shown.people.fetch_add(1, Relaxed),
+        "group": shown.group,
+        "gateways": { NORTH: shown.stage.gateway, SOUTH: format!("http://{}", south.address()) },
+    })))
+}
+
+async fn start_south(stage: &Stage) -> anyhow::Result<Gateway> {
+    let network = stage.sites.network(SOUTH);
+    let incoming = network.listen("127.0.0.1:0".to_owned()).await.context("the gateway in the south")?;
+    let mut parts = Parts::new(stage.ordering.clone(), incoming, network, Randomness::from_os());
+    parts.demls = Some(DemlsParts::new(stage.folder.join("gateway-south")));
+    parts.pages = Pages::OfLoopback;
+    Ok(Gateway::start(parts)?)
+}
+
+/// Only members can say which state they stand in, and a cut keeps those of one site from hearing the others. All windows of a site tell
+/// the same.
+async fn tell(State(shown): State<Arc<Shown>>, body: String) -> StatusCode {
+    let Ok(event) = serde_json::from_str(&body) else { return StatusCode::BAD_REQUEST };
+    let mut told = shown.told.lock().unwrap_or_else(PoisonError::into_inner);
+    if !told.contains(&event) {
+        if told.len() == TOLD {
+            told.pop_front();
+        }
+        told.push_back(event);
+    }
+    StatusCode::NO_CONTENT
 }
 
 /// A node, and the shards that it leads.
@@ -149,30 +222,12 @@ fn is_led_by(shard: &concordat_proto::ordering::v1::ShardStatus, node: u64) -> b
     shard.has_quorum && shard.leader_node_id == node
 }
 
-async fn begin(shown: Arc<Shown>) {
-    let Stage { sites, ordering, gateway, folder, .. } = &shown.stage;
-    let begun = shown.story.get_or_try_init(|| Story::begin(gateway, ordering.clone(), sites, folder)).await;
-    if let Err(error) = begun {
-        tracing::warn!("the group of the page could not be begun, and is tried again: {error:#}");
-        shown.is_watched.store(false, Relaxed);
-    }
-}
-
-async fn cut(State(shown): State<Arc<Shown>>) -> Result<StatusCode, (StatusCode, String)> {
-    let cut = shown.stage.sites.cut();
-    cut.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    Ok(go_on(State(shown)).await)
+async fn cut(State(shown): State<Arc<Shown>>) -> Result<StatusCode, Refused> {
+    shown.stage.sites.cut().map(|()| StatusCode::NO_CONTENT).map_err(failed)
 }
 
 async fn heal(State(shown): State<Arc<Shown>>) -> StatusCode {
     shown.stage.sites.heal();
-    go_on(State(shown)).await
-}
-
-async fn go_on(State(shown): State<Arc<Shown>>) -> StatusCode {
-    if let Some(story) = shown.story.get() {
-        story.go_on();
-    }
     StatusCode::NO_CONTENT
 }
 

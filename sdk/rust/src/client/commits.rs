@@ -15,13 +15,13 @@ use concordat_proto::{
 };
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use group_log::{ClientId, GroupId, StateId};
-use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Client, counters::Tally, invite::Invited, messages::is_ahead};
 use crate::{
     branches,
     error::Error,
     group::{Intent, Invitee},
+    runtime::{Instant, sleep_until, timeout_at},
     store::{GroupRecord, Pending, PendingKind, Resolution},
     transport::CallError,
     wire,

@@ -55,7 +55,7 @@ impl Client {
                 Work::create(db, &self.inner.crypto, self.me(), id.clone(), new.kind, new.policy, private)?;
             Ok((state, work.save(db)?))
         })?;
-        self.publish_saved(saved);
+        self.publish_saved(&id, saved);
         match self.settle(&id, state).await? {
             Resolution::Merged { .. } => Ok(id),
             _ => Err(Error::Protocol("the create was answered with another commit".into())),

@@ -14,7 +14,6 @@ use futures::{FutureExt, StreamExt};
 use group_log::{ChainError, EntryId, GroupId, fork::BranchEntry};
 use prost::Message;
 use service_kit::backoff::Backoff;
-use tokio::time::{Instant, timeout_at};
 
 use super::voids::voided;
 use super::{Client, listen::ListenHandle};
@@ -22,6 +21,7 @@ use crate::{
     branches::{self, Followed},
     error::Error,
     limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BRANCH_ENTRIES, UPLOAD_BRANCH_BYTES},
+    runtime::{Instant, timeout_at},
     transport::{CallError, CallStream},
     wire,
 };

@@ -9,7 +9,6 @@ use concordat_proto::{
 use futures::StreamExt;
 use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId};
 use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
-use tokio::time::timeout;
 
 use super::Client;
 use crate::{
@@ -17,6 +16,7 @@ use crate::{
     event::{Event, EventKind},
     group::{ExternalJoinReason, Invitation},
     limits::{FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
+    runtime::timeout,
     store::{LeftReason, Status},
     transport::CallStream,
     wire,
@@ -62,7 +62,10 @@ impl Client {
     }
 
     fn tell_unusable(&self, group: &GroupId, reason: String) {
-        self.publish(vec![Event { group: group.clone(), kind: EventKind::WelcomeUnusable { reason } }]);
+        self.publish(
+            group,
+            vec![Event { group: group.clone(), kind: EventKind::WelcomeUnusable { reason } }],
+        );
     }
 
     async fn join_invited(&self, group: &GroupId, welcome: PendingWelcome) -> Result<bool, Error> {
@@ -197,7 +200,7 @@ impl Client {
             }
             joined => joined?,
         };
-        self.publish_saved(saved);
+        self.publish_saved(group, saved);
         // If it was the one of last resort: the less often that one is used, the better.
         if !used_up && let Err(error) = self.renew_last_resort().await {
             tracing::warn!(%error, "the KeyPackage of last resort was used, and is not replaced yet");

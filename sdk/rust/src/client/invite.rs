@@ -266,7 +266,7 @@ impl Client {
                 }
             }
         })?;
-        self.inner.changed.notify_waiters();
+        self.publish(group, Vec::new());
         Ok(())
     }
 

@@ -57,6 +57,11 @@ impl Client {
         self.upload(one_time, !status.has_last_resort, false).await
     }
 
+    /// Whether [`publish_key_packages`](Client::publish_key_packages) has succeeded for the keys that this client has now.
+    pub fn has_published_key_packages(&self) -> Result<bool, Error> {
+        Ok(self.with_store(|store| store.key_packages_ms())?.is_some())
+    }
+
     /// Uploads a new KeyPackage of last resort. To be done after the old one was used.
     pub async fn renew_last_resort(&self) -> Result<KeyPackageCount, Error> {
         self.upload(0, true, false).await

@@ -11,12 +11,13 @@ use concordat_proto::{
 };
 use futures::{StreamExt, stream};
 use service_kit::status::decode;
-use tokio::{sync::mpsc, time::sleep};
+use tokio::sync::mpsc;
 use tonic::Code;
 
 use super::Client;
 use crate::{
     limits::{FOLLOW_BATCH_ENTRIES, LISTEN_STALL},
+    runtime::{sleep, timeout},
     transport::{CallError, CallStream},
 };
 
@@ -166,7 +167,7 @@ impl Followers {
         };
         let item = item.map(|event| SubscribeResponse { event: Some(event) });
         // One that does not get on must not keep the others waiting: it asks again when it does.
-        let is_unheard = to.send_timeout(item, LISTEN_STALL).await.is_err();
+        let is_unheard = !matches!(timeout(LISTEN_STALL, to.send(item)).await, Ok(Ok(())));
         if is_unheard || is_last {
             self.by_number.remove(&number);
         }

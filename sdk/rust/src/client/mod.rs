@@ -35,10 +35,7 @@ use service_kit::{
     clock::{SharedClock, SystemClock},
     rng::Randomness,
 };
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::{Notify, broadcast, watch},
-};
+use tokio::sync::{Notify, broadcast, watch};
 
 use self::counters::Tally;
 pub use self::{
@@ -60,6 +57,7 @@ use crate::{
         BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, MAX_NAME_BYTES, ONE_TIME_KEY_PACKAGES,
     },
     open::OpenGroups,
+    runtime,
     store::{GroupRecord, Notice, Store, StoredMessage, groups},
     transport::Transport,
     work::{GroupView, Saved, Work},
@@ -118,7 +116,7 @@ struct Inner {
     clock: SharedClock,
     events: broadcast::Sender<Event>,
     tally: Tally,
-    /// Something about the set of groups, or what they wait for, has changed.
+    /// Some group has changed, or is new.
     changed: Notify,
     /// Counts what gateways have said about how groups are served from now on.
     decisions: watch::Sender<u64>,
@@ -134,6 +132,8 @@ struct Inner {
 struct GroupLocks {
     commit: tokio::sync::Mutex<()>,
     send: tokio::sync::Mutex<()>,
+    /// What the group waits for has changed.
+    changed: Notify,
 }
 
 impl Client {
@@ -196,8 +196,12 @@ impl Client {
 
     /// All groups that this client knows, also those that it has left.
     pub fn groups(&self) -> Result<Vec<GroupView>, Error> {
-        let ids = self.with_store(|store| store.group_ids())?;
-        ids.iter().map(|id| self.group(id)).collect()
+        self.group_ids()?.iter().map(|id| self.group(id)).collect()
+    }
+
+    /// Their ids, for which none has to be loaded.
+    pub fn group_ids(&self) -> Result<Vec<GroupId>, Error> {
+        Ok(self.with_store(|store| store.group_ids())?)
     }
 
     /// One group as this client has it.
@@ -214,6 +218,21 @@ impl Client {
     /// Deletes decrypted messages of a group up to and including the one with the number `up_to_seq`.
     pub fn forget_messages(&self, group: &GroupId, up_to_seq: u64) -> Result<(), Error> {
         Ok(self.with_store(|store| store.forget_messages(group, up_to_seq))?)
+    }
+
+    /// Deletes the decrypted messages of a group but the newest `kept`. Returns how many.
+    pub fn keep_messages(&self, group: &GroupId, kept: u64) -> Result<usize, Error> {
+        Ok(self.with_store(|store| store.keep_messages(group, kept))?)
+    }
+
+    /// The group that follows, if this one was ended for it by a ReInit (RFC 9420 section 11.2).
+    pub fn successor(&self, group: &GroupId) -> Result<Option<GroupId>, Error> {
+        Ok(GroupId::new(self.record(group)?.successor).ok())
+    }
+
+    /// [`notices`](Client::notices), each with the number of the last entry that was applied when it was stored.
+    pub fn notices_with_seq(&self, group: &GroupId) -> Result<Vec<(u64, Notice)>, Error> {
+        Ok(self.with_store(|store| store.notices_with_seq(group))?)
     }
 
     /// What the user should know of a group, oldest first: new keys under known names, missed entries, and what unsigned entries did.
@@ -321,11 +340,7 @@ impl Client {
     /// Works on the store. Disk and cryptography take their time, so other tasks get a thread of their own meanwhile where there are
     /// several.
     fn with_store<T>(&self, work: impl FnOnce(&mut Store) -> T) -> T {
-        let run = || work(&mut lock(&self.inner.store));
-        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-            Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(run),
-            _ => run(),
-        }
+        runtime::block(|| work(&mut lock(&self.inner.store)))
     }
 
     /// Loads a group, works on it, and stores all of it; or nothing, if the work fails.
@@ -348,7 +363,7 @@ impl Client {
             }
             Ok::<_, Error>((result, saved))
         })?;
-        self.publish_saved(saved);
+        self.publish_saved(group, saved);
         Ok(result)
     }
 
@@ -378,18 +393,21 @@ impl Client {
     }
 
     /// Whoever waits for a change looks at the group when there is one, which is none itself.
-    fn publish_saved(&self, (events, changed): Saved) {
+    fn publish_saved(&self, group: &GroupId, (events, changed): Saved) {
         if changed || !events.is_empty() {
-            self.publish(events);
+            self.publish(group, events);
         }
     }
 
     /// Tells what was stored.
-    fn publish(&self, events: Vec<Event>) {
+    fn publish(&self, group: &GroupId, events: Vec<Event>) {
         for event in events {
             self.tally().event(&event.kind);
             // Nobody has to listen.
             let _ = self.inner.events.send(event);
+        }
+        if let Some(locks) = lock(&self.inner.locks).get(group) {
+            locks.changed.notify_waiters();
         }
         self.inner.changed.notify_waiters();
     }

@@ -33,6 +33,14 @@ impl Client {
         self.rejoin_locked(group, ExternalJoinReason::Requested).await
     }
 
+    /// [`rejoin`](Client::rejoin) with whatever state the gateway offers, for a group whose members have all changed since. Only the
+    /// gateway vouches for who is in it: show the members to the user.
+    pub async fn rejoin_unvouched(&self, group: &GroupId) -> Result<(), Error> {
+        let locks = self.locks(group);
+        let _guard = locks.commit.lock().await;
+        self.rejoin_locked(group, ExternalJoinReason::Unvouched).await
+    }
+
     /// Applies everything that was accepted before the call. A member that cannot go on from there comes back by itself.
     pub(super) async fn catch_up_or_resync(&self, group: &GroupId) -> Result<(), Error> {
         if self.reads_on(self.refresh(group).await, group)? {
@@ -202,12 +210,13 @@ impl Client {
     /// Makes and stores the external commit. Returns the state that it leads to.
     fn begin_to_join(&self, external: External, reason: ExternalJoinReason) -> Result<StateId, Error> {
         let (private, crypto) = (self.options().private_handshakes, &self.inner.crypto);
+        let group = external.group.clone();
         let (state, saved) = self.transaction(|db| {
             let (state, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
             work.record.date_pending(self.now_ms());
             Ok((state, work.save(db)?))
         })?;
-        self.publish_saved(saved);
+        self.publish_saved(&group, saved);
         Ok(state)
     }
 

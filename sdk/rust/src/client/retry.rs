@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use service_kit::backoff::Backoff;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::sync::watch;
 
 use super::{Client, counters::Tally};
 use crate::{
     limits::LOSS_PAUSE_MAX,
+    runtime::{Instant, sleep, yield_now},
     transport::{Call, CallError},
 };
 
@@ -60,7 +58,7 @@ impl Client {
             Some(hint) => backoff.next_delay_at_least(hint.min(self.options().longest_pause), self.rng()),
             None => backoff.next_delay(self.rng()),
         };
-        if pause.is_zero() { tokio::task::yield_now().await } else { sleep(pause).await }
+        if pause.is_zero() { yield_now().await } else { sleep(pause).await }
     }
 
     /// Makes a call that may be made again until it has an answer, for as long as the client's patience lasts.

@@ -6,41 +6,32 @@ use concordat_proto::gateway::v1::Mode;
 use futures::StreamExt;
 use group_log::{ChainError, GroupId};
 use service_kit::backoff::Backoff;
-use tokio::{
-    task::{JoinHandle, JoinSet},
-    time::sleep,
-};
-use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::{Change, Client, counters::Tally, listen::ListenHandle};
 use crate::{
     error::Error,
     event::{Event, EventKind},
     limits::PROPOSAL_COMMIT_DELAY,
+    runtime::{Task, sleep},
     store::Status,
 };
 
 /// A client at work. Dropping it stops the work; what is stored stays, and is gone on with next time.
 #[derive(Debug)]
 pub struct Running {
-    stop: CancellationToken,
-    task: Option<JoinHandle<()>>,
+    task: Task,
+    /// Those that `task` has started.
+    helpers: TaskTracker,
 }
 
 impl Running {
     /// Stops, and returns when nothing works any more.
-    pub async fn stop(mut self) {
-        self.stop.cancel();
-        if let Some(task) = self.task.take() {
-            // A panic in there was reported by the runtime.
-            let _ = task.await;
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.stop.cancel();
+    pub async fn stop(self) {
+        self.task.stop().await;
+        // Whoever is at work at this moment ends at its next pause, and that is waited for: the runtime may end after this.
+        self.helpers.close();
+        self.helpers.wait().await;
     }
 }
 
@@ -48,27 +39,19 @@ impl Client {
     /// Starts working in the background: uploads KeyPackages, takes in Welcomes, follows every group that this client is in or gets
     /// into, and reconnects whenever that is needed.
     pub fn start(&self) -> Running {
-        let stop = CancellationToken::new();
-        let (client, stopped) = (self.clone(), stop.clone());
-        let task = tokio::spawn(async move {
-            let mut tasks = JoinSet::new();
-            tokio::select! {
-                () = client.run(&mut tasks) => {}
-                () = stopped.cancelled() => {}
-            }
-            // Whoever is at work at this moment ends at its next pause, and that is waited for: the runtime may end after this.
-            tasks.shutdown().await;
-        });
-        Running { stop, task: Some(task) }
+        let helpers = TaskTracker::new();
+        let (client, tracker) = (self.clone(), helpers.clone());
+        Running { task: Task::spawn(async move { client.run(&tracker).await }), helpers }
     }
 
-    /// The work itself, in `tasks`; never returns.
-    async fn run(&self, tasks: &mut JoinSet<()>) {
+    /// The work itself; never returns.
+    async fn run(&self, helpers: &TaskTracker) {
         let inbox = self.clone();
-        tasks.spawn(async move { inbox.run_inbox().await });
+        let _inbox = Task::spawn(helpers.track_future(async move { inbox.run_inbox().await }));
         let ((handle, new_subscribers), listener) = (ListenHandle::new(), self.clone());
-        tasks.spawn(async move { listener.listen(new_subscribers).await });
-        let mut followers: HashMap<GroupId, tokio::task::AbortHandle> = HashMap::new();
+        let _listener =
+            Task::spawn(helpers.track_future(async move { listener.listen(new_subscribers).await }));
+        let mut followers: HashMap<GroupId, Task> = HashMap::new();
         loop {
             let changed = self.inner.changed.notified();
             let groups = self.with_store(|store| store.group_ids()).unwrap_or_default();
@@ -80,11 +63,10 @@ impl Client {
                 };
                 if wanted {
                     let (client, followed, handle) = (self.clone(), group.clone(), handle.clone());
-                    let task = tasks.spawn(async move { client.run_group(&followed, &handle).await });
-                    followers.insert(group, task);
+                    let follow = async move { client.run_group(&followed, &handle).await };
+                    followers.insert(group, Task::spawn(helpers.track_future(follow)));
                 }
             }
-            while tasks.try_join_next().is_some() {}
             changed.await;
         }
     }
@@ -183,14 +165,15 @@ impl Client {
         if matches!(mode, Mode::Ordered | Mode::Forked) {
             self.decided();
         }
-        self.publish(vec![Event { group: group.clone(), kind: EventKind::ModeChanged { mode } }]);
+        self.publish(group, vec![Event { group: group.clone(), kind: EventKind::ModeChanged { mode } }]);
     }
 
     /// Goes on with what is unfinished: a pending commit, the outbox, proposals of others that nobody has committed.
     async fn do_chores(&self, group: &GroupId) {
         let (mut backoff, mut decisions) = (self.backoff(), self.decisions());
+        let locks = self.locks(group);
         loop {
-            let changed = self.inner.changed.notified();
+            let changed = locks.changed.notified();
             decisions.borrow_and_update();
             match self.do_chore(group).await {
                 Ok(()) => backoff.reset(),

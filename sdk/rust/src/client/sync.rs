@@ -167,6 +167,6 @@ impl Client {
     /// The log does not fit: says so, and leaves everything as it is.
     pub(super) fn reject_log(&self, group: &GroupId, reason: &str) {
         let kind = EventKind::LogRejected { reason: reason.to_owned() };
-        self.publish(vec![Event { group: group.clone(), kind }]);
+        self.publish(group, vec![Event { group: group.clone(), kind }]);
     }
 }

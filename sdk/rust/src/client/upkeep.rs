@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use group_log::GroupId;
 use openmls::{prelude::MlsGroup, treesync::LeafNodeSource};
-use tokio::time::sleep;
 
 use super::Client;
 use crate::{
@@ -13,6 +12,7 @@ use crate::{
     group::is_large,
     identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME},
     limits::{FIRST_UPDATE_SPREAD, UPKEEP_INTERVAL},
+    runtime::sleep,
     store::Status,
 };
 

@@ -7,13 +7,13 @@ use concordat_proto::{
     log::v1::{self as pb, content::Content},
 };
 use group_log::{ChainVerifier, GroupId, GroupKind, fork::LogEntry};
-use tokio::time::{Instant, sleep};
 
 use super::Client;
 use crate::{
     error::Error,
     group,
     limits::{READ_PAGE_ENTRIES, REPORT_PAUSE, REPORT_TIMEOUT},
+    runtime::{Instant, sleep},
     store::{GroupRecord, Position, Status},
     wire,
     work::Work,

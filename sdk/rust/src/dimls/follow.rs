@@ -7,15 +7,8 @@ use std::{
 
 use concordat_proto::log::v1::Reason;
 use futures::{StreamExt, stream::BoxStream};
-use service_kit::{
-    backoff::Backoff,
-    clock::{SharedClock, ticker},
-    rng::Randomness,
-};
-use tokio::{
-    sync::{Notify, mpsc, watch},
-    time::{Instant, sleep, timeout, timeout_at},
-};
+use service_kit::{backoff::Backoff, clock::SharedClock, rng::Randomness};
+use tokio::sync::{Notify, mpsc, watch};
 use tonic::Code;
 
 use super::{
@@ -26,6 +19,7 @@ use super::{
 };
 use crate::{
     limits::{BACKOFF_MAX, BACKOFF_MIN},
+    runtime::{Instant, sleep, sleep_until, timeout, timeout_at},
     transport::CallError,
 };
 
@@ -224,7 +218,7 @@ async fn round<R: Records>(
     remote.create(&setup).await?;
     past.was_let_in = true;
     let mut told: BoxStream<'static, _> = remote.subscribe(&id, &cursor).await?;
-    let mut beat = ticker(pulse);
+    let mut next_tick = Instant::now();
     // Whoever was away first learns what happened, and then asks what is to be done about it.
     let mut caught_up = false;
     loop {
@@ -251,7 +245,10 @@ async fn round<R: Records>(
                     if session.is_outdated() { Vec::new() } else { session.tick(clock.now_ms())? }
                 }
             },
-            _ = beat.tick(), if caught_up => shared.lock().tick(clock.now_ms())?,
+            () = sleep_until(next_tick), if caught_up => {
+                next_tick = Instant::now() + pulse;
+                shared.lock().tick(clock.now_ms())?
+            }
             () = shared.changed.notified() => Vec::new(),
         };
         tell(events, news);

@@ -10,8 +10,10 @@ mod error;
 pub mod follow;
 pub mod graph;
 mod group;
+pub mod groups;
 mod item;
 pub mod limits;
+#[cfg(not(target_family = "wasm"))]
 pub mod measure;
 pub mod policy;
 mod psk;

@@ -10,16 +10,18 @@ use group_log::{
     ClientId,
     dimls::{DgroupId, Setup},
 };
-use service_kit::{
-    channel::Channel,
-    net::{SharedNetwork, tcp_network},
-};
+#[cfg(not(target_family = "wasm"))]
+use service_kit::net::{SharedNetwork, tcp_network};
 
 use super::item::Item;
+#[cfg(not(target_family = "wasm"))]
+use crate::{error::Error, transport::Security};
 use crate::{
-    error::Error,
     limits::MAX_ANSWER_BYTES,
-    transport::{CallError, Security, line::Line},
+    transport::{
+        CallError,
+        line::{Channel, Line},
+    },
 };
 
 /// What a gateway tells.
@@ -48,21 +50,32 @@ pub struct Remote {
 impl Remote {
     /// For `client` to the gateway at `url`, over TCP: `http://host:port` for one that runs with `--insecure-dev`, `https://host:port` for
     /// all others. Does not connect yet. Needs a tokio runtime.
+    #[cfg(not(target_family = "wasm"))]
     pub fn new(url: &str, client: &ClientId, security: &Security) -> Result<Self, Error> {
         Self::over(tcp_network(), url, client, security)
     }
 
     /// The same over another network.
+    #[cfg(not(target_family = "wasm"))]
     pub fn over(
         network: SharedNetwork,
         url: &str,
         client: &ClientId,
         security: &Security,
     ) -> Result<Self, Error> {
-        let line = Line::to(network, url, client, security)?;
+        Line::to(network, url, client, security).map(Self::on)
+    }
+
+    /// Through the program that hosts this client.
+    #[cfg(target_family = "wasm")]
+    pub fn hosted(host: std::sync::Arc<dyn crate::transport::Host>) -> Self {
+        Self::on(Line::through(host))
+    }
+
+    fn on(line: Line) -> Self {
         let gateway =
             DimlsGroupsClient::new(line.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
-        Ok(Remote { gateway, line })
+        Remote { gateway, line }
     }
 
     /// Begins a DGroup, or brings it to a gateway that has not heard of it.

@@ -111,12 +111,12 @@ fn committed(
     let mls = work.mls.as_mut().ok_or_else(lost)?;
     let before = Roster::of(mls);
     let unmerged = work.provider.values();
-    let mut ends_group = false;
+    let mut successor = None;
     let merged = if is_own {
         mls.merge_pending_commit(&work.provider).map_err(|e| e.to_string())
     } else {
         stage(work, &commit.message).and_then(|staged| {
-            ends_group = staged.queued_proposals().any(|of| matches!(of.proposal(), Proposal::ReInit(_)));
+            successor = staged.queued_proposals().find_map(|of| successor_in(of.proposal()));
             let mls = work.mls.as_mut().ok_or("the state is not there")?;
             mls.merge_staged_commit(&work.provider, *staged).map_err(|e| e.to_string())
         })
@@ -145,7 +145,8 @@ fn committed(
     work.tell_members(&before, &after);
     note_former_leaves(work, me);
     tell_epoch(work, entry, at, author);
-    if ends_group {
+    if let Some(successor) = successor {
+        work.record.successor = successor;
         // Whoever committed that welcomes all members to the group that follows (RFC 9420 section 11.2).
         work.forget_state(Status::Closed);
         work.events.push(EventKind::Closed);
@@ -153,6 +154,14 @@ fn committed(
         work.propose_again();
     }
     Ok(true)
+}
+
+/// The group id in a ReInit proposal. OpenMLS has no accessor for it; it is the first field (RFC 9420 section 12.1.5).
+fn successor_in(proposal: &Proposal) -> Option<Vec<u8>> {
+    use openmls::prelude::tls_codec::{Deserialize, Serialize, VLBytes};
+    let Proposal::ReInit(reinit) = proposal else { return None };
+    let encoded = reinit.tls_serialize_detached().unwrap_or_default();
+    Some(VLBytes::tls_deserialize(&mut &encoded[..]).map(Vec::from).unwrap_or_default())
 }
 
 /// Whoever came in with a new key goes on removing its former leaves until there are none.

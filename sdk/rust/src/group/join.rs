@@ -128,6 +128,8 @@ impl External {
 pub(crate) enum ExternalJoinReason {
     /// As one who was told of the group, or wants back into it.
     Requested,
+    /// The same, into a state that no known member need have signed.
+    Unvouched,
     /// As a member that cannot follow the log: whoever was removed meanwhile stays out.
     Resync,
     /// As one who was added, but cannot use the Welcome: whoever has no leaf any more stays out.
@@ -139,7 +141,7 @@ impl ExternalJoinReason {
     pub(crate) fn check(self, tree: &RatchetTreeIn, me: &Identity) -> Result<(), Error> {
         let key = me.credential().signature_key;
         let there = match self {
-            ExternalJoinReason::Requested => true,
+            ExternalJoinReason::Requested | ExternalJoinReason::Unvouched => true,
             ExternalJoinReason::Resync => has_leaf(tree, |_, signature_key| signature_key == key.as_slice()),
             ExternalJoinReason::Invited => has_leaf(tree, |client, _| client == me.client_id().as_bytes()),
         };

@@ -101,11 +101,17 @@ impl Store {
 
     /// Where the message is that had this number in the outbox: its entry and epoch.
     pub fn sent_message(&self, group: &GroupId, item: u64) -> Result<Option<(u64, u64)>, StoreError> {
-        let mut query =
-            self.db().prepare_cached("SELECT seq, epoch FROM messages WHERE group_id = ?1 AND item = ?2")?;
+        let mut query = self.db().prepare_cached(
+            "SELECT seq, epoch FROM messages WHERE group_id = ?1 AND item = ?2 ORDER BY seq DESC LIMIT 1",
+        )?;
         Ok(query
             .query_row(params![group.as_bytes(), item], |row| Ok((row.get(0)?, row.get(1)?)))
             .optional()?)
+    }
+
+    /// Deletes the messages of a group but the newest `kept`. Returns how many.
+    pub(crate) fn keep_messages(&mut self, group: &GroupId, kept: u64) -> Result<usize, StoreError> {
+        self.transaction(|tx| keep_newest(tx, group, kept))
     }
 
     /// Deletes the messages of a group up to and including entry `up_to_seq`.
@@ -162,17 +168,21 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[StoredMessage]
         let sent = params![group.as_bytes(), m.seq, m.epoch, m.sender, m.item, m.body, place, seq, entry];
         insert.execute(sent)?;
     }
-    let count: i64 =
-        db.query_row("SELECT count(*) FROM messages WHERE group_id = ?1", [group.as_bytes()], |row| {
-            row.get(0)
-        })?;
-    let excess = count - MAX_STORED_MESSAGES as i64;
-    if excess > 0 {
-        db.execute(
-            "DELETE FROM messages WHERE group_id = ?1 AND seq IN
-                (SELECT seq FROM messages WHERE group_id = ?1 ORDER BY seq LIMIT ?2)",
-            params![group.as_bytes(), excess],
-        )?;
+    keep_newest(db, group, MAX_STORED_MESSAGES).map(drop)
+}
+
+fn keep_newest(db: &Connection, group: &GroupId, kept: u64) -> Result<usize, StoreError> {
+    // Counting would read them all, for every message.
+    let mut span = db.prepare_cached(
+        "SELECT (SELECT max(seq) FROM messages WHERE group_id = ?1) - (SELECT min(seq) FROM messages WHERE group_id = ?1)",
+    )?;
+    let span: Option<u64> = span.query_row([group.as_bytes()], |row| row.get(0))?;
+    if span.is_none_or(|span| span < kept) {
+        return Ok(0);
     }
-    Ok(())
+    let mut delete = db.prepare_cached(
+        "DELETE FROM messages WHERE group_id = ?1 AND seq <=
+            (SELECT seq FROM messages WHERE group_id = ?1 ORDER BY seq DESC LIMIT 1 OFFSET ?2)",
+    )?;
+    Ok(delete.execute(params![group.as_bytes(), kept])?)
 }

@@ -23,12 +23,7 @@ mod schema;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    fmt,
-    path::Path,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, path::Path, time::Duration};
 
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
@@ -64,6 +59,7 @@ impl Store {
 
     /// The same with another time to wait.
     pub fn open_within(path: &Path, wait: Duration) -> Result<Store, StoreError> {
+        #[cfg(not(target_family = "wasm"))]
         create_private(path)?;
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let db = Connection::open_with_flags(path, flags).map_err(|e| StoreError::open(path, e))?;
@@ -114,7 +110,9 @@ impl fmt::Debug for Store {
 /// Creates the file with access for its owner only, so that secrets are never readable in between.
 ///
 /// A file that exists is not opened: closing any descriptor of a file drops all POSIX locks that this process has on it.
+#[cfg(not(target_family = "wasm"))]
 fn create_private(path: &Path) -> Result<(), StoreError> {
+    use std::sync::{Mutex, PoisonError};
     static CREATING: Mutex<()> = Mutex::new(());
     let _guard = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
     if path.is_file() {

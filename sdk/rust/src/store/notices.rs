@@ -72,10 +72,19 @@ impl fmt::Display for Notice {
 impl Store {
     /// The notices of a group, oldest first.
     pub(crate) fn notices(&self, group: &GroupId) -> Result<Vec<Notice>, StoreError> {
+        Ok(self.notices_with_seq(group)?.into_iter().map(|(_, notice)| notice).collect())
+    }
+
+    /// The same, each with the last entry that was applied when it was stored.
+    pub(crate) fn notices_with_seq(&self, group: &GroupId) -> Result<Vec<(u64, Notice)>, StoreError> {
         let mut query =
-            self.db().prepare_cached("SELECT notice FROM notices WHERE group_id = ?1 ORDER BY id")?;
-        let rows = query.query_map([group.as_bytes()], |row| row.get::<_, Vec<u8>>(0))?;
-        rows.map(|row| decode(&row?)).collect()
+            self.db().prepare_cached("SELECT seq, notice FROM notices WHERE group_id = ?1 ORDER BY id")?;
+        let rows = query.query_map([group.as_bytes()], |row| Ok((row.get(0)?, row.get::<_, Vec<u8>>(1)?)))?;
+        rows.map(|row| {
+            let (seq, notice) = row?;
+            Ok((seq, decode(&notice)?))
+        })
+        .collect()
     }
 
     /// The notices of all groups that this has not returned before, oldest first.
@@ -102,9 +111,12 @@ fn decode(bytes: &[u8]) -> Result<Notice, StoreError> {
 }
 
 /// Adds a notice, and deletes the oldest beyond the bound.
-pub(crate) fn write(db: &Connection, group: &GroupId, notice: &Notice) -> Result<(), StoreError> {
+pub(crate) fn write(db: &Connection, group: &GroupId, notice: &Notice, seq: u64) -> Result<(), StoreError> {
     let notice = serde_json::to_vec(notice).map_err(|e| StoreError::damaged("a notice", e))?;
-    db.execute("INSERT INTO notices (group_id, notice) VALUES (?1, ?2)", params![group.as_bytes(), notice])?;
+    db.execute(
+        "INSERT INTO notices (group_id, notice, seq) VALUES (?1, ?2, ?3)",
+        params![group.as_bytes(), notice, seq],
+    )?;
     db.execute(
         "DELETE FROM notices WHERE id IN (SELECT id FROM notices WHERE group_id = ?1 ORDER BY id DESC LIMIT -1 OFFSET ?2)",
         params![group.as_bytes(), MAX_NOTICES],

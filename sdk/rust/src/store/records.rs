@@ -88,6 +88,9 @@ pub struct GroupRecord {
     /// This client was added by a Welcome, and its user has neither accepted that nor spoken in the group.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) unconfirmed: bool,
+    /// The id of the group that a ReInit has named to follow this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hexed")]
+    pub(crate) successor: Vec<u8>,
     /// DeMLS groups: where this client stands among branches, and what it owes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<ForkRecord>,
@@ -329,6 +332,7 @@ impl GroupRecord {
             resync: None,
             proposals_refused_in: None,
             unconfirmed: false,
+            successor: Vec::new(),
             fork: None,
         };
         record.advance(at);

@@ -116,6 +116,8 @@ const VERSIONS: [&str; 5] = [
         value BLOB NOT NULL,
         PRIMARY KEY (namespace, part)
     ) WITHOUT ROWID;
+    -- The last entry that was applied when the notice was stored.
+    ALTER TABLE notices ADD COLUMN seq INTEGER NOT NULL DEFAULT 0;
 ",
 ];
 

@@ -19,15 +19,22 @@ use concordat_proto::{
     log::v1::{Accepted, Head, PendingWelcome},
 };
 use futures::{FutureExt, StreamExt, future::ready};
-use group_log::{ClientId, group_info::without_tree};
-use service_kit::{
-    channel::Channel,
-    net::{SharedNetwork, tcp_network},
-};
+use group_log::group_info::without_tree;
 use tonic::{Code, Status};
 
-use super::{Call, CallError, CallStream, Security, Transport, line::Line};
-use crate::{error::Error, limits::MAX_ANSWER_BYTES};
+#[cfg(not(target_family = "wasm"))]
+use {
+    super::Security,
+    crate::error::Error,
+    group_log::ClientId,
+    service_kit::net::{SharedNetwork, tcp_network},
+};
+
+use super::{
+    Call, CallError, CallStream, Transport,
+    line::{Channel, Line},
+};
+use crate::limits::MAX_ANSWER_BYTES;
 
 /// One connection to a gateway, made when it is needed and again when it is lost.
 #[derive(Debug, Clone)]
@@ -36,6 +43,7 @@ pub struct GrpcTransport {
     line: Line,
 }
 
+#[cfg(not(target_family = "wasm"))]
 impl GrpcTransport {
     /// A transport for `client` to the gateway at `url` over TCP. Does not connect yet.
     ///
@@ -57,11 +65,22 @@ impl GrpcTransport {
         client: &ClientId,
         security: &Security,
     ) -> Result<Self, Error> {
-        let line = Line::to(network, url, client, security)?;
+        Line::to(network, url, client, security).map(Self::on)
+    }
+}
+
+impl GrpcTransport {
+    /// A transport through the program that hosts this client.
+    #[cfg(target_family = "wasm")]
+    pub fn hosted(host: std::sync::Arc<dyn super::Host>) -> Self {
+        Self::on(Line::through(host))
+    }
+
+    fn on(line: Line) -> Self {
         let gateway = GatewayClient::new(line.channel.clone())
             .max_decoding_message_size(MAX_ANSWER_BYTES)
             .max_encoding_message_size(MAX_ANSWER_BYTES);
-        Ok(GrpcTransport { gateway, line })
+        GrpcTransport { gateway, line }
     }
 }
 

@@ -6,8 +6,8 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use group_log::ClientId;
+pub(crate) use service_kit::channel::Channel;
 use service_kit::{
-    channel::Channel,
     clock::SystemClock,
     net::SharedNetwork,
     tls::{Credentials, Files, TlsNetwork, public_client_network},

@@ -2,6 +2,7 @@
 
 mod error;
 mod grpc;
+#[cfg_attr(target_family = "wasm", path = "hosted_line.rs")]
 pub(crate) mod line;
 
 use bytes::Bytes;
@@ -28,7 +29,11 @@ use futures::{
 };
 use tonic::Status;
 
-pub use self::{error::CallError, grpc::GrpcTransport, line::Security};
+#[cfg(target_family = "wasm")]
+pub use self::line::Host;
+#[cfg(not(target_family = "wasm"))]
+pub use self::line::Security;
+pub use self::{error::CallError, grpc::GrpcTransport};
 
 /// The answer of a call that is under way.
 pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;

@@ -2,44 +2,56 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use mls_client::{
-    Client, ClientId, Error, Randomness, Security, SystemClock,
-    dimls::{
-        self, DgroupId, Policy, Records, Session, Setup,
-        follow::{FollowError, Shared, follow},
-        remote::Remote,
-    },
-};
-use tokio::{
-    sync::{broadcast, mpsc},
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
+use group_log::ClientId;
+use service_kit::{clock::SystemClock, rng::Randomness};
+use tokio::sync::{broadcast, mpsc};
 
-use crate::{error::ConcordatError, open::lock};
+use super::{
+    DgroupId, DimlsError, Event, Policy, Records, Session, Setup,
+    follow::{FollowError, Shared, follow},
+    remote::Remote,
+};
+use crate::{
+    Client, Error,
+    runtime::{Task, sleep, timeout},
+};
 
 /// How often a group is asked what there is to do.
 const PULSE: Duration = Duration::from_secs(1);
 /// How long a gateway that refuses this client is left alone. A new token may help.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// How long a message waits for the gateway, and for its first reader.
-pub(crate) const READERS_TIMEOUT: Duration = Duration::from_secs(5);
+const READERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Events that wait for the app.
 const EVENTS: usize = 1024;
 
 /// Something that happened in a DiMLS group.
 #[derive(Clone)]
-pub(crate) enum Heard {
-    Event(dimls::Event),
+pub enum Heard {
+    /// What its session tells.
+    Event(Event),
+    /// Why it is not followed now.
     Problem(String),
 }
 
+/// Why a call of [`Dgroups`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum DgroupsError {
+    /// The client, or its gateway.
+    #[error(transparent)]
+    Client(#[from] Error),
+    /// A session.
+    #[error(transparent)]
+    Session(#[from] DimlsError),
+}
+
+/// All DiMLS groups of a client, at work. Clones are handles of the same ones.
 #[derive(Clone)]
-pub(crate) struct Dgroups {
+pub struct Dgroups {
     client: Client,
     remote: Remote,
     all: Arc<Mutex<BTreeMap<DgroupId, Dgroup>>>,
@@ -48,64 +60,80 @@ pub(crate) struct Dgroups {
 
 struct Dgroup {
     session: Arc<Shared<Client>>,
-    follower: JoinHandle<()>,
-}
-
-impl Drop for Dgroup {
-    fn drop(&mut self) {
-        self.follower.abort();
-    }
+    follower: Task,
 }
 
 impl Dgroups {
     /// Takes up those that the client is in.
-    pub(crate) fn open(client: &Client, gateway: &str, security: &Security) -> Result<Self, ConcordatError> {
+    pub fn open(client: &Client, remote: Remote) -> Result<Self, DgroupsError> {
         let dgroups = Dgroups {
             client: client.clone(),
-            remote: Remote::new(gateway, client.id(), security)?,
+            remote,
             all: Arc::default(),
             events: broadcast::Sender::new(EVENTS),
         };
-        for id in Records::dgroups(client)? {
+        for id in Records::dgroups(client).map_err(DimlsError::from)? {
             dgroups.follow(Session::open(client.clone(), client.identity()?, &id)?);
         }
         Ok(dgroups)
     }
 
-    pub(crate) fn events(&self) -> broadcast::Receiver<(DgroupId, Heard)> {
+    /// Everything that happens from now on.
+    pub fn events(&self) -> broadcast::Receiver<(DgroupId, Heard)> {
         self.events.subscribe()
     }
 
-    pub(crate) fn ids(&self) -> Vec<DgroupId> {
-        lock(&self.all).keys().copied().collect()
+    /// The groups.
+    pub fn ids(&self) -> Vec<DgroupId> {
+        self.all().keys().copied().collect()
     }
 
-    pub(crate) fn session(&self, id: &DgroupId) -> Result<Arc<Shared<Client>>, ConcordatError> {
-        let session = lock(&self.all).get(id).map(|dgroup| Arc::clone(&dgroup.session));
+    /// Stores a message, which is sent as soon as there is a way. Returns its number in this client's stream.
+    pub async fn send(&self, id: &DgroupId, body: &[u8]) -> Result<u64, DgroupsError> {
+        Ok(self.session(id)?.send(body, &SystemClock::shared(), READERS_TIMEOUT).await?)
+    }
+
+    /// Renews this client's keys.
+    pub fn update(&self, id: &DgroupId) -> Result<(), DgroupsError> {
+        self.session(id)?.with(|session| session.update(SystemClock::shared().now_ms()))?;
+        Ok(())
+    }
+
+    /// Forgets a group with its messages. Nobody is told.
+    pub async fn forget(&self, id: &DgroupId) -> Result<(), DgroupsError> {
+        let dgroup = self.all().remove(id).ok_or(Error::UnknownGroup)?;
+        dgroup.follower.stop().await;
+        Ok(self.client.forget_dgroup(id)?)
+    }
+
+    /// The session of one of them.
+    pub fn session(&self, id: &DgroupId) -> Result<Arc<Shared<Client>>, DgroupsError> {
+        let session = self.all().get(id).map(|dgroup| Arc::clone(&dgroup.session));
         session.ok_or_else(|| Error::UnknownGroup.into())
     }
 
     /// Begins a group of this client and others.
-    pub(crate) fn create(&self, others: Vec<ClientId>) -> Result<DgroupId, ConcordatError> {
+    pub fn create(&self, others: Vec<ClientId>) -> Result<DgroupId, DgroupsError> {
         let suite = self.client.identity()?.ciphersuite();
         let members = others.into_iter().chain([self.client.id().clone()]);
         let nonce = Randomness::from_os().bytes();
-        self.begin(&Setup::new(nonce, members, [u16::from(suite)], suite.hash_length() as u16)?)
+        let setup = Setup::new(nonce, members, [u16::from(suite)], suite.hash_length() as u16);
+        self.begin(&setup.map_err(|error| DimlsError::Setup(error.to_string()))?)
     }
 
     /// Takes part in every group that names this client. Returns the new ones.
-    pub(crate) async fn join(&self) -> Result<Vec<DgroupId>, ConcordatError> {
-        let (listed, known) = (self.remote.list().await?, self.ids());
+    pub async fn join(&self) -> Result<Vec<DgroupId>, DgroupsError> {
+        let (listed, known) = (self.remote.list().await.map_err(Error::from)?, self.ids());
         let mut joined = Vec::new();
         for setup in listed.iter().filter(|setup| !known.contains(&setup.id())) {
-            if self.client.has_forgotten(&setup.id())? {
+            if self.client.has_forgotten(&setup.id()).map_err(DimlsError::from)? {
                 continue;
             }
             match self.begin(setup) {
                 Ok(id) => joined.push(id),
                 // Anybody can name this client in a group that it cannot use.
-                Err(ConcordatError::Invalid(why)) => {
-                    drop(self.events.send((setup.id(), Heard::Problem(why))))
+                Err(DgroupsError::Session(why @ DimlsError::Setup(_))) => {
+                    drop(self.events.send((setup.id(), Heard::Problem(why.to_string()))))
                 }
                 Err(error) => return Err(error),
             }
@@ -121,7 +149,7 @@ impl Dgroups {
         Ok(joined)
     }
 
-    fn begin(&self, setup: &Setup) -> Result<DgroupId, ConcordatError> {
+    fn begin(&self, setup: &Setup) -> Result<DgroupId, DgroupsError> {
         let (client, now) = (self.client.clone(), SystemClock::shared().now_ms());
         let identity = client.identity()?;
         self.follow(Session::create(client, identity, setup, Policy::default(), now)?);
@@ -131,18 +159,20 @@ impl Dgroups {
     fn follow(&self, session: Session<Client>) {
         let (id, session) = (session.id(), Shared::new(session));
         let follower =
-            tokio::spawn(follow_always(id, Arc::clone(&session), self.remote.clone(), self.events.clone()));
-        lock(&self.all).insert(id, Dgroup { session, follower });
+            Task::spawn(follow_always(id, Arc::clone(&session), self.remote.clone(), self.events.clone()));
+        self.all().insert(id, Dgroup { session, follower });
     }
 
     /// Ends the work, and returns when nothing holds the state file any more.
-    pub(crate) async fn stop(&self) {
-        let all = std::mem::take(&mut *lock(&self.all));
-        for mut dgroup in all.into_values() {
-            dgroup.follower.abort();
-            // It was told to end.
-            let _ = (&mut dgroup.follower).await;
+    pub async fn stop(&self) {
+        let all = std::mem::take(&mut *self.all());
+        for dgroup in all.into_values() {
+            dgroup.follower.stop().await;
         }
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<DgroupId, Dgroup>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

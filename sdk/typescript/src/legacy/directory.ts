@@ -1,9 +1,9 @@
 // KeyPackages (RFC 9420 section 10): what lets others add this client while it is away, and this client add others.
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
-import { type OwnKeyPackage, OwnKeyPackageSchema } from "../gen/concordat/client/v1/state_pb.js"
-import { hex, isEqual, nameOf, randomBytes } from "./bytes.js"
+import { type OwnKeyPackage, OwnKeyPackageSchema } from "../../gen/concordat/client/v1/state_pb.js"
+import { hex, isEqual, nameOf, randomBytes } from "../bytes.js"
 import type { Client } from "./client.js"
-import { ConcordatError, toConcordatError } from "./error.js"
+import { ConcordatError, toConcordatError } from "../error.js"
 
 /** KeyPackages of one client that are tried until one is not too old. */
 const CLAIMS = 20

@@ -2,9 +2,9 @@
 //
 // All are SHA-256 over a label and the parts in order. Labels and byte strings are preceded by their length; lengths and numbers are 8 bytes,
 // big-endian; ids and hashes are 32 bytes as they are.
-import type { Content, Entry, Policy } from "../gen/concordat/log/v1/log_pb.js"
-import { type Bytes, concat, isEqual, utf8 } from "./bytes.js"
-import { ConcordatError } from "./error.js"
+import type { Content, Entry, Policy } from "../../gen/concordat/log/v1/log_pb.js"
+import { type Bytes, concat, isEqual, utf8 } from "../bytes.js"
+import { ConcordatError } from "../error.js"
 
 /** A place in a group's log. */
 export interface Position {

@@ -1,0 +1,102 @@
+//! The way to a gateway in WebAssembly: the hosting program makes the calls, and says whose they are.
+
+use std::{
+    fmt,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::{BufMut, Bytes};
+use futures::{
+    FutureExt, StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use tonic::{Request, Status, body::Body, codegen::Service};
+
+use super::CallError;
+use crate::limits::CALL_TIMEOUT;
+
+/// What stands before each message in gRPC: a flag for compression, and the length.
+const PREFIX_BYTES: usize = 5;
+
+/// Makes gRPC calls.
+pub trait Host: Send + Sync + 'static {
+    /// Calls `/package.Service/Method` with one encoded message, and returns the encoded answers. Dropping them cancels the call.
+    fn call(
+        &self,
+        path: &str,
+        request: Bytes,
+        timeout: Option<Duration>,
+    ) -> BoxStream<'static, Result<Bytes, Status>>;
+}
+
+/// A host, as tonic's clients want it.
+#[derive(Clone)]
+pub(crate) struct Channel(Arc<dyn Host>);
+
+#[derive(Clone, Copy)]
+struct Timeout(Duration);
+
+impl Service<http::Request<Body>> for Channel {
+    type Response = http::Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<'static, Result<Self::Response, Status>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let (host, (head, body)) = (Arc::clone(&self.0), request.into_parts());
+        async move {
+            let message = body.collect().await?.to_bytes().slice(PREFIX_BYTES..);
+            let timeout = head.extensions.get().map(|Timeout(timeout)| *timeout);
+            let frames = host.call(head.uri.path(), message, timeout).map(|answer| answer.map(frame));
+            let mut trailers = http::HeaderMap::new();
+            Status::ok("").add_header(&mut trailers)?;
+            let frames = frames.chain(stream::iter([Ok(Frame::trailers(trailers))]));
+            Ok(http::Response::new(Body::new(StreamBody::new(frames))))
+        }
+        .boxed()
+    }
+}
+
+fn frame(message: Bytes) -> Frame<Bytes> {
+    let mut framed = Vec::with_capacity(PREFIX_BYTES + message.len());
+    framed.put_u8(0);
+    framed.put_u32(message.len() as u32);
+    framed.put(message);
+    Frame::data(framed.into())
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Channel")
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Line {
+    pub(crate) channel: Channel,
+}
+
+impl Line {
+    pub(crate) fn through(host: Arc<dyn Host>) -> Self {
+        Line { channel: Channel(host) }
+    }
+
+    pub(crate) fn request<T>(&self, message: T) -> Result<Request<T>, CallError> {
+        Ok(Request::new(message))
+    }
+
+    /// A request that must be answered within [`CALL_TIMEOUT`].
+    pub(crate) fn timed<T>(&self, message: T) -> Result<Request<T>, CallError> {
+        let mut request = Request::new(message);
+        request.extensions_mut().insert(Timeout(CALL_TIMEOUT));
+        Ok(request)
+    }
+}

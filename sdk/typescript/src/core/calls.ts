@@ -1,0 +1,104 @@
+// Makes the core's calls, through any transport of Connect.
+import { fromBinary, toBinary } from "@bufbuild/protobuf"
+import { Code, ConnectError, type Transport } from "@connectrpc/connect"
+import { DimlsGroups } from "../../gen/concordat/gateway/v1/dimls_pb.js"
+import { Gateway } from "../../gen/concordat/gateway/v1/gateway_pb.js"
+import { ErrorInfoSchema } from "../../gen/google/rpc/error_details_pb.js"
+import { type ConcordatError, toConcordatError } from "../error.js"
+import { SILENCE_MS } from "../gateway.js"
+import { type Call, type Input, toFailure } from "./protocol.js"
+
+/** Messages of one stream that the core has been given and has not read. */
+const WINDOW = 64
+const TOKEN_PAUSE_MS = 100
+
+interface Running {
+  readonly stop: AbortController
+  unread: number
+  wake?: () => void
+}
+
+export class Calls {
+  readonly #running = new Map<number, Running>()
+
+  constructor(
+    private readonly transport: Transport,
+    /** Another token may be had after one was refused. */
+    private readonly renewsToken: boolean,
+    private readonly give: (input: Input) => void,
+    /** Nobody waits for a stream, so nobody else would hear that it has failed. */
+    private readonly report: (error: ConcordatError) => void,
+  ) {}
+
+  async make(call: Call): Promise<void> {
+    const running: Running = { stop: new AbortController(), unread: 0 }
+    this.#running.set(call.call, running)
+    try {
+      await this.#receive(call, running)
+      if (this.#running.delete(call.call)) this.give({ type: "end", call: call.call })
+    } catch (cause) {
+      if (!this.#running.delete(call.call)) return
+      const error = toConcordatError(ConnectError.from(cause))
+      if (call.timeoutMs === undefined) this.report(error)
+      this.fail(call.call, error)
+    }
+  }
+
+  /** Tells the core that a call has failed. */
+  fail(call: number, error: ConcordatError): void {
+    const status = error.cause instanceof ConnectError ? error.cause : undefined
+    const code = status?.code ?? Code.Unavailable
+    const retryAfterMs = code === Code.Unauthenticated && this.renewsToken ? TOKEN_PAUSE_MS : error.retryAfterMs
+    const isFromGateway = status !== undefined && status.findDetails(ErrorInfoSchema).length > 0
+    this.give({ type: "end", call, failure: { ...toFailure(error), retryAfterMs, code, isFromGateway } })
+  }
+
+  consumed(call: number, messages: number): void {
+    const running = this.#running.get(call)
+    if (!running) return
+    running.unread -= messages
+    running.wake?.()
+  }
+
+  cancel(call: number): void {
+    const running = this.#running.get(call)
+    this.#running.delete(call)
+    running?.stop.abort()
+    running?.wake?.()
+  }
+
+  cancelAll(): void {
+    for (const call of this.#running.keys()) this.cancel(call)
+  }
+
+  async #receive({ call, path, message, timeoutMs }: Call, running: Running): Promise<void> {
+    const method = [...Gateway.methods, ...DimlsGroups.methods].find(({ parent, name }) => path === `/${parent.typeName}/${name}`)
+    if (!method) throw new ConnectError(`there is no call ${path}`, Code.Unimplemented)
+    const [request, { signal }] = [fromBinary(method.input, message), running.stop]
+    if (method.methodKind === "unary") {
+      const answer = await this.transport.unary({ ...method, methodKind: "unary" }, signal, timeoutMs, undefined, request)
+      return this.give({ type: "answer", call, message: toBinary(method.output, answer.message) })
+    }
+    const requests = (async function* () {
+      yield request
+    })()
+    const silence = () => setTimeout(() => running.stop.abort(new ConnectError("a stream has fallen silent", Code.Unavailable)), SILENCE_MS)
+    let timer = silence()
+    try {
+      const answers = await this.transport.stream({ ...method, methodKind: "server_streaming" }, signal, undefined, undefined, requests)
+      for await (const answer of answers.message) {
+        clearTimeout(timer)
+        this.give({ type: "answer", call, message: toBinary(method.output, answer) })
+        running.unread++
+        while (running.unread >= WINDOW && !signal.aborted) {
+          await new Promise<void>((resolve) => {
+            running.wake = resolve
+          })
+        }
+        timer = silence()
+      }
+    } finally {
+      clearTimeout(timer)
+    }
+  }
+}

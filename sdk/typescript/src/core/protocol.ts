@@ -1,0 +1,80 @@
+// What the core and its host say to one another. sdk/web/src/protocol.rs has the same types.
+import { ConcordatError } from "../error.js"
+import type { ChatMessage, EventName } from "../events.js"
+import type { Group, GroupKind, GroupStatus } from "../group.js"
+
+export type Action =
+  | { type: "join"; trustGateway: boolean }
+  | { type: "invite" | "remove"; clients: readonly string[] }
+  | { type: "send"; data: Uint8Array }
+  | { type: "messages"; after: number }
+  | { type: "update" | "sync" | "leave" | "delete" | "forget" }
+
+export type Request =
+  | { type: "start" | "trim" | "groups" | "joinDimls" | "syncAll" | "wakeupKey" }
+  | { type: "create"; kind: GroupKind; id: string | undefined; members: readonly string[] }
+  | { type: "registerWakeup"; endpoint: string; publicKey: Uint8Array; authSecret: Uint8Array }
+  | { type: "forgetWakeup"; endpoint: string }
+  | { type: "inGroup"; group: string; action: Action }
+
+export interface Settings {
+  id: Uint8Array
+  patienceMs: number
+  keyPackages: number
+  keyLifetimeMs: number | undefined
+  keptMessages: number
+}
+
+export type Input =
+  | { type: "open"; number: number; file: Uint8Array; settings: Settings }
+  | { type: "request"; number: number; request: Request }
+  | { type: "answer"; call: number; message: Uint8Array }
+  | { type: "end"; call: number; failure?: Failure & { code: number; isFromGateway: boolean } }
+
+export type Failure = Pick<ConcordatError, "reason" | "message" | "facts" | "isTemporary" | "retryAfterMs">
+
+export type View = Pick<Group, "id" | "kind" | "epoch" | "seq" | "next" | "members" | "authenticator" | "keyChanges" | "isProvisional"> & {
+  /** `refused`: the attempt to create or join it. */
+  status: GroupStatus | "refused"
+}
+
+export type Message = Omit<ChatMessage, "text">
+
+export type Event = { name: "message"; message: Message; entry?: number } | { name: Exclude<EventName, "message">; failure?: Failure }
+
+/** What every tab learns. */
+export type News =
+  | { type: "view"; view: View }
+  | { type: "forgotten"; group: string }
+  | { type: "event"; group?: string; event: Event }
+  /** Another tab runs the core now. */
+  | { type: "restarted" }
+
+export type Call = { type: "call"; call: number; path: string; message: Uint8Array; timeoutMs?: number }
+
+export type Output =
+  | News
+  | Call
+  | { type: "cancel"; call: number }
+  | { type: "consumed"; call: number; messages: number }
+  | { type: "reply"; number: number; value: unknown }
+  | { type: "failed"; number: number; failure: Failure }
+
+export type Step = { blocks: [number, Uint8Array][]; erases: boolean; outputs: Output[] } | { crash: string }
+
+export type Tell = (news: News) => void
+
+/** The core, in this tab or in another one. */
+export interface Core {
+  request(request: Request): Promise<unknown>
+  close(): Promise<void>
+}
+
+export const toFailure = ({ reason, message, facts, isTemporary, retryAfterMs }: Failure): Failure => ({ reason, message, facts, isTemporary, retryAfterMs })
+
+export const toError = ({ reason, message, facts, isTemporary, retryAfterMs }: Failure): ConcordatError =>
+  new ConcordatError(reason, message, facts, isTemporary, retryAfterMs)
+
+export const problem = (error: Failure): News => ({ type: "event", event: { name: "problem", failure: toFailure(error) } })
+
+export const closedError = () => new ConcordatError("CANCELED", "this client was closed; what was stored goes on when it is opened again", {}, true)

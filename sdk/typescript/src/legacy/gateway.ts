@@ -1,0 +1,71 @@
+// Calls that are made again, and streams that notice when nobody is there any more.
+import { type CallOptions, type Client, createClient, type Transport } from "@connectrpc/connect"
+import { Gateway as GatewayService } from "../../gen/concordat/gateway/v1/gateway_pb.js"
+import { type ConcordatError, toConcordatError } from "../error.js"
+import { Backoff, SILENCE_MS, sleep } from "../gateway.js"
+
+export type Api = Client<typeof GatewayService>
+
+const CALL_TIMEOUT_MS = 20_000
+
+export class Gateway {
+  readonly #api: Api
+  readonly patienceMs: number
+  /** Whether another token may be had after one was refused. */
+  readonly #renewsToken: boolean
+  readonly #closed: AbortSignal
+
+  constructor(transport: Transport, patienceMs: number, renewsToken: boolean, closed: AbortSignal) {
+    this.#api = createClient(GatewayService, transport)
+    this.patienceMs = patienceMs
+    this.#renewsToken = renewsToken
+    this.#closed = closed
+  }
+
+  /** Whether a call that ended so is worth making again. */
+  isWorthRepeating(error: ConcordatError): boolean {
+    return error.isTemporary || (error.reason === "UNAUTHENTICATED" && this.#renewsToken)
+  }
+
+  /** Waits, but not longer than the client is open. */
+  pause(ms: number): Promise<void> {
+    return sleep(ms, this.#closed)
+  }
+
+  /** Makes a call until it has an answer, for as long as the client's patience lasts. All calls are ones that may be made again. */
+  async call<T>(make: (api: Api, options: CallOptions) => Promise<T>, givesUpOn: readonly string[] = []): Promise<T> {
+    const backoff = new Backoff()
+    const deadline = Date.now() + this.patienceMs
+    for (;;) {
+      try {
+        return await make(this.#api, { signal: this.#closed, timeoutMs: CALL_TIMEOUT_MS })
+      } catch (cause) {
+        const error = toConcordatError(cause)
+        if (this.#closed.aborted || !this.isWorthRepeating(error) || givesUpOn.includes(error.reason) || Date.now() > deadline) throw error
+        await backoff.pause(error.retryAfterMs, this.#closed)
+      }
+    }
+  }
+
+  /** What a stream brings. It ends without an error when it has been silent for too long, or when `signal` is aborted. */
+  async *stream<T>(open: (api: Api, options: CallOptions) => AsyncIterable<T>, signal: AbortSignal): AsyncGenerator<T> {
+    const silence = new AbortController()
+    const stop = () => silence.abort()
+    let timer = setTimeout(stop, SILENCE_MS)
+    signal.addEventListener("abort", stop)
+    try {
+      if (signal.aborted) return
+      for await (const event of open(this.#api, { signal: silence.signal })) {
+        clearTimeout(timer)
+        yield event
+        timer = setTimeout(stop, SILENCE_MS)
+      }
+    } catch (cause) {
+      if (!silence.signal.aborted) throw toConcordatError(cause)
+    } finally {
+      clearTimeout(timer)
+      signal.removeEventListener("abort", stop)
+      stop()
+    }
+  }
+}

@@ -1,0 +1,118 @@
+// What the built-in core adds, through a gateway with TLS and tokens.
+import assert from "node:assert/strict"
+import { after, before, test } from "node:test"
+import { setTimeout } from "node:timers/promises"
+import type { Interceptor } from "@connectrpc/connect"
+import { createGrpcTransport } from "@connectrpc/connect-node"
+import { identify } from "../src/gateway.js"
+import { Client, type ClientOptions, MemoryStore, tsMls } from "../src/node.js"
+import { agree, Counting, type Person, person } from "./people.js"
+import { type Secured, startSecured } from "./programs.js"
+
+let gateway: Secured
+const people: Person[] = []
+
+before(async () => {
+  gateway = await startSecured()
+})
+after(async () => {
+  await Promise.all(people.map(({ client }) => client.close()))
+  await gateway.stop()
+})
+
+async function meet(id: string, store = new MemoryStore(), weather: Interceptor[] = [], options: Partial<ClientOptions> = {}): Promise<Person> {
+  const interceptors = [identify(id, await gateway.token(id, 3600)), ...weather]
+  const transport = createGrpcTransport({ baseUrl: gateway.address, interceptors, nodeOptions: { ca: gateway.ca } })
+  const met = person(await Client.open(store, transport, { id, keyPackages: 2, ...options }))
+  people.push(met)
+  return met
+}
+
+test("a DeMLS group is used like any other", async () => {
+  const [ann, bob] = [await meet("ann"), await meet("bob")]
+  const group = await ann.client.create({ kind: "demls", members: ["bob"] })
+  const { group: bobs } = await bob.next("joined")
+  await Promise.all([bobs.send("hello"), bobs.update(), group.update()])
+  assert.equal((await ann.next("message")).isProvisional, false)
+  await agree(group, bobs)
+  assert.deepEqual([bobs.kind, bobs.epoch, bobs.members], ["demls", 3, ["ann", "bob"]])
+})
+
+test("a DiMLS group needs nobody to agree, and keeps its members", async () => {
+  const [cem, dot] = [await meet("cem"), await meet("dot")]
+  const group = await cem.client.create({ kind: "dimls", members: ["dot"] })
+  await group.sync()
+  const [dots] = await dot.client.joinDimls()
+  await group.send("hello, dot")
+  assert.equal((await dot.next("message")).group, dots)
+  assert.deepEqual([dots?.kind, group.members], ["dimls", ["cem", "dot"]])
+  await assert.rejects(group.invite("ann"), { reason: "WRONG_KIND" })
+  await dots?.forget()
+  assert.deepEqual([dot.client.groups, await dot.client.joinDimls()], [[], []])
+})
+
+test("all groups are followed on one stream", async () => {
+  const streams: string[] = []
+  const counting: Interceptor = (next) => (request) => {
+    if (request.stream) streams.push(request.method.name)
+    return next(request)
+  }
+  const [eli, fee] = [await meet("eli", undefined, [counting]), await meet("fee")]
+  for (let count = 0; count < 30; count++) await eli.client.create({ members: ["fee"] })
+  for (const { id } of eli.client.groups) {
+    await (await fee.next("joined", ({ group }) => group.id === id)).group.send(id)
+    await eli.next("message", ({ text }) => text === id)
+  }
+  assert.deepEqual(streams.sort(), ["Listen", "WatchWelcomes"])
+})
+
+test("a message writes less than 10 kB, also to many members after many commits", async () => {
+  const readers = Array.from({ length: 40 }, (_, number) => `reader-${number}`)
+  for (const id of readers) await (await meet(id)).client.close()
+  const store = new Counting()
+  const group = await (await meet("gil", store)).client.create({ members: readers })
+  for (let count = 0; count < 6; count++) await group.update()
+  await group.send("the first of an epoch derives its keys")
+  await group.sync()
+  store.bytes = 0
+  for (let count = 0; count < 20; count++) await group.send("x".repeat(100))
+  await group.sync()
+  assert.ok(store.bytes / 20 < 10_000, `${store.bytes / 20} bytes`)
+})
+
+test("nothing is sent or told before it is stored", async () => {
+  let written: Promise<void> | undefined
+  const store = new (class extends MemoryStore {
+    override async write(changes: Parameters<MemoryStore["write"]>[0]) {
+      await written
+      return super.write(changes)
+    }
+  })()
+  const [hal, ida] = [await meet("hal", store), await meet("ida")]
+  const group = await hal.client.create({ members: ["ida"] })
+  const { group: idas } = await ida.next("joined")
+  const told: string[] = []
+  hal.client.on("message", ({ text }) => told.push(text))
+  let release = () => {}
+  written = new Promise((resolve) => {
+    release = resolve
+  })
+  const sent = group.send("not yet")
+  await idas.send("nor this")
+  // Time to do what it must not.
+  await setTimeout(300)
+  await idas.sync()
+  assert.deepEqual([told, (await idas.messages()).length], [[], 1])
+  release()
+  await sent
+  await hal.next("message", ({ text }) => text === "nor this")
+})
+
+test("a state with a missing block is refused, and one on ts-mls says what it cannot do", async () => {
+  const store = new MemoryStore()
+  await (await meet("jan", store)).client.close()
+  await store.write(new Map([["block/00000003", undefined]]))
+  await assert.rejects(meet("jan", store), { reason: "STATE_DAMAGED" })
+  const { client } = await meet("kim", undefined, [], { engine: tsMls() })
+  await assert.rejects(client.create({ kind: "demls" }), { reason: "UNSUPPORTED" })
+})

@@ -1,0 +1,13 @@
+//! `bindings MODULE FOLDER`: writes the JavaScript through which the WebAssembly module is used. It has to be made by the version of
+//! wasm-bindgen that the module was built with, which one lock file guarantees.
+
+use std::{env, error::Error};
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let arguments: Vec<_> = env::args().skip(1).collect();
+    let [module, folder] = &arguments[..] else { return Err("usage: bindings MODULE FOLDER".into()) };
+    let mut bindgen = wasm_bindgen_cli_support::Bindgen::new();
+    bindgen.input_path(module).out_name("core").no_modules(true)?.omit_default_module_path(true);
+    bindgen.remove_name_section(true).remove_producers_section(true);
+    Ok(bindgen.generate(folder)?)
+}

@@ -1,0 +1,283 @@
+//! What a program asks of its client.
+
+use std::{
+    cell::{OnceCell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use mls_client::{
+    Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GrpcTransport, Identity, KeyPolicy,
+    NewGroup, Options, PushSubscription, Randomness, Running, Status, Store, SystemClock,
+    dimls::{DgroupId, groups::Dgroups, remote::Remote},
+    limits::WELCOME_WAIT,
+    text::parse_name,
+};
+
+use crate::{
+    calls::ThroughHost,
+    failure::Failure,
+    file, output,
+    protocol::{Action, Kind, Output, Reply, Request, Settings},
+    telling::{dimls_message, message, view},
+};
+
+/// Groups that are read at the same time. Over HTTP/1.1 a browser has six connections, and the client's streams take two.
+const SYNCS_AT_ONCE: usize = 4;
+
+/// A group of any kind.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Id {
+    Ordered(GroupId),
+    Dimls(DgroupId),
+}
+
+impl Id {
+    pub(crate) fn hex(&self) -> String {
+        match self {
+            Id::Ordered(id) => hex::encode(id.as_bytes()),
+            Id::Dimls(id) => hex::encode(id.0),
+        }
+    }
+}
+
+/// An open client.
+pub(crate) struct Open {
+    pub(crate) client: Client,
+    pub(crate) dgroups: Dgroups,
+    pub(crate) kept_messages: u64,
+    /// Groups that a request may have changed without an event.
+    pub(crate) touched: RefCell<BTreeSet<Id>>,
+    /// Messages that the program knows as provisional.
+    pub(crate) provisional: RefCell<BTreeMap<GroupId, BTreeSet<u64>>>,
+    running: OnceCell<Running>,
+}
+
+impl Open {
+    pub(crate) fn new(stored: Bytes, settings: Settings) -> Result<Self, Failure> {
+        file::mount(stored).map_err(|error| Failure::new("INTERNAL", error))?;
+        let mut store = Store::open(Path::new(file::NAME)).map_err(Error::from)?;
+        if Identity::load(&store)?.is_none() {
+            Identity::create(
+                &mut store,
+                ClientId::new(settings.id).map_err(malformed)?,
+                DEFAULT_CIPHERSUITE,
+            )?;
+        }
+        let options = Options {
+            patience: Duration::from_millis(settings.patience_ms),
+            one_time_key_packages: settings.key_packages,
+            ..Options::default()
+        };
+        let mut keys = KeyPolicy::default();
+        if let Some(lifetime) = settings.key_lifetime_ms.map(Duration::from_millis) {
+            keys.key_package_lifetime = keys.key_package_lifetime.min(lifetime);
+            keys.renew_after = keys.key_package_lifetime * 2 / 3;
+        }
+        let (host, rng) = (Arc::new(ThroughHost), Randomness::from_os());
+        let transport = Arc::new(GrpcTransport::hosted(host.clone()));
+        let client = Client::with_key_policy(store, transport, options, rng, keys, SystemClock::shared())?;
+        Ok(Open {
+            dgroups: Dgroups::open(&client, Remote::hosted(host))?,
+            client,
+            kept_messages: settings.kept_messages,
+            touched: RefCell::default(),
+            provisional: RefCell::default(),
+            running: OnceCell::new(),
+        })
+    }
+
+    pub(crate) async fn answer(&self, request: Request) -> Result<Reply, Failure> {
+        let client = &self.client;
+        match request {
+            Request::Start => {
+                // Others can invite a new client after this. Whoever was here before also works while no gateway can be reached.
+                if !client.has_published_key_packages()? && self.ids()?.is_empty() {
+                    client.publish_key_packages().await?;
+                }
+                self.running.get_or_init(|| client.start());
+            }
+            Request::Trim => client.group_ids()?.iter().try_for_each(|group| self.trim(group))?,
+            Request::Groups => {
+                return self
+                    .ids()?
+                    .iter()
+                    .map(|id| view(self, id))
+                    .collect::<Result<_, _>>()
+                    .map(Reply::Views);
+            }
+            Request::Create { kind, id, members } => {
+                return Ok(Reply::Groups(vec![self.create(kind, id, &members).await?.hex()]));
+            }
+            Request::JoinDimls => {
+                let new = self.dgroups.join().await?.into_iter().map(Id::Dimls);
+                return Ok(Reply::Groups(new.map(|id| self.touch(id).hex()).collect()));
+            }
+            Request::SyncAll => self.sync_all().await?,
+            Request::WakeupKey => return Ok(Reply::Bytes(client.vapid_public_key().await?)),
+            Request::RegisterWakeup { endpoint, public_key, auth_secret } => {
+                client.register_wakeup(PushSubscription { endpoint, public_key, auth_secret }).await?;
+            }
+            Request::ForgetWakeup { endpoint } => client.forget_wakeup(&endpoint).await?,
+            Request::InGroup { group, action } => {
+                // A view costs as much as the group is large, which a message must not.
+                let may_change = !matches!(action, Action::Send { .. } | Action::Messages { .. });
+                let id = self.find(&group)?;
+                let reply = match &id {
+                    Id::Ordered(group) => self.in_ordered(group, action).await,
+                    Id::Dimls(group) => self.in_dimls(group, action).await,
+                };
+                if may_change {
+                    self.touch(id);
+                }
+                return reply;
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    async fn create(&self, kind: Kind, id: Option<String>, members: &[String]) -> Result<Id, Failure> {
+        let kind = match kind {
+            Kind::Mls => GroupKind::Mls,
+            Kind::Demls => GroupKind::Demls,
+            Kind::Dimls => return Ok(self.touch(Id::Dimls(self.dgroups.create(client_ids(members)?)?))),
+        };
+        let id = id.unwrap_or_else(|| hex::encode(Randomness::from_os().bytes::<16>()));
+        let (id, members) = (group_id(&id)?, client_ids(members)?);
+        let created =
+            self.client.create_group(NewGroup { id: Some(id.clone()), kind, ..NewGroup::default() }).await;
+        // Also if the gateway has not answered yet.
+        let touched = self.touch(Id::Ordered(id.clone()));
+        created?;
+        if !members.is_empty() {
+            self.client.invite(&id, &members).await?;
+        }
+        Ok(touched)
+    }
+
+    /// One group that cannot be read keeps no other from it.
+    async fn sync_all(&self) -> Result<(), Failure> {
+        self.client.join_waiting(WELCOME_WAIT).await?;
+        let sync = |group: GroupId| async move {
+            let synced = self.client.sync(&group).await.map(drop);
+            self.touch(Id::Ordered(group));
+            synced
+        };
+        let synced: Vec<_> =
+            stream::iter(self.client.group_ids()?).map(sync).buffer_unordered(SYNCS_AT_ONCE).collect().await;
+        for id in self.dgroups.ids() {
+            self.in_dimls(&id, Action::Sync).await?;
+        }
+        Ok(synced.into_iter().collect::<Result<(), _>>()?)
+    }
+
+    async fn in_ordered(&self, group: &GroupId, action: Action) -> Result<Reply, Failure> {
+        let client = &self.client;
+        match action {
+            Action::Join { trust_gateway: false } => client.rejoin(group).await?,
+            Action::Join { trust_gateway: true } => client.rejoin_unvouched(group).await?,
+            Action::Invite { clients } => drop(client.invite(group, &client_ids(&clients)?).await?),
+            Action::Remove { clients } => drop(client.remove(group, &client_ids(&clients)?).await?),
+            Action::Update => drop(client.update(group).await?),
+            Action::Send { data } => return Ok(Reply::Number(client.send(group, data).await?.seq as f64)),
+            Action::Messages { after } => {
+                let stored = client.messages(group, after, usize::MAX)?;
+                let beyond = stored.len().saturating_sub(self.kept_messages.try_into().unwrap_or(usize::MAX));
+                let kept = stored.into_iter().skip(beyond);
+                return Ok(Reply::Messages(kept.map(|stored| message(self, group, stored)).collect()));
+            }
+            Action::Sync => drop(client.sync(group).await?),
+            Action::Leave => client.leave(group).await?,
+            Action::Delete => client.delete_group(group).await?,
+            Action::Forget => {
+                if !matches!(client.group(group)?.status, Status::Left(_) | Status::Closed) {
+                    return Err(Failure::new(
+                        "MEMBER",
+                        "this client is a member of the group: leave it first",
+                    ));
+                }
+                client.forget_group(group)?;
+                self.provisional.borrow_mut().remove(group);
+                forgotten(&Id::Ordered(group.clone()));
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    async fn in_dimls(&self, group: &DgroupId, action: Action) -> Result<Reply, Failure> {
+        match action {
+            Action::Update => self.dgroups.update(group)?,
+            Action::Send { data } => return Ok(Reply::Number(self.dgroups.send(group, &data).await? as f64)),
+            Action::Messages { after } => {
+                let most = self.kept_messages.try_into().unwrap_or(usize::MAX);
+                let said = self.dgroups.session(group)?.with(|session| session.messages(after, most))?;
+                return Ok(Reply::Messages(said.into_iter().map(dimls_message).collect()));
+            }
+            Action::Sync => self.dgroups.session(group)?.caught_up(mls_client::limits::CALL_TIMEOUT).await,
+            Action::Forget => {
+                self.dgroups.forget(group).await?;
+                forgotten(&Id::Dimls(*group));
+            }
+            Action::Join { .. }
+            | Action::Invite { .. }
+            | Action::Remove { .. }
+            | Action::Leave
+            | Action::Delete => {
+                let message = "a DiMLS group keeps the members that it began with: begin another one, and forget this one";
+                return Err(Failure::new("WRONG_KIND", message));
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Deletes the messages beyond those that are kept.
+    pub(crate) fn trim(&self, group: &GroupId) -> Result<(), Failure> {
+        if self.client.keep_messages(group, self.kept_messages)? > 0 {
+            file::erase();
+        }
+        Ok(())
+    }
+
+    fn ids(&self) -> Result<Vec<Id>, Failure> {
+        let ordered = self.client.group_ids()?.into_iter().map(Id::Ordered);
+        Ok(ordered.chain(self.dgroups.ids().into_iter().map(Id::Dimls)).collect())
+    }
+
+    pub(crate) fn find(&self, group: &str) -> Result<Id, Failure> {
+        let id = group_id(group)?;
+        let dimls = id.as_bytes().try_into().ok().map(DgroupId).filter(|id| self.dgroups.session(id).is_ok());
+        Ok(dimls.map_or(Id::Ordered(id), Id::Dimls))
+    }
+
+    /// Whether anybody has created a group under the id of a DiMLS group of this client. The program is not told of such a one: it would
+    /// take its messages for those of the other.
+    pub(crate) fn is_shadowed(&self, id: &Id) -> bool {
+        matches!((id, self.find(&id.hex())), (Id::Ordered(_), Ok(Id::Dimls(_))))
+    }
+
+    fn touch(&self, id: Id) -> Id {
+        self.touched.borrow_mut().insert(id.clone());
+        id
+    }
+}
+
+fn forgotten(id: &Id) {
+    file::erase();
+    output(Output::Forgotten { group: id.hex() });
+}
+
+fn malformed(error: impl ToString) -> Failure {
+    Failure::new("MALFORMED", error)
+}
+
+fn group_id(text: &str) -> Result<GroupId, Failure> {
+    GroupId::new(hex::decode(text).map_err(malformed)?).map_err(malformed)
+}
+
+fn client_ids(names: &[String]) -> Result<Vec<ClientId>, Failure> {
+    names.iter().map(|name| parse_name(name).map_err(malformed)).collect()
+}

@@ -1,0 +1,305 @@
+//! What a program is told: views of its groups, and events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mls_client::{
+    EventKind, GroupId, GroupKind, LeftReason, Mode, Notice, Place, Status, StoredMessage,
+    dimls::{self, DgroupId, DgroupMessage, groups::Heard},
+    text::name,
+};
+use tokio::sync::broadcast::{Receiver, error::TryRecvError};
+
+use crate::{
+    failure::Failure,
+    file, output,
+    protocol::{Event, KeyChange, Kind, Message, Output, View},
+    requests::{Id, Open},
+};
+
+/// After so many new messages, or a tenth of those that are kept, the oldest are deleted: that rewrites a file.
+const TRIM_MESSAGES: u64 = 1000;
+
+pub(crate) struct Teller {
+    ordered: Receiver<mls_client::Event>,
+    dimls: Receiver<(DgroupId, Heard)>,
+    /// Who has come and who has gone, for the next commit that is told.
+    members: BTreeMap<GroupId, (Vec<String>, Vec<String>)>,
+    untrimmed: BTreeMap<GroupId, u64>,
+}
+
+impl Teller {
+    pub(crate) fn new(open: &Open) -> Self {
+        let (ordered, dimls) = (open.client.events(), open.dgroups.events());
+        Teller { ordered, dimls, members: BTreeMap::new(), untrimmed: BTreeMap::new() }
+    }
+
+    /// Tells what has happened in this step: first how the groups are now.
+    pub(crate) fn tell(&mut self, open: &Open) {
+        let (mut changed, mut events) = (open.touched.take(), Vec::new());
+        for mls_client::Event { group, kind } in drain(&mut self.ordered) {
+            if !matches!(kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. }) {
+                changed.insert(Id::Ordered(group.clone()));
+            }
+            events.extend(self.ordered_event(open, &group, kind).map(|event| (Id::Ordered(group), event)));
+        }
+        for (group, heard) in drain(&mut self.dimls) {
+            if !matches!(heard, Heard::Event(dimls::Event::Message(_))) {
+                changed.insert(Id::Dimls(group));
+            }
+            events.extend(dimls_event(open, heard).map(|event| (Id::Dimls(group), event)));
+        }
+        if !changed.is_empty() {
+            events.extend(notices(open));
+        }
+        events.extend(settled(open));
+        // One that is forgotten by now has none.
+        changed.iter().filter_map(|id| view(open, id).ok()).for_each(|view| output(Output::View { view }));
+        for (id, event) in events.into_iter().filter(|(id, _)| !open.is_shadowed(id)) {
+            output(Output::Event { group: id.hex(), event });
+        }
+    }
+
+    fn ordered_event(&mut self, open: &Open, group: &GroupId, kind: EventKind) -> Option<Event> {
+        let me = open.client.id().as_bytes();
+        let problem = |reason, message| Event::Problem { failure: Failure::new(reason, message) };
+        Some(match kind {
+            EventKind::MessageReceived { seq, place, epoch, sender, body } => {
+                self.said(open, group, StoredMessage { seq, place, epoch, sender, item: None, body })
+            }
+            EventKind::MessageSent { seq, place, epoch, body } => self.said(
+                open,
+                group,
+                StoredMessage { seq, place, epoch, sender: me.into(), item: None, body },
+            ),
+            EventKind::Joined { .. } => Event::Joined,
+            EventKind::MemberAdded { member } => {
+                self.members.entry(group.clone()).or_default().0.push(name(&member));
+                return None;
+            }
+            EventKind::MemberRemoved { member } => {
+                self.members.entry(group.clone()).or_default().1.push(name(&member));
+                return None;
+            }
+            // Creating a group is no commit.
+            EventKind::EpochChanged { epoch: 0, .. } => return None,
+            EventKind::EpochChanged { seq, epoch, state_id, by, .. } => {
+                self.commit(group, Some(seq), epoch, &by, hex::encode(state_id.0))
+            }
+            EventKind::BranchAdvanced { epoch, state_id, by, .. } => {
+                self.commit(group, None, epoch, &by, hex::encode(state_id.0))
+            }
+            EventKind::WentBack { from, to } => {
+                Event::WentBack { from: hex::encode(from.0), to: to.map(|to| hex::encode(to.0)) }
+            }
+            EventKind::ModeChanged { mode: mode @ (Mode::Ordered | Mode::Forked) } => {
+                Event::Quorum { is_there: mode == Mode::Ordered }
+            }
+            EventKind::Superseded { seq, by } => Event::Superseded { seq: seq as f64, by: name(&by) },
+            EventKind::EntriesMissed { first, last } => {
+                Event::Missed { first: first as f64, last: last as f64 }
+            }
+            EventKind::Left { reason: LeftReason::NeverJoined } => return None,
+            EventKind::Left { reason } => {
+                file::erase();
+                let by = if let LeftReason::Removed { by } = &reason { name(by) } else { String::new() };
+                Event::Left { reason: status(&Status::Left(reason)), by }
+            }
+            EventKind::Closed => {
+                file::erase();
+                let by = match open.client.notices(group).unwrap_or_default().pop() {
+                    Some(Notice::Closed { by }) => name(&by),
+                    _ => name(me),
+                };
+                Event::Left { reason: "closed", by }
+            }
+            EventKind::MessageUnreadable { seq, author, reason, .. } => {
+                let failure = Failure::new("UNREADABLE", reason);
+                Event::Unreadable { seq: seq as f64, author: name(&author), failure }
+            }
+            EventKind::MessageRefused { reason, .. } => problem("MESSAGE_REFUSED", reason),
+            EventKind::Stuck { reason, .. } => problem("STUCK", reason),
+            EventKind::WelcomeUnusable { reason } => problem("WELCOME_UNUSABLE", reason),
+            EventKind::LogRejected { reason } => problem("LOG_REJECTED", reason),
+            EventKind::ModeChanged { .. }
+            | EventKind::PutAside { .. }
+            | EventKind::StatesDeleted { .. }
+            | EventKind::Proposed { .. }
+            | EventKind::PolicyChanged { .. } => return None,
+        })
+    }
+
+    fn said(&mut self, open: &Open, group: &GroupId, stored: StoredMessage) -> Event {
+        let untrimmed = self.untrimmed.entry(group.clone()).or_default();
+        *untrimmed += 1;
+        if *untrimmed >= TRIM_MESSAGES.min(open.kept_messages / 10) && open.trim(group).is_ok() {
+            *untrimmed = 0;
+        }
+        let entry = if let Place::Canonical { seq } = stored.place { Some(seq as f64) } else { None };
+        Event::Message { message: message(open, group, stored), entry }
+    }
+
+    /// `seq`: nothing on a branch.
+    fn commit(&mut self, group: &GroupId, seq: Option<u64>, epoch: u64, by: &[u8], state: String) -> Event {
+        let (added, removed) = self.members.remove(group).unwrap_or_default();
+        let (is_provisional, seq) = (seq.is_none(), seq.unwrap_or_default() as f64);
+        Event::Commit { seq, epoch: epoch as f64, by: name(by), added, removed, state, is_provisional }
+    }
+}
+
+/// A step that makes more events than the queue holds loses the oldest. Views and stored messages have what they told.
+fn drain<T: Clone>(events: &mut Receiver<T>) -> Vec<T> {
+    let mut all = Vec::new();
+    loop {
+        match events.try_recv() {
+            Ok(event) => all.push(event),
+            Err(TryRecvError::Lagged(_)) => {}
+            Err(TryRecvError::Empty | TryRecvError::Closed) => return all,
+        }
+    }
+}
+
+fn dimls_event(open: &Open, heard: Heard) -> Option<Event> {
+    let problem = |reason, message: String| Event::Problem { failure: Failure::new(reason, message) };
+    let commit = |epoch: u64, by: &[u8], removed| {
+        let (epoch, by, state) = (epoch as f64, name(by), String::new());
+        Event::Commit { seq: 0.0, epoch, by, added: Vec::new(), removed, state, is_provisional: false }
+    };
+    let event = match heard {
+        Heard::Problem(text) => return Some(problem("NOT_FOLLOWED", text)),
+        Heard::Event(event) => event,
+    };
+    Some(match event {
+        dimls::Event::Message(said) => Event::Message { message: dimls_message(said), entry: None },
+        dimls::Event::Entered { owner, epoch, .. } => commit(epoch, owner.as_bytes(), Vec::new()),
+        dimls::Event::Removed { member, by } if member == *open.client.id() => {
+            Event::Left { reason: "removed", by: name(by.as_bytes()) }
+        }
+        dimls::Event::Removed { member, by } => commit(0, by.as_bytes(), vec![name(member.as_bytes())]),
+        dimls::Event::Rejected { owner, seq, reason } => {
+            let failure = Failure::new("UNREADABLE", reason);
+            Event::Unreadable { seq: seq as f64, author: name(owner.as_bytes()), failure }
+        }
+        dimls::Event::Lost { owner } => problem(
+            "STUCK",
+            format!("{} cannot be read until it has added this client again", name(owner.as_bytes())),
+        ),
+        dimls::Event::Waiting { .. } => return None,
+    })
+}
+
+/// The notices that no other event tells of.
+fn notices(open: &Open) -> Vec<(Id, Event)> {
+    let event = |(group, notice): (GroupId, Notice)| {
+        let event = match notice {
+            Notice::KeysKeptLonger { past_epochs } => Event::KeysKeptLonger { past_epochs },
+            Notice::KeyChanged { .. } => {
+                let stored = open.client.notices_with_seq(&group).unwrap_or_default();
+                let seq = stored.iter().rfind(|(_, stored)| *stored == notice).map_or(0, |(seq, _)| *seq);
+                Event::KeyChanged(key_change((seq, notice))?)
+            }
+            _ => return None,
+        };
+        Some((Id::Ordered(group), event))
+    };
+    open.client.take_new_notices().unwrap_or_default().into_iter().filter_map(event).collect()
+}
+
+fn key_change((seq, notice): (u64, Notice)) -> Option<KeyChange> {
+    let Notice::KeyChanged { member, signature_key } = notice else { return None };
+    Some(KeyChange { member: name(&member), signature_key: signature_key.into(), seq: seq as f64 })
+}
+
+/// Provisional messages that the log has decided about, oldest first.
+fn settled(open: &Open) -> Vec<(Id, Event)> {
+    let mut events = Vec::new();
+    open.provisional.borrow_mut().retain(|group, waiting: &mut BTreeSet<u64>| {
+        while let Some(&seq) = waiting.first() {
+            let stored = open.client.messages(group, seq.saturating_sub(1), 1).unwrap_or_default();
+            if stored.iter().any(|stored| stored.seq == seq && matches!(stored.place, Place::Branch { .. })) {
+                return true;
+            }
+            waiting.remove(&seq);
+            events.push((Id::Ordered(group.clone()), Event::Settled { seq: seq as f64 }));
+        }
+        false
+    });
+    events
+}
+
+/// A message for the program, which is told later what becomes of a provisional one.
+pub(crate) fn message(open: &Open, group: &GroupId, stored: StoredMessage) -> Message {
+    let is_provisional = matches!(stored.place, Place::Branch { .. });
+    if is_provisional {
+        open.provisional.borrow_mut().entry(group.clone()).or_default().insert(stored.seq);
+    }
+    Message {
+        seq: stored.seq as f64,
+        epoch: stored.epoch as f64,
+        is_own: stored.sender == open.client.id().as_bytes(),
+        sender: name(&stored.sender),
+        data: stored.body.into(),
+        is_provisional,
+    }
+}
+
+pub(crate) fn dimls_message(said: DgroupMessage) -> Message {
+    Message {
+        seq: said.number as f64,
+        epoch: said.epoch as f64,
+        sender: name(said.sender.as_bytes()),
+        is_own: false,
+        data: said.body.into(),
+        is_provisional: false,
+    }
+}
+
+fn status(status: &Status) -> &'static str {
+    match status {
+        Status::Active | Status::Stuck { .. } => "member",
+        Status::Joining | Status::Waiting => "joining",
+        Status::Left(LeftReason::Left) => "left",
+        Status::Left(LeftReason::Removed { .. } | LeftReason::RemovedUnseen) => "removed",
+        Status::Left(LeftReason::NeverJoined) => "refused",
+        Status::Closed => "closed",
+    }
+}
+
+pub(crate) fn view(open: &Open, id: &Id) -> Result<View, Failure> {
+    let mut view = View {
+        id: id.hex(),
+        kind: Kind::Dimls,
+        status: "member",
+        epoch: 0.0,
+        seq: 0.0,
+        next: None,
+        members: Vec::new(),
+        authenticator: Default::default(),
+        key_changes: Vec::new(),
+        is_provisional: false,
+    };
+    match id {
+        Id::Ordered(_) if open.is_shadowed(id) => return self::view(open, &open.find(&view.id)?),
+        Id::Ordered(group) => {
+            let of = open.client.group(group)?;
+            view.kind = if of.kind == GroupKind::Demls { Kind::Demls } else { Kind::Mls };
+            (view.status, view.is_provisional) = (status(&of.status), of.provisional);
+            (view.epoch, view.seq) = (of.epoch as f64, of.seq as f64);
+            view.next = open.client.successor(group)?.map(|next| hex::encode(next.as_bytes()));
+            view.members = of.members.iter().map(|member| name(member)).collect();
+            view.authenticator = of.epoch_authenticator.into();
+            view.key_changes =
+                open.client.notices_with_seq(group)?.into_iter().filter_map(key_change).collect();
+        }
+        Id::Dimls(group) => {
+            let of = open.dgroups.session(group)?.with(|session| session.view());
+            view.status = if of.removed_by.is_some() { "removed" } else { "member" };
+            view.epoch = of.epoch as f64;
+            // Who has not joined yet reads nothing.
+            let readers = of.peers.iter().filter(|peer| peer.in_own_group).map(|peer| &peer.client);
+            view.members = readers.chain([open.client.id()]).map(|client| name(client.as_bytes())).collect();
+        }
+    }
+    view.members.sort();
+    view.members.dedup();
+    Ok(view)
+}
