@@ -2,18 +2,15 @@
 import { execFileSync } from "node:child_process"
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs"
 import { fileURLToPath } from "node:url"
-import { gzipSync } from "node:zlib"
-import { transformSync } from "esbuild"
+import { buildSync } from "esbuild"
 
 const here = (name) => fileURLToPath(new URL(name, import.meta.url))
-const MOST_BYTES = 1_500_000
 const TYPE = "{ packed: string; start: (module: WebAssembly.Module, post: (step: any) => void) => (inputs?: unknown[]) => void; worker: string }"
 mkdirSync(here("wasm"), { recursive: true })
 
 if (existsSync(here("../web/build.sh"))) {
   execFileSync(here("../web/build.sh"), [here("wasm")], { stdio: ["ignore", 2, 2] })
-  const packed = gzipSync(readFileSync(here("wasm/core_bg.wasm")), { level: 9 })
-  if (packed.length > MOST_BYTES) throw new Error(`the core has ${packed.length} bytes gzipped, and may have ${MOST_BYTES}`)
+  const packed = readFileSync(here("wasm/core.wasm.zst"), "base64")
   // The timer is kept beside the core: those of a page in the background are slowed down to one a minute.
   const start = `function start(module, post) {
     ${readFileSync(here("wasm/core.js"), "utf8")}
@@ -32,8 +29,16 @@ if (existsSync(here("../web/build.sh"))) {
       post(done)
     }
   }`
-  const worker = `${start}; onmessage = ({ data }) => { const step = start(data, (done) => postMessage(done)); onmessage = ({ data }) => step(data); postMessage({}) }`
-  const parts = `packed: "${packed.toString("base64")}", worker: ${JSON.stringify(transformSync(worker, { minify: true }).code)}, start: ${start}`
+  const contents = `import { compile } from "./src/core/compile.ts"
+    ${start}
+    onmessage = ({ data }) =>
+      compile(data).then((module) => {
+        const step = start(module, (done) => postMessage(done))
+        onmessage = ({ data }) => step(data)
+        postMessage(true)
+      }).catch(() => { postMessage(false); close() })`
+  const [worker] = buildSync({ stdin: { contents, resolveDir: here(".") }, bundle: true, minify: true, write: false }).outputFiles
+  const parts = `packed: "${packed}", worker: ${JSON.stringify(worker.text)}, start: ${start}`
   writeFileSync(here("wasm/index.ts"), `// @ts-nocheck\nexport const core: ${TYPE} | undefined = { ${parts} }\n`)
 } else if (!existsSync(here("wasm/index.ts"))) {
   console.warn("The Rust sources (sdk/web) are not beside this folder, so this build has no core: its clients run on ts-mls, with MLS groups only.")

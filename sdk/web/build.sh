@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# build.sh FOLDER: compiles the client to WebAssembly, and leaves core_bg.wasm and core.js in FOLDER. `npm run core` in sdk/typescript calls it.
+# build.sh FOLDER: compiles the client to WebAssembly, and leaves core.wasm.zst and core.js in FOLDER. `npm run core` in sdk/typescript calls it.
 # build.sh --lint: checks the same code with clippy.
 # Installs Rust's target and, as root on Debian or Ubuntu, clang; elsewhere it says what is missing.
 set -euo pipefail
@@ -28,11 +28,13 @@ SQLITE_WASM_RS_FLAGS="-USQLITE_DEFAULT_PAGE_SIZE -DSQLITE_DEFAULT_PAGE_SIZE=1024
 for unused in API_ARMOR COLUMN_METADATA DBSTAT_VTAB FTS5 MATH_FUNCTIONS PREUPDATE_HOOK RTREE SESSION UNLOCK_NOTIFY; do
   SQLITE_WASM_RS_FLAGS+=" -USQLITE_ENABLE_$unused"
 done
-for unused in AUTHORIZATION AUTOVACUUM COMPILEOPTION_DIAGS DATETIME_FUNCS DESERIALIZE INCRBLOB INTEGRITY_CHECK INTROSPECTION_PRAGMAS PROGRESS_CALLBACK SCHEMA_PRAGMAS TRACE UTF16 WAL; do
+for unused in AUTHORIZATION AUTOVACUUM COMPILEOPTION_DIAGS DESERIALIZE INCRBLOB INTEGRITY_CHECK INTROSPECTION_PRAGMAS PROGRESS_CALLBACK SCHEMA_PRAGMAS TRACE UTF16 WAL; do
   SQLITE_WASM_RS_FLAGS+=" -DSQLITE_OMIT_$unused"
 done
 export SQLITE_WASM_RS_FLAGS
 
 [[ $out != --lint ]] || exec cargo clippy --locked -p concordat-web --lib --profile web --target $wasm -- -D warnings
 cargo build --locked -p concordat-web --lib --profile web --target $wasm
-cargo run --locked --quiet -p concordat-web --features bindings --profile tool -- "${CARGO_TARGET_DIR:-target}/$wasm/web/concordat_web.wasm" "$out"
+module=${CARGO_TARGET_DIR:-target}/$wasm/web/concordat_web.wasm
+[[ $out/core.wasm.zst -nt $module && $out/core.wasm.zst -nt sdk/web/src/bin/bindings.rs ]] ||
+  cargo run --locked --quiet -p concordat-web --features bindings --profile tool -- "$module" "$out"

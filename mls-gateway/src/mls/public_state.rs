@@ -109,9 +109,30 @@ pub struct Membership {
 pub struct Staged {
     /// The group after it.
     next: ExternalGroup<Config>,
-    commit: CommitMessageDescription,
+    commit: Applied,
     /// If its GroupInfo came without the ratchet tree.
     pub group_infos: Option<GroupInfos>,
+}
+
+/// What is needed of mls-rs' description of a commit, without the copy of the state before it.
+struct Applied {
+    committer: u32,
+    is_external: bool,
+    proposals: Vec<ProposalInfo<Proposal>>,
+    /// The group id in its ReInit proposal.
+    successor: Option<Vec<u8>>,
+}
+
+impl From<CommitMessageDescription> for Applied {
+    fn from(commit: CommitMessageDescription) -> Self {
+        let (proposals, successor) = match commit.effect {
+            CommitEffect::NewEpoch(new) | CommitEffect::Removed { new_epoch: new, .. } => {
+                (new.applied_proposals, None)
+            }
+            CommitEffect::ReInit(of) => (Vec::new(), Some(of.proposal.group_id().to_vec())),
+        };
+        Applied { committer: commit.committer, is_external: commit.is_external, proposals, successor }
+    }
 }
 
 /// The GroupInfo of a lean commit as it came, and as it was signed.
@@ -241,7 +262,7 @@ impl PublicState {
         let mut next = self.group.clone();
         match next.process_incoming_message(message) {
             Ok(Received::Commit(commit)) => {
-                Ok(Checked::Commit(Box::new(Staged { next, commit, group_infos: None })))
+                Ok(Checked::Commit(Box::new(Staged { next, commit: commit.into(), group_infos: None })))
             }
             Ok(Received::Proposal(proposal)) => Ok(Checked::Proposal(Box::new(proposal))),
             Ok(_) => Err(CommitInvalid::new(kind, "it is neither a commit nor a proposal")),
@@ -286,8 +307,8 @@ impl PublicState {
         self.begin_epoch(&staged.commit);
     }
 
-    fn begin_epoch(&mut self, commit: &CommitMessageDescription) {
-        self.has_ended = matches!(commit.effect, CommitEffect::ReInit(_));
+    fn begin_epoch(&mut self, commit: &Applied) {
+        self.has_ended = commit.successor.is_some();
         self.bytes = bytes_of(&self.group);
         self.proposed = Proposed::default();
         self.hidden_proposals = false;
@@ -314,7 +335,7 @@ impl PublicState {
     pub(crate) fn after_commit(mut self, bytes: &Bytes) -> Option<Self> {
         let public = message(bytes).ok()?.public?;
         let Ok(Received::Commit(commit)) = self.group.process_incoming_message(*public) else { return None };
-        self.begin_epoch(&commit);
+        self.begin_epoch(&commit.into());
         Some(self)
     }
 
@@ -335,19 +356,11 @@ impl PublicState {
 impl Staged {
     /// The id of the group that follows this one, if the commit has a ReInit proposal (RFC 9420 section 11.2).
     pub fn successor(&self) -> Option<&[u8]> {
-        match &self.commit.effect {
-            CommitEffect::ReInit(of) => Some(of.proposal.group_id()),
-            _ => None,
-        }
+        self.commit.successor.as_deref()
     }
 
     fn proposals(&self) -> &[ProposalInfo<Proposal>] {
-        match &self.commit.effect {
-            CommitEffect::NewEpoch(new) | CommitEffect::Removed { new_epoch: new, .. } => {
-                new.applied_proposals()
-            }
-            CommitEffect::ReInit(_) => &[],
-        }
+        &self.commit.proposals
     }
 
     /// What it does to the membership.

@@ -4,7 +4,14 @@ import { fileURLToPath } from "node:url"
 import { build } from "esbuild"
 
 const here = (name) => fileURLToPath(new URL(name, import.meta.url))
-const { outputFiles } = await build({ entryPoints: [here("page.ts")], bundle: true, format: "esm", minify: true, write: false, legalComments: "inline" })
+const { outputFiles } = await build({
+  entryPoints: [here("page.ts")],
+  bundle: true,
+  format: "esm",
+  minify: true,
+  write: false,
+  legalComments: "inline",
+})
 const script = outputFiles[0].text.replaceAll("</script", "<\\/script")
 const page = (await readFile(here("index.html"), "utf8")).replace("/*SCRIPT*/", () => script)
 await mkdir(here("dist"), { recursive: true })

@@ -119,7 +119,9 @@ export function showCluster(group: string, changed: () => void): void {
     if (seen === drawn) return
     drawn = seen
     if (cluster?.group !== group) {
-      element("state").textContent = cluster ? "The program was started anew: reload this page." : "The program has ended. Start it again: mls-gateway dev"
+      element("state").textContent = cluster
+        ? "The program was started anew: reload this page."
+        : "The program has ended. Start it again: mls-gateway dev"
       return
     }
     if (cluster.isCut !== link.classList.contains("cut")) changed()

@@ -50,7 +50,8 @@ export class Client {
   /** Takes up the client in `store`, or makes a new one there, and begins to work. A new one is ready to be invited when this returns. */
   static async open(store: Store, transport: Transport, options: ClientOptions, closed = new AbortController()): Promise<Client> {
     try {
-      if (await isOfFormat1(store, options)) return new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))
+      if (await isOfFormat1(store, options))
+        return new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))
     } catch (error) {
       await store.close()
       throw error

@@ -48,4 +48,3 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
     signal?.addEventListener("abort", end)
   })
 }
-

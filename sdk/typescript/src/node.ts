@@ -2,9 +2,9 @@
 import { setMaxListeners } from "node:events"
 import { createGrpcTransport } from "@connectrpc/connect-node"
 import { Client } from "./client.js"
-import type { ClientOptions } from "./options.js"
 import { FileStore } from "./file-store.js"
 import { identify } from "./gateway.js"
+import type { ClientOptions } from "./options.js"
 import type { Store } from "./store.js"
 
 export * from "./index.js"

@@ -17,4 +17,3 @@ export interface ClientOptions {
   /** An MLS library in place of the built-in core, such as `tsMls()`. Such a client has groups of the kind MLS only. */
   readonly engine?: MlsEngine
 }
-

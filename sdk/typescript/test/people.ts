@@ -19,7 +19,20 @@ export interface Person {
   next<N extends EventName>(name: N, fits?: (event: Events[N]) => boolean): Promise<Events[N]>
 }
 
-const NAMES: EventName[] = ["message", "joined", "commit", "keyChanged", "keysKeptLonger", "superseded", "left", "missed", "unreadable", "problem", "settled", "quorum"]
+const NAMES: EventName[] = [
+  "message",
+  "joined",
+  "commit",
+  "keyChanged",
+  "keysKeptLonger",
+  "superseded",
+  "left",
+  "missed",
+  "unreadable",
+  "problem",
+  "settled",
+  "quorum",
+]
 const TIMEOUT_MS = 30_000
 
 /** Remembers what a client tells. */

@@ -144,6 +144,8 @@ export async function startSecured(): Promise<Secured> {
       listen,
       "--admin-listen",
       admin,
+      "--data-dir",
+      join(folder, "gateway"),
       "--token-keys",
       join(certs, "tokens.pem"),
       ...shown("gateway-1"),

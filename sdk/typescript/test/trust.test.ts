@@ -141,7 +141,7 @@ test("what is forgotten, or beyond the limit, is gone from the file", async () =
   const group = await jan.client.create()
   const stored = async () => (await readFile(path, "latin1")).match(/secret \d/g)?.filter((text, at, all) => all.indexOf(text) === at) ?? []
   for (const n of [1, 2, 3]) await group.send(`secret ${n}`)
-  assert.deepEqual(await stored(), ["secret 2", "secret 3"])
+  assert.deepEqual((await stored()).sort(), ["secret 2", "secret 3"])
   await group.leave()
   await group.forget()
   assert.deepEqual(await stored(), [])

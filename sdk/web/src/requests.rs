@@ -153,9 +153,7 @@ impl Open {
         // Also if the gateway has not answered yet.
         let touched = self.touch(Id::Ordered(id.clone()));
         created?;
-        if !members.is_empty() {
-            self.client.invite(&id, &members).await?;
-        }
+        self.client.invite_all(&id, &members).await?;
         Ok(touched)
     }
 
@@ -180,7 +178,7 @@ impl Open {
         match action {
             Action::Join { trust_gateway: false } => client.rejoin(group).await?,
             Action::Join { trust_gateway: true } => client.rejoin_unvouched(group).await?,
-            Action::Invite { clients } => drop(client.invite(group, &client_ids(&clients)?).await?),
+            Action::Invite { clients } => client.invite_all(group, &client_ids(&clients)?).await?,
             Action::Remove { clients } => drop(client.remove(group, &client_ids(&clients)?).await?),
             Action::Update => drop(client.update(group).await?),
             Action::Send { data } => return Ok(Reply::Number(client.send(group, data).await?.seq as f64)),

@@ -19,7 +19,7 @@ use super::{
     rows::{InboxRow, WelcomeRow},
 };
 use crate::{
-    feature_level::ROSTERS,
+    feature_level::{INBOX_START, ROSTERS},
     storage::{error::StorageError, limits::INBOX_WELCOMES_PER_CLIENT},
 };
 
@@ -45,8 +45,14 @@ pub(super) fn deliver(
     }
     if batch.rules()? >= ROSTERS {
         if inbox.waiting >= INBOX_WELCOMES_PER_CLIENT {
-            make_room(batch, &client, inbox.after)?;
+            let oldest = make_room(batch, &client, inbox.after)?;
             inbox = self::inbox(batch, &client)?;
+            // Or each search would step over all rows that were ever dropped, until RocksDB has compacted them.
+            if let Some(oldest) = oldest
+                && batch.rules()? >= INBOX_START
+            {
+                inbox.after = oldest - 1;
+            }
         }
         batch
             .put(&RowKey::Inviter { client: &client, position }, inviter.map_or(&[][..], ClientId::as_bytes));
@@ -67,8 +73,8 @@ pub(super) fn deliver(
     Ok(())
 }
 
-/// Drops Welcomes that wait after a position, each time the oldest of the inviter that has the most.
-fn make_room(batch: &mut Batch<'_>, client: &Bytes, after: u64) -> Result<(), StorageError> {
+/// Drops Welcomes that wait after a position, each time the oldest of the inviter that has the most. Returns the position of the oldest that is left.
+fn make_room(batch: &mut Batch<'_>, client: &Bytes, after: u64) -> Result<Option<u64>, StorageError> {
     let [first, last] =
         [after.saturating_add(1), u64::MAX].map(|position| RowKey::Welcome { client, position });
     // Who sent a Welcome is not kept at lower feature levels: each of those stands alone.
@@ -88,7 +94,7 @@ fn make_room(batch: &mut Batch<'_>, client: &Bytes, after: u64) -> Result<(), St
         };
         withdraw(batch, client, oldest)?;
     }
-    Ok(())
+    Ok(by_inviter.values().filter_map(VecDeque::front).min().copied())
 }
 
 /// Removes what a client has taken in.

@@ -70,11 +70,17 @@ impl Client {
         self.commit_from_here(group, change.0, true).await.map(|invited| invited.committed)
     }
 
-    /// [`commit`](Client::commit) without those who cannot be invited. Invitations that fail for now are stored for [`Client::resume`].
-    pub(super) async fn change(&self, group: &GroupId, change: Change) -> Result<Invited, Error> {
+    /// [`commit`](Client::commit), unless `whole` without those who cannot be invited. Invitations that fail for now are stored for
+    /// [`Client::resume`].
+    pub(super) async fn change(
+        &self,
+        group: &GroupId,
+        change: Change,
+        whole: bool,
+    ) -> Result<Invited, Error> {
         let locks = self.locks(group);
         let _guard = locks.commit.lock().await;
-        let invited = self.commit_from_here(group, change.0.clone(), false).await;
+        let invited = self.commit_from_here(group, change.0.clone(), whole).await;
         if invited.as_ref().is_err_and(Error::is_temporary) {
             self.defer_invitations(group, &change.0)?;
         }

@@ -59,6 +59,14 @@ impl Client {
         missing.into_iter().next().map_or(Ok(committed), |missing| Err(missing.reason))
     }
 
+    /// [`invite`](Client::invite), but if one of them cannot be invited, nobody is of the [`MAX_INTENT_MEMBERS`] that share its commit.
+    pub async fn invite_all(&self, group: &GroupId, clients: &[ClientId]) -> Result<(), Error> {
+        for part in clients.chunks(MAX_INTENT_MEMBERS) {
+            self.change(group, part.iter().cloned().fold(Change::new(), Change::invite), true).await?;
+        }
+        Ok(())
+    }
+
     /// Invites those clients that can be invited, and says who cannot.
     ///
     /// A member that has another key by now, because it has a new phone, gets a new leaf in place of the old one; and so does one that never
@@ -80,7 +88,7 @@ impl Client {
         loop {
             let part = &clients[done..clients.len().min(done + MAX_INTENT_MEMBERS)];
             let invited =
-                self.change(group, part.iter().cloned().fold(Change::new(), Change::invite)).await?;
+                self.change(group, part.iter().cloned().fold(Change::new(), Change::invite), false).await?;
             all.missing.extend(invited.missing);
             if invited.committed != Committed::NothingToDo {
                 all.committed = invited.committed;

@@ -131,10 +131,11 @@ impl Records for Store {
         }
         let read = || -> Result<Vec<KeyValue>, rusqlite::Error> {
             let mut query = self.db().prepare_cached(
-                "SELECT key, value FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key > ?3 ORDER BY key LIMIT ?4",
+                "SELECT key, value FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key >= coalesce(?3, x'') AND key IS NOT ?3
+                 ORDER BY key LIMIT ?4",
             )?;
             let most = i64::try_from(most).unwrap_or(i64::MAX);
-            let rows = query.query_map(params![dgroup.0, part, after.unwrap_or_default(), most], |row| {
+            let rows = query.query_map(params![dgroup.0, part, after, most], |row| {
                 Ok((row.get(0)?, Zeroizing::new(row.get(1)?)))
             })?;
             rows.collect()

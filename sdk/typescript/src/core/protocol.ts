@@ -70,7 +70,13 @@ export interface Core {
   close(): Promise<void>
 }
 
-export const toFailure = ({ reason, message, facts, isTemporary, retryAfterMs }: Failure): Failure => ({ reason, message, facts, isTemporary, retryAfterMs })
+export const toFailure = ({ reason, message, facts, isTemporary, retryAfterMs }: Failure): Failure => ({
+  reason,
+  message,
+  facts,
+  isTemporary,
+  retryAfterMs,
+})
 
 export const toError = ({ reason, message, facts, isTemporary, retryAfterMs }: Failure): ConcordatError =>
   new ConcordatError(reason, message, facts, isTemporary, retryAfterMs)

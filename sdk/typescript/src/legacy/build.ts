@@ -2,8 +2,8 @@
 import { create, toBinary } from "@bufbuild/protobuf"
 import { type Change, ChangeSchema, type Group as GroupRecord, type Outgoing } from "../../gen/concordat/client/v1/state_pb.js"
 import { SubmitRequestSchema } from "../../gen/concordat/gateway/v1/gateway_pb.js"
-import { type Draft, held } from "./apply.js"
 import { isEqual } from "../bytes.js"
+import { type Draft, held } from "./apply.js"
 
 /** A change that the program has asked for, by client ids. */
 export interface Wanted {

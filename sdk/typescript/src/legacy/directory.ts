@@ -2,8 +2,8 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
 import { type OwnKeyPackage, OwnKeyPackageSchema } from "../../gen/concordat/client/v1/state_pb.js"
 import { hex, isEqual, nameOf, randomBytes } from "../bytes.js"
-import type { Client } from "./client.js"
 import { ConcordatError, toConcordatError } from "../error.js"
+import type { Client } from "./client.js"
 
 /** KeyPackages of one client that are tried until one is not too old. */
 const CLAIMS = 20

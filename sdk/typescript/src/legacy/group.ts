@@ -13,6 +13,13 @@ import {
 } from "../../gen/concordat/client/v1/state_pb.js"
 import { CreateGroupRequestSchema, type SubmitRequest, SubmitRequestSchema } from "../../gen/concordat/gateway/v1/gateway_pb.js"
 import { type Accepted, type ContentSchema, type Entry, EntrySchema, GroupKind } from "../../gen/concordat/log/v1/log_pb.js"
+import { fromHex, hex, idOf, isEqual, nameOf, toBytes } from "../bytes.js"
+import type { MlsGroup } from "../engine.js"
+import { ConcordatError, isDeleted, STATE_UNWRITABLE, toConcordatError } from "../error.js"
+import type { ChatMessage, KeyChange } from "../events.js"
+import { Backoff, sleep } from "../gateway.js"
+import type { Group as AnyGroup, GroupStatus } from "../group.js"
+import { Lock } from "../lock.js"
 import {
   applyAll,
   askToLeave,
@@ -28,15 +35,8 @@ import {
   wentBack,
 } from "./apply.js"
 import { build, defer, encryptNext, isUnderWay, type Wanted } from "./build.js"
-import { fromHex, hex, idOf, isEqual, nameOf, toBytes } from "../bytes.js"
 import type { Position } from "./chain.js"
 import type { Client } from "./client.js"
-import type { MlsGroup } from "../engine.js"
-import { ConcordatError, isDeleted, STATE_UNWRITABLE, toConcordatError } from "../error.js"
-import type { ChatMessage, KeyChange } from "../events.js"
-import { Backoff, sleep } from "../gateway.js"
-import type { Group as AnyGroup, GroupStatus } from "../group.js"
-import { Lock } from "../lock.js"
 import { stored } from "./members.js"
 import { findBack, isVoid } from "./voids.js"
 

@@ -1,9 +1,9 @@
 // What a new state of a group changes for its user: who has come and gone, and which keys are new.
 import { create } from "@bufbuild/protobuf"
 import { MemberKeySchema } from "../../gen/concordat/client/v1/state_pb.js"
-import type { Draft } from "./apply.js"
 import { hex, nameOf } from "../bytes.js"
 import type { MemberKey } from "../engine.js"
+import type { Draft } from "./apply.js"
 
 /** Removed members whose keys are remembered, and key changes that are kept. The record is written with every message. */
 const FORMER_MEMBERS = 64

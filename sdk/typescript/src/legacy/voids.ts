@@ -1,8 +1,8 @@
 // A commit that nobody can process: members say so, and the group is in the state before it again.
 import type { Entry } from "../../gen/concordat/log/v1/log_pb.js"
 import { isEqual } from "../bytes.js"
-import { follow, type Position } from "./chain.js"
 import { toConcordatError } from "../error.js"
+import { follow, type Position } from "./chain.js"
 import type { Gateway } from "./gateway.js"
 
 /** How long a client waits for others who cannot process the commit either, before it comes back by an external commit. */

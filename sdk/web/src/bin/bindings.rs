@@ -1,7 +1,7 @@
-//! `bindings MODULE FOLDER`: writes the JavaScript through which the WebAssembly module is used. It has to be made by the version of
-//! wasm-bindgen that the module was built with, which one lock file guarantees.
+//! `bindings MODULE FOLDER`: compresses the WebAssembly module, and writes the JavaScript through which it is used. That has to be made
+//! by the version of wasm-bindgen that the module was built with, which one lock file guarantees.
 
-use std::{env, error::Error};
+use std::{env, error::Error, fs, path::Path};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<_> = env::args().skip(1).collect();
@@ -9,5 +9,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut bindgen = wasm_bindgen_cli_support::Bindgen::new();
     bindgen.input_path(module).out_name("core").no_modules(true)?.omit_default_module_path(true);
     bindgen.remove_name_section(true).remove_producers_section(true);
-    Ok(bindgen.generate(folder)?)
+    bindgen.generate(folder)?;
+    let folder = Path::new(folder);
+    let compressed = zstd::bulk::compress(&fs::read(folder.join("core_bg.wasm"))?, 19)?;
+    Ok(fs::write(folder.join("core.wasm.zst"), compressed)?)
 }
