@@ -2,12 +2,13 @@
 """Writes the notices of everything that is compiled into the programs of the image: crates, the C code in them, and Rust's library.
 
     scripts/notices.py DIR              writes DIR/THIRD-PARTY.txt and DIR/RUST-LIBRARY.html
-    scripts/notices.py DIR PACKAGE...   the same for other packages of the workspace
+    scripts/notices.py DIR PACKAGE...   the same for other packages of the workspace; TARGET names another platform than this machine's
 
 The texts come from the sources of the crates that `Cargo.lock` names. It fails if a crate has no licence text that can be found.
 """
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -34,10 +35,10 @@ def output(*command: str) -> str:
 
 def compiled_in(programs: list[str]) -> list[dict]:
     """The packages of others that end up in the programs: no procedural macros, build scripts or tests."""
-    chosen = [word for program in programs for word in ("-p", program)]
+    host = os.environ.get("TARGET") or output("rustc", "--print=host-tuple").strip()
+    chosen = ["--target", host, *(word for program in programs for word in ("-p", program))]
     tree = output("cargo", "tree", "--locked", "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}", *chosen)
     names = {tuple(line.split()[:2]) for line in tree.splitlines()}
-    host = output("rustc", "--print=host-tuple").strip()
     metadata = output("cargo", "metadata", "--format-version=1", "--locked", f"--filter-platform={host}")
     packages = json.loads(metadata)["packages"]
     found = [p for p in packages if p["source"] is not None and (p["name"], f"v{p['version']}") in names]

@@ -37,7 +37,7 @@ function drawSites({ sites, isCut }: Cluster): void {
       ...nodes.map(({ id, leads, hasQuorum }) => {
         const item = document.createElement("li")
         item.className = !hasQuorum ? "alone" : leads.length > 0 ? "leader" : ""
-        const does = !hasQuorum ? "has no quorum" : leads.length > 0 ? `leads shard ${leads.join(", ")}` : "follows"
+        const does = !hasQuorum ? "has no quorum" : leads.length > 0 ? "leads" : "follows"
         item.append(Object.assign(document.createElement("b"), { textContent: `Node ${id}` }), ` ${does}`)
         return item
       }),

@@ -12,7 +12,7 @@ let [ann, bob] = [] as unknown as [Page, Page]
 before(async () => {
   gateway = await startGateway()
   browser = await launch()
-  windows = await browser.newContext({ viewport: { width: 1180, height: 640 } })
+  windows = await browser.newContext({ viewport: { width: 1180, height: 550 } })
   windows.setDefaultTimeout(90_000)
   ann = await enter()
   bob = await enter()
@@ -37,8 +37,8 @@ async function say(page: Page, text: string): Promise<void> {
 const final = (page: Page, text: string) => page.locator("#said li:not(.provisional, .waiting, .failed)", { hasText: text }).waitFor()
 
 test("two windows are two people at two sites, and a reload changes nothing", async () => {
-  await say(ann, "<b>Where are you?</b>")
-  await final(bob, "<b>Where are you?</b>")
+  await say(ann, "Where are you?")
+  await final(bob, "Where are you?")
   await bob.reload()
   await final(bob, "Where are you?")
   assert.equal(await bob.locator("#me").textContent(), "You are Bob, in the south")
@@ -56,6 +56,7 @@ test("people talk on both sides of a cut, and have read everything after it", as
   await say(bob, "We go on all the same.")
   await bob.locator("#said li.provisional", { hasText: "We go on" }).waitFor()
   await bob.waitForFunction(() => document.querySelectorAll("g.canonical").length === 3)
+  await bob.locator("g.branch .said").waitFor()
   assert.equal(await bob.getByText("We sail at noon.").count(), 0, "the link is really cut")
   if (process.env.PICTURE) await bob.screenshot({ path: process.env.PICTURE })
   await ann.getByRole("button", { name: "Mend the link" }).click()
@@ -70,8 +71,8 @@ test("people talk on both sides of a cut, and have read everything after it", as
 test("more windows talk than a browser has connections for one host, also on a phone", async () => {
   let last = bob
   for (let more = 0; more < 6; more++) last = await enter()
-  await say(last, "number eight")
-  for (const page of [ann, bob]) await final(page, "number eight")
+  await say(last, "<b>number eight</b>")
+  for (const page of [ann, bob]) await final(page, "<b>number eight</b>")
   await last.setViewportSize({ width: 360, height: 740 })
   assert.equal(await last.evaluate(() => document.documentElement.scrollWidth), 360, "nothing is wider than a phone")
 })

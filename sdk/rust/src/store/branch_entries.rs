@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use group_log::{EntryId, GroupId, StateId};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-use super::StoreError;
+use super::{StoreError, uint::Uint};
 
 /// What the log says about an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,11 +40,12 @@ const COLUMNS: &str = "id, parent, epoch, is_commit, is_own, processed, seq, dea
 
 fn node(row: &Row<'_>) -> rusqlite::Result<Result<KnownEntry, StoreError>> {
     let (id, parent): (Vec<u8>, Vec<u8>) = (row.get(0)?, row.get(1)?);
-    let seq: Option<u64> = row.get(6)?;
-    let verdict = seq.map(|seq| Ok::<_, rusqlite::Error>(Verdict { seq, dead: row.get(7)? })).transpose()?;
+    let seq: Option<Uint> = row.get(6)?;
+    let verdict =
+        seq.map(|Uint(seq)| Ok::<_, rusqlite::Error>(Verdict { seq, dead: row.get(7)? })).transpose()?;
     let ids = EntryId::from_slice(&id).and_then(|id| Ok((id, StateId::from_slice(&parent)?)));
     let (epoch, is_commit, is_own, processed, intent) =
-        (row.get(2)?, row.get(3)?, row.get(4)?, row.get(5)?, row.get(8)?);
+        (row.get::<_, Uint>(2)?.0, row.get(3)?, row.get(4)?, row.get(5)?, row.get(8)?);
     Ok(ids.map_err(|e| StoreError::damaged("id of a branch entry", e)).map(|(id, parent)| KnownEntry {
         id,
         parent,
@@ -85,11 +86,11 @@ pub(crate) fn put(db: &Connection, group: &GroupId, node: &KnownEntry) -> Result
         group.as_bytes(),
         node.id.as_bytes(),
         node.parent.as_bytes(),
-        node.epoch,
+        Uint(node.epoch),
         node.is_commit,
         node.is_own,
         node.processed,
-        node.verdict.map(|verdict| verdict.seq),
+        node.verdict.map(|verdict| Uint(verdict.seq)),
         node.verdict.is_some_and(|verdict| verdict.dead),
         node.intent,
     ])?;
@@ -133,7 +134,7 @@ pub(crate) fn forget_decided(
 ) -> Result<(), StoreError> {
     db.execute(
         "DELETE FROM branch_entries WHERE group_id = ?1 AND seq <= ?2 AND id <> ?3",
-        params![group.as_bytes(), seq, head.as_bytes()],
+        params![group.as_bytes(), Uint(seq), head.as_bytes()],
     )?;
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use rusqlite::{OptionalExtension, params};
 
-use super::{IDENTITY, Store, StoreError, namespace};
+use super::{IDENTITY, Store, StoreError, namespace, uint::Uint};
 use zeroize::Zeroizing;
 
 use crate::provider::Values;
@@ -53,13 +53,13 @@ impl Store {
     /// When the KeyPackages that the gateway holds were published anew, in milliseconds since 1970; nothing if that is not known.
     pub(crate) fn key_packages_ms(&self) -> Result<Option<u64>, StoreError> {
         let mut query = self.db().prepare_cached("SELECT key_packages_ms FROM identity")?;
-        Ok(query.query_row([], |row| row.get(0)).optional()?.flatten())
+        Ok(query.query_row([], |row| row.get::<_, Option<Uint>>(0)).optional()?.flatten().map(u64::from))
     }
 
     /// Notes it. Nothing: they are to be replaced.
     pub(crate) fn set_key_packages_ms(&mut self, at_ms: Option<u64>) -> Result<(), StoreError> {
         self.transaction(|tx| {
-            tx.execute("UPDATE identity SET key_packages_ms = ?1", [at_ms])?;
+            tx.execute("UPDATE identity SET key_packages_ms = ?1", [at_ms.map(Uint)])?;
             Ok(())
         })
     }

@@ -3,7 +3,7 @@
 use group_log::{EntryId, GroupId};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{Store, StoreError};
+use super::{Store, StoreError, uint::Uint};
 use crate::limits::MAX_STORED_MESSAGES;
 
 /// An application message of a group, in the clear.
@@ -91,9 +91,11 @@ impl Store {
         let max = i64::try_from(max).unwrap_or(i64::MAX);
         let after = i64::try_from(after_seq).unwrap_or(i64::MAX);
         let rows = query.query_map(params![group.as_bytes(), after, max], |row| {
-            let (seq, kind, log_seq, entry) = (row.get(0)?, row.get(5)?, row.get(6)?, row.get(7)?);
-            let (epoch, sender, item, body) = (row.get(1)?, row.get(2)?, row.get(3)?, row.get(4)?);
-            let place = Place::read(kind, log_seq, entry, seq);
+            let (Uint(seq), kind, log_seq, entry) =
+                (row.get(0)?, row.get(5)?, row.get::<_, Option<Uint>>(6)?, row.get(7)?);
+            let (Uint(epoch), sender, item, body) =
+                (row.get(1)?, row.get(2)?, row.get::<_, Option<Uint>>(3)?.map(u64::from), row.get(4)?);
+            let place = Place::read(kind, log_seq.map(u64::from), entry, seq);
             Ok(place.map(|place| StoredMessage { seq, place, epoch, sender, item, body }))
         })?;
         rows.map(|row| row?).collect()
@@ -105,7 +107,9 @@ impl Store {
             "SELECT seq, epoch FROM messages WHERE group_id = ?1 AND item = ?2 ORDER BY seq DESC LIMIT 1",
         )?;
         Ok(query
-            .query_row(params![group.as_bytes(), item], |row| Ok((row.get(0)?, row.get(1)?)))
+            .query_row(params![group.as_bytes(), Uint(item)], |row| {
+                Ok((row.get::<_, Uint>(0)?.0, row.get::<_, Uint>(1)?.0))
+            })
             .optional()?)
     }
 
@@ -138,7 +142,7 @@ pub(crate) fn settle(
     let mut update = db.prepare_cached(
         "UPDATE messages SET place = ?3, log_seq = ?4 WHERE group_id = ?1 AND entry_id = ?2 AND place = 1",
     )?;
-    update.execute(params![group.as_bytes(), entry.as_bytes(), if dead { 2 } else { 0 }, seq])?;
+    update.execute(params![group.as_bytes(), entry.as_bytes(), if dead { 2 } else { 0 }, Uint(seq)])?;
     Ok(())
 }
 
@@ -165,7 +169,9 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[StoredMessage]
     )?;
     for m in messages {
         let (place, seq, entry) = m.place.columns();
-        let sent = params![group.as_bytes(), m.seq, m.epoch, m.sender, m.item, m.body, place, seq, entry];
+        let (item, seq) = (m.item.map(Uint), seq.map(Uint));
+        let sent =
+            params![group.as_bytes(), Uint(m.seq), Uint(m.epoch), m.sender, item, m.body, place, seq, entry];
         insert.execute(sent)?;
     }
     keep_newest(db, group, MAX_STORED_MESSAGES).map(drop)
@@ -176,13 +182,13 @@ fn keep_newest(db: &Connection, group: &GroupId, kept: u64) -> Result<usize, Sto
     let mut span = db.prepare_cached(
         "SELECT (SELECT max(seq) FROM messages WHERE group_id = ?1) - (SELECT min(seq) FROM messages WHERE group_id = ?1)",
     )?;
-    let span: Option<u64> = span.query_row([group.as_bytes()], |row| row.get(0))?;
-    if span.is_none_or(|span| span < kept) {
+    let span: Option<Uint> = span.query_row([group.as_bytes()], |row| row.get(0))?;
+    if span.is_none_or(|Uint(span)| span < kept) {
         return Ok(0);
     }
     let mut delete = db.prepare_cached(
         "DELETE FROM messages WHERE group_id = ?1 AND seq <=
             (SELECT seq FROM messages WHERE group_id = ?1 ORDER BY seq DESC LIMIT 1 OFFSET ?2)",
     )?;
-    Ok(delete.execute(params![group.as_bytes(), kept])?)
+    Ok(delete.execute(params![group.as_bytes(), Uint(kept)])?)
 }

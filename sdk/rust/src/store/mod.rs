@@ -22,6 +22,7 @@ mod records;
 mod schema;
 #[cfg(test)]
 mod tests;
+mod uint;
 
 use std::{fmt, path::Path, time::Duration};
 

@@ -6,7 +6,7 @@ use group_log::GroupId;
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
-use super::{Store, StoreError, hexed};
+use super::{Store, StoreError, hexed, uint::Uint};
 use crate::{limits::MAX_NOTICES, text};
 
 /// Something that changes who can read a group, or what this client has read of it. Stored with the state that it led to.
@@ -79,7 +79,8 @@ impl Store {
     pub(crate) fn notices_with_seq(&self, group: &GroupId) -> Result<Vec<(u64, Notice)>, StoreError> {
         let mut query =
             self.db().prepare_cached("SELECT seq, notice FROM notices WHERE group_id = ?1 ORDER BY id")?;
-        let rows = query.query_map([group.as_bytes()], |row| Ok((row.get(0)?, row.get::<_, Vec<u8>>(1)?)))?;
+        let rows = query
+            .query_map([group.as_bytes()], |row| Ok((row.get::<_, Uint>(0)?.0, row.get::<_, Vec<u8>>(1)?)))?;
         rows.map(|row| {
             let (seq, notice) = row?;
             Ok((seq, decode(&notice)?))
@@ -115,7 +116,7 @@ pub(crate) fn write(db: &Connection, group: &GroupId, notice: &Notice, seq: u64)
     let notice = serde_json::to_vec(notice).map_err(|e| StoreError::damaged("a notice", e))?;
     db.execute(
         "INSERT INTO notices (group_id, notice, seq) VALUES (?1, ?2, ?3)",
-        params![group.as_bytes(), notice, seq],
+        params![group.as_bytes(), notice, Uint(seq)],
     )?;
     db.execute(
         "DELETE FROM notices WHERE id IN (SELECT id FROM notices WHERE group_id = ?1 ORDER BY id DESC LIMIT -1 OFFSET ?2)",

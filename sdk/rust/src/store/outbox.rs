@@ -5,7 +5,7 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::{Store, StoreError, hexed};
+use super::{Store, StoreError, hexed, uint::Uint};
 
 /// One thing that waits to be in the log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,14 +95,17 @@ pub(crate) fn write(
     new: &[OutboxItem],
 ) -> Result<(), StoreError> {
     for gone in old.iter().filter(|o| new.iter().all(|n| n.id != o.id)) {
-        db.execute("DELETE FROM outbox WHERE group_id = ?1 AND id = ?2", params![group.as_bytes(), gone.id])?;
+        db.execute(
+            "DELETE FROM outbox WHERE group_id = ?1 AND id = ?2",
+            params![group.as_bytes(), Uint(gone.id)],
+        )?;
     }
     for item in new.iter().filter(|item| !old.contains(item)) {
         let bytes = Zeroizing::new(serde_json::to_vec(item).map_err(|e| StoreError::damaged("outbox", e))?);
         db.execute(
             "INSERT INTO outbox (group_id, id, item) VALUES (?1, ?2, ?3)
              ON CONFLICT (group_id, id) DO UPDATE SET item = excluded.item",
-            params![group.as_bytes(), item.id, *bytes],
+            params![group.as_bytes(), Uint(item.id), *bytes],
         )?;
     }
     Ok(())

@@ -22,7 +22,7 @@ interface Asked {
   reject(error: Error): void
 }
 
-/** At least so long is waited for the leading tab, which may have a large state to load. */
+/** So long is waited for the leading tab, which may have a large state to load. */
 const LEADER_WAIT_MS = 30_000
 
 const isRepeatable = (request: Request) =>
@@ -71,7 +71,7 @@ class Tab implements Core {
       this.#closed.signal.throwIfAborted()
       const id = crypto.randomUUID()
       const unheard = new ConcordatError("STATE_IN_USE", `another tab holds the state ${this.state} and does not answer: close that tab`)
-      const timer = setTimeout(() => this.#settle(id)?.reject(unheard), Math.max(LEADER_WAIT_MS, this.options.patienceMs ?? 0))
+      const timer = setTimeout(() => this.#settle(id)?.reject(unheard), LEADER_WAIT_MS)
       this.#asked.set(id, { request, isTaken: false, timer, resolve, reject })
       if (this.#leader) this.#post({ type: "request", id, leader: this.#leader, request })
     })
