@@ -75,9 +75,9 @@ pub(crate) fn attach(
             basis: basis.entries.clone(),
             basis_bytes: basis.bytes.saturating_add(message.len() as u64),
         });
-    // A checkpoint is due when the commits have outgrown the tree: so trees take no more of the disk than commits do.
+    // A checkpoint is due when the commits are twice as large as the tree: so trees and indexes together take less of the disk than commits.
     let attachments = match without_tree {
-        Some(lean) if lean.basis_bytes < infos.whole.len() as u64 || fits.is_err() => lean,
+        Some(lean) if lean.basis_bytes < 2 * infos.whole.len() as u64 || fits.is_err() => lean,
         _ => fits.map(|()| Attachments { group_info: infos.whole.clone(), ..Attachments::default() })?,
     };
     command.attachments = Some(Box::new(attachments));
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_checkpoint_comes_when_the_commits_have_outgrown_the_tree_or_are_too_many() {
-        assert_eq!(checkpoints(25, &command(&[], 100, 0), &infos(1000)), [10, 20]);
+        assert_eq!(checkpoints(45, &command(&[], 100, 0), &infos(1000)), [20, 40]);
         let most = CHECKPOINT_COMMITS_MAX as u64;
         assert_eq!(checkpoints(2 * most, &command(&[], 100, 0), &infos(1 << 20)), [most + 1]);
     }

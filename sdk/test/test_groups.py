@@ -100,6 +100,9 @@ class Groups(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([said.text for said in await joined[0].messages()], ["hello, fee"])
         with self.assertRaises(ConcordatError.Invalid):
             await group.invite(["gus"])
+        successor = await group.create_successor(["fee", "gus"])
+        await fee.next("message", lambda event: successor.id() in event.message.text)
+        self.assertEqual(await joined[0].successor(), successor.id())
 
     async def test_the_command_line_is_in_the_same_group_and_comes_without_an_invitation(self):
         gus, ida = await self.meet("gus"), Shell("ida", self.gateway.address)

@@ -85,7 +85,7 @@ impl Group {
         match &self.id {
             Id::Ordered(id) => Ok(id.clone()),
             Id::Dimls(_) => Err(ConcordatError::Invalid(
-                "a DiMLS group keeps the members that it began with; begin another one".into(),
+                "a DiMLS group keeps the members that it began with; begin a successor".into(),
             )),
         }
     }
@@ -133,6 +133,36 @@ impl Group {
             .run(async move |open| {
                 open.client.remove(&id, &clients).await?;
                 Ok(())
+            })
+            .await
+    }
+
+    /// Begins a DiMLS group with these clients, and says in this one that it goes on there.
+    pub async fn create_successor(&self, others: Vec<String>) -> Result<Arc<Group>, ConcordatError> {
+        let Id::Dimls(old) = self.id else {
+            return Err(ConcordatError::Invalid(
+                "only a DiMLS group needs a successor; invite and remove".into(),
+            ));
+        };
+        let others = client_ids(&others)?;
+        let new =
+            self.core.run(async move |open| Ok(open.dgroups.create_successor(&old, others).await?)).await?;
+        Ok(Group::new(&self.core, Id::Dimls(new)))
+    }
+
+    /// The id of the group that follows this one, if a member has named one.
+    pub async fn successor(&self) -> Result<Option<String>, ConcordatError> {
+        let id = self.id.clone();
+        self.core
+            .run(async move |open| {
+                Ok(match id {
+                    Id::Ordered(id) => open.client.successor(&id)?.map(|next| hex::encode(next.as_bytes())),
+                    Id::Dimls(id) => open
+                        .dgroups
+                        .session(&id)?
+                        .with(|session| session.successor())
+                        .map(|next| hex::encode(next.0)),
+                })
             })
             .await
     }

@@ -97,7 +97,7 @@ export class Client {
 
   /** Begins a group: by default an MLS group with this client as its only member. */
   async create(group: NewGroup = {}): Promise<Group> {
-    if ((group.kind ?? "mls") !== "mls" || group.id || group.members) this.#needCore("create() with options")
+    if ((group.kind ?? "mls") !== "mls" || group.id || group.members || group.after) this.#needCore("create() with options")
     return this.#backend.create(group)
   }
 

@@ -15,6 +15,8 @@ export interface NewGroup {
   readonly id?: string
   /** Who is invited at once. The only way into a DiMLS group: they come in with `joinDimls`. */
   readonly members?: readonly string[]
+  /** The id of a DiMLS group that goes on in this one, with these members. Its members are told by a message, and by `next`. */
+  readonly after?: string
 }
 
 /** A group that this client is in, gets into, or was in. */
@@ -27,7 +29,7 @@ export interface Group {
   readonly epoch: number
   /** Number of the last entry of the log that was applied. */
   readonly seq: number
-  /** The id of the group that follows, if this one has ended for another one. This client comes into that by itself. */
+  /** The id of the group that follows, if this one has ended for another one. This client comes into that by itself; into a DiMLS group by `joinDimls`. */
   readonly next: string | undefined
   /** The clients in it, sorted. In a DiMLS group, who reads what this client says from now on. */
   readonly members: string[]

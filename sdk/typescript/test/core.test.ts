@@ -38,7 +38,7 @@ test("a DeMLS group is used like any other", async () => {
   assert.deepEqual([bobs.kind, bobs.epoch, bobs.members], ["demls", 3, ["ann", "bob"]])
 })
 
-test("a DiMLS group needs nobody to agree, and keeps its members", async () => {
+test("a DiMLS group needs nobody to agree, and goes on with other members in a successor", async () => {
   const [cem, dot] = [await meet("cem"), await meet("dot")]
   const group = await cem.client.create({ kind: "dimls", members: ["dot"] })
   await group.sync()
@@ -47,8 +47,16 @@ test("a DiMLS group needs nobody to agree, and keeps its members", async () => {
   assert.equal((await dot.next("message")).group, dots)
   assert.deepEqual([dots?.kind, group.members], ["dimls", ["cem", "dot"]])
   await assert.rejects(group.invite("ann"), { reason: "WRONG_KIND" })
+  const successor = await cem.client.create({ kind: "dimls", after: group.id, members: ["dot", "ann"] })
+  await successor.sync()
+  await dot.next("message", ({ text }) => text.includes(successor.id))
+  assert.deepEqual([group.next, dots?.next], [successor.id, successor.id])
   await dots?.forget()
-  assert.deepEqual([dot.client.groups, await dot.client.joinDimls()], [[], []])
+  await dot.client.joinDimls()
+  assert.deepEqual(
+    dot.client.groups.map(({ id }) => id),
+    [successor.id],
+  )
 })
 
 test("all groups are followed on one stream", async () => {

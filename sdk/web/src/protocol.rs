@@ -55,6 +55,10 @@ pub(crate) enum Request {
         id: Option<String>,
         members: Vec<String>,
     },
+    CreateSuccessor {
+        after: String,
+        members: Vec<String>,
+    },
     JoinDimls,
     SyncAll,
     WakeupKey,

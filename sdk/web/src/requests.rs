@@ -113,6 +113,17 @@ impl Open {
             Request::Create { kind, id, members } => {
                 return Ok(Reply::Groups(vec![self.create(kind, id, &members).await?.hex()]));
             }
+            Request::CreateSuccessor { after, members } => {
+                let Id::Dimls(old) = self.find(&after)? else {
+                    return Err(Failure::new(
+                        "WRONG_KIND",
+                        "only a DiMLS group needs a successor: invite and remove",
+                    ));
+                };
+                let new = self.dgroups.create_successor(&old, client_ids(&members)?).await?;
+                self.touch(Id::Dimls(old));
+                return Ok(Reply::Groups(vec![self.touch(Id::Dimls(new)).hex()]));
+            }
             Request::JoinDimls => {
                 let new = self.dgroups.join().await?.into_iter().map(Id::Dimls);
                 return Ok(Reply::Groups(new.map(|id| self.touch(id).hex()).collect()));
@@ -225,7 +236,8 @@ impl Open {
             | Action::Remove { .. }
             | Action::Leave
             | Action::Delete => {
-                let message = "a DiMLS group keeps the members that it began with: begin another one, and forget this one";
+                let message =
+                    "a DiMLS group keeps the members that it began with: create a successor, or forget it";
                 return Err(Failure::new("WRONG_KIND", message));
             }
         }

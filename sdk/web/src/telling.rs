@@ -43,9 +43,7 @@ impl Teller {
             events.extend(self.ordered_event(open, &group, kind).map(|event| (Id::Ordered(group), event)));
         }
         for (group, heard) in drain(&mut self.dimls) {
-            if !matches!(heard, Heard::Event(dimls::Event::Message(_))) {
-                changed.insert(Id::Dimls(group));
-            }
+            changed.insert(Id::Dimls(group));
             events.extend(dimls_event(open, heard).map(|event| (Id::Dimls(group), event)));
         }
         if !changed.is_empty() {
@@ -291,7 +289,9 @@ pub(crate) fn view(open: &Open, id: &Id) -> Result<View, Failure> {
                 open.client.notices_with_seq(group)?.into_iter().filter_map(key_change).collect();
         }
         Id::Dimls(group) => {
-            let of = open.dgroups.session(group)?.with(|session| session.view());
+            let (of, next) =
+                open.dgroups.session(group)?.with(|session| (session.view(), session.successor()));
+            view.next = next.map(|next| hex::encode(next.0));
             view.status = if of.removed_by.is_some() { "removed" } else { "member" };
             view.epoch = of.epoch as f64;
             // Who has not joined yet reads nothing.

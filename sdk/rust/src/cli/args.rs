@@ -82,6 +82,9 @@ pub(super) enum Command {
         /// With `--kind dimls`: the other members. They are named once, for good. Repeat for each.
         #[arg(long, value_name = "NAME")]
         with: Vec<String>,
+        /// With `--kind dimls`: the group that goes on in this one, with the members of `--with`. Its members are told.
+        #[arg(long, value_name = "GROUP", requires = "with")]
+        after: Option<String>,
         /// What you call the group. Nobody else sees it.
         #[arg(long)]
         name: Option<String>,

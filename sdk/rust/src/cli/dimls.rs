@@ -147,7 +147,13 @@ impl Session {
 }
 
 /// Begins a DGroup of this client and those named.
-pub(super) async fn create(session: &Session, with: &[String], name: Option<&str>) -> anyhow::Result<()> {
+pub(super) async fn create(
+    session: &Session,
+    with: &[String],
+    after: Option<&str>,
+    name: Option<&str>,
+) -> anyhow::Result<()> {
+    let old = after.map(|old| session.dgroup(Some(old))).transpose()?;
     if with.is_empty() {
         bail!("a DiMLS group has its members from the beginning; name the others with --with NAME");
     }
@@ -166,6 +172,11 @@ pub(super) async fn create(session: &Session, with: &[String], name: Option<&str
     session
         .screen
         .note("The group exists. The others take part with `dgroup join`, and read what is sent after that.");
+    if let Some(old) = old
+        && let Err(error) = send(session, &old, &[dimls::successor::announcement(&setup.id())]).await
+    {
+        session.screen.note(format_args!("The old group is not told yet: {error:#}"));
+    }
     Ok(())
 }
 
@@ -324,6 +335,9 @@ pub(super) async fn status(session: &Session, id: &DgroupId) -> anyhow::Result<(
         screen.say(format_args!("  name      {name}"));
     }
     screen.say("  kind      dimls: needs no order and no quorum");
+    if let Some(next) = dgroup.shared.with(|dgroup| dgroup.successor()) {
+        screen.say(format_args!("  successor {}", hex::encode(next.0)));
+    }
     let trouble =
         ended.borrow().clone().or_else(|| is_outdated.then(|| DimlsError::other_device().to_string()));
     if let Some(trouble) = trouble {

@@ -84,9 +84,12 @@ fn open(state: &Path, command: &Command) -> Result<Store, Error> {
 async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
     let done = match command {
         Command::Identity { name } => commands::identity(session, name.as_deref()).await,
-        Command::Create { kind: KindArg::Dimls, with, name, retention } => {
+        Command::Create { kind: KindArg::Dimls, with, after, name, retention } => {
             retention.policy(KindArg::Dimls)?;
-            dimls::create(session, with, name.as_deref()).await
+            dimls::create(session, with, after.as_deref(), name.as_deref()).await
+        }
+        Command::Create { after: Some(_), .. } => {
+            anyhow::bail!("only a group of kind `dimls` needs a successor; others take `invite` and `remove`")
         }
         Command::Create { kind, name, retention, .. } => {
             commands::create(session, *kind, name.as_deref(), retention.policy(*kind)?).await

@@ -14,6 +14,7 @@ use super::{
     DgroupId, DimlsError, Event, Policy, Records, Session, Setup,
     follow::{FollowError, Shared, follow},
     remote::Remote,
+    successor::announcement,
 };
 use crate::{
     Client, Error,
@@ -119,6 +120,21 @@ impl Dgroups {
         let nonce = Randomness::from_os().bytes();
         let setup = Setup::new(nonce, members, [u16::from(suite)], suite.hash_length() as u16);
         self.begin(&setup.map_err(|error| DimlsError::Setup(error.to_string()))?)
+    }
+
+    /// Begins a group of this client and others, and says in the group `old` that it goes on there.
+    pub async fn create_successor(
+        &self,
+        old: &DgroupId,
+        others: Vec<ClientId>,
+    ) -> Result<DgroupId, DgroupsError> {
+        self.session(old)?;
+        let new = self.create(others)?;
+        match self.send(old, announcement(&new).as_bytes()).await {
+            // A new phone cannot speak in the old group. The others find the new one when they join.
+            Err(DgroupsError::Session(error)) if error.is_other_device() => Ok(new),
+            said => said.map(|_| new),
+        }
     }
 
     /// Takes part in every group that names this client. Returns the new ones.

@@ -22,6 +22,7 @@ pub mod records;
 pub mod remote;
 pub mod removal;
 mod session;
+pub mod successor;
 pub mod waiting;
 
 pub use group_log::dimls::{DgroupId, Setup, SetupError};

@@ -46,6 +46,9 @@ pub(super) struct Record {
     pub(super) asked_at: u64,
     /// Received messages so far.
     pub(super) messages: u64,
+    /// The group that a member has named last to follow this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) successor: Option<[u8; 32]>,
 }
 
 /// Bytes that are hex in JSON.

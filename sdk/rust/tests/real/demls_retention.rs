@@ -127,3 +127,40 @@ async fn a_gateway_that_comes_after_the_log_was_shortened_goes_on_through_a_part
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_whose_copy_ends_before_what_is_left_of_the_log_knows_who_was_removed() {
+    let folder = scratch().unwrap();
+    let cluster = DevCluster::start_with(&folder.join("cluster"), 1, 1, Seams::system(), |config| {
+        config.keeping.look_every = Duration::from_millis(100)
+    })
+    .await
+    .unwrap();
+    let gateway = async |name| start(&cluster, &folder.join(name), CutNetwork::new().shared()).await;
+    let (north, south) = (gateway("north").await, gateway("south").await);
+    let [ann, bob, cy] =
+        [person("ann", &north).await, person("bob", &north).await, person("cy", &south).await];
+    let group = group_of(GroupKind::Demls, &ann, &[&bob, &cy]).await;
+    cy.send(&group, "in the copy of the south").await.unwrap();
+    south.stop().await;
+
+    ann.set_policy(&group, Policy { retain_entries: 1, ..Policy::default() }).await.unwrap();
+    ann.remove(&group, &[id("cy")]).await.unwrap();
+    ann.send(&group, "to be forgotten").await.unwrap();
+    shorten(&ann, &group, &north).await;
+    ann.set_policy(&group, Policy { retain_entries: 1000, ..Policy::default() }).await.unwrap();
+
+    let south = gateway("south").await;
+    let dan = person("dan", &south).await;
+    ann.invite(&group, &[id("dan")]).await.unwrap();
+    join(&dan, &group).await;
+    dan.update(&group).await.unwrap();
+    assert_eq!(ann.sync(&group).await.unwrap().state_id, dan.sync(&group).await.unwrap().state_id);
+    let removed = GrpcTransport::new(&format!("http://{}", south.address()), cy.id()).unwrap();
+    let refused = removed.get_group_info(group.to_bytes()).await.unwrap_err();
+    assert_eq!(refused.reason, Some(Reason::PermissionDenied));
+    for gateway in [north, south] {
+        gateway.stop().await;
+    }
+    cluster.stop().await;
+}

@@ -91,4 +91,17 @@ async fn a_conversation_without_any_cluster() {
     assert!(ann.watches("bob: hello, ann", TIMEOUT).await);
     let unknown = ann.does(&["dgroup", "--id", "zz", "send", "x"]).await.unwrap_err();
     assert!(unknown.contains("dgroup join"), "{unknown}");
+
+    // With another member it goes on in a successor.
+    let cy = person("cy");
+    cy.does(&["identity", "cy"]).await.unwrap();
+    let created = ann
+        .does(&["create", "--kind", "dimls", "--after", &id[..6], "--with", "bob", "--with", "cy"])
+        .await
+        .unwrap();
+    let next = created.lines().next().unwrap();
+    assert!(bob.does(&["dgroup", "status"]).await.unwrap().contains(&format!("successor {next}")));
+    for person in [&bob, &cy] {
+        assert_eq!(person.does(&["dgroup", "join"]).await.unwrap().trim(), next);
+    }
 }

@@ -53,7 +53,7 @@ async fn members_get_the_commit_alone_and_joiners_the_whole_tree_also_at_a_new_g
         let open =
             |service: &Service, name| service.open(service.store(name, name), name, Options::default());
         // Several checkpoints, and each place between two of them.
-        for round in 0..6 {
+        for round in 0..10 {
             open(&service, ["ann", "bob"][round % 2]).update(&group).await.unwrap();
             assert_eq!(members_in_group_info(&*service.transport("cy"), &group).await, 8, "{kind:?}");
             service = service.replace_gateway(&format!("gateway-{round}")).await;

@@ -39,8 +39,8 @@ export class Groups {
     return this.#groups.get(id)
   }
 
-  async create({ kind = "mls", id, members = [] }: NewGroup): Promise<Group> {
-    const [created = ""] = await this.request<string[]>({ type: "create", kind, id, members })
+  async create({ kind = "mls", id, members = [], after }: NewGroup): Promise<Group> {
+    const [created = ""] = await this.request<string[]>(after ? { type: "createSuccessor", after, members } : { type: "create", kind, id, members })
     return this.#known(created)
   }
 

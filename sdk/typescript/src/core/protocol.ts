@@ -13,6 +13,7 @@ export type Action =
 export type Request =
   | { type: "start" | "trim" | "groups" | "joinDimls" | "syncAll" | "wakeupKey" }
   | { type: "create"; kind: GroupKind; id: string | undefined; members: readonly string[] }
+  | { type: "createSuccessor"; after: string; members: readonly string[] }
   | { type: "registerWakeup"; endpoint: string; publicKey: Uint8Array; authSecret: Uint8Array }
   | { type: "forgetWakeup"; endpoint: string }
   | { type: "inGroup"; group: string; action: Action }

@@ -41,6 +41,7 @@ impl<R: Records> Session<R> {
                 .map_err(|e| DimlsError::mls("encrypting a message", e))?
                 .to_bytes()
                 .map_err(|e| DimlsError::mls("encoding a message", e))?;
+            session.note_successor(body);
             session.push(message, Vec::new())
         })
     }

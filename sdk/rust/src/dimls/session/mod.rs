@@ -142,6 +142,7 @@ impl<R: Records> Session<R> {
             said_lost: BTreeSet::new(),
             asked_at: now_ms,
             messages: 0,
+            successor: None,
         };
         let members = setup.members().len();
         let peers = vec![Peer::new(now_ms); members];
@@ -353,7 +354,12 @@ impl<R: Records> Session<R> {
         message.to_bytes().map_err(|e| failed(&e))
     }
 
+    fn note_successor(&mut self, message: &[u8]) {
+        self.record.successor = super::successor::announced(message).map(|id| id.0).or(self.record.successor);
+    }
+
     fn message(&mut self, from: Member, seq: u64, epoch: u64, body: Vec<u8>) -> Result<Event, DimlsError> {
+        self.note_successor(&body);
         self.record.messages += 1;
         let number = self.record.messages;
         let message = DgroupMessage { number, sender: self.client(from).clone(), seq, epoch, body };

@@ -77,6 +77,11 @@ impl<R: Records> Session<R> {
         self.id
     }
 
+    /// The group that a member has [named](crate::dimls::successor) last to follow this one. Any member can name any group: show who is in it.
+    pub fn successor(&self) -> Option<DgroupId> {
+        self.record.successor.map(DgroupId)
+    }
+
     /// Whose session this is.
     pub fn client_id(&self) -> &ClientId {
         self.identity.client_id()
