@@ -72,6 +72,10 @@ class Groups(unittest.IsolatedAsyncioTestCase):
         await asyncio.gather(*(one.update() for one in (group, bobs) * 3))
         await agree(group, bobs)
         self.assertEqual((await group.state()).epoch, 7)
+        [key], [other] = await group.keys(), await bobs.keys()
+        self.assertEqual((key.member, key.safety_number, key.is_verified), ("bob", other.safety_number, False))
+        await ann.client.set_verified(key)
+        self.assertTrue((await group.keys())[0].is_verified)
         await group.remove(["bob"])
         self.assertEqual((await bob.next("left")).by, "ann")
         with self.assertRaises(ConcordatError.NotMember):

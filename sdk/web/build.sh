@@ -33,7 +33,8 @@ for unused in AUTHORIZATION AUTOVACUUM COMPILEOPTION_DIAGS DESERIALIZE INCRBLOB 
 done
 export SQLITE_WASM_RS_FLAGS
 
-[[ $out != --lint ]] || exec cargo clippy --locked -p concordat-web --lib --profile web --target $wasm -- -D warnings
+# Sizes differ where pointers are shorter.
+[[ $out != --lint ]] || exec cargo clippy --locked -p concordat-web --lib --profile web --target $wasm -- -D warnings -A clippy::large_enum_variant
 cargo build --locked -p concordat-web --lib --profile web --target $wasm
 module=${CARGO_TARGET_DIR:-target}/$wasm/web/concordat_web.wasm
 [[ $out/core.wasm.zst -nt $module && $out/core.wasm.zst -nt sdk/web/src/bin/bindings.rs ]] ||

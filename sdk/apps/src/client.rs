@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, broadcast::error::RecvError};
 use crate::{
     error::ConcordatError,
     event::{self, Event},
-    group::{Group, Id},
+    group::{Group, Id, MemberKey},
     open::{Core, Receivers, client_ids, name_of, work},
 };
 
@@ -110,6 +110,18 @@ impl Client {
             .await?;
         let all = ordered.into_iter().map(Id::Ordered).chain(dimls.into_iter().map(Id::Dimls));
         Ok(all.map(|id| Group::new(&self.core, id)).collect())
+    }
+
+    /// Marks a key as verified in all groups, or takes the mark away. So does a new key under its name, which is told as a problem.
+    #[uniffi::method(default(is_verified = true))]
+    pub async fn set_verified(&self, key: MemberKey, is_verified: bool) -> Result<(), ConcordatError> {
+        let member = mls_client::text::parse_name(&key.member)
+            .map_err(|error| ConcordatError::Invalid(error.to_string()))?;
+        self.core
+            .run(async move |open| {
+                Ok(open.client.set_verified(member.as_bytes(), &key.signature_key, is_verified)?)
+            })
+            .await
     }
 
     /// Waits for what happens next, and returns nothing once this client is stopped. Whoever stops waiting misses nothing.

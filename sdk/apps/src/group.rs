@@ -43,6 +43,21 @@ pub struct GroupState {
     pub authenticator: Vec<u8>,
 }
 
+/// The signature key of another member.
+#[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
+pub struct MemberKey {
+    /// Whose.
+    pub member: String,
+    /// The key itself: what an app's own authentication service is asked about.
+    pub signature_key: Vec<u8>,
+    /// For people to compare.
+    pub fingerprint: String,
+    /// That member is shown the same for this client, if each of them has the other's real key.
+    pub safety_number: String,
+    /// It was verified, and no new key has appeared under its name since.
+    pub is_verified: bool,
+}
+
 /// A message, decrypted.
 #[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
 pub struct ChatMessage {
@@ -251,6 +266,21 @@ impl Group {
         let Id::Ordered(id) = self.id.clone() else { return Ok(Vec::new()) };
         self.core
             .run(async move |open| Ok(open.client.notices(&id)?.into_iter().map(Into::into).collect()))
+            .await
+    }
+
+    /// The keys of the other members of an MLS or DeMLS group.
+    pub async fn keys(&self) -> Result<Vec<MemberKey>, ConcordatError> {
+        let id = self.ordered()?;
+        let describe = |key: mls_client::MemberKey| MemberKey {
+            member: name_of(&key.member),
+            fingerprint: key.fingerprint(),
+            signature_key: key.signature_key,
+            safety_number: key.safety_number,
+            is_verified: key.is_verified,
+        };
+        self.core
+            .run(async move |open| Ok(open.client.member_keys(&id)?.into_iter().map(describe).collect()))
             .await
     }
 

@@ -13,7 +13,7 @@ pub use self::{
     client::Client,
     error::ConcordatError,
     event::{Event, Notice},
-    group::{ChatMessage, Group, GroupKind, GroupState},
+    group::{ChatMessage, Group, GroupKind, GroupState, MemberKey},
     open::shut_down,
 };
 

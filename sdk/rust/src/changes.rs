@@ -1,13 +1,17 @@
 //! Telling what a new state of a group changes for its user: who has come and gone, which keys are new, and what was missed.
 
+use std::collections::BTreeSet;
+
 use group_log::{ClientId, GroupKind, Policy};
+use rusqlite::Connection;
 
 use crate::{
+    error::Error,
     event::EventKind,
     group::Roster,
     limits::MAX_FORMER_MEMBERS,
-    store::{Notice, Resync},
-    work::Base,
+    store::{Notice, Resync, known_keys},
+    work::{Base, Work},
 };
 
 impl Base {
@@ -22,6 +26,7 @@ impl Base {
         self.events.extend(new.difference(&old).map(|id| EventKind::MemberAdded { member: id.to_vec() }));
         self.events.extend(old.difference(&new).map(|id| EventKind::MemberRemoved { member: id.to_vec() }));
         self.tell_new_keys(before, after);
+        self.new_leaves.extend(after.since(before).cloned());
         let former = &mut self.record.former_members;
         former.retain(|key| !new.contains(key.member.as_slice()));
         former.extend(before.keys().filter(|key| !new.contains(key.member.as_slice())).cloned());
@@ -61,6 +66,30 @@ impl Base {
             self.notify(Notice::Closed { by: author.map(|by| by.as_bytes().to_vec()).unwrap_or_default() });
         }
         self.events.push(EventKind::Closed);
+    }
+}
+
+impl Work<'_> {
+    /// Notes the keys that this operation has brought, and tells of those whose names have had others in other groups.
+    pub(crate) fn remember_keys(&mut self, db: &Connection) -> Result<(), Error> {
+        let mut keys = std::mem::take(&mut self.new_leaves);
+        if !self.record.has_known_keys
+            && !self.events.is_empty()
+            && let Ok(roster) = self.look(Roster::of)
+        {
+            // First those that were there before, in a state from a version that did not remember keys.
+            let new: BTreeSet<_> = keys.iter().cloned().collect();
+            keys.splice(..0, roster.keys().filter(|key| !new.contains(key)).cloned());
+            self.record.has_known_keys = true;
+        }
+        for key in keys {
+            let is_news = known_keys::remember(db, &self.group, &key.member, &key.signature_key)?;
+            let notice = Notice::KeyChanged { member: key.member, signature_key: key.signature_key };
+            if is_news && !self.notices.contains(&notice) {
+                self.notify(notice);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -68,8 +68,8 @@ mod work;
 
 pub use ::demls;
 pub use client::{
-    Change, Client, Committed, Counters, Invited, KeyPackageCount, KeyPolicy, NewGroup, NotInvited, Options,
-    Running, Sent,
+    Change, Client, Committed, Counters, Invited, KeyPackageCount, KeyPolicy, MemberKey, NewGroup,
+    NotInvited, Options, Running, Sent,
 };
 pub use concordat_proto::log::v1::PushSubscription;
 pub use error::Error;

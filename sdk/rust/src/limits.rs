@@ -120,6 +120,9 @@ pub const MAX_NOTICES: u32 = 1000;
 /// Removed members of one group whose keys are remembered; the oldest beyond are forgotten.
 pub const MAX_FORMER_MEMBERS: usize = 64;
 
+/// Signature keys of others that are remembered; the oldest beyond are forgotten, unless they are verified.
+pub const MAX_KNOWN_KEYS: u32 = 100_000;
+
 /// Groups that stay open in memory between operations.
 pub(crate) const OPEN_GROUPS: usize = 64;
 /// Members of those groups together, at a few kilobytes each. The group that was used last stays open whatever its size.

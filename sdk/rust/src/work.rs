@@ -59,6 +59,7 @@ pub(crate) struct Base {
     /// What this operation has to tell, in order.
     pub(crate) events: Vec<EventKind>,
     pub(crate) notices: Vec<Notice>,
+    pub(crate) new_leaves: Vec<group::MemberKey>,
 }
 
 /// What there is to tell after an operation, and whether it has changed anything that others wait for.
@@ -188,7 +189,8 @@ impl<'a> Work<'a> {
     }
 
     /// The same, and returns what the next operation can go on with once the transaction is committed.
-    pub(crate) fn suspend(self, db: &Connection) -> Result<(Saved, Option<Open>), Error> {
+    pub(crate) fn suspend(mut self, db: &Connection) -> Result<(Saved, Option<Open>), Error> {
+        self.remember_keys(db)?;
         match self {
             Work::Single(work) => {
                 work.save(db).map(|(saved, open)| (saved, open.map(Box::new).map(Open::Single)))
@@ -408,7 +410,15 @@ impl DerefMut for Work<'_> {
 
 impl Base {
     pub(crate) fn new(group: GroupId, record: GroupRecord, outbox: Vec<OutboxItem>) -> Self {
-        Base { group, record, outbox, messages: Vec::new(), events: Vec::new(), notices: Vec::new() }
+        Base {
+            group,
+            record,
+            outbox,
+            messages: Vec::new(),
+            events: Vec::new(),
+            notices: Vec::new(),
+            new_leaves: Vec::new(),
+        }
     }
 
     /// Begins with a new state of a group, in place of what there was. What waits to be sent is kept.

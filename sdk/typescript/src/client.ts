@@ -8,7 +8,7 @@ import { Host } from "./core/host.js"
 import type { Core, Request, Tell } from "./core/protocol.js"
 import { ConcordatError } from "./error.js"
 import { type EventName, type Events, type Listener, Listeners, type Told } from "./events.js"
-import type { Group, NewGroup } from "./group.js"
+import type { Group, MemberSignatureKey, NewGroup } from "./group.js"
 import type { ClientOptions } from "./options.js"
 import type { Store } from "./store.js"
 
@@ -109,6 +109,27 @@ export class Client {
   /** Takes part in every DiMLS group that names this client. Returns those that are new. */
   async joinDimls(): Promise<Group[]> {
     return this.#needCore("joinDimls()").joinDimls()
+  }
+
+  /** The keys of the other members of an MLS or DeMLS group. */
+  async keys({ id }: Group): Promise<MemberSignatureKey[]> {
+    return this.#ask("keys()", { type: "inGroup", group: id, action: { type: "keys" } })
+  }
+
+  /** Marks a key as verified in all groups, or takes the mark away. So does a new key under its name, with the event `keyChanged`. */
+  async setVerified({ member, signatureKey }: MemberSignatureKey, isVerified = true): Promise<void> {
+    await this.#ask("setVerified()", { type: "setVerified", member, signatureKey, isVerified })
+  }
+
+  /** Asks an app's own authentication service about each key that is not verified, and marks those that it vouches for. Returns the others. */
+  async verifyWith(group: Group, vouchesFor: (key: MemberSignatureKey) => boolean | Promise<boolean>): Promise<MemberSignatureKey[]> {
+    const unverified = []
+    for (const key of await this.keys(group)) {
+      if (key.isVerified) continue
+      if (await vouchesFor(key)) await this.setVerified(key)
+      else unverified.push(key)
+    }
+    return unverified
   }
 
   /** Takes in the invitations that wait, and reads all groups to their end: what a service worker does when it is woken. */

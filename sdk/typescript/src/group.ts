@@ -8,6 +8,18 @@ export type GroupKind = "mls" | "demls" | "dimls"
 
 export type GroupStatus = "joining" | "member" | "left" | "removed" | "closed"
 
+/** The signature key of another member. */
+export interface MemberSignatureKey {
+  readonly member: string
+  readonly signatureKey: Uint8Array
+  /** For people to compare. */
+  readonly fingerprint: string
+  /** That member is shown the same for this client, if each of them has the other's real key. */
+  readonly safetyNumber: string
+  /** It was verified, and no new key has appeared under its name since. */
+  readonly isVerified: boolean
+}
+
 export interface NewGroup {
   /** Default: `mls`. */
   readonly kind?: GroupKind

@@ -4,7 +4,7 @@ export type { Built, KeyPackageInfo, Made, MemberKey, MlsEngine, MlsGroup, MlsMe
 export { ConcordatError } from "./error.js"
 export type { ChatMessage, EventName, Events, KeyChange, Listener } from "./events.js"
 export type { Token } from "./gateway.js"
-export type { Group, GroupKind, GroupStatus, NewGroup } from "./group.js"
+export type { Group, GroupKind, GroupStatus, MemberSignatureKey, NewGroup } from "./group.js"
 export type { ClientOptions } from "./options.js"
 export { MemoryStore, type Store } from "./store.js"
 export { tsMls } from "./ts-mls.js"

@@ -116,6 +116,17 @@ test("nothing is sent or told before it is stored", async () => {
   await hal.next("message", ({ text }) => text === "nor this")
 })
 
+test("a verified key loses its mark when its name has another key in another group", async () => {
+  const [lea, max] = [await meet("lea"), await meet("max")]
+  const group = await lea.client.create({ members: ["max"] })
+  const [his] = await max.client.keys((await max.next("joined")).group)
+  assert.deepEqual(await lea.client.verifyWith(group, ({ safetyNumber }) => safetyNumber === his?.safetyNumber), [])
+  assert.equal((await lea.client.keys(group))[0]?.isVerified, true)
+  await (await meet("max")).client.create({ members: ["lea"] })
+  assert.equal((await lea.next("keyChanged")).member, "max")
+  assert.equal((await lea.client.keys(group))[0]?.isVerified, false)
+})
+
 test("a state with a missing block is refused, and one on ts-mls says what it cannot do", async () => {
   const store = new MemoryStore()
   await (await meet("jan", store)).client.close()

@@ -70,6 +70,11 @@ pub(crate) enum Request {
     ForgetWakeup {
         endpoint: String,
     },
+    SetVerified {
+        member: String,
+        signature_key: Bytes,
+        is_verified: bool,
+    },
     InGroup {
         group: String,
         action: Action,
@@ -85,6 +90,7 @@ pub(crate) enum Action {
     Update,
     Send { data: Bytes },
     Messages { after: u64 },
+    Keys,
     Sync,
     Leave,
     Delete,
@@ -157,6 +163,17 @@ pub(crate) enum Reply {
     Groups(Vec<String>),
     Views(Vec<View>),
     Messages(Vec<Message>),
+    Keys(Vec<Key>),
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Key {
+    pub(crate) member: String,
+    pub(crate) signature_key: Bytes,
+    pub(crate) fingerprint: String,
+    pub(crate) safety_number: String,
+    pub(crate) is_verified: bool,
 }
 
 #[derive(Serialize)]

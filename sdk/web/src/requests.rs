@@ -22,7 +22,7 @@ use crate::{
     calls::ThroughHost,
     failure::Failure,
     file, output,
-    protocol::{Action, Kind, Output, Reply, Request, Settings},
+    protocol::{Action, Key, Kind, Output, Reply, Request, Settings},
     telling::{dimls_message, message, view},
 };
 
@@ -134,6 +134,13 @@ impl Open {
                 client.register_wakeup(PushSubscription { endpoint, public_key, auth_secret }).await?;
             }
             Request::ForgetWakeup { endpoint } => client.forget_wakeup(&endpoint).await?,
+            Request::SetVerified { member, signature_key, is_verified } => {
+                client.set_verified(
+                    parse_name(&member).map_err(malformed)?.as_bytes(),
+                    &signature_key,
+                    is_verified,
+                )?;
+            }
             Request::InGroup { group, action } => {
                 // A view costs as much as the group is large, which a message must not.
                 let may_change = !matches!(action, Action::Send { .. } | Action::Messages { .. });
@@ -190,14 +197,24 @@ impl Open {
             Action::Join { trust_gateway: false } => client.rejoin(group).await?,
             Action::Join { trust_gateway: true } => client.rejoin_unvouched(group).await?,
             Action::Invite { clients } => client.invite_all(group, &client_ids(&clients)?).await?,
-            Action::Remove { clients } => drop(client.remove(group, &client_ids(&clients)?).await?),
-            Action::Update => drop(client.update(group).await?),
+            Action::Remove { clients } => _ = client.remove(group, &client_ids(&clients)?).await?,
+            Action::Update => _ = client.update(group).await?,
             Action::Send { data } => return Ok(Reply::Number(client.send(group, data).await?.seq as f64)),
             Action::Messages { after } => {
                 let stored = client.messages(group, after, usize::MAX)?;
                 let beyond = stored.len().saturating_sub(self.kept_messages.try_into().unwrap_or(usize::MAX));
                 let kept = stored.into_iter().skip(beyond);
                 return Ok(Reply::Messages(kept.map(|stored| message(self, group, stored)).collect()));
+            }
+            Action::Keys => {
+                let describe = |key: mls_client::MemberKey| Key {
+                    member: mls_client::text::name(&key.member),
+                    fingerprint: key.fingerprint(),
+                    signature_key: key.signature_key.into(),
+                    safety_number: key.safety_number,
+                    is_verified: key.is_verified,
+                };
+                return Ok(Reply::Keys(client.member_keys(group)?.into_iter().map(describe).collect()));
             }
             Action::Sync => drop(client.sync(group).await?),
             Action::Leave => client.leave(group).await?,
@@ -227,6 +244,9 @@ impl Open {
                 return Ok(Reply::Messages(said.into_iter().map(dimls_message).collect()));
             }
             Action::Sync => self.dgroups.session(group)?.caught_up(mls_client::limits::CALL_TIMEOUT).await,
+            Action::Keys => {
+                return Err(Failure::new("WRONG_KIND", "keys are verified in MLS and DeMLS groups"));
+            }
             Action::Forget => {
                 self.dgroups.forget(group).await?;
                 forgotten(&Id::Dimls(*group));

@@ -53,7 +53,7 @@ impl Teller {
         // One that is forgotten by now has none.
         changed.iter().filter_map(|id| view(open, id).ok()).for_each(|view| output(Output::View { view }));
         for (id, event) in events.into_iter().filter(|(id, _)| !open.is_shadowed(id)) {
-            output(Output::Event { group: id.hex(), event });
+            output(Output::Event { group: Some(id.hex()), event });
         }
     }
 
@@ -144,13 +144,19 @@ impl Teller {
     }
 }
 
-/// A step that makes more events than the queue holds loses the oldest. Views and stored messages have what they told.
+/// A step that makes more events than the queue holds loses the oldest.
 fn drain<T: Clone>(events: &mut Receiver<T>) -> Vec<T> {
     let mut all = Vec::new();
     loop {
         match events.try_recv() {
             Ok(event) => all.push(event),
-            Err(TryRecvError::Lagged(_)) => {}
+            Err(TryRecvError::Lagged(missed)) => {
+                let failure = Failure::new(
+                    "LAGGED",
+                    format!("{missed} events were not told: read the groups' messages"),
+                );
+                output(Output::Event { group: None, event: Event::Problem { failure } });
+            }
             Err(TryRecvError::Empty | TryRecvError::Closed) => return all,
         }
     }

@@ -165,6 +165,15 @@ pub(super) enum Command {
         #[arg(long)]
         yes: bool,
     },
+    /// Make sure that members are who you take them for: show their keys, and mark those whose safety numbers you have compared.
+    Verify {
+        /// Show the safety number that you share with this member. Without it, list all keys.
+        member: Option<String>,
+        /// The number that this member is shown for you. If it is the same, the key is marked as verified, in all groups.
+        number: Vec<String>,
+        #[command(flatten)]
+        group: GroupArg,
+    },
     /// Renew this client's keys in a group.
     Update {
         #[command(flatten)]

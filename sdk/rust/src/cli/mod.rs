@@ -9,6 +9,7 @@ mod handover;
 mod screen;
 mod session;
 mod show;
+mod verify;
 mod watch;
 
 use std::{path::Path, time::Duration};
@@ -113,6 +114,9 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Name { name, group } => groups::name(session, name.as_deref(), group).await,
         Command::Forget { group, anyway } => groups::forget(session, group, *anyway).await,
         Command::Delete { group, yes } => groups::delete(session, group, *yes).await,
+        Command::Verify { member, number, group } => {
+            verify::verify(session, member.as_deref(), number, group).await
+        }
         Command::Update { group } => commands::update(session, group).await,
         Command::Remove { clients, group } => commands::remove(session, clients, group).await,
         Command::Leave { group } => commands::leave(session, group).await,

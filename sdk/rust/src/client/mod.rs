@@ -17,6 +17,7 @@ mod retry;
 mod run;
 mod sync;
 mod upkeep;
+mod verification;
 mod voids;
 mod wakeups;
 
@@ -47,6 +48,7 @@ pub use self::{
     messages::Sent,
     run::Running,
     upkeep::KeyPolicy,
+    verification::MemberKey,
 };
 use crate::{
     branches::BranchWork,

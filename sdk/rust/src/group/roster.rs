@@ -51,10 +51,20 @@ impl Roster {
     /// Leaves that are not in `before`, under a client id that has or had another key: there, among `former` members, or here.
     pub(crate) fn new_keys<'a>(&'a self, before: &'a Roster, former: &[MemberKey]) -> Vec<&'a MemberKey> {
         let has_other = |new: &&MemberKey| {
-            let mut known = before.keys().chain(former).chain(self.keys());
+            let mut known = before.named(&new.member).chain(former).chain(self.named(&new.member));
             known.any(|key| key.member == new.member && key != *new)
         };
-        self.0.difference(&before.0).filter(has_other).collect()
+        self.since(before).filter(has_other).collect()
+    }
+
+    /// Leaves that are not in `before`.
+    pub(crate) fn since<'a>(&'a self, before: &'a Roster) -> impl Iterator<Item = &'a MemberKey> {
+        self.0.difference(&before.0)
+    }
+
+    fn named(&self, member: &[u8]) -> impl Iterator<Item = &MemberKey> {
+        let first = MemberKey { member: member.into(), signature_key: Vec::new() };
+        self.0.range(first..).take_while(move |key| key.member == member)
     }
 
     /// Whether one of these members has signed the GroupInfo, or a leaf in its tree for this very group. A gateway can make up a group with

@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use group_log::{EntryId, GroupId, StateId};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-use super::{StoreError, uint::Uint};
+use super::{
+    StoreError,
+    uint::{Uint, signed},
+};
 
 /// What the log says about an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,11 +89,11 @@ pub(crate) fn put(db: &Connection, group: &GroupId, node: &KnownEntry) -> Result
         group.as_bytes(),
         node.id.as_bytes(),
         node.parent.as_bytes(),
-        Uint(node.epoch),
+        signed(node.epoch)?,
         node.is_commit,
         node.is_own,
         node.processed,
-        node.verdict.map(|verdict| Uint(verdict.seq)),
+        node.verdict.map(|verdict| signed(verdict.seq)).transpose()?,
         node.verdict.is_some_and(|verdict| verdict.dead),
         node.intent,
     ])?;
@@ -134,7 +137,7 @@ pub(crate) fn forget_decided(
 ) -> Result<(), StoreError> {
     db.execute(
         "DELETE FROM branch_entries WHERE group_id = ?1 AND seq <= ?2 AND id <> ?3",
-        params![group.as_bytes(), Uint(seq), head.as_bytes()],
+        params![group.as_bytes(), signed(seq)?, head.as_bytes()],
     )?;
     Ok(())
 }

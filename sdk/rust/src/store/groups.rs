@@ -90,7 +90,7 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     {
         db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.as_bytes()])?;
     }
-    Ok(())
+    super::known_keys::forget_group(db, group)
 }
 
 /// A group with the state that it holds, the secrets of its epoch apart.

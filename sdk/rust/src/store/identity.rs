@@ -2,7 +2,10 @@
 
 use rusqlite::{OptionalExtension, params};
 
-use super::{IDENTITY, Store, StoreError, namespace, uint::Uint};
+use super::{
+    IDENTITY, Store, StoreError, namespace,
+    uint::{Uint, signed},
+};
 use zeroize::Zeroizing;
 
 use crate::provider::Values;
@@ -59,7 +62,7 @@ impl Store {
     /// Notes it. Nothing: they are to be replaced.
     pub(crate) fn set_key_packages_ms(&mut self, at_ms: Option<u64>) -> Result<(), StoreError> {
         self.transaction(|tx| {
-            tx.execute("UPDATE identity SET key_packages_ms = ?1", [at_ms.map(Uint)])?;
+            tx.execute("UPDATE identity SET key_packages_ms = ?1", [at_ms.map(signed).transpose()?])?;
             Ok(())
         })
     }

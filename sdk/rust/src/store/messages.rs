@@ -3,7 +3,10 @@
 use group_log::{EntryId, GroupId};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{Store, StoreError, uint::Uint};
+use super::{
+    Store, StoreError,
+    uint::{Uint, signed},
+};
 use crate::limits::MAX_STORED_MESSAGES;
 
 /// An application message of a group, in the clear.
@@ -107,7 +110,7 @@ impl Store {
             "SELECT seq, epoch FROM messages WHERE group_id = ?1 AND item = ?2 ORDER BY seq DESC LIMIT 1",
         )?;
         Ok(query
-            .query_row(params![group.as_bytes(), Uint(item)], |row| {
+            .query_row(params![group.as_bytes(), signed(item)?], |row| {
                 Ok((row.get::<_, Uint>(0)?.0, row.get::<_, Uint>(1)?.0))
             })
             .optional()?)
@@ -142,7 +145,7 @@ pub(crate) fn settle(
     let mut update = db.prepare_cached(
         "UPDATE messages SET place = ?3, log_seq = ?4 WHERE group_id = ?1 AND entry_id = ?2 AND place = 1",
     )?;
-    update.execute(params![group.as_bytes(), entry.as_bytes(), if dead { 2 } else { 0 }, Uint(seq)])?;
+    update.execute(params![group.as_bytes(), entry.as_bytes(), if dead { 2 } else { 0 }, signed(seq)?])?;
     Ok(())
 }
 
@@ -169,9 +172,18 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[StoredMessage]
     )?;
     for m in messages {
         let (place, seq, entry) = m.place.columns();
-        let (item, seq) = (m.item.map(Uint), seq.map(Uint));
-        let sent =
-            params![group.as_bytes(), Uint(m.seq), Uint(m.epoch), m.sender, item, m.body, place, seq, entry];
+        let (item, seq) = (m.item.map(signed).transpose()?, seq.map(signed).transpose()?);
+        let sent = params![
+            group.as_bytes(),
+            signed(m.seq)?,
+            signed(m.epoch)?,
+            m.sender,
+            item,
+            m.body,
+            place,
+            seq,
+            entry
+        ];
         insert.execute(sent)?;
     }
     keep_newest(db, group, MAX_STORED_MESSAGES).map(drop)
@@ -190,5 +202,5 @@ fn keep_newest(db: &Connection, group: &GroupId, kept: u64) -> Result<usize, Sto
         "DELETE FROM messages WHERE group_id = ?1 AND seq <=
             (SELECT seq FROM messages WHERE group_id = ?1 ORDER BY seq DESC LIMIT 1 OFFSET ?2)",
     )?;
-    Ok(delete.execute(params![group.as_bytes(), Uint(kept)])?)
+    Ok(delete.execute(params![group.as_bytes(), signed(kept)?])?)
 }

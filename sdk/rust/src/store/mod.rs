@@ -14,6 +14,7 @@ mod fork;
 pub(crate) mod groups;
 pub(crate) mod hexed;
 mod identity;
+pub(crate) mod known_keys;
 pub(crate) mod messages;
 pub(crate) mod namespace;
 pub(crate) mod notices;

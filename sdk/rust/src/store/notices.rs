@@ -6,7 +6,10 @@ use group_log::GroupId;
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
-use super::{Store, StoreError, hexed, uint::Uint};
+use super::{
+    Store, StoreError, hexed,
+    uint::{Uint, signed},
+};
 use crate::{limits::MAX_NOTICES, text};
 
 /// Something that changes who can read a group, or what this client has read of it. Stored with the state that it led to.
@@ -116,7 +119,7 @@ pub(crate) fn write(db: &Connection, group: &GroupId, notice: &Notice, seq: u64)
     let notice = serde_json::to_vec(notice).map_err(|e| StoreError::damaged("a notice", e))?;
     db.execute(
         "INSERT INTO notices (group_id, notice, seq) VALUES (?1, ?2, ?3)",
-        params![group.as_bytes(), notice, Uint(seq)],
+        params![group.as_bytes(), notice, signed(seq)?],
     )?;
     db.execute(
         "DELETE FROM notices WHERE id IN (SELECT id FROM notices WHERE group_id = ?1 ORDER BY id DESC LIMIT -1 OFFSET ?2)",

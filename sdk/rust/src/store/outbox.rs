@@ -5,7 +5,7 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::{Store, StoreError, hexed, uint::Uint};
+use super::{Store, StoreError, hexed, uint::signed};
 
 /// One thing that waits to be in the log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,7 +97,7 @@ pub(crate) fn write(
     for gone in old.iter().filter(|o| new.iter().all(|n| n.id != o.id)) {
         db.execute(
             "DELETE FROM outbox WHERE group_id = ?1 AND id = ?2",
-            params![group.as_bytes(), Uint(gone.id)],
+            params![group.as_bytes(), signed(gone.id)?],
         )?;
     }
     for item in new.iter().filter(|item| !old.contains(item)) {
@@ -105,7 +105,7 @@ pub(crate) fn write(
         db.execute(
             "INSERT INTO outbox (group_id, id, item) VALUES (?1, ?2, ?3)
              ON CONFLICT (group_id, id) DO UPDATE SET item = excluded.item",
-            params![group.as_bytes(), Uint(item.id), *bytes],
+            params![group.as_bytes(), signed(item.id)?, *bytes],
         )?;
     }
     Ok(())

@@ -88,6 +88,9 @@ pub struct GroupRecord {
     /// This client was added by a Welcome, and its user has neither accepted that nor spoken in the group.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) unconfirmed: bool,
+    /// The keys of the members are among the known ones: only new ones have to be added.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_known_keys: bool,
     /// The id of the group that a ReInit has named to follow this one.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hexed")]
     pub(crate) successor: Vec<u8>,
@@ -332,6 +335,7 @@ impl GroupRecord {
             resync: None,
             proposals_refused_in: None,
             unconfirmed: false,
+            has_known_keys: false,
             successor: Vec::new(),
             fork: None,
         };

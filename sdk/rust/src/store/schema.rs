@@ -118,6 +118,16 @@ const VERSIONS: [&str; 5] = [
     ) WITHOUT ROWID;
     -- The last entry that was applied when the notice was stored.
     ALTER TABLE notices ADD COLUMN seq INTEGER NOT NULL DEFAULT 0;
+    -- Signature keys that were seen under a name, each with the group in which it was seen first (store::known_keys).
+    CREATE TABLE known_keys (
+        id INTEGER PRIMARY KEY,
+        member BLOB NOT NULL,
+        signature_key BLOB NOT NULL,
+        group_id BLOB NOT NULL,
+        is_verified INTEGER NOT NULL DEFAULT 0,
+        UNIQUE (member, signature_key)
+    );
+    CREATE INDEX known_keys_by_group ON known_keys (group_id);
 ",
 ];
 

@@ -1,10 +1,8 @@
 //! `u64` in a column. rusqlite converts it by itself only up to 0.37, and with a feature from 0.38 on; apps choose the version.
 
-use rusqlite::{
-    ToSql,
-    types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
-};
+use rusqlite::types::{FromSql, FromSqlError, FromSqlResult, ValueRef};
 
+/// As it is read.
 #[derive(Clone, Copy)]
 pub(super) struct Uint(pub(super) u64);
 
@@ -14,12 +12,9 @@ impl From<Uint> for u64 {
     }
 }
 
-impl ToSql for Uint {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        let number =
-            i64::try_from(self.0).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()));
-        number.map(Into::into)
-    }
+/// As it is written.
+pub(super) fn signed(number: u64) -> rusqlite::Result<i64> {
+    number.try_into().map_err(|error| rusqlite::Error::ToSqlConversionFailure(Box::new(error)))
 }
 
 impl FromSql for Uint {

@@ -250,3 +250,35 @@ async fn a_proposal_of_a_second_leaf_is_refused_and_keeps_nobody_from_sending() 
     assert_eq!(ann.group(&group).unwrap().members, [b"ann".to_vec(), b"mal".to_vec()]);
     service.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_verified_key_counts_in_all_groups_until_a_new_one_appears_in_any() {
+    for kind in KINDS {
+        let service = Service::start().await;
+        let (ann, bob) = (service.client("ann").await, service.client("bob").await);
+        let (first, second) = (group_of(kind, &ann, &[&bob]).await, group_of(kind, &bob, &[&ann]).await);
+        let only = |client: &Client, group| client.member_keys(group).unwrap().remove(0);
+        assert_eq!(only(&ann, &first).safety_number, only(&bob, &first).safety_number);
+        assert_eq!(ann.verify_with(&first, async |_| false).await.unwrap(), [only(&ann, &first)]);
+        assert!(!only(&ann, &second).is_verified);
+        let real = bob.identity().unwrap();
+        assert_eq!(
+            ann.verify_with(&first, async |key| key.signature_key == real.signature_key()).await.unwrap(),
+            []
+        );
+        bob.update(&second).await.unwrap();
+        ann.sync(&second).await.unwrap();
+        assert!(only(&ann, &second).is_verified, "{kind:?}");
+
+        // Somebody who can sign in as bob begins a group in which that name never had another key.
+        let other = service.device("another device", "bob").await;
+        let third = group_of(kind, &other, &[&ann]).await;
+        assert_eq!(
+            new_keys(&ann, &third),
+            [(b"bob".to_vec(), other.identity().unwrap().signature_key().to_vec())]
+        );
+        assert!(!only(&ann, &first).is_verified && !only(&ann, &third).is_verified);
+        assert_ne!(only(&ann, &third).safety_number, only(&bob, &first).safety_number);
+        service.stop().await;
+    }
+}

@@ -8,7 +8,7 @@ export type Action =
   | { type: "invite" | "remove"; clients: readonly string[] }
   | { type: "send"; data: Uint8Array }
   | { type: "messages"; after: number }
-  | { type: "update" | "sync" | "leave" | "delete" | "forget" }
+  | { type: "update" | "keys" | "sync" | "leave" | "delete" | "forget" }
 
 export type Request =
   | { type: "start" | "trim" | "groups" | "joinDimls" | "syncAll" | "wakeupKey" }
@@ -16,6 +16,7 @@ export type Request =
   | { type: "createSuccessor"; after: string; members: readonly string[] }
   | { type: "registerWakeup"; endpoint: string; publicKey: Uint8Array; authSecret: Uint8Array }
   | { type: "forgetWakeup"; endpoint: string }
+  | { type: "setVerified"; member: string; signatureKey: Uint8Array; isVerified: boolean }
   | { type: "inGroup"; group: string; action: Action }
 
 export interface Settings {

@@ -26,7 +26,7 @@ interface Asked {
 const LEADER_WAIT_MS = 30_000
 
 const isRepeatable = (request: Request) =>
-  request.type === "inGroup" ? ["messages", "sync", "update"].includes(request.action.type) : !request.type.startsWith("create")
+  request.type === "inGroup" ? ["messages", "keys", "sync", "update"].includes(request.action.type) : !request.type.startsWith("create")
 
 export async function share(state: string, options: ClientOptions, tell: Tell, open: (tell: Tell) => Promise<Core>): Promise<Core> {
   return new Tab(state, options, tell, open)

@@ -1,0 +1,105 @@
+//! Verifying that a member's signature key is that of the person one takes it for. Without this the gateway is believed about who is who
+//! (RFC 9750 section 4).
+
+use group_log::GroupId;
+use sha2::{Digest, Sha256};
+
+use super::Client;
+use crate::{error::Error, group::Roster, store::known_keys, text};
+
+/// A leaf's name and signature key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberKey {
+    /// The identity in its credential.
+    pub member: Vec<u8>,
+    /// Its public signature key.
+    pub signature_key: Vec<u8>,
+    /// The user has verified it, in whichever group, and no new key has appeared under its name since.
+    pub is_verified: bool,
+    /// 60 digits in groups of five. That member is shown the same for this client, if each of them has the other's real key.
+    pub safety_number: String,
+}
+
+impl MemberKey {
+    /// As its own device shows it.
+    pub fn fingerprint(&self) -> String {
+        text::fingerprint(&self.signature_key)
+    }
+}
+
+impl Client {
+    /// The keys of all other leaves of a group, sorted by name.
+    pub fn member_keys(&self, group: &GroupId) -> Result<Vec<MemberKey>, Error> {
+        let (roster, own) =
+            (self.look(group, Roster::of)?, (self.id().as_bytes(), self.me().signature_key()));
+        let others =
+            roster.keys().map(|key| (&key.member[..], &key.signature_key[..])).filter(|key| *key != own);
+        self.with_store(|store| {
+            let describe = |(member, key): (&[u8], &[u8])| {
+                Ok(MemberKey {
+                    member: member.into(),
+                    signature_key: key.into(),
+                    is_verified: known_keys::is_verified(store.db(), member, key)?,
+                    safety_number: safety_number([own, (member, key)]),
+                })
+            };
+            others.map(describe).collect()
+        })
+    }
+
+    /// Marks a key as verified in all groups, or takes the mark away. Pass the very key that the user has compared: the member may have
+    /// another one by now. A new key under the name takes the mark away, with a [`Notice::KeyChanged`](crate::Notice::KeyChanged).
+    pub fn set_verified(&self, member: &[u8], signature_key: &[u8], is_verified: bool) -> Result<(), Error> {
+        let set =
+            |db: &rusqlite::Transaction<'_>| known_keys::set_verified(db, member, signature_key, is_verified);
+        Ok(self.with_store(|store| store.transaction(set))?)
+    }
+
+    /// Asks an app's own authentication service about each key of a group that is not verified, and marks those that it vouches for.
+    /// Returns the others. To be called after joining, and when members were added or have new keys.
+    pub async fn verify_with(
+        &self,
+        group: &GroupId,
+        mut vouches_for: impl AsyncFnMut(&MemberKey) -> bool,
+    ) -> Result<Vec<MemberKey>, Error> {
+        let mut unverified = Vec::new();
+        for key in self.member_keys(group)?.into_iter().filter(|key| !key.is_verified) {
+            match vouches_for(&key).await {
+                true => self.set_verified(&key.member, &key.signature_key, true)?,
+                false => unverified.push(key),
+            }
+        }
+        Ok(unverified)
+    }
+}
+
+/// Each half depends on one name and key alone, so that somebody in the middle needs a second preimage, and not only a collision.
+fn safety_number(keys: [(&[u8], &[u8]); 2]) -> String {
+    let mut halves = keys.map(|(member, key)| {
+        let named = Sha256::new_with_prefix("concordat safety number v1")
+            .chain_update((member.len() as u64).to_be_bytes());
+        let hash = named.chain_update(member).chain_update(key).finalize();
+        let digits =
+            |bytes: &[u8]| bytes.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)) % 100_000;
+        hash.chunks_exact(5).map(|bytes| format!("{:05}", digits(bytes))).collect::<Vec<_>>().join(" ")
+    });
+    halves.sort();
+    halves.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_safety_number_is_the_same_from_both_sides_and_depends_on_both_names_and_keys() {
+        let (ann, bob) = ((&b"ann"[..], &[1; 32][..]), (&b"bob"[..], &[2; 32][..]));
+        let number = safety_number([ann, bob]);
+        assert_eq!(number, "07374 99110 50760 46731 95239 69316 33189 74527 92070 89519 69892 56604");
+        assert_eq!(number, safety_number([bob, ann]));
+        for other in [(bob.0, ann.1), (&b"bo"[..], &[&b"b"[..], bob.1].concat()[..]), (&b"eve"[..], bob.1)] {
+            assert_ne!(number, safety_number([ann, other]));
+        }
+    }
+}

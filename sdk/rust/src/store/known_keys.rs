@@ -1,0 +1,60 @@
+//! The signature keys that this client has seen under each name, in all its groups, and which of them its user has verified.
+
+use group_log::GroupId;
+use rusqlite::{Connection, OptionalExtension, params};
+
+use super::StoreError;
+use crate::limits::MAX_KNOWN_KEYS;
+
+/// Notes a key that is seen in a group. A new one takes the mark from all keys of its name. Returns whether that is news which the
+/// group alone would not show: another client's name had another key elsewhere.
+pub(crate) fn remember(
+    db: &Connection,
+    group: &GroupId,
+    member: &[u8],
+    key: &[u8],
+) -> Result<bool, StoreError> {
+    let mut insert = db.prepare_cached(
+        "INSERT OR IGNORE INTO known_keys (member, signature_key, group_id) VALUES (?1, ?2, ?3)",
+    )?;
+    if insert.execute(params![member, key, group.as_bytes()])? == 0 {
+        return Ok(false);
+    }
+    let mut trim = db.prepare_cached("DELETE FROM known_keys WHERE id <= ?1 - ?2 AND NOT is_verified")?;
+    trim.execute(params![db.last_insert_rowid(), MAX_KNOWN_KEYS])?;
+    let mut elsewhere = db.prepare_cached(
+        "SELECT EXISTS (SELECT 1 FROM known_keys WHERE member = ?1 AND (group_id != ?2 OR is_verified))
+            AND ?1 != (SELECT client_id FROM identity)",
+    )?;
+    let is_news: Option<bool> = elsewhere.query_row(params![member, group.as_bytes()], |row| row.get(0))?;
+    db.prepare_cached("UPDATE known_keys SET is_verified = 0 WHERE member = ?1 AND is_verified")?
+        .execute([member])?;
+    Ok(is_news.unwrap_or_default())
+}
+
+pub(crate) fn is_verified(db: &Connection, member: &[u8], key: &[u8]) -> Result<bool, StoreError> {
+    let mut query =
+        db.prepare_cached("SELECT is_verified FROM known_keys WHERE member = ?1 AND signature_key = ?2")?;
+    Ok(query.query_row([member, key], |row| row.get(0)).optional()?.unwrap_or_default())
+}
+
+pub(crate) fn set_verified(
+    db: &Connection,
+    member: &[u8],
+    key: &[u8],
+    is_verified: bool,
+) -> Result<(), StoreError> {
+    db.execute(
+        "INSERT INTO known_keys (member, signature_key, group_id, is_verified) VALUES (?1, ?2, x'', ?3)
+         ON CONFLICT (member, signature_key) DO UPDATE SET is_verified = ?3",
+        params![member, key, is_verified],
+    )?;
+    Ok(())
+}
+
+/// Who was met in a forgotten group is forgotten with it, unless verified.
+pub(super) fn forget_group(db: &Connection, group: &GroupId) -> Result<(), StoreError> {
+    db.execute("DELETE FROM known_keys WHERE group_id = ?1 AND NOT is_verified", [group.as_bytes()])?;
+    db.execute("UPDATE known_keys SET group_id = x'' WHERE group_id = ?1", [group.as_bytes()])?;
+    Ok(())
+}
