@@ -149,7 +149,7 @@ pub(crate) enum Output {
         group: String,
     },
     Event {
-        group: String,
+        group: Option<String>,
         event: Event,
     },
 }
