@@ -21,7 +21,7 @@ use sqlite_wasm_rs::{
 /// Under which SQLite opens it.
 pub(crate) const NAME: &str = "state";
 /// Part of the stored format. A message changes a few places of the file, and each costs a block.
-const BLOCK_BYTES: usize = 512;
+const BLOCK_BYTES: usize = 256;
 
 #[derive(Default)]
 struct Blocks {

@@ -71,6 +71,7 @@ async fn a_rolling_upgrade_under_load_fails_no_commit_and_old_clients_miss_no_me
         if kind == "dimls" {
             old.run(&ann, &["create", "--kind", kind, "--with", &bob]).await;
             old.run(&bob, &["dgroup", "join"]).await;
+            old.add_one_another([&ann, &bob]).await;
         } else {
             old.run(&ann, &["create", "--kind", kind]).await;
             old.run(&ann, &["invite", &bob]).await;
@@ -88,9 +89,10 @@ async fn a_rolling_upgrade_under_load_fails_no_commit_and_old_clients_miss_no_me
         sent.push(text);
     })
     .await;
-    old.reads("bob-mls", &["watch"], &sent).await;
-    old.reads("bob-demls", &["watch"], &sent).await;
-    old.reads("bob-dimls", &["dgroup", "watch"], &sent).await;
+    old.reads("bob-mls", 1, &["watch"], &sent).await;
+    old.reads("bob-demls", 1, &["watch"], &sent).await;
+    // These gateways have no mesh.
+    old.reads("bob-dimls", 0, &["dgroup", "watch"], &sent).await;
 }
 
 /// The `mls-client` of the last release, with tokens.
@@ -113,14 +115,30 @@ impl OldClients<'_> {
         command
     }
 
-    async fn run(&self, name: &str, args: &[&str]) {
+    async fn run(&self, name: &str, args: &[&str]) -> String {
         let output = self.command(name, 0, args).output().await.unwrap();
         assert!(output.status.success(), "{name} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Watches at the other gateway until all `texts` were shown, in order.
-    async fn reads(&self, name: &str, args: &[&str], texts: &[String]) {
-        let mut watch = self.command(name, 1, args).stdout(Stdio::piped()).spawn().unwrap();
+    /// In that release, members of a DiMLS group add the others only while they watch.
+    async fn add_one_another(&self, names: [&str; 2]) {
+        let begun = Instant::now();
+        for name in names {
+            while !self.run(name, &["dgroup", "status"]).await.contains("reads and is read") {
+                assert!(begun.elapsed() < PROGRESS, "{name} does not come into the DiMLS group");
+                for name in names {
+                    let mut watch = self.command(name, 0, &["dgroup", "watch"]).spawn().unwrap();
+                    let _ = timeout(Duration::from_secs(2), watch.wait()).await;
+                    watch.kill().await.unwrap();
+                }
+            }
+        }
+    }
+
+    /// Watches at a gateway until all `texts` were shown, in order.
+    async fn reads(&self, name: &str, gateway: usize, args: &[&str], texts: &[String]) {
+        let mut watch = self.command(name, gateway, args).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
         for text in texts {
             let shown =
