@@ -124,10 +124,10 @@ class Members(unittest.IsolatedAsyncioTestCase):
     async def said(self, group=None) -> Counter:
         return Counter((said.sender, said.text) for said in await (group or self.group).messages(most=100_000))
 
-    async def all_have_answered(self, text: str, group=None) -> None:
+    async def all_have_answered(self, text: str, group=None, times: int = 1) -> None:
         for _ in range(PATIENCE * 20):
             said = await self.said(group)
-            if not (silent := [name for name in COMMANDS if not said[name, f"again: {text}"]]):
+            if not (silent := [name for name in COMMANDS if said[name, f"again: {text}"] < times]):
                 return
             await asyncio.sleep(0.05)
         self.fail(f"{silent} have not answered {text[:20]}")
@@ -181,11 +181,9 @@ class WithTokens(Members):
         await self.all_answer("renew")
         await self.kill()
         self.folder = backup
-        before = (await self.group.state()).epoch
         await self.start()
-        async with asyncio.timeout(PATIENCE):
-            while (await self.group.state()).epoch < before + len(COMMANDS):
-                await asyncio.sleep(0.05)
+        # They read it again. Whoever has answered it is back in the group.
+        await self.all_have_answered("renew", times=2)
         await self.all_answer("after the restore")
 
     async def test_after_a_full_disk_everything_is_read(self):

@@ -2,7 +2,11 @@
 
 use std::{path::Path, time::Duration};
 
-use concordat_proto::{gateway::v1::ReadEntriesRequest, log::v1::Reason};
+use concordat_proto::{
+    gateway::v1::ReadEntriesRequest,
+    log::v1::Reason,
+    ordering::v1::{EvictGatewayRequest, ListGatewaysRequest, admin_client::AdminClient},
+};
 use mls_client::{Client, Committed, Error, GroupId, GroupKind, GrpcTransport, Policy, Transport};
 use mls_gateway::server::{DemlsParts, Gateway, Parts};
 use ordering_service::{
@@ -49,6 +53,22 @@ async fn shorten(ann: &Client, group: &GroupId, gateway: &Gateway) {
         }
     };
     timeout(DEADLINE, deleted).await.expect("the entry is deleted");
+}
+
+/// Nothing becomes stable while a registered gateway is away.
+async fn evict_the_stopped_gateway(cluster: &DevCluster) {
+    let mut admin = AdminClient::connect(format!("http://{}", cluster.api_addresses()[0])).await.unwrap();
+    let stopped = async {
+        loop {
+            let listed = admin.list_gateways(ListGatewaysRequest::default()).await.unwrap().into_inner();
+            if let Some(gateway) = listed.gateways.into_iter().find(|gateway| !gateway.connected) {
+                return gateway.gateway_id;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let gateway_id = timeout(DEADLINE, stopped).await.expect("a registered gateway is away");
+    admin.evict_gateway(EvictGatewayRequest { gateway_id }).await.unwrap();
 }
 
 /// Commits without a quorum.
@@ -142,7 +162,13 @@ async fn a_gateway_whose_copy_ends_before_what_is_left_of_the_log_knows_who_was_
         [person("ann", &north).await, person("bob", &north).await, person("cy", &south).await];
     let group = group_of(GroupKind::Demls, &ann, &[&bob, &cy]).await;
     cy.send(&group, "in the copy of the south").await.unwrap();
+    // Time for the south to register.
+    cy.update(&group).await.unwrap();
+    let running = cy.start();
+    until("the commit is stable", || cy.group(&group).unwrap().retained_states == 1).await;
+    running.stop().await;
     south.stop().await;
+    evict_the_stopped_gateway(&cluster).await;
 
     ann.set_policy(&group, Policy { retain_entries: 1, ..Policy::default() }).await.unwrap();
     ann.remove(&group, &[id("cy")]).await.unwrap();

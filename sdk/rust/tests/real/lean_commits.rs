@@ -65,7 +65,7 @@ async fn members_get_the_commit_alone_and_joiners_the_whole_tree_also_at_a_new_g
         cy.send(&group, "back").await.unwrap();
         assert_eq!(read(&ann, &group).await, ["cy: back"]);
         let commits = commits(&*service.transport("ann"), &group).await;
-        assert_eq!(commits.len(), 10);
+        assert_eq!(commits.len(), 14);
         for commit in commits {
             assert_eq!(commit, Commit { message: commit.message.clone(), ..Commit::default() }, "{kind:?}");
         }

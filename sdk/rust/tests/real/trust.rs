@@ -82,10 +82,10 @@ async fn words_are_shown_under_a_name_only_if_that_client_submitted_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_key_under_a_known_name_is_told_to_all_and_kept() {
     let service = Service::start().await;
-    let ann = service.client("ann").await;
     for (n, (kind, is_invited)) in
         KINDS.into_iter().flat_map(|kind| [(kind, true), (kind, false)]).enumerate()
     {
+        let ann = service.device(&format!("ann-{n}"), "ann").await;
         let old = service.device(&format!("old-{n}"), "bob").await;
         let group = group_of(kind, &ann, &[&old]).await;
         old.update(&group).await.unwrap();

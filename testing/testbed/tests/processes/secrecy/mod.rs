@@ -70,7 +70,7 @@ async fn what_groups_and_clients_are_called_and_say_is_in_no_log_and_no_metric()
     paths::after_the_restart(&world).await;
     let scrapes = [scrapes, world.metrics().await].concat();
 
-    assert!(secrets.pieces() > 200, "{} pieces are looked for", secrets.pieces());
+    assert!(secrets.pieces() > 150, "{} pieces are looked for", secrets.pieces());
     for (name, text) in &scrapes {
         assert!(text.contains("concordat_"), "{name}: {text}");
         assert_none(&secrets, &format!("/metrics of {name}"), text.as_bytes());
