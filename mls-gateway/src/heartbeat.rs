@@ -21,10 +21,11 @@ pub const HEARTBEAT_SECONDS: u32 = 20;
 
 /// Streams that wait for events. `SubmitStream` is not among them: its callers may take each response for the answer to a request, and a
 /// quiet one that is cut has nothing under way.
-const STREAMS: [&str; 4] = [
+const STREAMS: [&str; 5] = [
     "/concordat.gateway.v1.Gateway/Listen",
     "/concordat.gateway.v1.Gateway/Subscribe",
     "/concordat.gateway.v1.Gateway/WatchWelcomes",
+    "/concordat.gateway.v1.People/WatchInbox",
     "/concordat.gateway.v1.DimlsGroups/SubscribeItems",
 ];
 

@@ -17,6 +17,7 @@ mod delivery;
 mod fanout;
 mod grpc;
 mod readiness;
+mod revocations;
 mod validation;
 mod wire;
 

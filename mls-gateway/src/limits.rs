@@ -4,6 +4,17 @@ use std::time::Duration;
 
 // --- Submissions ---
 
+/// After a start, calls wait so long for a node that tells which devices are revoked.
+pub(crate) const RESTRICTIONS_AT_START: Duration = Duration::from_secs(1);
+/// Signals from nodes that wait to be passed on. The oldest are dropped.
+pub(crate) const SIGNALS_QUEUED: usize = 1024;
+/// Signals that are passed on at the same time.
+pub(crate) const SIGNALS_AT_ONCE: usize = 64;
+/// Signals that wait for one client.
+pub(crate) const SIGNALS_PER_CLIENT: usize = 16;
+/// Between two looks whether bytes of deleted groups have to leave the disk.
+pub(crate) const SCRUB_INTERVAL: Duration = Duration::from_secs(3600);
+
 /// An encoded command, in bytes: the ordering API takes no more.
 pub(crate) const COMMAND_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// One gRPC message from a client, in bytes: a submission with its Welcome and GroupInfo, or a batch of KeyPackages.

@@ -2,7 +2,10 @@
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use concordat_proto::{FILE_DESCRIPTOR_SET, gateway::v1::gateway_server::GatewayServer};
+use concordat_proto::{
+    FILE_DESCRIPTOR_SET,
+    gateway::v1::{gateway_server::GatewayServer, people_server::PeopleServer},
+};
 use service_kit::{
     admin::{self, Readiness},
     clock::{SharedClock, SystemClock},
@@ -31,12 +34,13 @@ use crate::{
     fanout::Fanout,
     grpc,
     heartbeat::HeartbeatLayer,
-    identity::{Authenticator, KeyRefreshLayer, TrustMetadata},
-    limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SHUTDOWN_DEADLINE},
+    identity::{Authenticator, Devices, KeyRefreshLayer, Restrictions, TrustMetadata},
+    limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SCRUB_INTERVAL, SHUTDOWN_DEADLINE},
     mesh::{DimlsApi, DimlsParts, Exchange, KeepError},
     metrics,
     quota::{Meter, Quotas},
     readiness::{watch_cluster, watch_storage},
+    revocations,
     validation::Validator,
     wakeups::{Waker, WakeupParts, Wakeups},
     web::{Pages, cors},
@@ -180,10 +184,13 @@ impl Gateway {
         metrics::begin();
         service_kit::tls::describe();
         let (drain, readiness) = (Drain::new(), Readiness::new());
+        let restrictions = Restrictions::new();
+        let authenticator: Arc<dyn Authenticator> =
+            Arc::new(Devices { people: parts.authenticator, restrictions: Arc::clone(&restrictions) });
         let front = Front {
             cors: cors(parts.pages),
             heartbeat: HeartbeatLayer(parts.heartbeat),
-            key_refresh: KeyRefreshLayer(Arc::clone(&parts.authenticator)),
+            key_refresh: KeyRefreshLayer(Arc::clone(&authenticator)),
             readiness: readiness.clone(),
         };
         let store = match &parts.demls {
@@ -205,6 +212,16 @@ impl Gateway {
         if let Some(demls) = &parts.demls {
             tasks.push(spawn(watch_storage(&readiness, demls.data_dir.clone(), store.clone())));
         }
+        if let Some(store) = &store {
+            let (stored, last) = store.restrictions()?;
+            restrictions.extend(stored, last);
+            tasks.push(spawn(scrub(Arc::clone(store))));
+        }
+        tasks.push(spawn(revocations::follow(
+            Arc::clone(&restrictions),
+            Arc::clone(&cluster.reader),
+            store.clone(),
+        )));
         let gateways =
             parts.demls.as_ref().and_then(|demls| demls.network.clone()).unwrap_or(network.clone());
         let streams = match parts.dimls {
@@ -221,7 +238,7 @@ impl Gateway {
         let validator = Arc::new(Validator::new(Arc::clone(&cluster.reader) as _));
         let rosters = Rosters::new(Arc::clone(&cluster.reader), Arc::clone(&validator), Arc::clone(&fanout));
         let meter = Arc::new(Meter::new(parts.quotas, Arc::clone(&parts.clock)));
-        let admission = Admission::new(parts.authenticator, Arc::clone(&meter));
+        let admission = Admission::new(authenticator, Arc::clone(&meter));
         let dimls = DimlsApi { store: streams, meter: Arc::clone(&meter), drain: drain.clone() };
         let delivery = Arc::new(Delivery {
             cluster,
@@ -231,6 +248,8 @@ impl Gateway {
             demls,
             access: if parts.members_only { Access::MembersOnly } else { Access::Everybody },
             meter,
+            restrictions,
+            signals: Default::default(),
             wakeups: parts.wakeups.as_ref().map(Wakeups::new),
             clock: parts.clock,
             rng: parts.rng,
@@ -239,6 +258,7 @@ impl Gateway {
         if let (Some(wakeups), Some(parts)) = (delivery.wakeups.clone(), parts.wakeups) {
             tasks.push(spawn(Waker::new(Arc::clone(&delivery), wakeups, parts)?.run()));
         }
+        tasks.push(spawn(Arc::clone(&delivery).pass_on_signals()));
         let api = Api { delivery, listeners: Arc::default() };
         let (address, admin_address) =
             (parts.incoming.local_addr(), parts.admin.as_ref().map(Incoming::local_addr));
@@ -328,10 +348,12 @@ fn serve(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .with_service_name("concordat.gateway.v1.Gateway")
             .with_service_name("concordat.gateway.v1.DimlsGroups")
+            .with_service_name("concordat.gateway.v1.People")
             .with_service_name("grpc.health.v1.Health")
     };
     // Many tools ask for the older version only.
     let (reflection, old_reflection) = (reflection().build_v1()?, reflection().build_v1alpha()?);
+    let people = PeopleServer::new(api.clone());
     let service = GatewayServer::new(api)
         .max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
@@ -346,6 +368,7 @@ fn serve(
             .layer(front.key_refresh)
             .layer(admission)
             .add_service(service)
+            .add_service(people)
             .add_service(dimls.into_service())
             .add_service(health::service(front.readiness, HEALTH_SERVICES))
             .add_service(reflection)
@@ -400,6 +423,17 @@ async fn bind(
             drain.begin();
         }
         Err(_) => {}
+    }
+}
+
+/// Has the bytes of deleted groups leave the disk.
+async fn scrub(store: Arc<Store>) {
+    loop {
+        let store = Arc::clone(&store);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.scrub()).await {
+            tracing::warn!(%error, "deleted groups stay in this gateway's files for now");
+        }
+        tokio::time::sleep(SCRUB_INTERVAL).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr, time::Duration};
 use http::{HeaderName, HeaderValue, Method, Uri, header, uri::Scheme};
 use tower_http::cors::{AllowOrigin, CorsLayer};
 
-use crate::identity::CLIENT_KEY;
+use crate::identity::{CLIENT_KEY, DEVICE_KEY};
 
 /// How long a browser remembers what it may do.
 const REMEMBERED: Duration = Duration::from_secs(3600);
@@ -75,6 +75,7 @@ pub(crate) fn cors(pages: Pages) -> CorsLayer {
         header::CONTENT_TYPE,
         header::AUTHORIZATION,
         named(CLIENT_KEY),
+        named(DEVICE_KEY),
         named("grpc-timeout"),
         named("x-grpc-web"),
     ];

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concordat_proto::ordering::v1::command::Command;
 
 use crate::{
-    feature_level::{DELETIONS, KEY_PACKAGE_LIFETIMES, ROSTERS, VOIDS, WAKEUPS},
+    feature_level::{DELETIONS, KEY_PACKAGE_LIFETIMES, PEOPLE, ROSTERS, VOIDS, WAKEUPS},
     types::{DIRECTORY, ShardId},
 };
 
@@ -76,6 +76,9 @@ impl<'a> Spec<'a> {
             C::NoteGateways(_) => ("note_gateways", Data, 0, Node),
             C::PruneGroup(_) => ("prune_group", Data, 0, Node),
             C::EraseGroup(_) => ("erase_group", Data, DELETIONS, Node),
+            C::ChangeAccount(c) => ("change_account", Directory, PEOPLE, client(&c.client_id)),
+            C::Depart(_) => ("depart", Directory, PEOPLE, Node),
+            C::ForgetDevice(_) => ("forget_device", Any, PEOPLE, Node),
             C::UseRules(_) => ("use_rules", Any, 0, Node),
         };
         Spec { name, shard, since, principal }

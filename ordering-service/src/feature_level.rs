@@ -28,6 +28,8 @@ pub(crate) const ATTACHMENTS: u32 = 5;
 pub(crate) const DEMLS_RETENTION: u32 = 6;
 /// An inbox that drops its oldest Welcomes notes where the rest begin.
 pub(crate) const INBOX_START: u32 = 6;
+/// People have accounts.
+pub(crate) const PEOPLE: u32 = 6;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

@@ -11,8 +11,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use concordat_proto::ordering::v1::Signal;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::{
     limits,
@@ -36,6 +37,7 @@ pub struct Hub {
     parts: [Mutex<Part>; PARTS],
     count: AtomicUsize,
     streams: AtomicUsize,
+    restrictions: watch::Sender<()>,
 }
 
 #[derive(Default)]
@@ -55,6 +57,8 @@ struct Subscriber {
 pub struct DirtySet {
     state: Mutex<DirtyIds>,
     marked: Notify,
+    signals: Mutex<VecDeque<Signal>>,
+    signalled: Notify,
 }
 
 #[derive(Default)]
@@ -84,6 +88,16 @@ impl DirtySet {
         }
     }
 
+    /// The next signal for a group that the stream follows.
+    pub(crate) async fn next_signal(&self) -> Signal {
+        loop {
+            if let Some(signal) = self.signals.lock().pop_front() {
+                return signal;
+            }
+            self.signalled.notified().await;
+        }
+    }
+
     /// The id that was marked first, without waiting for one.
     pub fn take(&self) -> Option<u64> {
         let mut state = self.state.lock();
@@ -100,6 +114,7 @@ impl Default for Hub {
             parts: Default::default(),
             count: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
+            restrictions: watch::Sender::new(()),
         }
     }
 }
@@ -144,6 +159,24 @@ impl Hub {
         }
     }
 
+    /// Tells each stream that follows the signal's group, unless too many wait there.
+    pub(crate) fn signal(&self, signal: &Signal) {
+        let mut part = self.part(&signal.group_id).lock();
+        for Subscriber { dirty, .. } in part.table(Topic::Group).get(&signal.group_id).into_iter().flatten() {
+            let mut signals = dirty.signals.lock();
+            // A stream may follow a group twice.
+            if signals.len() < limits::SIGNALS_QUEUED && signals.back() != Some(signal) {
+                signals.push_back(signal.clone());
+                dirty.signalled.notify_one();
+            }
+        }
+    }
+
+    /// Wakes when a restriction changes.
+    pub(crate) fn restrictions(&self) -> watch::Receiver<()> {
+        self.restrictions.subscribe()
+    }
+
     /// Anything may have changed: a snapshot was installed.
     pub(crate) fn all_changed(&self) {
         for part in &self.parts {
@@ -178,13 +211,18 @@ impl Hub {
 
 impl ApplyObserver for Hub {
     fn applied(&self, _shard: ShardId, _last_applied: u64, advanced: &[Advanced]) {
-        if self.count() == 0 {
-            return;
-        }
         for advanced in advanced {
             match advanced {
                 Advanced::Group { group_id, .. } => self.changed(Topic::Group, group_id),
                 Advanced::Inbox { client_id, .. } => self.changed(Topic::Inbox, client_id),
+                Advanced::Restrictions => self.restrictions.send_replace(()),
+                Advanced::MemberGone { group_id, departure } => {
+                    self.signal(&Signal {
+                        group_id: group_id.clone(),
+                        departure: *departure,
+                        ..Signal::default()
+                    });
+                }
             }
         }
     }

@@ -13,6 +13,7 @@ mod cluster;
 mod command;
 mod consensus;
 mod disk_pressure;
+mod erasure;
 mod error;
 mod feature_level;
 mod hub;

@@ -4,6 +4,21 @@ use std::time::Duration;
 
 // What clients may send.
 
+/// People whose devices are read by one call.
+pub(crate) const ACCOUNTS_AT_ONCE: usize = 100;
+/// Restrictions in one answer: at most 1.6 MB.
+pub(crate) const RESTRICTIONS_AT_ONCE: usize = 1000;
+/// How long a read of restrictions waits for one. Well below a gateway's timeout.
+pub(crate) const RESTRICTIONS_WAIT: Duration = Duration::from_secs(1);
+/// Between two looks of a leader at the queue of departures, if nothing wakes it.
+pub(crate) const DEPARTURES_INTERVAL: Duration = Duration::from_secs(1);
+/// A node looks whether erased bytes have to leave its disk once in so many checks of retention.
+pub(crate) const SCRUB_CHECKS: u32 = 60;
+/// After rewriting files for that, it pauses so many times as long.
+pub(crate) const SCRUB_PAUSE_FACTOR: u32 = 9;
+/// Signals that wait for one stream. More are dropped.
+pub(crate) const SIGNALS_QUEUED: usize = 1024;
+
 /// Submissions in one request of a submit stream.
 pub(crate) const SUBMISSIONS_PER_REQUEST: usize = 1024;
 /// Bytes of one encoded command.

@@ -209,6 +209,8 @@ impl Running {
         self.tasks.spawn(branches::run(node.clone(), end.clone()));
         self.tasks.spawn(retention::run(node.clone(), end.clone()));
         self.tasks.spawn(retention::erase(node.clone(), end.clone()));
+        self.tasks.spawn(crate::erasure::forget_departed(node.clone(), end.clone()));
+        self.tasks.spawn(crate::erasure::scrub(node.clone(), end.clone()));
         self.tasks.spawn(leaders::run(node.clone(), end.clone()));
         if let Some(join) = node.config.join.clone() {
             self.tasks.spawn(admit::ask(node.clone(), join, end.clone()));

@@ -7,6 +7,7 @@ use concordat_proto::{
     log::v1::{Reason, Refused},
     ordering::v1::command::Command,
 };
+use group_log::person::person_of;
 use serde::{Deserialize, Serialize};
 use service_kit::{net::PeerInfo, tls::Role};
 use tonic::Extensions;
@@ -19,7 +20,7 @@ use crate::{
 /// Stands for any characters in the ids of clients, and for all gateways that are named nowhere.
 const ANY: &str = "*";
 
-/// `GATEWAY=CLIENTS`: the gateway of this name speaks for clients whose ids are like this.
+/// `GATEWAY=CLIENTS`: the gateway of this name speaks for clients whose ids are like this, and for their people's other devices.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Vouch {
@@ -99,7 +100,7 @@ impl Vouched {
     /// Whether the caller speaks for a client.
     pub(crate) fn check(&self, client: &[u8]) -> Result<(), Refused> {
         match &self.0 {
-            Some(rules) if !rules.iter().any(|rule| rule.covers(client)) => {
+            Some(rules) if !rules.iter().any(|rule| rule.covers(person_of(client))) => {
                 let message = "this gateway does not speak for this client: use a gateway of the client's operator, or ask the operators \
                                of the nodes (gateway_clients)";
                 Err(refused(Reason::PermissionDenied, message))

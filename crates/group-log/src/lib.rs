@@ -20,13 +20,17 @@ mod turns;
 mod validate;
 mod view;
 
+pub mod account;
 pub mod deletion;
 pub mod dimls;
+pub mod flags;
 pub mod fork;
 pub mod group_info;
 pub mod hash;
 pub mod key_package;
 pub mod limits;
+pub mod person;
+pub mod roles;
 pub mod roster;
 pub mod void;
 

@@ -3,6 +3,8 @@
 //! The constants are part of the replicated rules: two nodes that disagreed about one of them would disagree about what was
 //! accepted. [`Limits`] is for a node that wants to refuse earlier, before anything is replicated.
 
+/// Longest transient message, as it is sent, in bytes.
+pub const MAX_TRANSIENT_BYTES: usize = 4096;
 /// Longest group id, in bytes. The shortest is 1.
 pub const MAX_GROUP_ID_BYTES: usize = 256;
 

@@ -7,10 +7,11 @@ use concordat_proto::{
     log::v1::{Reason, WelcomeRecipient},
 };
 use group_log::{
-    ClientId,
+    ClientId, roles,
     roster::{Handshakes, RosterChange, Sender},
 };
 
+use super::has_person;
 use crate::{
     error::GatewayError,
     metrics,
@@ -29,6 +30,10 @@ pub(crate) struct Handshake<'a> {
     pub evidence: &'a Evidence,
     /// Whom its Welcome goes to.
     pub recipients: &'a [WelcomeRecipient],
+    /// It comes with a GroupInfo that has the ratchet tree, or is lean.
+    pub has_tree: bool,
+    /// Whether anybody may remove a client, whatever the roles say.
+    pub may_go: &'a dyn Fn(&[u8]) -> bool,
 }
 
 /// A handshake that keeps the rules, if its new leaves are genuine.
@@ -58,7 +63,9 @@ pub(crate) enum Violation {
          SelfRemove proposals name: include the tree, and put removals before proposals of other types"
     )]
     Unexplained,
-    #[error("a commit of a DeMLS group comes with a GroupInfo that has the ratchet tree: include one")]
+    #[error(
+        "a commit of a DeMLS group, or of one with roles, comes with a GroupInfo that has the ratchet tree: include one"
+    )]
     NoTree,
     #[error("a client has one leaf: remove its old leaf in the commit that adds a new one")]
     SecondLeaf,
@@ -70,6 +77,8 @@ pub(crate) enum Violation {
         "a leaf is added under the name of a client that has not shown its signature key: claim a KeyPackage of that client, and add that"
     )]
     KeyNotShown,
+    #[error(transparent)]
+    Roles(roles::Denied),
 }
 
 impl From<Violation> for GatewayError {
@@ -138,6 +147,16 @@ fn seen(handshake: &Handshake<'_>, effect: &Effect) -> Result<Judged, Violation>
     if effect.sender.as_ref().is_some_and(|leaf| leaf.client.as_ref() != Some(handshake.author)) {
         return Err(Violation::NotOwn);
     }
+    if let Some(of) = &effect.roles {
+        if handshake.handshakes == Handshakes::Opaque && effect.gives_first_roles() {
+            return Err(Violation::Roles(roles::Denied::Unverifiable));
+        }
+        of.judge(handshake.may_go).map_err(Violation::Roles)?;
+        // Or a gateway could be made to lose the state, and the roles with it.
+        if of.is_commit && !handshake.has_tree {
+            return Err(Violation::NoTree);
+        }
+    }
     // What was proposed before has passed here, and an honest committer must be able to include it.
     let new = || effect.adds.iter().filter(|add| !add.was_proposed).map(|add| &add.leaf);
     let has_another = |client: &ClientId| match &effect.leaves {
@@ -153,7 +172,13 @@ fn seen(handshake: &Handshake<'_>, effect: &Effect) -> Result<Judged, Violation>
         None => RosterChange::default(),
     };
     let is_foreign = |leaf: &&Leaf| leaf.client.as_ref().is_some_and(|client| client != handshake.author);
-    Ok(Judged { change, foreign_leaves: new().filter(is_foreign).cloned().collect() })
+    // A device that joins as a person's must be one that the person sees in its list, and can revoke.
+    let Handshake { members, author, .. } = *handshake;
+    let is_new_device = handshake.sender == Sender::NewMemberCommit
+        && !members.contains(author)
+        && (author.device().is_some() || has_person(members, author));
+    let own = effect.sender.iter().filter(|_| is_new_device);
+    Ok(Judged { change, foreign_leaves: new().filter(is_foreign).chain(own).cloned().collect() })
 }
 
 fn check_recipients(handshake: &Handshake<'_>, adds: &[Add]) -> Result<(), Violation> {
@@ -226,7 +251,12 @@ mod tests {
         let leaves =
             clients(&after.replace('?', "")).into_iter().map(|client| (client.clone(), count(&client)));
         let adds = (0..).zip(adds.chars()).map(add).collect();
-        Evidence::Verified(Effect { sender: Some(leaf(sender)), adds, leaves: Some(leaves.collect()) })
+        Evidence::Verified(Effect {
+            sender: Some(leaf(sender)),
+            adds,
+            leaves: Some(leaves.collect()),
+            ..Effect::default()
+        })
     }
 
     /// What a commit of `a` in the group of `a`, `b` and `c` adds and removes.
@@ -247,6 +277,8 @@ mod tests {
             sender: Sender::Member,
             evidence: &evidence,
             recipients: &(0u8..).zip(to.bytes()).map(recipient).collect::<Vec<_>>(),
+            has_tree: true,
+            may_go: &|_| false,
         })?;
         Ok([change.added, change.removed])
     }

@@ -8,7 +8,7 @@ mod rules;
 pub(crate) use handshake::{Handshake, Violation, judge, judge_create};
 pub(crate) use policy::authorize_policy;
 pub(crate) use rosters::{Freshness, Roster, Rosters, Version};
-pub(crate) use rules::{Act, Denial, Doors, Permission, Standing, Tenure, authorize};
+pub(crate) use rules::{Act, Denial, Doors, Permission, Standing, Tenure, authorize, has_person};
 
 /// For whom groups are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -124,6 +124,18 @@ impl Rosters {
         !is_member && self.removals.lock().get(&key).is_some_and(|tenure| tenure.covers_next(seq))
     }
 
+    /// The cached roster if it is fresh enough, or else the newest.
+    pub(crate) async fn roster(
+        &self,
+        group_id: &GroupId,
+        freshness: Freshness,
+    ) -> Result<Roster, GatewayError> {
+        match self.fresh(group_id, freshness) {
+            Some(roster) => Ok(roster),
+            None => self.newest(group_id).await,
+        }
+    }
+
     /// The roster as one node knows it now.
     pub(crate) async fn newest(&self, group_id: &GroupId) -> Result<Roster, GatewayError> {
         Ok(self.read(group_id, None, false).await?.0)
@@ -285,7 +297,11 @@ impl Rosters {
             seq: shown.seq,
             members: Arc::new(shown.members),
             handshakes,
-            doors: Doors { group_info_is_secret: !commits.may_have_removed, takes_join_requests: false },
+            doors: Doors {
+                group_info_is_secret: !commits.may_have_removed,
+                takes_join_requests: false,
+                has_its_person: false,
+            },
             changed_seq: None,
         })
     }
@@ -339,6 +355,7 @@ fn replicated(
         doors: Doors {
             group_info_is_secret: !roster.follows_removal,
             takes_join_requests: roster.join_requests > 0,
+            has_its_person: false,
         },
         changed_seq: Some(roster.changed_seq),
     })

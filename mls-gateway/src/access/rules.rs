@@ -1,6 +1,8 @@
 //! Who may do what in a group. Pure: the standing and the act are given, and the answer follows.
 
-use group_log::roster::Sender;
+use std::collections::BTreeSet;
+
+use group_log::{ClientId, person::devices_in, roster::Sender};
 
 use crate::{error::GatewayError, metrics};
 
@@ -47,6 +49,13 @@ pub(crate) struct Doors {
     pub group_info_is_secret: bool,
     /// Its members take requests to be added.
     pub takes_join_requests: bool,
+    /// Another device of the caller's person is a member.
+    pub has_its_person: bool,
+}
+
+/// Whether a device of this client's person is among the members.
+pub(crate) fn has_person(members: &BTreeSet<ClientId>, client: &ClientId) -> bool {
+    devices_in(members, &client.person()).next().is_some()
 }
 
 /// On which condition a submission goes on.
@@ -104,6 +113,9 @@ pub(crate) fn authorize(act: Act, standing: Standing, doors: Doors) -> Result<Pe
         (_, Act::Commit { is_past: true, .. }) => Ok(Permission::IfReadable),
         // The group's context names the key of an external sender, whichever client submits for it (RFC 9420 section 12.1.8).
         (_, Act::Propose(Sender::External)) => Ok(Permission::IfVerified),
+        (_, Act::Commit { sender: Sender::NewMemberCommit, .. }) if doors.has_its_person => {
+            Ok(Permission::IfVerified)
+        }
         // Whoever has a GroupInfo that only members were shown was given it by one of them (RFC 9420 section 12.4.3.2).
         (Standing::Stranger, Act::Commit { sender: Sender::NewMemberCommit, .. }) => {
             doors.group_info_is_secret.then_some(Permission::IfVerified).ok_or(Denial::GroupInfoWasSeen)
@@ -133,7 +145,7 @@ mod tests {
                 Act::Propose(sender),
             ]
         });
-        let doors = Doors { group_info_is_secret, takes_join_requests };
+        let doors = Doors { group_info_is_secret, takes_join_requests, has_its_person: false };
         let writes = |act: &Act| match authorize(*act, standing, doors) {
             Ok(Permission::Full) => panic!("{standing:?} may {act:?} without a condition"),
             permission => permission == Ok(Permission::IfVerified),

@@ -85,7 +85,7 @@ impl Api {
         let claim = self.meter.one_time_claims.begin(&claimer, &owner, &claim_id, self.clock.now_ms());
         let answer = async {
             if let Source::LastResort { key_package, one_time_left } =
-                self.source(&owner, &claim, |_| true).await?
+                self.source(&owner, &claimer, &claim, |_| true).await?
             {
                 let message = "this client has claimed its share of that client's one-time KeyPackages, and there is none of last \
                                resort: ask that client to upload more";
@@ -148,7 +148,7 @@ impl Api {
         };
         let mut sources = Vec::new();
         for (owner, claim) in owners.iter().zip(claims) {
-            sources.push(self.source(owner, claim, &fits));
+            sources.push(self.source(owner, claimer, claim, &fits));
         }
         let (mut answer, mut client_ids) = (ClaimKeyPackagesResponse::default(), Vec::new());
         for (owner, source) in owners.iter().zip(try_join_all(sources).await?) {
@@ -193,11 +193,12 @@ impl Api {
     async fn source(
         &self,
         owner: &ClientId,
+        claimer: &ClientId,
         claim: &Claim<'_>,
         fits: impl Fn(&KeyPackageInfo) -> bool,
     ) -> Result<Source, GatewayError> {
         let Some(under_way) = claim.beyond_allowance else { return Ok(Source::Directory) };
-        let status = match self.cluster.reader.key_package_status(owner).await {
+        let status = match self.cluster.reader.key_package_status(owner, claimer).await {
             // The owner is another operator's client.
             Err(error) if error.reason() == Reason::PermissionDenied => {
                 return Ok(Source::LastResort { key_package: None, one_time_left: 0 });
@@ -230,7 +231,7 @@ impl Api {
     ) -> Result<GetKeyPackageStatusResponse, GatewayError> {
         self.meter.read(owner)?;
         self.check_mode(DIRECTORY_SHARD)?;
-        self.cluster.reader.key_package_status(owner).await
+        self.cluster.reader.key_package_status(owner, owner).await
     }
 
     pub(super) async fn directory(&self, command: command::Command) -> Result<Final, GatewayError> {

@@ -2,6 +2,7 @@
 
 mod key_packages;
 mod listen;
+mod people;
 mod submit;
 mod subscribe;
 mod wakeups;
@@ -42,6 +43,12 @@ impl Api {
         crate::admission::principal(request).cloned()
     }
 
+    /// Which client calls, which is about to get a leaf: its person has to see it among its devices.
+    async fn registered<T: Sync>(&self, request: &Request<T>) -> Result<ClientId, GatewayError> {
+        let who = self.principal(request)?;
+        self.register(&who).await.map(|()| who.client)
+    }
+
     /// The same stream, for as long as which something is held.
     fn holding<T: Send + 'static>(answers: Answers<T>, held: impl Send + 'static) -> Answers<T> {
         Box::pin(answers.inspect(move |_| {
@@ -64,7 +71,7 @@ impl Gateway for Api {
         &self,
         request: Request<pb::CreateGroupRequest>,
     ) -> Result<Response<pb::CreateGroupResponse>, Status> {
-        let author = self.client(&request)?;
+        let author = self.registered(&request).await?;
         Ok(Response::new(self.delivery.create_group(author, request.into_inner()).await?))
     }
 
@@ -72,7 +79,7 @@ impl Gateway for Api {
         &self,
         request: Request<pb::BeginGroupRequest>,
     ) -> Result<Response<pb::BeginGroupResponse>, Status> {
-        let author = self.client(&request)?;
+        let author = self.registered(&request).await?;
         Ok(Response::new(self.delivery.begin_group(author, request.into_inner()).await?))
     }
 
@@ -248,7 +255,7 @@ impl Gateway for Api {
         &self,
         request: Request<pb::UploadKeyPackagesRequest>,
     ) -> Result<Response<pb::UploadKeyPackagesResponse>, Status> {
-        let owner = self.client(&request)?;
+        let owner = self.registered(&request).await?;
         Ok(Response::new(self.upload(owner, request.into_inner()).await?))
     }
 
@@ -297,10 +304,7 @@ impl Gateway for Api {
     ) -> Result<Response<Self::WatchWelcomesStream>, Status> {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
-        if let Some(wakeups) = &self.wakeups {
-            wakeups.came(&who.client);
-        }
-        let welcomes = self.watch(who.client.clone(), request.into_inner())?;
+        let welcomes = self.watch(who.client.clone(), request.into_inner().cursor)?;
         Ok(Response::new(while_proven(&who, Self::holding(welcomes, held))))
     }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, vec};
 
 use concordat_proto::{
-    gateway::v1::{AckWelcomesRequest, AckWelcomesResponse, WatchWelcomesRequest, WatchWelcomesResponse},
+    gateway::v1::{AckWelcomesRequest, AckWelcomesResponse, WatchWelcomesResponse},
     log::v1::{GroupKind, InboxCursor, PendingWelcome, ShardPosition},
     ordering::v1::{AckWelcomes, Command, command},
 };
@@ -116,10 +116,13 @@ impl Api {
     pub(super) fn watch(
         &self,
         client: ClientId,
-        request: WatchWelcomesRequest,
+        cursor: Option<InboxCursor>,
     ) -> Result<Answers<WatchWelcomesResponse>, GatewayError> {
+        if let Some(wakeups) = &self.wakeups {
+            wakeups.came(&client);
+        }
         let who = Arc::new(Who { api: self.clone(), client });
-        let inbox = Inbox::open(who, request.cursor.unwrap_or_default())?;
+        let inbox = Inbox::open(who, cursor.unwrap_or_default())?;
         let watcher = Watcher { inbox, found: Vec::new().into_iter(), is_over: false };
         Ok(Box::pin(stream::unfold(Box::new(watcher), Watcher::next)))
     }

@@ -13,14 +13,14 @@ use std::{
 use concordat_proto::{
     log::v1::{InboxCursor, PendingWelcome},
     ordering::v1::{
-        FollowGroup, FollowInbox, SubscribeRequest, SubscribeResponse, UnfollowGroup, UnfollowInbox,
+        FollowGroup, FollowInbox, Signal, SubscribeRequest, SubscribeResponse, UnfollowGroup, UnfollowInbox,
         subscribe_request::Request, subscribe_response::Response,
     },
 };
 use group_log::ClientId;
 use service_kit::clock::ticker;
 use tokio::{
-    sync::mpsc,
+    sync::{broadcast, mpsc},
     time::{Instant, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -34,6 +34,7 @@ use super::{
 use crate::{
     limits::{
         CONNECT_TIMEOUT, FOLLOW_NEARER_AFTER, FOLLOW_REQUESTS_MAX, FOLLOW_RETRY_PAUSE, RECONNECT_PAUSE,
+        SIGNALS_QUEUED,
     },
     metrics,
 };
@@ -82,6 +83,7 @@ enum Order {
 pub struct Upstream {
     orders: mpsc::UnboundedSender<Order>,
     next_id: Arc<AtomicU64>,
+    signals: broadcast::Sender<Signal>,
 }
 
 /// Ends following when dropped.
@@ -108,10 +110,22 @@ impl Upstream {
     pub(super) fn start(pool: Arc<Pool>) -> (Self, AbortOnDropHandle<()>) {
         // One order per follow and unfollow; both are bounded by whoever follows.
         let (orders, incoming) = mpsc::unbounded_channel();
-        let task =
-            Task { pool, incoming, followed: BTreeMap::new(), outbox: VecDeque::new(), again: Vec::new() };
+        let signals = broadcast::Sender::new(SIGNALS_QUEUED);
+        let task = Task {
+            pool,
+            incoming,
+            signals: signals.clone(),
+            followed: BTreeMap::new(),
+            outbox: VecDeque::new(),
+            again: Vec::new(),
+        };
         let handle = AbortOnDropHandle::new(tokio::spawn(task.run()));
-        (Self { orders, next_id: Arc::default() }, handle)
+        (Self { orders, next_id: Arc::default(), signals }, handle)
+    }
+
+    /// What is told about the groups that are followed.
+    pub(crate) fn signals(&self) -> broadcast::Receiver<Signal> {
+        self.signals.subscribe()
     }
 
     /// Follows a group until the guard is dropped.
@@ -135,6 +149,7 @@ impl Upstream {
 struct Task {
     pool: Arc<Pool>,
     incoming: mpsc::UnboundedReceiver<Order>,
+    signals: broadcast::Sender<Signal>,
     followed: BTreeMap<u64, Followed>,
     /// Requests that wait for the transport: one per follow at most, and their ends.
     outbox: VecDeque<Request>,
@@ -297,6 +312,11 @@ impl Task {
     }
 
     fn hand_on(&mut self, response: SubscribeResponse) -> Option<Switch> {
+        if let Some(Response::Signal(signal)) = response.response {
+            // Nobody has to listen.
+            let _ = self.signals.send(signal);
+            return None;
+        }
         let id = response.id;
         // Answers may still come for what is followed no longer.
         let followed = self.followed.get(&id)?;

@@ -217,8 +217,13 @@ impl Reader {
     pub async fn key_package_status(
         &self,
         client_id: &ClientId,
+        reader: &ClientId,
     ) -> Result<pb::GetKeyPackageStatusResponse, GatewayError> {
-        let request = pb::GetKeyPackageStatusRequest { client_id: client_id.to_bytes(), linearizable: true };
+        let request = pb::GetKeyPackageStatusRequest {
+            client_id: client_id.to_bytes(),
+            linearizable: true,
+            reader: reader.to_bytes(),
+        };
         self.ask(request, |mut client, request| async move { client.get_key_package_status(request).await })
             .await
     }
@@ -236,7 +241,11 @@ impl Reader {
     }
 
     /// Whether each client that has uploaded KeyPackages has shown its key in one. A no is linearizable.
-    pub async fn keys_were_shown(&self, keys: Vec<pb::SignatureKey>) -> Result<bool, GatewayError> {
+    pub async fn keys_were_shown(
+        &self,
+        keys: Vec<pb::SignatureKey>,
+        adder: &ClientId,
+    ) -> Result<bool, GatewayError> {
         let call = |mut client: NodeClient, request| async move {
             match client.check_signature_keys(request).await {
                 // Until the nodes are upgraded, leaves are added as they were before.
@@ -245,12 +254,66 @@ impl Reader {
             }
         };
         for linearizable in [false, true] {
-            let request = pb::CheckSignatureKeysRequest { keys: keys.clone(), linearizable };
+            let request =
+                pb::CheckSignatureKeysRequest { keys: keys.clone(), linearizable, adder: adder.to_bytes() };
             if self.ask(request, call).await?.not_shown_by.is_empty() {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// The devices of people, as `reader` may know them. Older nodes know none.
+    pub(crate) async fn accounts(
+        &self,
+        reader: &ClientId,
+        people: Vec<Bytes>,
+    ) -> Result<pb::ReadAccountsResponse, GatewayError> {
+        let call = |mut client: NodeClient, request| async move {
+            match client.read_accounts(request).await {
+                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(Default::default())),
+                answer => answer,
+            }
+        };
+        self.ask(pb::ReadAccountsRequest { reader: reader.to_bytes(), people, linearizable: true }, call)
+            .await
+    }
+
+    /// The restrictions after the one with the number `after`, from the first node that answers.
+    pub(crate) async fn restrictions(
+        &self,
+        after: u64,
+        waits: bool,
+    ) -> Result<pb::ReadRestrictionsResponse, GatewayError> {
+        // Not by `ask`: this goes on all the time, and must not choose the node for other reads.
+        loop {
+            let mut changes = self.pool.board().changes();
+            let nodes = self.pool.by_preference();
+            for node in &nodes {
+                let mut client = node.client.clone();
+                if let Ok(Ok(page)) = timeout(
+                    READ_TIMEOUT,
+                    client.read_restrictions(pb::ReadRestrictionsRequest { after, waits }),
+                )
+                .await
+                {
+                    return Ok(page.into_inner());
+                }
+            }
+            if !nodes.is_empty() {
+                return Err(GatewayError::Unreachable("none has told the restrictions".into()));
+            }
+            let _ = timeout(RETRY_PAUSE_MAX, changes.changed()).await;
+        }
+    }
+
+    /// Hands a transient message to every node, and waits for none.
+    pub(crate) fn signal(&self, signal: &pb::Signal) {
+        for node in self.pool.by_preference() {
+            let (mut client, request) =
+                (node.client.clone(), pb::SendSignalRequest { signal: Some(signal.clone()) });
+            tokio::spawn(timeout(READ_TIMEOUT, async move { client.send_signal(request).await }));
+        }
     }
 
     /// Where a client can be woken.

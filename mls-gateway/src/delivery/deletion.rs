@@ -4,7 +4,7 @@ use concordat_proto::{
     gateway::v1::{DeleteGroupRequest, DeleteGroupResponse},
     ordering::v1::{Command, DeleteGroup, command},
 };
-use group_log::{ClientId, GroupId};
+use group_log::{ClientId, GroupId, roles::Right};
 
 use super::{Delivery, Group, group_id};
 use crate::{
@@ -45,6 +45,7 @@ impl Delivery {
         {
             return Err(Denial::Stranger.into());
         }
+        group.require_right(self, author, Right::Close).await?;
         let _under_way = self.meter.group(id, 0)?;
         let delete =
             DeleteGroup { group_id: id.to_bytes(), client_id: author.to_bytes(), state_id: head.state_id };

@@ -6,7 +6,10 @@ use concordat_proto::{
     gateway::v1::{ReadEntriesResponse, SubmitResponse, submit_response::Outcome},
     log::v1::{GroupKind, Head},
 };
-use group_log::{ChainHash, ClientId, GroupId};
+use group_log::{
+    ChainHash, ClientId, GroupId,
+    roles::{Right, Role},
+};
 use service_kit::traces::{self, Stage};
 
 use super::{
@@ -16,7 +19,7 @@ use super::{
     submission::{Queued, Submission, wrong_form},
 };
 use crate::{
-    access::{Access, Freshness, Standing},
+    access::{Access, Freshness, Standing, Violation, has_person},
     cluster::HeadAnswer,
     error::GatewayError,
     metrics,
@@ -145,6 +148,53 @@ impl Group {
     ) -> Result<(), GatewayError> {
         // No former member has anything to read after the last entry that there can be.
         self.require_reader(delivery, client, u64::MAX, freshness).await
+    }
+
+    /// Fails unless a client is a member, or may join because another device of its person is.
+    pub(super) async fn require_person(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        freshness: Freshness,
+    ) -> Result<(), GatewayError> {
+        match self.require_member(delivery, client, freshness).await {
+            // The refusal has brought the members up to date.
+            Err(GatewayError::Denied(_))
+                if has_person(&*self.members(delivery, Freshness::ANY).await?, client) =>
+            {
+                Ok(())
+            }
+            required => required,
+        }
+    }
+
+    /// Its members; of a forkable group those of all states that it can go on from.
+    pub(super) async fn members(
+        &self,
+        delivery: &Delivery,
+        freshness: Freshness,
+    ) -> Result<Arc<BTreeSet<ClientId>>, GatewayError> {
+        Ok(match self {
+            Self::Ordered(group) => delivery.rosters.roster(&group.id, freshness).await?.members,
+            Self::Forkable(group) => Arc::new(group.copy.everybody().await?),
+        })
+    }
+
+    /// Fails if the group has roles, and they do not give a member this right. Returns whether it is an admin; nothing without roles.
+    pub(super) async fn require_right(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        right: Right,
+    ) -> Result<Option<bool>, GatewayError> {
+        let roles = match self {
+            _ if delivery.access == Access::Everybody => None,
+            Self::Ordered(group) => delivery.validator.roles(&group.id).await?,
+            Self::Forkable(group) => group.roles(delivery).await?,
+        };
+        let Some(roles) = roles else { return Ok(None) };
+        roles.check(client.as_bytes(), right).map_err(Violation::Roles)?;
+        Ok(Some(roles.role(client.as_bytes()) == Role::Admin))
     }
 
     /// Fails unless a client may read what follows the entry `after`, up to the next entry that changes the members: as a member, or as one

@@ -21,13 +21,14 @@ use group_log::{
     deletion::Denied,
     hash::create_state_id,
     limits::{MAX_COMMIT_BYTES, MAX_JOIN_REQUESTS, MAX_PAST_EPOCHS, MAX_RETAIN_HOURS, MAX_SEQ},
+    roles::{Right, check_state},
     roster::{Handshakes, RosterChange},
 };
 use tokio::time::timeout;
 
 use super::{Delivery, Group, forkable::Forkable, group_id, submission};
 use crate::{
-    access::{Access, Freshness, Standing, Version, authorize_policy, judge_create},
+    access::{Access, Freshness, Standing, Version, Violation, authorize_policy, judge_create},
     cluster::{Final, LogReader, choose_shard},
     demls::first_facts,
     error::GatewayError,
@@ -111,8 +112,15 @@ impl Delivery {
             // Without a verified tree nobody could be told from a stranger in a DeMLS group.
             let claim = if is_demls && state.is_none() { Some(BTreeSet::new()) } else { claim };
             let leaves = state.as_ref().map(PublicState::leaves).unwrap_or_default().into_values();
-            let judged = judge_create(&author, claim, leaves.collect(), &recipients)?;
-            self.check_keys(&judged.foreign_leaves).await?;
+            let mut judged = judge_create(&author, claim, leaves.collect(), &recipients)?;
+            self.check_keys(&judged.foreign_leaves, &author).await?;
+            if let Some(state) = &state
+                && let Some(roles) = state.roles()
+            {
+                check_state(&roles, &state.members().iter().map(ClientId::to_bytes).collect::<Vec<_>>())
+                    .map_err(Violation::Roles)?;
+                judged.change.handshakes = Handshakes::Verified;
+            }
             change = Some(judged.change);
         }
         let GroupAssigned { shard, predecessor } = self.assign(&group_id, Bytes::new()).await?;
@@ -207,6 +215,7 @@ impl Delivery {
         request: CloseGroupRequest,
     ) -> Result<CloseGroupResponse, GatewayError> {
         let (group, shard) = self.open_to_govern(&request.group_id, &author, request.epoch).await?;
+        group.require_right(self, &author, Right::Close).await?;
         let _under_way = self.meter.group(group.id(), 0)?;
         let submission = self.of_member(group.id(), author, request.epoch, Content::Close(log::Close {}));
         Ok(CloseGroupResponse { accepted: Some(self.append(shard, submission, group.id()).await?) })
@@ -222,10 +231,14 @@ impl Delivery {
         check_policy(&policy)?;
         let (group, shard) = self.open_to_govern(&request.group_id, &author, request.epoch).await?;
         let _under_way = self.meter.group(group.id(), 0)?;
+        // Where there are roles, admins take the place of the creator.
+        let is_admin = group.require_right(self, &author, Right::SetPolicy).await?;
         match (self.access, &group) {
             (Access::Everybody, _) => {}
-            (_, Group::Ordered(_)) => self.judge_policy(group.id(), &author, request.epoch, &policy).await?,
-            (_, Group::Forkable(group)) => group.judge_policy(self, &author, &policy).await?,
+            (_, Group::Ordered(_)) => {
+                self.judge_policy(group.id(), &author, request.epoch, &policy, is_admin).await?
+            }
+            (_, Group::Forkable(group)) => group.judge_policy(self, &author, &policy, is_admin).await?,
         }
         let content = Content::PolicyChange(log::PolicyChange { policy: Some(policy) });
         let submission = self.of_member(group.id(), author, request.epoch, content);
@@ -238,6 +251,7 @@ impl Delivery {
         author: &ClientId,
         epoch: u64,
         policy: &log::Policy,
+        is_admin: Option<bool>,
     ) -> Result<(), GatewayError> {
         let answer = self.cluster.reader.roster(id, RosterQuery::default(), true).await?;
         let head = answer.head.ok_or(GatewayError::Protocol("a head is missing"))?;
@@ -247,7 +261,7 @@ impl Delivery {
         let (_, roster) = self.rosters.standing(id, author, Freshness::Version((&head).into())).await?;
         // Of an epoch that is over the cluster takes nothing new, and says so.
         if roster.version.epoch == epoch {
-            let is_creator = answer.creator == author.as_bytes();
+            let is_creator = is_admin.unwrap_or(answer.creator == author.as_bytes());
             authorize_policy(&head.policy.unwrap_or_default(), policy, &roster.members, is_creator)?;
         }
         Ok(())
@@ -264,6 +278,7 @@ impl Delivery {
         }
         let (group, shard) = self.open_to_govern(&request.group_id, &author, 0).await?;
         let _under_way = self.meter.group(group.id(), 0)?;
+        group.require_right(self, &author, Right::Add).await?;
         if let Group::Forkable(_) = group {
             let message = "a DeMLS group takes no requests to join: a member has to add the client";
             return Err(GatewayError::Refused(refused(Reason::WrongKind, message, [])));

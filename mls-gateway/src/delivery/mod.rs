@@ -7,9 +7,11 @@ mod forkable;
 mod group;
 mod lifecycle;
 mod ordered;
+mod people;
 mod quorum;
 mod read;
 mod report;
+mod signals;
 mod submission;
 mod subscription;
 
@@ -17,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concordat_proto::{convert, ordering::v1::SignatureKey};
-use group_log::GroupId;
+use group_log::{ClientId, GroupId};
 use service_kit::{clock::SharedClock, rng::Randomness, shutdown::Drain};
 
 use self::group::Group;
@@ -31,6 +33,7 @@ use crate::{
     demls::Registry,
     error::GatewayError,
     fanout::Fanout,
+    identity::Restrictions,
     limits::KEYS_CHECKED_AT_ONCE,
     mls::Leaf,
     quota::Meter,
@@ -48,6 +51,8 @@ pub(crate) struct Delivery {
     pub(crate) demls: Option<Arc<Registry>>,
     pub(crate) access: Access,
     pub(crate) meter: Arc<Meter>,
+    pub(crate) restrictions: Arc<Restrictions>,
+    pub(crate) signals: signals::Signals,
     /// Wakes devices, if the operator has allowed a push service.
     pub(crate) wakeups: Option<Arc<Wakeups>>,
     pub(crate) clock: SharedClock,
@@ -56,8 +61,9 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    /// Fails if one of these leaves is in the name of a client that has published KeyPackages, and none with its signature key.
-    async fn check_keys(&self, leaves: &[Leaf]) -> Result<(), GatewayError> {
+    /// Fails if one of these leaves is in the name of a client that has published KeyPackages, and none with its signature key, or of a
+    /// person who has blocked the adder.
+    async fn check_keys(&self, leaves: &[Leaf], adder: &ClientId) -> Result<(), GatewayError> {
         for leaves in leaves.chunks(KEYS_CHECKED_AT_ONCE) {
             let key = |leaf: &Leaf| {
                 Some(SignatureKey {
@@ -65,7 +71,7 @@ impl Delivery {
                     key: leaf.signature_key.clone(),
                 })
             };
-            if !self.cluster.reader.keys_were_shown(leaves.iter().filter_map(key).collect()).await? {
+            if !self.cluster.reader.keys_were_shown(leaves.iter().filter_map(key).collect(), adder).await? {
                 return Err(Violation::KeyNotShown.into());
             }
         }

@@ -15,7 +15,10 @@ use group_log::{
 
 use super::{Delivery, Group, Queued, Submission, submission::wrong_form};
 use crate::{
-    access::{self, Access, Act, Denial, Freshness, Permission, Roster, Standing, Version, authorize, judge},
+    access::{
+        self, Access, Act, Denial, Doors, Freshness, Permission, Roster, Standing, Version, authorize,
+        has_person, judge,
+    },
     attachments::{attach, inline},
     cluster::{Final, HeadAnswer, LogReader},
     error::GatewayError,
@@ -100,7 +103,11 @@ impl Ordered {
             MessageKind::Proposal => Act::Propose(sender),
             MessageKind::Application => Act::Send,
         };
-        let permission = authorize(act, standing, roster.doors)?;
+        let doors = Doors {
+            has_its_person: standing != Standing::Member && has_person(&roster.members, &submission.author),
+            ..roster.doors
+        };
+        let permission = authorize(act, standing, doors)?;
         if roster.kind != GroupKind::Mls {
             return Err(wrong_form(false));
         }
@@ -189,8 +196,11 @@ impl Ordered {
             sender,
             evidence,
             recipients: submission.handshake().map_or(&[], |(_, recipients)| recipients),
+            has_tree: submission.lacks_tree()
+                || submission.group_info.as_ref().is_some_and(|info| info.members.is_some()),
+            may_go: &|client| delivery.restrictions.is_gone(client),
         })?;
-        delivery.check_keys(&judged.foreign_leaves).await?;
+        delivery.check_keys(&judged.foreign_leaves, &submission.author).await?;
         let mut change = judged.change;
         if roster.changed_seq.is_none() {
             change.start = Some((*roster.members).clone());

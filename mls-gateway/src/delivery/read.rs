@@ -81,7 +81,7 @@ impl Delivery {
     ) -> Result<GetHeadResponse, GatewayError> {
         let group = self.open(group_id(&request.group_id)?, reader).await?;
         let head = group.head(self, request.linearizable).await?;
-        group.require_member(self, reader, Freshness::Version((&head).into())).await?;
+        group.require_person(self, reader, Freshness::Version((&head).into())).await?;
         Ok(GetHeadResponse { head: Some(head) })
     }
 
@@ -93,9 +93,9 @@ impl Delivery {
     ) -> Result<GetGroupInfoResponse, GatewayError> {
         let group = self.open(group_id(&request.group_id)?, reader).await?;
         let shard = group.available(self).await?;
-        group.require_member(self, reader, Freshness::ANY).await?;
+        group.require_person(self, reader, Freshness::ANY).await?;
         let HeadAnswer { head, group_info, group_info_epoch, .. } = group.group_info(self).await?;
-        group.require_member(self, reader, Freshness::Version((&head).into())).await?;
+        group.require_person(self, reader, Freshness::Version((&head).into())).await?;
         if group_info.is_empty() || group_info_epoch != head.epoch {
             return Err(GatewayError::GroupInfoBehind { head_epoch: head.epoch, got: group_info_epoch });
         }

@@ -30,6 +30,16 @@ impl Group {
         looked.unwrap_or_else(|error| Err(StoreError::Database(error.to_string())))
     }
 
+    /// The roles of a state, if it has any.
+    pub(crate) async fn roles(
+        self: &Arc<Self>,
+        state: &StateId,
+    ) -> Result<Option<group_log::roles::Roles>, StoreError> {
+        let (group, state) = (Arc::clone(self), *state);
+        let looked = tokio::task::spawn_blocking(move || group.states.lock().roles(&state)).await;
+        looked.unwrap_or_else(|error| Err(StoreError::Database(error.to_string())))
+    }
+
     async fn is_in(self: &Arc<Self>, client: &ClientId, states: &[StateId]) -> Result<bool, StoreError> {
         for state in states {
             if self.members(state).await?.is_some_and(|members| members.contains(client)) {

@@ -12,6 +12,7 @@ use group_log::{
     ClientId, Content, EntryId, EntryKind, Record, StateId, View,
     fork::{BranchEntry, CommitFacts, ForkView, Recorded},
     group_info::{lacks_tree, with_tree},
+    roles::Roles,
     roster::{Handshakes, Sender},
 };
 use lru::LruCache;
@@ -41,7 +42,7 @@ pub struct Looked {
     pub sender: Sender,
     /// What is known of a handshake; nothing for an application message.
     pub evidence: Option<Evidence>,
-    /// Whether commits are verified in the state that it was made in. Looked up only for a handshake that is not verified itself.
+    /// Whether commits are verified in the state that it was made in. Looked up only for a handshake that is not verified itself, or gives the first roles.
     pub handshakes: Handshakes,
     /// It comes with a GroupInfo that has the ratchet tree.
     pub has_tree: bool,
@@ -130,6 +131,12 @@ impl States {
         Ok(Some(members))
     }
 
+    /// The roles of a state, if it has any.
+    pub(crate) fn roles(&mut self, at: &StateId) -> Result<Option<Roles>, StoreError> {
+        self.keep_state(at)?;
+        Ok(self.kept.get(at).and_then(PublicState::roles))
+    }
+
     /// The whole GroupInfo of a state, if one came with the entry that leads to it.
     pub(crate) fn group_info(&mut self, at: &StateId) -> Result<Option<Bytes>, StoreError> {
         let Some(Source { group_info, .. }) = self.source(at)? else { return Ok(None) };
@@ -159,6 +166,9 @@ impl States {
             return Ok(looked);
         }
         let (evidence, checked) = self.examine(handshake)?;
+        if matches!(&evidence, Evidence::Verified(effect) if effect.gives_first_roles()) {
+            looked.handshakes = self.handshakes(&handshake.parent)?;
+        }
         looked.evidence = Some(evidence);
         let after = handshake.id.as_state();
         match checked {

@@ -12,6 +12,7 @@ use tonic::{Extensions, metadata::MetadataMap};
 
 use crate::error::GatewayError;
 
+mod devices;
 mod key_file;
 mod keys;
 mod oidc;
@@ -19,6 +20,8 @@ mod proof;
 mod refresh;
 mod tokens;
 
+pub use devices::DEVICE_KEY;
+pub(crate) use devices::{Devices, Restrictions};
 pub use key_file::TokenKeysError;
 pub use oidc::{OidcProvider, is_secure_url};
 use proof::Proof;
@@ -149,8 +152,10 @@ fn bearer(value: &[u8]) -> Option<&str> {
 
 impl Authenticator for CertificateOrToken {
     fn authenticate(&self, caller: Caller<'_>) -> Result<Principal, GatewayError> {
-        let (client, expires_at, key_withdrawn) = match (self.by_certificate(caller)?, self.by_token(caller)?)
-        {
+        let (certificate, token) = (self.by_certificate(caller)?, self.by_token(caller)?);
+        // A certificate is shut out by revoking it.
+        let signed_in_at = token.as_ref().map_or(u64::MAX, |token| token.signed_in_at);
+        let (client, expires_at, key_withdrawn) = match (certificate, token) {
             (Some((client, _)), Some(token)) if client != token.client => {
                 return Err(GatewayError::denied("the token is another client's than the certificate"));
             }
@@ -171,6 +176,7 @@ impl Authenticator for CertificateOrToken {
         Ok(Principal::proven(
             client,
             expires_at,
+            signed_in_at,
             Proof { clock: self.clock.clone(), key_withdrawn, certificate },
         ))
     }

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use super::devices::Device;
 use crate::error::GatewayError;
 
 /// A client that has said who it is.
@@ -18,6 +19,9 @@ pub struct Principal {
     /// Seconds since 1970-01-01 00:00 UTC at which its proof expires.
     pub expires_at: Option<u64>,
     proof: Option<Arc<Proof>>,
+    /// When its person signed in, in seconds since 1970.
+    pub(super) signed_in_at: u64,
+    pub(super) device: Option<Device>,
 }
 
 /// What can end a proof.
@@ -37,15 +41,32 @@ impl fmt::Debug for Proof {
 impl Principal {
     /// A client that is taken at its word, for as long as it likes.
     pub fn unproven(client: ClientId) -> Self {
-        Self { client, expires_at: None, proof: None }
+        Self { client, expires_at: None, proof: None, signed_in_at: u64::MAX, device: None }
     }
 
-    pub(super) fn proven(client: ClientId, expires_at: u64, proof: Proof) -> Self {
-        Self { client, expires_at: Some(expires_at), proof: Some(Arc::new(proof)) }
+    pub(super) fn proven(client: ClientId, expires_at: u64, signed_in_at: u64, proof: Proof) -> Self {
+        Self {
+            client,
+            expires_at: Some(expires_at),
+            proof: Some(Arc::new(proof)),
+            signed_in_at,
+            device: None,
+        }
     }
 
-    /// Completes when the token or certificate expires, the token's key is withdrawn, or the certificate is revoked.
+    /// Completes when the token or certificate expires, the token's key is withdrawn, or the certificate or the device is revoked.
     pub fn proof_ended(&self) -> impl Future<Output = GatewayError> + Send + use<> {
+        let (expired, revoked) = (self.expired(), self.clone().revoked());
+        async move {
+            tokio::select! {
+                biased;
+                error = expired => error,
+                error = revoked => error,
+            }
+        }
+    }
+
+    fn expired(&self) -> impl Future<Output = GatewayError> + Send + use<> {
         let proof = self.proof.clone().zip(self.expires_at);
         async move {
             let Some((proof, expires_at)) = proof else { return pending().await };
@@ -75,7 +96,7 @@ pub fn while_proven<T: Send + 'static>(
     who: &Principal,
     answers: impl Stream<Item = Result<T, Status>> + Send + 'static,
 ) -> Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>> {
-    if who.proof.is_none() {
+    if who.proof.is_none() && who.device.is_none() {
         return Box::pin(answers);
     }
     let mut open = Some((who.proof_ended().boxed(), answers.boxed()));

@@ -42,6 +42,8 @@ pub(super) struct Token {
     pub(super) client: ClientId,
     pub(super) expires_at: u64,
     not_before: u64,
+    /// `auth_time`, else `iat`, else 0.
+    pub(super) signed_in_at: u64,
     pub(super) key_withdrawn: CancellationToken,
 }
 
@@ -212,6 +214,10 @@ impl TokenKeys {
                 .map_err(|error| invalid(format!("{claim}: {error}")))?,
             expires_at: seconds("exp", need("exp")?)?,
             not_before: get("nbf").map_or(Ok(0), |nbf| seconds("nbf", nbf))?,
+            signed_in_at: get("auth_time")
+                .or(get("iat"))
+                .and_then(Value::as_f64)
+                .map_or(0, |seconds| seconds as u64),
             key_withdrawn,
         })
     }

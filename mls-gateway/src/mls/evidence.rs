@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use group_log::ClientId;
+use group_log::{ClientId, roles};
 
 use super::{outline::Outline, parse::GroupInfoIn};
 
@@ -38,6 +38,22 @@ pub struct Effect {
     pub adds: Vec<Add>,
     /// For a commit that adds or removes leaves: how many each client has afterwards.
     pub leaves: Option<BTreeMap<ClientId, usize>>,
+    /// If the group has roles, or is to get some.
+    pub roles: Option<Box<roles::Handshake>>,
+    /// With `roles`: whose leaves a commit removes, from left to right.
+    pub removed: Vec<Bytes>,
+}
+
+impl Effect {
+    pub(crate) fn gives_first_roles(&self) -> bool {
+        self.roles.as_ref().is_some_and(|of| of.roles.is_none())
+    }
+
+    /// Of a handshake that roles apply to, and that cannot be verified.
+    pub(super) fn unverifiable() -> Self {
+        let acts = vec![(Bytes::new(), roles::Act::Unknown)];
+        Self { roles: Some(Box::new(roles::Handshake { acts, ..Default::default() })), ..Self::default() }
+    }
 }
 
 /// Whose a leaf is.
@@ -123,7 +139,12 @@ pub(super) fn compare(
         // An external commit brings in its own leaf, and no other.
         None => adds.pop().filter(|_| adds.is_empty())?.leaf,
     };
-    Some(Effect { sender: Some(sender), adds, leaves: Some(leaves_by_client(after.into_values())) })
+    Some(Effect {
+        sender: Some(sender),
+        adds,
+        leaves: Some(leaves_by_client(after.into_values())),
+        ..Effect::default()
+    })
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod key_package;
 mod outline;
 mod parse;
 mod public_state;
+mod roles;
 mod unknown;
 
 pub use credential::client_of;

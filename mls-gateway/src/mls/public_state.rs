@@ -13,7 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use concordat_proto::log::v1::{Entry, Reason, content::Content};
-use group_log::{ClientId, group_info::with_tree, limits::MAX_COMMIT_BYTES};
+use group_log::{
+    ClientId,
+    group_info::with_tree,
+    limits::MAX_COMMIT_BYTES,
+    roles::{self, Act, Roles},
+};
 use mls_rs::{
     MlsMessage,
     error::MlsError,
@@ -38,6 +43,7 @@ use super::{
     key_package::reference_of,
     outline::Outline,
     parse::{GroupInfoIn, MessageKind, ParseError, Problem, message},
+    roles::{Acts, id_of, roles_in},
 };
 use crate::{limits::PATH_BYTES_PER_MEMBER, wire::content};
 
@@ -207,8 +213,60 @@ impl PublicState {
             .collect()
     }
 
+    /// Its roles, if it has any.
+    pub(crate) fn roles(&self) -> Option<Roles> {
+        roles_in(&self.group.group_context().extensions)
+    }
+
+    /// Nothing if the group has no roles, and gets none.
+    fn under_roles(&self, checked: &Checked) -> Option<(roles::Handshake, Vec<Bytes>)> {
+        let (proposals, sender): (Vec<_>, _) = match checked {
+            Checked::Commit(staged) => {
+                let proposer = |sender| if let Sender::Member(leaf) = sender { Some(leaf) } else { None };
+                (
+                    staged.proposals().iter().map(|of| (&of.proposal, proposer(of.sender))).collect(),
+                    leaf_at(&staged.next, staged.commit.committer),
+                )
+            }
+            Checked::Proposal(of) => match of.sender {
+                ProposalSender::Member(leaf) => {
+                    (vec![(&of.proposal, Some(leaf))], leaf_at(&self.group, leaf))
+                }
+                // Judged when a member commits it.
+                _ => return None,
+            },
+        };
+        let sets_roles = |(proposal, _): &(&Proposal, _)| matches!(proposal, Proposal::GroupContextExtensions(new) if roles_in(new).is_some());
+        if self.roles().is_none() && !proposals.iter().any(sets_roles) {
+            return None;
+        }
+        let staged = if let Checked::Commit(staged) = checked { Some(staged) } else { None };
+        let ends = staged.is_some_and(|staged| staged.successor().is_some());
+        // A key update must not cost as much as the group is large.
+        let members =
+            (ends || !proposals.is_empty()).then(|| self.group.roster().members_iter()).into_iter().flatten();
+        let mut acts = Acts {
+            extensions: &self.group.group_context().extensions,
+            leaves: members.map(|member| (member.index, id_of(&member.signing_identity))).collect(),
+            sender: sender.client.map(|client| client.to_bytes()).unwrap_or_default(),
+            acts: Vec::new(),
+        };
+        proposals.into_iter().for_each(|(proposal, proposer)| acts.push(proposal, proposer));
+        if ends {
+            acts.acts.push((acts.sender.clone(), Act::ReInit));
+        }
+        let removes = staged.map(|staged| staged.membership().removes).unwrap_or_default();
+        let removed =
+            removes.iter().map(|index| acts.leaves.get(index).cloned().unwrap_or_default()).collect();
+        Some((acts.finish(staged.is_some()), removed))
+    }
+
     /// What a handshake does that was checked here.
     pub(crate) fn effect(&self, checked: &Checked) -> Effect {
+        let (roles, removed) = self
+            .under_roles(checked)
+            .map(|(roles, removed)| (Some(Box::new(roles)), removed))
+            .unwrap_or_default();
         match checked {
             Checked::Commit(staged) => {
                 let proposals = staged.proposals().iter();
@@ -222,6 +280,8 @@ impl PublicState {
                     sender: Some(leaf_at(&staged.next, staged.commit.committer)),
                     adds: adds.collect(),
                     leaves,
+                    roles,
+                    removed,
                 }
             }
             Checked::Proposal(proposal) => {
@@ -231,7 +291,7 @@ impl PublicState {
                     ProposalSender::NewMember => add.as_ref().map(|add| add.leaf.clone()),
                     _ => None,
                 };
-                Effect { sender, adds: add.into_iter().collect(), leaves: None }
+                Effect { sender, adds: add.into_iter().collect(), leaves: None, roles, removed }
             }
         }
     }
@@ -240,10 +300,14 @@ impl PublicState {
     pub(crate) fn examine(&self, kind: MessageKind, message: &[u8], info: Option<&GroupInfoIn>) -> Evidence {
         let claim = || info.and_then(|info| info.members.clone());
         let Some(outline) = Outline::of(message) else { return Evidence::Private(claim()) };
+        let after = info.and_then(|info| Self::build(info.clone()).ok().flatten());
+        if self.roles().is_some() || after.as_ref().is_some_and(|after| after.roles().is_some()) {
+            return Evidence::Plausible(Effect::unverifiable());
+        }
         let effect = match kind {
-            MessageKind::Commit => info
-                .and_then(|info| Self::build(info.clone()).ok().flatten())
-                .and_then(|after| compare(&self.leaves(), after.leaves(), &outline, &self.proposed)),
+            MessageKind::Commit => {
+                after.and_then(|after| compare(&self.leaves(), after.leaves(), &outline, &self.proposed))
+            }
             _ => Some(Effect {
                 sender: outline.sender.map(|index| leaf_at(&self.group, index)),
                 ..Effect::default()

@@ -18,7 +18,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::log::v1 as pb;
-use group_log::GroupId;
+use group_log::{GroupId, roles::Roles};
 use tokio::time::timeout;
 
 pub(crate) use self::cache::Cache;
@@ -270,6 +270,15 @@ impl Validator {
             }
             Checked::Commit(_) => {}
         }
+    }
+
+    /// The roles of a group as it is now, if it has any.
+    pub(crate) async fn roles(&self, group_id: &GroupId) -> Result<Option<Roles>, GatewayError> {
+        let slot = self.cache.slot(group_id);
+        let mut known = slot.lock().await;
+        self.catch_up(&mut known, group_id, true).await?;
+        self.settle(group_id, &known);
+        Ok(known.position.as_ref().and_then(|position| position.state.as_ref()?.roles()))
     }
 
     /// Validates the GroupInfo that a group begins with, if it shows a ratchet tree. The state is for [`Validator::created`].

@@ -5,15 +5,19 @@ use concordat_proto::{
     log::v1::{WelcomeRecipient, content::Content},
     ordering::v1::GroupSubmission,
 };
-use group_log::{ClientId, GroupId};
+use group_log::{ClientId, GroupId, flags::Flags};
+use tokio::time::Instant;
 
 use super::Wakeups;
+use crate::limits::WAKE_PAUSE;
 
 /// What is new for others once a submission is accepted.
 pub(crate) struct News {
     group: GroupId,
     author: ClientId,
     welcomed: Vec<ClientId>,
+    /// Otherwise only those are woken whom it welcomes.
+    is_for_members: bool,
 }
 
 impl News {
@@ -23,6 +27,15 @@ impl News {
                 Some(Content::Commit(commit)) => &commit.recipients,
                 _ => &[],
             };
+        let content = submission.content.as_ref();
+        let flags = content
+            .and_then(|content| content.mls_message())
+            .map(|message| Flags::of(message))
+            .unwrap_or_default();
+        let is_for_members = match content.and_then(|content| content.content.as_ref()) {
+            Some(Content::Application(_)) => !flags.has(Flags::QUIET),
+            _ => flags.has(Flags::WAKES),
+        };
         let welcomed = in_commit.iter().chain(&submission.recipients);
         let welcomed = welcomed.filter(|to| to.client_id != submission.author);
         // Copies, so that the submission is not kept.
@@ -31,11 +44,16 @@ impl News {
             group: GroupId::new(copy(&submission.group_id)).ok()?,
             author: ClientId::new(copy(&submission.author)).ok()?,
             welcomed: welcomed.filter_map(|to| ClientId::new(copy(&to.client_id)).ok()).collect(),
+            is_for_members,
         })
     }
 
     /// The submission is accepted: in the log, or on a branch.
     pub(crate) fn announce(self, wakeups: &Wakeups, on_branch: bool) {
+        if !self.is_for_members {
+            let at = Instant::now() + WAKE_PAUSE;
+            return self.welcomed.into_iter().for_each(|client| wakeups.call_at(client, at));
+        }
         wakeups.news(&self.group, Some(&self.author), self.welcomed);
         if on_branch {
             wakeups.is_on_branch(&self.group);

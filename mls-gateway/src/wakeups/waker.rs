@@ -142,12 +142,14 @@ impl Waker {
         }
     }
 
-    /// The members of a group, without the one who needs not be told.
+    /// The members of a group, without the devices of the one who needs not be told.
     async fn members_but(&self, group: GroupId, author: Option<ClientId>) -> Vec<Bytes> {
         match self.delivery.members(&group).await {
             Ok(members) => {
                 self.wakeups.agenda.lock().looked_at(group, members.len(), Instant::now());
-                let others = members.iter().filter(|member| Some(*member) != author.as_ref());
+                let others = members
+                    .iter()
+                    .filter(|member| Some(member.person()) != author.as_ref().map(ClientId::person));
                 others.map(ClientId::to_bytes).collect()
             }
             Err(GatewayError::NoQuorum | GatewayError::Unreachable(_)) => {

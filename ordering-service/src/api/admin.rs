@@ -7,11 +7,13 @@ use concordat_proto::{
     log::v1::Refused,
     ordering::v1::{
         AddLearnerRequest, AddLearnerResponse, BootstrapRequest, BootstrapResponse, DeleteGroupRequest,
-        DeleteGroupResponse, DrainRequest, DrainResponse, EvictGatewayRequest, EvictGatewayResponse,
-        ExamineRequest, ExamineResponse, GetStatusRequest, GetStatusResponse, ListGatewaysRequest,
-        ListGatewaysResponse, PromoteRequest, PromoteResponse, RecordBackupRequest, RecordBackupResponse,
-        RemoveRequest, RemoveResponse, SetLogFilterRequest, SetLogFilterResponse, TransferLeaderRequest,
-        TransferLeaderResponse, admin_server::Admin,
+        DeleteGroupResponse, DrainRequest, DrainResponse, ErasePersonRequest, ErasePersonResponse,
+        EvictGatewayRequest, EvictGatewayResponse, ExamineRequest, ExamineResponse, GetStatusRequest,
+        GetStatusResponse, ListDevicesRequest, ListDevicesResponse, ListGatewaysRequest,
+        ListGatewaysResponse, PromoteRequest, PromoteResponse, ReadAccountsRequest, RecordBackupRequest,
+        RecordBackupResponse, RemoveRequest, RemoveResponse, RevokeDeviceRequest, RevokeDeviceResponse,
+        SetLogFilterRequest, SetLogFilterResponse, TransferLeaderRequest, TransferLeaderResponse,
+        admin_server::Admin,
     },
     raft::v1::{Voters, administer_request::Change},
 };
@@ -145,6 +147,36 @@ impl Admin for AdminApi {
         });
         administer(&self.node, &found.await?, Change::DeleteGroup(group_id), limits::ADMIN_TIMEOUT).await?;
         Ok(Response::new(DeleteGroupResponse {}))
+    }
+
+    async fn list_devices(
+        &self,
+        request: Request<ListDevicesRequest>,
+    ) -> Result<Response<ListDevicesResponse>, Status> {
+        let person = request.into_inner().person;
+        let request =
+            ReadAccountsRequest { reader: person.clone(), people: vec![person], linearizable: true };
+        Ok(Response::new(ListDevicesResponse {
+            devices: super::accounts::read(&self.node, request).await?.devices,
+        }))
+    }
+
+    async fn revoke_device(
+        &self,
+        request: Request<RevokeDeviceRequest>,
+    ) -> Result<Response<RevokeDeviceResponse>, Status> {
+        let change = Change::RevokeDevice(request.into_inner().client_id);
+        administer(&self.node, self.node.shards()?.directory(), change, limits::ADMIN_TIMEOUT).await?;
+        Ok(Response::new(RevokeDeviceResponse {}))
+    }
+
+    async fn erase_person(
+        &self,
+        request: Request<ErasePersonRequest>,
+    ) -> Result<Response<ErasePersonResponse>, Status> {
+        let change = Change::ErasePerson(request.into_inner().person);
+        administer(&self.node, self.node.shards()?.directory(), change, limits::ADMIN_TIMEOUT).await?;
+        Ok(Response::new(ErasePersonResponse {}))
     }
 
     type BackupStream = backup::BackupStream;

@@ -1,5 +1,6 @@
 //! What a node serves: gateways, operators, and its peers.
 
+mod accounts;
 pub(crate) mod admin;
 pub(crate) mod callers;
 pub(crate) mod find;

@@ -12,10 +12,11 @@ use concordat_proto::{
         CheckSignatureKeysRequest, CheckSignatureKeysResponse, FindSleepersRequest, FindSleepersResponse,
         GetHeadRequest, GetHeadResponse, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
         GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, LocateRequest,
-        LocateResponse, QuorumState, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, ReadPrunedEntriesRequest,
-        ReadPrunedEntriesResponse, SubmitRequest, SubscribeRequest, SubscribeResponse, WatchQuorumRequest,
-        ordering_server::Ordering,
+        LocateResponse, QuorumState, ReadAccountsRequest, ReadAccountsResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest,
+        ReadInboxResponse, ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, ReadRestrictionsRequest,
+        ReadRestrictionsResponse, SendSignalRequest, SendSignalResponse, SubmitRequest, SubscribeRequest,
+        SubscribeResponse, WatchQuorumRequest, ordering_server::Ordering,
     },
 };
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
@@ -23,7 +24,7 @@ use tokio::{sync::watch, time::timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    find, read, submit,
+    accounts, find, read, submit,
     submit::{Admission, Answers, Caller, PASS_ON_KEY},
     subscribe, wakeups,
 };
@@ -132,6 +133,33 @@ impl Ordering for OrderingApi {
         request: Request<CheckSignatureKeysRequest>,
     ) -> Result<Response<CheckSignatureKeysResponse>, Status> {
         Ok(Response::new(read::signature_keys(&self.node, request.into_inner()).await?))
+    }
+
+    async fn read_accounts(
+        &self,
+        request: Request<ReadAccountsRequest>,
+    ) -> Result<Response<ReadAccountsResponse>, Status> {
+        self.vouched(&request).check(&request.get_ref().reader).map_err(ApiError::from)?;
+        Ok(Response::new(accounts::read(&self.node, request.into_inner()).await?))
+    }
+
+    async fn read_restrictions(
+        &self,
+        request: Request<ReadRestrictionsRequest>,
+    ) -> Result<Response<ReadRestrictionsResponse>, Status> {
+        Ok(Response::new(accounts::restrictions(&self.node, request.into_inner()).await?))
+    }
+
+    async fn send_signal(
+        &self,
+        request: Request<SendSignalRequest>,
+    ) -> Result<Response<SendSignalResponse>, Status> {
+        let (vouched, signal) = (self.vouched(&request), request.into_inner().signal.unwrap_or_default());
+        find::check_client_id(&signal.author)
+            .and_then(|()| vouched.check(&signal.author))
+            .map_err(ApiError::from)?;
+        accounts::pass_on(&self.node, signal)?;
+        Ok(Response::new(SendSignalResponse {}))
     }
 
     async fn get_wakeups(

@@ -178,11 +178,16 @@ pub(crate) async fn key_package_status(
     node: &Arc<Node>,
     request: GetKeyPackageStatusRequest,
 ) -> Result<GetKeyPackageStatusResponse, ApiError> {
-    check_client_id(&request.client_id)?;
+    let owner = convert::client_id("client_id", request.client_id.clone())
+        .map_err(|error| Refused::from(&error))?
+        .person();
     let directory = directory(node, request.linearizable).await?;
     let now = node.clock.now_ms() / 1000;
     let (key_packages, last_resorts) = blocking(move || {
         let reader = directory.reader();
+        if !request.reader.is_empty() && reader.account(&owner)?.blocks(&request.reader) {
+            return Ok(Default::default());
+        }
         Ok((reader.key_packages(&request.client_id, now)?, reader.last_resorts(&request.client_id)?))
     })
     .await?;
@@ -207,7 +212,7 @@ pub(crate) async fn signature_keys(
     blocking(move || {
         for SignatureKey { client_id, key } in request.keys {
             check_client_id(&client_id)?;
-            if !directory.reader().has_shown_key(&client_id, &key)? {
+            if !directory.reader().has_shown_key(&client_id, &key, &request.adder)? {
                 return Ok(CheckSignatureKeysResponse { not_shown_by: client_id });
             }
         }

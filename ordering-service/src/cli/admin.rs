@@ -163,6 +163,29 @@ enum Call {
         #[arg(long)]
         yes: bool,
     },
+    /// List the devices of a person.
+    Devices {
+        /// The person's id: what its tokens say.
+        person: String,
+    },
+    /// Shut a lost device out at every gateway, and have its groups remove it. End its session at the identity provider, too.
+    Revoke {
+        /// Its id as `devices` shows it, in quotes: 'ann;device=phone'.
+        device: String,
+    },
+    /// Erase a person (devices, KeyPackages, inbox, wake-ups and lists; its groups remove it) or a group, for good. Does it only with --yes.
+    #[command(group = clap::ArgGroup::new("what").required(true))]
+    Erase {
+        /// The person's id: what its tokens say.
+        #[arg(long, group = "what")]
+        person: Option<String>,
+        /// The group's id, in hexadecimal. The same as `delete-group`.
+        #[arg(long, group = "what", value_parser = parse_group)]
+        group: Option<Bytes>,
+        /// Do it.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Hand the leadership of a shard to another voter that is caught up.
     TransferLeader {
         /// The shard; 0 is the directory.
@@ -277,7 +300,12 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
             print!("{}", table::gateways(&listed.into_inner().gateways));
         }
         Call::Evict { gateway, yes } => evict(&mut client, gateway, yes).await?,
-        Call::DeleteGroup { group, yes } => {
+        Call::Devices { person } => super::people::list(&mut client, &person).await?,
+        Call::Revoke { device } => super::people::revoke(&mut client, &device).await?,
+        Call::Erase { person, group: None, yes } => {
+            super::people::erase(&mut client, &person.unwrap_or_default(), yes).await?
+        }
+        Call::DeleteGroup { group, yes } | Call::Erase { group: Some(group), yes, .. } => {
             anyhow::ensure!(
                 yes,
                 "nothing was deleted. The members would lose what they have not read, and the id could not be used again: add --yes to do it"

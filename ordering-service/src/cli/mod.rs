@@ -6,6 +6,7 @@ mod first_nodes;
 mod health;
 mod members;
 mod output;
+mod people;
 mod probe;
 mod progress;
 mod recover;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concordat_proto::{
     convert::gateway_id,
     log::v1::Refused,
-    ordering::v1::outcome::Outcome,
+    ordering::v1::{Command, Depart, command, outcome::Outcome},
     raft::v1::{
         AddLearner, AdministerRequest, AdministerResponse, Done, administer_request::Change,
         administer_response::Response,
@@ -17,8 +17,9 @@ use tokio::time::{Duration, Instant, sleep, timeout_at};
 use super::leaders::hand_over;
 use crate::{
     branches,
+    consensus::propose,
     error::ApiError,
-    feature_level::{self, DELETIONS},
+    feature_level::{self, DELETIONS, PEOPLE},
     limits,
     node::Node,
     raft::{
@@ -48,6 +49,23 @@ pub(crate) async fn carry_out(
         Change::HandOver(to) => hand_over(node, shard, to, deadline).await,
         Change::EvictGateway(id) => evict(node, shard, &id, deadline).await,
         Change::DeleteGroup(id) => delete_group(node, shard, id).await,
+        Change::RevokeDevice(client_id) => {
+            depart(node, shard, Depart { client_id, erases_person: false }).await
+        }
+        Change::ErasePerson(client_id) => {
+            depart(node, shard, Depart { client_id, erases_person: true }).await
+        }
+    }
+}
+
+async fn depart(node: &Node, shard: &Shard, depart: Depart) -> Result<Answer, ApiError> {
+    if !feature_level::is_active(shard, PEOPLE) {
+        feature_level::raise(node, shard).await;
+    }
+    match propose(node, shard, Command { command: Some(command::Command::Depart(depart)) }).await {
+        Some(Outcome::Refused(refused)) => Err(ApiError::Precondition(refused.message)),
+        Some(Outcome::AccountChanged(_)) => Ok(Answer::Done),
+        _ => Ok(Answer::NotLeader),
     }
 }
 

@@ -19,8 +19,9 @@ use std::{
 
 use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType, DBWithThreadMode,
-    ErrorKind, LiveFile, LogLevel, LruCacheOptions, MultiThreaded, Options, WriteBatch, WriteOptions,
+    BlockBasedOptions, BottommostLevelCompaction, BoundColumnFamily, Cache, ColumnFamilyDescriptor,
+    CompactOptions, DBCompressionType, DBWithThreadMode, ErrorKind, LiveFile, LogLevel, LruCacheOptions,
+    MultiThreaded, Options, WriteBatch, WriteOptions,
 };
 use tokio::sync::watch;
 
@@ -194,6 +195,17 @@ impl Database {
             self.rocks.compact_range_cf(&family, Some(first), Some(last));
         }
         Ok(is_complete)
+    }
+
+    /// Rewrites all files of a column family without what was deleted. False if there is no room for that.
+    pub(crate) fn compact(&self, name: &str) -> Result<bool, StorageError> {
+        let has_room = has_room_for_copy(self.rocks.path(), self.bytes(name));
+        if has_room {
+            let mut options = CompactOptions::default();
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+            self.rocks.compact_range_cf_opt(&self.need(name)?, None::<&[u8]>, None::<&[u8]>, &options);
+        }
+        Ok(has_room)
     }
 
     /// Bytes of the files of a column family.

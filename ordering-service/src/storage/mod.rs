@@ -237,6 +237,33 @@ impl Storage {
         Ok(())
     }
 
+    /// How many erasures of a shard have left this disk.
+    pub(crate) fn scrubbed(&self, shard: ShardId) -> u64 {
+        fs::read_to_string(self.0.scrubbed_file(shard)).ok().and_then(|count| count.parse().ok()).unwrap_or(0)
+    }
+
+    /// Rewrites the files that hold what a shard has deleted by its first `count` erasures, which are in its log up to `index`. False if that
+    /// has to wait: for the purge, for a snapshot that is read, or for room.
+    pub(crate) fn scrub(&self, shard: ShardId, count: u64, index: u64) -> Result<bool, StorageError> {
+        let state = self.0.state(shard)?;
+        if state.log.bounds().0.is_none_or(|purged| purged.index < index) {
+            return Ok(false);
+        }
+        let sweep = || self.sweep(shard).map(|()| self.wait_swept());
+        sweep()?;
+        self.0.medium.erase_forgotten(shard)?;
+        sweep()?;
+        state.flush()?;
+        if self.0.medium.is_erasing() || !self.0.database.compact(&state.current().state_family)? {
+            return Ok(false);
+        }
+        // Not synced: without it the work is done again.
+        let file = self.0.scrubbed_file(shard);
+        fs::write(&file, count.to_string())
+            .map(|()| true)
+            .map_err(|error| StorageError::file("writing", &file, &error))
+    }
+
     /// Indexes of the log rows that are kept for a shard, be they part of its log or referred to by its state. Reads them all: for tests
     /// and diagnosis.
     pub fn kept_rows(&self, shard: ShardId) -> Result<Vec<u64>, StorageError> {
@@ -260,6 +287,10 @@ impl Storage {
 }
 
 impl Inner {
+    fn scrubbed_file(&self, shard: ShardId) -> std::path::PathBuf {
+        self.directory.join(format!("scrubbed.{shard}"))
+    }
+
     fn state(&self, shard: ShardId) -> Result<Arc<ShardState>, StorageError> {
         let mut shards = self.shards.lock();
         if let Some(state) = shards.get(&shard) {

@@ -15,7 +15,7 @@ mod void;
 pub use branch::{entry_id, facts_in, facts_out, gateway_id, in_order, leaf_id, leaf_ids, leaves, log_entry};
 pub use command::{DEPARTURES, GroupCommand, RECONCILING_RETRY_MS};
 pub use content::recipients;
-pub use refusal::{DELETED_FACT, NEEDS_TREE, refused};
+pub use refusal::{DELETED_FACT, NEEDS_TREE, REVOKED, refused, shut_out};
 pub use void::{AFTER_VOID, report};
 
 use bytes::Bytes;

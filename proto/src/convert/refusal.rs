@@ -10,6 +10,15 @@ use crate::log::v1::{Reason, Refused};
 /// The fact by which a node refuses a lean commit that has to be a checkpoint.
 pub const NEEDS_TREE: &str = "needs_tree";
 
+/// The fact by which a device learns that no token lets it in any more.
+pub const REVOKED: &str = "revoked";
+
+/// A device is not let in.
+pub fn shut_out(denied: group_log::account::Denied) -> Refused {
+    let fact = (denied == group_log::account::Denied::Revoked).then(|| (REVOKED, "true".to_owned()));
+    refused(Reason::Unauthenticated, denied, fact)
+}
+
 /// A refusal from its parts.
 pub fn refused<'a>(
     reason: Reason,

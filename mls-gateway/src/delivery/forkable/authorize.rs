@@ -3,18 +3,24 @@
 use std::collections::BTreeSet;
 
 use concordat_proto::{
+    convert::refused,
     gateway::v1::BranchEvent,
-    log::v1::{Policy, WelcomeRecipient},
+    log::v1::{Policy, Reason, WelcomeRecipient},
     ordering::v1::RosterQuery,
 };
-use group_log::{ClientId, Content, View, fork::BranchEntry, roster::Sender};
+use group_log::{
+    ClientId, Content, View,
+    fork::{BranchEntry, ForkView, Recorded},
+    roles::{Denied, Roles},
+    roster::Sender,
+};
 use tokio::time::timeout;
 
 use super::Forkable;
 use crate::{
     access::{
         Access, Act, Denial, Doors, Handshake, Standing, Tenure, Violation, authorize, authorize_policy,
-        judge,
+        has_person, judge,
     },
     delivery::Delivery,
     demls::Looked,
@@ -83,13 +89,28 @@ impl Forkable {
         delivery: &Delivery,
         author: &ClientId,
         policy: &Policy,
+        is_admin: Option<bool>,
     ) -> Result<(), GatewayError> {
         let head = self.read_head(delivery, delivery.detour(self.copy.shard).is_none()).await?;
         let is_creator =
             self.copy.rows.record(1)?.is_some_and(|create| create.author.as_ref() == Some(author));
         // The cluster refuses turns in such a group, and says why.
         let retention = Policy { turns: None, ..*policy };
-        Ok(authorize_policy(&head.policy.into(), &retention, &BTreeSet::new(), is_creator)?)
+        Ok(authorize_policy(
+            &head.policy.into(),
+            &retention,
+            &BTreeSet::new(),
+            is_admin.unwrap_or(is_creator),
+        )?)
+    }
+
+    /// The roles at the head of the log.
+    pub(in crate::delivery) async fn roles(
+        &self,
+        delivery: &Delivery,
+    ) -> Result<Option<Roles>, GatewayError> {
+        let head = self.read_head(delivery, delivery.detour(self.copy.shard).is_none()).await?;
+        Ok(self.copy.roles(&head.state_id).await?)
     }
 
     /// Whether the author of an entry may submit it now. Returns the leaves whose keys could not be held against the directory.
@@ -124,6 +145,12 @@ impl Forkable {
         self.judge(delivery, entry, looked).await.map(drop)
     }
 
+    fn has_left_behind(&self, entry: &BranchEntry) -> Result<bool, GatewayError> {
+        let is_canonical =
+            matches!(self.copy.rows.recorded(&entry.parent.into())?, Some(Recorded::Canonical { .. }));
+        Ok(is_canonical && self.copy.rows.head()?.is_some_and(|head| head.state_id != entry.parent))
+    }
+
     async fn require_in_parent(&self, entry: &BranchEntry) -> Result<(), GatewayError> {
         match self.copy.members(&entry.parent).await? {
             Some(members) if members.contains(&entry.author) => Ok(()),
@@ -154,7 +181,12 @@ impl Forkable {
             _ => Standing::Former(Tenure::default()),
         };
         let commits = delivery.validator.last_commits(&self.copy.id, head.seq, true).await?;
-        let doors = Doors { group_info_is_secret: !commits.may_have_removed, takes_join_requests: false };
+        let has_its_person = has_person(&self.copy.everybody().await?, &entry.author);
+        let doors = Doors {
+            group_info_is_secret: !commits.may_have_removed,
+            takes_join_requests: false,
+            has_its_person,
+        };
         authorize(Act::Commit { sender: looked.sender, is_past: false }, standing, doors)?;
         Ok(())
     }
@@ -170,6 +202,13 @@ impl Forkable {
             Content::Commit(commit) => commit.recipients.iter().cloned().map(Into::into).collect(),
             _ => Vec::new(),
         };
+        // What the log has was judged then, when other removals were owed.
+        let is_recorded = self.copy.rows.recorded(&entry.id())?.is_some();
+        let owed = self.copy.rows.fork()?.owed;
+        let removed = if let Evidence::Verified(effect) = evidence { &effect.removed[..] } else { &[] };
+        let is_owed = |client: &[u8]| {
+            entry.facts.removes.iter().zip(removed).any(|(leaf, id)| id == client && owed.contains(leaf))
+        };
         let judged = judge(&Handshake {
             members: &self.copy.members(&entry.parent).await?.unwrap_or_default(),
             handshakes: looked.handshakes,
@@ -178,7 +217,20 @@ impl Forkable {
             sender: looked.sender,
             evidence,
             recipients: &recipients,
-        })?;
+            has_tree: looked.has_tree,
+            may_go: &|client| is_recorded || is_owed(client) || delivery.restrictions.is_gone(client),
+        });
+        let judged = match judged {
+            // All members race for a removal that is owed, and it is owed no more when one has won.
+            Err(Violation::Roles(Denied::Lacks(_))) if self.has_left_behind(entry)? => {
+                return Err(GatewayError::Refused(refused(
+                    Reason::WrongState,
+                    "the log has gone on from this state: follow it",
+                    [],
+                )));
+            }
+            judged => judged?,
+        };
         // A resync removes its own old leaf, which the fork rules would take for the removal that they wait for.
         if looked.sender == Sender::NewMemberCommit
             && self.copy.is_being_removed(&entry.author, &entry.facts.removes).await?
@@ -193,7 +245,7 @@ impl Forkable {
         if !self.registry.paths().is_direct(DIRECTORY_SHARD) {
             return Ok(judged.foreign_leaves);
         }
-        delivery.check_keys(&judged.foreign_leaves).await?;
+        delivery.check_keys(&judged.foreign_leaves, &entry.author).await?;
         Ok(Vec::new())
     }
 }

@@ -205,7 +205,7 @@ impl Forkable {
         let ordering = async {
             // The directory is also missed for a moment after a start or an election. Only another gateway's way leads past it.
             if paths.is_direct(group.shard) || !paths.reaches_quorum(group.shard) {
-                delivery.check_keys(&prepared.unchecked).await?;
+                delivery.check_keys(&prepared.unchecked, &prepared.entry.author).await?;
             }
             paths.submit(group.shard, &command).await
         };

@@ -3,6 +3,7 @@
 //! One RocksDB. Rows are written as they come and become durable with the next [`Store::sync`], which covers every write before it;
 //! nothing is answered for before that.
 
+mod erasure;
 mod synced;
 mod view;
 
@@ -119,7 +120,7 @@ impl Store {
     /// Deletes every group and takes another identity, atomically.
     fn start_over(&mut self, id: GatewayId, cluster_id: &str) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
-        for kind in OF_A_GROUP {
+        for kind in OF_A_GROUP.into_iter().chain([erasure::RESTRICTION]) {
             batch.delete_range([kind], [kind + 1]);
         }
         batch.put(MARKER, encode_marker(id, Some(cluster_id)));

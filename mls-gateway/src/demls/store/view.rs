@@ -64,6 +64,7 @@ impl GroupRows {
             let end = [&prefix[..], &[0xff; 33]].concat();
             batch.delete_range(prefix, end);
         }
+        batch.put(super::erasure::UNSCRUBBED, self.store.db.latest_sequence_number().to_be_bytes());
         self.store.write(batch)
     }
 

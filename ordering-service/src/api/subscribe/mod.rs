@@ -110,6 +110,7 @@ impl Subscriber {
                     Err(_) => return,
                 },
                 Some((ids, confirmed)) = next(&mut self.confirming) => self.confirmed(ids, confirmed).await,
+                signal = dirty.next_signal() => send(&self.out, 0, vec![Response::Signal(signal)]).await,
                 first = dirty.next() => self.visit(first).await,
             };
             if let Err(status) = served {

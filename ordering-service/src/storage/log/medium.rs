@@ -87,6 +87,16 @@ pub trait Medium: Send + Sync + 'static {
         self.forget(shard, indexes)
     }
 
+    /// As [`Medium::erase`], for all rows of a shard that were forgotten before.
+    fn erase_forgotten(&self, _shard: ShardId) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Whether rows are left that have to be erased.
+    fn is_erasing(&self) -> bool {
+        false
+    }
+
     /// One step of giving back to the disk what forgotten rows took. Called by whoever calls [`Medium::forget`], never by two at once.
     fn reclaim(&self) -> Result<Reclaim, StorageError>;
 

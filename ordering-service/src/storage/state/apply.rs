@@ -12,8 +12,9 @@ use openraft::EntryPayload;
 use tokio::time::Instant;
 
 use super::{
+    accounts,
     batch::Batch,
-    branches, deletion, directory, expected, forks, groups, inbox, key_packages,
+    branches, deletion, departures, directory, expected, forks, groups, inbox, key_packages,
     keys::RowKey,
     prune, roster,
     shard::{Position, ShardState},
@@ -169,6 +170,9 @@ fn command(
         Kind::RegisterWakeup(_) | Kind::ForgetWakeup(_) | Kind::TakeWakeups(_) | Kind::NoteWakeups(_) => {
             (wakeups::command(batch, command, origin)?, false)
         }
+        Kind::ChangeAccount(command) => (accounts::change(batch, command, origin)?, false),
+        Kind::Depart(command) => (accounts::depart(batch, command, origin)?, false),
+        Kind::ForgetDevice(command) => (departures::forget(batch, command)?, false),
         Kind::UseRules(newer) => (use_rules(batch, newer)?, false),
     };
     Ok((name, answer, referenced))

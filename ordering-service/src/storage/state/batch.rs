@@ -34,6 +34,8 @@ pub(crate) struct Batch<'a> {
     /// Read once.
     rules: OnceCell<u32>,
     inboxes: BTreeMap<Bytes, u64>,
+    /// What else the observer is told.
+    news: Vec<Advanced>,
     /// Welcomes dropped because an inbox was full.
     pub(crate) dropped: u64,
 }
@@ -51,6 +53,7 @@ impl<'a> Batch<'a> {
             deleted,
             rules: OnceCell::new(),
             inboxes,
+            news: Vec::new(),
             dropped: 0,
         })
     }
@@ -230,6 +233,16 @@ impl<'a> Batch<'a> {
         self.inboxes.insert(client, position);
     }
 
+    /// An account's restriction has changed.
+    pub(crate) fn restricted(&mut self) {
+        self.news.push(Advanced::Restrictions);
+    }
+
+    /// A client that came into a group is gone.
+    pub(crate) fn member_gone(&mut self, group_id: Bytes, departure: u64) {
+        self.news.push(Advanced::MemberGone { group_id, departure });
+    }
+
     /// No row refers to this log entry.
     pub(crate) fn unreferenced(&mut self, index: u64) {
         self.put(&RowKey::Unreferenced { index }, Bytes::new());
@@ -249,6 +262,7 @@ impl<'a> Batch<'a> {
         advanced.extend(self.deleted.into_iter().map(|group_id| Advanced::Group { group_id, seq: 0 }));
         let inboxes = self.inboxes.into_iter();
         advanced.extend(inboxes.map(|(client_id, position)| Advanced::Inbox { client_id, position }));
+        advanced.extend(self.news);
         (self.changes, self.groups, advanced)
     }
 }

@@ -6,7 +6,7 @@ use group_log::EntryKind;
 use super::{
     apply::Origin,
     batch::Batch,
-    groups, inbox,
+    departures, groups, inbox,
     keys::{Referring, RowKey, ranges_of, trailing_name, trailing_number},
     payload::Payloads,
     place::{PayloadRef, ReportedAt},
@@ -43,6 +43,7 @@ pub(super) fn step(batch: &mut Batch<'_>, group: &Bytes, origin: Origin) -> Resu
         }
     }
     batch.delete(&RowKey::Erasing { group });
+    departures::note_erasure(batch)?;
     Ok(true)
 }
 

@@ -20,6 +20,7 @@ use concordat_proto::{
 };
 
 use super::{
+    accounts,
     apply::Origin,
     batch::Batch,
     keys::RowKey,
@@ -151,7 +152,9 @@ pub(super) fn claim_several(
     if all_or_none {
         for client in &client_ids {
             let key = RowKey::Claim { client, claimer: &claimer, claim: &claim_id };
-            if batch.get(&key)?.is_none() && find(batch, client, &wanted)?.1.is_none() {
+            if accounts::blocks(batch, client, &claimer)?
+                || (batch.get(&key)?.is_none() && find(batch, client, &wanted)?.1.is_none())
+            {
                 answer.without.push(client.clone());
             }
         }
@@ -178,6 +181,9 @@ fn hand_out(
     claim: &Bytes,
     wanted: &Wanted<'_>,
 ) -> Result<Option<KeyPackage>, StorageError> {
+    if accounts::blocks(batch, client, claimer)? {
+        return Ok(None);
+    }
     let key = RowKey::Claim { client, claimer, claim };
     if let Some(package) = batch.get_as(&key, "a claim", decode_key_package)? {
         return Ok(Some(package));

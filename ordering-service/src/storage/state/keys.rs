@@ -41,6 +41,11 @@
 //! | 43 | client, claimer, claim id | the KeyPackage that a claim got |
 //! | 44 | client, number | a claim, in order |
 //! | 45 | client | the KeyPackages of last resort |
+//! | 48 | digest of a person | the number of its restriction, and its account |
+//! | 49 | number | a restriction |
+//! | 4a | number | a departed device that data shards have yet to forget |
+//! | 4b | | the last such number that was given, or that this data shard is through with |
+//! | 4c | | how often rows were deleted that have to leave the disk |
 //! | 50 | group | the collection that is open |
 //! | 51 | gateway, group | nothing: the gateway is registered for the group |
 //! | 52 | gateway | when it was last seen |
@@ -93,6 +98,11 @@ const CLAIM_ORDER: u8 = 0x44;
 const LAST_RESORT: u8 = 0x45;
 const WAKEUPS: u8 = 0x46;
 const WAKEUP_DUE: u8 = 0x47;
+const ACCOUNT: u8 = 0x48;
+const RESTRICTION: u8 = 0x49;
+const DEPARTURE: u8 = 0x4a;
+const LAST_DEPARTURE: u8 = 0x4b;
+const ERASURES: u8 = 0x4c;
 const OPEN: u8 = 0x50;
 const GROUP_OF: u8 = 0x51;
 const GATEWAY: u8 = 0x52;
@@ -143,6 +153,11 @@ pub(crate) enum RowKey<'a> {
     LastResort { client: &'a [u8] },
     Wakeups { client: &'a [u8] },
     WakeupDue { at_ms: u64, client: &'a [u8] },
+    Account { person: &'a [u8; 16] },
+    Restriction { number: u64 },
+    Departure { number: u64 },
+    LastDeparture,
+    Erasures,
     Open { group: &'a [u8] },
     GroupOf { gateway: &'a [u8; 16], group: &'a [u8] },
     Gateway { gateway: &'a [u8; 16] },
@@ -205,6 +220,11 @@ impl RowKey<'_> {
             RowKey::LastResort { client } => key(LAST_RESORT).name(client),
             RowKey::Wakeups { client } => key(WAKEUPS).name(client),
             RowKey::WakeupDue { at_ms, client } => key(WAKEUP_DUE).int(at_ms).name(client),
+            RowKey::Account { person } => key(ACCOUNT).bytes(person),
+            RowKey::Restriction { number } => key(RESTRICTION).int(number),
+            RowKey::Departure { number } => key(DEPARTURE).int(number),
+            RowKey::LastDeparture => key(LAST_DEPARTURE),
+            RowKey::Erasures => key(ERASURES),
             RowKey::Open { group } => key(OPEN).name(group),
             RowKey::GroupOf { gateway, group } => key(GROUP_OF).bytes(gateway).name(group),
             RowKey::Gateway { gateway } => key(GATEWAY).bytes(gateway),
@@ -248,6 +268,28 @@ pub(crate) fn ranges_of(group: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>,
     })
 }
 
+/// The ranges of keys (first, and after the last) of a client's inbox and KeyPackages.
+pub(crate) fn ranges_of_client(client: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    let tags = [
+        WELCOME,
+        INBOX,
+        INVITER,
+        KEY_PACKAGES,
+        KEY_PACKAGE,
+        KEY_PACKAGE_REF,
+        CLAIM,
+        CLAIM_ORDER,
+        LAST_RESORT,
+    ];
+    tags.into_iter().map(move |tag| {
+        let mut first = Vec::new();
+        KeyBytes(&mut first).byte(tag).name(client);
+        // What follows the client is a number, or a name, whose length begins with a low byte.
+        let end = [&first[..], &[0xff; 9]].concat();
+        (first, end)
+    })
+}
+
 /// What the key of a row says to those who walk over all rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowKind {
@@ -272,7 +314,8 @@ pub(crate) fn row_kind(key: &[u8]) -> Result<RowKind, DecodeError> {
             | PRUNED | REPORTS | REOPENED | WELCOME | INBOX | JOINED | SHARD_OF | KEY_PACKAGES
             | KEY_PACKAGE | KEY_PACKAGE_REF | CLAIM | CLAIM_ORDER | LAST_RESORT | WAKEUPS | WAKEUP_DUE
             | OPEN | GROUP_OF | GATEWAY | OWED | NOTED | UNSTABLE | RULES | ROSTER | TENURE | SEAT
-            | INVITER | PREDECESSOR | CREATOR | CREATED | TOMBSTONE | ERASING),
+            | INVITER | PREDECESSOR | CREATOR | CREATED | TOMBSTONE | ERASING | ACCOUNT | RESTRICTION
+            | DEPARTURE | LAST_DEPARTURE | ERASURES),
         ) => Ok(RowKind::Plain),
         Some(&got) => Err(DecodeError::Value { what: "row tag", got: got.into() }),
         None => Err(DecodeError::Short { what: "row tag", needed: 1, left: 0 }),

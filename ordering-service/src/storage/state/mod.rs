@@ -1,12 +1,14 @@
 //! The state machine of a shard: heads and references of groups, inboxes, and in the directory shard the places of groups and
 //! their members' KeyPackages.
 
+mod accounts;
 pub(crate) mod apply;
 mod attachments;
 mod batch;
 mod branches;
 mod changes;
 mod deletion;
+mod departures;
 mod directory;
 mod epochs;
 mod erase;

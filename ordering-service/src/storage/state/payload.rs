@@ -16,10 +16,13 @@ use super::{
 };
 use crate::storage::{error::StorageError, limits::REPORTS_AT_HAND};
 
+/// With the time of its proposal, in milliseconds since 1970.
+type Dated<T> = (T, u64);
+
 /// Reads payloads. Keeps the last few reports at hand: their entries are often wanted together.
 pub(super) struct Payloads<'a> {
     rows: &'a Rows<'a>,
-    reports: RefCell<VecDeque<(u64, Rc<ReportBranches>)>>,
+    reports: RefCell<VecDeque<(u64, Dated<Rc<ReportBranches>>)>>,
 }
 
 impl<'a> Payloads<'a> {
@@ -29,25 +32,25 @@ impl<'a> Payloads<'a> {
 
     /// The entry `seq` of a group as far as its record does not say it: its content, its facts and its attachments.
     pub(super) fn payload(&self, group: &[u8], seq: u64, place: PayloadRef) -> Result<Entry, StorageError> {
-        let (content, facts, attachments) = match place {
-            PayloadRef::Submission { index } => match self.command(index)? {
-                command::Command::Group(of) => (of.content, of.facts, of.attachments),
+        let (content, facts, attachments, accepted_ms) = match place {
+            PayloadRef::Submission { index } => match self.dated_command(index)? {
+                (command::Command::Group(of), at_ms) => (of.content, of.facts, of.attachments, at_ms),
                 _ => return Err(self.bad("it is no group submission")),
             },
             PayloadRef::Report(reported) => {
                 let entry = self.reported(reported)?;
-                (entry.content, entry.facts, None)
+                (entry.content, entry.facts, None, self.dated_report(reported.index)?.1)
             }
             PayloadRef::Pruned => return Err(self.bad("it was given up")),
             PayloadRef::Mark => {
                 let row = self.rows.get(&RowKey::Mark { group, seq }.encode())?;
                 let row = row.ok_or_else(|| self.rows.bad_row("a mark", "it is missing"))?;
                 let mark = Content::decode(row).map_err(|error| self.rows.bad_row("a mark", error))?;
-                (Some(mark), None, None)
+                (Some(mark), None, None, 0)
             }
         };
         let content = content.ok_or_else(|| self.bad("it carries nothing"))?;
-        Ok(Entry { content: Some(content), facts, attachments, ..Entry::default() })
+        Ok(Entry { content: Some(content), facts, attachments, accepted_ms, ..Entry::default() })
     }
 
     /// What the commit that came with this log entry does to the roster, if its gateway said so.
@@ -91,14 +94,18 @@ impl<'a> Payloads<'a> {
     }
 
     pub(super) fn report(&self, index: u64) -> Result<Rc<ReportBranches>, StorageError> {
+        Ok(self.dated_report(index)?.0)
+    }
+
+    fn dated_report(&self, index: u64) -> Result<Dated<Rc<ReportBranches>>, StorageError> {
         let mut reports = self.reports.borrow_mut();
         if let Some((_, report)) = reports.iter().find(|(known, _)| *known == index) {
             return Ok(report.clone());
         }
-        let command::Command::ReportBranches(report) = self.command(index)? else {
+        let (command::Command::ReportBranches(report), at_ms) = self.dated_command(index)? else {
             return Err(self.bad("it is no report"));
         };
-        let report = Rc::new(report);
+        let report = (Rc::new(report), at_ms);
         if reports.len() >= REPORTS_AT_HAND {
             reports.pop_front();
         }
@@ -107,8 +114,13 @@ impl<'a> Payloads<'a> {
     }
 
     fn command(&self, index: u64) -> Result<command::Command, StorageError> {
-        let command = Command::decode(self.rows.command(index)?.command).map_err(|error| self.bad(error))?;
-        command.command.ok_or_else(|| self.bad("it is empty"))
+        Ok(self.dated_command(index)?.0)
+    }
+
+    fn dated_command(&self, index: u64) -> Result<Dated<command::Command>, StorageError> {
+        let proposed = self.rows.command(index)?;
+        let command = Command::decode(proposed.command).map_err(|error| self.bad(error))?;
+        Ok((command.command.ok_or_else(|| self.bad("it is empty"))?, proposed.at_ms))
     }
 
     pub(super) fn bad(&self, error: impl std::fmt::Display) -> StorageError {

@@ -467,6 +467,12 @@ pub enum Advanced {
         /// Position of its newest Welcome.
         position: u64,
     },
+    Restrictions,
+    MemberGone {
+        group_id: Bytes,
+        /// Number of the departure.
+        departure: u64,
+    },
 }
 
 /// Told about everything that was applied, after readers can see it. Must return quickly: the next batch waits.

@@ -226,7 +226,7 @@ fn register(batch: &mut Batch<'_>, command: RegisterWakeup, origin: Origin) -> R
     store(batch, &client, &before, row)
 }
 
-fn forget(batch: &mut Batch<'_>, command: ForgetWakeup) -> Result<Outcome, StorageError> {
+pub(super) fn forget(batch: &mut Batch<'_>, command: ForgetWakeup) -> Result<Outcome, StorageError> {
     let ForgetWakeup { client_id: client, endpoint } = command;
     if let Some(refused) = check_client(&client) {
         return Ok(Outcome::Refused(refused));

@@ -333,6 +333,27 @@ impl Medium for SegmentMedium {
         Ok(())
     }
 
+    fn erase_forgotten(&self, shard: ShardId) -> Result<(), StorageError> {
+        let segments: std::collections::BTreeSet<_> =
+            self.shared.read().catalog.extents(shard).map(|(_, extent)| extent.segment).collect();
+        for segment in segments {
+            if self.files.dead(segment)?.rows() > 0 {
+                let catalog = &mut self.shared.write().catalog;
+                catalog.to_erase.insert(segment);
+                catalog.dirty.insert(segment);
+            }
+        }
+        Ok(())
+    }
+
+    fn is_erasing(&self) -> bool {
+        let catalog = &self.shared.read().catalog;
+        catalog
+            .to_erase
+            .iter()
+            .any(|segment| *segment == catalog.active || catalog.closed_bytes(*segment).is_some())
+    }
+
     fn reclaim(&self) -> Result<Reclaim, StorageError> {
         reclaim::reclaim(self)
     }

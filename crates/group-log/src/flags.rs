@@ -1,0 +1,81 @@
+//! What a sender says about a message to gateways and members alike, in its `authenticated_data` (RFC 9420 section 6).
+
+/// What stands before the byte with the flags.
+const PREFIX: &[u8] = b"concordat";
+
+/// The flags of one message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Flags(u8);
+
+impl Flags {
+    /// An application message that wakes nobody.
+    pub const QUIET: Flags = Flags(1);
+    /// A handshake that wakes the members, as otherwise only application messages do.
+    pub const WAKES: Flags = Flags(2);
+    /// An application message that holds the group's name.
+    pub const NAME: Flags = Flags(4);
+    /// A commit that removes devices which the service says are revoked or erased.
+    pub const REMOVES_GONE: Flags = Flags(8);
+
+    /// Both.
+    #[must_use]
+    pub const fn with(self, other: Flags) -> Flags {
+        Flags(self.0 | other.0)
+    }
+
+    /// Whether `flag` is set.
+    pub fn has(self, flag: Flags) -> bool {
+        self.0 & flag.0 == flag.0
+    }
+
+    /// As `authenticated_data`: empty if none is set.
+    pub fn encode(self) -> Vec<u8> {
+        if self.0 == 0 { Vec::new() } else { [PREFIX, &[self.0]].concat() }
+    }
+
+    /// Of an MLSMessage, public or private. Its signature covers them.
+    pub fn of(message: &[u8]) -> Flags {
+        match authenticated_data(message).and_then(|data| data.strip_prefix(PREFIX)) {
+            Some([flags]) => Flags(*flags),
+            _ => Flags::default(),
+        }
+    }
+}
+
+fn authenticated_data(message: &[u8]) -> Option<&[u8]> {
+    let ([0, 1, 0, wire_format], rest) = message.split_first_chunk()? else { return None };
+    let after_epoch = vector(rest)?.1.get(8..)?;
+    let skipped = match (wire_format, after_epoch.first()?) {
+        // A member or an external sender, with its index.
+        (1, 1 | 2) => 5,
+        // Another sender, or the content type of a private message.
+        (1 | 2, _) => 1,
+        _ => return None,
+    };
+    Some(vector(after_epoch.get(skipped..)?)?.0)
+}
+
+/// RFC 9420 section 2.1.2. Returns the content, and what follows.
+fn vector(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (header, rest) = bytes.split_at_checked(1 << (bytes.first()? >> 6))?;
+    let length =
+        header[1..].iter().fold(u64::from(header[0] & 0x3f), |length, byte| length << 8 | u64::from(*byte));
+    rest.split_at_checked(length.try_into().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_are_found_in_every_framing_and_in_nothing_that_is_cut_off() {
+        let flags = Flags::QUIET.with(Flags::NAME);
+        for (wire_format, before) in [(2, &[1][..]), (1, &[1, 0, 0, 0, 7]), (1, &[4])] {
+            let message =
+                [&[0, 1, 0, wire_format, 0x40, 1, b'g'][..], &[0; 8], before, &[10], &flags.encode()]
+                    .concat();
+            assert_eq!(Flags::of(&message), flags);
+            assert!((0..message.len()).all(|end| Flags::of(&message[..end]) == Flags::default()));
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! People and their devices. A client is a device, and its id says whose: `ann;device=phone`. Any other id is a person's, and that of its
+//! unnamed device.
+
+use std::collections::BTreeSet;
+
+use crate::ids::{ClientId, IdLengthError};
+
+/// Stands between a person and the name of a device. Long, so that no id has it by chance.
+pub const DEVICE_MARK: &str = ";device=";
+/// The longest name of a device, in bytes.
+pub const MAX_DEVICE_NAME_BYTES: usize = 32;
+
+/// There is no such client id.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DeviceError {
+    /// The device's name.
+    #[error(
+        "a device's name has 1 to {MAX_DEVICE_NAME_BYTES} letters, digits, `-`, `_` and `.`: choose another"
+    )]
+    Name,
+    /// The person's id.
+    #[error("a person's id must not contain `{DEVICE_MARK}`")]
+    Person,
+    /// Both together.
+    #[error(transparent)]
+    Length(#[from] IdLengthError),
+}
+
+fn is_name(name: &[u8]) -> bool {
+    (1..=MAX_DEVICE_NAME_BYTES).contains(&name.len())
+        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
+}
+
+fn find_mark(id: &[u8]) -> Option<usize> {
+    id.windows(DEVICE_MARK.len()).position(|window| window == DEVICE_MARK.as_bytes())
+}
+
+/// The person in a client id, and the name of the device if it has one.
+pub fn split(id: &[u8]) -> (&[u8], Option<&str>) {
+    let parts = find_mark(id).map(|at| (&id[..at], &id[at + DEVICE_MARK.len()..]));
+    match parts {
+        Some((person, name)) if !person.is_empty() && is_name(name) => (person, str::from_utf8(name).ok()),
+        _ => (id, None),
+    }
+}
+
+/// Whose device a client is.
+pub fn person_of(id: &[u8]) -> &[u8] {
+    split(id).0
+}
+
+/// The devices of a person among `clients`.
+pub fn devices_in<'a>(
+    clients: &'a BTreeSet<ClientId>,
+    person: &'a ClientId,
+) -> impl Iterator<Item = &'a ClientId> {
+    let first = ClientId::new([person.as_bytes(), DEVICE_MARK.as_bytes()].concat()).ok();
+    let named = first.into_iter().flat_map(|first| {
+        clients
+            .range(first.clone()..)
+            .take_while(move |client| client.as_bytes().starts_with(first.as_bytes()))
+    });
+    clients.get(person).into_iter().chain(named.filter(|client| client.person() == *person))
+}
+
+impl ClientId {
+    /// Whose device this is.
+    pub fn person(&self) -> ClientId {
+        let length = person_of(self.as_bytes()).len();
+        ClientId::new(self.to_bytes().slice(..length)).unwrap_or_else(|_| self.clone())
+    }
+
+    /// The name of this device; nothing for a person's unnamed one.
+    pub fn device(&self) -> Option<&str> {
+        split(self.as_bytes()).1
+    }
+
+    /// The id of this person's device with a name.
+    pub fn with_device(&self, name: &str) -> Result<ClientId, DeviceError> {
+        if find_mark(self.as_bytes()).is_some() {
+            return Err(DeviceError::Person);
+        }
+        if !is_name(name.as_bytes()) {
+            return Err(DeviceError::Name);
+        }
+        Ok(ClientId::new([self.as_bytes(), DEVICE_MARK.as_bytes(), name.as_bytes()].concat())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(text: &'static str) -> ClientId {
+        ClientId::new(text).unwrap()
+    }
+
+    #[test]
+    fn an_id_without_a_valid_device_name_is_a_person() {
+        for text in [
+            "ann",
+            "east/ann",
+            "a#EXT#b",
+            ";device=x",
+            "ann;device=",
+            "ann;device=a b",
+            "a;device=b;device=c",
+        ] {
+            assert_eq!((id(text).person(), id(text).device()), (id(text), None));
+        }
+        let phone = id("ann").with_device("phone").unwrap();
+        assert_eq!((phone.person(), phone.device()), (id("ann"), Some("phone")));
+    }
+
+    #[test]
+    fn nobody_makes_a_device_of_another_person() {
+        assert_eq!(id("ann;device=").with_device("x"), Err(DeviceError::Person));
+        assert_eq!(id("ann").with_device("x;device=y"), Err(DeviceError::Name));
+        let clients = ["an", "ann", "ann;", "ann;device=a", "ann;device=a;", "ann;device=b", "anna;device=a"]
+            .map(id)
+            .into();
+        let found: Vec<_> = devices_in(&clients, &id("ann")).cloned().collect();
+        assert_eq!(found, ["ann", "ann;device=a", "ann;device=b"].map(id));
+    }
+}

@@ -1,0 +1,118 @@
+//! The service `People`.
+
+use concordat_proto::{
+    convert,
+    gateway::v1::{self as pb, people_server::People, watch_inbox_response::Event},
+    ordering::v1::{EraseAccount, change_account::Change},
+};
+use futures::{StreamExt, TryStreamExt, stream};
+use group_log::ClientId;
+use tonic::{Request, Response, Status};
+
+use super::{Answers, Api};
+use crate::{error::GatewayError, identity::while_proven};
+
+/// A device of the same person.
+fn own_device(caller: &ClientId, id: bytes::Bytes) -> Result<ClientId, GatewayError> {
+    let device = convert::client_id("client_id", id).map_err(GatewayError::bad_wire)?;
+    let foreign = || GatewayError::denied("that is another person's device: name one that GetAccount lists");
+    Some(device).filter(|device| device.person() == caller.person()).ok_or_else(foreign)
+}
+
+#[tonic::async_trait]
+impl People for Api {
+    async fn get_account(
+        &self,
+        request: Request<pb::GetAccountRequest>,
+    ) -> Result<Response<pb::GetAccountResponse>, Status> {
+        Ok(Response::new(self.account(&self.client(&request)?).await?))
+    }
+
+    async fn list_devices(
+        &self,
+        request: Request<pb::ListDevicesRequest>,
+    ) -> Result<Response<pb::ListDevicesResponse>, Status> {
+        let reader = self.client(&request)?;
+        Ok(Response::new(pb::ListDevicesResponse {
+            client_ids: self.devices(&reader, request.into_inner().people).await?,
+        }))
+    }
+
+    async fn list_groups_of_device(
+        &self,
+        request: Request<pb::ListGroupsOfDeviceRequest>,
+    ) -> Result<Response<pb::ListGroupsOfDeviceResponse>, Status> {
+        let (caller, pb::ListGroupsOfDeviceRequest { client_id, page_token }) =
+            (self.client(&request)?, request.into_inner());
+        self.meter.read(&caller)?;
+        let page = pb::ListGroupsRequest { page_token, max_groups: 0 };
+        let pb::ListGroupsResponse { groups, next_page_token } =
+            self.delivery.list_groups(&own_device(&caller, client_id)?, page).await?;
+        Ok(Response::new(pb::ListGroupsOfDeviceResponse { groups, next_page_token }))
+    }
+
+    async fn revoke_device(
+        &self,
+        request: Request<pb::RevokeDeviceRequest>,
+    ) -> Result<Response<pb::RevokeDeviceResponse>, Status> {
+        let who = self.principal(&request)?;
+        let device = own_device(&who.client, request.into_inner().client_id)?;
+        self.change_account(&who, Some(Change::Revoke(device.to_bytes()))).await?;
+        Ok(Response::new(pb::RevokeDeviceResponse {}))
+    }
+
+    async fn set_blocked(
+        &self,
+        request: Request<pb::SetBlockedRequest>,
+    ) -> Result<Response<pb::SetBlockedResponse>, Status> {
+        let (who, pb::SetBlockedRequest { person, is_blocked }) =
+            (self.principal(&request)?, request.into_inner());
+        self.change_account(
+            &who,
+            Some(if is_blocked { Change::Block(person) } else { Change::Unblock(person) }),
+        )
+        .await?;
+        Ok(Response::new(pb::SetBlockedResponse {}))
+    }
+
+    async fn delete_account(
+        &self,
+        request: Request<pb::DeleteAccountRequest>,
+    ) -> Result<Response<pb::DeleteAccountResponse>, Status> {
+        self.change_account(&self.principal(&request)?, Some(Change::Erase(EraseAccount {}))).await?;
+        Ok(Response::new(pb::DeleteAccountResponse {}))
+    }
+
+    async fn list_gone_members(
+        &self,
+        request: Request<pb::ListGoneMembersRequest>,
+    ) -> Result<Response<pb::ListGoneMembersResponse>, Status> {
+        let client_ids = self.gone_members(&self.client(&request)?, &request.get_ref().group_id).await?;
+        Ok(Response::new(pb::ListGoneMembersResponse { client_ids }))
+    }
+
+    async fn send_transient(
+        &self,
+        request: Request<pb::SendTransientRequest>,
+    ) -> Result<Response<pb::SendTransientResponse>, Status> {
+        self.delivery.send_transient(self.client(&request)?, request.into_inner()).await?;
+        Ok(Response::new(pb::SendTransientResponse {}))
+    }
+
+    type WatchInboxStream = Answers<pb::WatchInboxResponse>;
+
+    async fn watch_inbox(
+        &self,
+        request: Request<pb::WatchInboxRequest>,
+    ) -> Result<Response<Self::WatchInboxStream>, Status> {
+        let who = self.principal(&request)?;
+        let held = self.meter.client_streams.hold(&who.client)?;
+        let welcomes = self
+            .watch(who.client.clone(), request.into_inner().cursor)?
+            .map_ok(|found| found.welcome.map(Event::Welcome));
+        let signals = self.delivery.signals_for(who.client.clone()).map(|event| Ok(Some(event)));
+        // Welcomes end with an error, and the call with that.
+        let events = stream::select(welcomes, signals).map_ok(|event| pb::WatchInboxResponse { event });
+        Ok(Response::new(while_proven(&who, Self::holding(Box::pin(events), held))))
+    }
+}

@@ -1,0 +1,177 @@
+//! Which of a person's devices calls, and whether it is shut out.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use concordat_proto::convert::shut_out;
+use futures::{FutureExt, future::BoxFuture};
+use group_log::{
+    ClientId,
+    account::{Digest, Presented, Restriction, digest},
+    person::person_of,
+};
+use http::HeaderMap;
+use parking_lot::RwLock;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::{Authenticator, Caller, Principal};
+use crate::error::GatewayError;
+
+/// The metadata key in which a caller names its device and shows that device's secret.
+pub const DEVICE_KEY: &str = "concordat-device";
+const SECRET_BYTES: std::ops::RangeInclusive<usize> = 32..=128;
+
+/// The accounts in which a device was revoked, all of them: so no call waits for the cluster, and none is let in for lack of it.
+pub(crate) struct Restrictions {
+    by_person: RwLock<HashMap<Digest, Restriction>>,
+    /// By the first byte of a person's digest, so that a revocation wakes few streams.
+    changed: [watch::Sender<()>; 256],
+    last: AtomicU64,
+    advanced: watch::Sender<()>,
+    /// Calls wait for this after a start.
+    pub(crate) loaded: CancellationToken,
+}
+
+impl Restrictions {
+    /// None yet.
+    pub(crate) fn new() -> Arc<Self> {
+        let (by_person, last, loaded) = Default::default();
+        let changed = std::array::from_fn(|_| watch::Sender::new(()));
+        Arc::new(Self { by_person, changed, last, advanced: watch::Sender::new(()), loaded })
+    }
+
+    /// The number up to which the directory's restrictions are here.
+    pub(crate) fn last(&self) -> u64 {
+        self.last.load(Ordering::Acquire)
+    }
+
+    /// Takes in those up to the number `last`.
+    pub(crate) fn extend(&self, newer: Vec<Restriction>, last: u64) {
+        for restriction in newer {
+            let person = restriction.person;
+            self.by_person.write().insert(person, restriction);
+            self.changed[usize::from(person[0])].send_replace(());
+        }
+        self.last.fetch_max(last, Ordering::Release);
+        self.advanced.send_replace(());
+    }
+
+    /// Completes when those up to this number are here.
+    pub(crate) async fn reached(&self, number: u64) {
+        // Fails only when the sender is gone, and `self` holds it.
+        let _ = self.advanced.subscribe().wait_for(|()| self.last() >= number).await;
+    }
+
+    fn of<T>(&self, client: &[u8], look: impl FnOnce(&Restriction) -> T) -> Option<T> {
+        let by_person = self.by_person.read();
+        if by_person.is_empty() { None } else { by_person.get(&digest(person_of(client))).map(look) }
+    }
+
+    /// Whether a device of this client's person was ever revoked.
+    pub(crate) fn applies_to(&self, client: &ClientId) -> bool {
+        self.of(client.as_bytes(), |_| ()).is_some()
+    }
+
+    /// Whether a client was revoked or erased.
+    pub(crate) fn is_gone(&self, client: &[u8]) -> bool {
+        self.of(client, |restriction| restriction.is_gone(client)).unwrap_or(false)
+    }
+}
+
+/// What a caller has shown of its device.
+#[derive(Clone)]
+pub(super) struct Device {
+    secret: Option<Arc<str>>,
+    restrictions: Arc<Restrictions>,
+}
+
+impl std::fmt::Debug for Device {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Device")
+    }
+}
+
+impl Principal {
+    /// What the account's rules go by.
+    pub(crate) fn presented(&self) -> Presented {
+        let secret = self.device.as_ref().and_then(|device| device.secret.as_deref()).unwrap_or_default();
+        Presented::new(self.client.clone(), secret.as_bytes(), self.signed_in_at)
+    }
+
+    fn check_device(&self) -> Result<(), GatewayError> {
+        let admits = |restriction: &Restriction| restriction.admits(&self.presented());
+        let verdict =
+            self.device.as_ref().and_then(|device| device.restrictions.of(self.client.as_bytes(), admits));
+        verdict.unwrap_or(Ok(())).map_err(|denied| GatewayError::Refused(shut_out(denied)))
+    }
+
+    /// Completes when this device is shut out.
+    pub(super) async fn revoked(self) -> GatewayError {
+        let Some(device) = &self.device else { return std::future::pending().await };
+        let mut changes = device.restrictions.changed
+            [usize::from(digest(person_of(self.client.as_bytes()))[0])]
+        .subscribe();
+        loop {
+            if let Err(error) = self.check_device() {
+                return error;
+            }
+            // `self` holds the sender.
+            let _ = changes.changed().await;
+        }
+    }
+}
+
+/// Makes a device of the person whom another authenticator finds.
+pub(crate) struct Devices {
+    pub(crate) people: Arc<dyn Authenticator>,
+    pub(crate) restrictions: Arc<Restrictions>,
+}
+
+impl Authenticator for Devices {
+    fn authenticate(&self, caller: Caller<'_>) -> Result<Principal, GatewayError> {
+        let mut principal = self.people.authenticate(caller)?;
+        let refuse = |why: &dyn std::fmt::Display| {
+            GatewayError::Unauthenticated(format!("the device is not taken: {why}"))
+        };
+        // Where people choose what their tokens say, one could otherwise pass for another's device.
+        if principal.expires_at.is_some() && principal.client.device().is_some() {
+            return Err(refuse(&format_args!(
+                "a token or certificate names a person; name the device in `{DEVICE_KEY}`"
+            )));
+        }
+        let mut secret = None;
+        if let Some(value) = caller.metadata.get(DEVICE_KEY) {
+            let parts = value.to_str().ok().and_then(|value| value.split_once(':'));
+            let (name, shown) =
+                parts.filter(|(_, secret)| SECRET_BYTES.contains(&secret.len())).ok_or_else(|| {
+                    refuse(&format_args!(
+                        "expected `{DEVICE_KEY}: NAME:SECRET`, with a secret of 32 to 128 characters"
+                    ))
+                })?;
+            principal.client = principal.client.person().with_device(name).map_err(|error| refuse(&error))?;
+            secret = Some(shown.into());
+        }
+        principal.device = Some(Device { secret, restrictions: Arc::clone(&self.restrictions) });
+        principal.check_device().map(|()| principal)
+    }
+
+    fn refresh(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
+        let (keys, loaded) = (self.people.refresh(headers), &self.restrictions.loaded);
+        if loaded.is_cancelled() {
+            return keys;
+        }
+        Some(
+            loaded
+                .clone()
+                .cancelled_owned()
+                .then(|()| futures::future::OptionFuture::from(keys).map(drop))
+                .boxed(),
+        )
+    }
+}

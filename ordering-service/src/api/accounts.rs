@@ -1,0 +1,95 @@
+//! Reads of accounts, and transient messages.
+
+use std::sync::Arc;
+
+use concordat_proto::{
+    convert,
+    log::v1::{Device, Refused},
+    ordering::v1::{
+        ReadAccountsRequest, ReadAccountsResponse, ReadRestrictionsRequest, ReadRestrictionsResponse, Signal,
+    },
+};
+use group_log::{ClientId, limits::MAX_TRANSIENT_BYTES};
+use tokio::time::timeout;
+
+use super::{find::check_group_id, read::directory};
+use crate::{
+    error::{ApiError, malformed, too_large},
+    limits,
+    node::{Node, blocking},
+};
+
+/// The devices of people, as far as the reader may know them.
+pub(super) async fn read(
+    node: &Arc<Node>,
+    request: ReadAccountsRequest,
+) -> Result<ReadAccountsResponse, ApiError> {
+    if request.people.len() > limits::ACCOUNTS_AT_ONCE {
+        return Err(too_large("people", limits::ACCOUNTS_AT_ONCE, request.people.len()).into());
+    }
+    let id = |id| {
+        convert::client_id("people", id).map(|client| client.person()).map_err(|error| Refused::from(&error))
+    };
+    let (reader, people) =
+        (id(request.reader)?, request.people.into_iter().map(id).collect::<Result<Vec<_>, _>>()?);
+    let directory = directory(node, request.linearizable).await?;
+    blocking(move || {
+        let mut answer = ReadAccountsResponse::default();
+        for person in people {
+            let account = directory.reader().account(&person)?;
+            if account.blocks(reader.as_bytes()) {
+                continue;
+            }
+            let is_own = person == reader;
+            for device in account.devices() {
+                let seen_at = if is_own { device.seen_at } else { 0 };
+                answer.devices.push(Device { client_id: device.client.to_bytes(), seen_at });
+            }
+            if is_own {
+                answer.blocked = account.blocked().iter().map(ClientId::to_bytes).collect();
+            }
+        }
+        Ok(answer)
+    })
+    .await
+}
+
+/// The next restrictions.
+pub(super) async fn restrictions(
+    node: &Arc<Node>,
+    request: ReadRestrictionsRequest,
+) -> Result<ReadRestrictionsResponse, ApiError> {
+    let (mut changes, directory) = (node.hub.restrictions(), directory(node, false).await?);
+    let read = || {
+        let directory = directory.clone();
+        blocking(move || Ok(directory.reader().restrictions(request.after, limits::RESTRICTIONS_AT_ONCE)?))
+    };
+    let page = read().await?;
+    let changed = timeout(limits::RESTRICTIONS_WAIT, node.stop.run_until_cancelled(changes.changed()));
+    if request.waits && page.restrictions.is_empty() && changed.await.is_ok() {
+        read().await
+    } else {
+        Ok(page)
+    }
+}
+
+/// Hands a transient message to the gateways that follow its group through this node.
+pub(super) fn pass_on(node: &Node, signal: Signal) -> Result<(), ApiError> {
+    check_group_id(&signal.group_id)?;
+    if !(1..=MAX_TRANSIENT_BYTES).contains(&signal.message.len())
+        || signal.id.len() != 16
+        || signal.departure != 0
+    {
+        return Err(malformed(
+            "a signal",
+            "a transient message with an id of 16 bytes",
+            signal.message.len(),
+        )
+        .into());
+    }
+    // A copy, so that no queue keeps the request.
+    let [group_id, id, author, message] =
+        [signal.group_id, signal.id, signal.author, signal.message].map(|bytes| bytes.to_vec().into());
+    node.hub.signal(&Signal { group_id, id, author, message, departure: 0 });
+    Ok(())
+}

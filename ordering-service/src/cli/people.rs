@@ -1,0 +1,65 @@
+//! What operators do about people and their devices.
+
+use bytes::Bytes;
+use concordat_proto::{
+    log::v1::Device,
+    ordering::v1::{ErasePersonRequest, ListDevicesRequest, RevokeDeviceRequest, admin_client::AdminClient},
+};
+use group_log::person::person_of;
+use service_kit::{
+    channel::Channel,
+    clock::{SystemClock, WallClock},
+};
+
+use super::admin::told;
+
+type Admin = AdminClient<Channel>;
+
+async fn devices(client: &mut Admin, person: &[u8]) -> anyhow::Result<Vec<Device>> {
+    let request = ListDevicesRequest { person: Bytes::copy_from_slice(person) };
+    Ok(client.list_devices(request).await.map_err(told)?.into_inner().devices)
+}
+
+pub(super) async fn list(client: &mut Admin, person: &str) -> anyhow::Result<()> {
+    let devices = devices(client, person.as_bytes()).await?;
+    anyhow::ensure!(
+        !devices.is_empty(),
+        "no device of this person is known: check its id, which is what its tokens say"
+    );
+    let now = SystemClock.now_ms() / 1000;
+    for Device { client_id, seen_at } in devices {
+        let seen = if seen_at == 0 {
+            String::new()
+        } else {
+            format!("  registered {} days ago", now.saturating_sub(seen_at) / 86_400)
+        };
+        println!("{}{seen}", String::from_utf8_lossy(&client_id).escape_debug());
+    }
+    Ok(())
+}
+
+pub(super) async fn revoke(client: &mut Admin, device: &str) -> anyhow::Result<()> {
+    let listed = devices(client, person_of(device.as_bytes())).await?;
+    anyhow::ensure!(
+        listed.iter().any(|listed| listed.client_id == device),
+        "no such device is listed: see `devices PERSON`"
+    );
+    client.revoke_device(RevokeDeviceRequest { client_id: device.to_owned().into() }).await.map_err(told)?;
+    println!("the device is revoked");
+    Ok(())
+}
+
+pub(super) async fn erase(client: &mut Admin, person: &str, yes: bool) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        person_of(person.as_bytes()) == person.as_bytes(),
+        "that is a device: `revoke` it, or name its person"
+    );
+    let count = devices(client, person.as_bytes()).await?.len();
+    anyhow::ensure!(
+        yes,
+        "nothing was erased. This person's {count} devices would be shut out, and its groups would remove it: add --yes to do it"
+    );
+    client.erase_person(ErasePersonRequest { person: person.to_owned().into() }).await.map_err(told)?;
+    println!("the person is erased, with {count} devices");
+    Ok(())
+}

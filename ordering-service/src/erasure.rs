@@ -1,0 +1,112 @@
+//! After a device was revoked or a person erased: the leaders have their shards forget it, and every node has the bytes leave its disk.
+
+use std::{collections::HashMap, sync::Arc};
+
+use concordat_proto::ordering::v1::{Command, ForgetDevice, command, outcome::Outcome as Answer};
+use service_kit::clock::ticker;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    consensus::propose,
+    error::ApiError,
+    feature_level::{self, PEOPLE},
+    limits,
+    node::{Node, blocking},
+    raft::shard::SharedShard,
+    types::{DIRECTORY, ShardId},
+};
+
+/// Works off the directory's queue of departures in the shards that this node leads, until `stop`.
+pub(crate) async fn forget_departed(node: Arc<Node>, stop: CancellationToken) {
+    let (mut ticks, mut restricted) = (ticker(limits::DEPARTURES_INTERVAL), node.hub.restrictions());
+    let work = async {
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                _ = restricted.changed() => {}
+            }
+            let Some(shards) = node.shards.get() else { continue };
+            for shard in shards.iter().filter(|shard| shard.view().leader == Some(node.identity.node_id)) {
+                if let Err(error) = forget_in(&node, shard).await {
+                    tracing::warn!(shard = shard.id(), "a departed device can not be forgotten: {error}");
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+/// What fails now is tried at the next look.
+async fn forget_in(node: &Arc<Node>, shard: &SharedShard) -> Result<(), ApiError> {
+    loop {
+        let (of_node, of_shard) = (node.clone(), shard.clone());
+        let Some(next) = blocking(move || next_step(&of_node, &of_shard)).await? else { return Ok(()) };
+        if !feature_level::is_active(shard, PEOPLE) {
+            feature_level::raise(node, shard).await;
+        }
+        let command = Command { command: Some(command::Command::ForgetDevice(next)) };
+        let Some(Answer::AccountChanged(_)) = propose(node, shard, command).await else { return Ok(()) };
+    }
+}
+
+/// Every node has every shard, so each leader reads from its own replicas how far the others are.
+fn next_step(node: &Node, shard: &SharedShard) -> Result<Option<ForgetDevice>, ApiError> {
+    let shards = node.shards()?;
+    let directory = shards.directory().reader();
+    if shard.id() != DIRECTORY {
+        return Ok(directory.next_departure(shard.reader().last_departure()?)?);
+    }
+    let Some(ForgetDevice { number, .. }) = directory.next_departure(0)? else { return Ok(None) };
+    for data in shards.iter().skip(1) {
+        if data.reader().last_departure()? < number {
+            return Ok(None);
+        }
+    }
+    Ok(Some(ForgetDevice { number, ..ForgetDevice::default() }))
+}
+
+/// Rewrites the files of each shard in which something was erased, until `stop`: neither the Raft log nor RocksDB does that by itself on a
+/// quiet cluster.
+pub(crate) async fn scrub(node: Arc<Node>, stop: CancellationToken) {
+    let look_every = node.config.keeping.look_every.min(limits::RETENTION_INTERVAL);
+    // The count of erasures, and the log entry up to which they are.
+    let mut begun: HashMap<ShardId, (u64, u64)> = HashMap::new();
+    let work = async {
+        let mut pause = look_every * limits::SCRUB_CHECKS;
+        loop {
+            sleep(pause).await;
+            let started = Instant::now();
+            for shard in node.shards.get().into_iter().flat_map(|shards| shards.iter()) {
+                let (of_node, of_shard, before) = (node.clone(), shard.clone(), begun.remove(&shard.id()));
+                match blocking(move || scrub_step(&of_node, &of_shard, before)).await {
+                    Ok(waits) => begun.extend(waits.map(|waits| (shard.id(), waits))),
+                    Err(error) => {
+                        tracing::warn!(shard = shard.id(), "what was erased can not leave the disk: {error}")
+                    }
+                }
+            }
+            let usual = if begun.is_empty() { look_every * limits::SCRUB_CHECKS } else { look_every };
+            pause = usual.max(started.elapsed() * limits::SCRUB_PAUSE_FACTOR);
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+/// Returns what is still to be done.
+fn scrub_step(
+    node: &Node,
+    shard: &SharedShard,
+    begun: Option<(u64, u64)>,
+) -> Result<Option<(u64, u64)>, ApiError> {
+    if let Some((count, index)) = begun {
+        return Ok(if node.storage.scrub(shard.id(), count, index)? { None } else { begun });
+    }
+    let count = shard.reader().erasures()?;
+    if count == node.storage.scrubbed(shard.id()) {
+        return Ok(None);
+    }
+    let index = shard.reader().last_applied().map_or(0, |last| last.index);
+    shard.purge_soon(index);
+    Ok(Some((count, index)))
+}
