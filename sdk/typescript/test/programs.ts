@@ -41,7 +41,9 @@ export function launch(): Promise<Browser> {
 /** A cluster and a gateway on a port of their own. */
 export async function startGateway(): Promise<Running> {
   const env = { CONCORDAT_LOG: "error", ...process.env }
-  const child = spawn(program("mls-gateway"), ["dev", "--listen", "127.0.0.1:0"], { env, stdio: ["ignore", "pipe", "inherit"] })
+  // Programs from elsewhere would look for the page of the checkout in which they were built.
+  const pageFile = process.env.CONCORDAT_BIN ? ["--page-file", join(root, "sdk/typescript/page/dist/page.html")] : []
+  const child = spawn(program("mls-gateway"), ["dev", "--listen", "127.0.0.1:0", ...pageFile], { env, stdio: ["ignore", "pipe", "inherit"] })
   const ended = once(child, "exit")
   let greeting = ""
   for await (const line of createInterface(child.stdout)) {
@@ -74,12 +76,14 @@ async function freeAddress(): Promise<string> {
 
 export interface Secured extends Process {
   readonly ca: Buffer
+  /** The folder with all certificates and keys. */
+  readonly certs: string
   /** A token for this client that is good for so long. */
   token(client: string, seconds: number): Promise<string>
 }
 
-/** A gateway with TLS that wants tokens, in front of a cluster of one node. */
-export async function startSecured(): Promise<Secured> {
+/** A gateway with TLS that wants tokens, in front of a cluster of one node. `flags` gives it more settings. */
+export async function startSecured(flags: (certs: string) => string[] = () => []): Promise<Secured> {
   const folder = await newFolder()
   const certs = join(folder, "certs")
   await run(program("concordat-certs"), ["init", certs])
@@ -149,6 +153,7 @@ export async function startSecured(): Promise<Secured> {
       "--token-keys",
       join(certs, "tokens.pem"),
       ...shown("gateway-1"),
+      ...flags(certs),
     )
     await eventually(async () => {
       if (!(await fetch(`http://${admin}/readyz`)).ok) throw new Error("the gateway is not ready")
@@ -160,6 +165,7 @@ export async function startSecured(): Promise<Secured> {
   return {
     address: `https://${listen}`,
     ca: await readFile(join(certs, "ca.pem")),
+    certs,
     token: async (client, seconds) => (await run(program("concordat-certs"), ["token", certs, client, "--seconds", String(seconds)])).stdout.trim(),
     stop,
   }

@@ -1,6 +1,6 @@
 // What rarely happens to a group: a commit that nobody can process, and an end for which another group follows.
 import assert from "node:assert/strict"
-import { after, before, test } from "node:test"
+import { after, afterEach, before, test } from "node:test"
 import { fromBinary } from "@bufbuild/protobuf"
 import { createClient, type Interceptor } from "@connectrpc/connect"
 import { createGrpcTransport } from "@connectrpc/connect-node"
@@ -27,10 +27,9 @@ const people: Person[] = []
 before(async () => {
   gateway = await startGateway()
 })
-after(async () => {
-  await Promise.all(people.map(({ client }) => client.close()))
-  await gateway.stop()
-})
+// Names come again, and a client that stayed would be a second device that takes their invitations.
+afterEach(() => Promise.all(people.splice(0).map(({ client }) => client.close())))
+after(() => gateway.stop())
 
 async function meet(id: string, circumstances?: Parameters<typeof open>[2]): Promise<Person> {
   const met = await open(gateway.address, id, circumstances)
