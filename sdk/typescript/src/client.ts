@@ -36,7 +36,13 @@ export async function isOfFormat1(store: Store, { engine }: ClientOptions): Prom
   return stored !== undefined && fromBinary(IdentitySchema, stored).format === 1
 }
 
-const fromBase64Url = (text = "") => Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (char) => char.charCodeAt(0))
+function fromBase64Url(text = ""): Uint8Array<ArrayBuffer> {
+  try {
+    return Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (char) => char.charCodeAt(0))
+  } catch (cause) {
+    throw new ConcordatError("MALFORMED", "a key of the subscription is not base64url: pass what its toJSON() returns", {}, false, 0, { cause })
+  }
+}
 
 export class Client {
   readonly #backend: Backend
