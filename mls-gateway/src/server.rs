@@ -47,8 +47,11 @@ use crate::{
 };
 
 /// What `grpc.health.v1` answers for. Without a way to the leaders a gateway still serves reads, DeMLS and DiMLS groups.
-const HEALTH_SERVICES: health::Services =
-    &[("concordat.gateway.v1.Gateway", &["leaders"]), ("concordat.gateway.v1.DimlsGroups", &["leaders"])];
+const HEALTH_SERVICES: health::Services = &[
+    ("concordat.gateway.v1.Gateway", &["leaders"]),
+    ("concordat.gateway.v1.DimlsGroups", &["leaders"]),
+    ("concordat.gateway.v1.People", &["leaders"]),
+];
 
 /// Why a gateway could not be started.
 #[derive(Debug, thiserror::Error)]

@@ -65,7 +65,7 @@ pub struct NodeMetrics {
     pub entries_sent: Counter,
 }
 
-const OUTCOMES: [&str; 26] = [
+const OUTCOMES: [&str; 27] = [
     "accepted",
     "superseded",
     "refused",
@@ -92,6 +92,7 @@ const OUTCOMES: [&str; 26] = [
     "wakeups_noted",
     "join_requests_set",
     "group_deleted",
+    "account_changed",
 ];
 
 impl NodeMetrics {
@@ -189,6 +190,7 @@ fn outcome_index(outcome: &Outcome) -> usize {
         Some(Kind::WakeupsNoted(_)) => 23,
         Some(Kind::JoinRequestsSet(_)) => 24,
         Some(Kind::GroupDeleted(_)) => 25,
+        Some(Kind::AccountChanged(_)) => 26,
     }
 }
 

@@ -117,9 +117,7 @@ impl Delivery {
                 tracing::debug!(%error, "a signal is dropped");
             }
         };
-        lossy(self.cluster.follower.signals(), ())
-            .for_each_concurrent(SIGNALS_AT_ONCE, |signal| pass_on(signal))
-            .await;
+        lossy(self.cluster.follower.signals(), ()).for_each_concurrent(SIGNALS_AT_ONCE, pass_on).await;
     }
 
     async fn tell(

@@ -221,7 +221,7 @@ impl Registry {
             return Ok(());
         }
         // Nothing is awaited from here on: the task that follows the group ends with its place in the map.
-        let erased = group.rows.delete_all();
+        let erased = group.rows.erase();
         self.groups.lock().remove(id);
         drop(core);
         self.note(&group, false);

@@ -28,10 +28,7 @@ impl News {
                 _ => &[],
             };
         let content = submission.content.as_ref();
-        let flags = content
-            .and_then(|content| content.mls_message())
-            .map(|message| Flags::of(message))
-            .unwrap_or_default();
+        let flags = content.and_then(|content| content.mls_message()).map(Flags::of).unwrap_or_default();
         let is_for_members = match content.and_then(|content| content.content.as_ref()) {
             Some(Content::Application(_)) => !flags.has(Flags::QUIET),
             _ => flags.has(Flags::WAKES),

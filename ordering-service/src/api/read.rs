@@ -178,6 +178,7 @@ pub(crate) async fn key_package_status(
     node: &Arc<Node>,
     request: GetKeyPackageStatusRequest,
 ) -> Result<GetKeyPackageStatusResponse, ApiError> {
+    check_client_id(&request.client_id)?;
     let owner = convert::client_id("client_id", request.client_id.clone())
         .map_err(|error| Refused::from(&error))?
         .person();

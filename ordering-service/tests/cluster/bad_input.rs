@@ -114,7 +114,7 @@ async fn reads_and_subscriptions() {
     }
     let request = LocateRequest { group_id: Bytes::new(), linearizable: false };
     check(client.locate(request).await.unwrap_err(), "MALFORMED");
-    let request = GetKeyPackageStatusRequest { client_id: long.clone(), linearizable: false };
+    let request = GetKeyPackageStatusRequest { client_id: long.clone(), ..Default::default() };
     check(client.get_key_package_status(request).await.unwrap_err(), "TOO_LARGE");
     let positions = vec![ShardPosition { shard: 1, position: u64::MAX }; 1000];
     let cursor = Some(InboxCursor { positions });

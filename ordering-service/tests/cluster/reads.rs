@@ -73,7 +73,8 @@ async fn the_directory_answers_on_every_node() {
         assert_eq!((found.get_ref().found, found.get_ref().shard), (true, SHARD));
         let none = client.locate(LocateRequest { group_id: id("lost"), linearizable: true }).await.unwrap();
         assert!(!none.get_ref().found);
-        let request = GetKeyPackageStatusRequest { client_id: id("bob"), linearizable: true };
+        let request =
+            GetKeyPackageStatusRequest { client_id: id("bob"), linearizable: true, ..Default::default() };
         let status = client.get_key_package_status(request).await.unwrap().into_inner();
         assert_eq!((status.one_time_left, status.has_last_resort), (2, true));
     }

@@ -149,6 +149,7 @@ impl From<LogEntry> for wire::Entry {
     /// Without the bodies, which travel apart.
     fn from(entry: LogEntry) -> Self {
         wire::Entry {
+            accepted_ms: 0,
             ends_group: false,
             attachments: None,
             seq: entry.seq,

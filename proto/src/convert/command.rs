@@ -130,6 +130,9 @@ impl TryFrom<Kind> for GroupCommand {
             | Kind::ForgetWakeup(_)
             | Kind::TakeWakeups(_)
             | Kind::NoteWakeups(_)
+            | Kind::ChangeAccount(_)
+            | Kind::Depart(_)
+            | Kind::ForgetDevice(_)
             | Kind::UseRules(_) => {
                 let (expected, got) = ("a command for one group", "another command".into());
                 return Err(WireError { field: "command", expected, got });

@@ -48,6 +48,7 @@ impl TryFrom<GroupSubmission> for Submission {
 impl From<Entry> for wire::Entry {
     fn from(entry: Entry) -> Self {
         wire::Entry {
+            accepted_ms: 0,
             seq: entry.seq,
             chain_hash: entry.chain.to_bytes(),
             epoch: entry.epoch,

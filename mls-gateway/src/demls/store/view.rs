@@ -57,6 +57,17 @@ impl GroupRows {
 
     /// Forgets the group, at once and with everything. Where the disk fails before the next sync, it may be there again.
     pub(crate) fn delete_all(&self) -> Result<(), StoreError> {
+        self.store.write(self.deletion())
+    }
+
+    /// The same, and its bytes leave the files with the next [`Store::scrub`].
+    pub(crate) fn erase(&self) -> Result<(), StoreError> {
+        let mut batch = self.deletion();
+        batch.put(super::erasure::UNSCRUBBED, self.store.db.latest_sequence_number().to_be_bytes());
+        self.store.write(batch)
+    }
+
+    fn deletion(&self) -> WriteBatch {
         let mut batch = WriteBatch::default();
         for kind in OF_A_GROUP {
             let prefix = self.prefix(kind);
@@ -64,8 +75,7 @@ impl GroupRows {
             let end = [&prefix[..], &[0xff; 33]].concat();
             batch.delete_range(prefix, end);
         }
-        batch.put(super::erasure::UNSCRUBBED, self.store.db.latest_sequence_number().to_be_bytes());
-        self.store.write(batch)
+        batch
     }
 
     /// Takes in the next entry of the log, if the rules say that it follows. Returns its leaves, if they are known.

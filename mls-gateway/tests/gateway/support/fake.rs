@@ -431,6 +431,31 @@ impl Ordering for FakeNode {
         Ok(Response::new(pb::FindSleepersResponse { sleeping, ..Default::default() }))
     }
 
+    async fn read_accounts(
+        &self,
+        _: Request<pb::ReadAccountsRequest>,
+    ) -> Result<Response<pb::ReadAccountsResponse>, Status> {
+        Ok(Response::new(pb::ReadAccountsResponse::default()))
+    }
+
+    async fn read_restrictions(
+        &self,
+        request: Request<pb::ReadRestrictionsRequest>,
+    ) -> Result<Response<pb::ReadRestrictionsResponse>, Status> {
+        // Nobody is ever revoked here, and a gateway asks again as soon as it has an answer.
+        if request.get_ref().waits {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Ok(Response::new(pb::ReadRestrictionsResponse::default()))
+    }
+
+    async fn send_signal(
+        &self,
+        _: Request<pb::SendSignalRequest>,
+    ) -> Result<Response<pb::SendSignalResponse>, Status> {
+        Ok(Response::new(pb::SendSignalResponse {}))
+    }
+
     type WatchQuorumStream = Answers<pb::QuorumState>;
 
     async fn watch_quorum(
