@@ -6,9 +6,9 @@ mod join;
 mod tests;
 
 use openmls::prelude::{
-    CredentialWithKey, Extension, GroupId, KeyPackage, LeafNodeIndex, LeafNodeParameters, Member, MlsGroup,
-    MlsGroupCreateConfig, MlsGroupJoinConfig, MlsMessageOut, PastEpochDeletionPolicy, QueuedProposal, Sender,
-    UnknownExtension, group_info::VerifiableGroupInfo,
+    Credential, CredentialWithKey, Extension, GroupId, KeyPackage, LeafNodeIndex, LeafNodeParameters, Member,
+    MlsGroup, MlsGroupCreateConfig, MlsGroupJoinConfig, MlsMessageOut, PastEpochDeletionPolicy,
+    QueuedProposal, Sender, UnknownExtension, group_info::VerifiableGroupInfo,
 };
 use openmls_traits::signatures::Signer;
 
@@ -37,6 +37,7 @@ pub struct DmlsGroup {
     /// Counts stagings, so that a merge knows whether its commit was the last one staged.
     stagings: u64,
     welcomes_lack_tree: bool,
+    welcomed_by: Option<Credential>,
 }
 
 impl DmlsGroup {
@@ -64,7 +65,14 @@ impl DmlsGroup {
         if !belongs {
             return Err(DemlsError::KeysMismatch);
         }
-        Ok(DmlsGroup { mls, state, before_staging: None, stagings: 0, welcomes_lack_tree: false })
+        Ok(DmlsGroup {
+            mls,
+            state,
+            before_staging: None,
+            stagings: 0,
+            welcomes_lack_tree: false,
+            welcomed_by: None,
+        })
     }
 
     /// The first state of a member: one epoch came into being, and old message secrets are left to the states they belong to.
@@ -83,7 +91,14 @@ impl DmlsGroup {
             &mut Outcome::default(),
         )?;
         let state = EpochState { group_id: mls.group_id().clone(), values, keys: Some(keys) };
-        Ok(DmlsGroup { mls, state, before_staging: None, stagings: 0, welcomes_lack_tree: false })
+        Ok(DmlsGroup {
+            mls,
+            state,
+            before_staging: None,
+            stagings: 0,
+            welcomes_lack_tree: false,
+            welcomed_by: None,
+        })
     }
 
     /// The underlying group, to look at.
@@ -135,6 +150,18 @@ impl DmlsGroup {
     /// [`DmlsGroup::join`].
     pub fn leave_tree_out_of_welcomes(&mut self) {
         self.welcomes_lack_tree = true;
+    }
+
+    /// The `authenticated_data` of the next message or commit that is made from this opened state.
+    pub fn set_authenticated_data(&mut self, data: Vec<u8>) -> Result<(), DemlsError> {
+        self.ready()?;
+        self.mls.set_aad(data);
+        Ok(())
+    }
+
+    /// Who has signed the Welcome, if this was returned by [`DmlsGroup::join`].
+    pub fn welcomed_by(&self) -> Option<&Credential> {
+        self.welcomed_by.as_ref()
     }
 
     /// An application message of this state, as a DMLSMessage.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use group_log::{ClientId, GroupKind, Policy};
+use group_log::{ClientId, GroupKind, Policy, person::person_of};
 use rusqlite::Connection;
 
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Base {
-    /// Stores a notice with this operation, which must have an event as well: apps look for notices after events.
+    /// Stores a notice with this operation.
     pub(crate) fn notify(&mut self, notice: Notice) {
         self.notices.push(notice);
     }
@@ -25,6 +25,9 @@ impl Base {
         let (old, new) = (before.ids(), after.ids());
         self.events.extend(new.difference(&old).map(|id| EventKind::MemberAdded { member: id.to_vec() }));
         self.events.extend(old.difference(&new).map(|id| EventKind::MemberRemoved { member: id.to_vec() }));
+        let people: BTreeSet<_> = old.iter().map(|id| person_of(id)).collect();
+        let devices = new.difference(&old).filter(|id| people.contains(person_of(id)));
+        self.notices.extend(devices.map(|id| Notice::NewDevice { member: id.to_vec() }));
         self.tell_new_keys(before, after);
         self.new_leaves.extend(after.since(before).cloned());
         let former = &mut self.record.former_members;
@@ -58,6 +61,18 @@ impl Base {
         if self.record.kind() == GroupKind::Mls && past_epochs > before.past_epochs {
             self.notify(Notice::KeysKeptLonger { past_epochs });
         }
+    }
+
+    /// What the person has done on another device counts here, too: a device that it has brought in is told the name, and a group that
+    /// it speaks in is accepted.
+    pub(crate) fn heed_own_devices(&mut self, notices: usize, events: usize, me: &ClientId) {
+        let is_own = |client: &[u8]| person_of(client) == person_of(me.as_bytes());
+        let is_own_device =
+            |notice: &Notice| matches!(notice, Notice::NewDevice { member } if is_own(member));
+        let is_own_message =
+            |event: &EventKind| matches!(event, EventKind::MessageReceived { sender, .. } if is_own(sender));
+        self.record.owes_name |= self.notices[notices..].iter().any(is_own_device);
+        self.record.unconfirmed &= !self.events[events..].iter().any(is_own_message);
     }
 
     /// Tells that a close entry has ended the group.

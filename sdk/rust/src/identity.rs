@@ -1,6 +1,6 @@
 //! Who a client is: its id, its credential and its signature key.
 
-use std::time::Duration;
+use std::{fmt, sync::Arc, time::Duration};
 
 use group_log::ClientId;
 use openmls::prelude::tls_codec::{Deserialize, Serialize};
@@ -9,6 +9,8 @@ use openmls::prelude::{
     ProposalType,
 };
 use openmls_basic_credential::SignatureKeyPair;
+use openmls_rust_crypto::RustCrypto;
+use openmls_traits::{crypto::OpenMlsCrypto, types::HashType};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -73,6 +75,17 @@ impl Identity {
         self.signer.public()
     }
 
+    /// What the calls of this client show beside its person's token. Nothing for a person's unnamed device.
+    pub fn device_proof(&self) -> Option<DeviceProof> {
+        let name = self.client_id.device()?;
+        // From the private key, so that it is stored, copied and lost together with the device's identity.
+        let key = Zeroizing::new(self.signer.tls_serialize_detached().ok()?);
+        let secret = RustCrypto::default()
+            .hkdf_extract(HashType::Sha2_256, b"concordat device secret v1", &key)
+            .ok()?;
+        Some(DeviceProof(format!("{name}:{}", hex::encode(secret.as_slice())).into()))
+    }
+
     pub(crate) fn signer(&self) -> &SignatureKeyPair {
         &self.signer
     }
@@ -82,6 +95,23 @@ impl Identity {
             credential: BasicCredential::new(self.client_id.as_bytes().to_vec()).into(),
             signature_key: self.signer.public().into(),
         }
+    }
+}
+
+/// A device's name with a secret by which gateways tell it from its person's other devices: the value of `concordat-device`.
+#[derive(Clone)]
+pub struct DeviceProof(Arc<str>);
+
+impl DeviceProof {
+    /// As it is sent.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for DeviceProof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DeviceProof")
     }
 }
 
@@ -105,11 +135,14 @@ pub(crate) fn capabilities(ciphersuite: Ciphersuite) -> Capabilities {
 /// A private-use extension type. A client that lists it in a KeyPackage fetches the ratchet tree if its Welcome has none.
 pub(crate) const FETCHES_TREES: ExtensionType = ExtensionType::Unknown(0xf0c2);
 
+/// The extension of the GroupContext that holds the roles.
+pub(crate) const ROLES: ExtensionType = ExtensionType::Unknown(group_log::roles::EXTENSION);
+
 /// The same with one more extension type.
 pub(crate) fn capabilities_with(ciphersuite: Ciphersuite, extension: Option<ExtensionType>) -> Capabilities {
     Capabilities::builder()
         .ciphersuites(vec![ciphersuite])
-        .extensions([ExtensionType::LastResort].into_iter().chain(extension).collect())
+        .extensions([ExtensionType::LastResort, ROLES].into_iter().chain(extension).collect())
         .proposals(vec![ProposalType::SelfRemove])
         .build()
 }

@@ -61,6 +61,7 @@ pub mod transport;
 mod changes;
 mod group;
 mod identity;
+mod name;
 mod open;
 mod provider;
 mod wire;
@@ -68,15 +69,18 @@ mod work;
 
 pub use ::demls;
 pub use client::{
-    Change, Client, Committed, Counters, Invited, KeyPackageCount, KeyPolicy, MemberKey, NewGroup,
-    NotInvited, Options, Running, Sent,
+    Change, Client, Committed, Counters, Device, Invitation, Invited, KeyPackageCount, KeyPolicy, MemberKey,
+    NewGroup, NotInvited, Options, Running, Sent, Transient, WaitingMessage, WaitingState,
 };
 pub use concordat_proto::log::v1::PushSubscription;
 pub use error::Error;
 pub use event::{Event, EventKind};
 pub use group::{Intent, Invitee, MemberId};
-pub use group_log::{ClientId, GroupId, GroupKind, Policy, StateId};
-pub use identity::{DEFAULT_CIPHERSUITE, Identity};
+pub use group_log::{
+    ClientId, GroupId, GroupKind, Policy, StateId,
+    roles::{Right, Rights, Role, Roles},
+};
+pub use identity::{DEFAULT_CIPHERSUITE, DeviceProof, Identity};
 pub use provider::Values;
 pub use service_kit::{
     clock::{ManualClock, SharedClock, SystemClock, WallClock},

@@ -129,3 +129,21 @@ pub(crate) const OPEN_GROUPS: usize = 64;
 pub(crate) const OPEN_MEMBERS: usize = 4096;
 /// From so many members on, a Welcome leaves the ratchet tree out if all its recipients can fetch it. Below, the tree has under 2 kB.
 pub(crate) const TREE_APART_MEMBERS: usize = 8;
+
+/// People whose devices are asked for in one call.
+pub(crate) const LISTED_PEOPLE: usize = 100;
+
+/// Pages of another device's groups that are read.
+pub(crate) const OWN_GROUP_PAGES: usize = 1000;
+
+/// How often a running device looks for groups that only its person's other devices are in.
+pub const OWN_GROUPS_INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// How long a message to a DeMLS group waits to learn who was revoked. There may be no quorum to say it.
+pub(crate) const GONE_WAIT: Duration = Duration::from_secs(1);
+
+/// What a transient message may say: the rest of what gateways take is for its signature.
+pub const MAX_TRANSIENT_BODY_BYTES: usize = group_log::limits::MAX_TRANSIENT_BYTES - 256;
+
+/// Transient messages that a receiver may lag behind.
+pub(crate) const TRANSIENT_QUEUE: usize = 256;

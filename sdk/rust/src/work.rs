@@ -11,6 +11,7 @@ use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
 use group_log::{
     Accepted, ChainError, ChainVerifier, ClientId, EntryId, GroupId, GroupKind, Policy, StateId,
     fork::{CommitFacts, Item, LogEntry},
+    person::person_of,
 };
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
@@ -21,13 +22,13 @@ use crate::{
     error::Error,
     event::{Event, EventKind},
     group::{self, External, ExternalJoinReason, GroupWork, Intent, Invitation, Roster, members},
-    identity::Identity,
+    identity::{Identity, client_id_of},
     limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
     open::Open,
     provider::{Provider, Values},
     store::{
         GroupRecord, IDENTITY, LeftReason, Notice, OutboxItem, OutboxKind, Position, Resolution, Resync,
-        Status, StoreError, StoredMessage, groups, namespace, notices,
+        Status, StoreError, StoredMessage, groups, messages, namespace, notices, outbox::Special,
     },
     wire,
 };
@@ -60,6 +61,8 @@ pub(crate) struct Base {
     pub(crate) events: Vec<EventKind>,
     pub(crate) notices: Vec<Notice>,
     pub(crate) new_leaves: Vec<group::MemberKey>,
+    /// Entries that this operation has applied, and when they were accepted.
+    times: Vec<(u64, u64)>,
 }
 
 /// What there is to tell after an operation, and whether it has changed anything that others wait for.
@@ -161,7 +164,14 @@ impl<'a> Work<'a> {
             work.record.resync = Some(known);
             work.finish_resync(seq, &vouched.ok_or_else(Error::foreign_state)?);
         }
-        work.record.unconfirmed |= old_policy.is_none();
+        let own = work
+            .look(|mls| mls.own_leaf_node().map(|leaf| client_id_of(leaf.credential()).to_vec()))
+            .ok()
+            .flatten();
+        let is_by_own_device = own
+            .zip(work.record.inviter.as_ref())
+            .is_some_and(|(own, by)| person_of(&own) == person_of(&by.0));
+        work.record.unconfirmed |= old_policy.is_none() && !is_by_own_device;
         work.tell_longer_retention(old_policy.unwrap_or_default());
         namespace::write(db, IDENTITY, &before, &after)?;
         Ok((before != after, work))
@@ -191,6 +201,7 @@ impl<'a> Work<'a> {
     /// The same, and returns what the next operation can go on with once the transaction is committed.
     pub(crate) fn suspend(mut self, db: &Connection) -> Result<(Saved, Option<Open>), Error> {
         self.remember_keys(db)?;
+        self.tell_name();
         match self {
             Work::Single(work) => {
                 work.save(db).map(|(saved, open)| (saved, open.map(Box::new).map(Open::Single)))
@@ -210,10 +221,16 @@ impl<'a> Work<'a> {
         if followed.entry.seq <= self.record.seq || !self.record.takes_part() {
             return Ok(());
         }
+        let (notices, events) = (self.notices.len(), self.events.len());
         match self {
-            Work::Single(work) => group::apply(work, &followed.entry, me),
-            Work::Branching(work) => branches::apply(work, followed, me),
+            Work::Single(work) => group::apply(work, &followed.entry, me)?,
+            Work::Branching(work) => branches::apply(work, followed, me)?,
         }
+        self.heed_own_devices(notices, events, me);
+        if followed.accepted_ms > 0 {
+            self.times.push((followed.entry.seq, followed.accepted_ms));
+        }
+        Ok(())
     }
 
     /// Applies this client's own pending create or commit as the entry that the gateway's answer describes. Returns false if the log itself
@@ -237,7 +254,7 @@ impl<'a> Work<'a> {
         // The chain hash tells which it is. Neither, if the gateway wrote it under another name.
         let mut entries = wire::pending_contents(pending, record).into_iter().map(entry);
         let Some(entry) = entries.find(|entry| self.verify(entry).is_ok()) else { return Ok(false) };
-        self.apply(&Followed { entry, owed_leaves: Vec::new() }, me).map(|()| true)
+        self.apply(&Followed { entry, owed_leaves: Vec::new(), accepted_ms: 0 }, me).map(|()| true)
     }
 
     /// Builds a commit that does what is left of `intent` in the state that this client acts in. Returns the state that it leads to, or
@@ -303,6 +320,7 @@ impl<'a> Work<'a> {
         if self.record.pending_to(state).is_none() {
             return Ok(false);
         }
+        self.record.role_changes.clear();
         match self.record.status {
             Status::Joining => self.forget_state(Status::Left(LeftReason::NeverJoined))?,
             _ => self.set_aside(state)?,
@@ -418,6 +436,7 @@ impl Base {
             events: Vec::new(),
             notices: Vec::new(),
             new_leaves: Vec::new(),
+            times: Vec::new(),
         }
     }
 
@@ -430,6 +449,8 @@ impl Base {
             record.deferred_invitations.clone_from(&old.record.deferred_invitations);
             record.former_members.clone_from(&old.record.former_members);
             record.unconfirmed = old.record.unconfirmed;
+            record.inviter.clone_from(&old.record.inviter);
+            record.name.clone_from(&old.record.name);
             outbox.clone_from(&old.outbox);
         }
         let mut base = Base::new(group, record, outbox);
@@ -450,6 +471,7 @@ impl Base {
         self.record.leaving = false;
         self.record.resync = None;
         self.record.deferred_invitations.clear();
+        self.record.role_changes.clear();
         self.keep_messages();
     }
 
@@ -485,19 +507,25 @@ impl Base {
     }
 
     /// Adds a message to the outbox. It is encrypted when its turn comes, in the state of that moment. Returns its number.
-    pub(crate) fn enqueue(&mut self, body: Vec<u8>) -> Result<u64, Error> {
+    pub(crate) fn enqueue(&mut self, body: Vec<u8>, special: Option<Special>) -> Result<u64, Error> {
+        self.check_room()?;
+        if body.len() > MAX_BODY_BYTES {
+            return Err(Error::TooLong { limit: MAX_BODY_BYTES, got: body.len() });
+        }
+        self.record.unconfirmed = false;
+        Ok(self.push_item(OutboxKind::Message, body, special))
+    }
+
+    /// Whether the outbox takes one more message.
+    pub(crate) fn check_room(&self) -> Result<(), Error> {
         self.check_active()?;
         if self.record.leaving {
             return Err(Error::Leaving);
         }
-        if body.len() > MAX_BODY_BYTES {
-            return Err(Error::TooLong { limit: MAX_BODY_BYTES, got: body.len() });
-        }
         if self.outbox.len() >= MAX_OUTBOX_MESSAGES {
             return Err(Error::OutboxFull { limit: MAX_OUTBOX_MESSAGES, got: self.outbox.len() });
         }
-        self.record.unconfirmed = false;
-        Ok(self.push_item(OutboxKind::Message, body))
+        Ok(())
     }
 
     /// This client wants to be removed: its proposal goes into the outbox. A proposal holds for one epoch; see
@@ -513,15 +541,17 @@ impl Base {
     pub(crate) fn propose_again(&mut self) {
         if self.record.leaving {
             self.outbox.retain(OutboxItem::is_message);
-            self.push_item(OutboxKind::Leave, Vec::new());
+            self.push_item(OutboxKind::Leave, Vec::new(), None);
         }
     }
 
     /// Adds something to the outbox. Returns its number.
-    pub(crate) fn push_item(&mut self, kind: OutboxKind, body: Vec<u8>) -> u64 {
+    pub(crate) fn push_item(&mut self, kind: OutboxKind, body: Vec<u8>, special: Option<Special>) -> u64 {
         let id = self.record.next_item;
         self.record.next_item += 1;
-        self.outbox.push(OutboxItem::new(id, kind, body));
+        let mut item = OutboxItem::new(id, kind, body);
+        item.special = special;
+        self.outbox.push(item);
         id
     }
 
@@ -560,13 +590,16 @@ impl Base {
 
     /// An item of the outbox was refused for good: it must not be in the way of the next.
     pub(crate) fn give_up(&mut self, id: u64, reason: String) {
-        if let Some(item) = self.take_item(id).filter(OutboxItem::is_message) {
+        if let Some(item) = self.take_item(id).filter(OutboxItem::is_said) {
             self.events.push(EventKind::MessageRefused { body: item.body.clone(), reason });
         }
     }
 
-    /// Stores the notices, and returns the events.
+    /// Stores the notices and the times of messages, which are written by now, and returns the events.
     pub(crate) fn into_events(self, db: &Connection) -> Result<Vec<Event>, Error> {
+        for (seq, accepted_ms) in &self.times {
+            messages::date(db, &self.group, *seq, *accepted_ms)?;
+        }
         for notice in &self.notices {
             notices::write(db, &self.group, notice, self.record.seq)?;
         }

@@ -1,7 +1,7 @@
 //! Commits: one's own, and those of others, from staging to merging.
 
 use openmls::prelude::{
-    CommitBuilder, Credential, Initial, MlsGroup, MlsMessageOut, ProcessMessageError,
+    CommitBuilder, CreateCommitError, Credential, Initial, MlsGroup, MlsMessageOut, ProcessMessageError,
     ProcessedMessageContent, Proposal, QueuedProposal, Sender, StageCommitError, StagedCommit,
     group_info::GroupInfo,
 };
@@ -103,6 +103,19 @@ impl DmlsGroup {
         takes: impl FnMut(&QueuedProposal) -> bool,
         configure: impl FnOnce(CommitBuilder<'_, Initial>) -> CommitBuilder<'_, Initial>,
     ) -> Result<OwnCommit, DemlsError> {
+        self.try_commit_those(backend, signer, takes, |builder| Ok(configure(builder)))
+    }
+
+    /// The same where `configure` can fail, as proposing extensions can.
+    pub fn try_commit_those<B: Backend>(
+        &mut self,
+        backend: &B,
+        signer: &impl Signer,
+        takes: impl FnMut(&QueuedProposal) -> bool,
+        configure: impl FnOnce(
+            CommitBuilder<'_, Initial>,
+        ) -> Result<CommitBuilder<'_, Initial>, CreateCommitError>,
+    ) -> Result<OwnCommit, DemlsError> {
         self.ready()?;
         let before = self.state.values.clone();
         self.drop_proposals(|queued| matches!(queued.proposal(), Proposal::PreSharedKey(_)))?;
@@ -118,13 +131,14 @@ impl DmlsGroup {
         backend: &B,
         signer: &impl Signer,
         takes: impl FnMut(&QueuedProposal) -> bool,
-        configure: impl FnOnce(CommitBuilder<'_, Initial>) -> CommitBuilder<'_, Initial>,
+        configure: impl FnOnce(
+            CommitBuilder<'_, Initial>,
+        ) -> Result<CommitBuilder<'_, Initial>, CreateCommitError>,
     ) -> Result<OwnCommit, DemlsError> {
         let keys = self.state.keys.as_ref().ok_or(DemlsError::Removed)?;
         let provider = DmlsProvider::new(backend, Role::Author, Some(keys), &self.state.values);
         let built = configure(self.mls.commit_builder())
-            .force_self_update(true)
-            .load_psks(provider.storage())
+            .and_then(|builder| builder.force_self_update(true).load_psks(provider.storage()))
             .map_err(boxed)
             .and_then(|builder| {
                 let builder =
@@ -281,5 +295,6 @@ fn next(
         before_staging: None,
         stagings: 0,
         welcomes_lack_tree: false,
+        welcomed_by: None,
     }
 }

@@ -51,11 +51,14 @@ impl DmlsGroup {
                     None => builder.build(),
                 }
             })
-            .and_then(|staged| staged.into_group(&provider));
+            .and_then(|staged| {
+                let signer = staged.welcome_sender()?.credential().clone();
+                Ok((staged.into_group(&provider)?, signer))
+            });
         let mut outcome = provider.into_outcome();
-        let mls = checked("the group cannot be joined by this Welcome", joined, &mut outcome)?;
+        let (mls, signer) = checked("the group cannot be joined by this Welcome", joined, &mut outcome)?;
         values.delete_kind(Kind::KeyPackage);
-        Self::start(backend, mls, values, outcome)
+        Ok(DmlsGroup { welcomed_by: Some(signer), ..Self::start(backend, mls, values, outcome)? })
     }
 
     /// Joins by an external commit. `epoch` names the state of the GroupInfo on the wire and comes with it: a joiner cannot

@@ -6,6 +6,7 @@ use openmls::prelude::QueuedProposal;
 
 use super::{
     branch::{advance, on_branch},
+    repair::Meant,
     work::BranchWork,
 };
 use crate::{
@@ -35,9 +36,11 @@ pub(crate) fn build_commit(
     let epoch = opened.mls().epoch().as_u64();
     let make = |group: &mut DmlsGroup, left_out: &Refs| {
         let takes = |queued: &QueuedProposal| is_taken(queued, left_out);
-        group.commit_those(work.crypto, me.signer(), takes, |builder| {
-            builder.propose_adds(plan.added.iter().cloned()).propose_removals(plan.removed.iter().copied())
-        })
+        let extensions = plan.judge(group.mls(), left_out, me)?;
+        group.set_authenticated_data(plan.authenticated_data(group.mls()))?;
+        let made = group
+            .try_commit_those(work.crypto, me.signer(), takes, |builder| plan.propose(builder, extensions));
+        made.map_err(Error::from)
     };
     // A commit that was made moves its state on, so each trial begins with the one that is kept.
     let works =
@@ -57,7 +60,11 @@ pub(crate) fn build_commit(
     pending.welcome = own.welcome.as_ref().map(encode).transpose()?.unwrap_or_default();
     pending.group_info = encode(&group_info)?;
     pending.recipients = recipients;
-    keep(work, pending, own.message, opened, own.next, me.client_id())?;
+    pending.role_changes = plan.role_changes;
+    for member in plan.removed.into_values() {
+        work.fork.note_removal(state.into(), me.client_id().as_bytes(), member);
+    }
+    keep(work, pending, own.message, opened, own.next)?;
     Ok(Some(state))
 }
 
@@ -68,14 +75,11 @@ fn keep(
     message: Vec<u8>,
     mut parent: DmlsGroup,
     mut next: DmlsGroup,
-    me: &ClientId,
 ) -> Result<(), Error> {
     let (from, state) = (pending.parent(), pending.state_id());
-    for member in &pending.intent.remove {
-        work.fork.note_removal(state.into(), me.as_bytes(), member.0.clone());
-    }
-    let intent = serde_json::to_vec(&pending.intent)
-        .map_err(|e| Error::Invalid(format!("an intent cannot be stored: {e}")))?;
+    let meant = Meant { intent: pending.intent.clone(), role_changes: pending.role_changes.clone() };
+    let intent =
+        serde_json::to_vec(&meant).map_err(|e| Error::Invalid(format!("an intent cannot be stored: {e}")))?;
     work.put_node(KnownEntry {
         id: state.into(),
         parent: from,

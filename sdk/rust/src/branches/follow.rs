@@ -32,6 +32,8 @@ pub(crate) struct Followed {
     pub(crate) entry: LogEntry,
     /// After a Side mark: leaves at the head that are owed a removal.
     pub(crate) owed_leaves: Vec<u32>,
+    /// When it was accepted, in milliseconds since 1970; 0 if that is not known.
+    pub(crate) accepted_ms: u64,
 }
 
 /// Applies the next entry of the log: see [`Work::apply`](crate::work::Work::apply).

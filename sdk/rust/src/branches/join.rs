@@ -14,8 +14,8 @@ use crate::{
     demls::{DmlsGroup, epoch_in, states::StateChange},
     error::Error,
     event::EventKind,
-    group::{External, Invitation, Published, encode, join_config},
-    identity::{Identity, capabilities},
+    group::{External, Invitation, MemberId, Published, encode, join_config},
+    identity::{Identity, capabilities, client_id_of},
     provider::Provider,
     store::{GroupRecord, Position, Status, branch_entries::KnownEntry},
 };
@@ -56,6 +56,7 @@ pub(crate) fn join_welcome<'a>(
             begin(db, crypto, invitation.group, record, old)?
         }
     };
+    work.record.inviter = joined.welcomed_by().map(|inviter| MemberId(client_id_of(inviter).to_vec()));
     work.store(StateChange::new().put(state, None, joined.state()?))?;
     let node = match work.node(&state.into())? {
         Some(known) => KnownEntry { processed: true, ..known },

@@ -1,6 +1,6 @@
 //! Taking in one entry in the state that it was made in: each once, wherever it comes from.
 
-use group_log::{ClientId, Content, EntryId, StateId};
+use group_log::{ClientId, Content, EntryId, StateId, flags::Flags};
 use openmls::prelude::{LeafNodeIndex, Sender};
 
 use super::{send, work::BranchWork};
@@ -9,7 +9,7 @@ use crate::{
     demls::{DemlsError, DmlsGroup, DmlsMessage, Processed, StagedDmlsCommit, states::StateChange},
     error::Error,
     event::EventKind,
-    group::Roster,
+    group::{Roster, roles},
     identity::client_id_of,
     store::{Place, StoredMessage, branch_entries::KnownEntry},
 };
@@ -84,6 +84,8 @@ impl BranchWork<'_> {
             Err(error) => return Ok(Taken::Unprocessable(error.to_string())),
         };
         self.note_removals(made, &parent, &staged);
+        let notices =
+            roles::notices(parent.mls(), staged.sender(), staged.commit(), message, &self.fork.owed);
         let before = Roster::of(parent.mls());
         let merged = match made.is_final() {
             true => parent.merge(self.crypto, staged),
@@ -108,6 +110,7 @@ impl BranchWork<'_> {
             }
             stored => stored?,
         }
+        self.notices.extend(notices);
         Ok(if stays { Taken::Held } else { Taken::Removed })
     }
 
@@ -171,8 +174,12 @@ impl BranchWork<'_> {
                         self.unreadable(made, reason);
                         return Ok(false);
                     }
+                    if Flags::of(message).has(Flags::NAME) {
+                        self.hear_name(&sender, &content, roles::of(parent.mls()).as_ref(), me);
+                    } else {
+                        self.hear(made, sender, content);
+                    }
                     self.store_again(made.parent, parent)?;
-                    self.hear(made, sender, content);
                 }
                 Ok(Processed::Proposal(proposal)) if !is_application => {
                     parent.accept_proposal(*proposal)?;

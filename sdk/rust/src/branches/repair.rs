@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use group_log::ClientId;
 use openmls::prelude::LeafNodeIndex;
+use serde::{Deserialize, Serialize};
 
 use super::work::BranchWork;
 use crate::{
     demls::DmlsGroup,
     error::Error,
-    group::{Intent, MemberId, members},
+    group::{Intent, MemberId, RoleChange, members},
     identity::client_id_of,
     store::{Again, OwedRemoval, Status},
 };
@@ -27,6 +28,15 @@ pub(crate) enum Duty {
     Again(Again),
 }
 
+/// What is kept of an own commit, to do it again if it loses.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Meant {
+    #[serde(flatten)]
+    pub(super) intent: Intent,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) role_changes: Vec<RoleChange>,
+}
+
 /// What comes next for this client.
 pub(crate) fn duty(work: &BranchWork<'_>, me: &ClientId) -> Result<Duty, Error> {
     if work.record.status != Status::Active {
@@ -42,22 +52,18 @@ pub(crate) fn duty(work: &BranchWork<'_>, me: &ClientId) -> Result<Duty, Error> 
         return Ok(Duty::None);
     }
     let opened = work.open(&current)?;
-    let there: BTreeSet<_> = members(opened.mls()).into_iter().map(|(_, id)| MemberId(id)).collect();
+    let there: BTreeSet<_> = members(opened.mls()).into_iter().map(|(_, id)| id).collect();
     let again = &work.fork.again;
+    let others = again.remove.iter().filter(|member| member.0 != me.as_bytes()).cloned().collect();
     Ok(Duty::Again(Again {
         // Whoever is named by both gets a new leaf.
         add: again
             .add
             .iter()
-            .filter(|member| !there.contains(member) || again.remove.contains(member))
+            .filter(|member| !there.contains(&member.0) || again.remove.contains(member))
             .cloned()
             .collect(),
-        remove: again
-            .remove
-            .iter()
-            .filter(|member| there.contains(member) && member.0 != me.as_bytes())
-            .cloned()
-            .collect(),
+        remove: Intent { remove: others, ..Intent::default() }.rest(&there).remove,
         update: again.update,
     }))
 }
@@ -111,7 +117,8 @@ impl BranchWork<'_> {
     /// An own commit has lost.
     pub(super) fn do_again(&mut self, intent: &[u8]) -> Result<(), Error> {
         let damaged = |e| Error::Store(crate::store::StoreError::damaged("intent of a commit", e));
-        let intent: Intent = serde_json::from_slice(intent).map_err(damaged)?;
+        let Meant { intent, role_changes } = serde_json::from_slice(intent).map_err(damaged)?;
+        self.record.role_changes.extend(role_changes);
         self.fork.again.take(&intent);
         Ok(())
     }

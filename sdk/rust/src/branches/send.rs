@@ -24,6 +24,7 @@ pub(crate) fn encrypt(work: &mut BranchWork<'_>, id: u64, me: &Identity) -> Resu
     let mut opened = work.open(&current)?;
     let epoch = opened.mls().epoch().as_u64();
     let Some(item) = work.base.outbox.iter_mut().find(|item| item.id == id) else { return Ok(()) };
+    opened.set_authenticated_data(item.authenticated_data())?;
     let message = match item.kind {
         OutboxKind::Message => opened.send(work.crypto, me.signer(), &item.body)?,
         OutboxKind::Leave => opened.propose_leave(work.crypto, me.signer())?,
@@ -34,7 +35,7 @@ pub(crate) fn encrypt(work: &mut BranchWork<'_>, id: u64, me: &Identity) -> Resu
 
 /// The outbox item `id` is an entry of the log or of a branch.
 pub(super) fn sent(work: &mut BranchWork<'_>, id: u64, place: Place, me: &ClientId) {
-    if let Some(item) = work.take_item(id).filter(OutboxItem::is_message) {
+    if let Some(item) = work.take_item(id).filter(OutboxItem::is_said) {
         let (epoch, body) = (item.epoch, item.body.clone());
         let seq = work.keep_message(|seq| StoredMessage {
             seq,
@@ -98,7 +99,7 @@ pub(crate) fn answered(
         && seq <= work.record.seq
         && item.is_message()
     {
-        work.enqueue(item.body.clone())?;
+        work.enqueue(item.body.clone(), item.special)?;
     }
     Ok(())
 }
@@ -107,7 +108,7 @@ impl BranchWork<'_> {
     /// An own message came late, so that perhaps nobody could read it.
     pub(super) fn send_again(&mut self, id: &EntryId) -> Result<(), Error> {
         if let Some(body) = messages::own_body(self.db, &self.group, id)? {
-            self.push_item(OutboxKind::Message, body);
+            self.push_item(OutboxKind::Message, body, None);
         }
         Ok(())
     }

@@ -51,7 +51,7 @@ pub enum Committed {
 }
 
 impl Client {
-    /// Removes members.
+    /// Removes members. A person's id stands for all its devices.
     pub async fn remove(&self, group: &GroupId, members: &[ClientId]) -> Result<Committed, Error> {
         self.commit(group, members.iter().cloned().fold(Change::new(), Change::remove)).await
     }
@@ -70,6 +70,14 @@ impl Client {
         self.commit_from_here(group, change.0, true).await.map(|invited| invited.committed)
     }
 
+    /// [`commit`](Client::commit) where a person's id stands for its unnamed device alone.
+    pub(super) async fn commit_exactly(&self, group: &GroupId, intent: Intent) -> Result<(), Error> {
+        let locks = self.locks(group);
+        let _guard = locks.commit.lock().await;
+        self.check_state_locked(group).await?;
+        self.commit_locked(group, intent, true).await.map(drop)
+    }
+
     /// [`commit`](Client::commit), unless `whole` without those who cannot be invited. Invitations that fail for now are stored for
     /// [`Client::resume`].
     pub(super) async fn change(
@@ -79,10 +87,18 @@ impl Client {
         whole: bool,
     ) -> Result<Invited, Error> {
         let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
+        let guard = locks.commit.lock().await;
         let invited = self.commit_from_here(group, change.0.clone(), whole).await;
         if invited.as_ref().is_err_and(Error::is_temporary) {
             self.defer_invitations(group, &change.0)?;
+        }
+        drop(guard);
+        // The new members are told the name. If that fails it waits in the outbox.
+        if invited.is_ok()
+            && self.record(group)?.name.is_some()
+            && let Err(error) = self.flush(group).await
+        {
+            tracing::debug!(%error, "new members are not told the group's name yet");
         }
         invited
     }
@@ -91,10 +107,10 @@ impl Client {
     async fn commit_from_here(&self, group: &GroupId, intent: Intent, whole: bool) -> Result<Invited, Error> {
         self.cancel_invitations(group, &intent)?;
         self.check_state_locked(group).await?;
-        match self.commit_locked(group, intent.clone(), whole).await {
+        match self.commit_for_people(group, intent.clone(), whole).await {
             Err(error) if error.is_out_of_place() => {
                 self.resync_locked(group).await?;
-                self.commit_locked(group, intent, whole).await
+                self.commit_for_people(group, intent, whole).await
             }
             committed => committed,
         }
@@ -401,7 +417,7 @@ impl Change {
         Change(Intent { proposals: true, ..Intent::default() })
     }
 
-    /// Adds a client. If it is a member when the commit is made, there is nothing to do.
+    /// Adds a client, or all devices of a person. If it is a member when the commit is made, there is nothing to do.
     #[must_use]
     pub fn invite(self, client: ClientId) -> Self {
         self.invite_with(client, Bytes::new())
@@ -416,7 +432,7 @@ impl Change {
         self
     }
 
-    /// Removes a member. If it is gone when the commit is made, there is nothing to do.
+    /// Removes a member, or all devices of a person. If it is gone when the commit is made, there is nothing to do.
     #[must_use]
     pub fn remove(mut self, client: ClientId) -> Self {
         self.0.remove.push((&client).into());

@@ -82,7 +82,8 @@ impl Client {
                     ids => self.bodies(group, ids).await?,
                 };
                 let owed_leaves = owed_leaves(&entry);
-                batch.push(Followed { entry: log_entry(entry, bodies)?, owed_leaves });
+                let accepted_ms = entry.accepted_ms;
+                batch.push(Followed { entry: log_entry(entry, bodies)?, owed_leaves, accepted_ms });
             }
             self.apply_batch(group, &batch)?;
         }

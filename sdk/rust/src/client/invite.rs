@@ -30,6 +30,16 @@ pub struct Invited {
     pub missing: Vec<NotInvited>,
 }
 
+impl Invited {
+    /// Adds what became of the next commit.
+    pub(super) fn extend(&mut self, next: Invited) {
+        self.missing.extend(next.missing);
+        if next.committed != Committed::NothingToDo {
+            self.committed = next.committed;
+        }
+    }
+}
+
 /// A client that could not be invited.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -50,7 +60,7 @@ struct Guest {
 }
 
 impl Client {
-    /// Invites clients. Who can be invited is, also if others cannot: the error is then about the first of those. See
+    /// Invites clients; a person's id stands for all its devices. Who can be invited is, also if others cannot: the error is then about the first of those. See
     /// [`invite_available`](Client::invite_available) for all of them.
     ///
     /// If the gateway cannot answer in time the invitation is stored, and [`Client::resume`] or a running client makes it later.
@@ -89,10 +99,7 @@ impl Client {
             let part = &clients[done..clients.len().min(done + MAX_INTENT_MEMBERS)];
             let invited =
                 self.change(group, part.iter().cloned().fold(Change::new(), Change::invite), false).await?;
-            all.missing.extend(invited.missing);
-            if invited.committed != Committed::NothingToDo {
-                all.committed = invited.committed;
-            }
+            all.extend(invited);
             done += part.len();
             progress(done);
             if done == clients.len() {
@@ -109,7 +116,19 @@ impl Client {
         whole: bool,
     ) -> Result<(Intent, Vec<NotInvited>), Error> {
         // Whatever can be known before is refused before anybody's KeyPackage is taken.
-        intent.check(&self.record(group)?, self.id())?;
+        let record = self.record(group)?;
+        intent.check(&record, self.id())?;
+        let me = self.id().as_bytes();
+        if self
+            .look(group, |mls| group::roles::check(mls, &record, &intent, me))
+            .is_ok_and(|judged| judged.is_err())
+        {
+            // The right may have been given since this client last read the log.
+            self.refresh(group).await?;
+            let record = self.record(group)?;
+            self.look(group, |mls| group::roles::check(mls, &record, &intent, me))?
+                .map_err(group::roles::refusal)?;
+        }
         let guests = match std::mem::take(&mut intent.add) {
             add if add.is_empty() => Vec::new(),
             add => self.guests(group, add, &intent.remove, whole).await?,
@@ -255,7 +274,12 @@ impl Client {
             return Ok(None);
         }
         let invited = self.invite_available(group, &awaited).await?;
-        awaited.retain(|client| invited.missing.iter().all(|missing| missing.client != *client));
+        awaited.retain(|client| {
+            invited
+                .missing
+                .iter()
+                .all(|missing| missing.client != *client && missing.client.person() != *client)
+        });
         self.await_no_more(group, &awaited)?;
         Ok(Some(invited))
     }
@@ -296,7 +320,7 @@ impl Client {
         let add =
             deferred.into_iter().map(|client_id| Invitee { client_id, key_package: Vec::new() }).collect();
         let intent = Intent { add, ..Change::new().0 };
-        match self.commit_locked(group, intent.clone(), false).await {
+        match self.commit_for_people(group, intent.clone(), false).await {
             Ok(invited) => invited.missing.iter().for_each(|missing| tracing::warn!("{}", missing.reason)),
             Err(Error::Call(error)) if !error.is_final() => return Err(error.into()),
             Err(error) if error.is_temporary() || error.is_storage() || error.is_out_of_place() => {

@@ -7,8 +7,17 @@ use super::{
     Change, Client,
     commits::{is_elsewhere, wants_public_handshakes},
     counters::Tally,
+    gone::Gone,
 };
-use crate::{branches, error::Error, group, store::Status, transport::CallError, wire, work::Next};
+use crate::{
+    branches,
+    error::Error,
+    group,
+    store::{OutboxItem, Status, outbox::Special},
+    transport::CallError,
+    wire,
+    work::Next,
+};
 
 /// A message that is in the log or, in a DeMLS group without a quorum, on a branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,21 +28,82 @@ pub struct Sent {
     pub epoch: u64,
 }
 
+/// A message of this client that is not in the log yet.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitingMessage {
+    /// Never used again in this group. It is the [`item`](crate::StoredMessage::item) of the message once that is sent.
+    pub id: u64,
+    /// What it says.
+    pub body: Vec<u8>,
+    /// How far it has come.
+    pub state: WaitingState,
+}
+
+// What was said must not end up in a log by accident.
+impl std::fmt::Debug for WaitingMessage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "WaitingMessage({}, {:?})", self.id, self.state)
+    }
+}
+
+/// How far a waiting message has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WaitingState {
+    /// It has not left this client, and can be cancelled.
+    Queued,
+    /// A gateway may have it.
+    Submitted,
+}
+
 impl Client {
     /// Sends an application message, after those that wait already. Returns when it is in the log.
     ///
     /// If the gateway cannot answer in time it stays in the outbox, and [`Client::flush`] or a running client goes on with it. A
     /// message whose epoch has become too old is encrypted again in the current one.
     pub async fn send(&self, group: &GroupId, body: impl Into<Vec<u8>>) -> Result<Sent, Error> {
-        let body = body.into();
+        self.send_as(group, body.into(), None).await
+    }
+
+    /// [`send`](Client::send) that wakes nobody's phone: for receipts and reactions.
+    pub async fn send_quietly(&self, group: &GroupId, body: impl Into<Vec<u8>>) -> Result<Sent, Error> {
+        self.send_as(group, body.into(), Some(Special::Quiet)).await
+    }
+
+    /// Stores a message for a running client or [`flush`](Client::flush) to send, and returns its id at once.
+    pub fn queue(&self, group: &GroupId, body: Vec<u8>, is_quiet: bool) -> Result<u64, Error> {
+        self.with(group, |work| work.enqueue(body, is_quiet.then_some(Special::Quiet)))
+    }
+
+    /// The messages that are not in the log yet, in the order in which they are sent.
+    pub fn waiting(&self, group: &GroupId) -> Result<Vec<WaitingMessage>, Error> {
+        let describe = |item: &OutboxItem| {
+            let state = if item.message.is_empty() { WaitingState::Queued } else { WaitingState::Submitted };
+            WaitingMessage { id: item.id, body: item.body.clone(), state }
+        };
+        self.with(group, |work| Ok(work.outbox.iter().filter(|item| item.is_said()).map(describe).collect()))
+    }
+
+    /// Takes back a message that is still [queued](WaitingState::Queued). Returns whether it was.
+    pub fn cancel(&self, group: &GroupId, id: u64) -> Result<bool, Error> {
+        self.with(group, |work| {
+            let is_queued =
+                work.outbox.iter().any(|item| item.id == id && item.is_said() && item.message.is_empty());
+            Ok(is_queued && work.take_item(id).is_some())
+        })
+    }
+
+    async fn send_as(&self, group: &GroupId, body: Vec<u8>, special: Option<Special>) -> Result<Sent, Error> {
         if self.record(group)?.has_lost_its_place() {
             self.catch_up_or_resync(group).await?;
         }
-        let id = self.with(group, |work| work.enqueue(body))?;
+        let id = self.with(group, |work| work.enqueue(body, special))?;
         self.drain(group, Some(id)).await?;
         let sent = self.with_store(|store| store.sent_message(group, id))?;
-        sent.map(|(seq, epoch)| Sent { seq, epoch })
-            .ok_or_else(|| Error::NotMember("the message was not sent before membership ended".into()))
+        sent.map(|(seq, epoch)| Sent { seq, epoch }).ok_or_else(|| {
+            Error::NotMember("the message was cancelled, or not sent before membership ended".into())
+        })
     }
 
     /// Sends everything that waits in the outbox of a group.
@@ -43,9 +113,9 @@ impl Client {
 
     /// Asks the other members to remove this client (a member cannot commit its own removal), and returns when that is in the log. A
     /// running client asks again in each new epoch until it is gone. Whoever is alone in a group closes it, and so does the last one of
-    /// several who all want to leave.
+    /// several who all want to leave. The person's other devices are removed first.
     pub async fn leave(&self, group: &GroupId) -> Result<(), Error> {
-        self.sync(group).await?;
+        self.remove_own_devices(group, |_| true).await?;
         self.finish_pending_commit(group).await?;
         let record = self.record(group)?;
         if record.proposals_pending && !record.leaving {
@@ -82,6 +152,8 @@ impl Client {
             Err(Error::Call(error)) if error.reason == Some(Reason::GroupClosed) => {
                 self.sync(group).await.map(drop)
             }
+            // The admin, who leaves as well, closes it.
+            Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => Ok(()),
             closed => closed,
         }
     }
@@ -107,6 +179,10 @@ impl Client {
             self.finish_pending_commit(group).await?;
         }
         loop {
+            // Nothing is encrypted for a stolen device.
+            if self.gone(group) != Some(Gone::None) && self.with_store(|store| store.outbox_len(group))? > 0 {
+                self.remove_gone_locked(group).await?;
+            }
             let item = match self.with(group, |work| work.next_item(until, self.me()))? {
                 Next::Done => return Ok(()),
                 Next::Commit => {

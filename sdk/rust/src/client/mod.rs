@@ -1,11 +1,14 @@
 //! The facade: one client with its groups, its gateway and its state file.
 
 mod commits;
+mod consent;
 mod counters;
 mod create;
 mod deletion;
+mod devices;
 mod dimls;
 mod follow;
+mod gone;
 mod inbox;
 mod invite;
 mod key_packages;
@@ -14,8 +17,10 @@ mod messages;
 mod repair;
 mod resync;
 mod retry;
+mod roles;
 mod run;
 mod sync;
+mod transient;
 mod upkeep;
 mod verification;
 mod voids;
@@ -38,25 +43,28 @@ use service_kit::{
 };
 use tokio::sync::{Notify, broadcast, watch};
 
-use self::counters::Tally;
 pub use self::{
     commits::{Change, Committed},
+    consent::Invitation,
     counters::Counters,
     create::NewGroup,
+    devices::Device,
     invite::{Invited, NotInvited},
     key_packages::KeyPackageCount,
-    messages::Sent,
+    messages::{Sent, WaitingMessage, WaitingState},
     run::Running,
+    transient::Transient,
     upkeep::KeyPolicy,
     verification::MemberKey,
 };
+use self::{counters::Tally, gone::Gone};
 use crate::{
     branches::BranchWork,
     error::Error,
-    event::Event,
+    event::{Event, EventKind},
     identity::Identity,
     limits::{
-        BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, MAX_NAME_BYTES, ONE_TIME_KEY_PACKAGES,
+        BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, ONE_TIME_KEY_PACKAGES, TRANSIENT_QUEUE,
     },
     open::OpenGroups,
     runtime,
@@ -117,6 +125,11 @@ struct Inner {
     keys: KeyPolicy,
     clock: SharedClock,
     events: broadcast::Sender<Event>,
+    transients: broadcast::Sender<Transient>,
+    /// Counts operations that may have stored notices.
+    notices: watch::Sender<u64>,
+    /// What is known of revoked members. Of a group that is not here, nothing.
+    gone: Mutex<HashMap<GroupId, Gone>>,
     tally: Tally,
     /// Some group has changed, or is new.
     changed: Notify,
@@ -160,6 +173,7 @@ impl Client {
     ) -> Result<Client, Error> {
         let identity = Identity::load(&store)?.ok_or(Error::NoIdentity)?;
         let unchecked = Mutex::new(store.group_ids()?.into_iter().collect());
+        transport.set_device(identity.device_proof());
         let inner = Inner {
             store: Mutex::new(store),
             open: Mutex::default(),
@@ -171,6 +185,9 @@ impl Client {
             keys,
             clock,
             events: broadcast::channel(EVENT_QUEUE).0,
+            transients: broadcast::channel(TRANSIENT_QUEUE).0,
+            notices: watch::Sender::new(0),
+            gone: Mutex::default(),
             tally: Tally::default(),
             changed: Notify::new(),
             decisions: watch::Sender::new(0),
@@ -217,6 +234,22 @@ impl Client {
         Ok(self.with_store(|store| store.messages(group, after_seq, max))?)
     }
 
+    /// The newest `max` messages before the one with the number `before_seq`, or of all, oldest first: for scrolling back.
+    pub fn page(
+        &self,
+        group: &GroupId,
+        before_seq: Option<u64>,
+        max: usize,
+    ) -> Result<Vec<StoredMessage>, Error> {
+        Ok(self.with_store(|store| store.page(group, before_seq.unwrap_or(u64::MAX), max))?)
+    }
+
+    /// When the log accepted the message with this number, in milliseconds since 1970, by the service's word. Nothing until this client has
+    /// read it in the log, which comes later for an own message and one from a branch.
+    pub fn accepted_ms(&self, group: &GroupId, seq: u64) -> Result<Option<u64>, Error> {
+        Ok(self.with_store(|store| store.accepted_ms(group, seq))?)
+    }
+
     /// Deletes decrypted messages of a group up to and including the one with the number `up_to_seq`.
     pub fn forget_messages(&self, group: &GroupId, up_to_seq: u64) -> Result<(), Error> {
         Ok(self.with_store(|store| store.forget_messages(group, up_to_seq))?)
@@ -242,21 +275,15 @@ impl Client {
         Ok(self.with_store(|store| store.notices(group))?)
     }
 
-    /// The notices of all groups that this call has not returned before, in this process or an earlier one. Each comes with an event that is
-    /// not a message, so call this after those.
+    /// The notices of all groups that this call has not returned before, in this process or an earlier one. Call it whenever
+    /// [`notice_count`](Client::notice_count) changes.
     pub fn take_new_notices(&self) -> Result<Vec<(GroupId, Notice)>, Error> {
         Ok(self.with_store(Store::take_new_notices)?)
     }
 
-    /// Whether the user has chosen this group: created it, spoken in it, or accepted it by [`confirm_group`](Client::confirm_group).
-    /// Anybody can add this client to a group of their own.
-    pub fn is_confirmed(&self, group: &GroupId) -> Result<bool, Error> {
-        Ok(!self.record(group)?.unconfirmed)
-    }
-
-    /// Notes that the user has accepted the invitation to a group.
-    pub fn confirm_group(&self, group: &GroupId) -> Result<(), Error> {
-        self.with_record(group, |record| record.unconfirmed = false)
+    /// Changes whenever there may be new notices.
+    pub fn notice_count(&self) -> watch::Receiver<u64> {
+        self.inner.notices.subscribe()
     }
 
     /// Forgets a group that this client has left, with its messages.
@@ -280,15 +307,9 @@ impl Client {
         Ok(self.with_store(|store| store.group_name(group))?)
     }
 
-    /// Calls a group by another name of at most [`MAX_NAME_BYTES`], or by none. Groups of any kind can have one.
+    /// Calls a group by another name of at most [`MAX_NAME_BYTES`](crate::limits::MAX_NAME_BYTES), or by none. Groups of any kind can have one.
     pub fn name_group(&self, group: &GroupId, name: Option<&str>) -> Result<(), Error> {
-        if let Some(name) = name
-            && (name.trim().is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control))
-        {
-            return Err(Error::Invalid(format!(
-                "a group's name is text of 1 to {MAX_NAME_BYTES} bytes without line breaks; choose another"
-            )));
-        }
+        name.map(crate::name::check).transpose()?;
         Ok(self.with_store(|store| store.name_group(group, name))?)
     }
 
@@ -351,6 +372,7 @@ impl Client {
         group: &GroupId,
         work: impl FnOnce(&mut Work<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        let mut has_notices = false;
         let (result, saved) = self.with_store(|store| {
             let mut groups = lock(&self.inner.open);
             let open = groups.take(group);
@@ -358,6 +380,7 @@ impl Client {
                 let mut loaded =
                     Work::load(db, &self.inner.crypto, group, open)?.ok_or(Error::UnknownGroup)?;
                 let result = work(&mut loaded)?;
+                has_notices = !loaded.notices.is_empty();
                 Ok::<_, Error>((result, loaded.suspend(db)?))
             })?;
             if let Some(open) = open {
@@ -366,6 +389,9 @@ impl Client {
             Ok::<_, Error>((result, saved))
         })?;
         self.publish_saved(group, saved);
+        if has_notices {
+            self.inner.notices.send_modify(|count| *count += 1);
+        }
         Ok(result)
     }
 
@@ -405,6 +431,13 @@ impl Client {
     fn publish(&self, group: &GroupId, events: Vec<Event>) {
         for event in events {
             self.tally().event(&event.kind);
+            if matches!(event.kind, EventKind::WentBack { .. }) {
+                // Who was removed on the branch is back.
+                self.doubt_gone(Some(group));
+            }
+            if !matches!(event.kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. }) {
+                self.inner.notices.send_modify(|count| *count += 1);
+            }
             // Nobody has to listen.
             let _ = self.inner.events.send(event);
         }

@@ -6,7 +6,7 @@ use super::Client;
 use crate::{
     branches::{self, Duty},
     error::Error,
-    group::{Intent, Invitee},
+    group::{Intent, Invitee, roles},
 };
 
 impl Client {
@@ -31,6 +31,7 @@ impl Client {
                     let add = |client_id| Invitee { client_id, key_package: Vec::new() };
                     let add = again.add.into_iter().map(add).collect();
                     let intent = Intent { add, remove: again.remove, update: again.update, proposals: false };
+                    let intent = self.permitted(group, intent)?;
                     // Who cannot be added now is not: it must not be in the way of everything else.
                     let (intent, missing) = self.prepare(group, intent, false).await?;
                     for missing in missing {
@@ -61,6 +62,12 @@ impl Client {
             Duty::Wait => Err(Error::RemovalsFirst),
             Duty::None | Duty::Again(_) => Ok(()),
         }
+    }
+
+    /// As much of an intent as the group's roles let this client do.
+    pub(super) fn permitted(&self, group: &GroupId, intent: Intent) -> Result<Intent, Error> {
+        let record = self.record(group)?;
+        self.look(group, |mls| roles::permitted(mls, &record, intent, self.id().as_bytes()))
     }
 
     fn duty(&self, group: &GroupId) -> Result<Duty, Error> {

@@ -229,7 +229,7 @@ impl Client {
         stay.truncate(MAX_INTENT_MEMBERS.saturating_sub(remove.len()) / 2);
         let add = stay.iter().map(|id| Invitee { client_id: id.clone(), key_package: Vec::new() }).collect();
         remove.extend(stay);
-        let intent = Intent { add, remove, ..Intent::default() };
+        let intent = self.permitted(group, Intent { add, remove, ..Intent::default() })?;
         self.commit_locked(group, intent, false).await.map(drop)
     }
 

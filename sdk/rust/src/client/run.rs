@@ -2,19 +2,21 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use concordat_proto::gateway::v1::Mode;
-use futures::StreamExt;
+use concordat_proto::gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response::Event as Heard};
+use futures::{StreamExt, TryStreamExt, future::ready};
 use group_log::{ChainError, GroupId};
 use service_kit::backoff::Backoff;
 use tokio_util::task::TaskTracker;
+use tonic::Code;
 
-use super::{Change, Client, counters::Tally, listen::ListenHandle};
+use super::{Change, Client, counters::Tally, gone::Gone, listen::ListenHandle};
 use crate::{
     error::Error,
     event::{Event, EventKind},
     limits::PROPOSAL_COMMIT_DELAY,
     runtime::{Task, sleep},
     store::Status,
+    transport::CallStream,
 };
 
 /// A client at work. Dropping it stops the work; what is stored stays, and is gone on with next time.
@@ -88,14 +90,45 @@ impl Client {
 
     async fn receive_welcomes(&self, backoff: &mut Backoff) -> Result<(), Error> {
         self.publish_key_packages().await?;
-        let mut welcomes = self.watch_welcomes().await?;
+        tokio::select! {
+            ended = self.receive(backoff) => ended,
+            () = self.keep_up_with_own_devices() => Ok(()),
+        }
+    }
+
+    async fn receive(&self, backoff: &mut Backoff) -> Result<(), Error> {
+        let watch = async {
+            let inbox = self.retry(|| self.transport().watch_inbox(WatchInboxRequest::default())).await?;
+            self.take_from(inbox.try_filter_map(|item| ready(Ok(item.event))).boxed(), backoff).await
+        };
+        match watch.await {
+            // A gateway that has only Welcomes to tell.
+            Err(Error::Call(error)) if error.code == Code::Unimplemented => {
+                self.take_from(self.watch_welcomes().await?.map_ok(Heard::Welcome).boxed(), backoff).await
+            }
+            ended => ended,
+        }
+    }
+
+    async fn take_from(&self, mut inbox: CallStream<Heard>, backoff: &mut Backoff) -> Result<(), Error> {
+        self.doubt_gone(None);
         loop {
             tokio::select! {
-                welcome = welcomes.next() => {
-                    let Some(welcome) = welcome else { return Ok(()) };
-                    self.take_in(welcome?).await?;
-                    backoff.reset();
-                }
+                heard = inbox.next() => match heard.transpose()? {
+                    None => return Ok(()),
+                    Some(Heard::Welcome(welcome)) => {
+                        self.take_in(welcome).await?;
+                        backoff.reset();
+                    }
+                    Some(Heard::Transient(transient)) => {
+                        self.hear_transient(&transient);
+                        continue;
+                    }
+                    Some(Heard::MemberGone(group)) => {
+                        GroupId::new(group).iter().for_each(|group| self.hear_of_gone(group));
+                        continue;
+                    }
+                },
                 old = self.key_packages_are_old() => old?,
             }
             self.publish_key_packages().await?;
@@ -165,6 +198,9 @@ impl Client {
         if matches!(mode, Mode::Ordered | Mode::Forked) {
             self.decided();
         }
+        if mode == Mode::Ordered {
+            self.doubt_gone(Some(group));
+        }
         self.publish(group, vec![Event { group: group.clone(), kind: EventKind::ModeChanged { mode } }]);
     }
 
@@ -205,6 +241,11 @@ impl Client {
             let locks = self.locks(group);
             let _guard = locks.commit.lock().await;
             self.replace_former_leaves(group).await?;
+        }
+        if self.gone(group) == Some(Gone::Some) {
+            // Everybody has heard it; whoever drew the shortest pause commits.
+            sleep(Duration::from_millis(self.rng().below(PROPOSAL_COMMIT_DELAY.as_millis() as u64))).await;
+            self.remove_gone(group).await?;
         }
         self.close_if_deserted(group).await?;
         if self.with_store(|store| store.outbox_len(group))? > 0 {

@@ -6,7 +6,10 @@ use concordat_proto::{
     gateway::v1::{CloseGroupRequest, ReadEntriesRequest, SetPolicyRequest},
     log::v1::{self as pb, Reason},
 };
-use group_log::{ClientId, GroupId, Policy, Turns};
+use group_log::{
+    ClientId, GroupId, Policy, Turns,
+    roles::{Right, Roles},
+};
 
 use super::Client;
 use crate::{
@@ -76,7 +79,10 @@ impl Client {
         let Some(turns) = self.record(group)?.turns()? else { return Ok(()) };
         let mut listed: Vec<&[u8]> = turns.order.iter().map(ClientId::as_bytes).collect();
         listed.sort_unstable();
-        if listed == self.group(group)?.members {
+        let is_denied = |roles: Roles| roles.check(self.id().as_bytes(), Right::SetPolicy).is_err();
+        if listed == self.group(group)?.members
+            || self.roles(group).is_ok_and(|roles| roles.is_some_and(is_denied))
+        {
             return Ok(());
         }
         self.catch_up(group, 0).await?;

@@ -67,6 +67,7 @@ struct Dgroup {
 impl Dgroups {
     /// Takes up those that the client is in.
     pub fn open(client: &Client, remote: Remote) -> Result<Self, DgroupsError> {
+        remote.set_device(client.identity()?.device_proof());
         let dgroups = Dgroups {
             client: client.clone(),
             remote,

@@ -72,6 +72,11 @@ impl Remote {
         Self::on(Line::through(host))
     }
 
+    /// Which of its person's devices the client is. [`Dgroups::open`](super::groups::Dgroups::open) says so by itself.
+    pub fn set_device(&self, proof: Option<crate::DeviceProof>) {
+        self.line.set_device(proof);
+    }
+
     fn on(line: Line) -> Self {
         let gateway =
             DimlsGroupsClient::new(line.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);

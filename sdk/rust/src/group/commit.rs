@@ -55,6 +55,7 @@ pub(crate) fn build(work: &mut GroupWork, intent: &Intent, me: &Identity) -> Res
         None => group_info_after_pending(work, me)?,
     };
     pending.recipients = recipients;
+    pending.role_changes = plan.role_changes;
     pending.members_only = members_only;
     work.record.pending = Some(pending);
     Ok(Some(state))
@@ -86,9 +87,10 @@ fn staged<'a>(
         .is_some_and(|leaf| !matches!(leaf.leaf_node_source(), LeafNodeSource::KeyPackage(_)));
     let saves_path = !plan.rest.update && has_committed && is_large(mls);
     let has_tree = !plan.has_tree_apart(mls);
-    mls.commit_builder()
-        .propose_adds(plan.added.iter().cloned())
-        .propose_removals(plan.removed.iter().copied())
+    let extensions = plan.judge(mls, left_out, me)?;
+    mls.set_aad(plan.authenticated_data(mls));
+    plan.propose(mls.commit_builder(), extensions)
+        .map_err(|e| failed(&e))?
         .force_self_update(!saves_path)
         .load_psks(provider.storage())
         .map_err(|e| failed(&e))?

@@ -2,6 +2,7 @@
 
 use group_log::{
     ClientId, Commit, Content, Policy, Turns,
+    flags::Flags,
     fork::{Item, LogEntry},
 };
 use openmls::prelude::tls_codec::Deserialize;
@@ -11,7 +12,7 @@ use openmls::{
 };
 use openmls_traits::OpenMlsProvider;
 
-use super::{leaves::former_leaves, roster::Roster, send, work::GroupWork};
+use super::{leaves::former_leaves, roles, roster::Roster, send, work::GroupWork};
 use crate::{
     changes::check_sender,
     error::Error,
@@ -192,8 +193,12 @@ fn superseded(work: &mut GroupWork, seq: u64, by: &[u8]) {
 fn stage(work: &mut GroupWork, message: &[u8]) -> Result<Box<StagedCommit>, String> {
     let mls = work.mls.as_mut().ok_or("the state is not there")?;
     let processed = mls.process_message(&work.provider, parse(message)?).map_err(|e| e.to_string())?;
+    let sender = processed.sender().clone();
     match processed.into_content() {
-        ProcessedMessageContent::StagedCommitMessage(staged) => Ok(staged),
+        ProcessedMessageContent::StagedCommitMessage(staged) => {
+            work.base.notices.extend(roles::notices(mls, &sender, &staged, message, &[]));
+            Ok(staged)
+        }
         ProcessedMessageContent::OwnPendingCommit | ProcessedMessageContent::OwnPrivateMessage => {
             Err("it is this client's own, but its pending state is gone: was the state file restored from a copy?".into())
         }
@@ -247,6 +252,10 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &[u8], me: &ClientId) {
         return send::sent(work, id, entry.seq, me.as_bytes());
     }
     match decrypt(work, message, entry.author.as_ref(), me) {
+        Ok(Some((sender, body))) if Flags::of(message).has(Flags::NAME) => {
+            let roles = work.mls.as_ref().and_then(roles::of);
+            work.hear_name(&sender, &body, roles.as_ref(), me);
+        }
         Ok(Some((sender, body))) => {
             let (seq, epoch) = (work.record.message_number(entry.seq), entry.epoch);
             let place = Place::Canonical { seq: entry.seq };

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use group_log::ClientId;
+use group_log::{
+    ClientId,
+    person::{DEVICE_MARK, person_of},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -40,6 +43,18 @@ pub struct Invitee {
 #[serde(transparent)]
 pub struct MemberId(#[serde(with = "hexed")] pub Vec<u8>);
 
+impl MemberId {
+    /// Stands for every device of a person among those to be removed, also for one that comes in while the commit is built again.
+    pub(crate) fn all_devices(person: &[u8]) -> Self {
+        MemberId([person, DEVICE_MARK.as_bytes(), b"*"].concat())
+    }
+
+    /// The person, if this stands for all its devices.
+    fn person(&self) -> Option<&[u8]> {
+        self.0.strip_suffix(b"*")?.strip_suffix(DEVICE_MARK.as_bytes())
+    }
+}
+
 impl From<&ClientId> for MemberId {
     fn from(client: &ClientId) -> Self {
         MemberId(client.as_bytes().to_vec())
@@ -60,7 +75,7 @@ impl Intent {
         if record.leaving {
             return Err(Error::Leaving);
         }
-        if self.remove.iter().any(|id| id.0 == me.as_bytes()) {
+        if self.removes()(me.as_bytes()) {
             return Err(Error::CannotRemoveSelf);
         }
         if self.len() > MAX_INTENT_MEMBERS {
@@ -72,29 +87,40 @@ impl Intent {
     /// What is left to do in a group with these members: an Add of somebody who is there, or a Remove of somebody who is not, has
     /// been done by somebody else. Whoever is named by both comes back under a new leaf.
     pub(crate) fn rest(&self, members: &BTreeSet<Vec<u8>>) -> Intent {
-        let mut seen = BTreeSet::new();
+        let (mut seen, is_removed) = (BTreeSet::new(), self.removes());
+        let people: BTreeSet<_> =
+            members.iter().filter(|id| is_removed(id)).map(|id| person_of(id)).collect();
+        let is_there =
+            |id: &&MemberId| members.contains(&id.0) || id.person().is_some_and(|of| people.contains(of));
         Intent {
             add: self
                 .add
                 .iter()
-                .filter(|i| !members.contains(&i.client_id.0) || self.remove.contains(&i.client_id))
+                .filter(|i| !members.contains(&i.client_id.0) || is_removed(&i.client_id.0))
                 .filter(|i| seen.insert(i.client_id.clone()))
                 .cloned()
                 .collect(),
-            remove: self.remove.iter().filter(|id| members.contains(&id.0)).cloned().collect(),
+            remove: self.remove.iter().filter(is_there).cloned().collect(),
             update: self.update,
             proposals: self.proposals,
         }
     }
 
+    /// Tells whether it removes a client.
+    pub(crate) fn removes(&self) -> impl Fn(&[u8]) -> bool + use<'_> {
+        let clients: BTreeSet<_> = self.remove.iter().map(|id| id.0.as_slice()).collect();
+        let people: BTreeSet<_> = self.remove.iter().filter_map(MemberId::person).collect();
+        move |client| clients.contains(client) || people.contains(person_of(client))
+    }
+
     /// Members that it names.
-    fn len(&self) -> usize {
-        self.add.len() + self.remove.len()
+    pub(crate) fn len(&self) -> usize {
+        self.add.len() + self.remove.iter().filter(|id| id.person().is_none()).count()
     }
 
     /// Whether it names nobody and demands no update.
     pub(crate) fn is_done(&self) -> bool {
-        self.len() == 0 && !self.update
+        self.add.is_empty() && self.remove.is_empty() && !self.update
     }
 }
 

@@ -8,11 +8,17 @@ use openmls::prelude::{
 };
 use openmls_traits::OpenMlsProvider;
 
-use super::{commit::encode, create::join_config, intent::Intent, leaves::has_leaf, work::GroupWork};
+use super::{
+    commit::encode,
+    create::join_config,
+    intent::{Intent, MemberId},
+    leaves::has_leaf,
+    work::GroupWork,
+};
 use crate::{
     error::Error,
     event::EventKind,
-    identity::{Identity, capabilities},
+    identity::{Identity, ROLES, capabilities, client_id_of},
     provider::{Provider, Values},
     store::{GroupRecord, Pending, PendingKind, Position, Status},
     work::mls_group_id,
@@ -169,6 +175,8 @@ pub(crate) fn join_welcome(
         builder = builder.with_ratchet_tree(tree);
     }
     let staged = builder.build().map_err(|e| failed(&e))?;
+    let inviter =
+        MemberId(client_id_of(staged.welcome_sender().map_err(|e| failed(&e))?.credential()).to_vec());
     let mls = staged.into_group(&provider).map_err(|e| failed(&e))?;
     invitation.check(&mls)?;
 
@@ -180,6 +188,7 @@ pub(crate) fn join_welcome(
         .ok_or_else(|| failed(&"lost"))?;
     let record = GroupRecord::new(Status::Active, invitation.kind, policy, invitation.position());
     let mut work = GroupWork::begin(invitation.group, record, provider, mls, old);
+    work.record.inviter = Some(inviter);
     work.events.push(EventKind::Joined { epoch: invitation.epoch });
     Ok((identity, work))
 }
@@ -224,8 +233,11 @@ pub(crate) fn join_external(
             .finalize(&provider)
             .map_err(|e| failed(&e))
     };
+    // An external commit cannot name the heir of an admin who leaves.
+    let has_roles = group_info.group_context().extensions().contains(ROLES);
     // Nobody's wish to leave keeps another out.
-    let (mls, bundle) = commit(external.proposals()).or_else(|_| commit(Vec::new()))?;
+    let (mls, bundle) =
+        commit(if has_roles { Vec::new() } else { external.proposals() }).or_else(|_| commit(Vec::new()))?;
     let (commit, _, group_info) = bundle.into_messages();
     let group_info = group_info.as_ref().map(encode).transpose()?.unwrap_or_default();
     let (state, record) = external.record(encode(&commit)?, group_info);

@@ -8,6 +8,7 @@ mod join;
 mod leaves;
 mod message_provider;
 mod plan;
+pub(crate) mod roles;
 mod roster;
 mod send;
 mod work;
@@ -20,6 +21,7 @@ pub(crate) use self::{
     join::{External, ExternalJoinReason, Invitation, Published, join_external, join_welcome},
     leaves::{Seat, former_leaves, is_deserted, is_large, members, seats},
     plan::{Plan, Refs, Waiting, is_removal, is_taken},
+    roles::RoleChange,
     roster::{MemberKey, Roster},
     send::{encrypt, sent},
     work::{GroupWork, OpenState},

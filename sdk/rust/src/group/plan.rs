@@ -1,18 +1,26 @@
 //! What a commit will do in the state that it is made in, whatever kind of group it is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use openmls::prelude::{KeyPackage, LeafNodeIndex, MlsGroup, Proposal, QueuedProposal, Sender};
+use group_log::{
+    flags::Flags,
+    roles::{Role, Roles},
+};
+use openmls::prelude::{
+    CommitBuilder, CreateCommitError, Extensions, GroupContext, Initial, KeyPackage, LeafNodeIndex,
+    LeafNodeParameters, MlsGroup, Proposal, QueuedProposal, Sender,
+};
 use openmls_traits::crypto::OpenMlsCrypto;
 
 use super::{
     commit::validate,
-    intent::Intent,
+    intent::{Intent, MemberId},
     leaves::{former_leaves, identities, members},
+    roles::{self, Acts, RoleChange},
 };
 use crate::{
     error::Error,
-    identity::{FETCHES_TREES, Identity, client_id_of},
+    identity::{FETCHES_TREES, Identity, ROLES, capabilities, client_id_of},
     limits::{PROPOSAL_TRIALS, TREE_APART_MEMBERS},
     store::{GroupRecord, Recipient},
 };
@@ -21,9 +29,17 @@ use crate::{
 pub(crate) struct Plan {
     /// What is left of the intent.
     pub(crate) rest: Intent,
-    pub(crate) removed: Vec<LeafNodeIndex>,
-    pub(crate) added: Vec<KeyPackage>,
+    /// Leaves, and whose they are.
+    pub(crate) removed: BTreeMap<LeafNodeIndex, Vec<u8>>,
+    added: Vec<KeyPackage>,
     recipients: Vec<Recipient>,
+    /// Those of the record, if this commit is for them.
+    pub(crate) role_changes: Vec<RoleChange>,
+    /// The roles after them.
+    wanted: Option<Roles>,
+    may_go: Vec<MemberId>,
+    /// For a leaf that does not say yet that this client knows roles.
+    leaf: Option<LeafNodeParameters>,
 }
 
 /// References of proposals that wait.
@@ -39,12 +55,23 @@ impl Plan {
         me: &Identity,
     ) -> Result<Option<Plan>, Error> {
         intent.check(record, me.client_id())?;
+        let own = me.client_id().as_bytes();
+        let role_changes = if intent.update { record.role_changes.clone() } else { Vec::new() };
+        // Whoever has lost the right to them meanwhile goes on without them.
+        let wanted = (!role_changes.is_empty())
+            .then(|| roles::changed(roles::of(mls), &role_changes, own))
+            .filter(|wanted| roles::may_give(mls, own).is_ok() && wanted.role(own) != Role::Banned);
+        let mut intent = intent.clone();
+        intent
+            .remove
+            .extend(wanted.iter().flat_map(|roles| roles.holders(Role::Banned)).map(MemberId::all_devices));
         let rest = intent.rest(&identities(mls));
-        let named = |id: &Vec<u8>| rest.remove.iter().any(|remove| remove.0 == *id);
-        let mut removed: Vec<_> =
-            members(mls).into_iter().filter(|(_, id)| named(id)).map(|(leaf, _)| leaf).collect();
+        let mut removed: BTreeMap<_, _> = {
+            let is_removed = rest.removes();
+            members(mls).into_iter().filter(|(_, id)| is_removed(id)).collect()
+        };
         if record.replaces_leaves {
-            removed.extend(former_leaves(mls, me.client_id().as_bytes()));
+            removed.extend(former_leaves(mls, own).into_iter().map(|leaf| (leaf, own.to_vec())));
         }
         let proposals = intent.proposals && mls.pending_proposals().any(|queued| is_for_us(mls, queued));
         if rest.is_done() && removed.is_empty() && !proposals {
@@ -56,7 +83,62 @@ impl Plan {
             added.push(key_package);
             recipients.push(recipient);
         }
-        Ok(Some(Plan { rest, removed, added, recipients }))
+        let knows_roles =
+            mls.own_leaf_node().is_none_or(|leaf| leaf.capabilities().extensions().contains(&ROLES));
+        let leaf = (!knows_roles).then(|| {
+            LeafNodeParameters::builder().with_capabilities(capabilities(mls.ciphersuite())).build()
+        });
+        Ok(Some(Plan {
+            rest,
+            removed,
+            added,
+            recipients,
+            role_changes,
+            wanted,
+            may_go: roles::may_go(record),
+            leaf,
+        }))
+    }
+
+    /// Holds the commit that leaves these proposals out against the roles. Returns the extensions that it has to set.
+    pub(crate) fn judge(
+        &self,
+        mls: &MlsGroup,
+        left_out: &Refs,
+        me: &Identity,
+    ) -> Result<Option<Extensions<GroupContext>>, Error> {
+        if self.wanted.is_none() && roles::of(mls).is_none() && mls.pending_proposals().all(is_removal) {
+            return Ok(None);
+        }
+        let mut acts = Acts::of_intent(mls, &self.rest, me.client_id().as_bytes());
+        mls.pending_proposals()
+            .filter(|queued| is_taken(queued, left_out))
+            .for_each(|queued| acts.push(queued));
+        let next = acts.finish(self.wanted.as_ref(), &self.may_go).map_err(roles::refusal)?;
+        next.map(|next| roles::extensions_with(mls, &next)).transpose()
+    }
+
+    /// Says so if the commit removes members whom anybody may remove.
+    pub(crate) fn authenticated_data(&self, mls: &MlsGroup) -> Vec<u8> {
+        let is_removed = self.rest.removes();
+        let is_said = self.may_go.iter().any(|id| is_removed(&id.0)) && roles::of(mls).is_some();
+        if is_said { Flags::REMOVES_GONE.encode() } else { Vec::new() }
+    }
+
+    /// Puts the own proposals into a commit.
+    pub(crate) fn propose<'a>(
+        &self,
+        builder: CommitBuilder<'a, Initial>,
+        extensions: Option<Extensions<GroupContext>>,
+    ) -> Result<CommitBuilder<'a, Initial>, CreateCommitError> {
+        let builder = builder
+            .propose_adds(self.added.iter().cloned())
+            .propose_removals(self.removed.keys().copied())
+            .leaf_node_parameters(self.leaf.clone().unwrap_or_default());
+        match extensions {
+            Some(extensions) => builder.propose_group_context_extensions(extensions),
+            None => Ok(builder),
+        }
     }
 
     /// Whether the commit would do anything if none of the proposals that wait were in it.

@@ -20,7 +20,10 @@ pub(crate) fn encrypt(work: &mut GroupWork, id: u64, me: &Identity) -> Result<()
     let item = work.outbox[index].clone();
     let message = match item.kind {
         OutboxKind::Message => work
-            .with_message(|mls, provider| mls.create_message(provider, me.signer(), &item.body))
+            .with_message(|mls, provider| {
+                mls.set_aad(item.authenticated_data());
+                mls.create_message(provider, me.signer(), &item.body)
+            })
             .ok_or_else(lost)?
             .map_err(|e| Error::mls("encrypting a message", e))?,
         OutboxKind::Leave => {
@@ -36,6 +39,7 @@ pub(crate) fn encrypt(work: &mut GroupWork, id: u64, me: &Identity) -> Result<()
                 mls.remove_pending_proposal(work.provider.storage(), &reference)
                     .map_err(|e| Error::mls("dropping a proposal", e))?;
             }
+            mls.set_aad(item.authenticated_data());
             mls.leave_group(&work.provider, me.signer()).map_err(|e| Error::mls("proposing to leave", e))?
         }
     };
@@ -46,7 +50,7 @@ pub(crate) fn encrypt(work: &mut GroupWork, id: u64, me: &Identity) -> Result<()
 /// The outbox item `id` is in the log as entry `seq`.
 pub(crate) fn sent(work: &mut GroupWork, id: u64, seq: u64, me: &[u8]) {
     work.record.sent_up_to = work.record.sent_up_to.max(seq);
-    if let Some(item) = work.take_item(id).filter(OutboxItem::is_message) {
+    if let Some(item) = work.take_item(id).filter(OutboxItem::is_said) {
         let (place, epoch, body) = (Place::Canonical { seq }, item.epoch, item.body.clone());
         let seq = work.record.message_number(seq);
         work.messages.push(StoredMessage {

@@ -66,4 +66,17 @@ impl Store {
             Ok(())
         })
     }
+
+    /// When this device last looked for the groups of its person's other devices, in milliseconds since 1970.
+    pub(crate) fn own_groups_ms(&self) -> Result<Option<u64>, StoreError> {
+        let mut query = self.db().prepare_cached("SELECT own_groups_ms FROM identity")?;
+        Ok(query.query_row([], |row| row.get::<_, Option<Uint>>(0)).optional()?.flatten().map(u64::from))
+    }
+
+    pub(crate) fn set_own_groups_ms(&mut self, at_ms: u64) -> Result<(), StoreError> {
+        self.transaction(|tx| {
+            tx.execute("UPDATE identity SET own_groups_ms = ?1", [signed(at_ms)?])?;
+            Ok(())
+        })
+    }
 }

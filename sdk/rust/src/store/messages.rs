@@ -88,12 +88,43 @@ impl Store {
         after_seq: u64,
         max: usize,
     ) -> Result<Vec<StoredMessage>, StoreError> {
-        let mut query = self.db().prepare_cached(
-            "SELECT seq, epoch, sender, item, body, place, log_seq, entry_id FROM messages WHERE group_id = ?1 AND seq > ?2 ORDER BY seq LIMIT ?3",
-        )?;
+        self.select_messages("seq > ?2 ORDER BY seq", group, after_seq, max)
+    }
+
+    /// The newest `max` messages of a group before the one with the number `before_seq`, in order.
+    pub(crate) fn page(
+        &self,
+        group: &GroupId,
+        before_seq: u64,
+        max: usize,
+    ) -> Result<Vec<StoredMessage>, StoreError> {
+        let mut page = self.select_messages("seq < ?2 ORDER BY seq DESC", group, before_seq, max)?;
+        page.reverse();
+        Ok(page)
+    }
+
+    /// When the log accepted the message with this number, if that is known.
+    pub(crate) fn accepted_ms(&self, group: &GroupId, seq: u64) -> Result<Option<u64>, StoreError> {
+        let mut query =
+            self.db().prepare_cached("SELECT accepted_ms FROM messages WHERE group_id = ?1 AND seq = ?2")?;
+        let at =
+            query.query_row(params![group.as_bytes(), signed(seq)?], |row| row.get::<_, Option<Uint>>(0));
+        Ok(at.optional()?.flatten().map(u64::from))
+    }
+
+    fn select_messages(
+        &self,
+        which: &'static str,
+        group: &GroupId,
+        seq: u64,
+        max: usize,
+    ) -> Result<Vec<StoredMessage>, StoreError> {
+        let mut query = self.db().prepare_cached(&format!(
+            "SELECT seq, epoch, sender, item, body, place, log_seq, entry_id FROM messages WHERE group_id = ?1 AND {which} LIMIT ?3",
+        ))?;
         let max = i64::try_from(max).unwrap_or(i64::MAX);
-        let after = i64::try_from(after_seq).unwrap_or(i64::MAX);
-        let rows = query.query_map(params![group.as_bytes(), after, max], |row| {
+        let seq = i64::try_from(seq).unwrap_or(i64::MAX);
+        let rows = query.query_map(params![group.as_bytes(), seq, max], |row| {
             let (Uint(seq), kind, log_seq, entry) =
                 (row.get(0)?, row.get(5)?, row.get::<_, Option<Uint>>(6)?, row.get(7)?);
             let (Uint(epoch), sender, item, body) =
@@ -146,6 +177,15 @@ pub(crate) fn settle(
         "UPDATE messages SET place = ?3, log_seq = ?4 WHERE group_id = ?1 AND entry_id = ?2 AND place = 1",
     )?;
     update.execute(params![group.as_bytes(), entry.as_bytes(), if dead { 2 } else { 0 }, signed(seq)?])?;
+    Ok(())
+}
+
+/// Gives the messages that the entry `seq` carries or decides about the time at which it was accepted.
+pub(crate) fn date(db: &Connection, group: &GroupId, seq: u64, accepted_ms: u64) -> Result<(), StoreError> {
+    let mut update = db.prepare_cached(
+        "UPDATE messages INDEXED BY undated_messages SET accepted_ms = ?3 WHERE group_id = ?1 AND log_seq = ?2 AND accepted_ms IS NULL",
+    )?;
+    update.execute(params![group.as_bytes(), signed(seq)?, i64::try_from(accepted_ms).ok()])?;
     Ok(())
 }
 

@@ -43,6 +43,39 @@ pub enum Notice {
         #[serde(with = "hexed")]
         by: Vec<u8>,
     },
+    /// A person who was in the group has one more device in it.
+    NewDevice {
+        /// The device's client id.
+        #[serde(with = "hexed")]
+        member: Vec<u8>,
+    },
+    /// Another member has changed the roles or their rights.
+    RolesChanged,
+    /// The group has another shared name.
+    Renamed {
+        /// From whom this client has it.
+        #[serde(with = "hexed")]
+        by: Vec<u8>,
+        /// The name.
+        name: String,
+    },
+    /// The service has accepted a commit that the roles forbid, which an honest gateway does not. It is in force all the same.
+    Overstepped {
+        /// Who committed.
+        #[serde(with = "hexed")]
+        by: Vec<u8>,
+        /// What the roles say.
+        reason: String,
+    },
+    /// A member without the right to remove has removed a device that, by the service's word, was revoked or erased.
+    RemovedAsGone {
+        /// Who committed.
+        #[serde(with = "hexed")]
+        by: Vec<u8>,
+        /// The device.
+        #[serde(with = "hexed")]
+        member: Vec<u8>,
+    },
 }
 
 impl fmt::Display for Notice {
@@ -61,6 +94,20 @@ impl fmt::Display for Notice {
             Notice::KeysKeptLonger { past_epochs } => write!(
                 f,
                 "by the group's policy, keys of {past_epochs} past epochs are kept: a stolen device reveals more"
+            ),
+            Notice::NewDevice { member } => write!(f, "{} is a new device of a member", text::name(member)),
+            Notice::RolesChanged => f.write_str("the group's roles have changed"),
+            Notice::Renamed { by, name } => write!(f, "{} calls the group {name:?}", text::name(by)),
+            Notice::Overstepped { by, reason } => write!(
+                f,
+                "the gateway let {} break the group's roles ({reason}): look at who is in the group",
+                text::name(by)
+            ),
+            Notice::RemovedAsGone { by, member } => write!(
+                f,
+                "{} removed {} on the gateway's word that it has to go",
+                text::name(by),
+                text::name(member)
             ),
             Notice::Closed { by } if by.is_empty() => {
                 f.write_str("the gateway says that the group was deleted; its keys are deleted here, too")

@@ -1,6 +1,6 @@
 //! What a client wants in a group's log and has not seen there yet.
 
-use group_log::{GroupId, StateId};
+use group_log::{GroupId, StateId, flags::Flags};
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
@@ -24,6 +24,17 @@ pub struct OutboxItem {
     pub epoch: u64,
     #[serde(with = "hexed")]
     state_id: [u8; 32],
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) special: Option<Special>,
+}
+
+/// How an application message differs from others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Special {
+    /// It wakes nobody.
+    Quiet,
+    /// It holds the group's name, and is no message to the user.
+    Name,
 }
 
 /// What waits.
@@ -37,7 +48,21 @@ pub enum OutboxKind {
 
 impl OutboxItem {
     pub(crate) fn new(id: u64, kind: OutboxKind, body: Vec<u8>) -> Self {
-        OutboxItem { id, kind, body, message: Vec::new(), epoch: 0, state_id: [0; 32] }
+        OutboxItem { id, kind, body, message: Vec::new(), epoch: 0, state_id: [0; 32], special: None }
+    }
+
+    /// Whether it is a message of the user's.
+    pub(crate) fn is_said(&self) -> bool {
+        self.is_message() && self.special != Some(Special::Name)
+    }
+
+    pub(crate) fn authenticated_data(&self) -> Vec<u8> {
+        let flags = match self.special {
+            None => Flags::default(),
+            Some(Special::Quiet) => Flags::QUIET,
+            Some(Special::Name) => Flags::QUIET.with(Flags::NAME),
+        };
+        flags.encode()
     }
 
     /// Whether it is an application message.

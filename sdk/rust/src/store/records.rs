@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::{ForkRecord, hexed};
 use crate::{
     error::Error,
-    group::{Intent, MemberId, MemberKey, Roster},
+    group::{Intent, MemberId, MemberKey, RoleChange, Roster},
+    name::SharedName,
 };
 
 /// A group of this client.
@@ -88,6 +89,21 @@ pub struct GroupRecord {
     /// This client was added by a Welcome, and its user has neither accepted that nor spoken in the group.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) unconfirmed: bool,
+    /// Who has signed that Welcome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inviter: Option<MemberId>,
+    /// What all members call the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<SharedName>,
+    /// Somebody has come in who has to be told the name by this client.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) owes_name: bool,
+    /// What this client's next key update changes in the roles.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) role_changes: Vec<RoleChange>,
+    /// Members that the gateway says are revoked or erased, and whose removal is under way.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gone: Vec<MemberId>,
     /// The keys of the members are among the known ones: only new ones have to be added.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_known_keys: bool,
@@ -185,6 +201,9 @@ pub struct Pending {
     /// When it was made, with new keys for this client's leaf: in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) made_ms: Option<u64>,
+    /// What it changes in the roles.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) role_changes: Vec<RoleChange>,
     /// The epoch that it ends; for a create, the one that it begins.
     pub epoch: u64,
     #[serde(with = "hexed")]
@@ -277,6 +296,7 @@ impl Pending {
             recipients: Vec::new(),
             members_only: false,
             made_ms: None,
+            role_changes: Vec::new(),
             epoch,
             parent: parent.0,
             state_id: state.0,
@@ -335,6 +355,11 @@ impl GroupRecord {
             resync: None,
             proposals_refused_in: None,
             unconfirmed: false,
+            inviter: None,
+            name: None,
+            owes_name: false,
+            role_changes: Vec::new(),
+            gone: Vec::new(),
             has_known_keys: false,
             successor: Vec::new(),
             fork: None,
@@ -468,6 +493,8 @@ impl GroupRecord {
         let pending = self.pending.take()?;
         if let Resolution::Merged { .. } | Resolution::Provisional { .. } = resolution {
             self.keys_since_ms = pending.made_ms;
+            self.role_changes.retain(|change| !pending.role_changes.contains(change));
+            self.owes_name |= !pending.recipients.is_empty();
         }
         self.resolved = Some(Resolved::new(pending.state_id(), resolution));
         Some(pending)

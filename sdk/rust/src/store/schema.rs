@@ -8,7 +8,7 @@ use super::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 5] = [
+const VERSIONS: [&str; 6] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -128,6 +128,15 @@ const VERSIONS: [&str; 5] = [
         UNIQUE (member, signature_key)
     );
     CREATE INDEX known_keys_by_group ON known_keys (group_id);
+",
+    "
+    -- When the log accepted a message, in ms since 1970. An own message, or one from a branch, learns that later.
+    ALTER TABLE messages ADD COLUMN accepted_ms INTEGER;
+    CREATE INDEX undated_messages ON messages (group_id, log_seq) WHERE accepted_ms IS NULL;
+    -- When this device last looked for groups that its person's other devices are in.
+    ALTER TABLE identity ADD COLUMN own_groups_ms INTEGER;
+    -- The published KeyPackages do not say that this client knows roles.
+    UPDATE identity SET key_packages_ms = NULL;
 ",
 ];
 

@@ -184,9 +184,12 @@ fn a_file_of_version_4_opens_with_its_groups_messages_and_notices() {
 }
 
 #[test]
-fn files_of_versions_4_and_5_go_on_and_keep_no_secret_that_a_message_has_used() {
-    for sample in [&include_bytes!("samples/version-4.state")[..], include_bytes!("samples/version-5.state")]
-    {
+fn files_of_versions_4_to_6_go_on_and_keep_no_secret_that_a_message_has_used() {
+    for sample in [
+        &include_bytes!("samples/version-4.state")[..],
+        include_bytes!("samples/version-5.state"),
+        include_bytes!("samples/version-6.state"),
+    ] {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state");
         fs::write(&path, sample).unwrap();
@@ -204,7 +207,7 @@ fn files_of_versions_4_and_5_go_on_and_keep_no_secret_that_a_message_has_used() 
             let encrypt = |db: &rusqlite::Transaction<'_>| {
                 let mut work = Work::load(db, &crypto, &group, None)?.unwrap();
                 work.outbox.clear();
-                work.enqueue(b"hello".to_vec())?;
+                work.enqueue(b"hello".to_vec(), None)?;
                 work.next_item(None, &me)?;
                 work.save(db)
             };
@@ -246,5 +249,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 5, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 6, got: 99 })));
 }

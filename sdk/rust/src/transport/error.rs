@@ -90,6 +90,11 @@ impl CallError {
         self.reason == Some(Reason::GroupClosed) && self.facts.contains_key(DELETED_FACT)
     }
 
+    /// Whether the gateway says that this device was revoked, or its account deleted. No other token helps.
+    pub fn is_revoked(&self) -> bool {
+        self.code == Code::Unauthenticated && self.facts.contains_key(concordat_proto::convert::REVOKED)
+    }
+
     fn describe(&self) -> String {
         match self.reason {
             Some(reason) => format!("{} ({})", self.message, short(reason)),

@@ -5,16 +5,20 @@ use concordat_proto::{
     gateway::v1::{
         AckWelcomesRequest, ChangeListenRequest, ChangeListenResponse, ClaimKeyPackageRequest,
         ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse, CloseGroupRequest,
-        CreateGroupRequest, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
-        ForgetWakeupResponse, GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest,
+        CreateGroupRequest, DeleteAccountRequest, DeleteAccountResponse, DeleteGroupRequest,
+        DeleteGroupResponse, ForgetWakeupRequest, ForgetWakeupResponse, GetAccountRequest,
+        GetAccountResponse, GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest,
         GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, GetRatchetTreeRequest,
-        GetRatchetTreeResponse, ListWakeupsRequest, ListWakeupsResponse, ListenRequest, ListenResponse,
-        OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
-        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, RegisterWakeupRequest,
-        RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse, SetPolicyRequest, SubmitRequest,
+        GetRatchetTreeResponse, ListDevicesRequest, ListDevicesResponse, ListGoneMembersRequest,
+        ListGoneMembersResponse, ListGroupsOfDeviceRequest, ListGroupsOfDeviceResponse, ListWakeupsRequest,
+        ListWakeupsResponse, ListenRequest, ListenResponse, OfferBranchEntriesRequest,
+        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
+        ReadEntriesResponse, RegisterWakeupRequest, RegisterWakeupResponse, ReportCommitRequest,
+        ReportCommitResponse, RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest,
+        SendTransientResponse, SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest,
         SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
-        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchWelcomesRequest,
-        gateway_client::GatewayClient, submit_response,
+        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse,
+        WatchWelcomesRequest, gateway_client::GatewayClient, people_client::PeopleClient, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -34,12 +38,13 @@ use super::{
     Call, CallError, CallStream, Transport,
     line::{Channel, Line},
 };
-use crate::limits::MAX_ANSWER_BYTES;
+use crate::{identity::DeviceProof, limits::MAX_ANSWER_BYTES};
 
 /// One connection to a gateway, made when it is needed and again when it is lost.
 #[derive(Debug, Clone)]
 pub struct GrpcTransport {
     gateway: GatewayClient<Channel>,
+    people: PeopleClient<Channel>,
     line: Line,
 }
 
@@ -80,7 +85,8 @@ impl GrpcTransport {
         let gateway = GatewayClient::new(line.channel.clone())
             .max_decoding_message_size(MAX_ANSWER_BYTES)
             .max_encoding_message_size(MAX_ANSWER_BYTES);
-        GrpcTransport { gateway, line }
+        let people = PeopleClient::new(line.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
+        GrpcTransport { gateway, people, line }
     }
 }
 
@@ -97,10 +103,13 @@ fn missing(what: &str) -> CallError {
 
 /// A call whose answer is one field that must be there.
 macro_rules! call {
-    ($self:ident, $method:ident, $request:expr) => {{
-        let (mut gateway, request) = ($self.gateway.clone(), $self.line.timed($request));
-        async move { Ok(gateway.$method(request?).await?.into_inner()) }.boxed()
+    ($self:ident.$service:ident, $method:ident, $request:expr) => {{
+        let (mut service, request) = ($self.$service.clone(), $self.line.timed($request));
+        async move { Ok(service.$method(request?).await?.into_inner()) }.boxed()
     }};
+    ($self:ident, $method:ident, $request:expr) => {
+        call!($self.gateway, $method, $request)
+    };
     ($self:ident, $method:ident, $request:expr, $field:ident) => {{
         let (mut gateway, request) = ($self.gateway.clone(), $self.line.timed($request));
         async move {
@@ -251,5 +260,53 @@ impl Transport for GrpcTransport {
     fn ack_welcomes(&self, request: AckWelcomesRequest) -> Call<'_, u32> {
         let (mut gateway, request) = (self.gateway.clone(), self.line.timed(request));
         async move { Ok(gateway.ack_welcomes(request?).await?.into_inner().left) }.boxed()
+    }
+
+    fn set_device(&self, proof: Option<DeviceProof>) {
+        self.line.set_device(proof);
+    }
+
+    fn get_account(&self, request: GetAccountRequest) -> Call<'_, GetAccountResponse> {
+        call!(self.people, get_account, request)
+    }
+
+    fn list_devices(&self, request: ListDevicesRequest) -> Call<'_, ListDevicesResponse> {
+        call!(self.people, list_devices, request)
+    }
+
+    fn list_groups_of_device(
+        &self,
+        request: ListGroupsOfDeviceRequest,
+    ) -> Call<'_, ListGroupsOfDeviceResponse> {
+        call!(self.people, list_groups_of_device, request)
+    }
+
+    fn revoke_device(&self, request: RevokeDeviceRequest) -> Call<'_, RevokeDeviceResponse> {
+        call!(self.people, revoke_device, request)
+    }
+
+    fn set_blocked(&self, request: SetBlockedRequest) -> Call<'_, SetBlockedResponse> {
+        call!(self.people, set_blocked, request)
+    }
+
+    fn delete_account(&self, request: DeleteAccountRequest) -> Call<'_, DeleteAccountResponse> {
+        call!(self.people, delete_account, request)
+    }
+
+    fn list_gone_members(&self, request: ListGoneMembersRequest) -> Call<'_, ListGoneMembersResponse> {
+        call!(self.people, list_gone_members, request)
+    }
+
+    fn send_transient(&self, request: SendTransientRequest) -> Call<'_, SendTransientResponse> {
+        call!(self.people, send_transient, request)
+    }
+
+    fn watch_inbox(&self, request: WatchInboxRequest) -> Call<'_, CallStream<WatchInboxResponse>> {
+        let (mut people, request) = (self.people.clone(), self.line.request(request));
+        async move {
+            let stream = people.watch_inbox(request?).await?.into_inner();
+            Ok(stream.map(|item| item.map_err(CallError::from)).boxed())
+        }
+        .boxed()
     }
 }

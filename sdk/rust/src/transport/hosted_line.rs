@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
 };
@@ -18,7 +18,7 @@ use http_body_util::{BodyExt, StreamBody};
 use tonic::{Request, Status, body::Body, codegen::Service};
 
 use super::CallError;
-use crate::limits::CALL_TIMEOUT;
+use crate::{identity::DeviceProof, limits::CALL_TIMEOUT};
 
 /// What stands before each message in gRPC: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
@@ -26,11 +26,13 @@ const PREFIX_BYTES: usize = 5;
 /// Makes gRPC calls.
 pub trait Host: Send + Sync + 'static {
     /// Calls `/package.Service/Method` with one encoded message, and returns the encoded answers. Dropping them cancels the call.
+    /// `device` is the value of the header `concordat-device`.
     fn call(
         &self,
         path: &str,
         request: Bytes,
         timeout: Option<Duration>,
+        device: Option<&str>,
     ) -> BoxStream<'static, Result<Bytes, Status>>;
 }
 
@@ -55,7 +57,8 @@ impl Service<http::Request<Body>> for Channel {
         async move {
             let message = body.collect().await?.to_bytes().slice(PREFIX_BYTES..);
             let timeout = head.extensions.get().map(|Timeout(timeout)| *timeout);
-            let frames = host.call(head.uri.path(), message, timeout).map(|answer| answer.map(frame));
+            let device = head.extensions.get().map(DeviceProof::as_str);
+            let frames = host.call(head.uri.path(), message, timeout, device).map(|answer| answer.map(frame));
             let mut trailers = http::HeaderMap::new();
             Status::ok("").add_header(&mut trailers)?;
             let frames = frames.chain(stream::iter([Ok(Frame::trailers(trailers))]));
@@ -82,20 +85,32 @@ impl fmt::Debug for Channel {
 #[derive(Debug, Clone)]
 pub(crate) struct Line {
     pub(crate) channel: Channel,
+    device: Arc<OnceLock<DeviceProof>>,
 }
 
 impl Line {
     pub(crate) fn through(host: Arc<dyn Host>) -> Self {
-        Line { channel: Channel(host) }
+        Line { channel: Channel(host), device: Arc::default() }
+    }
+
+    /// From now on, also for clones.
+    pub(crate) fn set_device(&self, proof: Option<DeviceProof>) {
+        if let Some(proof) = proof {
+            self.device.get_or_init(|| proof);
+        }
     }
 
     pub(crate) fn request<T>(&self, message: T) -> Result<Request<T>, CallError> {
-        Ok(Request::new(message))
+        let mut request = Request::new(message);
+        if let Some(proof) = self.device.get() {
+            request.extensions_mut().insert(proof.clone());
+        }
+        Ok(request)
     }
 
     /// A request that must be answered within [`CALL_TIMEOUT`].
     pub(crate) fn timed<T>(&self, message: T) -> Result<Request<T>, CallError> {
-        let mut request = Request::new(message);
+        let mut request = self.request(message)?;
         request.extensions_mut().insert(Timeout(CALL_TIMEOUT));
         Ok(request)
     }

@@ -2,7 +2,12 @@
 //!
 //! How a client proves who it is, and whom it takes for a gateway.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use group_log::ClientId;
@@ -21,17 +26,21 @@ use tonic::{
 use super::CallError;
 use crate::{
     error::Error,
+    identity::DeviceProof,
     limits::{CALL_TIMEOUT, CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL},
 };
 
 /// The metadata key that names the calling client.
 const CLIENT_KEY: &str = "concordat-client-bin";
+/// The one that names the calling device.
+const DEVICE_KEY: &str = "concordat-device";
 
 /// A connection, made when it is needed and again when it is lost.
 #[derive(Debug, Clone)]
 pub(crate) struct Line {
     pub(crate) channel: Channel,
     proof: Proof,
+    device: Arc<OnceLock<DeviceProof>>,
 }
 
 /// How calls say which client they come from.
@@ -74,7 +83,14 @@ impl Line {
             .keep_alive_while_idle(true);
         let channel = Channel::lazy(&endpoint, network);
         let proof = if secure { Proof::Shown(security.clone()) } else { Proof::Claimed(client.to_bytes()) };
-        Ok(Line { channel, proof })
+        Ok(Line { channel, proof, device: Arc::default() })
+    }
+
+    /// From now on, also for clones.
+    pub(crate) fn set_device(&self, proof: Option<DeviceProof>) {
+        if let Some(proof) = proof {
+            self.device.get_or_init(|| proof);
+        }
     }
 
     /// A request that says who calls.
@@ -89,6 +105,10 @@ impl Line {
                     request.metadata_mut().insert("authorization", token);
                 }
             }
+        }
+        if let Some(Ok(mut device)) = self.device.get().map(|proof| MetadataValue::try_from(proof.as_str())) {
+            device.set_sensitive(true);
+            request.metadata_mut().insert(DEVICE_KEY, device);
         }
         Ok(request)
     }

@@ -11,14 +11,20 @@ use concordat_proto::{
     gateway::v1::{
         AckWelcomesRequest, ChangeListenRequest, ChangeListenResponse, ClaimKeyPackageRequest,
         ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse, CloseGroupRequest,
-        CreateGroupRequest, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
-        ForgetWakeupResponse, GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusResponse,
-        GetRatchetTreeRequest, GetRatchetTreeResponse, ListWakeupsResponse, ListenRequest, ListenResponse,
+        CreateGroupRequest, DeleteAccountRequest, DeleteAccountResponse, DeleteGroupRequest,
+        DeleteGroupResponse, ForgetWakeupRequest, ForgetWakeupResponse, GetAccountRequest,
+        GetAccountResponse, GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusResponse,
+        GetRatchetTreeRequest, GetRatchetTreeResponse, ListDevicesRequest, ListDevicesResponse,
+        ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
+        ListGroupsOfDeviceResponse, ListWakeupsResponse, ListenRequest, ListenResponse,
         OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
         ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, RegisterWakeupRequest,
-        RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse, SetPolicyRequest, SubmitRequest,
-        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
-        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchWelcomesRequest, submit_response,
+        RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse, RevokeDeviceRequest,
+        RevokeDeviceResponse, SendTransientRequest, SendTransientResponse, SetBlockedRequest,
+        SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
+        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
+        UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
+        submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -34,6 +40,7 @@ pub use self::line::Host;
 #[cfg(not(target_family = "wasm"))]
 pub use self::line::Security;
 pub use self::{error::CallError, grpc::GrpcTransport};
+use crate::identity::DeviceProof;
 
 /// The answer of a call that is under way.
 pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
@@ -127,5 +134,43 @@ pub trait Transport: Send + Sync + 'static {
     /// Wake the client there no more.
     fn forget_wakeup(&self, _: ForgetWakeupRequest) -> Call<'_, ForgetWakeupResponse> {
         ready(Err(Status::unimplemented("this transport does not know ForgetWakeup").into())).boxed()
+    }
+    /// Which of its person's devices the client is: to be shown with every call. A transport that wraps another one passes this on, too.
+    fn set_device(&self, _: Option<DeviceProof>) {}
+    /// The calling person's devices, and whom it has blocked.
+    fn get_account(&self, _: GetAccountRequest) -> Call<'_, GetAccountResponse> {
+        ready(Err(Status::unimplemented("this transport does not know GetAccount").into())).boxed()
+    }
+    /// The devices of people.
+    fn list_devices(&self, _: ListDevicesRequest) -> Call<'_, ListDevicesResponse> {
+        ready(Err(Status::unimplemented("this transport does not know ListDevices").into())).boxed()
+    }
+    /// The groups of a device of the calling person.
+    fn list_groups_of_device(&self, _: ListGroupsOfDeviceRequest) -> Call<'_, ListGroupsOfDeviceResponse> {
+        ready(Err(Status::unimplemented("this transport does not know ListGroupsOfDevice").into())).boxed()
+    }
+    /// Shut a device of the calling person out.
+    fn revoke_device(&self, _: RevokeDeviceRequest) -> Call<'_, RevokeDeviceResponse> {
+        ready(Err(Status::unimplemented("this transport does not know RevokeDevice").into())).boxed()
+    }
+    /// Block or unblock a person.
+    fn set_blocked(&self, _: SetBlockedRequest) -> Call<'_, SetBlockedResponse> {
+        ready(Err(Status::unimplemented("this transport does not know SetBlocked").into())).boxed()
+    }
+    /// Delete the calling person's account.
+    fn delete_account(&self, _: DeleteAccountRequest) -> Call<'_, DeleteAccountResponse> {
+        ready(Err(Status::unimplemented("this transport does not know DeleteAccount").into())).boxed()
+    }
+    /// The members of a group that were revoked or erased.
+    fn list_gone_members(&self, _: ListGoneMembersRequest) -> Call<'_, ListGoneMembersResponse> {
+        ready(Err(Status::unimplemented("this transport does not know ListGoneMembers").into())).boxed()
+    }
+    /// Reach the members of a group that listen now.
+    fn send_transient(&self, _: SendTransientRequest) -> Call<'_, SendTransientResponse> {
+        ready(Err(Status::unimplemented("this transport does not know SendTransient").into())).boxed()
+    }
+    /// Receive Welcomes, transient messages and news of gone members.
+    fn watch_inbox(&self, _: WatchInboxRequest) -> Call<'_, CallStream<WatchInboxResponse>> {
+        ready(Err(Status::unimplemented("this transport does not know WatchInbox").into())).boxed()
     }
 }

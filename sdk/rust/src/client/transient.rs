@@ -1,0 +1,126 @@
+//! Transient messages, such as "is typing". They use up no key of the secret tree, since most members never get them: each is signed by its
+//! sender, and encrypted under a key that is exported from the current epoch (RFC 9420 section 8.5).
+
+use concordat_proto::gateway::v1::{self as pb, SendTransientRequest};
+use group_log::GroupId;
+use openmls::prelude::{LeafNodeIndex, MlsGroup};
+use openmls_traits::{crypto::OpenMlsCrypto, signatures::Signer};
+use tokio::sync::broadcast;
+use zeroize::Zeroizing;
+
+use super::Client;
+use crate::{
+    error::Error,
+    identity::{Identity, client_id_of},
+    limits::MAX_TRANSIENT_BODY_BYTES,
+};
+
+const LABEL: &str = "concordat transient v1";
+const SALT_BYTES: usize = 16;
+
+/// A transient message of another member.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Transient {
+    /// The group.
+    pub group: GroupId,
+    /// The identity in the credential of who has signed it.
+    pub sender: Vec<u8>,
+    /// What was said.
+    pub body: Vec<u8>,
+}
+
+// What was said must not end up in a log by accident.
+impl std::fmt::Debug for Transient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Transient({} bytes)", self.body.len())
+    }
+}
+
+impl Client {
+    /// Says something to the members that are running now, and are in the same epoch. It is stored nowhere, sent once, and may be lost.
+    pub async fn send_transient(&self, group: &GroupId, body: &[u8]) -> Result<(), Error> {
+        if body.len() > MAX_TRANSIENT_BODY_BYTES {
+            return Err(Error::TooLong { limit: MAX_TRANSIENT_BODY_BYTES, got: body.len() });
+        }
+        let salt = self.rng().bytes::<SALT_BYTES>();
+        let message = self.look(group, |mls| seal(&*self.inner.crypto, mls, self.me(), salt, body))??;
+        self.transport()
+            .send_transient(SendTransientRequest { group_id: group.to_bytes(), message: message.into() })
+            .await?;
+        Ok(())
+    }
+
+    /// The transient messages that a running client hears from now on.
+    pub fn transients(&self) -> broadcast::Receiver<Transient> {
+        self.inner.transients.subscribe()
+    }
+
+    pub(super) fn hear_transient(&self, heard: &pb::Transient) {
+        let Some(group) =
+            GroupId::new(heard.group_id.clone()).ok().filter(|_| self.inner.transients.receiver_count() > 0)
+        else {
+            return;
+        };
+        if let Ok(Some(body)) = self.look(&group, |mls| open(&*self.inner.crypto, mls, heard)) {
+            // Nobody has to listen.
+            let _ = self.inner.transients.send(Transient { group, sender: heard.author.to_vec(), body });
+        }
+    }
+}
+
+/// The nonce and the key of one message, one after the other.
+fn secret(crypto: &impl OpenMlsCrypto, mls: &MlsGroup, salt: &[u8]) -> Result<Zeroizing<Vec<u8>>, Error> {
+    let length = mls.ciphersuite().aead_nonce_length() + mls.ciphersuite().aead_key_length();
+    mls.export_secret(crypto, LABEL, salt, length)
+        .map(Zeroizing::new)
+        .map_err(|e| Error::mls("exporting a secret", e))
+}
+
+fn signed(mls: &MlsGroup, salt: &[u8], body: &[u8]) -> Vec<u8> {
+    [LABEL.as_bytes(), mls.epoch_authenticator().as_slice(), salt, body].concat()
+}
+
+/// The salt, and encrypted: the sender's leaf index, the length of the signature, the signature, the body.
+fn seal(
+    crypto: &impl OpenMlsCrypto,
+    mls: &MlsGroup,
+    me: &Identity,
+    salt: [u8; SALT_BYTES],
+    body: &[u8],
+) -> Result<Vec<u8>, Error> {
+    let failed = |e: &dyn std::fmt::Debug| Error::mls("encrypting a transient message", format!("{e:?}"));
+    let signature = me.signer().sign(&signed(mls, &salt, body)).map_err(|e| failed(&e))?;
+    let length = u16::try_from(signature.len()).map_err(|e| failed(&e))?;
+    let plain =
+        [&mls.own_leaf_index().u32().to_be_bytes()[..], &length.to_be_bytes(), &signature, body].concat();
+    let (suite, secret) = (mls.ciphersuite(), secret(crypto, mls, &salt)?);
+    let (nonce, key) = secret.split_at(suite.aead_nonce_length());
+    let sealed =
+        crypto.aead_encrypt(suite.aead_algorithm(), key, &plain, nonce, &[]).map_err(|e| failed(&e))?;
+    Ok([&salt[..], &sealed].concat())
+}
+
+/// Nothing unless the client that the gateway names has signed it in this state.
+fn open(crypto: &impl OpenMlsCrypto, mls: &MlsGroup, heard: &pb::Transient) -> Option<Vec<u8>> {
+    let (salt, sealed) = heard
+        .message
+        .split_at_checked(SALT_BYTES)
+        .filter(|_| heard.message.len() <= group_log::limits::MAX_TRANSIENT_BYTES)?;
+    let (suite, secret) = (mls.ciphersuite(), secret(crypto, mls, salt).ok()?);
+    let (nonce, key) = secret.split_at(suite.aead_nonce_length());
+    let plain = crypto.aead_decrypt(suite.aead_algorithm(), key, sealed, nonce, &[]).ok()?;
+    let (leaf, rest) = plain.split_first_chunk()?;
+    let (length, rest) = rest.split_first_chunk()?;
+    let (signature, body) = rest.split_at_checked(u16::from_be_bytes(*length).into())?;
+    let sender = mls.member_at(LeafNodeIndex::new(u32::from_be_bytes(*leaf)))?;
+    crypto
+        .verify_signature(
+            suite.signature_algorithm(),
+            &signed(mls, salt, body),
+            &sender.signature_key,
+            signature,
+        )
+        .ok()?;
+    (heard.author == client_id_of(&sender.credential)).then(|| body.to_vec())
+}
