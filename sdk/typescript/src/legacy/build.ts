@@ -2,7 +2,8 @@
 import { create, toBinary } from "@bufbuild/protobuf"
 import { type Change, ChangeSchema, type Group as GroupRecord, type Outgoing } from "../../gen/concordat/client/v1/state_pb.js"
 import { SubmitRequestSchema } from "../../gen/concordat/gateway/v1/gateway_pb.js"
-import { isEqual } from "../bytes.js"
+import { isEqual, nameOf } from "../bytes.js"
+import { personOf } from "../people.js"
 import { type Draft, held } from "./apply.js"
 
 /** A change that the program has asked for, by client ids. */
@@ -38,7 +39,10 @@ export async function build(draft: Draft): Promise<Change | undefined> {
   if (!change || change.request.length > 0) return change
   const mls = held(draft)
   const leavesOf = (client: Uint8Array) => mls.members.filter(({ clientId }) => isEqual(clientId, client))
-  const remove = new Set(change.remove.flatMap(leavesOf).map(({ leaf }) => leaf))
+  // A person goes with all its devices, which may have come in by themselves.
+  const gone = new Set(change.remove.map(nameOf))
+  const goes = (client: string) => gone.has(client) || gone.has(personOf(client))
+  const remove = new Set(mls.members.filter(({ clientId }) => gone.size > 0 && goes(nameOf(clientId))).map(({ leaf }) => leaf))
   const add: Uint8Array[] = []
   const recipients: { clientId: Uint8Array; keyPackageRef: Uint8Array }[] = []
   for (const { clientId, keyPackage } of change.add) {
