@@ -2,7 +2,11 @@ version: v2
 clean: true
 inputs:
   - directory: ../../proto
-    paths: [../../proto/concordat/gateway/v1/gateway.proto, ../../proto/concordat/gateway/v1/dimls.proto, ../../proto/concordat/log/v1/log.proto]
+    paths:
+      - ../../proto/concordat/gateway/v1/gateway.proto
+      - ../../proto/concordat/gateway/v1/dimls.proto
+      - ../../proto/concordat/gateway/v1/people.proto
+      - ../../proto/concordat/log/v1/log.proto
   - directory: proto
 plugins:
   - local: protoc-gen-es

@@ -2,10 +2,12 @@
 import { createGrpcWebTransport } from "@connectrpc/connect-web"
 import { Client, isOfFormat1 } from "./client.js"
 import { Host } from "./core/host.js"
+import type { Tell } from "./core/protocol.js"
 import { share } from "./core/tabs.js"
 import { identify } from "./gateway.js"
 import { IndexedDbStore } from "./indexeddb-store.js"
 import type { ClientOptions } from "./options.js"
+import { seal, unseal } from "./sealed-store.js"
 import type { Store } from "./store.js"
 
 export * from "./index.js"
@@ -24,9 +26,17 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   const transport = createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)] })
   if (typeof state !== "string") return Client.open(state, transport, options)
   const unlocked = await IndexedDbStore.openUnlocked(state)
-  const isAlone = await isOfFormat1(unlocked, options).finally(() => unlocked.close())
+  const isAlone = await unseal(unlocked, options.stateKey)
+    .then((store) => isOfFormat1(store, options))
+    .finally(() => unlocked.close())
   if (isAlone) return Client.open(await IndexedDbStore.open(state), transport, options)
-  return Client.onCore(options, (tell) =>
-    share(state, options, tell, async (tell) => Host.open(await IndexedDbStore.openUnlocked(state), transport, options, tell)),
-  )
+  const lead = async (tell: Tell) => {
+    const store = await IndexedDbStore.openUnlocked(state)
+    const sealed = await seal(store, options.stateKey).catch(async (error) => {
+      await store.close()
+      throw error
+    })
+    return Host.open(sealed, transport, options, tell)
+  }
+  return Client.onCore(options, (tell) => share(state, options, tell, lead))
 }

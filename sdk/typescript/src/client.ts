@@ -6,10 +6,12 @@ import { core } from "../wasm/index.js"
 import { Groups } from "./core/groups.js"
 import { Host } from "./core/host.js"
 import type { Core, Request, Tell } from "./core/protocol.js"
-import { ConcordatError } from "./error.js"
+import { ConcordatError, needsCore } from "./error.js"
 import { type EventName, type Events, type Listener, Listeners, type Told } from "./events.js"
 import type { Group, MemberSignatureKey, NewGroup } from "./group.js"
 import type { ClientOptions } from "./options.js"
+import { clientIdOf, type Device, deviceOf, personOf } from "./people.js"
+import { seal } from "./sealed-store.js"
 import type { Store } from "./store.js"
 
 /** What `PushSubscription.toJSON()` of a browser returns. */
@@ -36,6 +38,12 @@ export async function isOfFormat1(store: Store, { engine }: ClientOptions): Prom
   return stored !== undefined && fromBinary(IdentitySchema, stored).format === 1
 }
 
+/** Before anything is stored. */
+function check(options: ClientOptions): void {
+  clientIdOf(options)
+  if (![undefined, "accept", "ask"].includes(options.invitations)) throw new ConcordatError("MALFORMED", '`invitations` is "accept" or "ask"')
+}
+
 function fromBase64Url(text = ""): Uint8Array<ArrayBuffer> {
   try {
     return Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (char) => char.charCodeAt(0))
@@ -54,10 +62,15 @@ export class Client {
   }
 
   /** Takes up the client in `store`, or makes a new one there, and begins to work. A new one is ready to be invited when this returns. */
-  static async open(store: Store, transport: Transport, options: ClientOptions, closed = new AbortController()): Promise<Client> {
+  static async open(given: Store, transport: Transport, options: ClientOptions, closed = new AbortController()): Promise<Client> {
+    let store = given
     try {
-      if (await isOfFormat1(store, options))
+      check(options)
+      store = await seal(given, options.stateKey)
+      if (await isOfFormat1(store, options)) {
+        if (options.device !== undefined || options.invitations === "ask") throw needsCore("`device` or `invitations`")
         return new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))
+      }
     } catch (error) {
       await store.close()
       throw error
@@ -68,8 +81,9 @@ export class Client {
   }
 
   /** @internal */
-  static async onCore({ id }: ClientOptions, open: (tell: Tell) => Promise<Core>): Promise<Client> {
-    return new Client(await Groups.open(id, open))
+  static async onCore(options: ClientOptions, open: (tell: Tell) => Promise<Core>): Promise<Client> {
+    check(options)
+    return new Client(await Groups.open(clientIdOf(options), open))
   }
 
   /** This client's id. */
@@ -77,7 +91,22 @@ export class Client {
     return this.#backend.id
   }
 
-  /** All groups that this client knows, also those that it has left. */
+  /** Whose device this client is. */
+  get person(): string {
+    return personOf(this.id)
+  }
+
+  /** Its name among that person's devices. */
+  get device(): string | undefined {
+    return deviceOf(this.id)
+  }
+
+  /** With `invitations: "ask"`: the groups that wait to be accepted or declined. */
+  get invitations(): Group[] {
+    return this.#backend instanceof Groups ? this.#backend.invitations : []
+  }
+
+  /** All groups that this client knows, also those that it has left; but no invitations. */
   get groups(): Group[] {
     return this.#backend.groups
   }
@@ -103,7 +132,8 @@ export class Client {
 
   /** Begins a group: by default an MLS group with this client as its only member. */
   async create(group: NewGroup = {}): Promise<Group> {
-    if ((group.kind ?? "mls") !== "mls" || group.id || group.members || group.after) this.#needCore("create() with options")
+    if ((group.kind ?? "mls") !== "mls" || group.id || group.members || group.after || group.name !== undefined || group.rights !== undefined)
+      this.#needCore("create() with options")
     return this.#backend.create(group)
   }
 
@@ -114,7 +144,43 @@ export class Client {
 
   /** Takes part in every DiMLS group that names this client. Returns those that are new. */
   async joinDimls(): Promise<Group[]> {
-    return this.#needCore("joinDimls()").joinDimls()
+    return this.#needCore("joinDimls()").joinAll("joinDimls")
+  }
+
+  /** Joins the groups of this person's other devices now, and returns those that are new. A device with a name also does that by itself. */
+  async joinOwnGroups(): Promise<Group[]> {
+    return this.#needCore("joinOwnGroups()").joinAll("joinOwnGroups")
+  }
+
+  /** This person's devices. */
+  async devices(): Promise<Device[]> {
+    return this.#ask("devices()", { type: "devices" })
+  }
+
+  /** Shuts one of them out for good, and takes it out of its groups. Its calls fail with `DEVICE_REVOKED`. A string is a device's name. */
+  async revokeDevice(device: Device | string): Promise<void> {
+    const found = typeof device === "string" ? (await this.devices()).find(({ name }) => name === device) : device
+    if (!found) throw new ConcordatError("UNKNOWN_DEVICE", `${this.person} has no device named ${device}: see devices()`)
+    await this.#ask("revokeDevice()", { type: "revokeDevice", client: String(found.id) })
+  }
+
+  /** That person can no longer invite this one, and is not told. */
+  async block(person: string): Promise<void> {
+    await this.#ask("block()", { type: "setBlocked", person: String(person), isBlocked: true })
+  }
+
+  async unblock(person: string): Promise<void> {
+    await this.#ask("unblock()", { type: "setBlocked", person: String(person), isBlocked: false })
+  }
+
+  /** Whom this person has blocked, on whichever device. */
+  async blocked(): Promise<string[]> {
+    return this.#ask("blocked()", { type: "blocked" })
+  }
+
+  /** Revokes all devices of this person, and deletes what the service has of it. Its groups remove it. Close the client then, and delete its state. */
+  async deleteAccount(): Promise<void> {
+    await this.#ask("deleteAccount()", { type: "deleteAccount" })
   }
 
   /** The keys of the other members of an MLS or DeMLS group. */
@@ -175,6 +241,6 @@ export class Client {
 
   #needCore(what: string): Groups {
     if (this.#backend instanceof Groups) return this.#backend
-    throw new ConcordatError("UNSUPPORTED", `${what} needs the built-in core, and this client runs on ts-mls: begin a new state, without \`engine\``)
+    throw needsCore(what)
   }
 }

@@ -22,6 +22,12 @@ export class ConcordatError extends Error {
 }
 
 export const STATE_UNWRITABLE = "STATE_UNWRITABLE"
+/** This device is shut out for good, or its account was deleted. No other token helps. */
+export const DEVICE_REVOKED = "DEVICE_REVOKED"
+
+/** For what a client on ts-mls cannot do. */
+export const needsCore = (what: string) =>
+  new ConcordatError("UNSUPPORTED", `${what} needs the built-in core, and this client runs on ts-mls: begin a new state, without \`engine\``)
 
 /** Whether the gateway says that the group was deleted. */
 export function isDeleted(error: ConcordatError): boolean {
@@ -38,6 +44,8 @@ export function toConcordatError(error: unknown): ConcordatError {
   }
   const info = error.findDetails(ErrorInfoSchema)[0]
   const delay = error.findDetails(RetryInfoSchema)[0]?.retryDelay
+  if (info?.reason === "UNAUTHENTICATED" && "revoked" in info.metadata)
+    return new ConcordatError(DEVICE_REVOKED, error.rawMessage, info.metadata, false, 0, { cause: error })
   const reason = info?.reason || Code[error.code].replace(/(?<=[a-z])(?=[A-Z])/g, "_").toUpperCase()
   const retryAfterMs = delay ? Number(delay.seconds) * 1000 + delay.nanos / 1e6 : 0
   const isTemporary = info ? error.code === Code.Unavailable || (delay !== undefined && reason !== "NOT_YOUR_TURN") : !FINAL.includes(error.code)

@@ -8,7 +8,19 @@ export interface ChatMessage {
   readonly epoch: number
   /** The client that signed and submitted it. */
   readonly sender: string
+  /** Whose device that is. */
+  readonly person: string
+  /** The name of that device; nothing for a person's unnamed one. */
+  readonly device?: string | undefined
+  /** It is from this person, on whichever device. */
   readonly isOwn: boolean
+  /**
+   * When the service says that it accepted it, in milliseconds since 1970. Nothing until this client has read it in the log, which may be after
+   * the event for its own messages and for provisional ones; and nothing in a DiMLS group.
+   */
+  readonly acceptedAt?: number | undefined
+  /** Of a message of this client: the id under which it waited. */
+  readonly id?: number | undefined
   readonly data: Uint8Array
   /** The data as UTF-8. */
   readonly text: string
@@ -30,6 +42,20 @@ export interface Events {
   message: ChatMessage & { readonly group: Group }
   /** This client is a member now. */
   joined: { readonly group: Group }
+  /** With `invitations: "ask"`: this person has invited. Until `group.accept()`, only `renamed` and `left` are told of it: its name follows soon. */
+  invited: { readonly group: Group; readonly inviter: string }
+  /** What a member has sent with `sendTransient`. It is not stored. */
+  transient: Pick<ChatMessage, "sender" | "person" | "device" | "isOwn" | "data" | "text"> & { readonly group: Group }
+  /** A person who was in the group has one more device in it. To be shown to the user. */
+  newDevice: { readonly group: Group; readonly member: string; readonly person: string; readonly device: string | undefined }
+  /** `group.roles` has them. */
+  rolesChanged: { readonly group: Group }
+  /** The client `by` has given the group this name. */
+  renamed: { readonly group: Group; readonly by: string; readonly name: string }
+  /** A commit that the roles forbid got into the log: the service has not enforced them. To be shown to the user. */
+  overstepped: { readonly group: Group; readonly by: string; readonly reason: string }
+  /** The client `by` has removed a member without the right to, because the service says that it was revoked or erased. */
+  removedAsGone: { readonly group: Group; readonly by: string; readonly member: string }
   /** A commit began a new epoch. */
   commit: {
     readonly group: Group

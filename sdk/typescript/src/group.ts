@@ -1,4 +1,5 @@
 import type { ChatMessage, KeyChange } from "./events.js"
+import type { Rights, Role, Roles } from "./people.js"
 
 /**
  * `mls`: one agreed order; without a quorum it stands still. `demls`: the same, but it goes on in every part of a partitioned network, and comes
@@ -29,6 +30,32 @@ export interface NewGroup {
   readonly members?: readonly string[]
   /** The id of a DiMLS group that goes on in this one, with these members. Its members are told by a message, and by `next`. */
   readonly after?: string
+  /** The name that its members share. */
+  readonly name?: string
+  /** Gives it roles before anybody is invited: this person is its admin, and other members have these rights. */
+  readonly rights?: Rights
+}
+
+export interface SendOptions {
+  /** Wakes no device: for receipts and the like. */
+  readonly quiet?: boolean
+}
+
+export interface Page {
+  /** The `seq` of the oldest message that is shown already. Default: the page ends with the newest one. */
+  readonly before?: number | undefined
+  /** Default: 50. */
+  readonly limit?: number
+}
+
+/** A message of this client that is not in the log yet. */
+export interface WaitingMessage {
+  /** The message has the same `id` once it is. */
+  readonly id: number
+  readonly data: Uint8Array
+  readonly text: string
+  /** `submitted`: a gateway may have it, so it cannot be cancelled. */
+  readonly state: "queued" | "submitted"
 }
 
 /** A group that this client is in, gets into, or was in. */
@@ -52,15 +79,46 @@ export interface Group {
   /** This client's state of a DeMLS group was reached without a quorum. */
   readonly isProvisional: boolean
 
-  /** Adds clients. Whoever is a member already stays one; with a new device under the old name, the new one takes the place of the old. */
+  /** Whose devices its members are, sorted. */
+  readonly people: string[]
+  /** The name that its members share. No server reads it. */
+  readonly name: string | undefined
+  /** Nothing until `setRights` or `setRole` gives it some, so every member may do everything; and nothing if this client is no member. */
+  readonly roles: Roles | undefined
+  /** The person who added this client. */
+  readonly inviter: string | undefined
+  /** It waits for `accept` or `decline`. */
+  readonly isInvitation: boolean
+
+  /** Accepts an invitation; the event `joined` follows. So does sending a message, from any own device. What was said meanwhile is in `messages`. */
+  accept(): Promise<void>
+  /** Declines an invitation, which takes this person out of the group. */
+  decline(): Promise<void>
+  /** Gives it a name, for all members. */
+  rename(name: string): Promise<void>
+  /** Says what members may do who are no admins. A group gets its first roles from its first member, who becomes the admin. */
+  setRights(rights: Rights): Promise<void>
+  /** Gives a person a role. Who is banned is removed, too. A group without roles gets the rights `everybody` first. */
+  setRole(person: string, role: Role): Promise<void>
+  /** Adds people with all their devices, or single clients. Whoever is a member already stays one; with a new device under the old name, the new one takes the place of the old. */
   invite(...clients: string[]): Promise<void>
-  /** Removes members. */
+  /** Removes people with all their devices, or single clients. */
   remove(...clients: string[]): Promise<void>
   /** Renews this client's keys, which heals the group if somebody has stolen them (RFC 9420 section 16.6). */
   update(): Promise<void>
   /** Sends a message, and returns its `seq`. If the gateway cannot answer in time, the message stays and is sent later. */
-  send(data: string | Uint8Array): Promise<number>
-  /** Asks the other members to remove this client, which the first of them to notice does. The last member closes the group. */
+  send(data: string | Uint8Array, options?: SendOptions): Promise<number>
+  /** Stores a message to be sent, and returns its `id` without waiting for a gateway. */
+  queue(data: string | Uint8Array, options?: SendOptions): Promise<number>
+  /** This client's messages that are not in the log yet, oldest first. */
+  waiting(): Promise<WaitingMessage[]>
+  /** Takes back a message that is `queued`. Returns whether that was in time. */
+  cancel(id: number): Promise<boolean>
+  /** Sends something that reaches only the members who listen now, such as "is typing". It is encrypted, not stored, and may be lost. */
+  sendTransient(data: string | Uint8Array): Promise<void>
+  /** The newest messages before one, oldest first. */
+  page(page?: Page): Promise<ChatMessage[]>
+  /** Asks the other members to remove this person, with all devices, which the first of them to notice does. The last member closes the group. */
   leave(): Promise<void>
   /**
    * Deletes the group at the service, for all members: they lose what they have not read. Its creator may; other members 30 days after it

@@ -36,7 +36,13 @@ thread_local! {
 pub(crate) struct ThroughHost;
 
 impl Host for ThroughHost {
-    fn call(&self, path: &str, message: Bytes, timeout: Option<Duration>) -> BoxStream<'static, Answer> {
+    fn call(
+        &self,
+        path: &str,
+        message: Bytes,
+        timeout: Option<Duration>,
+        device: Option<&str>,
+    ) -> BoxStream<'static, Answer> {
         let (sender, answers) = unbounded();
         let call = CALLS.with_borrow_mut(|calls| {
             calls.last = calls.last.wrapping_add(1);
@@ -44,7 +50,7 @@ impl Host for ThroughHost {
             calls.last
         });
         let timeout_ms = timeout.map(|timeout| timeout.as_millis() as f64);
-        output(Output::Call { call, path: path.into(), message, timeout_ms });
+        output(Output::Call { call, path: path.into(), message, timeout_ms, device: device.map(Into::into) });
         Answers { call, answers }.boxed()
     }
 }

@@ -13,6 +13,8 @@ use tonic::{Code, Status};
 
 /// Carries the host's reason through the client, which knows only those of gateways.
 const REASON_FACT: &str = "host_reason";
+/// Gateways say `UNAUTHENTICATED` with a fact. Here it has a reason of its own, because no other token helps.
+const DEVICE_REVOKED: &str = "DEVICE_REVOKED";
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -47,7 +49,11 @@ impl Failure {
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
-        let reason = if failure.is_from_gateway { &failure.reason[..] } else { "" };
+        let reason = match &failure.reason[..] {
+            DEVICE_REVOKED => "UNAUTHENTICATED",
+            reason if failure.is_from_gateway => reason,
+            _ => "",
+        };
         let status = StatusBuilder::new(Code::from_i32(failure.code), reason, failure.message);
         let status = status.facts(failure.facts).fact(REASON_FACT, failure.reason);
         match Duration::try_from_secs_f64(failure.retry_after_ms / 1e3) {
@@ -61,6 +67,7 @@ impl From<CallError> for Failure {
     fn from(mut error: CallError) -> Self {
         let of_gateway = error.reason.map(|reason| reason.as_str_name().trim_start_matches("REASON_"));
         let of_host = error.facts.remove(REASON_FACT);
+        let of_host = if error.is_revoked() { Some(DEVICE_REVOKED.into()) } else { of_host };
         Failure {
             is_temporary: error.is_temporary(),
             retry_after_ms: error.retry_after.map_or(0.0, |delay| delay.as_secs_f64() * 1e3),

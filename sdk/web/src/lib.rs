@@ -7,6 +7,7 @@
 mod calls;
 mod failure;
 mod file;
+mod people;
 mod protocol;
 mod requests;
 mod telling;

@@ -40,6 +40,8 @@ pub(crate) struct Settings {
     pub(crate) key_packages: u32,
     pub(crate) key_lifetime_ms: Option<u64>,
     pub(crate) kept_messages: u64,
+    /// Invitations wait to be accepted.
+    pub(crate) asks: bool,
 }
 
 #[derive(Deserialize)]
@@ -54,6 +56,8 @@ pub(crate) enum Request {
         kind: Kind,
         id: Option<String>,
         members: Vec<String>,
+        name: Option<String>,
+        rights: Option<Vec<String>>,
     },
     CreateSuccessor {
         after: String,
@@ -75,6 +79,17 @@ pub(crate) enum Request {
         signature_key: Bytes,
         is_verified: bool,
     },
+    Devices,
+    RevokeDevice {
+        client: String,
+    },
+    JoinOwnGroups,
+    DeleteAccount,
+    SetBlocked {
+        person: String,
+        is_blocked: bool,
+    },
+    Blocked,
     InGroup {
         group: String,
         action: Action,
@@ -95,6 +110,17 @@ pub(crate) enum Action {
     Leave,
     Delete,
     Forget,
+    Accept,
+    Decline,
+    Rename { name: String },
+    SetRights { rights: Vec<String> },
+    SetRole { person: String, role: String },
+    Page { before: Option<u64>, limit: u32 },
+    SendQuietly { data: Bytes },
+    SendTransient { data: Bytes },
+    Queue { data: Bytes, is_quiet: bool },
+    Waiting,
+    Cancel { id: u64 },
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -125,6 +151,8 @@ pub(crate) enum Output {
         path: String,
         message: Bytes,
         timeout_ms: Option<f64>,
+        /// The value of the header `concordat-device`.
+        device: Option<String>,
     },
     Cancel {
         call: u32,
@@ -164,6 +192,35 @@ pub(crate) enum Reply {
     Views(Vec<View>),
     Messages(Vec<Message>),
     Keys(Vec<Key>),
+    Flag(bool),
+    People(Vec<String>),
+    Devices(Vec<Device>),
+    Waiting(Vec<Waiting>),
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Device {
+    pub(crate) id: String,
+    pub(crate) name: Option<String>,
+    pub(crate) is_this: bool,
+    /// In milliseconds since 1970.
+    pub(crate) seen_at: f64,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Waiting {
+    pub(crate) id: f64,
+    pub(crate) data: Bytes,
+    pub(crate) state: &'static str,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Roles {
+    pub(crate) admins: Vec<String>,
+    pub(crate) banned: Vec<String>,
+    pub(crate) member_rights: Vec<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -188,6 +245,13 @@ pub(crate) struct View {
     pub(crate) members: Vec<String>,
     pub(crate) authenticator: Bytes,
     pub(crate) key_changes: Vec<KeyChange>,
+    pub(crate) name: Option<String>,
+    pub(crate) roles: Option<Roles>,
+    pub(crate) inviter: Option<String>,
+    /// The program asks for consent, and has not given it.
+    pub(crate) is_unaccepted: bool,
+    /// Nor has it declined.
+    pub(crate) is_invitation: bool,
     pub(crate) is_provisional: bool,
 }
 
@@ -206,6 +270,8 @@ pub(crate) struct Message {
     pub(crate) epoch: f64,
     pub(crate) sender: String,
     pub(crate) is_own: bool,
+    pub(crate) id: Option<f64>,
+    pub(crate) accepted_at: Option<f64>,
     pub(crate) data: Bytes,
     pub(crate) is_provisional: bool,
 }
@@ -222,6 +288,31 @@ pub(crate) enum Event {
         seq: f64,
     },
     Joined,
+    Invited {
+        inviter: String,
+    },
+    Transient {
+        sender: String,
+        is_own: bool,
+        data: Bytes,
+    },
+    NewDevice {
+        member: String,
+    },
+    RolesChanged,
+    /// The tag has taken `name`.
+    Renamed {
+        by: String,
+        to: String,
+    },
+    Overstepped {
+        by: String,
+        reason: String,
+    },
+    RemovedAsGone {
+        by: String,
+        member: String,
+    },
     Commit {
         seq: f64,
         epoch: f64,

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GrpcTransport, Identity, KeyPolicy,
-    NewGroup, Options, PushSubscription, Randomness, Running, Status, Store, SystemClock,
+    NewGroup, Options, PushSubscription, Randomness, Rights, Running, Status, Store, SystemClock,
     dimls::{DgroupId, groups::Dgroups, remote::Remote},
     limits::WELCOME_WAIT,
     text::parse_name,
@@ -22,6 +22,7 @@ use crate::{
     calls::ThroughHost,
     failure::Failure,
     file, output,
+    people::{parse_rights, parse_role, waiting},
     protocol::{Action, Key, Kind, Output, Reply, Request, Settings},
     telling::{dimls_message, message, view},
 };
@@ -50,6 +51,8 @@ pub(crate) struct Open {
     pub(crate) client: Client,
     pub(crate) dgroups: Dgroups,
     pub(crate) kept_messages: u64,
+    /// Invitations wait to be accepted.
+    pub(crate) asks: bool,
     /// Groups that a request may have changed without an event.
     pub(crate) touched: RefCell<BTreeSet<Id>>,
     /// Messages that the program knows as provisional.
@@ -85,6 +88,7 @@ impl Open {
             dgroups: Dgroups::open(&client, Remote::hosted(host))?,
             client,
             kept_messages: settings.kept_messages,
+            asks: settings.asks,
             touched: RefCell::default(),
             provisional: RefCell::default(),
             running: OnceCell::new(),
@@ -99,6 +103,11 @@ impl Open {
                 if !client.has_published_key_packages()? && self.ids()?.is_empty() {
                     client.publish_key_packages().await?;
                 }
+                if !self.asks {
+                    for invitation in client.invitations()? {
+                        client.confirm_group(&invitation.group)?;
+                    }
+                }
                 self.running.get_or_init(|| client.start());
             }
             Request::Trim => client.group_ids()?.iter().try_for_each(|group| self.trim(group))?,
@@ -110,8 +119,9 @@ impl Open {
                     .collect::<Result<_, _>>()
                     .map(Reply::Views);
             }
-            Request::Create { kind, id, members } => {
-                return Ok(Reply::Groups(vec![self.create(kind, id, &members).await?.hex()]));
+            Request::Create { kind, id, members, name, rights } => {
+                let rights = rights.as_deref().map(parse_rights).transpose()?;
+                return Ok(Reply::Groups(vec![self.create(kind, id, &members, name, rights).await?.hex()]));
             }
             Request::CreateSuccessor { after, members } => {
                 let Id::Dimls(old) = self.find(&after)? else {
@@ -141,9 +151,47 @@ impl Open {
                     is_verified,
                 )?;
             }
+            Request::Devices => return self.devices().await.map(Reply::Devices),
+            Request::RevokeDevice { client: device } => client.revoke_device(&client_id(&device)?).await?,
+            Request::JoinOwnGroups => {
+                let new = client.join_own_groups().await?.into_iter().map(Id::Ordered);
+                return Ok(Reply::Groups(new.map(|id| self.touch(id).hex()).collect()));
+            }
+            Request::DeleteAccount => {
+                let groups = self.ids()?;
+                let deleted = client.delete_account().await;
+                file::erase();
+                let kept = self.ids()?;
+                for id in groups {
+                    if kept.contains(&id) {
+                        self.touch(id);
+                    } else {
+                        forgotten(&id);
+                    }
+                }
+                deleted?;
+            }
+            Request::SetBlocked { person, is_blocked: true } => client.block(&client_id(&person)?).await?,
+            Request::SetBlocked { person, is_blocked: false } => client.unblock(&client_id(&person)?).await?,
+            Request::Blocked => {
+                let blocked = client.blocked().await?;
+                return Ok(Reply::People(
+                    blocked.iter().map(|person| mls_client::text::name(person.as_bytes())).collect(),
+                ));
+            }
             Request::InGroup { group, action } => {
                 // A view costs as much as the group is large, which a message must not.
-                let may_change = !matches!(action, Action::Send { .. } | Action::Messages { .. });
+                let may_change = !matches!(
+                    action,
+                    Action::Send { .. }
+                        | Action::SendQuietly { .. }
+                        | Action::SendTransient { .. }
+                        | Action::Queue { .. }
+                        | Action::Cancel { .. }
+                        | Action::Waiting
+                        | Action::Messages { .. }
+                        | Action::Page { .. }
+                );
                 let id = self.find(&group)?;
                 let reply = match &id {
                     Id::Ordered(group) => self.in_ordered(group, action).await,
@@ -158,10 +206,18 @@ impl Open {
         Ok(Reply::Done)
     }
 
-    async fn create(&self, kind: Kind, id: Option<String>, members: &[String]) -> Result<Id, Failure> {
+    async fn create(
+        &self,
+        kind: Kind,
+        id: Option<String>,
+        members: &[String],
+        name: Option<String>,
+        rights: Option<Rights>,
+    ) -> Result<Id, Failure> {
         let kind = match kind {
             Kind::Mls => GroupKind::Mls,
             Kind::Demls => GroupKind::Demls,
+            Kind::Dimls if name.is_some() || rights.is_some() => return Err(not_in_dimls()),
             Kind::Dimls => return Ok(self.touch(Id::Dimls(self.dgroups.create(client_ids(members)?)?))),
         };
         let id = id.unwrap_or_else(|| hex::encode(Randomness::from_os().bytes::<16>()));
@@ -171,7 +227,19 @@ impl Open {
         // Also if the gateway has not answered yet.
         let touched = self.touch(Id::Ordered(id.clone()));
         created?;
-        self.client.invite_all(&id, &members).await?;
+        let furnished = async {
+            // Before anybody is in who could give the group roles of its own.
+            if let Some(rights) = rights {
+                self.client.set_member_rights(&id, rights).await?;
+            }
+            if let Some(name) = name {
+                self.client.rename(&id, &name).await?;
+            }
+            self.client.invite_all(&id, &members).await
+        }
+        .await;
+        let touched = self.touch(touched);
+        furnished?;
         Ok(touched)
     }
 
@@ -193,7 +261,42 @@ impl Open {
 
     async fn in_ordered(&self, group: &GroupId, action: Action) -> Result<Reply, Failure> {
         let client = &self.client;
+        // Who speaks in a group has accepted it.
+        if matches!(
+            action,
+            Action::Accept | Action::Send { .. } | Action::SendQuietly { .. } | Action::Queue { .. }
+        ) {
+            self.accept(group)?;
+        }
         match action {
+            Action::Accept => {}
+            Action::Decline if !self.is_invitation(group)? => {
+                return Err(Failure::new("MEMBER", "this is no invitation that waits: leave the group"));
+            }
+            Action::Decline => {
+                client.decline(group).await?;
+                file::erase();
+            }
+            Action::Rename { name } => client.rename(group, &name).await?,
+            Action::SetRights { rights } => client.set_member_rights(group, parse_rights(&rights)?).await?,
+            Action::SetRole { person, role } => {
+                client.set_role(group, &client_id(&person)?, parse_role(&role)?).await?
+            }
+            Action::Page { before, limit } => {
+                let page = client.page(group, before, limit as usize)?.into_iter();
+                return Ok(Reply::Messages(page.map(|stored| message(self, group, stored)).collect()));
+            }
+            Action::SendQuietly { data } => {
+                return Ok(Reply::Number(client.send_quietly(group, data.to_vec()).await?.seq as f64));
+            }
+            Action::SendTransient { data } => client.send_transient(group, &data).await?,
+            Action::Queue { data, is_quiet } => {
+                return Ok(Reply::Number(client.queue(group, data.into(), is_quiet)? as f64));
+            }
+            Action::Waiting => {
+                return Ok(Reply::Waiting(client.waiting(group)?.into_iter().map(waiting).collect()));
+            }
+            Action::Cancel { id } => return Ok(Reply::Flag(client.cancel(group, id)?)),
             Action::Join { trust_gateway: false } => client.rejoin(group).await?,
             Action::Join { trust_gateway: true } => client.rejoin_unvouched(group).await?,
             Action::Invite { clients } => client.invite_all(group, &client_ids(&clients)?).await?,
@@ -241,9 +344,20 @@ impl Open {
             Action::Messages { after } => {
                 let most = self.kept_messages.try_into().unwrap_or(usize::MAX);
                 let said = self.dgroups.session(group)?.with(|session| session.messages(after, most))?;
-                return Ok(Reply::Messages(said.into_iter().map(dimls_message).collect()));
+                return Ok(Reply::Messages(said.into_iter().map(|said| dimls_message(self, said)).collect()));
             }
             Action::Sync => self.dgroups.session(group)?.caught_up(mls_client::limits::CALL_TIMEOUT).await,
+            Action::Accept
+            | Action::Decline
+            | Action::Rename { .. }
+            | Action::SetRights { .. }
+            | Action::SetRole { .. }
+            | Action::Page { .. }
+            | Action::SendQuietly { .. }
+            | Action::SendTransient { .. }
+            | Action::Queue { .. }
+            | Action::Waiting
+            | Action::Cancel { .. } => return Err(not_in_dimls()),
             Action::Keys => {
                 return Err(Failure::new("WRONG_KIND", "keys are verified in MLS and DeMLS groups"));
             }
@@ -289,7 +403,7 @@ impl Open {
         matches!((id, self.find(&id.hex())), (Id::Ordered(_), Ok(Id::Dimls(_))))
     }
 
-    fn touch(&self, id: Id) -> Id {
+    pub(crate) fn touch(&self, id: Id) -> Id {
         self.touched.borrow_mut().insert(id.clone());
         id
     }
@@ -300,7 +414,14 @@ fn forgotten(id: &Id) {
     output(Output::Forgotten { group: id.hex() });
 }
 
-fn malformed(error: impl ToString) -> Failure {
+fn not_in_dimls() -> Failure {
+    Failure::new(
+        "WRONG_KIND",
+        "a DiMLS group has no roles, name, invitations or pages, and only plain messages: use an MLS or DeMLS group",
+    )
+}
+
+pub(crate) fn malformed(error: impl ToString) -> Failure {
     Failure::new("MALFORMED", error)
 }
 
@@ -308,6 +429,10 @@ fn group_id(text: &str) -> Result<GroupId, Failure> {
     GroupId::new(hex::decode(text).map_err(malformed)?).map_err(malformed)
 }
 
+fn client_id(name: &str) -> Result<ClientId, Failure> {
+    parse_name(name).map_err(malformed)
+}
+
 fn client_ids(names: &[String]) -> Result<Vec<ClientId>, Failure> {
-    names.iter().map(|name| parse_name(name).map_err(malformed)).collect()
+    names.iter().map(|name| client_id(name)).collect()
 }

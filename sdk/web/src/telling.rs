@@ -3,15 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mls_client::{
-    EventKind, GroupId, GroupKind, LeftReason, Mode, Notice, Place, Status, StoredMessage,
+    EventKind, GroupId, GroupKind, LeftReason, Mode, Notice, Place, Status, StoredMessage, Transient,
     dimls::{self, DgroupId, DgroupMessage, groups::Heard},
     text::name,
 };
-use tokio::sync::broadcast::{Receiver, error::TryRecvError};
+use tokio::sync::{
+    broadcast::{Receiver, error::TryRecvError},
+    watch,
+};
 
 use crate::{
     failure::Failure,
     file, output,
+    people::roles,
     protocol::{Event, KeyChange, Kind, Message, Output, View},
     requests::{Id, Open},
 };
@@ -22,21 +26,48 @@ const TRIM_MESSAGES: u64 = 1000;
 pub(crate) struct Teller {
     ordered: Receiver<mls_client::Event>,
     dimls: Receiver<(DgroupId, Heard)>,
+    transients: Receiver<Transient>,
+    notices: watch::Receiver<u64>,
     /// Who has come and who has gone, for the next commit that is told.
     members: BTreeMap<GroupId, (Vec<String>, Vec<String>)>,
     untrimmed: BTreeMap<GroupId, u64>,
+    /// The groups that the program knows as invitations.
+    invitations: BTreeSet<GroupId>,
 }
 
 impl Teller {
     pub(crate) fn new(open: &Open) -> Self {
         let (ordered, dimls) = (open.client.events(), open.dgroups.events());
-        Teller { ordered, dimls, members: BTreeMap::new(), untrimmed: BTreeMap::new() }
+        let (transients, notices) = (open.client.transients(), open.client.notice_count());
+        let waiting = open.client.invitations().unwrap_or_default().into_iter();
+        let invitations = waiting.filter(|_| open.asks).map(|invitation| invitation.group).collect();
+        Teller {
+            invitations,
+            ordered,
+            dimls,
+            transients,
+            notices,
+            members: BTreeMap::new(),
+            untrimmed: BTreeMap::new(),
+        }
     }
 
     /// Tells what has happened in this step: first how the groups are now.
     pub(crate) fn tell(&mut self, open: &Open) {
         let (mut changed, mut events) = (open.touched.take(), Vec::new());
+        for id in &changed {
+            if let Id::Ordered(group) = id
+                && self.is_newly_accepted(open, group)
+            {
+                events.push((id.clone(), Event::Joined));
+            }
+        }
         for mls_client::Event { group, kind } in drain(&mut self.ordered) {
+            // By a message of another own device.
+            if self.is_newly_accepted(open, &group) {
+                changed.insert(Id::Ordered(group.clone()));
+                events.push((Id::Ordered(group.clone()), Event::Joined));
+            }
             if !matches!(kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. }) {
                 changed.insert(Id::Ordered(group.clone()));
             }
@@ -46,15 +77,44 @@ impl Teller {
             changed.insert(Id::Dimls(group));
             events.extend(dimls_event(open, heard).map(|event| (Id::Dimls(group), event)));
         }
-        if !changed.is_empty() {
-            events.extend(notices(open));
+        if !changed.is_empty() || self.notices.has_changed().unwrap_or(false) {
+            self.notices.mark_unchanged();
+            for (id, event) in notices(open) {
+                changed.insert(id.clone());
+                events.push((id, event));
+            }
         }
         events.extend(settled(open));
+        loop {
+            match self.transients.try_recv() {
+                Ok(Transient { group, sender, body, .. }) => {
+                    let event = Event::Transient {
+                        sender: name(&sender),
+                        is_own: open.is_own(&sender),
+                        data: body.into(),
+                    };
+                    events.push((Id::Ordered(group), event));
+                }
+                // They may be lost.
+                Err(TryRecvError::Lagged(_)) => {}
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            }
+        }
+        events.retain(|(id, event)| {
+            matches!(event, Event::Invited { .. } | Event::Renamed { .. } | Event::Left { .. })
+                || !matches!(id, Id::Ordered(group) if open.is_unaccepted(group))
+        });
         // One that is forgotten by now has none.
         changed.iter().filter_map(|id| view(open, id).ok()).for_each(|view| output(Output::View { view }));
         for (id, event) in events.into_iter().filter(|(id, _)| !open.is_shadowed(id)) {
             output(Output::Event { group: Some(id.hex()), event });
         }
+    }
+
+    fn is_newly_accepted(&mut self, open: &Open, group: &GroupId) -> bool {
+        self.invitations.contains(group)
+            && open.client.is_confirmed(group).unwrap_or(false)
+            && self.invitations.remove(group)
     }
 
     fn ordered_event(&mut self, open: &Open, group: &GroupId, kind: EventKind) -> Option<Event> {
@@ -64,12 +124,22 @@ impl Teller {
             EventKind::MessageReceived { seq, place, epoch, sender, body } => {
                 self.said(open, group, StoredMessage { seq, place, epoch, sender, item: None, body })
             }
-            EventKind::MessageSent { seq, place, epoch, body } => self.said(
-                open,
-                group,
-                StoredMessage { seq, place, epoch, sender: me.into(), item: None, body },
-            ),
-            EventKind::Joined { .. } => Event::Joined,
+            EventKind::MessageSent { seq, place, epoch, body } => {
+                let stored = open.client.messages(group, seq.saturating_sub(1), 1).unwrap_or_default();
+                let item = stored.iter().find(|stored| stored.seq == seq).and_then(|stored| stored.item);
+                self.said(open, group, StoredMessage { seq, place, epoch, sender: me.into(), item, body })
+            }
+            EventKind::Joined { .. } if open.is_unaccepted(group) => {
+                self.invitations.insert(group.clone());
+                Event::Invited {
+                    inviter: name(&open.client.inviter(group).ok().flatten().unwrap_or_default()),
+                }
+            }
+            EventKind::Joined { .. } => {
+                // If this fails, the next start does it.
+                _ = open.client.confirm_group(group);
+                Event::Joined
+            }
             EventKind::MemberAdded { member } => {
                 self.members.entry(group.clone()).or_default().0.push(name(&member));
                 return None;
@@ -98,6 +168,7 @@ impl Teller {
             }
             EventKind::Left { reason: LeftReason::NeverJoined } => return None,
             EventKind::Left { reason } => {
+                self.invitations.remove(group);
                 file::erase();
                 let by = if let LeftReason::Removed { by } = &reason { name(by) } else { String::new() };
                 Event::Left { reason: status(&Status::Left(reason)), by }
@@ -173,7 +244,7 @@ fn dimls_event(open: &Open, heard: Heard) -> Option<Event> {
         Heard::Event(event) => event,
     };
     Some(match event {
-        dimls::Event::Message(said) => Event::Message { message: dimls_message(said), entry: None },
+        dimls::Event::Message(said) => Event::Message { message: dimls_message(open, said), entry: None },
         dimls::Event::Entered { owner, epoch, .. } => commit(epoch, owner.as_bytes(), Vec::new()),
         dimls::Event::Removed { member, by } if member == *open.client.id() => {
             Event::Left { reason: "removed", by: name(by.as_bytes()) }
@@ -200,6 +271,13 @@ fn notices(open: &Open) -> Vec<(Id, Event)> {
                 let stored = open.client.notices_with_seq(&group).unwrap_or_default();
                 let seq = stored.iter().rfind(|(_, stored)| *stored == notice).map_or(0, |(seq, _)| *seq);
                 Event::KeyChanged(key_change((seq, notice))?)
+            }
+            Notice::NewDevice { member } => Event::NewDevice { member: name(&member) },
+            Notice::RolesChanged => Event::RolesChanged,
+            Notice::Renamed { by, name: to } => Event::Renamed { by: name(&by), to },
+            Notice::Overstepped { by, reason } => Event::Overstepped { by: name(&by), reason },
+            Notice::RemovedAsGone { by, member } => {
+                Event::RemovedAsGone { by: name(&by), member: name(&member) }
             }
             _ => return None,
         };
@@ -239,19 +317,23 @@ pub(crate) fn message(open: &Open, group: &GroupId, stored: StoredMessage) -> Me
     Message {
         seq: stored.seq as f64,
         epoch: stored.epoch as f64,
-        is_own: stored.sender == open.client.id().as_bytes(),
+        is_own: open.is_own(&stored.sender),
+        id: stored.item.map(|item| item as f64),
+        accepted_at: open.client.accepted_ms(group, stored.seq).ok().flatten().map(|ms| ms as f64),
         sender: name(&stored.sender),
         data: stored.body.into(),
         is_provisional,
     }
 }
 
-pub(crate) fn dimls_message(said: DgroupMessage) -> Message {
+pub(crate) fn dimls_message(open: &Open, said: DgroupMessage) -> Message {
     Message {
         seq: said.number as f64,
         epoch: said.epoch as f64,
         sender: name(said.sender.as_bytes()),
-        is_own: false,
+        is_own: open.is_own(said.sender.as_bytes()),
+        id: None,
+        accepted_at: None,
         data: said.body.into(),
         is_provisional: false,
     }
@@ -279,6 +361,11 @@ pub(crate) fn view(open: &Open, id: &Id) -> Result<View, Failure> {
         members: Vec::new(),
         authenticator: Default::default(),
         key_changes: Vec::new(),
+        name: None,
+        roles: None,
+        inviter: None,
+        is_unaccepted: false,
+        is_invitation: false,
         is_provisional: false,
     };
     match id {
@@ -290,6 +377,12 @@ pub(crate) fn view(open: &Open, id: &Id) -> Result<View, Failure> {
             (view.epoch, view.seq) = (of.epoch as f64, of.seq as f64);
             view.next = open.client.successor(group)?.map(|next| hex::encode(next.as_bytes()));
             view.members = of.members.iter().map(|member| name(member)).collect();
+            view.name = open.client.shared_name(group)?;
+            // They stand in the group's state, which only a member has.
+            view.roles = open.client.roles(group).ok().flatten().map(roles);
+            view.inviter = open.client.inviter(group)?.map(|inviter| name(&inviter));
+            (view.is_unaccepted, view.is_invitation) =
+                (open.is_unaccepted(group), open.is_invitation(group)?);
             view.authenticator = of.epoch_authenticator.into();
             view.key_changes =
                 open.client.notices_with_seq(group)?.into_iter().filter_map(key_change).collect();

@@ -3,8 +3,9 @@ import { fromBinary, toBinary } from "@bufbuild/protobuf"
 import { Code, ConnectError, type Transport } from "@connectrpc/connect"
 import { DimlsGroups } from "../../gen/concordat/gateway/v1/dimls_pb.js"
 import { Gateway } from "../../gen/concordat/gateway/v1/gateway_pb.js"
+import { People } from "../../gen/concordat/gateway/v1/people_pb.js"
 import { ErrorInfoSchema } from "../../gen/google/rpc/error_details_pb.js"
-import { type ConcordatError, toConcordatError } from "../error.js"
+import { type ConcordatError, DEVICE_REVOKED, toConcordatError } from "../error.js"
 import { SILENCE_MS } from "../gateway.js"
 import { type Call, type Input, toFailure } from "./protocol.js"
 
@@ -48,7 +49,7 @@ export class Calls {
   fail(call: number, error: ConcordatError): void {
     const status = error.cause instanceof ConnectError ? error.cause : undefined
     const code = status?.code ?? Code.Unavailable
-    const retryAfterMs = code === Code.Unauthenticated && this.renewsToken ? TOKEN_PAUSE_MS : error.retryAfterMs
+    const retryAfterMs = code === Code.Unauthenticated && this.renewsToken && error.reason !== DEVICE_REVOKED ? TOKEN_PAUSE_MS : error.retryAfterMs
     const isFromGateway = status !== undefined && status.findDetails(ErrorInfoSchema).length > 0
     this.give({ type: "end", call, failure: { ...toFailure(error), retryAfterMs, code, isFromGateway } })
   }
@@ -71,12 +72,13 @@ export class Calls {
     for (const call of this.#running.keys()) this.cancel(call)
   }
 
-  async #receive({ call, path, message, timeoutMs }: Call, running: Running): Promise<void> {
-    const method = [...Gateway.methods, ...DimlsGroups.methods].find(({ parent, name }) => path === `/${parent.typeName}/${name}`)
+  async #receive({ call, path, message, timeoutMs, device }: Call, running: Running): Promise<void> {
+    const method = [...Gateway.methods, ...DimlsGroups.methods, ...People.methods].find(({ parent, name }) => path === `/${parent.typeName}/${name}`)
     if (!method) throw new ConnectError(`there is no call ${path}`, Code.Unimplemented)
     const [request, { signal }] = [fromBinary(method.input, message), running.stop]
+    const header = device === undefined ? undefined : { "concordat-device": device }
     if (method.methodKind === "unary") {
-      const answer = await this.transport.unary({ ...method, methodKind: "unary" }, signal, timeoutMs, undefined, request)
+      const answer = await this.transport.unary({ ...method, methodKind: "unary" }, signal, timeoutMs, header, request)
       return this.give({ type: "answer", call, message: toBinary(method.output, answer.message) })
     }
     const requests = (async function* () {
@@ -85,7 +87,7 @@ export class Calls {
     const silence = () => setTimeout(() => running.stop.abort(new ConnectError("a stream has fallen silent", Code.Unavailable)), SILENCE_MS)
     let timer = silence()
     try {
-      const answers = await this.transport.stream({ ...method, methodKind: "server_streaming" }, signal, undefined, undefined, requests)
+      const answers = await this.transport.stream({ ...method, methodKind: "server_streaming" }, signal, undefined, header, requests)
       for await (const answer of answers.message) {
         clearTimeout(timer)
         this.give({ type: "answer", call, message: toBinary(method.output, answer) })

@@ -8,6 +8,7 @@ import { concat, isEqual, nameOf, toBytes } from "../bytes.js"
 import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "../error.js"
 import { Backoff } from "../gateway.js"
 import type { ClientOptions } from "../options.js"
+import { clientIdOf } from "../people.js"
 import type { Store } from "../store.js"
 import { Calls } from "./calls.js"
 import { type Instance, instantiate } from "./instance.js"
@@ -58,12 +59,12 @@ export class Host implements Core {
   }
 
   async #open(options: ClientOptions): Promise<void> {
-    const id = toBytes(options.id)
+    const id = toBytes(clientIdOf(options))
     const stored = await this.#store.get("identity")
     const identity = stored ? fromBinary(IdentitySchema, stored) : create(IdentitySchema, { format: FORMAT, clientId: id, engine: "openmls" })
     const refuse = (why: string) => new ConcordatError("STATE_UNKNOWN", `this state ${why}`)
     if (identity.format !== FORMAT) throw refuse(`has format ${identity.format}, and this version reads up to ${FORMAT}: use a newer one`)
-    if (!isEqual(identity.clientId, id)) throw refuse(`is that of ${nameOf(identity.clientId)}, not of ${options.id}`)
+    if (!isEqual(identity.clientId, id)) throw refuse(`is that of ${nameOf(identity.clientId)}, not of ${nameOf(id)}`)
     const blocks = await this.#store.list(BLOCK)
     if (blocks.some(([key], number) => key !== keyOf(number)) || (stored && blocks.length === 0)) {
       throw new ConcordatError("STATE_DAMAGED", "a part of this state is missing: restore it from a copy, or begin with a new one")
@@ -74,6 +75,7 @@ export class Host implements Core {
       keyPackages: whole(options.keyPackages ?? 20, 0, 2 ** 31),
       keyLifetimeMs: options.keyLifetimeMs === undefined ? undefined : whole(options.keyLifetimeMs, 1),
       keptMessages: whole(options.keptMessages ?? 10_000, 1),
+      asks: options.invitations === "ask",
     }
     if (!stored && (id.length < 1 || id.length > 128)) throw new ConcordatError("MALFORMED", `a client's id has 1 to 128 bytes, not ${id.length}`)
     if (!stored) this.#unstored.set("identity", toBinary(IdentitySchema, identity))

@@ -6,13 +6,28 @@ import type { Group, GroupKind, GroupStatus } from "../group.js"
 export type Action =
   | { type: "join"; trustGateway: boolean }
   | { type: "invite" | "remove"; clients: readonly string[] }
-  | { type: "send"; data: Uint8Array }
+  | { type: "send" | "sendQuietly" | "sendTransient"; data: Uint8Array }
   | { type: "messages"; after: number }
-  | { type: "update" | "keys" | "sync" | "leave" | "delete" | "forget" }
+  | { type: "queue"; data: Uint8Array; isQuiet: boolean }
+  | { type: "cancel"; id: number }
+  | { type: "page"; before: number | undefined; limit: number }
+  | { type: "rename"; name: string }
+  | { type: "setRights"; rights: readonly string[] }
+  | { type: "setRole"; person: string; role: string }
+  | { type: "accept" | "decline" | "waiting" | "update" | "keys" | "sync" | "leave" | "delete" | "forget" }
 
 export type Request =
-  | { type: "start" | "trim" | "groups" | "joinDimls" | "syncAll" | "wakeupKey" }
-  | { type: "create"; kind: GroupKind; id: string | undefined; members: readonly string[] }
+  | { type: "start" | "trim" | "groups" | "joinDimls" | "syncAll" | "wakeupKey" | "devices" | "joinOwnGroups" | "deleteAccount" | "blocked" }
+  | { type: "revokeDevice"; client: string }
+  | { type: "setBlocked"; person: string; isBlocked: boolean }
+  | {
+      type: "create"
+      kind: GroupKind
+      id: string | undefined
+      members: readonly string[]
+      name: string | undefined
+      rights: readonly string[] | undefined
+    }
   | { type: "createSuccessor"; after: string; members: readonly string[] }
   | { type: "registerWakeup"; endpoint: string; publicKey: Uint8Array; authSecret: Uint8Array }
   | { type: "forgetWakeup"; endpoint: string }
@@ -25,6 +40,7 @@ export interface Settings {
   keyPackages: number
   keyLifetimeMs: number | undefined
   keptMessages: number
+  asks: boolean
 }
 
 export type Input =
@@ -35,14 +51,37 @@ export type Input =
 
 export type Failure = Pick<ConcordatError, "reason" | "message" | "facts" | "isTemporary" | "retryAfterMs">
 
-export type View = Pick<Group, "id" | "kind" | "epoch" | "seq" | "next" | "members" | "authenticator" | "keyChanges" | "isProvisional"> & {
+export type View = Pick<
+  Group,
+  | "id"
+  | "kind"
+  | "epoch"
+  | "seq"
+  | "next"
+  | "members"
+  | "authenticator"
+  | "keyChanges"
+  | "isProvisional"
+  | "name"
+  | "roles"
+  | "inviter"
+  | "isInvitation"
+> & {
+  /** The program asks for consent, and has not given it. */
+  isUnaccepted: boolean
   /** `refused`: the attempt to create or join it. */
   status: GroupStatus | "refused"
 }
 
-export type Message = Omit<ChatMessage, "text">
+export type Message = Omit<ChatMessage, "text" | "person" | "device">
 
-export type Event = { name: "message"; message: Message; entry?: number } | { name: Exclude<EventName, "message">; failure?: Failure }
+export type Event =
+  | { name: "message"; message: Message; entry?: number }
+  | { name: "transient"; sender: string; isOwn: boolean; data: Uint8Array }
+  | { name: "invited"; inviter: string }
+  | { name: "newDevice"; member: string }
+  | { name: "renamed"; by: string; to: string }
+  | { name: Exclude<EventName, "message" | "transient" | "invited" | "newDevice" | "renamed">; failure?: Failure }
 
 /** What every tab learns. */
 export type News =
@@ -52,7 +91,7 @@ export type News =
   /** Another tab runs the core now. */
   | { type: "restarted" }
 
-export type Call = { type: "call"; call: number; path: string; message: Uint8Array; timeoutMs?: number }
+export type Call = { type: "call"; call: number; path: string; message: Uint8Array; timeoutMs?: number; device?: string }
 
 export type Output =
   | News

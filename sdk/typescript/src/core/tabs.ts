@@ -3,11 +3,12 @@
 import { ConcordatError, toConcordatError } from "../error.js"
 import { lockOf } from "../indexeddb-store.js"
 import type { ClientOptions } from "../options.js"
+import { clientIdOf } from "../people.js"
 import { type Core, closedError, type Failure, type News, problem, type Request, type Tell, toError, toFailure } from "./protocol.js"
 
 type Letter =
   | { type: "whoLeads" }
-  | { type: "leads"; leader: string; client: string }
+  | { type: "leads"; leader: string; client: string; isSealed?: boolean }
   | { type: "request"; id: string; leader: string; request: Request }
   /** From here on it may have an effect. */
   | { type: "taken"; id: string }
@@ -26,7 +27,9 @@ interface Asked {
 const LEADER_WAIT_MS = 30_000
 
 const isRepeatable = (request: Request) =>
-  request.type === "inGroup" ? ["messages", "keys", "sync", "update"].includes(request.action.type) : !request.type.startsWith("create")
+  request.type === "inGroup"
+    ? ["messages", "page", "waiting", "keys", "sync", "update", "accept", "sendTransient"].includes(request.action.type)
+    : !request.type.startsWith("create") && request.type !== "deleteAccount"
 
 export async function share(state: string, options: ClientOptions, tell: Tell, open: (tell: Tell) => Promise<Core>): Promise<Core> {
   return new Tab(state, options, tell, open)
@@ -84,7 +87,7 @@ class Tab implements Core {
   }
 
   #announce(): void {
-    this.#post({ type: "leads", leader: this.#me, client: this.options.id })
+    this.#post({ type: "leads", leader: this.#me, client: clientIdOf(this.options), isSealed: this.options.stateKey !== undefined })
   }
 
   /** To all tabs, this one included. */
@@ -99,7 +102,7 @@ class Tab implements Core {
   #read(letter: Letter): void {
     if (this.#closed.signal.aborted) return
     if (letter.type === "news") this.tell(letter.news)
-    else if (letter.type === "leads") this.#follow(letter.leader, letter.client)
+    else if (letter.type === "leads") this.#follow(letter.leader, letter.client, letter.isSealed)
     else if (letter.type === "whoLeads") this.#core && this.#announce()
     else if (letter.type === "request") letter.leader === this.#me && this.#serve(letter.id, letter.request)
     else if (letter.type === "reply") {
@@ -121,10 +124,16 @@ class Tab implements Core {
     )
   }
 
-  #follow(leader: string, client: string): void {
+  #follow(leader: string, client: string, isSealed = false): void {
     if (leader === this.#leader || (this.#core && leader !== this.#me)) return
-    if (client !== this.options.id) {
-      this.#fail(new ConcordatError("STATE_UNKNOWN", `this state is that of ${client}, not of ${this.options.id}`))
+    if (client !== clientIdOf(this.options)) {
+      this.#fail(new ConcordatError("STATE_UNKNOWN", `this state is that of ${client}, not of ${clientIdOf(this.options)}`))
+      return
+    }
+    if (this.options.stateKey !== undefined && !isSealed) {
+      this.#fail(
+        new ConcordatError("STATE_IN_USE", `another tab uses the state ${this.state} without a key, so it cannot be encrypted: close that tab`),
+      )
       return
     }
     const isFirst = this.#leader === undefined

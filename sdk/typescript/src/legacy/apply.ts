@@ -6,6 +6,7 @@ import { isEqual, nameOf } from "../bytes.js"
 import type { MemberKey, MlsEngine, MlsGroup } from "../engine.js"
 import { ConcordatError } from "../error.js"
 import type { ChatMessage, Told } from "../events.js"
+import { deviceOf, personOf } from "../people.js"
 import { follow, PAST_EPOCHS } from "./chain.js"
 import type { Group } from "./group.js"
 import { compareMembers, tellNewKeys } from "./members.js"
@@ -204,7 +205,9 @@ export const toChatMessage = ({ seq, epoch, sender, data }: Message, self: Uint8
   seq: Number(seq),
   epoch: Number(epoch),
   sender: nameOf(sender),
-  isOwn: isEqual(sender, self),
+  person: personOf(nameOf(sender)),
+  device: deviceOf(nameOf(sender)),
+  isOwn: isEqual(sender, self) || (deviceOf(nameOf(sender)) !== undefined && personOf(nameOf(sender)) === nameOf(self)),
   data,
   text: new TextDecoder().decode(data),
 })

@@ -15,11 +15,12 @@ import { CreateGroupRequestSchema, type SubmitRequest, SubmitRequestSchema } fro
 import { type Accepted, type ContentSchema, type Entry, EntrySchema, GroupKind } from "../../gen/concordat/log/v1/log_pb.js"
 import { fromHex, hex, idOf, isEqual, nameOf, toBytes } from "../bytes.js"
 import type { MlsGroup } from "../engine.js"
-import { ConcordatError, isDeleted, STATE_UNWRITABLE, toConcordatError } from "../error.js"
+import { ConcordatError, isDeleted, needsCore, STATE_UNWRITABLE, toConcordatError } from "../error.js"
 import type { ChatMessage, KeyChange } from "../events.js"
 import { Backoff, sleep } from "../gateway.js"
-import type { Group as AnyGroup, GroupStatus } from "../group.js"
+import type { Group as AnyGroup, GroupStatus, SendOptions } from "../group.js"
 import { Lock } from "../lock.js"
+import { peopleAmong } from "../people.js"
 import {
   applyAll,
   askToLeave,
@@ -37,6 +38,7 @@ import {
 import { build, defer, encryptNext, isUnderWay, type Wanted } from "./build.js"
 import type { Position } from "./chain.js"
 import type { Client } from "./client.js"
+import { Lacking } from "./lacking.js"
 import { stored } from "./members.js"
 import { findBack, isVoid } from "./voids.js"
 
@@ -60,7 +62,7 @@ const NOTHING = new Uint8Array()
 type OwnContent = NonNullable<MessageInitShape<typeof ContentSchema>["content"]>
 
 /** A group that this client is in, gets into, or was in. */
-export class Group implements AnyGroup {
+export class Group extends Lacking implements AnyGroup {
   readonly kind = "mls"
   readonly isProvisional = false
   /** Its id, in hex. */
@@ -84,6 +86,7 @@ export class Group implements AnyGroup {
 
   /** @internal */
   constructor(client: Client, id: string, record: GroupRecord) {
+    super()
     this.id = id
     this.#client = client
     this.#record = record
@@ -93,6 +96,10 @@ export class Group implements AnyGroup {
   get status(): GroupStatus {
     const names = { [Status.LEFT]: "left", [Status.REMOVED]: "removed", [Status.CLOSED]: "closed", [Status.ACTIVE]: "member" } as const
     return names[this.#record.status as keyof typeof names] ?? "joining"
+  }
+
+  get people(): string[] {
+    return peopleAmong(this.members)
   }
 
   get epoch(): number {
@@ -149,7 +156,8 @@ export class Group implements AnyGroup {
   }
 
   /** Sends a message. Returns its number in the log. If the gateway cannot answer in time, the message stays and is sent later. */
-  async send(data: string | Uint8Array): Promise<number> {
+  async send(data: string | Uint8Array, { quiet }: SendOptions = {}): Promise<number> {
+    if (quiet) throw needsCore("a quiet message")
     const id = await this.#edit(async (draft) => {
       held(draft)
       if (draft.record.leaving) throw new ConcordatError("LEAVING", "this client has asked to leave the group, and says no more")

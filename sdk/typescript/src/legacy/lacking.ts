@@ -1,0 +1,21 @@
+// What only groups of the core have.
+import { needsCore } from "../error.js"
+
+const refusing = (what: string) => (): Promise<never> => Promise.reject(needsCore(what))
+
+export class Lacking {
+  readonly name = undefined
+  readonly roles = undefined
+  readonly inviter = undefined
+  readonly isInvitation = false
+  readonly accept = refusing("accept()")
+  readonly decline = refusing("decline()")
+  readonly rename = refusing("rename()")
+  readonly setRights = refusing("setRights()")
+  readonly setRole = refusing("setRole()")
+  readonly queue = refusing("queue()")
+  readonly waiting = refusing("waiting()")
+  readonly cancel = refusing("cancel()")
+  readonly sendTransient = refusing("sendTransient()")
+  readonly page = refusing("page()")
+}
