@@ -3,7 +3,9 @@
 
 mod claims;
 
-use std::{collections::hash_map::Entry, hash::Hash, num::NonZeroUsize, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow, collections::hash_map::Entry, hash::Hash, num::NonZeroUsize, sync::Arc, time::Duration,
+};
 
 use foldhash::HashMap;
 use group_log::{ClientId, GroupId};
@@ -197,6 +199,25 @@ impl Meter {
     }
 }
 
+/// Who uses something.
+pub trait User: Hash + Eq + Clone {
+    /// Whose quota that counts against.
+    fn payer(&self) -> Cow<'_, Self>;
+}
+
+impl User for GroupId {
+    fn payer(&self) -> Cow<'_, Self> {
+        Cow::Borrowed(self)
+    }
+}
+
+impl User for ClientId {
+    /// Its person's: one token can name any number of devices.
+    fn payer(&self) -> Cow<'_, Self> {
+        if self.device().is_some() { Cow::Owned(self.person()) } else { Cow::Borrowed(self) }
+    }
+}
+
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(QUOTAS_REMEMBERED).expect("the bound is not zero");
 
 /// `N` buckets for each of many holders, the least recently seen forgotten first: those are the ones that are full again.
@@ -207,7 +228,7 @@ struct Table<K: Hash + Eq, const N: usize> {
     buckets: Mutex<LruCache<K, [Bucket; N]>>,
 }
 
-impl<K: Hash + Eq + Clone, const N: usize> Table<K, N> {
+impl<K: User, const N: usize> Table<K, N> {
     fn new(what: &'static str, rates: [(&'static str, Rate); N]) -> Self {
         let buckets = Mutex::new(growing_cache(REMEMBERED));
         Self { what, units: rates.map(|(unit, _)| unit), rates: rates.map(|(_, rate)| rate), buckets }
@@ -215,6 +236,7 @@ impl<K: Hash + Eq + Clone, const N: usize> Table<K, N> {
 
     /// Takes all the costs or none of them.
     fn take(&self, key: &K, costs: [u64; N], now: u64) -> Result<(), GatewayError> {
+        let key = &*key.payer();
         let mut buckets = self.buckets.lock();
         let buckets = buckets.get_or_insert_mut_ref(key, || self.rates.map(|rate| Bucket::full(rate, now)));
         let waits = (0..N).filter_map(|at| Some((buckets[at].wait(self.rates[at], costs[at], now)?, at)));
@@ -294,7 +316,7 @@ pub struct Held<K: Hash + Eq, const N: usize = 1> {
     open: Arc<Mutex<HashMap<K, [usize; N]>>>,
 }
 
-impl<K: Hash + Eq + Clone, const N: usize> Counts<K, N> {
+impl<K: User, const N: usize> Counts<K, N> {
     pub(crate) fn new(what: &'static str, limits: [(&'static str, usize); N], retry_after: Duration) -> Self {
         Self { what, limits, retry_after, open: Arc::default() }
     }
@@ -306,6 +328,7 @@ impl<K: Hash + Eq + Clone, const N: usize> Counts<K, N> {
 
     /// So much more for `key`. Whoever holds nothing may hold any amount at once.
     pub(crate) fn hold_some(&self, key: &K, amounts: [usize; N]) -> Result<Held<K, N>, GatewayError> {
+        let key = &*key.payer();
         let mut open = self.open.lock();
         let counts = open.entry(key.clone());
         let mut after = if let Entry::Occupied(counts) = &counts { *counts.get() } else { [0; N] };
@@ -390,6 +413,17 @@ mod tests {
         enter(&meter, &cat, &there).unwrap();
         clock.advance_ms(100);
         enter(&meter, &ann, &there).unwrap();
+    }
+
+    #[test]
+    fn the_devices_of_a_person_share_its_quotas() {
+        let meter = Meter::new(quotas(), Arc::new(ManualClock::at_ms(0)));
+        let device = |n: usize| client("ann").with_device(&n.to_string()).unwrap();
+        assert_eq!((0..1000).filter(|n| meter.submission(&device(*n)).is_ok()).count(), 20);
+        let held: Vec<_> = (0..1000).filter_map(|n| meter.client_streams.hold(&device(n)).ok()).collect();
+        assert_eq!(held.len(), 2);
+        drop(held);
+        meter.client_streams.hold(&client("ann")).unwrap();
     }
 
     #[test]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use group_log::{
     ClientId,
     dimls::{DgroupId, Setup},
+    person::{DEVICE_MARK, person_of},
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
@@ -171,8 +172,14 @@ fn begin(db: &Connection, id: &DgroupId, news: &Dgroup, source: Source, mark: u6
         // A client near its quota may have created some at two gateways that had not met yet.
         (Some(_), Source::Gateway) => 2 * CLIENT_DGROUPS_MAX,
     };
-    let mut count = db.prepare_cached("SELECT count(*) FROM states WHERE deleted = 0 AND creator = ?1")?;
-    if count.query_row([creator], |row| row.get::<_, u64>(0))? >= quota {
+    // Of all its person's devices, whose names are ASCII.
+    let person = person_of(creator);
+    let [first, last] = [0, 0x7f].map(|byte| [person, DEVICE_MARK.as_bytes(), &[byte]].concat());
+    let mut count = db.prepare_cached(
+        "SELECT (SELECT count(*) FROM states WHERE deleted = 0 AND creator = ?1)
+              + (SELECT count(*) FROM states WHERE deleted = 0 AND creator BETWEEN ?2 AND ?3)",
+    )?;
+    if count.query_row([person, &first, &last], |row| row.get::<_, u64>(0))? >= quota {
         return Err(StoreError::TooManyDgroups);
     }
     let mut count = db.prepare_cached("SELECT count(*) FROM states WHERE deleted = 0")?;

@@ -234,6 +234,8 @@ fn a_creator_uses_up_its_own_quota_of_groups_and_not_that_of_whom_it_names_nor_t
     }
     let one_more = of_mal(CLIENT_DGROUPS_MAX);
     assert!(matches!(store.create(&one_more, &mal), Err(StoreError::TooManyDgroups)));
+    let by_phone = store.create(&numbered(0, &["bob", "mal;device=phone"]), &client("mal;device=phone"));
+    assert!(matches!(by_phone, Err(StoreError::TooManyDgroups)));
     store.create(&of_mal(0), &mal).expect("the same again");
     store.create(&numbered(0, &["bob", "cid"]), &bob).unwrap();
     assert!(store.setups_of(&bob).unwrap().contains(&setup().encode().into()));

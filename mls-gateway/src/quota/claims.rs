@@ -1,4 +1,4 @@
-//! Keeps one claimer from draining another client's one-time KeyPackages. Each claimer has an allowance with each owner, which is renewed
+//! Keeps one claimer from draining another client's one-time KeyPackages. Each person has an allowance with each owner, which is renewed
 //! when the owner uploads. Beyond it, the owner's last [`ONE_TIME_RESERVE`] are left to other claimers.
 
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ pub(crate) struct Claims(Mutex<State>);
 struct State {
     /// By owner, the oldest first: claims that took a one-time KeyPackage, or may have.
     taken: LruCache<ClientId, VecDeque<Taken>>,
-    /// By owner and claimer: how many are under way.
+    /// By owner and the claimer's person: how many are under way.
     pending: HashMap<(ClientId, ClientId), usize>,
 }
 
@@ -54,13 +54,14 @@ impl Default for Claims {
 
 impl Claims {
     pub(crate) fn begin(&self, claimer: &ClientId, owner: &ClientId, id: &[u8], now_ms: u64) -> Claim<'_> {
-        let key = (owner.clone(), claimer.clone());
+        let key = (owner.clone(), claimer.person());
         let mut state = self.0.lock();
         let recent = state.taken.peek(owner).into_iter().flatten();
         let recent =
-            recent.filter(|of| of.claimer == *claimer && now_ms.saturating_sub(of.at_ms) < WINDOW_MS);
+            recent.filter(|of| of.claimer.person() == key.1 && now_ms.saturating_sub(of.at_ms) < WINDOW_MS);
         // The directory answers a repeated claim with what it gave before.
-        let (is_repeated, taken) = (recent.clone().any(|of| of.id == id), recent.count());
+        let (is_repeated, taken) =
+            (recent.clone().any(|of| of.id == id && of.claimer == *claimer), recent.count());
         let pending = state.pending.entry(key.clone()).or_default();
         let beyond_allowance = (!is_repeated && taken + *pending >= ALLOWANCE).then_some(*pending);
         *pending += 1;
@@ -104,6 +105,13 @@ mod tests {
     fn beyond(claims: &Claims, claimer: &'static str, id: u8, now_ms: u64) -> Option<usize> {
         let [claimer, owner] = [claimer, "bob"].map(|name| ClientId::new(name).unwrap());
         claims.begin(&claimer, &owner, &[id], now_ms).beyond_allowance
+    }
+
+    #[test]
+    fn the_devices_of_a_person_share_its_allowance_also_with_one_claim_id() {
+        let claims = Claims::default();
+        let by_device = |n: usize| beyond(&claims, format!("mal;device={n}").leak(), 1, 0);
+        assert_eq!((0..20).filter(|n| by_device(*n).is_none()).count(), ALLOWANCE);
     }
 
     #[test]

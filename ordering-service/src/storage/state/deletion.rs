@@ -13,6 +13,7 @@ use group_log::{
     ClientId, Content, Head, Refusal, StateId, Submission,
     deletion::{Denied, Facts, may_create, may_delete},
     fork::ForkState,
+    person::person_of,
 };
 
 use super::{
@@ -59,11 +60,11 @@ pub(super) fn refusal(batch: &Batch<'_>, command: &Command) -> Result<Option<Out
     Ok(is_deleted.then(|| Outcome::Refused(Denied::Deleted.into())))
 }
 
-/// Counts a new group against the quota of its creator.
+/// Counts a new group against the quota of its creator, which all devices of a person share.
 pub(super) fn count(batch: &mut Batch<'_>, group: &[u8], creator: &ClientId) -> Result<(), StorageError> {
     if batch.rules()? >= DELETIONS {
         let client = creator.as_bytes();
-        batch.put_number(&RowKey::Created { client }, created(batch, client)? + 1);
+        batch.put_number(&RowKey::Created { client: person_of(client) }, created(batch, client)? + 1);
         batch.put(&RowKey::Creator { group }, client);
     }
     Ok(())
@@ -130,7 +131,7 @@ fn delete(batch: &mut Batch<'_>, group: &Bytes, origin: Origin) -> Result<Outcom
 fn uncount(batch: &mut Batch<'_>, group: &[u8]) -> Result<(), StorageError> {
     let Some(client) = batch.get(&RowKey::Creator { group })? else { return Ok(()) };
     batch.delete(&RowKey::Creator { group });
-    let key = RowKey::Created { client: &client };
+    let key = RowKey::Created { client: person_of(&client) };
     match created(batch, &client)? {
         0 | 1 => batch.delete(&key),
         count => batch.put_number(&key, count - 1),
@@ -139,7 +140,9 @@ fn uncount(batch: &mut Batch<'_>, group: &[u8]) -> Result<(), StorageError> {
 }
 
 fn created(batch: &Batch<'_>, client: &[u8]) -> Result<u64, StorageError> {
-    Ok(batch.get_number(&RowKey::Created { client }, "a count of groups")?.unwrap_or_default())
+    Ok(batch
+        .get_number(&RowKey::Created { client: person_of(client) }, "a count of groups")?
+        .unwrap_or_default())
 }
 
 fn creator(batch: &Batch<'_>, group: &[u8]) -> Result<Option<ClientId>, StorageError> {

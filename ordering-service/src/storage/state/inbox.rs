@@ -11,7 +11,7 @@ use concordat_proto::{
     log::v1::Refused,
     ordering::v1::{AckWelcomes, WelcomesAcked, outcome::Outcome},
 };
-use group_log::ClientId;
+use group_log::{ClientId, person::person_of};
 
 use super::{
     batch::Batch,
@@ -54,8 +54,9 @@ pub(super) fn deliver(
                 inbox.after = oldest - 1;
             }
         }
-        batch
-            .put(&RowKey::Inviter { client: &client, position }, inviter.map_or(&[][..], ClientId::as_bytes));
+        // Its person: one token can name any number of devices.
+        let inviter = person_of(inviter.map_or(&[][..], ClientId::as_bytes));
+        batch.put(&RowKey::Inviter { client: &client, position }, inviter);
     } else if inbox.waiting >= INBOX_WELCOMES_PER_CLIENT
         && let Some(oldest) = remove(batch, &client, inbox.after, u64::MAX, 1)?.first()
     {

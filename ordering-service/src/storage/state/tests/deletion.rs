@@ -198,6 +198,8 @@ fn a_client_has_so_many_groups_and_those_from_before_count_for_nobody() {
     assert_eq!(reasons(machine.apply(creates)), [None, None, Some(Reason::Quota), None]);
     let of_bob = changed(create_within("bob's", 2), |create| create.author = "bob".into());
     assert_eq!(reason(&machine.apply_one(of_bob)), None);
+    let of_phone = changed(create_within("phone's", 2), |create| create.author = "alice;device=phone".into());
+    assert_eq!(reason(&machine.apply_one(of_phone)), Some(Reason::Quota));
 
     let mut machine = machine.restart();
     let answers = machine.apply([delete(&machine, "old", "alice"), create_within("three", 2)]);

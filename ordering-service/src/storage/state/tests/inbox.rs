@@ -67,7 +67,7 @@ fn a_full_inbox_drops_its_oldest_welcomes() {
 
 #[test]
 fn nobody_pushes_the_welcomes_of_others_out_of_an_inbox() {
-    let by = |author: &'static str, command: Bytes| match Command::decode(command).unwrap().command {
+    let by = |author: String, command: Bytes| match Command::decode(command).unwrap().command {
         Some(Cmd::Group(submission)) => {
             encode(Cmd::Group(GroupSubmission { author: author.into(), ..submission }))
         }
@@ -79,7 +79,11 @@ fn nobody_pushes_the_welcomes_of_others_out_of_an_inbox() {
     let genuine = positions(&machine, "bob", 0);
     let epochs: Vec<u64> = (2..2 * INBOX_WELCOMES_PER_CLIENT).collect();
     for (batch, author) in epochs.chunks(100).zip(["mal", "pal", "sal"].into_iter().cycle()) {
-        machine.apply(batch.iter().map(|epoch| by(author, commit("g", *epoch, "noise", &["bob"]))));
+        machine.apply(
+            batch
+                .iter()
+                .map(|epoch| by(format!("{author};device={epoch}"), commit("g", *epoch, "noise", &["bob"]))),
+        );
     }
     let waiting = positions(&machine, "bob", 0);
     assert!(waiting.starts_with(&genuine) && waiting.len() as u64 <= INBOX_WELCOMES_PER_CLIENT);
