@@ -57,3 +57,38 @@ impl News {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use concordat_proto::log::v1 as log;
+
+    use super::*;
+
+    #[test]
+    fn members_are_woken_for_messages_and_not_for_commits_unless_the_sender_says_otherwise() {
+        let private = |content_type, flags: Flags| {
+            let data = flags.encode();
+            Bytes::from(
+                [&[0, 1, 0, 2, 1, b'g'][..], &[0; 8], &[content_type, data.len() as u8], &data].concat(),
+            )
+        };
+        let said = |flags| Content::Application(log::Application { message: private(1, flags) });
+        let commit =
+            |flags| Content::Commit(log::Commit { message: private(3, flags), ..Default::default() });
+        let none = Flags::default();
+        for (content, wakes) in [
+            (said(none), true),
+            (said(Flags::QUIET), false),
+            (commit(none), false),
+            (commit(Flags::WAKES), true),
+        ] {
+            let submission = GroupSubmission {
+                group_id: "g".into(),
+                author: "ann".into(),
+                content: Some(log::Content { content: Some(content) }),
+                ..Default::default()
+            };
+            assert_eq!(News::of(&submission).unwrap().is_for_members, wakes, "{submission:?}");
+        }
+    }
+}

@@ -16,6 +16,7 @@ mod listen;
 mod members;
 mod mesh;
 mod oidc;
+mod people;
 mod proxies;
 mod quotas;
 mod reach;

@@ -73,8 +73,8 @@ impl World {
     async fn call(&mut self, path: &str, client: Option<&str>, body: Bytes) -> (Option<Code>, usize) {
         let gauge = Gauge::start();
         let (code, mut answers) = self.open(path, client, body).await;
-        // WatchWelcomes has nothing to say.
-        if !path.ends_with("/WatchWelcomes") {
+        // An empty inbox has nothing to say.
+        if !path.ends_with("/WatchWelcomes") && !path.ends_with("/WatchInbox") {
             soon(path, answers.data()).await;
         }
         (code, gauge.peak())

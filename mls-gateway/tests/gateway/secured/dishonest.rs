@@ -23,13 +23,13 @@ use crate::support::{
 
 /// Asserts that a call is denied, with a message that has these words.
 #[track_caller]
-fn denied<T: Debug>(answer: Result<T, Status>, words: &str) {
+pub fn denied<T: Debug>(answer: Result<T, Status>, words: &str) {
     let status = answer.unwrap_err();
     assert_refused(&status, Code::PermissionDenied, "PERMISSION_DENIED");
     assert!(status.message().contains(words), "expected {words:?} in {status:?}");
 }
 
-fn leaf(member: &Member) -> u32 {
+pub fn leaf(member: &Member) -> u32 {
     member.group().own_leaf_index().u32()
 }
 

@@ -1,5 +1,6 @@
 //! Every RPC of every service, over real TLS sockets, called by those who must not: nobody, somebody whose proof has expired, somebody
-//! of another CA, somebody in another role, somebody of another group, and a member that was removed. A new RPC without a row fails.
+//! of another CA, somebody in another role, somebody of another group, a member that was removed, and one that is no admin. A new RPC
+//! without a row fails.
 
 mod deletion;
 mod dimls;
@@ -7,6 +8,7 @@ mod dishonest;
 mod expiry;
 mod links;
 mod raw;
+mod roles;
 mod room;
 mod story;
 mod table;
@@ -102,8 +104,9 @@ async fn every_rpc_refuses_strangers_and_wrong_roles() {
 
         if at.takes_tokens() {
             let unauthenticated = Outcome::Refused(Code::Unauthenticated, "UNAUTHENTICATED".into());
+            // A person for each call, since one of them deletes the account.
             let token =
-                |audience, seconds| Caller::Token(world.tokens.sign("ann", audience, seconds).unwrap());
+                |audience, seconds| Caller::Token(world.tokens.sign(&row.path(), audience, seconds).unwrap());
             assert!(!call_as(token("concordat", 60), true).await.is_refusal(), "{path} with a token");
             let other_key = concordat_certs::TokenSigner::new().unwrap();
             for bad in [
@@ -121,21 +124,31 @@ async fn every_rpc_refuses_strangers_and_wrong_roles() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_rpc_about_an_mls_group_is_for_its_members_only() {
-    every_rpc_against_every_standing(GroupKind::Mls).await;
+    every_rpc_against_every_standing(GroupKind::Mls, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_rpc_about_a_demls_group_is_for_its_members_only() {
-    every_rpc_against_every_standing(GroupKind::Demls).await;
+    every_rpc_against_every_standing(GroupKind::Demls, false).await;
 }
 
-async fn every_rpc_against_every_standing(kind: GroupKind) {
+#[tokio::test(flavor = "multi_thread")]
+async fn every_rpc_that_governs_an_mls_group_with_roles_is_for_its_admins_only() {
+    every_rpc_against_every_standing(GroupKind::Mls, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_rpc_that_governs_a_demls_group_with_roles_is_for_its_admins_only() {
+    every_rpc_against_every_standing(GroupKind::Demls, true).await;
+}
+
+async fn every_rpc_against_every_standing(kind: GroupKind, has_roles: bool) {
     let world = World::start().await;
-    let story = Story::tell(&world, kind).await;
+    let story = Story::tell(&world, kind, has_roles).await;
     for (row, place) in walk(&world) {
         let path = format!("{} at {place}", row.path());
         let Some(request) = row.foreign else {
-            let is_group = row.server == Server::Gateway || row.server == Server::Dimls;
+            let is_group = row.server.takes_tokens();
             let own = [
                 "Listen",
                 "ListGroups",
@@ -149,6 +162,11 @@ async fn every_rpc_against_every_standing(kind: GroupKind) {
                 "RegisterWakeup",
                 "ListWakeups",
                 "ForgetWakeup",
+                "GetAccount",
+                "ListDevices",
+                "SetBlocked",
+                "DeleteAccount",
+                "WatchInbox",
             ];
             let names_none = own.iter().any(|method| row.path().ends_with(method));
             assert!(!is_group || names_none, "{path} names no group");
@@ -156,14 +174,20 @@ async fn every_rpc_against_every_standing(kind: GroupKind) {
         };
         let denied = Outcome::Refused(Code::PermissionDenied, "PERMISSION_DENIED".into());
         // These speak of Ann's own name or of her DiMLS group, which the other members have no part in.
-        let in_her_name = ["/CreateGroup", "/BeginGroup", "/UploadKeyPackages"]
-            .iter()
-            .any(|method| row.path().ends_with(method));
+        let in_her_name =
+            ["/CreateGroup", "/BeginGroup", "/UploadKeyPackages", "/ListGroupsOfDevice", "/RevokeDevice"]
+                .iter()
+                .any(|method| row.path().ends_with(method));
         let for_the_creator = row.path().ends_with("/DeleteGroup");
-        let for_members = row.server == Server::Gateway && !in_her_name && !for_the_creator;
-        for (name, may) in
-            [("mallory", false), ("bob", false), ("ivy", for_members), ("rita", for_members), ("ann", true)]
-        {
+        let for_members = row.server != Server::Dimls && !in_her_name && !for_the_creator;
+        let for_plain_members = for_members && !(has_roles && row.takes_a_right);
+        for (name, may) in [
+            ("mallory", false),
+            ("bob", false),
+            ("ivy", for_members),
+            ("rita", for_plain_members),
+            ("ann", true),
+        ] {
             for caller in
                 [world.client(name), Caller::Token(world.tokens.sign(name, "concordat", 600).unwrap())]
             {

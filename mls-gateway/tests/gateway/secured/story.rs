@@ -1,22 +1,23 @@
 //! Ann's group: she is a member, Ivy is invited, Bob was removed, Rita was removed and added again, and Mallory never was in it. And what
-//! anybody may ask about it.
+//! anybody may ask about it. If it has roles, only admins have rights: Ann and Ivy.
 
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
         BeginGroupRequest, CloseGroupRequest, CreateDgroupRequest, CreateGroupRequest, DeleteDgroupRequest,
         DeleteGroupRequest, DimlsItem, GetGroupInfoRequest, GetHeadRequest, GetRatchetTreeRequest,
-        OfferBranchEntriesRequest, ReadBranchEntriesRequest, ReadEntriesRequest, ReportCommitRequest,
-        SetJoinRequestsRequest, SetPolicyRequest, SubmitItemRequest, SubmitRequest, SubmitStreamRequest,
-        SubscribeItemsRequest, SubscribeRequest, UploadBranchEntriesRequest, UploadKeyPackagesRequest,
-        dimls_groups_client::DimlsGroupsClient,
+        ListGoneMembersRequest, ListGroupsOfDeviceRequest, OfferBranchEntriesRequest,
+        ReadBranchEntriesRequest, ReadEntriesRequest, ReportCommitRequest, RevokeDeviceRequest,
+        SendTransientRequest, SetJoinRequestsRequest, SetPolicyRequest, SubmitItemRequest, SubmitRequest,
+        SubmitStreamRequest, SubscribeItemsRequest, SubscribeRequest, UploadBranchEntriesRequest,
+        UploadKeyPackagesRequest, dimls_groups_client::DimlsGroupsClient,
     },
     log::v1::{GroupKind, Policy},
 };
 use group_log::{ClientId, dimls::Setup};
 use prost::Message;
 
-use super::{room::Room, table::Server, world::World};
+use super::{roles::admins_only, room::Room, table::Server, world::World};
 use crate::support::member::Member;
 
 /// What has happened.
@@ -32,7 +33,7 @@ pub struct Story {
 
 impl Story {
     /// Lets it happen in a group of this kind.
-    pub async fn tell(world: &World, kind: GroupKind) -> Self {
+    pub async fn tell(world: &World, kind: GroupKind, has_roles: bool) -> Self {
         let ann = world.client("ann");
         let (mut room, [mut member, ..]) = Room::of(world, kind, ["ann", "bob", "rita"]).await;
         let remove = member.commit(&[], &[1, 2]);
@@ -40,6 +41,10 @@ impl Story {
         let add =
             member.commit(&["rita", "ivy"].map(|name| (name, Member::new(name).key_package(false))), &[]);
         room.commit(&mut member, &add, &mut []).await;
+        if has_roles {
+            let roles = member.give_roles(&admins_only(&["ann", "ivy"]));
+            room.commit(&mut member, &roles, &mut []).await;
+        }
         let (group_id, message) = (room.id.clone(), room.made_in(&room.state, &member.say("hello")));
         let another = Member::new("ann").create(b"another");
         let mut founder = Member::new("ann");
@@ -149,6 +154,23 @@ pub fn set_join_requests(story: &Story) -> Bytes {
 
 pub fn upload_key_packages(story: &Story) -> Bytes {
     bytes(UploadKeyPackagesRequest { key_packages: vec![story.key_package.clone()], replace: false })
+}
+
+pub fn list_gone_members(story: &Story) -> Bytes {
+    bytes(ListGoneMembersRequest { group_id: story.group_id.clone() })
+}
+
+pub fn send_transient(story: &Story) -> Bytes {
+    bytes(SendTransientRequest { group_id: story.group_id.clone(), message: "typing".into() })
+}
+
+pub fn list_groups_of_device(_: &Story) -> Bytes {
+    bytes(ListGroupsOfDeviceRequest { client_id: "ann;device=phone".into(), page_token: Bytes::new() })
+}
+
+/// One that is not listed, so that nobody is shut out.
+pub fn revoke_device(_: &Story) -> Bytes {
+    bytes(RevokeDeviceRequest { client_id: "ann;device=phone".into() })
 }
 
 pub fn create_dgroup(story: &Story) -> Bytes {

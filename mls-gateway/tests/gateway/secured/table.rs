@@ -18,6 +18,8 @@ pub enum Server {
     Relay,
     /// Gateways, to clients.
     Gateway,
+    /// The same, about people.
+    People,
     /// Gateways without a cluster, to clients.
     Dimls,
     /// Gateways without a cluster, to gateways.
@@ -31,13 +33,13 @@ impl Server {
             Self::Peers => RoleKind::Node,
             Self::Ordering | Self::Relay | Self::Mesh => RoleKind::Gateway,
             Self::Admin => RoleKind::Operator,
-            Self::Gateway | Self::Dimls => RoleKind::Client,
+            Self::Gateway | Self::People | Self::Dimls => RoleKind::Client,
         }
     }
 
     /// Whether a token will do in place of a certificate.
     pub fn takes_tokens(self) -> bool {
-        matches!(self, Self::Gateway | Self::Dimls)
+        matches!(self, Self::Gateway | Self::People | Self::Dimls)
     }
 
     fn name(self) -> &'static str {
@@ -47,6 +49,7 @@ impl Server {
             Self::Admin => "concordat.ordering.v1.Admin",
             Self::Relay => "concordat.relay.v1.Relay",
             Self::Gateway => "concordat.gateway.v1.Gateway",
+            Self::People => "concordat.gateway.v1.People",
             Self::Dimls => "concordat.gateway.v1.DimlsGroups",
             Self::Mesh => "concordat.mesh.v1.Mesh",
         }
@@ -62,6 +65,8 @@ pub struct Row {
     /// What concerns somebody else's group or name: only members, or the owner, may call with it. Absent where a caller can name nothing
     /// that is not its own, and between servers, which vouch for their clients.
     pub foreign: Option<fn(&Story) -> Bytes>,
+    /// It takes a right, which in a group with the preset "admins only" no other member has.
+    pub takes_a_right: bool,
 }
 
 impl Row {
@@ -72,11 +77,15 @@ impl Row {
 }
 
 const fn row(server: Server, method: &'static str) -> Row {
-    Row { server, method, foreign: None }
+    Row { server, method, foreign: None, takes_a_right: false }
 }
 
 const fn foreign(server: Server, method: &'static str, request: fn(&Story) -> Bytes) -> Row {
-    Row { server, method, foreign: Some(request) }
+    Row { server, method, foreign: Some(request), takes_a_right: false }
+}
+
+const fn governing(method: &'static str, request: fn(&Story) -> Bytes) -> Row {
+    Row { takes_a_right: true, ..foreign(Server::Gateway, method, request) }
 }
 
 /// Every RPC.
@@ -147,11 +156,13 @@ pub const ROWS: &[Row] = &[
     foreign(Server::Gateway, "GetGroupInfo", story::get_group_info),
     foreign(Server::Gateway, "GetRatchetTree", story::get_ratchet_tree),
     foreign(Server::Gateway, "ReportCommit", story::report_commit),
-    foreign(Server::Gateway, "CloseGroup", story::close_group),
-    foreign(Server::Gateway, "SetPolicy", story::set_policy),
-    foreign(Server::Gateway, "SetJoinRequests", story::set_join_requests),
+    governing("CloseGroup", story::close_group),
+    governing("SetPolicy", story::set_policy),
+    governing("SetJoinRequests", story::set_join_requests),
+    foreign(Server::People, "ListGoneMembers", story::list_gone_members),
+    foreign(Server::People, "SendTransient", story::send_transient),
     // The last that names the group: it is gone once its creator has called.
-    foreign(Server::Gateway, "DeleteGroup", story::delete_group),
+    governing("DeleteGroup", story::delete_group),
     foreign(Server::Gateway, "UploadKeyPackages", story::upload_key_packages),
     // Each group of a Listen call is judged by itself.
     row(Server::Gateway, "Listen"),
@@ -166,6 +177,13 @@ pub const ROWS: &[Row] = &[
     row(Server::Gateway, "RegisterWakeup"),
     row(Server::Gateway, "ListWakeups"),
     row(Server::Gateway, "ForgetWakeup"),
+    foreign(Server::People, "ListGroupsOfDevice", story::list_groups_of_device),
+    foreign(Server::People, "RevokeDevice", story::revoke_device),
+    row(Server::People, "GetAccount"),
+    row(Server::People, "ListDevices"),
+    row(Server::People, "SetBlocked"),
+    row(Server::People, "DeleteAccount"),
+    row(Server::People, "WatchInbox"),
     foreign(Server::Dimls, "CreateDgroup", story::create_dgroup),
     row(Server::Dimls, "ListDgroups"),
     foreign(Server::Dimls, "SubmitItem", story::submit_item),

@@ -171,7 +171,7 @@ impl World {
             Server::Peers => vec![node.peers.to_string()],
             Server::Ordering | Server::Admin => vec![node.api.to_string()],
             Server::Relay => vec![self.relay.clone()],
-            Server::Gateway => vec![self.gateway.address().to_string()],
+            Server::Gateway | Server::People => vec![self.gateway.address().to_string()],
             Server::Dimls => vec![self.mesh.address().to_string(), self.gateway.address().to_string()],
             Server::Mesh => vec![self.mesh.mesh_address().to_string(), self.relay.clone()],
         }

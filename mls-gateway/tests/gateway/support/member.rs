@@ -5,6 +5,7 @@ use concordat_proto::{
     gateway::v1::SubmitRequest,
     log::v1::{Entry, WelcomeRecipient, content::Content},
 };
+use group_log::roles::{self, Roles};
 use openmls::prelude::{
     tls_codec::{Deserialize, Serialize},
     *,
@@ -13,6 +14,7 @@ use openmls_basic_credential::SignatureKeyPair;
 use openmls_rust_crypto::OpenMlsRustCrypto;
 
 const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519;
+const ROLES: ExtensionType = ExtensionType::Unknown(roles::EXTENSION);
 
 pub struct Member {
     pub name: &'static str,
@@ -93,6 +95,21 @@ impl Member {
 
     /// A commit that adds these KeyPackages (client, MLSMessage) and removes these leaves, with everything that belongs to it.
     pub fn commit(&mut self, add: &[(&str, Bytes)], remove: &[u32]) -> SubmitRequest {
+        self.commit_with(add, remove, None)
+    }
+
+    /// A commit that gives the group these roles.
+    pub fn give_roles(&mut self, roles: &Roles) -> SubmitRequest {
+        self.commit_with(&[], &[], Some(roles))
+    }
+
+    /// The same as [`Member::commit`], and with new roles if there are any.
+    pub fn commit_with(
+        &mut self,
+        add: &[(&str, Bytes)],
+        remove: &[u32],
+        roles: Option<&Roles>,
+    ) -> SubmitRequest {
         let mut recipients = Vec::new();
         let mut added = Vec::new();
         for (client, bytes) in add {
@@ -105,8 +122,17 @@ impl Member {
             added.push(package);
         }
         let group = self.group.as_mut().unwrap();
-        let bundle = group
-            .commit_builder()
+        let mut extensions = group.extensions().clone();
+        let mut builder = group.commit_builder();
+        if let Some(roles) = roles {
+            let required = RequiredCapabilitiesExtension::new(&[ROLES], &[], &[]);
+            extensions.add_or_replace(Extension::RequiredCapabilities(required)).unwrap();
+            extensions
+                .add_or_replace(Extension::Unknown(roles::EXTENSION, UnknownExtension(roles.encode())))
+                .unwrap();
+            builder = builder.propose_group_context_extensions(extensions).unwrap();
+        }
+        let bundle = builder
             .propose_adds(added)
             .propose_removals(remove.iter().map(|leaf| LeafNodeIndex::new(*leaf)))
             .force_self_update(true)
@@ -287,7 +313,7 @@ impl Member {
 }
 
 fn capabilities() -> Capabilities {
-    let (extensions, proposals) = ([ExtensionType::LastResort], [ProposalType::SelfRemove]);
+    let (extensions, proposals) = ([ExtensionType::LastResort, ROLES], [ProposalType::SelfRemove]);
     Capabilities::new(None, None, Some(&extensions), Some(&proposals), None)
 }
 

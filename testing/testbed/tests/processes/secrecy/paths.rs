@@ -176,6 +176,8 @@ pub async fn junk(world: &World, secrets: &mut Secrets) {
     let targets = [
         ("concordat.gateway.v1.Gateway", world.dialer("mallory"), gateway.address()),
         ("concordat.gateway.v1.DimlsGroups", world.dialer("mallory"), gateway.address()),
+        // Not Mallory, who is still needed: one of these calls deletes the account.
+        ("concordat.gateway.v1.People", world.dialer("eve"), gateway.address()),
         ("concordat.relay.v1.Relay", as_role(Role::Gateway("testbed".into())), gateway.relay()),
         ("concordat.mesh.v1.Mesh", as_role(Role::Gateway("testbed".into())), gateway.relay()),
         ("concordat.ordering.v1.Ordering", as_role(Role::Gateway("testbed".into())), node.address()),
@@ -183,17 +185,11 @@ pub async fn junk(world: &World, secrets: &mut Secrets) {
     ];
     for (service, dialer, address) in targets {
         let channel = dialer.channel(address);
+        let caller = world.id(if service.ends_with(".People") { "eve" } else { "mallory" });
         for method in raw::methods(service) {
             for input in [&input[..], &input[..input.len() - 1], &drawn[..]] {
                 let input = vec![Bytes::copy_from_slice(input)];
-                raw::call(
-                    &channel,
-                    &method,
-                    input,
-                    dialer.metadata(world.id("mallory").as_bytes()),
-                    STREAM_TIMEOUT,
-                )
-                .await;
+                raw::call(&channel, &method, input, dialer.metadata(caller.as_bytes()), STREAM_TIMEOUT).await;
             }
         }
     }

@@ -106,7 +106,8 @@ impl World {
         })
         .await
         .unwrap();
-        let names = ["ann", "bob", "dan", "mallory"].map(|name| (name, ClientId::new(unlike(name)).unwrap()));
+        let names =
+            ["ann", "bob", "dan", "eve", "mallory"].map(|name| (name, ClientId::new(unlike(name)).unwrap()));
         Self {
             cluster,
             links,
