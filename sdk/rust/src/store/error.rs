@@ -7,8 +7,8 @@ use rusqlite::ErrorCode;
 /// The state file cannot be used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The file cannot be created or opened.
-    #[error("cannot use the state file {path}: {source}; choose another with --state")]
+    /// The file cannot be created or opened. [`key_error`](StoreError::key_error) says whether that is for want of its key.
+    #[error("cannot use the state file {path}: {source}; {}", advice(source))]
     File {
         /// Where it is.
         path: PathBuf,
@@ -59,7 +59,46 @@ pub enum StoreError {
     Sqlite(rusqlite::Error),
 }
 
+/// Why an encrypted state stays closed. Nothing is lost: it opens with its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyError {
+    /// It was opened without a key.
+    #[error("it is encrypted, and no key was given")]
+    Missing,
+    /// It was opened with another key.
+    #[error("it is encrypted with another key")]
+    Wrong,
+}
+
+impl KeyError {
+    #[cfg(unix)]
+    pub(super) fn at(self, path: &Path) -> StoreError {
+        let source = std::io::Error::new(std::io::ErrorKind::PermissionDenied, self);
+        StoreError::File { path: path.to_owned(), source }
+    }
+
+    fn within(error: &std::io::Error) -> Option<KeyError> {
+        error.get_ref()?.downcast_ref().copied()
+    }
+}
+
+fn advice(source: &std::io::Error) -> &'static str {
+    match KeyError::within(source) {
+        Some(_) => "give the key that it was encrypted with",
+        None => "choose another with --state",
+    }
+}
+
 impl StoreError {
+    /// What is wrong with the key, if that is why the state was not opened.
+    pub fn key_error(&self) -> Option<KeyError> {
+        match self {
+            StoreError::File { source, .. } => KeyError::within(source),
+            _ => None,
+        }
+    }
+
     pub(super) fn open(path: &Path, error: rusqlite::Error) -> Self {
         match error.sqlite_error_code() {
             Some(ErrorCode::CannotOpen) => {

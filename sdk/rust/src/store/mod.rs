@@ -8,6 +8,8 @@
 //! What is deleted is gone: pages are overwritten (`secure_delete`), and the rollback journal is cut to nothing at every commit.
 
 pub(crate) mod branch_entries;
+#[cfg(unix)]
+mod encrypted;
 pub(crate) mod epoch_secrets;
 mod error;
 mod fork;
@@ -31,7 +33,7 @@ use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
 pub use self::{
     branch_entries::Verdict,
-    error::StoreError,
+    error::{KeyError, StoreError},
     fork::{Again, ForkRecord, OwedRemoval},
     groups::StoredGroup,
     identity::StoredIdentity,
@@ -65,7 +67,11 @@ impl Store {
         create_private(path)?;
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let db = Connection::open_with_flags(path, flags).map_err(|e| StoreError::open(path, e))?;
-        Self::prepare(db, wait).map_err(|e| e.named(path))
+        Self::prepare(db, wait).map_err(|error| match error {
+            #[cfg(unix)]
+            StoreError::Damaged { .. } if encrypted::is_encrypted(path) => KeyError::Missing.at(path),
+            error => error.named(path),
+        })
     }
 
     /// A store that lives as long as the process.

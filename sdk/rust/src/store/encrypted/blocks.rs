@@ -1,0 +1,132 @@
+//! The stored format: a file as a row of sealed blocks.
+//!
+//! Each write of a block draws a seed, and seals with ChaCha20-Poly1305 under a key of its own: HKDF-SHA-256 of the app's key, the file's
+//! salt, the kind of file, the block's number and that seed. So no nonce can repeat, however often a file is written or restored.
+
+use std::{fs::File, io, os::unix::fs::FileExt};
+
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce},
+    hkdf::{HKDF_SHA256, Prk, Salt},
+    rand::{SecureRandom, SystemRandom},
+};
+use zeroize::Zeroizing;
+
+/// Begins an encrypted state. The last byte is the version of the format.
+pub(super) const MAGIC: &[u8; 16] = b"Concordat state\x01";
+const SALT_BYTES: usize = 32;
+const TAG_BYTES: usize = 16;
+/// The magic, the salt, and a tag over both that only the right key makes.
+pub(super) const HEADER_BYTES: usize = MAGIC.len() + SALT_BYTES + TAG_BYTES;
+/// One page of SQLite.
+pub(super) const BLOCK_BYTES: usize = 4096;
+const SEED_BYTES: usize = 24;
+/// A block on disk: seed, ciphertext, tag.
+pub(super) const SEALED_BYTES: usize = SEED_BYTES + BLOCK_BYTES + TAG_BYTES;
+
+/// A block in plain form.
+pub(super) type Block = Zeroizing<[u8; BLOCK_BYTES]>;
+
+/// What all keys of one state are derived from.
+#[derive(Clone)]
+pub(super) struct Keys(Prk);
+
+impl Keys {
+    /// For a new file, with its header.
+    pub(super) fn new(key: &[u8; 32]) -> io::Result<(Vec<u8>, Keys)> {
+        let mut salt = [0; SALT_BYTES];
+        SystemRandom::new().fill(&mut salt).map_err(failed)?;
+        let keys = Keys(Salt::new(HKDF_SHA256, &salt).extract(key));
+        let mut header = [&MAGIC[..], &salt].concat();
+        let check = keys.derive(&[b"header"])?;
+        let tag = check.seal_in_place_separate_tag(only_nonce(), Aad::from(&header), &mut []);
+        header.extend(tag.map_err(failed)?.as_ref());
+        Ok((header, keys))
+    }
+
+    /// For the file with this header, if `key` is its key.
+    pub(super) fn of(key: &[u8; 32], header: &[u8; HEADER_BYTES]) -> Option<Keys> {
+        let (signed, tag) = header.split_at(HEADER_BYTES - TAG_BYTES);
+        let keys = Keys(Salt::new(HKDF_SHA256, &signed[MAGIC.len()..]).extract(key));
+        let check = keys.derive(&[b"header"]).ok()?;
+        check.open_in_place(only_nonce(), Aad::from(signed), &mut tag.to_vec()).ok()?;
+        Some(keys)
+    }
+
+    fn derive(&self, purpose: &[&[u8]]) -> io::Result<LessSafeKey> {
+        Ok(LessSafeKey::new(self.0.expand(purpose, &CHACHA20_POLY1305).map_err(failed)?.into()))
+    }
+}
+
+/// Every derived key seals once.
+fn only_nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+fn failed(_: ring::error::Unspecified) -> io::Error {
+    io::Error::other("encrypting has failed, or the system gives no randomness")
+}
+
+/// A file of sealed blocks.
+pub(super) struct Blocks {
+    file: File,
+    keys: Keys,
+    kind: &'static [u8; 4],
+    /// Where the first block is.
+    start: u64,
+}
+
+impl Blocks {
+    /// The state file itself.
+    pub(super) fn pages(file: File, keys: &Keys) -> Blocks {
+        Blocks { file, keys: keys.clone(), kind: b"page", start: HEADER_BYTES as u64 }
+    }
+
+    /// Its journal.
+    pub(super) fn journal(file: File, keys: &Keys) -> Blocks {
+        Blocks { file, keys: keys.clone(), kind: b"undo", start: 0 }
+    }
+
+    /// How many whole blocks there are.
+    pub(super) fn count(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len().saturating_sub(self.start) / SEALED_BYTES as u64)
+    }
+
+    /// Nothing if it is not what was written there.
+    pub(super) fn read(&self, number: u64) -> io::Result<Option<Block>> {
+        let mut sealed = Zeroizing::new([0; SEALED_BYTES]);
+        self.file.read_exact_at(&mut *sealed, self.offset(number))?;
+        let (seed, rest) = sealed.split_at_mut(SEED_BYTES);
+        let plain = self.key(number, seed)?.open_in_place(only_nonce(), Aad::empty(), rest).ok();
+        Ok(plain.and_then(|plain| (&*plain).try_into().ok()).map(Zeroizing::new))
+    }
+
+    pub(super) fn write(&self, number: u64, block: &[u8; BLOCK_BYTES]) -> io::Result<()> {
+        let mut sealed = [0; SEALED_BYTES];
+        let (seed, rest) = sealed.split_at_mut(SEED_BYTES);
+        let (text, tag) = rest.split_at_mut(BLOCK_BYTES);
+        SystemRandom::new().fill(seed).map_err(failed)?;
+        let key = self.key(number, seed)?;
+        text.copy_from_slice(block);
+        let made = key.seal_in_place_separate_tag(only_nonce(), Aad::empty(), text).map_err(failed)?;
+        tag.copy_from_slice(made.as_ref());
+        self.file.write_all_at(&sealed, self.offset(number))
+    }
+
+    /// Keeps no more than the first `count` blocks.
+    pub(super) fn truncate(&self, count: u64) -> io::Result<()> {
+        self.file.set_len(self.offset(count.min(self.count()?)))
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn key(&self, number: u64, seed: &[u8]) -> io::Result<LessSafeKey> {
+        self.keys.derive(&[self.kind, &number.to_be_bytes(), seed])
+    }
+
+    fn offset(&self, number: u64) -> u64 {
+        self.start + number * SEALED_BYTES as u64
+    }
+}

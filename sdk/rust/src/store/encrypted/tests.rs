@@ -1,0 +1,156 @@
+#![allow(clippy::unwrap_used, reason = "a panic is the report")]
+
+use super::{blocks::SEALED_BYTES, *};
+
+const KEY: &[u8; 32] = &[7; 32];
+const SECRET: &str = "meet me at the old mill";
+const ROWS: u32 = 300;
+
+/// Some dozens of pages with the secret in them.
+fn fill(store: &Store) {
+    let rows = format!("WITH RECURSIVE n(i) AS (VALUES (1) UNION SELECT i + 1 FROM n WHERE i < {ROWS})");
+    let fill = format!("{rows} INSERT INTO said SELECT '{SECRET}', zeroblob(500) FROM n");
+    store.db.execute_batch(&format!("CREATE TABLE said (text, more); {fill}")).unwrap();
+}
+
+/// Reads every page, and counts the rows with the secret.
+fn secrets(store: &Store) -> Result<u32, StoreError> {
+    let found: String = store.db.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
+    if found != "ok" {
+        return Err(StoreError::damaged("a page", found));
+    }
+    Ok(store.db.query_row("SELECT count(*) FROM said WHERE text = ?", [SECRET], |row| row.get(0))?)
+}
+
+fn files(folder: &Path) -> Vec<Vec<u8>> {
+    let mut paths: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths.iter().map(|path| fs::read(path).unwrap()).collect()
+}
+
+fn shows_secret(bytes: &[u8]) -> bool {
+    String::from_utf8_lossy(bytes).contains(SECRET)
+}
+
+/// Begins a change that is too large for SQLite's cache, so that the file and its journal are written to.
+fn begin_large_change(store: &Store) {
+    let change = "PRAGMA cache_size = 5; BEGIN; UPDATE said SET text = 'changed', more = zeroblob(900)";
+    store.db.execute_batch(change).unwrap();
+}
+
+fn page(number: usize) -> usize {
+    HEADER_BYTES + number * SEALED_BYTES
+}
+
+#[test]
+fn neither_the_file_nor_its_journal_shows_what_is_stored() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    let store = Store::open_encrypted(&path, KEY).unwrap();
+    fill(&store);
+    begin_large_change(&store);
+    assert!(fs::metadata(beside(&path, JOURNAL)).unwrap().len() > 10 * BLOCK_BYTES as u64);
+    assert!(!files(folder.path()).iter().any(|bytes| shows_secret(bytes)));
+    store.db.execute_batch("ROLLBACK").unwrap();
+    assert_eq!(secrets(&store).unwrap(), ROWS);
+    for file in [path.clone(), beside(&path, JOURNAL)] {
+        assert_eq!(fs::metadata(file).unwrap().mode() & 0o777, 0o600);
+    }
+    assert_eq!(fs::metadata(beside(&path, JOURNAL)).unwrap().len(), 0);
+}
+
+#[test]
+fn a_plain_state_is_converted_also_after_an_attempt_that_crashed() {
+    for page_bytes in [4096, 1024] {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, link) = (folder.path().join("state"), folder.path().join("link"));
+        let plain = Store::open(&path).unwrap();
+        fill(&plain);
+        plain.db.execute_batch(&format!("PRAGMA page_size = {page_bytes}; VACUUM")).unwrap();
+        let in_use = Store::open_encrypted_within(&path, KEY, Duration::ZERO);
+        assert!(matches!(in_use, Err(StoreError::InUse { .. })), "{in_use:?}");
+        drop(plain);
+        assert!(shows_secret(&fs::read(&path).unwrap()));
+        fs::write(beside(&path, UNFINISHED), vec![1; 1 << 20]).unwrap();
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        let mut old = File::open(&path).unwrap();
+
+        assert_eq!(secrets(&Store::open_encrypted(&link, KEY).unwrap()).unwrap(), ROWS);
+        assert_eq!(secrets(&Store::open_encrypted(&path, KEY).unwrap()).unwrap(), ROWS);
+        assert!(!files(folder.path()).iter().any(|bytes| shows_secret(bytes)));
+        assert!(!beside(&path, UNFINISHED).exists());
+        let mut left = Vec::new();
+        old.read_to_end(&mut left).unwrap();
+        assert!(!left.is_empty() && left.iter().all(|byte| *byte == 0));
+    }
+}
+
+#[test]
+fn a_crash_that_tears_blocks_is_rolled_back_also_after_attempts_without_the_key() {
+    let (folder, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (path, copy) = (folder.path().join("state"), crashed.path().join("state"));
+    let store = Store::open_encrypted(&path, KEY).unwrap();
+    fill(&store);
+    let before = fs::read(&path).unwrap();
+    begin_large_change(&store);
+    // The first page is in the journal as soon as the file grows.
+    let mut pages = fs::read(&path).unwrap();
+    assert!(pages.len() > before.len());
+    let written = |number: &usize| pages[page(*number)..][..50] != before[page(*number)..][..50];
+    let torn: Vec<_> = (1..before.len() / SEALED_BYTES).filter(written).chain([0]).collect();
+    assert!(torn.len() > 10);
+    torn.into_iter().for_each(|number| pages[page(number) + 2000..][..512].fill(0));
+    pages.truncate(pages.len() - 1000);
+    let mut journal = fs::read(beside(&path, JOURNAL)).unwrap();
+    journal.extend([9; SEALED_BYTES + 100]);
+    fs::write(&copy, pages).unwrap();
+    fs::write(beside(&copy, JOURNAL), journal).unwrap();
+
+    let found = files(crashed.path());
+    assert_eq!(Store::open(&copy).unwrap_err().key_error(), Some(KeyError::Missing));
+    assert_eq!(Store::open_encrypted(&copy, &[8; 32]).unwrap_err().key_error(), Some(KeyError::Wrong));
+    assert!(files(crashed.path()) == found);
+    assert_eq!(secrets(&Store::open_encrypted(&copy, KEY).unwrap()).unwrap(), ROWS);
+}
+
+#[test]
+fn a_page_that_was_altered_moved_or_cut_off_is_noticed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fill(&Store::open_encrypted(&path, KEY).unwrap());
+    let whole = fs::read(&path).unwrap();
+    let last = whole.len() / SEALED_BYTES - 1;
+    type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
+    let read_after = |change: Change<'_>| {
+        let mut bytes = whole.clone();
+        change(&mut bytes);
+        fs::write(&path, bytes).unwrap();
+        Store::open_encrypted(&path, KEY).and_then(|store| secrets(&store))
+    };
+    let changes: [Change<'_>; 6] = [
+        &|bytes| bytes[page(0) + 60] ^= 1,
+        &|bytes| bytes[page(last - 1) + 4000] ^= 1,
+        &|bytes| bytes[page(last)..].fill(0),
+        &|bytes| bytes[page(last - 2)..page(last)].rotate_left(SEALED_BYTES),
+        &|bytes| bytes.truncate(page(last)),
+        &|bytes| bytes.truncate(page(0)),
+    ];
+    for (which, change) in changes.into_iter().enumerate() {
+        let read = read_after(change);
+        assert!(matches!(read, Err(StoreError::Damaged { .. })), "{which}: {read:?}");
+    }
+    assert_eq!(read_after(&|_| {}).unwrap(), ROWS);
+}
+
+#[test]
+fn one_store_at_a_time_has_an_encrypted_state() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    let first = Store::open_encrypted(&path, KEY).unwrap();
+    for _ in 0..2 {
+        let second = Store::open_encrypted_within(&path, KEY, Duration::ZERO);
+        assert!(matches!(second, Err(StoreError::InUse { .. })), "{second:?}");
+    }
+    drop(first);
+    Store::open_encrypted_within(&path, KEY, Duration::ZERO).unwrap();
+}
