@@ -1,11 +1,12 @@
 //! What can be typed.
 
-use std::{env, path::PathBuf};
+use std::{env, fs::File, io::Read, path::PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::{Parser, Subcommand};
 use mls_client::{Policy, Security};
 use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
 
 /// Talk in end-to-end encrypted groups (MLS, RFC 9420) over a Concordat gateway.
 #[derive(Debug, Parser)]
@@ -18,6 +19,11 @@ pub(crate) struct Args {
     /// The file that holds this client's identity, groups and messages [default: mls-client.state in the user's data folder].
     #[arg(long, env = "CONCORDAT_STATE", global = true)]
     state: Option<PathBuf>,
+
+    /// A file with the key that the state is encrypted with: 64 hex digits, as `openssl rand -hex 32` prints them, or 32 bytes. A plain state
+    /// is encrypted at once, and needs the key from then on.
+    #[arg(long, env = "CONCORDAT_STATE_KEY_FILE", value_name = "FILE", global = true)]
+    state_key_file: Option<PathBuf>,
 
     /// The CAs whose gateways are trusted (PEM); without it those that the system trusts.
     #[arg(long, env = "CONCORDAT_CA", value_name = "FILE", global = true)]
@@ -49,7 +55,33 @@ impl Args {
         };
         Ok(Security { ca: self.ca.clone(), certificate, token: self.token_file.clone() })
     }
+
+    /// The key of the state, if one is named.
+    pub(super) fn state_key(&self) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
+        let Some(file) = &self.state_key_file else { return Ok(None) };
+        let mut read = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX));
+        File::open(file)
+            .and_then(|file| file.take(KEY_FILE_BYTES_MAX as u64).read_to_end(&mut read))
+            .with_context(|| format!("cannot read the state's key in {}", file.display()))?;
+        let mut key = Zeroizing::new([0; 32]);
+        // 32 printable characters are a password, or half a key.
+        if read.len() == key.len()
+            && !read.iter().all(|byte| byte.is_ascii_graphic() || b" \r\n".contains(byte))
+        {
+            key.copy_from_slice(&read);
+        } else {
+            ensure!(
+                hex::decode_to_slice(read.trim_ascii(), &mut *key).is_ok(),
+                "{} holds no key: that is 64 hex digits or 32 random bytes; `openssl rand -hex 32` makes one",
+                file.display()
+            );
+        }
+        Ok(Some(key))
+    }
 }
+
+/// What is read of a key file: more than a key with blanks around it.
+const KEY_FILE_BYTES_MAX: usize = 256;
 
 const FIRST_CONVERSATION: &str = "\
 A first conversation (start a gateway with `mls-gateway dev`, and use two terminals):
@@ -64,6 +96,13 @@ Every client needs a state file of its own. Several terminals may use it: comman
 A group is named by its id, by the beginning of it, or by the name that you gave it (`name`); with only one group it need not be named.
 On another day, with a gateway that was set up anew, the same lines work again: `forget` the groups that are gone.
 
+People have devices, each with a state file of its own. To invite or remove `ann` is to do so with all of hers.
+  mls-client identity ann --device phone     `ann;device=phone` gets into ann's groups by itself
+  mls-client devices                         lists them; `revoke phone` shuts a lost one out
+  mls-client invitations                     says who invites you; then `accept` or `decline`
+  mls-client roles --preset admins-only      then `role bob admin`, `role eve banned`
+  mls-client history                         what was said, by whom and when
+
 Something does not work? `mls-client status` says what is wrong and what to do.";
 
 /// What to do.
@@ -73,6 +112,10 @@ pub(super) enum Command {
     Identity {
         /// What others call this client: 1 to 128 bytes, unique at the gateway.
         name: Option<String>,
+        /// Which of this person's devices this is, such as `phone`. It joins the groups that the others are in.
+        #[arg(long, value_name = "DEVICE", requires = "name")]
+        #[serde(default)]
+        device: Option<String>,
     },
     /// Start a group.
     Create {
@@ -100,7 +143,7 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: DgroupCommand,
     },
-    /// Add clients to a group. Who cannot be invited is named, and the others are invited.
+    /// Add people to a group, with all their devices. Who cannot be invited is named, and the others are invited.
     Invite {
         /// Their names.
         #[arg(required = true)]
@@ -114,11 +157,67 @@ pub(super) enum Command {
         #[arg(long, default_value_t = 2)]
         wait: u64,
     },
+    /// Show who has invited you to what, without accepting it. Until you decline, the others see you as a member.
+    Invitations {
+        /// How long to wait for an invitation, in seconds.
+        #[arg(long, default_value_t = 2)]
+        wait: u64,
+    },
+    /// Accept an invitation that `invitations` lists.
+    Accept {
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// Decline an invitation that `invitations` lists: leave with all your devices, and delete what was said.
+    Decline {
+        #[command(flatten)]
+        group: GroupArg,
+    },
     /// Send a message to a group.
     Send {
         /// What to say; several words are put together.
         #[arg(required = true)]
         text: Vec<String>,
+        /// Wake nobody's device for it.
+        #[arg(long)]
+        #[serde(default)]
+        quiet: bool,
+        /// Only to those who `watch` now, as for "is typing": it is stored nowhere, and may be lost.
+        #[arg(long, conflicts_with_all = ["quiet", "queue"])]
+        #[serde(default)]
+        transient: bool,
+        /// Only store it, which needs no gateway: see `waiting`, `cancel` and `flush`.
+        #[arg(long)]
+        #[serde(default)]
+        queue: bool,
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// Show a group's newest messages: number, time at which it was accepted (UTC), sender and text.
+    History {
+        /// Those before the message with this number.
+        #[arg(long, value_name = "NUMBER")]
+        before: Option<u64>,
+        /// How many.
+        #[arg(long, short = 'n', default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+        count: u32,
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// List your messages that are not in the log yet: `queued`, or `submitted` without an answer so far.
+    Waiting {
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// Take back a message that is still queued.
+    Cancel {
+        /// Its number in `waiting`.
+        number: u64,
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// Send the messages that wait.
+    Flush {
         #[command(flatten)]
         group: GroupArg,
     },
@@ -146,6 +245,35 @@ pub(super) enum Command {
     Name {
         /// The name; without one, the group is called by its id again.
         name: Option<String>,
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// Give a group a name that all members see and no server reads. --group does not take it, since others choose it, too.
+    Rename {
+        /// The name; several words are put together.
+        #[arg(required = true)]
+        name: Vec<String>,
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// Show who may do what in a group, or say what members may do who are no admins. The creator gives the first roles, and is the admin then.
+    Roles {
+        /// What members may do.
+        #[arg(long, value_enum)]
+        preset: Option<PresetArg>,
+        /// The same right by right, with commas between them. Everybody may always talk, renew keys, leave, and bring own devices.
+        #[arg(long, value_enum, value_name = "RIGHTS", value_delimiter = ',', conflicts_with = "preset")]
+        members_may: Vec<RightArg>,
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// Make a person an admin of a group, ban it, or make it an ordinary member again.
+    Role {
+        /// Who.
+        person: String,
+        /// What.
+        #[arg(value_enum)]
+        role: RoleArg,
         #[command(flatten)]
         group: GroupArg,
     },
@@ -179,7 +307,7 @@ pub(super) enum Command {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Remove members from a group.
+    /// Remove people from a group with all their devices, or one device by its id.
     Remove {
         /// Their names.
         #[arg(required = true)]
@@ -187,7 +315,7 @@ pub(super) enum Command {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Leave a group: asks the other members to let go.
+    /// Leave a group with all your devices: asks the other members to let go.
     Leave {
         #[command(flatten)]
         group: GroupArg,
@@ -196,6 +324,30 @@ pub(super) enum Command {
     Rejoin {
         #[command(flatten)]
         group: GroupArg,
+    },
+    /// List your devices.
+    Devices,
+    /// Shut a lost device of yours out for good: its calls end at every gateway, and it is removed from its groups.
+    Revoke {
+        /// Its name, such as `phone`, or its id in `devices`.
+        device: String,
+    },
+    /// Keep people from inviting you. They are not told, and groups that you share go on. Without names, list who is blocked.
+    Block {
+        /// Their names.
+        people: Vec<String>,
+    },
+    /// Let people invite you again.
+    Unblock {
+        /// Their names.
+        #[arg(required = true)]
+        people: Vec<String>,
+    },
+    /// Delete your account: all your devices are shut out and removed from their groups, and the service forgets what it holds for them.
+    DeleteAccount {
+        /// Do it. It cannot be undone.
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -254,6 +406,41 @@ pub(super) enum KindArg {
     /// Needs no order and no quorum at all: every member has a Send Group of its own. Choose it for small groups whose gateways meet
     /// seldom; an update costs a commit of every member, and the members are named once, with --with.
     Dimls,
+}
+
+/// What members may do who are no admins.
+#[derive(Debug, Clone, Copy, clap::ValueEnum, Serialize, Deserialize)]
+pub(super) enum PresetArg {
+    /// Only admins add, remove, rename and close.
+    AdminsOnly,
+    /// Everybody adds, renames, and removes who is no admin.
+    Everybody,
+}
+
+/// One thing that a role may do.
+#[derive(Debug, Clone, Copy, clap::ValueEnum, Serialize, Deserialize)]
+pub(super) enum RightArg {
+    /// Add people.
+    Add,
+    /// Remove people who are no admins.
+    Remove,
+    /// Change the policy and the shared name.
+    Policy,
+    /// Close or delete the group.
+    Close,
+    /// Give roles and rights, ban, and remove admins.
+    Roles,
+}
+
+/// What a person is to a group.
+#[derive(Debug, Clone, Copy, clap::ValueEnum, Serialize, Deserialize)]
+pub(super) enum RoleArg {
+    /// May do everything.
+    Admin,
+    /// May do what `roles` says.
+    Member,
+    /// Is removed, and nobody can add it.
+    Banned,
 }
 
 /// How much of the log of a new group is kept. The cluster keeps no more than its operator allows.
@@ -322,7 +509,7 @@ mod tests {
     #[test]
     fn a_group_may_follow_the_words() {
         let args = Args::parse_from(["mls-client", "send", "hello", "there", "-g", "ab12"]);
-        let Command::Send { text, group } = args.command else { panic!("{args:?}") };
+        let Command::Send { text, group, .. } = args.command else { panic!("{args:?}") };
         assert_eq!((text.join(" ").as_str(), group.id.as_deref()), ("hello there", Some("ab12")));
     }
 

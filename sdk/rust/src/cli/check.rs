@@ -21,10 +21,11 @@ use super::{
 pub(super) async fn check(args: &Args, name: &str) -> anyhow::Result<()> {
     let id = client_ids(&[name.to_owned()])?.remove(0);
     let mut store = Store::in_memory()?;
-    Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
+    let identity = Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
     let session = Session::over(args, Path::new(""), store)?;
     session.reach().await?;
     let transport = GrpcTransport::secured(&args.gateway, &id, &args.security()?)?;
+    transport.set_device(identity.device_proof());
 
     let group = session.client.create_group(NewGroup::default()).await.context("creating a group")?;
     let Committed::Accepted { seq, epoch, .. } =

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use concordat_proto::log::v1::Reason;
+use group_log::person::person_of;
 use mls_client::{
     Committed, Error, EventKind, GroupId, GroupKind, Invited, KeyPackageCount, NewGroup, Place, Policy,
     Status, dimls::Records, limits::WELCOME_WAIT, text::fingerprint,
@@ -12,14 +13,18 @@ use tonic::Code;
 
 use super::{
     args::{GroupArg, KindArg},
-    dimls,
-    session::{Group, Session, client_ids},
+    dimls, people, roles,
+    session::{Group, Session, client_ids, own_id},
     show,
 };
 
-pub(super) async fn identity(session: &Session, name: Option<&str>) -> anyhow::Result<()> {
+pub(super) async fn identity(
+    session: &Session,
+    name: Option<&str>,
+    device: Option<&str>,
+) -> anyhow::Result<()> {
     let (me, state, screen) = (session.name(), session.state.display(), &session.screen);
-    if name.is_some_and(|name| name.as_bytes() != session.client.id().as_bytes()) {
+    if name.map(|name| own_id(name, device)).transpose()?.is_some_and(|id| id != *session.client.id()) {
         bail!("{state} holds the identity of {me} already; use it, or choose another file with --state");
     }
     screen.say(format_args!("You are {me}. The identity is in {state}."));
@@ -36,6 +41,10 @@ pub(super) async fn identity(session: &Session, name: Option<&str>) -> anyhow::R
     )? {
         Some(count) => {
             screen.say(format_args!("Others can invite you: {} KeyPackages are published.", count.one_time));
+            if session.client.id().device().is_some() {
+                let joined = people::join_own_groups(session).await;
+                joined.context("the groups of your other devices are not joined; `join` tries again")?;
+            }
         }
         None => screen.say(
             "This gateway has no cluster: it serves groups of kind `dimls` only, where nobody is invited.",
@@ -45,7 +54,7 @@ pub(super) async fn identity(session: &Session, name: Option<&str>) -> anyhow::R
 }
 
 /// Lets others invite this client. Nothing where nobody is invited.
-async fn publish(session: &Session) -> Result<Option<KeyPackageCount>, Error> {
+pub(super) async fn publish(session: &Session) -> Result<Option<KeyPackageCount>, Error> {
     match session.client.publish_key_packages().await {
         Err(Error::Call(error)) if error.code == Code::Unimplemented => Ok(None),
         published => published.map(Some),
@@ -129,7 +138,9 @@ pub(super) async fn remove(session: &Session, names: &[String], group: &GroupArg
     let group = session.logged(group.id.as_deref(), "remove anybody from").await?;
     session.client.await_no_more(&group, &clients)?;
     let members: BTreeSet<_> = session.client.sync(&group).await?.members.into_iter().collect();
-    for client in clients.iter().filter(|client| !members.contains(client.as_bytes())) {
+    let people: BTreeSet<_> = members.iter().map(|member| person_of(member)).collect();
+    let is_in = |id: &[u8]| members.contains(id) || people.contains(id);
+    for client in clients.iter().filter(|client| !is_in(client.as_bytes())) {
         session.screen.note(format_args!("{} is not in the group.", show::name(client.as_bytes())));
     }
     let committed = session.client.remove(&group, &clients).await?;
@@ -170,10 +181,9 @@ fn report(session: &Session, group: &GroupId, committed: &Committed) -> anyhow::
 
 pub(super) async fn join(session: &Session, wait: u64) -> anyhow::Result<()> {
     session.reach().await?;
-    let joined = match publish(session).await? {
-        Some(_) => join_waiting(session, Duration::from_secs(wait)).await?,
-        None => Vec::new(),
-    };
+    let has_cluster = publish(session).await?.is_some();
+    let joined =
+        if has_cluster { join_waiting(session, Duration::from_secs(wait)).await? } else { Vec::new() };
     for group in &joined {
         session.client.confirm_group(group)?;
         session.screen.say(hex::encode(group));
@@ -185,20 +195,25 @@ pub(super) async fn join(session: &Session, wait: u64) -> anyhow::Result<()> {
             Err(error) => session.screen.note(format_args!("Joined, but it cannot be read now: {error}")),
         }
     }
-    let named = dimls::join_if_served(session).await?;
-    if joined.is_empty() && named == 0 {
-        session
-            .screen
-            .say(format_args!("No invitation waits. Ask a member to run `invite {}`.", session.name()));
+    let mut others = dimls::join_if_served(session).await?;
+    if has_cluster && session.client.id().device().is_some() {
+        others += people::join_own_groups(session).await?;
+    }
+    if joined.is_empty() && others == 0 {
+        let person = show::name(session.client.id().person().as_bytes());
+        session.screen.say(format_args!("No invitation waits. Ask a member to run `invite {person}`."));
         session
             .screen
             .note("If you are a member and have lost the group, ask for its id: `rejoin --group ID`.");
+        if !session.client.invitations()?.is_empty() {
+            session.screen.note("Invitations that came earlier have no answer yet: see `invitations`.");
+        }
     }
     Ok(())
 }
 
 /// Takes in the invitations that wait, and names those that cannot be used.
-async fn join_waiting(session: &Session, quiet: Duration) -> Result<Vec<GroupId>, Error> {
+pub(super) async fn join_waiting(session: &Session, quiet: Duration) -> Result<Vec<GroupId>, Error> {
     let mut events = session.client.events();
     let joined = session.client.join_waiting(quiet).await;
     while let Ok(event) = events.try_recv() {
@@ -209,15 +224,26 @@ async fn join_waiting(session: &Session, quiet: Duration) -> Result<Vec<GroupId>
     joined
 }
 
-pub(super) async fn send(session: &Session, text: &[String], group: &GroupArg) -> anyhow::Result<()> {
+pub(super) async fn send(
+    session: &Session,
+    text: &[String],
+    is_quiet: bool,
+    group: &GroupArg,
+) -> anyhow::Result<()> {
     let group = match session.group(group.id.as_deref()).await? {
         Group::Logged(group) => group,
+        Group::Dimls(_) if is_quiet => {
+            bail!("a group of kind `dimls` has no quiet messages: leave out --quiet")
+        }
         Group::Dimls(id) => return dimls::send(session, &id, text).await,
     };
     session.reach().await?;
     session.client.sync(&group).await?;
     invite_awaited(session, &group).await?;
-    let sent = session.client.send(&group, text.join(" ")).await?;
+    let sent = match is_quiet {
+        true => session.client.send_quietly(&group, text.join(" ")).await?,
+        false => session.client.send(&group, text.join(" ")).await?,
+    };
     let stored = session.client.messages(&group, sent.seq - 1, 1)?;
     session.screen.say(match stored.first().map(|message| message.place) {
         Some(Place::Canonical { seq }) => format!("Sent as entry {seq} in epoch {}.", sent.epoch),
@@ -299,6 +325,13 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
         };
         let name = client.group_name(&view.group)?;
         show::group(screen, current.as_ref().unwrap_or(&view), name.as_deref(), current.as_ref().err());
+        if let Some(name) = client.shared_name(&view.group)? {
+            screen.say(format_args!("  called    {name:?}"));
+        }
+        // Who is no member has no state to find them in.
+        if let Ok(Some(roles)) = client.roles(&view.group) {
+            roles::list(screen, &roles);
+        }
         for notice in client.notices(&view.group)? {
             screen.say(format_args!("  notice    {notice}"));
         }

@@ -65,7 +65,7 @@ struct Follower {
 impl Dgroups {
     fn put(&self, session: &Session, dgroup: dimls::Session<Client>) -> anyhow::Result<Arc<Dgroup>> {
         let id = dgroup.id();
-        let remote = Remote::new(&session.gateway, session.client.id(), &session.security)?;
+        let remote = session.remote()?;
         let dgroup = Dgroup {
             shared: Shared::new(dgroup),
             remote,
@@ -182,7 +182,7 @@ pub(super) async fn create(
 
 /// Takes part in every DGroup that names this client. Returns how many are new.
 pub(super) async fn join(session: &Session) -> anyhow::Result<usize> {
-    let remote = Remote::new(&session.gateway, session.client.id(), &session.security)?;
+    let remote = session.remote()?;
     session.reach().await?;
     let listed = remote.list().await.map_err(Error::from)?;
     if listed.is_empty() {
@@ -211,7 +211,7 @@ pub(super) async fn join(session: &Session) -> anyhow::Result<usize> {
 
 /// The same, at a gateway that perhaps serves no such groups.
 pub(super) async fn join_if_served(session: &Session) -> anyhow::Result<usize> {
-    let remote = Remote::new(&session.gateway, session.client.id(), &session.security)?;
+    let remote = session.remote()?;
     match remote.list().await {
         Ok(listed) if !listed.is_empty() => join(session).await,
         // It serves none, or is away just now: the next `join` asks again.
@@ -265,7 +265,7 @@ pub(super) async fn forget(session: &Session, id: &DgroupId) -> anyhow::Result<(
 /// Leaves a DGroup at the gateways, and forgets it.
 pub(super) async fn delete(session: &Session, id: &DgroupId) -> anyhow::Result<()> {
     session.reach().await?;
-    let remote = Remote::new(&session.gateway, session.client.id(), &session.security)?;
+    let remote = session.remote()?;
     let is_deleted = remote.delete(id).await.map_err(Error::from)?;
     forget(session, id).await?;
     session.screen.say(match is_deleted {

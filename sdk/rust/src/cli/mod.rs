@@ -6,16 +6,23 @@ mod commands;
 mod dimls;
 mod groups;
 mod handover;
+mod messages;
+mod people;
+mod roles;
 mod screen;
 mod session;
 mod show;
 mod verify;
 mod watch;
 
-use std::{path::Path, time::Duration};
+use std::{fs::File, io::Read, path::Path, time::Duration};
 
 use anyhow::Context;
-use mls_client::{DEFAULT_CIPHERSUITE, Error, Identity, Store, limits::STATE_FILE_WAIT, store::StoreError};
+use mls_client::{
+    DEFAULT_CIPHERSUITE, Error, Identity, Store,
+    limits::STATE_FILE_WAIT,
+    store::{KeyError, StoreError},
+};
 use service_kit::telemetry;
 use tokio::time::{Instant, sleep};
 
@@ -24,7 +31,7 @@ use self::{
     args::{Command, DgroupCommand, KindArg},
     handover::Handed,
     screen::{Screen, lines_of},
-    session::{Session, Typed, advised},
+    session::{Session, Typed, advised, own_id},
 };
 
 /// Pause before the state file is tried again.
@@ -37,14 +44,21 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     if let Command::Check { name } = &args.command {
         return check::check(&args, name).await;
     }
-    let state = args.state()?;
+    let (state, key) = (args.state()?, args.state_key()?);
     let typed = args.command.talks().then(|| Typed::new(lines_of(std::io::stdin()).into()));
     let mut deadline = Instant::now() + STATE_FILE_WAIT;
     loop {
-        match open(&state, &args.command) {
+        match open(&state, key.as_deref(), &args.command) {
             Ok(store) => {
                 let session = Session::over(&args, &state, store)?.at(Screen::Own, typed);
                 return handover::serve_during(&session, perform(&args.command, &session)).await;
+            }
+            // Handed over, the command would succeed and leave the state as it is.
+            Err(Error::Store(error @ StoreError::InUse { .. })) if key.is_some() && is_plain(&state) => {
+                if Instant::now() >= deadline {
+                    return Err(error).context("the state is not encrypted yet");
+                }
+                sleep(PAUSE).await;
             }
             Err(Error::Store(StoreError::InUse { .. })) if Instant::now() < deadline => {
                 let handed = handover::hand_over(&state, &mut args.command, typed.as_ref());
@@ -59,23 +73,34 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
                 return Err(Error::NoIdentity)
                     .with_context(|| format!("there is no state file {}", state.display()));
             }
+            Err(Error::Store(error)) if error.key_error() == Some(KeyError::Missing) => {
+                anyhow::bail!("{error}: --state-key-file FILE");
+            }
             Err(error) => return Err(error.into()),
         }
     }
 }
 
+/// Whether SQLite alone can read the file. Not for a process that has it open, which would lose its lock.
+fn is_plain(state: &Path) -> bool {
+    let mut begin = [0; 6];
+    File::open(state).and_then(|mut file| file.read_exact(&mut begin)).is_ok() && begin == *b"SQLite"
+}
+
 /// Opens the state file. Only whoever makes an identity makes a file for it.
-fn open(state: &Path, command: &Command) -> Result<Store, Error> {
+fn open(state: &Path, key: Option<&[u8; 32]>, command: &Command) -> Result<Store, Error> {
     let new = match command {
-        Command::Identity { name: Some(name), .. } => Some(name),
+        Command::Identity { name: Some(name), device } => Some(own_id(name, device.as_deref())?),
         _ if !state.exists() => return Err(Error::NoIdentity),
         _ => None,
     };
-    let mut store = Store::open_within(state, Duration::ZERO)?;
-    if let Some(name) = new
+    let mut store = match key {
+        Some(key) => Store::open_encrypted_within(state, key, Duration::ZERO)?,
+        None => Store::open_within(state, Duration::ZERO)?,
+    };
+    if let Some(id) = new
         && Identity::load(&store)?.is_none()
     {
-        let id = mls_client::ClientId::new(name.clone()).map_err(|e| Error::Invalid(e.to_string()))?;
         Identity::create(&mut store, id, DEFAULT_CIPHERSUITE)?;
     }
     Ok(store)
@@ -84,7 +109,9 @@ fn open(state: &Path, command: &Command) -> Result<Store, Error> {
 /// Does a command, typed here or handed over by another process.
 async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
     let done = match command {
-        Command::Identity { name } => commands::identity(session, name.as_deref()).await,
+        Command::Identity { name, device } => {
+            commands::identity(session, name.as_deref(), device.as_deref()).await
+        }
         Command::Create { kind: KindArg::Dimls, with, after, name, retention } => {
             retention.policy(KindArg::Dimls)?;
             dimls::create(session, with, after.as_deref(), name.as_deref()).await
@@ -107,7 +134,30 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         }
         Command::Invite { clients, group } => commands::invite(session, clients, group).await,
         Command::Join { wait } => commands::join(session, *wait).await,
-        Command::Send { text, group } => commands::send(session, text, group).await,
+        Command::Invitations { wait } => people::invitations(session, *wait).await,
+        Command::Accept { group } => people::accept(session, group).await,
+        Command::Decline { group } => people::decline(session, group).await,
+        Command::Send { text, group, transient: true, .. } => {
+            messages::send_transient(session, text, group).await
+        }
+        Command::Send { text, group, quiet, queue: true, .. } => {
+            messages::queue(session, text, *quiet, group).await
+        }
+        Command::Send { text, group, quiet, .. } => commands::send(session, text, *quiet, group).await,
+        Command::History { before, count, group } => messages::history(session, *before, *count, group).await,
+        Command::Waiting { group } => messages::waiting(session, group).await,
+        Command::Cancel { number, group } => messages::cancel(session, *number, group).await,
+        Command::Flush { group } => messages::flush(session, group).await,
+        Command::Rename { name, group } => roles::rename(session, name, group).await,
+        Command::Roles { preset, members_may, group } => {
+            roles::roles(session, *preset, members_may, group).await
+        }
+        Command::Role { person, role, group } => roles::role(session, person, *role, group).await,
+        Command::Devices => people::devices(session).await,
+        Command::Revoke { device } => people::revoke(session, device).await,
+        Command::Block { people } => people::block(session, people, true).await,
+        Command::Unblock { people } => people::block(session, people, false).await,
+        Command::DeleteAccount { yes } => people::delete_account(session, *yes).await,
         Command::Watch { group, shown, .. } => watch::watch(session, group, *shown).await,
         Command::Check { .. } => anyhow::bail!("`check` needs no state file"),
         Command::Status => commands::status(session).await,

@@ -16,10 +16,10 @@ use futures::{FutureExt, future::join_all};
 use mls_client::{
     CallError, Client, ClientId, Error, GroupId, GroupView, GrpcTransport, Identity, Options, Randomness,
     Running, Security, Status, Store, SystemClock,
-    dimls::{DgroupId, Records},
+    dimls::{DgroupId, Records, remote::Remote},
     transport::Transport,
 };
-use serde::Deserialize;
+use serde_json::{Map, Value};
 use service_kit::{
     channel::hopeless,
     tls::{Credentials, Files, Role},
@@ -284,6 +284,23 @@ impl Session {
         }
     }
 
+    /// The group that is meant, with or without a gateway. What is done to it, `what`, takes a log.
+    pub(super) async fn with_log(&self, wanted: Option<&str>, what: &str) -> anyhow::Result<GroupId> {
+        match self.group(wanted).await? {
+            Group::Logged(group) => Ok(group),
+            Group::Dimls(_) => {
+                bail!("nobody can {what} a group of kind `dimls`: that takes `mls` or `demls`")
+            }
+        }
+    }
+
+    /// The gateway as groups of kind `dimls` use it.
+    pub(super) fn remote(&self) -> anyhow::Result<Remote> {
+        let remote = Remote::new(&self.gateway, self.client.id(), &self.security)?;
+        remote.set_device(self.client.identity()?.device_proof());
+        Ok(remote)
+    }
+
     /// What a person calls a group: its name, or the beginning of its id.
     pub(super) fn called(&self, group: &Group) -> anyhow::Result<String> {
         let id = group.id()?;
@@ -339,13 +356,16 @@ pub(super) fn client_ids(names: &[String]) -> anyhow::Result<Vec<ClientId>> {
     names.iter().map(id).collect()
 }
 
-#[derive(Deserialize)]
-struct Claims {
-    sub: String,
+/// The client id of a new identity.
+pub(super) fn own_id(name: &str, device: Option<&str>) -> Result<ClientId, Error> {
+    let id = ClientId::new(name.to_owned()).map_err(|error| Error::Invalid(error.to_string()))?;
+    let Some(device) = device else { return Ok(id) };
+    id.with_device(device).map_err(|error| Error::Invalid(error.to_string()))
 }
 
-/// Refuses what is for another client than `me`. What cannot be read is for the gateway to judge.
+/// Refuses what is for another person than that of `me`. What cannot be read is for the gateway to judge.
 pub(super) fn check(security: &Security, me: &ClientId) -> anyhow::Result<()> {
+    let me = me.person();
     let refuse = |what: &str, file: &std::path::Path, whose: &[u8]| {
         bail!(
             "the {what} in {} is {}'s, but the state file is {}'s: choose the other's {what}, or another file with --state",
@@ -356,8 +376,7 @@ pub(super) fn check(security: &Security, me: &ClientId) -> anyhow::Result<()> {
     };
     if let Some(file) = &security.token
         && let Ok(token) = fs::read_to_string(file)
-        && let Some(subject) = subject(&token)
-        && subject.as_bytes() != me.as_bytes()
+        && let Some(subject) = other_subject(&token, me.as_bytes())
     {
         return refuse("token", file, subject.as_bytes());
     }
@@ -374,10 +393,12 @@ pub(super) fn check(security: &Security, me: &ClientId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whom a token is for, as it says itself.
-fn subject(token: &str) -> Option<String> {
+/// Whom a token is for, as it says itself, unless it names `me`. Any claim may: the gateway's operator chooses which.
+fn other_subject(token: &str, me: &[u8]) -> Option<String> {
     let claims = URL_SAFE_NO_PAD.decode(token.trim().split('.').nth(1)?).ok()?;
-    Some(serde_json::from_slice::<Claims>(&claims).ok()?.sub)
+    let claims: Map<String, Value> = serde_json::from_slice(&claims).ok()?;
+    let names_me = claims.values().filter_map(Value::as_str).any(|name| name.as_bytes() == me);
+    claims.get("sub")?.as_str().filter(|_| !names_me).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -386,10 +407,12 @@ mod tests {
 
     #[test]
     fn a_token_says_whose_it_is() {
-        let token = format!("e30.{}.sig\n", URL_SAFE_NO_PAD.encode(br#"{"sub":"bob","exp":1}"#));
-        assert_eq!(subject(&token).as_deref(), Some("bob"));
+        let token =
+            format!("e30.{}.sig\n", URL_SAFE_NO_PAD.encode(br#"{"sub":"bob","email":"b@x","exp":1}"#));
+        assert_eq!(other_subject(&token, b"ann").as_deref(), Some("bob"));
+        assert_eq!((other_subject(&token, b"bob"), other_subject(&token, b"b@x")), (None, None));
         for bad in ["", "a.b", "a.!.c", "e30.e30.x"] {
-            assert_eq!(subject(bad), None, "{bad}");
+            assert_eq!(other_subject(bad, b"ann"), None, "{bad}");
         }
     }
 }

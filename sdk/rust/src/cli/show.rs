@@ -1,16 +1,38 @@
 //! Things as a person reads them.
 
 use concordat_proto::log::v1::Reason;
-use mls_client::{Error, GroupId, GroupKind, GroupView, LeftReason, Status, transport::Mode};
+use group_log::person::{DEVICE_MARK, split};
+use mls_client::{ClientId, Error, GroupId, GroupKind, GroupView, LeftReason, Status, transport::Mode};
+use time::OffsetDateTime;
 
 use super::screen::Screen;
 
 /// A client's name. One that could pass for this client, for the program or for several names is quoted.
 pub(super) fn name(id: &[u8]) -> String {
     let name = mls_client::text::name(id);
-    let misleads =
-        name == "you" || name.starts_with(['*', '|', '"']) || name.contains(": ") || name.contains(", ");
+    let misleads = split(id).0 == b"you"
+        || name.starts_with(['*', '|', '"'])
+        || name.contains(": ")
+        || name.contains(", ");
     if misleads { format!("\"{}\"", name.replace('"', "\\\"")) } else { name }
+}
+
+/// Who has said something that was not sent from here. This person's other named devices are `you`.
+pub(super) fn speaker(id: &[u8], me: &ClientId) -> String {
+    match split(id) {
+        (person, Some(device)) if person == me.person().as_bytes() && id != me.as_bytes() => {
+            format!("you{DEVICE_MARK}{device}")
+        }
+        _ => name(id),
+    }
+}
+
+/// Milliseconds since 1970 as RFC 3339 has them, in UTC and to the second.
+pub(super) fn time(ms: Option<u64>) -> String {
+    match ms.and_then(|ms| OffsetDateTime::from_unix_timestamp((ms / 1000).try_into().ok()?).ok()) {
+        Some(at) => format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second()),
+        None => "-".into(),
+    }
 }
 
 /// Several names.
@@ -100,9 +122,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_time_is_shown_whatever_the_service_says() {
+        assert_eq!(time(Some(1_709_210_096_999)), "2024-02-29T12:34:56Z");
+        assert_eq!([time(None), time(Some(u64::MAX))], ["-", "-"]);
+    }
+
+    #[test]
     fn no_name_passes_for_another_speaker() {
         assert_eq!(name(b"ann"), "ann");
         assert_eq!(name(b"you"), r#""you""#);
+        assert_eq!(name(b"you;device=pad"), r#""you;device=pad""#);
         assert_eq!(name(b"* bob has gone"), r#""* bob has gone""#);
         assert_eq!(name(br#"ann: pay "me""#), r#""ann: pay \"me\"""#);
     }

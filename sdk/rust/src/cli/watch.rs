@@ -40,7 +40,8 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
         Group::Logged(group) => group,
         Group::Dimls(id) => return dimls::watch(session, &id, shown).await,
     };
-    let mut events = client.events();
+    let (mut events, mut transients, mut notices) =
+        (client.events(), client.transients(), client.notice_count());
     let mut shown = show_messages(screen, client, &group, shown)?;
     show_notices(session);
     session.start();
@@ -63,10 +64,16 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
                 }
                 Ok(event) => if let EventKind::Joined { .. } = event.kind {
                     screen.note(format_args!("* you were added to another group, {}", hex::encode(&event.group)));
+                    show_inviter(session, &event.group);
                 },
                 Err(RecvError::Lagged(_)) => shown = show_messages(screen, client, &group, shown)?,
                 Err(RecvError::Closed) => break,
             },
+            heard = transients.recv() => if let Ok(heard) = heard && heard.group == group {
+                let who = show::speaker(&heard.sender, client.id());
+                screen.note(format_args!("* in passing, {who}: {}", String::from_utf8_lossy(&heard.body)));
+            },
+            Ok(()) = notices.changed() => show_notices(session),
             () = &mut talking => break,
             () = &mut inviting => {}
             () = session.ends.cancelled() => break,
@@ -76,6 +83,17 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
     // What was sent last.
     show_messages(screen, client, &group, shown)?;
     Ok(())
+}
+
+fn show_inviter(session: &Session, group: &GroupId) {
+    if let (Ok(false), Ok(Some(inviter))) =
+        (session.client.is_confirmed(group), session.client.inviter(group))
+    {
+        let (inviter, id) = (show::name(&inviter), hex::encode(group));
+        session
+            .screen
+            .note(format_args!("* {inviter} invites you: `accept -g {id:.8}` or `decline -g {id:.8}`"));
+    }
 }
 
 /// On a full disk they stay new, and watching goes on.
@@ -114,7 +132,7 @@ fn show_messages(screen: &Screen, client: &Client, group: &GroupId, mut shown: u
     loop {
         let page = client.messages(group, shown, PAGE)?;
         for StoredMessage { seq, sender, item, body, .. } in &page {
-            let who = if item.is_some() { "you".into() } else { show::name(sender) };
+            let who = if item.is_some() { "you".into() } else { show::speaker(sender, client.id()) };
             screen.say(format_args!("{who}: {}", String::from_utf8_lossy(body)));
             shown = *seq;
         }

@@ -11,20 +11,20 @@ use tokio::{
 
 use crate::{DEADLINE, service::Service};
 
-struct Person {
-    url: String,
-    state: PathBuf,
+pub(crate) struct Person {
+    pub(crate) url: String,
+    pub(crate) state: PathBuf,
 }
 
 impl Person {
-    async fn new(service: &Service, device: &str, name: &str) -> Person {
+    pub(crate) async fn new(service: &Service, device: &str, name: &str) -> Person {
         let person = Person { url: service.url(), state: service.folder.join(device) };
         person.run(&["identity", name]).await;
         person
     }
 
     /// A write beyond the limit on the size of files fails as on a full disk, and does not end the process.
-    fn spawn(&self, words: &[&str]) -> Child {
+    pub(crate) fn spawn(&self, words: &[&str]) -> Child {
         let mut command = Command::new("sh");
         command
             .args(["-c", r#"trap '' XFSZ; exec "$@""#, "sh", env!("CARGO_BIN_EXE_mls-client")])
@@ -48,13 +48,13 @@ impl Person {
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     }
 
-    async fn run(&self, words: &[&str]) -> String {
+    pub(crate) async fn run(&self, words: &[&str]) -> String {
         let (succeeded, said) = self.attempt(words).await;
         assert!(succeeded, "{words:?}: {said}");
         said
     }
 
-    async fn fail(&self, words: &[&str]) -> String {
+    pub(crate) async fn fail(&self, words: &[&str]) -> String {
         let (succeeded, said) = self.attempt(words).await;
         assert!(!succeeded, "{words:?}: {said}");
         said
@@ -81,11 +81,14 @@ impl Person {
     }
 }
 
-fn lines<R: AsyncRead + Unpin>(pipe: Option<R>) -> Lines<BufReader<R>> {
+pub(crate) fn lines<R: AsyncRead + Unpin>(pipe: Option<R>) -> Lines<BufReader<R>> {
     BufReader::new(pipe.unwrap()).lines()
 }
 
-async fn read_until<R: AsyncRead + Unpin>(lines: &mut Lines<BufReader<R>>, text: &str) -> Vec<String> {
+pub(crate) async fn read_until<R: AsyncRead + Unpin>(
+    lines: &mut Lines<BufReader<R>>,
+    text: &str,
+) -> Vec<String> {
     let mut read: Vec<String> = Vec::new();
     while read.last().is_none_or(|line| !line.contains(text)) {
         let line = timeout(DEADLINE, lines.next_line()).await.ok().and_then(Result::unwrap);
@@ -94,7 +97,7 @@ async fn read_until<R: AsyncRead + Unpin>(lines: &mut Lines<BufReader<R>>, text:
     read
 }
 
-async fn on(child: &Child, program: &str, words: &[&str]) {
+pub(crate) async fn on(child: &Child, program: &str, words: &[&str]) {
     let pid = child.id().unwrap().to_string();
     assert!(Command::new(program).args(words).arg(pid).status().await.unwrap().success());
 }

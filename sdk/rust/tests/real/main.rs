@@ -3,6 +3,7 @@
 
 mod a_year;
 mod commands;
+mod company;
 mod deletion;
 mod demls_retention;
 mod dimls_commands;
@@ -10,6 +11,8 @@ mod dimls_gateways;
 mod forks;
 mod gateway;
 mod lean_commits;
+mod people;
+mod people_commands;
 mod running;
 mod service;
 mod successor;

@@ -1,0 +1,154 @@
+//! A person's devices and account, and whom it lets in.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use mls_client::{ClientId, GroupId};
+
+use super::{
+    args::GroupArg,
+    commands::{join_waiting, publish},
+    session::{Group, Session, client_ids},
+    show,
+};
+
+/// Lists the devices of this client's person.
+pub(super) async fn devices(session: &Session) -> anyhow::Result<()> {
+    session.reach().await?;
+    for device in session.client.devices().await? {
+        let seen = show::time((device.seen_at > 0).then(|| device.seen_at.saturating_mul(1000)));
+        let mark = if device.id == *session.client.id() { "  this one" } else { "" };
+        session.screen.say(format_args!("{:<32} seen {seen}{mark}", show::name(device.id.as_bytes())));
+    }
+    Ok(())
+}
+
+/// Shuts a device out, by its name or its whole id.
+pub(super) async fn revoke(session: &Session, name: &str) -> anyhow::Result<()> {
+    session.reach().await?;
+    let listed: Vec<_> = session.client.devices().await?.into_iter().map(|device| device.id).collect();
+    // Whole ids first: a device that is named like its person must not stand in for the unnamed one.
+    let by_id =
+        listed.iter().find(|id| show::name(id.as_bytes()) == name || id.as_bytes() == name.as_bytes());
+    let device = by_id.or_else(|| listed.iter().find(|id| id.device() == Some(name)));
+    let device = device.with_context(|| format!("you have no device {name}; `devices` lists yours"))?;
+    ensure!(device != session.client.id(), "that is this device; revoke it from another one");
+    // Afterwards nobody tells which groups it was in.
+    if let Err(error) = join_own_groups(session).await {
+        session.screen.note(format_args!("* not all of its groups are joined here: {error}"));
+    }
+    session.client.revoke_device(device).await?;
+    session.screen.say(format_args!(
+        "{} is revoked. What it has read stays on it; end its sign-in at your identity provider, too.",
+        show::name(device.as_bytes())
+    ));
+    Ok(())
+}
+
+/// Joins the groups that this person's other devices are in. Returns how many are new.
+pub(super) async fn join_own_groups(session: &Session) -> anyhow::Result<usize> {
+    let joined = session.client.join_own_groups().await?;
+    for group in &joined {
+        session.screen.say(hex::encode(group));
+        let members = show::names(&session.client.group(group)?.members);
+        session.screen.note(format_args!("Joined, as another device of yours is in it. Members: {members}"));
+    }
+    Ok(joined.len())
+}
+
+/// Deletes the account of this client's person.
+pub(super) async fn delete_account(session: &Session, yes: bool) -> anyhow::Result<()> {
+    let person = show::name(session.client.id().person().as_bytes());
+    ensure!(yes, "nothing was deleted. All devices of {person} would lose all groups: add --yes to do it");
+    session.reach().await?;
+    session.client.delete_account().await?;
+    session.screen.say(format_args!(
+        "The account of {person} is deleted. Delete the state file {} and those of your other devices.",
+        session.state.display()
+    ));
+    Ok(())
+}
+
+/// Blocks or unblocks people, and lists who is blocked then.
+pub(super) async fn block(session: &Session, names: &[String], is_blocked: bool) -> anyhow::Result<()> {
+    let people = client_ids(names)?;
+    session.reach().await?;
+    for person in &people {
+        match is_blocked {
+            true => session.client.block(person).await?,
+            false => session.client.unblock(person).await?,
+        }
+    }
+    let blocked = session.client.blocked().await?;
+    let blocked: Vec<_> = blocked.iter().map(ClientId::as_bytes).map(<[u8]>::to_vec).collect();
+    match blocked.is_empty() {
+        true => session.screen.say("Nobody is blocked."),
+        false => session.screen.say(format_args!("Blocked: {}", show::names(&blocked))),
+    }
+    Ok(())
+}
+
+/// Takes in the invitations that have come, and lists all that have no answer yet.
+pub(super) async fn invitations(session: &Session, wait: u64) -> anyhow::Result<()> {
+    let (client, screen) = (&session.client, &session.screen);
+    session.reach().await?;
+    if publish(session).await?.is_some() {
+        join_waiting(session, Duration::from_secs(wait)).await?;
+    }
+    for invitation in client.invitations()? {
+        // For its name, and for whether it still stands.
+        if let Err(error) = client.sync(&invitation.group).await {
+            screen.note(format_args!("* {:.8} cannot be read now: {error}", hex::encode(&invitation.group)));
+        }
+    }
+    let waiting = client.invitations()?;
+    for invitation in &waiting {
+        screen.say(hex::encode(&invitation.group));
+        if !invitation.inviter.is_empty() {
+            screen.say(format_args!("  from      {}", show::name(&invitation.inviter)));
+        }
+        if let Some(name) = client.shared_name(&invitation.group)? {
+            screen.say(format_args!("  called    {name:?}"));
+        }
+        screen.say(format_args!("  members   {}", show::names(&client.group(&invitation.group)?.members)));
+    }
+    match waiting.is_empty() {
+        true => screen.say("No invitation waits."),
+        false => {
+            screen.note("Answer with `accept -g ID` or `decline -g ID`; `block NAME` keeps somebody away.")
+        }
+    }
+    Ok(())
+}
+
+/// Accepts an invitation.
+pub(super) async fn accept(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
+    let group = invitation(session, group).await?;
+    session.client.confirm_group(&group)?;
+    let members = session.client.group(&group)?.members;
+    session.screen.say(format_args!("Accepted. Members: {}", show::names(&members)));
+    Ok(())
+}
+
+/// Declines an invitation.
+pub(super) async fn decline(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
+    let group = invitation(session, group).await?;
+    session.reach().await?;
+    session.client.decline(&group).await?;
+    session.screen.say("Declined: the others were asked to let you go, and what was said is deleted here.");
+    Ok(())
+}
+
+/// The invitation that is meant: named, or the only one.
+async fn invitation(session: &Session, group: &GroupArg) -> anyhow::Result<GroupId> {
+    let mut waiting: Vec<_> = session.client.invitations()?.into_iter().map(|one| one.group).collect();
+    if let Some(wanted) = group.id.as_deref() {
+        let wanted = session.group(Some(wanted)).await?;
+        waiting.retain(|group| matches!(&wanted, Group::Logged(wanted) if wanted == group));
+    }
+    match waiting.len() {
+        1 => Ok(waiting.remove(0)),
+        0 => bail!("no such invitation waits; `invitations` takes in and lists those that do"),
+        many => bail!("{many} invitations wait; say which with --group (see `invitations`)"),
+    }
+}
