@@ -22,5 +22,5 @@ export SCRATCH PROFILE=${PROFILE:-dev} TMPDIR=$SCRATCH PYTHONDONTWRITEBYTECODE=1
 export MAVEN_OPTS="-Dmaven.repo.local=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/maven -Dkotlin.compiler.daemon=false"
 python3 -m unittest -v test_page
 [ "${1:-}" != --page ] || exit 0
-"$SCRATCH/chat-python/env/bin/python" -m unittest -v test_groups test_scenarios
+"$SCRATCH/chat-python/env/bin/python" -m unittest -v test_groups test_people test_scenarios
 ../typescript/test.sh

@@ -4,12 +4,14 @@ use std::{env, path::Path, sync::Arc};
 
 use mls_client::{GroupId, GroupKind, NewGroup, dimls::DgroupId};
 use tokio::sync::{Mutex, broadcast::error::RecvError};
+use zeroize::Zeroizing;
 
 use crate::{
     error::ConcordatError,
     event::{self, Event},
     group::{Group, Id, MemberKey},
-    open::{Core, Receivers, client_ids, name_of, work},
+    open::{Core, Receivers, Transients, client_id, client_ids, name_of, own_id, work},
+    people::{Device, Invitation, TransientMessage, split},
 };
 
 /// The gateway of `mls-gateway dev`.
@@ -20,6 +22,7 @@ const GATEWAY: &str = "http://127.0.0.1:7400";
 pub struct Client {
     core: Arc<Core>,
     receivers: Mutex<Receivers>,
+    transients: Mutex<Transients>,
 }
 
 impl Client {
@@ -34,23 +37,35 @@ impl Client {
 impl Client {
     /// Takes up the client whose state is in the file `state`, or makes a new one there, and begins to work. The file holds private keys.
     ///
-    /// `id` names the client: it is what its token says. `gateway` is the gateway's address. Default: what CONCORDAT_GATEWAY says, or that of
+    /// `id` names the person: it is what its token says. `gateway` is the gateway's address. Default: what CONCORDAT_GATEWAY says, or that of
     /// `mls-gateway dev`. `ca` is a file with the authority (PEM) that the gateway's certificate is from, if it is none that every machine
     /// knows.
-    #[uniffi::constructor(default(gateway = None, token = None, ca = None))]
+    ///
+    /// `device` says which of the person's devices this is, such as `phone`: the client's id is then `ann;device=phone`, and it joins the groups
+    /// that the others are in. `state_key` is 32 random bytes that the state is encrypted with; a plain state is converted.
+    #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None))]
     pub async fn connect(
         id: String,
         state: String,
         gateway: Option<String>,
         token: Option<String>,
         ca: Option<String>,
+        device: Option<String>,
+        state_key: Option<Vec<u8>>,
     ) -> Result<Arc<Self>, ConcordatError> {
         let gateway =
             gateway.or_else(|| env::var("CONCORDAT_GATEWAY").ok()).unwrap_or_else(|| GATEWAY.into());
+        let (id, state_key) = (own_id(&id, device.as_deref())?, state_key.map(Zeroizing::new));
         work(async move {
             let (ca, token) = (ca.map(Into::into), token.as_deref());
-            let (core, receivers) = Core::open(&id, Path::new(&state), &gateway, ca, token).await?;
-            Ok(Arc::new(Client { core, receivers: Mutex::new(receivers) }))
+            let key = state_key.as_ref().map(|key| key.as_slice());
+            let (core, receivers, transients) =
+                Core::open(id, Path::new(&state), key, &gateway, ca, token).await?;
+            Ok(Arc::new(Client {
+                core,
+                receivers: Mutex::new(receivers),
+                transients: Mutex::new(transients),
+            }))
         })
         .await
     }
@@ -58,6 +73,11 @@ impl Client {
     /// This client's id.
     pub fn id(&self) -> String {
         name_of(self.core.id().as_bytes())
+    }
+
+    /// Whose device this client is.
+    pub fn person(&self) -> String {
+        name_of(self.core.id().person().as_bytes())
     }
 
     /// Shows this token from now on. To be called before the last one ends.
@@ -115,8 +135,7 @@ impl Client {
     /// Marks a key as verified in all groups, or takes the mark away. So does a new key under its name, which is told as a problem.
     #[uniffi::method(default(is_verified = true))]
     pub async fn set_verified(&self, key: MemberKey, is_verified: bool) -> Result<(), ConcordatError> {
-        let member = mls_client::text::parse_name(&key.member)
-            .map_err(|error| ConcordatError::Invalid(error.to_string()))?;
+        let member = client_id(&key.member)?;
         self.core
             .run(async move |open| {
                 Ok(open.client.set_verified(member.as_bytes(), &key.signature_key, is_verified)?)
@@ -124,10 +143,89 @@ impl Client {
             .await
     }
 
+    /// The invitations that wait for `accept` or `decline`. Meanwhile this client is a member, and keeps what is said. To speak in a group is to
+    /// accept it.
+    pub async fn invitations(&self) -> Result<Vec<Invitation>, ConcordatError> {
+        let waiting = self.core.run(async move |open| Ok(open.client.invitations()?)).await?;
+        let describe = |invitation: mls_client::Invitation| Invitation {
+            inviter: (!invitation.inviter.is_empty()).then(|| name_of(&invitation.inviter)),
+            group: Group::new(&self.core, Id::Ordered(invitation.group)),
+        };
+        Ok(waiting.into_iter().map(describe).collect())
+    }
+
+    /// The devices of this client's person.
+    pub async fn devices(&self) -> Result<Vec<Device>, ConcordatError> {
+        let devices = self.core.run(async move |open| Ok(open.client.devices().await?)).await?;
+        let describe = |device: mls_client::Device| Device {
+            id: name_of(device.id.as_bytes()),
+            name: device.id.device().map(str::to_owned),
+            seen_at: device.seen_at,
+            is_this: device.id == *self.core.id(),
+        };
+        Ok(devices.into_iter().map(describe).collect())
+    }
+
+    /// Shuts another device of this person out for good, and removes it from its groups. `id` is what `devices` lists.
+    pub async fn revoke_device(&self, id: String) -> Result<(), ConcordatError> {
+        let id = client_id(&id)?;
+        self.core.run(async move |open| Ok(open.client.revoke_device(&id).await?)).await
+    }
+
+    /// Joins the groups that this person's other devices are in, and returns the new ones. A device with a name does so by itself.
+    pub async fn join_own_groups(&self) -> Result<Vec<Arc<Group>>, ConcordatError> {
+        let new = self.core.run(async move |open| Ok(open.client.join_own_groups().await?)).await?;
+        Ok(new.into_iter().map(|id| Group::new(&self.core, Id::Ordered(id))).collect())
+    }
+
+    /// Keeps a person from inviting this one. It is not told, and groups that both are in go on.
+    pub async fn block(&self, person: String) -> Result<(), ConcordatError> {
+        let person = client_id(&person)?;
+        self.core.run(async move |open| Ok(open.client.block(&person).await?)).await
+    }
+
+    /// Ends a `block`.
+    pub async fn unblock(&self, person: String) -> Result<(), ConcordatError> {
+        let person = client_id(&person)?;
+        self.core.run(async move |open| Ok(open.client.unblock(&person).await?)).await
+    }
+
+    /// Whom this person has blocked, from any of its devices.
+    pub async fn blocked(&self) -> Result<Vec<String>, ConcordatError> {
+        let blocked = self.core.run(async move |open| Ok(open.client.blocked().await?)).await?;
+        Ok(blocked.iter().map(|person| name_of(person.as_bytes())).collect())
+    }
+
+    /// Deletes this person's account: all its devices are shut out and removed from their groups, and the service forgets what it holds for
+    /// them. Then `stop`, and delete the state file.
+    pub async fn delete_account(&self) -> Result<(), ConcordatError> {
+        self.core.run(async move |open| Ok(open.client.delete_account().await?)).await
+    }
+
+    /// Waits for the next transient message, and returns nothing once this client is stopped. An app that is slow misses the oldest.
+    pub async fn next_transient(&self) -> Option<TransientMessage> {
+        let mut transients = self.transients.lock().await;
+        loop {
+            match self.core.stopped.run_until_cancelled(transients.recv()).await? {
+                Ok(heard) => {
+                    return Some(TransientMessage {
+                        group: Group::new(&self.core, Id::Ordered(heard.group)),
+                        sender: name_of(&heard.sender),
+                        person: split(&heard.sender).0,
+                        text: String::from_utf8_lossy(&heard.body).into_owned(),
+                        data: heard.body,
+                    });
+                }
+                Err(RecvError::Lagged(_)) => {}
+                Err(RecvError::Closed) => return None,
+            }
+        }
+    }
+
     /// Waits for what happens next, and returns nothing once this client is stopped. Whoever stops waiting misses nothing.
     pub async fn next_event(&self) -> Option<Event> {
         let mut receivers = self.receivers.lock().await;
-        let Receivers { ordered, unordered, notices } = &mut *receivers;
+        let Receivers { ordered, unordered, notices, notice_count } = &mut *receivers;
         loop {
             if let Some((group, notice)) = notices.pop_front() {
                 let group = Some(Group::new(&self.core, Id::Ordered(group)));
@@ -142,6 +240,14 @@ impl Client {
                     event
                 }),
                 heard = unordered.recv() => heard.map(|(id, heard)| event::unordered(&self.core, id, heard)),
+                Ok(()) = notice_count.changed(), if ordered.is_empty() => {
+                    // Notices follow the events that they came with.
+                    match ordered.is_empty() {
+                        true => notices.extend(self.core.take_new_notices()),
+                        false => notice_count.mark_changed(),
+                    }
+                    Ok(None)
+                }
                 () = self.core.stopped.cancelled() => return None,
             };
             match event {

@@ -14,7 +14,7 @@ pub enum ConcordatError {
     /// The gateway or its cluster cannot be reached now. What was begun is stored, and goes on by itself.
     #[error("{0}")]
     Unavailable(String),
-    /// The gateway does not take the token: give the client a new one.
+    /// The gateway does not take the token: give the client a new one. None helps a device that was revoked, which the text says.
     #[error("{0}")]
     Unauthenticated(String),
     /// The gateway refuses this for good.
@@ -23,7 +23,7 @@ pub enum ConcordatError {
     /// This client is not in the group.
     #[error("{0}")]
     NotMember(String),
-    /// The state file cannot be used.
+    /// The state file cannot be used, or its key is missing or wrong.
     #[error("{0}")]
     State(String),
     /// An argument that cannot be.

@@ -80,7 +80,7 @@ pub enum Event {
         /// The number of the last.
         last: u64,
     },
-    /// Something that a person may want to know of. The client goes on.
+    /// Something that a person may want to know of, such as each of a group's `notices`. The client goes on.
     Problem {
         /// The group, if it is about one.
         group: Option<Arc<Group>>,
@@ -101,6 +101,12 @@ pub struct Notice {
     pub text: String,
     /// The member who has a new signature key, if that is what has happened. May be this client.
     pub new_key_of: Option<String>,
+    /// The id of a member's new device, if that is what has happened.
+    #[uniffi(default = None)]
+    pub new_device: Option<String>,
+    /// The group's new shared name, if that is what has happened.
+    #[uniffi(default = None)]
+    pub new_name: Option<String>,
 }
 
 impl From<mls_client::Notice> for Notice {
@@ -109,16 +115,25 @@ impl From<mls_client::Notice> for Notice {
             mls_client::Notice::KeyChanged { member, .. } => Some(name_of(member)),
             _ => None,
         };
-        Notice { text: notice.to_string(), new_key_of }
+        let (new_device, new_name) = match &notice {
+            mls_client::Notice::NewDevice { member } => (Some(name_of(member)), None),
+            mls_client::Notice::Renamed { name, .. } => (None, Some(name.clone())),
+            _ => (None, None),
+        };
+        Notice { text: notice.to_string(), new_key_of, new_device, new_name }
     }
 }
 
 /// What is told of something in a group that has an order; nothing for what only the client itself needs.
 pub(crate) fn ordered(core: &Arc<Core>, event: mls_client::Event) -> Option<Event> {
-    let group = Group::new(core, Id::Ordered(event.group));
+    let group = Group::new(core, Id::Ordered(event.group.clone()));
     let me = core.id();
     let said = |seq, place: Place, epoch, sender, body| {
-        stored(StoredMessage { seq, place, epoch, sender, item: None, body }, me)
+        stored(
+            StoredMessage { seq, place, epoch, sender, item: None, body },
+            core.accepted_ms(&event.group, seq),
+            me,
+        )
     };
     Some(match event.kind {
         EventKind::Joined { .. } => Event::Joined { group },
@@ -183,7 +198,7 @@ pub(crate) fn unordered(core: &Arc<Core>, id: DgroupId, heard: Heard) -> Option<
         Heard::Event(event) => event,
     };
     Some(match event {
-        dimls::Event::Message(message) => Event::Message { group, message: received(message) },
+        dimls::Event::Message(message) => Event::Message { group, message: received(message, core.id()) },
         dimls::Event::Entered { owner, epoch, .. } => Event::Epoch { group, epoch, by: name(&owner) },
         dimls::Event::Removed { member, by } if member == *core.id() => {
             Event::Left { group, by: Some(name(&by)) }

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use mls_client::{
-    ClientId, GroupId, GroupView, Place, Status, StoredMessage,
+    ClientId, GroupId, GroupView, Place, Rights, Status, StoredMessage,
     dimls::{DgroupId, DgroupMessage, View},
 };
 
 use crate::{
     error::ConcordatError,
     event::Notice,
-    open::{Core, client_ids, name_of},
+    open::{Core, client_id, client_ids, name_of},
+    people::{Preset, Right, Role, Roles, WaitingMessage, split},
 };
 
 /// What a group is, for good.
@@ -67,7 +68,7 @@ pub struct ChatMessage {
     pub epoch: u64,
     /// Who signed it.
     pub sender: String,
-    /// It is this client's own.
+    /// It is from this client, or from another device of its person.
     pub is_own: bool,
     /// What was said.
     pub data: Vec<u8>,
@@ -75,6 +76,18 @@ pub struct ChatMessage {
     pub text: String,
     /// It was sent without a quorum, and its place is not decided yet. DeMLS groups only.
     pub is_provisional: bool,
+    /// Whose device the sender is.
+    #[uniffi(default = "")]
+    pub person: String,
+    /// The name of that device, if it has one.
+    #[uniffi(default = None)]
+    pub device: Option<String>,
+    /// When the log accepted it, in milliseconds since 1970. An own or provisional message learns that later; DiMLS groups have no log.
+    #[uniffi(default = None)]
+    pub accepted_ms: Option<u64>,
+    /// In `messages` and `page`, the id under which this client's own message has waited.
+    #[uniffi(default = None)]
+    pub waiting_id: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +117,16 @@ impl Group {
             )),
         }
     }
+
+    /// The id of a group that has a log.
+    fn logged(&self) -> Result<GroupId, ConcordatError> {
+        self.ordered().map_err(|_| ConcordatError::Invalid("only MLS and DeMLS groups can do this".into()))
+    }
+
+    async fn set_rights(&self, rights: Rights) -> Result<(), ConcordatError> {
+        let id = self.logged()?;
+        self.core.run(async move |open| Ok(open.client.set_member_rights(&id, rights).await?)).await
+    }
 }
 
 #[uniffi::export]
@@ -130,7 +153,7 @@ impl Group {
             .await
     }
 
-    /// Adds clients. Those who can be added are, also if others cannot: the error is then about the first of those.
+    /// Adds people, with all their devices. Those who can be added are, also if others cannot: the error is then about the first of those.
     pub async fn invite(&self, clients: Vec<String>) -> Result<(), ConcordatError> {
         let (id, clients) = (self.ordered()?, client_ids(&clients)?);
         self.core
@@ -141,7 +164,7 @@ impl Group {
             .await
     }
 
-    /// Removes members.
+    /// Removes people with all their devices, or one device by its id.
     pub async fn remove(&self, clients: Vec<String>) -> Result<(), ConcordatError> {
         let (id, clients) = (self.ordered()?, client_ids(&clients)?);
         self.core
@@ -198,7 +221,7 @@ impl Group {
             .await
     }
 
-    /// Asks the others to remove this client.
+    /// Asks the others to remove this client, after removing its person's other devices.
     pub async fn leave(&self) -> Result<(), ConcordatError> {
         let id = self.ordered()?;
         self.core.run(async move |open| Ok(open.client.leave(&id).await?)).await
@@ -242,25 +265,113 @@ impl Group {
         self.core
             .run(async move |open| {
                 Ok(match id {
-                    Id::Ordered(id) => {
-                        let me = open.client.id();
-                        open.client
-                            .messages(&id, after, most)?
-                            .into_iter()
-                            .map(|said| stored(said, me))
-                            .collect()
-                    }
+                    Id::Ordered(id) => dated(&open.client, &id, open.client.messages(&id, after, most)?)?,
                     Id::Dimls(id) => {
                         let said =
                             open.dgroups.session(&id)?.with(|session| session.messages(after, most))?;
-                        said.into_iter().map(received).collect()
+                        said.into_iter().map(|said| received(said, open.client.id())).collect()
                     }
                 })
             })
             .await
     }
 
-    /// What the user should know of this group, oldest first: new keys under known names, missed entries, and what unsigned entries did.
+    /// The newest `most` messages before the one with the number `before`, oldest first. Without `before`, the newest of all.
+    #[uniffi::method(default(before = None, most = 50))]
+    pub async fn page(&self, before: Option<u64>, most: u32) -> Result<Vec<ChatMessage>, ConcordatError> {
+        let id = self.logged()?;
+        self.core
+            .run(async move |open| dated(&open.client, &id, open.client.page(&id, before, most as usize)?))
+            .await
+    }
+
+    /// Like `send_data`, and wakes nobody's device: for receipts and reactions.
+    pub async fn send_quietly(&self, data: Vec<u8>) -> Result<(), ConcordatError> {
+        let id = self.logged()?;
+        self.core.run(async move |open| Ok(open.client.send_quietly(&id, data).await.map(drop)?)).await
+    }
+
+    /// Says something to the members that are connected now, who get it from `next_transient`. It is stored nowhere, and may be lost.
+    pub async fn send_transient(&self, data: Vec<u8>) -> Result<(), ConcordatError> {
+        let id = self.logged()?;
+        self.core.run(async move |open| Ok(open.client.send_transient(&id, &data).await?)).await
+    }
+
+    /// Stores a message, and returns its id at once. It is sent as soon as there is a way.
+    #[uniffi::method(default(is_quiet = false))]
+    pub async fn queue(&self, data: Vec<u8>, is_quiet: bool) -> Result<u64, ConcordatError> {
+        let id = self.logged()?;
+        self.core.run(async move |open| Ok(open.client.queue(&id, data, is_quiet)?)).await
+    }
+
+    /// This client's messages that are not in the log yet, in the order in which they are sent.
+    pub async fn waiting(&self) -> Result<Vec<WaitingMessage>, ConcordatError> {
+        let id = self.logged()?;
+        self.core
+            .run(async move |open| Ok(open.client.waiting(&id)?.into_iter().map(Into::into).collect()))
+            .await
+    }
+
+    /// Takes back a waiting message that is not submitted yet. Returns whether there was one.
+    pub async fn cancel(&self, id: u64) -> Result<bool, ConcordatError> {
+        let group = self.logged()?;
+        self.core.run(async move |open| Ok(open.client.cancel(&group, id)?)).await
+    }
+
+    /// What all members call it. Any of them may have chosen that, so it does not tell which group this is.
+    pub async fn name(&self) -> Result<Option<String>, ConcordatError> {
+        let Id::Ordered(id) = self.id.clone() else { return Ok(None) };
+        self.core.run(async move |open| Ok(open.client.shared_name(&id)?)).await
+    }
+
+    /// Gives it a name that all members share, and no server reads.
+    pub async fn rename(&self, name: String) -> Result<(), ConcordatError> {
+        let id = self.logged()?;
+        self.core.run(async move |open| Ok(open.client.rename(&id, &name).await?)).await
+    }
+
+    /// Who may do what. Nothing if it has no roles: then every member may do everything.
+    pub async fn roles(&self) -> Result<Option<Roles>, ConcordatError> {
+        let Id::Ordered(id) = self.id.clone() else { return Ok(None) };
+        self.core.run(async move |open| Ok(open.client.roles(&id)?.map(Into::into))).await
+    }
+
+    /// Says what members may do who are no admins. A group gets its first roles from its creator, who becomes the admin. What they forbid
+    /// fails as `Refused`.
+    pub async fn set_preset(&self, preset: Preset) -> Result<(), ConcordatError> {
+        self.set_rights(preset.into()).await
+    }
+
+    /// The same right by right.
+    pub async fn set_member_rights(&self, rights: Vec<Right>) -> Result<(), ConcordatError> {
+        self.set_rights(rights.into_iter().map(mls_client::Right::from).collect()).await
+    }
+
+    /// Gives a person a role. Who is banned is removed with all devices.
+    pub async fn set_role(&self, person: String, role: Role) -> Result<(), ConcordatError> {
+        let (id, person) = (self.logged()?, client_id(&person)?);
+        self.core.run(async move |open| Ok(open.client.set_role(&id, &person, role.into()).await?)).await
+    }
+
+    /// The member who has invited this client, if one has.
+    pub async fn inviter(&self) -> Result<Option<String>, ConcordatError> {
+        let Id::Ordered(id) = self.id.clone() else { return Ok(None) };
+        self.core.run(async move |open| Ok(open.client.inviter(&id)?.map(|inviter| name_of(&inviter)))).await
+    }
+
+    /// Accepts the invitation to it.
+    pub async fn accept(&self) -> Result<(), ConcordatError> {
+        let id = self.logged()?;
+        self.core.run(async move |open| Ok(open.client.confirm_group(&id)?)).await
+    }
+
+    /// Declines the invitation to it: leaves with all devices, and deletes what was said.
+    pub async fn decline(&self) -> Result<(), ConcordatError> {
+        let id = self.logged()?;
+        self.core.run(async move |open| Ok(open.client.decline(&id).await?)).await
+    }
+
+    /// What the user should know of this group, oldest first: new keys and devices, new roles and names, missed entries, and what unsigned entries did.
     /// None in a DiMLS group, whose members keep their keys.
     pub async fn notices(&self) -> Result<Vec<Notice>, ConcordatError> {
         let Id::Ordered(id) = self.id.clone() else { return Ok(Vec::new()) };
@@ -323,11 +434,33 @@ fn dimls_state(view: View, me: &ClientId) -> GroupState {
     }
 }
 
-pub(crate) fn stored(message: StoredMessage, me: &ClientId) -> ChatMessage {
+fn dated(
+    client: &mls_client::Client,
+    group: &GroupId,
+    said: Vec<StoredMessage>,
+) -> Result<Vec<ChatMessage>, ConcordatError> {
+    let date = |message: StoredMessage| {
+        let accepted_ms = client.accepted_ms(group, message.seq)?;
+        Ok(stored(message, accepted_ms, client.id()))
+    };
+    said.into_iter().map(date).collect()
+}
+
+/// By the ids themselves: two of them can be shown alike.
+fn is_own(sender: &[u8], me: &ClientId) -> bool {
+    ClientId::new(sender.to_vec()).is_ok_and(|sender| sender.person() == me.person())
+}
+
+pub(crate) fn stored(message: StoredMessage, accepted_ms: Option<u64>, me: &ClientId) -> ChatMessage {
+    let (person, device) = split(&message.sender);
     ChatMessage {
+        person,
+        device,
+        accepted_ms,
+        waiting_id: message.item,
         number: message.seq,
         epoch: message.epoch,
-        is_own: message.sender == me.as_bytes(),
+        is_own: is_own(&message.sender, me),
         sender: name_of(&message.sender),
         text: String::from_utf8_lossy(&message.body).into_owned(),
         data: message.body,
@@ -335,12 +468,17 @@ pub(crate) fn stored(message: StoredMessage, me: &ClientId) -> ChatMessage {
     }
 }
 
-pub(crate) fn received(message: DgroupMessage) -> ChatMessage {
+pub(crate) fn received(message: DgroupMessage, me: &ClientId) -> ChatMessage {
+    let (person, device) = split(message.sender.as_bytes());
     ChatMessage {
+        person,
+        device,
+        accepted_ms: None,
+        waiting_id: None,
         number: message.number,
         epoch: message.epoch,
         sender: name_of(message.sender.as_bytes()),
-        is_own: false,
+        is_own: is_own(message.sender.as_bytes(), me),
         text: String::from_utf8_lossy(&message.body).into_owned(),
         data: message.body,
         is_provisional: false,

@@ -8,6 +8,7 @@ mod error;
 mod event;
 mod group;
 mod open;
+mod people;
 
 pub use self::{
     client::Client,
@@ -15,6 +16,7 @@ pub use self::{
     event::{Event, Notice},
     group::{ChatMessage, Group, GroupKind, GroupState, MemberKey},
     open::shut_down,
+    people::{Device, Invitation, Preset, Right, Role, Roles, TransientMessage, WaitingMessage},
 };
 
 uniffi::setup_scaffolding!("concordat");

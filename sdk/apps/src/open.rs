@@ -24,7 +24,7 @@ use mls_client::{
 use tempfile::NamedTempFile;
 use tokio::{
     runtime::{Builder, Handle, Runtime},
-    sync::broadcast,
+    sync::{broadcast, watch},
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -82,7 +82,12 @@ pub(crate) struct Receivers {
     pub(crate) unordered: broadcast::Receiver<(DgroupId, Heard)>,
     /// Taken from the state, and not told yet.
     pub(crate) notices: VecDeque<(mls_client::GroupId, mls_client::Notice)>,
+    /// Changes when notices were stored. Some come without an event.
+    pub(crate) notice_count: watch::Receiver<u64>,
 }
+
+/// Hears the transient messages.
+pub(crate) type Transients = broadcast::Receiver<mls_client::Transient>;
 
 /// An open client. What works with it has a copy, and the state file is free when the last one is gone.
 #[derive(Clone)]
@@ -112,14 +117,14 @@ impl Drop for Core {
 impl Core {
     /// Opens the state file, or makes a new one for this client, and begins to work. Needs a thread of the runtime.
     pub(crate) async fn open(
-        id: &str,
+        id: ClientId,
         state: &Path,
+        state_key: Option<&[u8]>,
         gateway: &str,
         ca: Option<PathBuf>,
         token: Option<&str>,
-    ) -> Result<(Arc<Self>, Receivers), ConcordatError> {
-        let id = client_id(id)?;
-        let (store, is_new) = tokio::task::block_in_place(|| open_store(&id, state))?;
+    ) -> Result<(Arc<Self>, Receivers, Transients), ConcordatError> {
+        let (store, is_new) = tokio::task::block_in_place(|| open_store(&id, state, state_key))?;
         let token = token.map(|token| write_token(beside(state), token)).transpose()?;
         let security = Security { ca, certificate: None, token: token.clone() };
         let transport = Arc::new(GrpcTransport::secured(gateway, &id, &security)?);
@@ -133,8 +138,13 @@ impl Core {
             return Err(error.into());
         }
         let dgroups = Dgroups::open(&client, Remote::new(gateway, &id, &security)?)?;
-        let receivers =
-            Receivers { ordered: client.events(), unordered: dgroups.events(), notices: VecDeque::new() };
+        let receivers = Receivers {
+            ordered: client.events(),
+            unordered: dgroups.events(),
+            notices: VecDeque::new(),
+            notice_count: client.notice_count(),
+        };
+        let transients = client.transients();
         let running = client.start();
         let core = Core {
             id,
@@ -145,7 +155,7 @@ impl Core {
             ended: CancellationToken::new(),
         };
         tokio::spawn(UNDER_WAY.track_future(core.end(running)));
-        Ok((Arc::new(core), receivers))
+        Ok((Arc::new(core), receivers, transients))
     }
 
     /// Waits until this client is stopped, then ends everything that is under way in it.
@@ -190,6 +200,12 @@ impl Core {
         open.and_then(|open| open.client.take_new_notices().ok()).unwrap_or_default()
     }
 
+    /// When the log accepted a message, if that is known.
+    pub(crate) fn accepted_ms(&self, group: &mls_client::GroupId, number: u64) -> Option<u64> {
+        let open = lock(&self.open).clone()?;
+        open.client.accepted_ms(group, number).ok()?
+    }
+
     /// Shows this token from now on.
     pub(crate) fn set_token(&self, token: &str) -> Result<(), ConcordatError> {
         let without = || ConcordatError::Invalid("this client has no token; connect with one first".into());
@@ -208,8 +224,15 @@ impl Core {
 }
 
 /// The state of this client, and whether it is new.
-fn open_store(id: &ClientId, path: &Path) -> Result<(Store, bool), ConcordatError> {
-    let mut store = Store::open(path)?;
+fn open_store(id: &ClientId, path: &Path, key: Option<&[u8]>) -> Result<(Store, bool), ConcordatError> {
+    let mut store = match key {
+        None => Store::open(path)?,
+        Some(key) => {
+            let wrong =
+                |_| ConcordatError::Invalid(format!("a state's key is 32 random bytes, not {}", key.len()));
+            Store::open_encrypted(path, key.try_into().map_err(wrong)?)?
+        }
+    };
     let Some(identity) = Identity::load(&store)? else {
         Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
         return Ok((store, true));
@@ -247,12 +270,18 @@ fn write_token(path: PathBuf, token: &str) -> Result<PathBuf, ConcordatError> {
     }
 }
 
-/// The id of a client with this name.
+/// The id of this person's device.
+pub(crate) fn own_id(name: &str, device: Option<&str>) -> Result<ClientId, ConcordatError> {
+    let id = ClientId::new(name.to_owned()).map_err(|error| ConcordatError::Invalid(error.to_string()))?;
+    let Some(device) = device else { return Ok(id) };
+    id.with_device(device).map_err(|error| ConcordatError::Invalid(error.to_string()))
+}
+
+/// The id that is shown so.
 pub(crate) fn client_id(name: &str) -> Result<ClientId, ConcordatError> {
-    ClientId::new(name.to_owned()).map_err(|error| ConcordatError::Invalid(error.to_string()))
+    parse_name(name).map_err(|error| ConcordatError::Invalid(error.to_string()))
 }
 
 pub(crate) fn client_ids(names: &[String]) -> Result<Vec<ClientId>, ConcordatError> {
-    let parse = |name: &String| parse_name(name).map_err(|error| ConcordatError::Invalid(error.to_string()));
-    names.iter().map(parse).collect()
+    names.iter().map(|name| client_id(name)).collect()
 }
