@@ -71,7 +71,7 @@ test("all groups are followed on one stream", async () => {
     await (await fee.next("joined", ({ group }) => group.id === id)).group.send(id)
     await eli.next("message", ({ text }) => text === id)
   }
-  assert.deepEqual(streams.sort(), ["Listen", "WatchWelcomes"])
+  assert.deepEqual(streams.sort(), ["Listen", "WatchInbox"])
 })
 
 test("a message writes less than 10 kB, also to many members after many commits", async () => {

@@ -226,7 +226,7 @@ test("a team uses the messenger", async (t) => {
     await eve.does("/new spam")
     const [ofAnn, ofNobody] = [await eve.tries("/invite ann"), await eve.tries("/invite zed")]
     assert.match(ofAnn, /^! /m)
-    assert.equal(/^! .*/m.exec(ofAnn)?.[0].replaceAll("ann", "zed"), /^! .*/m.exec(ofNobody)?.[0])
+    assert.equal(/^! .*/m.exec(ofAnn)?.[0].replace(/\bann\b/, "zed"), /^! .*/m.exec(ofNobody)?.[0])
     never(laptop, /eve invites/)
     await laptop.does("/unblock eve")
     await eve.does("/invite ann")

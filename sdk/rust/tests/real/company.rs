@@ -47,7 +47,7 @@ impl Company {
         let tls = TlsArgs {
             tls_cert: put("gateway.pem", &issued.certificate),
             tls_key: put("gateway-key.pem", &issued.key),
-            tls_ca: put("ca.pem", &authority.certificate().to_string()),
+            tls_ca: put("ca.pem", authority.certificate()),
             tls_reload_seconds: 60,
             ..TlsArgs::default()
         };

@@ -203,7 +203,7 @@ async fn a_chat_has_a_name_times_pages_waiting_messages_and_typing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_admins_who_remove_one_another_in_a_partition_are_both_out() {
+async fn of_two_admins_who_remove_one_another_in_a_partition_the_one_in_the_log_stays() {
     let company = Company::start(2).await;
     let [ann, cy] = company.phones(["ann", "cy"]).await;
     let bob = company.device("bob", "phone", 1).await;
@@ -218,11 +218,37 @@ async fn two_admins_who_remove_one_another_in_a_partition_are_both_out() {
     assert!(matches!(bob.remove(&group, &[id("ann")]).await.unwrap(), Committed::Provisional { .. }));
     assert!(matches!(ann.remove(&group, &[id("bob")]).await.unwrap(), Committed::Accepted { .. }));
     company.heal();
-    are_all(&[&cy], &group).await;
-    assert_eq!(admins(&cy, &group), ["cy"]);
+    until("bob learns it", || matches!(bob.group(&group).unwrap().status, Status::Left(_))).await;
+    ann.send(&group, "still here").await.unwrap();
+    are_all(&[&ann, &cy], &group).await;
+    assert_eq!(admins(&cy, &group), ["ann"]);
     for running in running {
         running.stop().await;
     }
+    company.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_rights_makes_the_removal_that_an_admin_made_on_a_lost_branch() {
+    let company = Company::start(2).await;
+    let [stalker, cy] = company.phones(["stalker", "cy"]).await;
+    let ann = company.device("ann", "phone", 1).await;
+    let group = group_of(GroupKind::Demls, &ann, &[&stalker, &cy]).await;
+    ann.set_member_rights(&group, Rights::ADMINS_ONLY).await.unwrap();
+    let running = cy.start();
+
+    company.cut();
+    ann.set_role(&group, &id("stalker"), Role::Banned).await.unwrap();
+    // It wins the epoch, with a device that the removal on the branch does not name.
+    let second = company.device("stalker", "second", 0).await;
+    assert_eq!(second.join_own_groups().await.unwrap().len(), 1);
+    company.heal();
+    until("cy has removed it", || matches!(cy.group(&group).unwrap().members[..], [_, _, ref last] if last == second.id().as_bytes())).await;
+    let ann_is_back = ann.start();
+    are_all(&[&ann, &cy], &group).await;
+    assert_eq!(cy.roles(&group).unwrap().unwrap().role(b"stalker"), Role::Banned);
+    running.stop().await;
+    ann_is_back.stop().await;
     company.stop().await;
 }
 
