@@ -38,6 +38,25 @@ test("a DeMLS group is used like any other", async () => {
   assert.deepEqual([bobs.kind, bobs.epoch, bobs.members], ["demls", 3, ["ann", "bob"]])
 })
 
+test("who is removed from a DeMLS group is told, reads nothing more, and can be invited again", async () => {
+  const [nat, oli] = [await meet("nat"), await meet("oli")]
+  const group = await nat.client.create({ kind: "demls", members: ["oli"] })
+  const { group: olis } = await oli.next("joined")
+  await group.remove("oli")
+  const { reason, by } = await oli.next("left")
+  assert.deepEqual([reason, by], ["removed", "nat"])
+  await assert.rejects(olis.send("is anybody there?"), { reason: "NOT_A_MEMBER" })
+  await group.send("without oli")
+  await group.invite("oli")
+  await oli.next("joined")
+  await group.send("with oli")
+  await oli.next("message")
+  assert.deepEqual(
+    (await olis.messages()).map(({ text }) => text),
+    ["with oli"],
+  )
+})
+
 test("a DiMLS group needs nobody to agree, and goes on with other members in a successor", async () => {
   const [cem, dot] = [await meet("cem"), await meet("dot")]
   const group = await cem.client.create({ kind: "dimls", members: ["dot"] })
