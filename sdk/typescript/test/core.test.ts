@@ -93,6 +93,27 @@ test("all groups are followed on one stream", async () => {
   assert.deepEqual(streams.sort(), ["Listen", "WatchWelcomes"])
 })
 
+test("groups that come while the stream is on its way get no stream of their own", async () => {
+  const streams: string[] = []
+  let arrive = () => {}
+  const arrived = new Promise<void>((resolve) => {
+    arrive = resolve
+  })
+  const slow: Interceptor = (next) => async (request) => {
+    if (request.stream) streams.push(request.method.name)
+    if (request.method.name === "Listen") await arrived
+    return next(request)
+  }
+  const [pia, qin] = [await meet("pia", undefined, [slow]), await meet("qin")]
+  for (let count = 0; count < 5; count++) await pia.client.create({ members: ["qin"] })
+  arrive()
+  for (const { id } of pia.client.groups) {
+    await (await qin.next("joined", ({ group }) => group.id === id)).group.send(id)
+    await pia.next("message", ({ text }) => text === id)
+  }
+  assert.deepEqual(streams.sort(), ["Listen", "WatchWelcomes"])
+})
+
 test("a message writes less than 10 kB, also to many members after many commits", async () => {
   const readers = Array.from({ length: 40 }, (_, number) => `reader-${number}`)
   for (const id of readers) await (await meet(id)).client.close()

@@ -20,6 +20,8 @@ interface Running {
 
 export class Calls {
   readonly #running = new Map<number, Running>()
+  /** Settles when the gateway has answered the newest `Listen`. */
+  #listening: Promise<unknown> = Promise.resolve()
 
   constructor(
     private readonly transport: Transport,
@@ -75,6 +77,8 @@ export class Calls {
     const method = [...Gateway.methods, ...DimlsGroups.methods].find(({ parent, name }) => path === `/${parent.typeName}/${name}`)
     if (!method) throw new ConnectError(`there is no call ${path}`, Code.Unimplemented)
     const [request, { signal }] = [fromBinary(method.input, message), running.stop]
+    // If it overtook its stream, each of its groups would get a stream of its own, and a browser has only six.
+    if (method === Gateway.method.changeListen) await this.#listening
     if (method.methodKind === "unary") {
       const answer = await this.transport.unary({ ...method, methodKind: "unary" }, signal, timeoutMs, undefined, request)
       return this.give({ type: "answer", call, message: toBinary(method.output, answer.message) })
@@ -85,8 +89,9 @@ export class Calls {
     const silence = () => setTimeout(() => running.stop.abort(new ConnectError("a stream has fallen silent", Code.Unavailable)), SILENCE_MS)
     let timer = silence()
     try {
-      const answers = await this.transport.stream({ ...method, methodKind: "server_streaming" }, signal, undefined, undefined, requests)
-      for await (const answer of answers.message) {
+      const answers = this.transport.stream({ ...method, methodKind: "server_streaming" }, signal, undefined, undefined, requests)
+      if (method === Gateway.method.listen) this.#listening = answers.catch(() => {})
+      for await (const answer of (await answers).message) {
         clearTimeout(timer)
         this.give({ type: "answer", call, message: toBinary(method.output, answer) })
         running.unread++
