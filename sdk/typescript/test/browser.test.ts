@@ -73,8 +73,9 @@ async function visit(page: Page, id: string, address = gateway.address): Promise
   )
 }
 
-test("a page and a program talk; the page is closed, opened again, and goes on", async () => {
+test("a page and a program talk; the page is closed, opened again, and goes on", async (t) => {
   const [tab, bob] = [await (await browser.newContext()).newPage(), await open(gateway.address, "bob")]
+  t.after(() => bob.client.close())
   await visit(tab, "ann")
   const id = await tab.evaluate(async () => {
     const group = await client.create()
@@ -95,7 +96,6 @@ test("a page and a program talk; the page is closed, opened again, and goes on",
   assert.deepEqual(members, ["ann", "bob"])
   assert.deepEqual(said, ["hello from a browser", "while the page was closed", "back again"])
   await bob.next("message", ({ text }) => text === "back again")
-  await bob.client.close()
 })
 
 test("an app downloads at most 1.5 MB, unless it has a state of format 1", async () => {
@@ -123,8 +123,9 @@ test("tabs share one state, whose core runs in a worker, and go on when the firs
   assert.deepEqual(said, ["from the second", "alone"])
 })
 
-test("a service worker that is woken joins and reads while no page has the client", async () => {
+test("a service worker that is woken joins and reads while no page has the client", async (t) => {
   const [tab, gus] = [await (await browser.newContext()).newPage(), await open(gateway.address, "gus")]
+  t.after(() => gus.client.close())
   await visit(tab, "fay")
   await tab.evaluate(() => client.close())
   const group = await gus.client.create({ members: ["fay"] })
@@ -143,7 +144,6 @@ test("a service worker that is woken joins and reads while no page has the clien
   await devTools.send("ServiceWorker.deliverPushMessage", { origin: new URL(tab.url()).origin, registrationId: await registered, data })
   await tab.waitForFunction(() => heard.length > 0)
   assert.deepEqual(await tab.evaluate(() => heard), ["woken: wake up"])
-  await gus.client.close()
 })
 
 test("two browsers talk on both sides of a cut, and have read everything after it", async () => {

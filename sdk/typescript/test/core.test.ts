@@ -114,6 +114,22 @@ test("groups that come while the stream is on its way get no stream of their own
   assert.deepEqual(streams.sort(), ["Listen", "WatchWelcomes"])
 })
 
+test("sync takes in invitations also over a slow network", async () => {
+  const store = new MemoryStore()
+  await (await meet("ray", store)).client.close()
+  const group = await (await meet("sue")).client.create({ members: ["ray"] })
+  await group.send("wake up")
+  const slow: Interceptor = (next) => async (request) => {
+    await setTimeout(600)
+    return next(request)
+  }
+  const { client } = await meet("ray", store, [slow])
+  const heard: string[] = []
+  client.on("message", ({ text }) => heard.push(text))
+  await client.sync()
+  assert.deepEqual(heard, ["wake up"])
+})
+
 test("a message writes less than 10 kB, also to many members after many commits", async () => {
   const readers = Array.from({ length: 40 }, (_, number) => `reader-${number}`)
   for (const id of readers) await (await meet(id)).client.close()

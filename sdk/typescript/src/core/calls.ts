@@ -1,6 +1,6 @@
 // Makes the core's calls, through any transport of Connect.
 import { fromBinary, toBinary } from "@bufbuild/protobuf"
-import { Code, ConnectError, type Transport } from "@connectrpc/connect"
+import { Code, ConnectError, createClient, type Transport } from "@connectrpc/connect"
 import { DimlsGroups } from "../../gen/concordat/gateway/v1/dimls_pb.js"
 import { Gateway } from "../../gen/concordat/gateway/v1/gateway_pb.js"
 import { ErrorInfoSchema } from "../../gen/google/rpc/error_details_pb.js"
@@ -44,6 +44,16 @@ export class Calls {
       if (call.timeoutMs === undefined) this.report(error)
       this.fail(call.call, error)
     }
+  }
+
+  /** Whether the inbox has a Welcome. Not if that cannot be learnt: the core's own calls then say why. */
+  async hasWelcome(signal: AbortSignal): Promise<boolean> {
+    const events = createClient(Gateway, this.transport).listen({ welcomes: {}, untilCaughtUp: true }, { signal, timeoutMs: SILENCE_MS })
+    let found = false
+    try {
+      for await (const { event } of events) found ||= event.case === "welcome"
+    } catch {}
+    return found
   }
 
   /** Tells the core that a call has failed. */

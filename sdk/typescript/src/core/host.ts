@@ -17,6 +17,8 @@ const FORMAT = 2
 const BLOCK = "block/"
 /** Never has a value. Deleting anything makes a store drop the old values that it may still have. */
 const ERASED = "erased"
+/** Invitations that keep coming do not hold `sync()` for longer. */
+const INBOX_WAIT_MS = 30_000
 
 const keyOf = (block: number) => BLOCK + block.toString(16).padStart(8, "0")
 /** The core takes whole numbers only. */
@@ -81,8 +83,14 @@ export class Host implements Core {
     await this.#ask((number) => ({ type: "open", number, file: concat(blocks.map(([, block]) => block)), settings }))
   }
 
-  request(request: Request): Promise<unknown> {
-    return this.#ask((number) => ({ type: "request", number, request }))
+  async request(request: Request): Promise<unknown> {
+    const ask = () => this.#ask((number) => ({ type: "request", number, request }))
+    if (request.type === "syncAll") {
+      // The core takes a short silence for an empty inbox, and a slow network is silent, too.
+      const end = Date.now() + INBOX_WAIT_MS
+      while (Date.now() < end && (await this.#calls.hasWelcome(this.#stopped.signal))) await ask()
+    }
+    return ask()
   }
 
   close(): Promise<void> {
