@@ -38,6 +38,25 @@ test("a DeMLS group is used like any other", async () => {
   assert.deepEqual([bobs.kind, bobs.epoch, bobs.members], ["demls", 3, ["ann", "bob"]])
 })
 
+test("who is removed from a DeMLS group is told, reads nothing more, and can be invited again", async () => {
+  const [nat, oli] = [await meet("nat"), await meet("oli")]
+  const group = await nat.client.create({ kind: "demls", members: ["oli"] })
+  const { group: olis } = await oli.next("joined")
+  await group.remove("oli")
+  const { reason, by } = await oli.next("left")
+  assert.deepEqual([reason, by], ["removed", "nat"])
+  await assert.rejects(olis.send("is anybody there?"), { reason: "NOT_A_MEMBER" })
+  await group.send("without oli")
+  await group.invite("oli")
+  await oli.next("joined")
+  await group.send("with oli")
+  await oli.next("message")
+  assert.deepEqual(
+    (await olis.messages()).map(({ text }) => text),
+    ["with oli"],
+  )
+})
+
 test("a DiMLS group needs nobody to agree, and goes on with other members in a successor", async () => {
   const [cem, dot] = [await meet("cem"), await meet("dot")]
   const group = await cem.client.create({ kind: "dimls", members: ["dot"] })
@@ -72,6 +91,43 @@ test("all groups are followed on one stream", async () => {
     await eli.next("message", ({ text }) => text === id)
   }
   assert.deepEqual(streams.sort(), ["Listen", "WatchInbox"])
+})
+
+test("groups that come while the stream is on its way get no stream of their own", async () => {
+  const streams: string[] = []
+  let arrive = () => {}
+  const arrived = new Promise<void>((resolve) => {
+    arrive = resolve
+  })
+  const slow: Interceptor = (next) => async (request) => {
+    if (request.stream) streams.push(request.method.name)
+    if (request.method.name === "Listen") await arrived
+    return next(request)
+  }
+  const [pia, qin] = [await meet("pia", undefined, [slow]), await meet("qin")]
+  for (let count = 0; count < 5; count++) await pia.client.create({ members: ["qin"] })
+  arrive()
+  for (const { id } of pia.client.groups) {
+    await (await qin.next("joined", ({ group }) => group.id === id)).group.send(id)
+    await pia.next("message", ({ text }) => text === id)
+  }
+  assert.deepEqual(streams.sort(), ["Listen", "WatchInbox"])
+})
+
+test("sync takes in invitations also over a slow network", async () => {
+  const store = new MemoryStore()
+  await (await meet("ray", store)).client.close()
+  const group = await (await meet("sue")).client.create({ members: ["ray"] })
+  await group.send("wake up")
+  const slow: Interceptor = (next) => async (request) => {
+    await setTimeout(600)
+    return next(request)
+  }
+  const { client } = await meet("ray", store, [slow])
+  const heard: string[] = []
+  client.on("message", ({ text }) => heard.push(text))
+  await client.sync()
+  assert.deepEqual(heard, ["wake up"])
 })
 
 test("a message writes less than 10 kB, also to many members after many commits", async () => {

@@ -1,6 +1,6 @@
 // Makes the core's calls, through any transport of Connect.
 import { fromBinary, toBinary } from "@bufbuild/protobuf"
-import { Code, ConnectError, type Transport } from "@connectrpc/connect"
+import { Code, ConnectError, createClient, type Transport } from "@connectrpc/connect"
 import { DimlsGroups } from "../../gen/concordat/gateway/v1/dimls_pb.js"
 import { Gateway } from "../../gen/concordat/gateway/v1/gateway_pb.js"
 import { People } from "../../gen/concordat/gateway/v1/people_pb.js"
@@ -21,6 +21,10 @@ interface Running {
 
 export class Calls {
   readonly #running = new Map<number, Running>()
+  /** What says which device calls. Known from the core's first call on. */
+  #header: Record<string, string> | undefined
+  /** Settles when the gateway has answered the newest `Listen`. */
+  #listening: Promise<unknown> = Promise.resolve()
 
   constructor(
     private readonly transport: Transport,
@@ -43,6 +47,18 @@ export class Calls {
       if (call.timeoutMs === undefined) this.report(error)
       this.fail(call.call, error)
     }
+  }
+
+  /** Whether the inbox may have a Welcome. Not if that cannot be learnt: the core's own calls then say why. */
+  async hasWelcome(signal: AbortSignal): Promise<boolean> {
+    const headers = this.#header
+    if (!headers) return true
+    const events = createClient(Gateway, this.transport).listen({ welcomes: {}, untilCaughtUp: true }, { signal, headers, timeoutMs: SILENCE_MS })
+    let found = false
+    try {
+      for await (const { event } of events) found ||= event.case === "welcome"
+    } catch {}
+    return found
   }
 
   /** Tells the core that a call has failed. */
@@ -76,7 +92,10 @@ export class Calls {
     const method = [...Gateway.methods, ...DimlsGroups.methods, ...People.methods].find(({ parent, name }) => path === `/${parent.typeName}/${name}`)
     if (!method) throw new ConnectError(`there is no call ${path}`, Code.Unimplemented)
     const [request, { signal }] = [fromBinary(method.input, message), running.stop]
-    const header = device === undefined ? undefined : { "concordat-device": device }
+    const header = device === undefined ? {} : { "concordat-device": device }
+    this.#header = header
+    // If it overtook its stream, each of its groups would get a stream of its own, and a browser has only six.
+    if (method === Gateway.method.changeListen) await this.#listening
     if (method.methodKind === "unary") {
       const answer = await this.transport.unary({ ...method, methodKind: "unary" }, signal, timeoutMs, header, request)
       return this.give({ type: "answer", call, message: toBinary(method.output, answer.message) })
@@ -87,8 +106,9 @@ export class Calls {
     const silence = () => setTimeout(() => running.stop.abort(new ConnectError("a stream has fallen silent", Code.Unavailable)), SILENCE_MS)
     let timer = silence()
     try {
-      const answers = await this.transport.stream({ ...method, methodKind: "server_streaming" }, signal, undefined, header, requests)
-      for await (const answer of answers.message) {
+      const answers = this.transport.stream({ ...method, methodKind: "server_streaming" }, signal, undefined, header, requests)
+      if (method === Gateway.method.listen) this.#listening = answers.catch(() => {})
+      for await (const answer of (await answers).message) {
         clearTimeout(timer)
         this.give({ type: "answer", call, message: toBinary(method.output, answer) })
         running.unread++
