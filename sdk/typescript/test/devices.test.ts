@@ -1,7 +1,6 @@
 // People, consent and waiting messages: what the example messenger does not reach.
 import assert from "node:assert/strict"
 import { after, before, type TestContext, test } from "node:test"
-import { setTimeout } from "node:timers/promises"
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
 import { deviceOf, MemoryStore, personOf, tsMls } from "../src/node.js"
 import { type Circumstances, open } from "./people.js"
@@ -132,8 +131,8 @@ test("a DiMLS group has named devices as members, and none of the rest", { timeo
   const group = await eve.client.create({ kind: "dimls", members: [fay.client.id] })
   const calls = [group.rename("no"), group.setRights("everybody"), group.page(), group.queue("no"), group.sendTransient("no"), group.decline()]
   await Promise.all(calls.map((call) => assert.rejects(call, { reason: "WRONG_KIND" })))
-  while ((await fay.client.joinDimls()).length === 0) await group.sync()
-  while (!group.members.includes(fay.client.id)) await setTimeout(20, undefined, { signal: t.signal })
+  await group.sync()
+  assert.equal((await fay.client.joinDimls()).length, 1)
   await group.send("hello")
   const { person, device } = await fay.next("message")
   assert.deepEqual([person, device], ["eve", "pc"])
