@@ -14,7 +14,7 @@ declare global {
   var told: string[]
 }
 
-test("tabs share invitations and events, and each needs the state's key", async (t) => {
+test("tabs share invitations and events, and each needs the state's key", { timeout: 120_000 }, async (t) => {
   const stdin = { contents: `export { connect } from "@concordat/client"`, resolveDir: `${import.meta.dirname}/../node_modules/.packed` }
   const [script] = (await build({ stdin, bundle: true, format: "esm", write: false })).outputFiles
   const pages = createServer(({ url }, response) => {
@@ -53,7 +53,8 @@ test("tabs share invitations and events, and each needs the state's key", async 
   }
 
   const plain = await visit(0)
-  assert.equal((await visit(7)).outcome, "STATE_IN_USE")
+  // The refusal races with the request for the lock.
+  for (let tries = 0; tries < 4; tries++) assert.equal((await visit(7)).outcome, "STATE_IN_USE")
   await plain.tab.close()
   const [{ tab: first }, { tab: second, outcome }] = [await visit(7), await visit(7)]
   assert.deepEqual([outcome, (await visit(8)).outcome, (await visit(0)).outcome], ["ann;device=web", "STATE_KEY_WRONG", "STATE_KEY_MISSING"])

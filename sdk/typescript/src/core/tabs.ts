@@ -44,6 +44,7 @@ class Tab implements Core {
   /** If this tab leads. */
   #core: Core | undefined
   #leader: string | undefined
+  #hasLock = false
 
   constructor(
     private readonly state: string,
@@ -57,6 +58,8 @@ class Tab implements Core {
     const { signal } = this.#closed
     const closed = new Promise((resolve) => signal.addEventListener("abort", resolve))
     const lead = async () => {
+      if (signal.aborted) return
+      this.#hasLock = true
       this.#core = await open((news) => this.#post({ type: "news", news }))
       this.#announce()
       await closed
@@ -82,7 +85,8 @@ class Tab implements Core {
 
   async close(): Promise<void> {
     this.#fail(closedError())
-    await this.#ended
+    // A request for the lock that is aborted just after it was made may stay pending for as long as another tab leads.
+    if (this.#hasLock) await this.#ended
     this.#channel.close()
   }
 
