@@ -68,12 +68,16 @@ pub fn shut_down() {
 }
 
 /// Works on the threads of this library. Whoever waits for it may stop waiting: the work goes on.
-pub(crate) async fn work<T: Send + 'static>(
+pub(crate) fn work<T: Send + 'static>(
     work: impl Future<Output = Result<T, ConcordatError>> + Send + 'static,
-) -> Result<T, ConcordatError> {
-    let work = async { ENDING.run_until_cancelled(work).await.unwrap_or(Err(ConcordatError::Stopped)) };
-    let done = runtime()?.spawn(UNDER_WAY.track_future(work)).await;
-    done.map_err(|panic| ConcordatError::Failed(panic.to_string()))?
+) -> impl Future<Output = Result<T, ConcordatError>> + Send {
+    // At once: each future around it would copy it on the app's thread, whose stack may be small.
+    let work = Box::pin(work);
+    async {
+        let work = async { ENDING.run_until_cancelled(work).await.unwrap_or(Err(ConcordatError::Stopped)) };
+        let done = runtime()?.spawn(UNDER_WAY.track_future(work)).await;
+        done.map_err(|panic| ConcordatError::Failed(panic.to_string()))?
+    }
 }
 
 /// Hears everything that happens in a client.

@@ -96,7 +96,7 @@ impl Client {
         // The new members are told the name. If that fails it waits in the outbox.
         if invited.is_ok()
             && self.record(group)?.name.is_some()
-            && let Err(error) = self.flush(group).await
+            && let Err(error) = Box::pin(self.flush(group)).await
         {
             tracing::debug!(%error, "new members are not told the group's name yet");
         }

@@ -182,13 +182,13 @@ impl Client {
         intent.check(&self.record(group)?, self.id())?;
         let mut add = self.with_devices(std::mem::take(&mut intent.add)).await?;
         if add.iter().all(|add| named.contains(&add.client_id)) {
-            return self.commit_locked(group, Intent { add, ..intent }, whole).await;
+            return Box::pin(self.commit_locked(group, Intent { add, ..intent }, whole)).await;
         }
         let mut all = Invited { committed: Committed::NothingToDo, missing: Vec::new() };
         while !add.is_empty() {
             let room = MAX_INTENT_MEMBERS.saturating_sub(intent.len()).min(add.len());
             let part = Intent { add: add.drain(..room).collect(), ..std::mem::take(&mut intent) };
-            all.extend(self.commit_locked(group, part, false).await?);
+            all.extend(Box::pin(self.commit_locked(group, part, false)).await?);
         }
         // A phone in a drawer does not keep its person out. It joins by itself when it is used again.
         let members = self.group(group)?.members;

@@ -181,7 +181,7 @@ impl Client {
         loop {
             // Nothing is encrypted for a stolen device.
             if self.gone(group) != Some(Gone::None) && self.with_store(|store| store.outbox_len(group))? > 0 {
-                self.remove_gone_locked(group).await?;
+                Box::pin(self.remove_gone_locked(group)).await?;
             }
             let item = match self.with(group, |work| work.next_item(until, self.me()))? {
                 Next::Done => return Ok(()),
