@@ -14,6 +14,9 @@ client.on("message", async ({ group, text }) => {
     console.log(i)
     if (i % 3 === 1) await group.update()
   }
-  await group.send(`again: ${text}`)
+  // The disk can run full between the gateway's answer and its storing. The client then finishes the send by itself.
+  await group.send(`again: ${text}`).catch((error) => {
+    if (error.reason !== "STATE_UNWRITABLE") throw error
+  })
 })
 console.log("ready")
