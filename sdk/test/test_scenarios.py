@@ -2,6 +2,7 @@
 
 Each is a process (`echo/`, and `concordat-echo` for Rust) that prints "ready" and then answers every message with "again: " and its text. Before
 it answers "renew" it renews its keys three times. After "count" it sends numbers, prints each that is in the log, and renews its keys in between.
+"ping" gets no answer: it prints "pong" when it is done with all before.
 """
 
 import asyncio
@@ -191,6 +192,10 @@ class WithTokens(Members):
             for process in self.processes.values():
                 resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
 
+        # Their last answers are in the log, but a send that has yet to store that would fail.
+        await self.group.send("ping")
+        for name in COMMANDS:
+            self.assertEqual(await self.line(name), "pong", name)
         leave_room(1)
         await self.group.send("while the disk is full")
         # Time to fail in. Whoever answers has said something that it could not store.

@@ -12,6 +12,10 @@ fun main(args: Array<String>) = runBlocking {
         val event = client.nextEvent() ?: break
         if (event !is Event.Message || event.message.text.startsWith("again: ")) continue
         val (group, text) = event.group to event.message.text
+        if (text == "ping") {
+            println("pong")
+            continue
+        }
         if (text == "renew") repeat(3) { group.update() }
         var number = 0
         while (text == "count") {

@@ -15,6 +15,9 @@ async def main(name: str, state: str, gateway: str, ca: str | None = None, token
         if not event.is_message() or event.message.text.startswith("again: "):
             continue
         group, text = event.group, event.message.text
+        if text == "ping":
+            print("pong", flush=True)
+            continue
         for _ in range(3 if text == "renew" else 0):
             await group.update()
         for number in itertools.count() if text == "count" else ():

@@ -34,6 +34,10 @@ async fn main() -> anyhow::Result<()> {
         let (group, text) = (&event.group, String::from_utf8(body)?);
         match &text[..] {
             text if text.starts_with("again: ") => continue,
+            "ping" => {
+                println!("pong");
+                continue;
+            }
             "renew" => {
                 for _ in 0..3 {
                     client.update(group).await?;
