@@ -10,6 +10,7 @@ use crate::{
     limits::{GONE_WAIT, MAX_INTENT_MEMBERS},
     runtime::timeout,
     store::Status,
+    transport::CallError,
 };
 
 /// What a client knows of a group's gone members.
@@ -27,20 +28,21 @@ impl Client {
     pub async fn remove_gone(&self, group: &GroupId) -> Result<(), Error> {
         let locks = self.locks(group);
         let _guard = locks.send.lock().await;
-        self.remove_gone_locked(group).await
+        match self.remove_gone_locked(group).await? {
+            true => Ok(()),
+            false => Err(CallError::lost("it does not say in time who was revoked").into()),
+        }
     }
 
-    /// The caller holds the send lock, so that nothing is encrypted meanwhile.
-    pub(super) async fn remove_gone_locked(&self, group: &GroupId) -> Result<(), Error> {
+    /// The caller holds the send lock, so that nothing is encrypted meanwhile. Returns false if a DeMLS group has to go on without an answer.
+    pub(super) async fn remove_gone_locked(&self, group: &GroupId) -> Result<bool, Error> {
         // Before asking, so that what is heard meanwhile is not lost.
         let before = lock(&self.inner.gone).insert(group.clone(), Gone::None);
         let removed = self.ask_and_remove(group).await;
-        if removed.is_err() {
-            let mut gone = lock(&self.inner.gone);
-            match before {
-                Some(Gone::Some) => gone.insert(group.clone(), Gone::Some),
-                _ => gone.remove(group),
-            };
+        if before == Some(Gone::Some) && !matches!(removed, Ok(true)) {
+            lock(&self.inner.gone).insert(group.clone(), Gone::Some);
+        } else if removed.is_err() {
+            self.doubt_gone(Some(group));
         }
         removed
     }
@@ -66,16 +68,19 @@ impl Client {
         }
     }
 
-    async fn ask_and_remove(&self, group: &GroupId) -> Result<(), Error> {
+    async fn ask_and_remove(&self, group: &GroupId) -> Result<bool, Error> {
         let record = self.record(group)?;
         if record.status != Status::Active || record.leaving {
-            return Ok(());
+            return Ok(true);
         }
         let request = ListGoneMembersRequest { group_id: group.to_bytes() };
         let ask = || self.transport().list_gone_members(request.clone());
         let listed = match record.may_branch() {
             // It is asked again when the quorum is back.
-            true => timeout(GONE_WAIT, ask()).await.ok().and_then(Result::ok),
+            true => match timeout(GONE_WAIT, ask()).await {
+                Ok(answer) if !answer.as_ref().is_err_and(CallError::is_temporary) => answer.ok(),
+                _ => return Ok(false),
+            },
             false => match self.retry(ask).await {
                 Err(error) if error.is_temporary() => return Err(error.into()),
                 // A service that knows no revocations; or one that refuses this client, and says so again at its next call.
@@ -90,6 +95,6 @@ impl Client {
             self.commit_exactly(group, Intent { remove: part.to_vec(), ..Change::new().0 }).await?;
             self.with_record(group, |record| record.gone.clear())?;
         }
-        Ok(())
+        Ok(true)
     }
 }

@@ -174,14 +174,17 @@ impl Client {
 
     async fn drain_from_here(&self, group: &GroupId, until: Option<u64>) -> Result<(), Error> {
         let (mut backoff, most) = (self.backoff(), self.options().max_commit_attempts);
-        let (mut attempts, mut caught_up) = (0, false);
+        let (mut attempts, mut caught_up, mut can_ask) = (0, false, true);
         if self.record(group)?.leaving {
             self.finish_pending_commit(group).await?;
         }
         loop {
             // Nothing is encrypted for a stolen device.
-            if self.gone(group) != Some(Gone::None) && self.with_store(|store| store.outbox_len(group))? > 0 {
-                Box::pin(self.remove_gone_locked(group)).await?;
+            if can_ask
+                && self.gone(group) != Some(Gone::None)
+                && self.with_store(|store| store.outbox_len(group))? > 0
+            {
+                can_ask = Box::pin(self.remove_gone_locked(group)).await?;
             }
             let item = match self.with(group, |work| work.next_item(until, self.me()))? {
                 Next::Done => return Ok(()),

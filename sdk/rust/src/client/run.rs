@@ -242,11 +242,6 @@ impl Client {
             let _guard = locks.commit.lock().await;
             self.replace_former_leaves(group).await?;
         }
-        if self.gone(group) == Some(Gone::Some) {
-            // Everybody has heard it; whoever drew the shortest pause commits.
-            sleep(Duration::from_millis(self.rng().below(PROPOSAL_COMMIT_DELAY.as_millis() as u64))).await;
-            self.remove_gone(group).await?;
-        }
         self.close_if_deserted(group).await?;
         if self.with_store(|store| store.outbox_len(group))? > 0 {
             self.flush(group).await?;
@@ -258,6 +253,12 @@ impl Client {
             if self.owes_commit(group)? {
                 self.commit(group, Change::new()).await?;
             }
+        }
+        // Last: without a quorum it fails, and the rest must go on.
+        if self.gone(group) == Some(Gone::Some) {
+            // Everybody has heard it; whoever drew the shortest pause commits.
+            sleep(Duration::from_millis(self.rng().below(PROPOSAL_COMMIT_DELAY.as_millis() as u64))).await;
+            self.remove_gone(group).await?;
         }
         Ok(())
     }
