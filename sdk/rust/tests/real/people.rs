@@ -196,7 +196,9 @@ async fn a_chat_has_a_name_times_pages_waiting_messages_and_typing() {
             (&heard.group, &heard.sender[..], &heard.body[..]),
             (&group, ann.id().as_bytes(), &b"typing"[..])
         );
-        assert_eq!(ann.sync(&group).await.unwrap().seq, seq, "nothing of it is in the log");
+        assert_eq!(read(&bob, &group).await.len(), 3, "it is not stored");
+        // The log of a DeMLS group gets `Stable` entries at any time.
+        assert!(kind == GroupKind::Demls || ann.sync(&group).await.unwrap().seq == seq);
         running.stop().await;
     }
     company.stop().await;
