@@ -279,7 +279,7 @@ pub(super) struct Unordered<'a> {
     commit: Option<&'a Row>,
     /// UPDATEs over the links, and what the median comes to here, in milliseconds.
     update: Option<(&'a Row, f64)>,
-    /// The same for messages.
+    /// Messages over the links, and what the median comes to here, in milliseconds.
     message: Option<(&'a Row, f64)>,
     /// MLS on the same topology in the size that is nearest.
     mls: Option<&'a Row>,

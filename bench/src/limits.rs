@@ -98,7 +98,7 @@ pub(crate) const MEMBERS: usize = 16;
 /// Commits that are prepared for each second of a load: with one in flight, and at most. Between these it grows with the square root.
 pub(crate) const COMMITS_PREPARED: (f64, f64) = (1000.0, 6000.0);
 
-/// The same for application messages.
+/// Like [`COMMITS_PREPARED`], for application messages.
 pub(crate) const MESSAGES_PREPARED: (f64, f64) = (2000.0, 25_000.0);
 
 /// Commits or messages that are prepared for one load at most. They are kept in memory.

@@ -41,7 +41,7 @@ pub(crate) struct Machine {
 pub(crate) struct Disk {
     /// fdatasync after 1 KiB was added to the end of a file: median.
     pub(crate) append_p50_us: f64,
-    /// The same, 99th percentile.
+    /// fdatasync after 1 KiB was added to the end of a file: 99th percentile.
     pub(crate) append_p99_us: f64,
     /// fdatasync after 1 KiB was written over what was there: median.
     pub(crate) overwrite_p50_us: f64,

@@ -24,7 +24,7 @@ pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// What a node may send ahead on one stream, in bytes. A window is spent once a round trip, so one that begins small and probes holds up
 /// large entries where sites are far apart.
 pub(crate) const CLUSTER_STREAM_WINDOW: u32 = 8 * 1024 * 1024;
-/// The same for all streams of one connection, in bytes.
+/// What a node may send ahead on all streams of one connection, in bytes.
 pub(crate) const CLUSTER_CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 /// How long one submission is retried before its caller is told that it is unavailable.
 pub const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
@@ -188,7 +188,7 @@ pub(crate) const DEMLS_GROUPS_INVITED_MAX: usize = DEMLS_GROUPS_MAX / 2;
 pub(crate) const DEMLS_GROUPS_CROWDED: usize = DEMLS_GROUPS_MAX / 10 * 9;
 /// A DeMLS group that nobody has used for so long is let go. A client that comes after that needs a quorum first.
 pub(crate) const DEMLS_IDLE: Duration = Duration::from_secs(24 * 3600);
-/// The same while the gateway is crowded.
+/// [`DEMLS_IDLE`] while the gateway is crowded.
 pub(crate) const DEMLS_IDLE_CROWDED: Duration = Duration::from_secs(600);
 /// Groups that nobody uses are looked for so often: four times in the time after which they are let go, within these bounds.
 pub(crate) const DEMLS_SWEEP_MIN: Duration = Duration::from_millis(50);
@@ -227,7 +227,7 @@ pub(crate) const KNOWN_BRANCH_ENTRIES_MAX: usize = 4096;
 pub(crate) const BRANCH_IDS_MAX: usize = 1024;
 /// Payload of branch entries in one request or answer, in bytes.
 pub(crate) const BRANCH_PAGE_BYTES: usize = 4 * 1024 * 1024;
-/// The same in an answer to a client, unless one entry is larger. gRPC libraries take 4 MiB by default, framing and head included.
+/// Payload in an answer to a client, unless one entry is larger. gRPC libraries take 4 MiB by default, framing and head included.
 pub(crate) const CLIENT_PAGE_BYTES: usize = 1024 * 1024;
 
 /// How long a submission waits for the mode to be decided before its client is told to come back.
@@ -393,7 +393,7 @@ pub(crate) const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 10_000;
 /// What a client or another gateway may send ahead on one stream, in bytes.
 pub(crate) const CLIENT_STREAM_WINDOW: u32 = 1024 * 1024;
-/// The same for all streams of one connection, in bytes. h2 ends a connection on which it holds more small frames than one for each 512
+/// What may be sent ahead on all streams of one connection, in bytes. h2 ends a connection on which it holds more small frames than one for each 512
 /// bytes of this: it has to be enough for a request on every stream, from the first moment on.
 pub(crate) const CLIENT_CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 

@@ -18,7 +18,7 @@ pub(crate) fn lines(lines: &[Line]) -> Result<String, Error> {
     plot(lines, false)
 }
 
-/// The same as an SVG file of its own. With `from_zero` the values are on a linear axis, however far apart they are.
+/// [`lines`] as an SVG file of its own. With `from_zero` the values are on a linear axis, however far apart they are.
 pub(crate) fn figure(title: &str, sizes: &str, lines: &[Line], from_zero: bool) -> Result<String, Error> {
     let (width, height) = (LEFT + WIDTH + LEGEND, HEIGHT + 90.0);
     let plot = plot(lines, from_zero)?;

@@ -397,7 +397,7 @@ fn unique(number: u64) -> Vec<u8> {
     payload
 }
 
-/// The same bytes, read, framed and written over HTTP/2 without TLS by a process that does nothing else.
+/// A subscription's bytes, read, framed and written over HTTP/2 without TLS by a process that does nothing else.
 async fn floor_of_delivery(plan: &Plan, size: u64) -> anyhow::Result<Flow> {
     let dir = plan.scratch()?;
     let speaker = Speaker::start(dir.path()).await?;

@@ -32,9 +32,9 @@ use crate::mls::{Path, Signatures};
 pub(crate) enum System {
     /// Concordat as it is deployed, with TLS, tokens, validation and access control: real commits, one call each.
     ConcordatCommits,
-    /// The same with real application messages.
+    /// Concordat as it is deployed: real application messages, one call each.
     ConcordatMessages,
-    /// The same messages, over a stream of submissions for each client.
+    /// Concordat as it is deployed: real application messages, over a stream of submissions for each client.
     ConcordatMessagesStream,
     /// Bare: opaque bytes in plaintext, straight to the leaders of Concordat's shards.
     Concordat,

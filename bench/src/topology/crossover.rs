@@ -2,7 +2,7 @@
 
 use super::{dimls::UPDATES, results::Row, sizes::ANY};
 
-/// The same group, with an order (MLS) and without (DiMLS), on one topology.
+/// One group, with an order (MLS) and without (DiMLS), on one topology.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pair<'a> {
     /// Consensus, and what it costs.

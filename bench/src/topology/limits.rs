@@ -29,7 +29,7 @@ pub(crate) const SPLIT_PAUSE: Duration = Duration::from_millis(100);
 /// How long one attempt of a submission may take before the same bytes are sent again.
 pub(crate) const ATTEMPT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The same while links are cut or a leader is dead: what is lost should be noticed soon.
+/// [`ATTEMPT_DEADLINE`] while links are cut or a leader is dead: what is lost should be noticed soon.
 pub(crate) const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Time between two probes of one site.

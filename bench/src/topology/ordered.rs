@@ -221,7 +221,7 @@ async fn commit_at_once(world: &World, path: LoadPath, members: usize) -> anyhow
     Ok(Contention { members, wasted_per_commit: wasted as f64 / members as f64, all_done_ms: millis(took) })
 }
 
-/// The same in a group whose members take turns: each commits when it has the commit of the one before it.
+/// Each member of a group with turns commits once, when it has the commit of the one before it.
 async fn commit_in_turn(
     world: &World,
     chains: &Chains<'_>,

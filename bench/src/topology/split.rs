@@ -39,7 +39,7 @@ pub(crate) struct Split {
     pub(crate) converged: Option<Duration>,
     /// What a client's file grew by for each commit before the split, in bytes.
     pub(crate) bytes_per_commit: f64,
-    /// The same for a plain MLS group.
+    /// What a client's file grew by for each commit of a plain MLS group, in bytes.
     pub(crate) mls_bytes_per_commit: f64,
     /// What the files grew by for each commit of any side while states were retained, in bytes.
     pub(crate) split_bytes_per_commit: f64,

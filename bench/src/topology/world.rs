@@ -136,7 +136,7 @@ impl World {
         self.topology.round_trip(site, &self.topology.home) + quorum(&self.topology, &self.voters) + sync
     }
 
-    /// The same for a commit of this size: where bandwidth is limited, it takes its time on the way to the leader and to the voter.
+    /// [`floor`](Self::floor) for a commit of this size: where bandwidth is limited, it takes its time on the way to the leader and to the voter.
     pub(crate) fn floor_for(&self, site: &str, sync: Duration, bytes: usize) -> Duration {
         let home = &self.topology.home;
         let to_voter = self.voters.iter().filter(|voter| *voter != home);

@@ -127,7 +127,7 @@ impl DmlsGroup {
         Ok(&self.state)
     }
 
-    /// The same, to [`EpochState::settle`] own commits.
+    /// What is to be stored of this state, to [`EpochState::settle`] own commits.
     pub fn state_mut(&mut self) -> Result<&mut EpochState, DemlsError> {
         self.ready()?;
         Ok(&mut self.state)

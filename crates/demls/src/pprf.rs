@@ -119,7 +119,7 @@ impl Pprf {
         Ok(kdf.derive_secret(secret.as_slice(), "pprf")?)
     }
 
-    /// The same, with what [`Pprf::puncture_along`] takes: one walk instead of two. Changes nothing.
+    /// The output for `input`, with what [`Pprf::puncture_along`] takes: one walk instead of two. Changes nothing.
     pub(crate) fn evaluate_to_puncture<C: OpenMlsCrypto>(
         &self,
         kdf: &Kdf<'_, C>,
@@ -151,7 +151,7 @@ impl Pprf {
         self.puncture_along(input, copath)
     }
 
-    /// The same with what is known beside the path of `input`: it was evaluated in this function, which may have been punctured elsewhere
+    /// Punctures with what is known beside the path of `input`: it was evaluated in this function, which may have been punctured elsewhere
     /// since.
     pub(crate) fn puncture_along(&mut self, input: &[u8], copath: Copath) -> Result<(), PprfError> {
         self.check_length(input)?;

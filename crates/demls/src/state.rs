@@ -40,7 +40,7 @@ impl EpochState {
         Ok(())
     }
 
-    /// The same for a commit that was accepted on a branch only: another commit, an external one perhaps, may still turn out to
+    /// Settles a commit that was accepted on a branch only: another commit, an external one perhaps, may still turn out to
     /// follow this state.
     pub fn settle_provisionally<B: Backend>(
         &mut self,

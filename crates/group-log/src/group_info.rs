@@ -38,12 +38,12 @@ pub fn lacks_tree(message: &[u8]) -> bool {
     tree(message).is_some_and(<[u8]>::is_empty)
 }
 
-/// The same GroupInfo with its tree left out. Nothing if it has no `ratchet_tree` extension.
+/// The GroupInfo with its tree left out. Nothing if it has no `ratchet_tree` extension.
 pub fn without_tree(message: &[u8]) -> Option<Vec<u8>> {
     with_tree(message, &[])
 }
 
-/// The same GroupInfo with `tree` as the content of its `ratchet_tree` extension. Nothing if it has none.
+/// The GroupInfo with `tree` as the content of its `ratchet_tree` extension. Nothing if it has none.
 pub fn with_tree(message: &[u8], tree: &[u8]) -> Option<Vec<u8>> {
     let Found { extensions, tree: old } = find(message)?;
     let (before, after) = (extensions.content.start..old.start, old.content.end..extensions.content.end);

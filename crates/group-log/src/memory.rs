@@ -62,7 +62,7 @@ impl MemoryLog {
         decision
     }
 
-    /// The same for a commit whose author has read the log up to the entry `after_void`, which voided another.
+    /// Decides about a commit whose author has read the log up to the entry `after_void`, which voided another.
     pub fn apply_after(&mut self, submission: &Submission, after_void: u64) -> Result<Decision, NotNamed> {
         if let (Some(reopened), Some(head), Content::Commit(_)) =
             (self.reopened, &self.head, &submission.content)

@@ -94,7 +94,7 @@ impl Retention {
         self.due_up_to(prunable(head), head, pruned, now_ms, made_at)
     }
 
-    /// The same where `last` is the last entry that may be given up.
+    /// Like [`due`], where `last` is the last entry that may be given up.
     pub fn due_up_to<E>(
         &self,
         last: u64,

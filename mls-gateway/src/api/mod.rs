@@ -49,7 +49,7 @@ impl Api {
         self.register(&who).await.map(|()| who.client)
     }
 
-    /// The same stream, for as long as which something is held.
+    /// A stream that keeps `held` alive until it is dropped.
     fn holding<T: Send + 'static>(answers: Answers<T>, held: impl Send + 'static) -> Answers<T> {
         Box::pin(answers.inspect(move |_| {
             let _ = &held;

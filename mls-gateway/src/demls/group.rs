@@ -327,7 +327,7 @@ impl Group {
         Ok(())
     }
 
-    /// The same for entries that retention has deleted.
+    /// Takes in entries that retention has deleted.
     pub(super) async fn append_pruned(&self, entries: &[PrunedEntry]) -> Result<(), StoreError> {
         let mut core = self.core.lock().await;
         if core.gone {

@@ -64,7 +64,7 @@ impl Paths {
         }
     }
 
-    /// The same without other gateways.
+    /// Like [`submit`](Self::submit), without a relay through other gateways.
     pub(crate) async fn submit_directly(&self, shard: u32, command: &Command) -> Result<Final, GatewayError> {
         self.cluster.router.submit(shard, command).await
     }

@@ -16,7 +16,7 @@ pub struct Times {
     pub quorum_ttl: Duration,
     /// Between two acknowledgements of a group.
     pub ack_pause: Duration,
-    /// The same while a split is being settled: until everything is stable, everybody keeps what is needed no more.
+    /// Between two acknowledgements after a partition: until everything is stable, everybody keeps what is needed no more.
     pub ack_pause_settling: Duration,
     /// A group that nobody has used for so long is let go.
     pub idle: Duration,

@@ -50,7 +50,7 @@ impl Dgroup {
         Self { standings: vec![Standing::Named; setup.members().len()], setup, creator: None }
     }
 
-    /// The same with one member in another standing.
+    /// This DGroup with one member in another standing.
     #[must_use]
     pub fn with(mut self, member: &ClientId, standing: Standing) -> Self {
         if let Some(number) = self.setup.number(member) {

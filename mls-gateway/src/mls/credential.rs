@@ -39,7 +39,7 @@ pub fn client_of(credential: &Credential) -> Option<Vec<u8>> {
     }
 }
 
-/// The same, of a leaf as it is kept here.
+/// [`client_of`] for a leaf as it is kept here.
 pub(super) fn client_in(identity: &SigningIdentity) -> Option<Vec<u8>> {
     client_of(&match &identity.credential {
         MlsCredential::Basic(basic) => Credential { kind: BASIC, content: basic.identifier.clone() },

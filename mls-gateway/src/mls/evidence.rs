@@ -14,7 +14,7 @@ pub enum Evidence {
     Verified(Effect),
     /// It has proposals that only members understand. The tree that comes with it differs from the one before as the others say.
     Plausible(Effect),
-    /// The same, but no tree comes with it, or one that the readable proposals do not explain.
+    /// It has proposals that only members understand, and comes with no tree, or with one that the readable proposals do not explain.
     Unexplained(Claim),
     /// It is public, and there is no state to hold it against.
     Unchecked {

@@ -18,7 +18,7 @@ use crate::limits::PREFIX_FIRST_BYTES;
 /// What gRPC puts before a message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
 
-/// The same bytes, in other frames. A large frame nearly always begins with a message; if not, no harm is done.
+/// Puts the prefix of a message into a frame of its own. A large frame nearly always begins with a message; if not, no harm is done.
 pub(crate) fn prefix_first(request: Request<Body>) -> Request<Body> {
     request.map(|body| Body::new(PrefixFirst { body, rest: None }))
 }

@@ -20,7 +20,7 @@ async fn fourth(cluster: &Cluster, disk: &str) -> Running {
     fourth_of(cluster, disk, None).await
 }
 
-/// The same in a pod of a StatefulSet.
+/// Starts the fourth node in a pod of a StatefulSet.
 async fn fourth_of(cluster: &Cluster, disk: &str, set: Option<&str>) -> Running {
     // The first start finds free ports, which are remembered; a node has to know its own address before it asks.
     if !cluster.path().join("node-4.ports").exists() {

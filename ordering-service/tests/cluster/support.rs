@@ -262,7 +262,7 @@ pub(crate) fn commit(name: &str, epoch: u64, bytes: &[u8]) -> Bytes {
     group_command(name, epoch, Kind::Commit(commit))
 }
 
-/// The same, with the GroupInfo of the state it leads to.
+/// A commit that ends `epoch`, with the GroupInfo of the state it leads to.
 pub(crate) fn published(name: &str, epoch: u64) -> Bytes {
     let message = Bytes::from(format!("a commit that ends {epoch}"));
     let group_info = Bytes::from(format!("group info of {}", epoch + 1));

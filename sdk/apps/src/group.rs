@@ -72,7 +72,7 @@ pub struct ChatMessage {
     pub is_own: bool,
     /// What was said.
     pub data: Vec<u8>,
-    /// The same as text.
+    /// `data` as text.
     pub text: String,
     /// It was sent without a quorum, and its place is not decided yet. DeMLS groups only.
     pub is_provisional: bool,
@@ -240,7 +240,7 @@ impl Group {
         self.send_data(text.into_bytes()).await
     }
 
-    /// The same with bytes.
+    /// Like `send`, with bytes.
     pub async fn send_data(&self, data: Vec<u8>) -> Result<(), ConcordatError> {
         let id = self.id.clone();
         self.core
@@ -342,7 +342,7 @@ impl Group {
         self.set_rights(preset.into()).await
     }
 
-    /// The same right by right.
+    /// Says right by right what members may do who are no admins.
     pub async fn set_member_rights(&self, rights: Vec<Right>) -> Result<(), ConcordatError> {
         self.set_rights(rights.into_iter().map(mls_client::Right::from).collect()).await
     }

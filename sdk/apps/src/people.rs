@@ -81,7 +81,7 @@ pub struct WaitingMessage {
     pub id: u64,
     /// What is said.
     pub data: Vec<u8>,
-    /// The same as text.
+    /// `data` as text.
     pub text: String,
     /// A gateway may have it, so it cannot be cancelled.
     pub is_submitted: bool,
@@ -98,7 +98,7 @@ pub struct TransientMessage {
     pub person: String,
     /// What was said.
     pub data: Vec<u8>,
-    /// The same as text.
+    /// `data` as text.
     pub text: String,
 }
 

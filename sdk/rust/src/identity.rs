@@ -138,7 +138,7 @@ pub(crate) const FETCHES_TREES: ExtensionType = ExtensionType::Unknown(0xf0c2);
 /// The extension of the GroupContext that holds the roles.
 pub(crate) const ROLES: ExtensionType = ExtensionType::Unknown(group_log::roles::EXTENSION);
 
-/// The same with one more extension type.
+/// This client's capabilities, with one more extension type.
 pub(crate) fn capabilities_with(ciphersuite: Ciphersuite, extension: Option<ExtensionType>) -> Capabilities {
     Capabilities::builder()
         .ciphersuites(vec![ciphersuite])

@@ -88,7 +88,7 @@ impl Provider {
         Provider { crypto, storage: MemoryStorage { values: values.into() }, is_touched: true.into() }
     }
 
-    /// The same crypto over other values.
+    /// This provider's crypto over other values.
     pub(crate) fn replace(&self, values: Values) -> Self {
         Provider::new(Arc::clone(&self.crypto), values)
     }

@@ -198,7 +198,7 @@ impl<'a> Work<'a> {
         Ok(self.suspend(db)?.0)
     }
 
-    /// The same, and returns what the next operation can go on with once the transaction is committed.
+    /// Writes what has changed, and returns what the next operation can go on with once the transaction is committed.
     pub(crate) fn suspend(mut self, db: &Connection) -> Result<(Saved, Option<Open>), Error> {
         self.remember_keys(db)?;
         self.tell_name();
@@ -673,7 +673,7 @@ pub struct GroupView {
     pub repairing: bool,
 }
 
-/// The same id in OpenMLS' type.
+/// A group's id in OpenMLS' type.
 pub(crate) fn mls_group_id(group: &GroupId) -> openmls::prelude::GroupId {
     openmls::prelude::GroupId::from_slice(group.as_bytes())
 }

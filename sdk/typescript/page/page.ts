@@ -7,7 +7,7 @@ import { SITES, type Site } from "./tree.js"
 const NAMES = ["Ann", "Bob", "Carla", "Dan", "Erika", "Farid", "Gina", "Hugo"]
 const KEY = "concordat person"
 
-/** The same after a reload, unless the program was started anew. */
+/** Who this window is: the same person after a reload, unless the program was started anew. */
 async function arrive(): Promise<Person> {
   const last: Person | null = JSON.parse(sessionStorage.getItem(KEY) ?? "null")
   if (last?.group === (await look()).group) return last

@@ -36,7 +36,7 @@ export async function unseal(store: Store, appKey: Uint8Array | undefined): Prom
   return new SealedStore(store, key)
 }
 
-/** The same for who holds the store. With a key, a plain state is converted in one write: after a crash it is all plain or all encrypted. */
+/** The state in `store` for whoever holds the store. With a key, a plain state is converted in one write: after a crash it is all plain or all encrypted. */
 export async function seal(store: Store, appKey: Uint8Array | undefined): Promise<Store> {
   const found = await unseal(store, appKey)
   if (found !== store || !appKey) return found

@@ -113,7 +113,7 @@ impl Links {
         Ok(())
     }
 
-    /// The same for both directions between two sites.
+    /// [`set`](Self::set) for both directions between two sites.
     pub fn set_both(&self, a: &str, b: &str, quality: Quality) -> Result<(), LinkError> {
         self.set(a, b, quality)?;
         self.set(b, a, quality)

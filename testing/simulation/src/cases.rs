@@ -43,7 +43,7 @@ pub enum Case {
     Night,
     /// Under access control, a member of an mls group poses as others, is removed, and tries to come back.
     DishonestMember,
-    /// The same in a demls group, where it is removed on a branch.
+    /// A member of a demls group poses as others, and is removed on a branch.
     DishonestDemlsMember,
 }
 

@@ -34,7 +34,7 @@ pub async fn eventually<T>(
     }
 }
 
-/// The same for a look that does not have to wait itself.
+/// [`eventually`] for a look that does not have to wait itself.
 pub async fn until<T>(
     what: impl Into<String>,
     deadline: Duration,

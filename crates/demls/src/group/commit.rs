@@ -94,7 +94,7 @@ impl DmlsGroup {
         self.commit_those(backend, signer, |_| true, configure)
     }
 
-    /// The same with those queued proposals only for which `takes` holds. Pre-shared keys are nowhere kept, so proposals that need one
+    /// Makes a commit with those queued proposals only for which `takes` holds. Pre-shared keys are nowhere kept, so proposals that need one
     /// are dropped.
     pub fn commit_those<B: Backend>(
         &mut self,
@@ -106,7 +106,7 @@ impl DmlsGroup {
         self.try_commit_those(backend, signer, takes, |builder| Ok(configure(builder)))
     }
 
-    /// The same where `configure` can fail, as proposing extensions can.
+    /// Like [`commit_those`](Self::commit_those), where `configure` can fail, as proposing extensions can.
     pub fn try_commit_those<B: Backend>(
         &mut self,
         backend: &B,
@@ -254,7 +254,7 @@ impl DmlsGroup {
         Ok(merged)
     }
 
-    /// The same for a commit on a branch: another commit, an external one perhaps, may still turn out to follow this state, which
+    /// Merges a commit on a branch: another commit, an external one perhaps, may still turn out to follow this state, which
     /// therefore keeps its external secret.
     pub fn merge_provisionally<B: Backend>(
         mut self,

@@ -136,7 +136,7 @@ pub fn follow<V: ForkView>(
     Ok(check(&draft, entry).map(|()| draft.finish().unwrap_or_default()))
 }
 
-/// The same for an entry that retention has deleted. What only its payload could prove is believed: its id, its chain hash, what is owed
+/// Takes in an entry that retention has deleted. What only its payload could prove is believed: its id, its chain hash, what is owed
 /// and what has lost. The first entry that is kept is checked against the last of these hashes.
 pub fn follow_pruned<V: ForkView>(
     view: &V,

@@ -33,7 +33,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// The same for a commit that ends its group, because it has a ReInit proposal (RFC 9420 section 11.2): nothing is accepted after it,
+    /// Says that the commit ends its group, because it has a ReInit proposal (RFC 9420 section 11.2): nothing is accepted after it,
     /// unless it is voided.
     #[must_use]
     pub fn ending_group(mut self) -> Change {
@@ -41,14 +41,14 @@ impl Change {
         self
     }
 
-    /// The same for a commit whose GroupInfo is kept beside its entry.
+    /// Says that the commit's GroupInfo is kept beside its entry.
     #[must_use]
     pub fn with_group_info(mut self) -> Change {
         (self.head.group_info_seq, self.head.group_info_epoch) = (self.seq, self.head.epoch);
         self
     }
 
-    /// The same for a create or a commit beside whose entry a Welcome for these is kept.
+    /// Says that a Welcome for these recipients is kept beside the entry of the create or commit.
     #[must_use]
     pub fn welcoming(mut self, recipients: &[WelcomeRecipient]) -> Change {
         self.welcomes = welcome_notes(recipients);

@@ -60,7 +60,7 @@ impl GroupRows {
         self.store.write(self.deletion())
     }
 
-    /// The same, and its bytes leave the files with the next [`Store::scrub`].
+    /// Forgets the group, and its bytes leave the files with the next [`Store::scrub`].
     pub(crate) fn erase(&self) -> Result<(), StoreError> {
         let mut batch = self.deletion();
         batch.put(super::erasure::UNSCRUBBED, self.store.db.latest_sequence_number().to_be_bytes());
@@ -93,7 +93,7 @@ impl GroupRows {
         Ok(entry)
     }
 
-    /// The same for an entry that retention has deleted. Payloads before it go, too: what is kept of a log has no gaps.
+    /// Takes in an entry that retention has deleted. Payloads before it go, too: what is kept of a log has no gaps.
     pub(crate) fn append_pruned(&self, pruned: &PrunedEntry, oldest: u64) -> Result<(), StoreError> {
         let change = follow_pruned(self, pruned)??;
         let mut batch = WriteBatch::default();

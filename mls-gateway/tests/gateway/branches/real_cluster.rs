@@ -1,4 +1,4 @@
-//! The same against a real cluster: nodes that stop and come back, on real disks.
+//! Branches against a real cluster: nodes that stop and come back, on real disks.
 
 use std::time::{Duration, Instant};
 

@@ -54,7 +54,7 @@ pub async fn sites(cluster: &FakeCluster, count: usize, linked: impl Fn(usize, u
     in_front_of(cluster.addresses(), count, linked, times()).await
 }
 
-/// The same in front of these nodes, with these times.
+/// Sites in front of these nodes, with these times.
 pub async fn in_front_of(
     ordering: Vec<String>,
     count: usize,

@@ -18,7 +18,7 @@ pub enum Server {
     Relay,
     /// Gateways, to clients.
     Gateway,
-    /// The same, about people.
+    /// Gateways, to clients, about people.
     People,
     /// Gateways without a cluster, to clients.
     Dimls,

@@ -65,12 +65,12 @@ impl World {
         Self::start_replacing(None).await
     }
 
-    /// The same, with connections that are replaced after so many seconds.
+    /// A world with connections that are replaced after so many seconds.
     pub async fn start_replacing(connection_seconds: Option<u64>) -> Self {
         Self::start_with(connection_seconds, |_| {}).await
     }
 
-    /// The same, with nodes that are configured in another way.
+    /// A world with nodes that are configured in another way.
     pub async fn start_with(connection_seconds: Option<u64>, configure: impl Fn(&mut Config)) -> Self {
         let authority = Authority::new(DOMAIN, Lifetime::days(1)).unwrap();
         let stranger = Authority::new(DOMAIN, Lifetime::days(1)).unwrap();

@@ -103,7 +103,7 @@ impl Member {
         self.commit_with(&[], &[], Some(roles))
     }
 
-    /// The same as [`Member::commit`], and with new roles if there are any.
+    /// Like [`Member::commit`], and with new roles if there are any.
     pub fn commit_with(
         &mut self,
         add: &[(&str, Bytes)],
@@ -229,7 +229,7 @@ impl Member {
         self.join_external_without(group_info, &[])
     }
 
-    /// The same, and removes those who made these proposals.
+    /// Joins by an external commit, and removes those who made these proposals.
     pub fn join_external_without(&mut self, group_info: &[u8], self_removes: &[Bytes]) -> SubmitRequest {
         let proposals = self_removes.iter().map(|message| {
             match MlsMessageIn::tls_deserialize_exact(message).unwrap().extract() {
@@ -332,7 +332,7 @@ fn request(bundle: CommitMessageBundle, recipients: Vec<WelcomeRecipient>) -> Su
     }
 }
 
-/// The same commit with one byte of its signature or its path changed: it decodes, but nobody can process it.
+/// A commit with one byte of its signature or its path changed: it decodes, but nobody can process it.
 pub fn tampered(commit: &Bytes) -> Bytes {
     let MlsMessageBodyIn::PublicMessage(_) = MlsMessageIn::tls_deserialize_exact(commit).unwrap().extract()
     else {

@@ -67,7 +67,7 @@ pub async fn gateway(ordering: &[String]) -> Gateway {
     gateway_with(ordering, |_| {}).await
 }
 
-/// The same, not made as usual.
+/// A gateway in front of these ordering nodes, with parts that `change` has changed.
 pub async fn gateway_with(ordering: &[String], change: impl FnOnce(&mut Parts)) -> Gateway {
     let mut parts = parts(ordering).await;
     change(&mut parts);

@@ -89,7 +89,7 @@ impl<'a> BranchWork<'a> {
         Self::resume(db, crypto, group, record, None).map(Some)
     }
 
-    /// The same with the record as it is stored, and with what the last operation has left open.
+    /// Takes up a group with the record as it is stored, and with what the last operation has left open.
     pub(crate) fn resume(
         db: &'a Connection,
         crypto: &'a RustCrypto,

@@ -261,7 +261,7 @@ pub(super) enum Command {
         /// What members may do.
         #[arg(long, value_enum)]
         preset: Option<PresetArg>,
-        /// The same right by right, with commas between them. Everybody may always talk, renew keys, leave, and bring own devices.
+        /// What members may do, right by right, with commas between them. Everybody may always talk, renew keys, leave, and bring own devices.
         #[arg(long, value_enum, value_name = "RIGHTS", value_delimiter = ',', conflicts_with = "preset")]
         members_may: Vec<RightArg>,
         #[command(flatten)]

@@ -209,7 +209,7 @@ pub(super) async fn join(session: &Session) -> anyhow::Result<usize> {
     Ok(joined)
 }
 
-/// The same, at a gateway that perhaps serves no such groups.
+/// [`join`] at a gateway that perhaps serves no such groups.
 pub(super) async fn join_if_served(session: &Session) -> anyhow::Result<usize> {
     let remote = session.remote()?;
     match remote.list().await {

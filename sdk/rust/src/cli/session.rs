@@ -105,7 +105,7 @@ impl Session {
         })
     }
 
-    /// The same client for another command.
+    /// This session's client, for another command.
     pub(super) fn at(self, screen: Screen, typed: Option<Typed>) -> Session {
         Session { screen, typed, ..self }
     }

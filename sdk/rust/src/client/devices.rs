@@ -200,7 +200,7 @@ impl Client {
         Ok(all)
     }
 
-    /// The same invitees, with each person's devices in its place.
+    /// The invitees, with each person's devices in its place.
     async fn with_devices(&self, add: Vec<Invitee>) -> Result<Vec<Invitee>, Error> {
         let is_person = |add: &Invitee| add.key_package.is_empty() && split(&add.client_id.0).1.is_none();
         let (people, mut all): (Vec<_>, Vec<_>) = add.into_iter().partition(is_person);

@@ -108,7 +108,7 @@ impl Client {
         Ok(claimed)
     }
 
-    /// The same where a claim is for one client, and of any cipher suite.
+    /// Claims client by client, and of any cipher suite, from a gateway that claims for one at a time.
     async fn claim_each(&self, request: ClaimKeyPackagesRequest) -> Result<ClaimKeyPackagesResponse, Error> {
         let mut answer = ClaimKeyPackagesResponse::default();
         for client_id in request.client_ids {

@@ -162,7 +162,7 @@ impl Client {
         Client::with_key_policy(store, transport, options, rng, KeyPolicy::default(), SystemClock::shared())
     }
 
-    /// The same with another policy about the age of keys, and a clock that tells it.
+    /// Like [`new`](Self::new), with another policy about the age of keys, and a clock that tells it.
     pub fn with_key_policy(
         store: Store,
         transport: Arc<dyn Transport>,
@@ -395,7 +395,7 @@ impl Client {
         Ok(result)
     }
 
-    /// The same for what happens only in groups that may have branches.
+    /// Like [`with`](Self::with), for what happens only in groups that may have branches.
     fn with_branches<T>(
         &self,
         group: &GroupId,

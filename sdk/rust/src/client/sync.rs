@@ -108,7 +108,7 @@ impl Client {
         self.read_log(group, seq, u64::MAX).await
     }
 
-    /// The same, and no further than `seq`.
+    /// Reads and applies the log up to entry `seq`, and no further.
     pub(super) async fn read_up_to(&self, group: &GroupId, seq: u64) -> Result<(), Error> {
         self.read_log(group, seq, seq).await
     }

@@ -55,7 +55,7 @@ impl Remote {
         Self::over(tcp_network(), url, client, security)
     }
 
-    /// The same over another network.
+    /// Like [`new`](Self::new), over another network.
     #[cfg(not(target_family = "wasm"))]
     pub fn over(
         network: SharedNetwork,

@@ -134,7 +134,7 @@ impl External {
 pub(crate) enum ExternalJoinReason {
     /// As one who was told of the group, or wants back into it.
     Requested,
-    /// The same, into a state that no known member need have signed.
+    /// On request, into a state that no known member need have signed.
     Unvouched,
     /// As a member that cannot follow the log: whoever was removed meanwhile stays out.
     Resync,

@@ -34,7 +34,7 @@ pub(crate) struct GroupUpdate<'a> {
     pub(crate) record: &'a GroupRecord,
     /// The values from now on, of the state that the record names as held. Nothing if they stay.
     pub(crate) values: Option<Values>,
-    /// The same for the secrets of its epoch.
+    /// The secrets of that state's epoch from now on. Nothing if they stay.
     pub(crate) secrets: Option<EpochSecrets>,
     /// The outbox from now on.
     pub(crate) outbox: &'a [OutboxItem],

@@ -61,7 +61,7 @@ impl Store {
         Store::open_within(path, STATE_FILE_WAIT)
     }
 
-    /// The same with another time to wait.
+    /// Like [`open`](Store::open), with another time to wait.
     pub fn open_within(path: &Path, wait: Duration) -> Result<Store, StoreError> {
         #[cfg(not(target_family = "wasm"))]
         create_private(path)?;

@@ -125,7 +125,7 @@ impl Store {
         Ok(self.notices_with_seq(group)?.into_iter().map(|(_, notice)| notice).collect())
     }
 
-    /// The same, each with the last entry that was applied when it was stored.
+    /// The notices of a group, each with the last entry that was applied when it was stored.
     pub(crate) fn notices_with_seq(&self, group: &GroupId) -> Result<Vec<(u64, Notice)>, StoreError> {
         let mut query =
             self.db().prepare_cached("SELECT seq, notice FROM notices WHERE group_id = ?1 ORDER BY id")?;

@@ -58,12 +58,12 @@ impl GrpcTransport {
         Self::over(tcp_network(), url, client, &Security::default())
     }
 
-    /// The same, with a CA, a certificate or a token of one's own. Needs a tokio runtime.
+    /// Like [`new`](Self::new), with a CA, a certificate or a token of one's own. Needs a tokio runtime.
     pub fn secured(url: &str, client: &ClientId, security: &Security) -> Result<Self, Error> {
         Self::over(tcp_network(), url, client, security)
     }
 
-    /// The same over another network.
+    /// Like [`secured`](Self::secured), over another network.
     pub fn over(
         network: SharedNetwork,
         url: &str,
@@ -90,7 +90,7 @@ impl GrpcTransport {
     }
 }
 
-/// The same commit without the ratchet tree in its GroupInfo, if it is public: the gateway has the tree then.
+/// The commit without the ratchet tree in its GroupInfo, if it is public: the gateway has the tree then.
 fn lean(request: &SubmitRequest) -> Option<SubmitRequest> {
     const PUBLIC_MESSAGE: [u8; 4] = [0, 1, 0, 1];
     request.message.strip_prefix(&PUBLIC_MESSAGE)?;

@@ -113,7 +113,7 @@ impl Line {
         Ok(request)
     }
 
-    /// The same, which must be answered within [`CALL_TIMEOUT`].
+    /// A request that says who calls, and must be answered within [`CALL_TIMEOUT`].
     pub(crate) fn timed<T>(&self, message: T) -> Result<Request<T>, CallError> {
         let mut request = self.request(message)?;
         request.set_timeout(CALL_TIMEOUT);

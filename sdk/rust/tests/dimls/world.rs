@@ -17,7 +17,7 @@ pub(super) fn client(number: usize) -> ClientId {
     ClientId::new(format!("member-{number:03}")).unwrap()
 }
 
-/// The same identity for as long as the store lives.
+/// The members' stores: each keeps its identity for as long as it lives.
 pub(super) struct Stores(Vec<Store>);
 
 impl Stores {
@@ -103,7 +103,7 @@ impl World {
         self.settle_among(&(0..self.members.len()).collect::<Vec<_>>());
     }
 
-    /// The same for some of them only.
+    /// [`settle`](Self::settle) for some of them only.
     pub(super) fn settle_among(&mut self, who: &[usize]) {
         loop {
             who.iter().for_each(|number| self.tick(*number));

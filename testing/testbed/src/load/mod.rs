@@ -293,12 +293,12 @@ impl Load {
         Ok(self.finish_all(cluster).await?.ordered)
     }
 
-    /// The same, and what was seen in groups with branches.
+    /// Like [`finish`](Self::finish), and returns what was seen in groups with branches.
     pub async fn finish_all(self, cluster: &Cluster) -> Result<Summaries, LoadError> {
         self.finish_on(&cluster.members()).await
     }
 
-    /// The same, wherever these nodes run.
+    /// Like [`finish_all`](Self::finish_all), wherever these nodes run.
     pub async fn finish_on(self, members: &[Member]) -> Result<Summaries, LoadError> {
         let (client, branching, lost) = (self.client.clone(), self.branching.clone(), self.lost.clone());
         let (mut record, logs) = self.collect(members).await?;

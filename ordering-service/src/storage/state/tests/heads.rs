@@ -21,9 +21,9 @@ enum Step {
     Loser { back: u64 },
     /// Gives up the beginning, as far as that may go.
     Prune { part: u64 },
-    /// The same state, from the disk alone.
+    /// Rebuilds the state from the disk alone.
     Restart,
-    /// The same state at another node.
+    /// Moves the state to another node by a snapshot.
     Snapshot,
 }
 

@@ -142,7 +142,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..60)
 }
 
-/// The same, written naively.
+/// The store of KeyPackages, written naively.
 #[derive(Default)]
 struct Model {
     one_time: VecDeque<u64>,

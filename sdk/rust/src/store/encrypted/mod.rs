@@ -44,7 +44,7 @@ impl Store {
         Store::open_encrypted_within(path, key, crate::limits::STATE_FILE_WAIT)
     }
 
-    /// The same with another time to wait.
+    /// Like [`open_encrypted`](Store::open_encrypted), with another time to wait.
     pub fn open_encrypted_within(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
         let io = |source| StoreError::File { path: path.to_owned(), source };
         // SQLite looks first: to open and close a plain state here would drop the lock of a `Store` that this process has on it.
