@@ -145,7 +145,7 @@ fn expect(
         let round = turn * options.group_size as f64 / 1e3;
         lines.push(format!(
             "turns: {:.0} ms at the median to order a commit, most of it the wait for a turn of {turn:.0} ms at most (measured on `{}` with groups of \
-             {}); a round of {} members takes up to {round:.1} s while nobody else commits, and no commit is built in vain",
+             {}); a round of {} members takes up to {round:.1} s while nobody else commits, and no commit is superseded",
             row.ordering_p50_ms, row.topology, row.group_size, options.group_size
         ));
         return Some(Expected { design, p50: row.ordering_p50_ms, overlap: 0.0 });
@@ -247,15 +247,15 @@ fn choice(
         let carried = 1e3 / consensus.p50;
         return match (of("turns"), dimls) {
             (Some(_), _) if !options.survives_splits && rate < carried * TURNS_FULL => format!(
-                "choose: turns: at {rate}/s {percent:.0} % of commits would be built in vain without them, and {carried:.1}/s can be ordered one after another"
+                "choose: turns: at {rate}/s {percent:.0} % of commits would be superseded without them, and {carried:.1}/s can be ordered one after another"
             ),
             (_, Some(dimls)) => format!(
-                "choose: dimls, or fewer updates: at {rate}/s {percent:.0} % of commits would be built in vain and {carried:.1}/s is all that can be ordered; \
+                "choose: dimls, or fewer updates: at {rate}/s {percent:.0} % of commits would be superseded and {carried:.1}/s is all that can be ordered; \
                  it costs {} bytes an update, and nobody waits for anybody",
                 dimls.cost.update_in_all_bytes.unwrap_or_default()
             ),
             _ => format!(
-                "choose: fewer updates: at {rate}/s {percent:.0} % of commits would be built in vain once or more"
+                "choose: fewer updates: at {rate}/s {percent:.0} % of commits would be superseded once or more"
             ),
         };
     }

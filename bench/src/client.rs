@@ -76,7 +76,7 @@ impl Client {
             let request = UploadKeyPackagesRequest { key_packages: vec![key_package.into()], replace: false };
             let call =
                 async || self.wire.clone().upload_key_packages(self.set_up(&person.name, &request)).await;
-            self.persist("uploading a KeyPackage", call).await
+            self.retry("uploading a KeyPackage", call).await
         });
         uploads.buffer_unordered(CREATED_AT_ONCE).try_collect().await
     }
@@ -96,7 +96,7 @@ impl Client {
         let request =
             CreateGroupRequest { group_info: group_info.clone(), kind: GroupKind::Mls.into(), policy: None };
         let call = async || self.wire.clone().create_group(self.set_up(&name(id, 0), &request)).await;
-        self.persist("creating a group", call).await?;
+        self.retry("creating a group", call).await?;
         for made in commits {
             self.commit_alone(id, made, SETUP_ATTEMPT, SETUP_TIMEOUT).await?;
         }
@@ -115,11 +115,11 @@ impl Client {
         let policy = Some(Policy { turns: Some(turns), ..Policy::default() });
         let request = SetPolicyRequest { group_id: chain.id.clone().into(), epoch: chain.epoch(0), policy };
         let call = async || self.wire.clone().set_policy(self.set_up(&name(&chain.id, 0), &request)).await;
-        self.persist("setting turns", call).await
+        self.retry("setting turns", call).await
     }
 
     /// Makes a call, and the same again while its outcome is not known: a leader may just have lost its quorum, where links come and go.
-    async fn persist<T>(&self, what: &str, call: impl AsyncFn() -> Result<T, Status>) -> anyhow::Result<()> {
+    async fn retry<T>(&self, what: &str, call: impl AsyncFn() -> Result<T, Status>) -> anyhow::Result<()> {
         let begun = Instant::now();
         loop {
             match call().await {
@@ -144,21 +144,21 @@ impl Client {
         group: &str,
         made: &Made,
         attempt: Duration,
-        patience: Duration,
+        time_limit: Duration,
     ) -> anyhow::Result<()> {
-        let answer = self.commit(group, made, attempt, patience).await?;
+        let answer = self.commit(group, made, attempt, time_limit).await?;
         ensure!(answer == Some(Answer::Accepted), "a commit without a rival got {answer:?}");
         Ok(())
     }
 
-    /// Submits a commit in the name of its author, and the same bytes again until it is decided, or `patience` has passed (then: nothing). In
+    /// Submits a commit in the name of its author, and the same bytes again until it is decided, or `time_limit` has passed (then: nothing). In
     /// another member's turn it waits.
     pub(crate) async fn commit(
         &self,
         group: &str,
         made: &Made,
         attempt: Duration,
-        patience: Duration,
+        time_limit: Duration,
     ) -> anyhow::Result<Option<Answer>> {
         let begun = Instant::now();
         loop {
@@ -171,13 +171,13 @@ impl Client {
                     other => anyhow::bail!("a commit to a group of kind mls was answered with {other:?}"),
                 },
                 Err(status) if is_temporary(&status) => {
-                    if begun.elapsed() >= patience {
+                    if begun.elapsed() >= time_limit {
                         return Ok(None);
                     }
                     sleep(RESEND_PAUSE).await;
                 }
                 Err(status) => match others_turn(&status) {
-                    Some(_) if begun.elapsed() >= patience => return Ok(None),
+                    Some(_) if begun.elapsed() >= time_limit => return Ok(None),
                     Some(wait) => sleep(wait).await,
                     None => anyhow::bail!("a commit at `{}` was refused: {status}", self.site),
                 },

@@ -23,7 +23,7 @@ serviceAccount:
   roles: true
   annotations: {}
 
-# The ordering nodes: Raft over RocksDB. An odd number; five where three sites share one cluster.
+# The ordering nodes, which run Raft. An odd number; five where three sites share one cluster.
 nodes:
   replicas: 3
   # Settings of `ordering-service serve`, as its TOML file takes them (`ordering-service serve --help` explains each).

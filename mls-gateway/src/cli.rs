@@ -20,8 +20,8 @@ use service_kit::{
 
 use crate::{
     demls::Times,
+    dimls::{Bounds, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     identity::CLIENT_CLAIM,
-    mesh::{Bounds, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     secured::{ClientArgs, ClientCertificates, Secured, TOKEN_AUDIENCE},
     server::{DemlsParts, Gateway, Parts},
     settings::{PushConfig, Settings},

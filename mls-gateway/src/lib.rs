@@ -3,7 +3,7 @@
 //! A call is authenticated, metered and decoded (`api`, [`identity`], [`quota`]). `delivery` opens its group and does the rest: the call is let
 //! in if the group is the caller's (`access`), a public handshake is validated (`validation`), a submission is brought to the leader of its group's shard (`cluster`), and what the cluster accepts is
 //! fanned out to every subscriber (`fanout`). Of `mls` groups the gateway keeps nothing that it could not read again from the cluster; DeMLS
-//! groups it carries on without a quorum ([`demls`]), together with other gateways, and DiMLS groups without any cluster ([`mesh`]). Devices that do not
+//! groups it carries on without a quorum ([`demls`]), together with other gateways, and DiMLS groups without any cluster ([`dimls`]). Devices that do not
 //! listen are woken ([`wakeups`]).
 
 // Only programs, demos and tests use this library.
@@ -24,11 +24,11 @@ mod wire;
 pub mod admission;
 pub mod cli;
 pub mod demls;
+pub mod dimls;
 pub mod error;
 pub mod heartbeat;
 pub mod identity;
 pub mod limits;
-pub mod mesh;
 pub mod metrics;
 pub mod mls;
 pub mod quota;

@@ -31,12 +31,12 @@ use crate::{
         Paths, Registry, Relay, RelayApi, RetentionConfig, Store, StoreError, Times, listen_to_peers,
         serve_relay,
     },
+    dimls::{DimlsApi, DimlsParts, DimlsStartError, Exchange},
     fanout::Fanout,
     grpc,
     heartbeat::HeartbeatLayer,
     identity::{Authenticator, Devices, KeyRefreshLayer, Restrictions, TrustMetadata},
     limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SCRUB_INTERVAL, SHUTDOWN_DEADLINE},
-    mesh::{DimlsApi, DimlsParts, Exchange, KeepError},
     metrics,
     quota::{Meter, Quotas},
     readiness::{watch_cluster, watch_storage},
@@ -63,7 +63,7 @@ pub enum StartError {
     Storage(#[from] StoreError),
     /// DiMLS groups can not be kept.
     #[error(transparent)]
-    Dimls(#[from] KeepError),
+    Dimls(#[from] DimlsStartError),
     #[error("a relay address is not usable ({0}); expected host:port")]
     Peer(tonic::transport::Error),
     /// Metrics could not be set up.

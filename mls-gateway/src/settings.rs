@@ -11,10 +11,10 @@ use service_kit::{
 };
 
 use crate::{
+    dimls::{Bounds, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     heartbeat::HEARTBEAT_SECONDS,
     identity::CLIENT_CLAIM,
     limits::RELAY_PEERS_MAX,
-    mesh::{Bounds, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     quota::{Quotas, Rate},
     secured::{ClientArgs, ClientCertificates, TOKEN_AUDIENCE},
     wakeups::{NoHost, PushHost, PushHosts},

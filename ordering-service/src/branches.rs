@@ -57,14 +57,14 @@ struct Counts {
     holding_stable: usize,
 }
 
-struct Keeper {
+struct Collector {
     node: Arc<Node>,
     known: HashMap<(ShardId, Bytes, u64), Known>,
 }
 
 /// Keeps the shards that this node leads, until `stop`.
 pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
-    let mut keeper = Keeper { node: node.clone(), known: HashMap::new() };
+    let mut collector = Collector { node: node.clone(), known: HashMap::new() };
     let mut ticks = ticker(limits::COLLECTION_INTERVAL);
     let mut looked = None::<Instant>;
     loop {
@@ -80,7 +80,7 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
         for shard in shards.iter().skip(1) {
             let kept = tokio::select! {
                 () = stop.cancelled() => return,
-                kept = keeper.keep(shard, look) => kept,
+                kept = collector.tend(shard, look) => kept,
             };
             if let Err(error) = kept {
                 tracing::warn!(shard = shard.id(), "branches can not be kept: {error}");
@@ -89,8 +89,8 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
     }
 }
 
-impl Keeper {
-    async fn keep(&mut self, shard: &SharedShard, look: bool) -> Result<(), ApiError> {
+impl Collector {
+    async fn tend(&mut self, shard: &SharedShard, look: bool) -> Result<(), ApiError> {
         if shard.view().leader != Some(self.node.identity.node_id) {
             self.known.retain(|(known, _, _), _| *known != shard.id());
             if look {

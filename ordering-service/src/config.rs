@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::raft::{compaction::Compaction, timing::Profile};
 use crate::{
+    client_scope::ScopeRule,
     limits::{self, DATA_SHARDS, NAME_BYTES},
     storage::limits::{BLOCK_CACHE_BYTES, SEGMENT_BYTES},
     types::{NodeId, ShardId},
-    vouch::Vouch,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct Config {
     /// Where leaders belong.
     pub placing: Placing,
     /// For which clients each gateway may speak; without any, all speak for all.
-    pub gateway_clients: Vec<Vouch>,
+    pub gateway_clients: Vec<ScopeRule>,
     /// The settings that all this comes from, as a file, for operators to see. May be empty.
     pub settings: String,
 }

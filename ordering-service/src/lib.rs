@@ -9,6 +9,7 @@
 
 mod api;
 mod branches;
+mod client_scope;
 mod cluster;
 mod command;
 mod consensus;
@@ -23,7 +24,6 @@ mod quorum;
 mod raft;
 mod retention;
 mod settings;
-mod vouch;
 mod watchers;
 
 pub mod backup;

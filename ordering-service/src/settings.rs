@@ -6,6 +6,7 @@ use group_log::Retention;
 use service_kit::settings::{SettingsError, address, addresses, check_address, need, positive, printed};
 
 use crate::{
+    client_scope::ScopeRule,
     config::{Config, Join, LeaderPlacement, Placing, Preference, RetentionConfig, Waits},
     limits,
     raft::{
@@ -13,7 +14,6 @@ use crate::{
         timing::Profile,
     },
     storage::limits::{BLOCK_CACHE_BYTES, BLOCK_CACHE_MIB, SEGMENT_BYTES},
-    vouch::Vouch,
 };
 
 service_kit::settings! {
@@ -109,7 +109,7 @@ service_kit::settings! {
         /// characters: west=*@west.example. Repeat for each; separate them by commas in the environment. Once there is one, gateways that
         /// none names speak for nobody, unless there is one for the gateway `*`. Set the same at every node.
         #[arg(long, env = "CONCORDAT_GATEWAY_CLIENTS", value_delimiter = ',', value_name = "GATEWAY=CLIENTS")]
-        pub gateway_clients: Option<Vec<Vouch>>,
+        pub gateway_clients: Option<Vec<ScopeRule>>,
     }
 }
 

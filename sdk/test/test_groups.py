@@ -10,7 +10,7 @@ from pathlib import Path
 from concordat import Client, ConcordatError, GroupKind
 from programs import Gateway, Secured, Shell, new_folder
 
-PATIENCE = 60
+TIMEOUT = 60
 HERE = Path(__file__).parent
 # Not a word about how long things take here.
 logging.getLogger("asyncio").setLevel(logging.ERROR)
@@ -26,7 +26,7 @@ class Person:
     async def next(self, kind, fits=lambda event: True):
         """The next event of this kind that fits; one that was told before counts, and each counts once."""
         is_wanted = lambda event: getattr(event, f"is_{kind}")() and fits(event)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while not any(map(is_wanted, self.told)):
                 self.told.append(await self.client.next_event())
         return self.told.pop(next(i for i, event in enumerate(self.told) if is_wanted(event)))
@@ -47,7 +47,7 @@ def say_something(gateway, name):
 
 async def agree(*groups):
     """Waits until all of them are in the same state."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while len({(await group.state()).authenticator for group in groups}) > 1:
             await asyncio.sleep(0.02)
 
@@ -94,7 +94,7 @@ class Groups(unittest.IsolatedAsyncioTestCase):
     async def test_a_dimls_group_needs_nobody_to_agree(self):
         eli, fee = await self.meet("eli"), await self.meet("fee")
         group = await eli.client.create_dimls(["fee"])
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while not (joined := await fee.client.join_dimls()):
                 await asyncio.sleep(0.05)
             while (await group.state()).members != ["eli", "fee"]:
@@ -185,7 +185,7 @@ class WithTokens(unittest.IsolatedAsyncioTestCase):
 
         # A token ends. With the next one its owner goes on, and nothing is lost.
         bob.client.set_token(self.secured.token("bob", seconds=2))
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             with self.assertRaises(ConcordatError.Unauthenticated):
                 while True:
                     await bobs.send("is my token over?")

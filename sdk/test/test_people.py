@@ -7,7 +7,7 @@ import unittest
 
 from concordat import Client, ConcordatError, Preset, Right, Role
 from programs import Secured, new_folder
-from test_groups import PATIENCE, Person, agree
+from test_groups import TIMEOUT, Person, agree
 
 
 class People(unittest.IsolatedAsyncioTestCase):
@@ -55,7 +55,7 @@ class People(unittest.IsolatedAsyncioTestCase):
         await phones.send_quietly(b"one")
         said = (await laptop.hear("one")).message
         self.assertEqual((said.person, said.device, said.is_own), ("ann", "phone", True))
-        self.assertAlmostEqual(said.accepted_ms / 1000, time.time(), delta=PATIENCE)
+        self.assertAlmostEqual(said.accepted_ms / 1000, time.time(), delta=TIMEOUT)
         self.assertFalse((await bob.hear("one")).message.is_own)
         queued = await bobs.queue(b"two")
         await bob.hear("two")
@@ -66,7 +66,7 @@ class People(unittest.IsolatedAsyncioTestCase):
 
         await agree(group, bobs, phones)
         await phones.send_transient(b"typing")
-        heard = await asyncio.wait_for(bob.client.next_transient(), PATIENCE)
+        heard = await asyncio.wait_for(bob.client.next_transient(), TIMEOUT)
         self.assertEqual((heard.group.id(), heard.person, heard.text), (group.id(), "ann", "typing"))
 
         [other] = [device for device in await laptop.client.devices() if not device.is_this]

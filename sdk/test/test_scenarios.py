@@ -20,7 +20,7 @@ from pathlib import Path
 
 from concordat import Client
 from programs import Gateway, Secured, new_folder, program
-from test_groups import PATIENCE, Person
+from test_groups import TIMEOUT, Person
 
 ECHO = Path(__file__).parent / "echo"
 COMMANDS: dict[str, list[str]] = {}
@@ -114,7 +114,7 @@ class Members(unittest.IsolatedAsyncioTestCase):
             self.assertEqual(await self.line(name), "ready", name)
 
     async def line(self, name: str) -> str:
-        return (await asyncio.wait_for(self.processes[name].stdout.readline(), PATIENCE)).decode().strip()
+        return (await asyncio.wait_for(self.processes[name].stdout.readline(), TIMEOUT)).decode().strip()
 
     async def kill(self) -> None:
         for name, process in self.processes.items():
@@ -126,7 +126,7 @@ class Members(unittest.IsolatedAsyncioTestCase):
         return Counter((said.sender, said.text) for said in await (group or self.group).messages(most=100_000))
 
     async def all_have_answered(self, text: str, group=None, times: int = 1) -> None:
-        for _ in range(PATIENCE * 20):
+        for _ in range(TIMEOUT * 20):
             said = await self.said(group)
             if not (silent := [name for name in COMMANDS if said[name, f"again: {text}"] < times]):
                 return

@@ -26,7 +26,7 @@ impl Pair<'_> {
         Some(self.update_bytes? < self.commit_bytes?)
     }
 
-    /// Commits of one group in a second of which a fifth meets another one under way, and is made in vain.
+    /// Commits of one group in a second of which a fifth meets another one under way, and is superseded.
     pub(crate) fn mls_rate(&self) -> f64 {
         rate_of_overlap(OVERLAP_HIGH, self.mls.ordering_p50_ms)
     }
@@ -128,7 +128,7 @@ fn delivery(here: &[&Pair<'_>]) -> String {
 fn rate(here: &[&Pair<'_>]) -> String {
     let rate = here.iter().map(|pair| pair.mls_rate()).fold(f64::INFINITY, f64::min);
     format!(
-        "above {rate:.1} updates a second of one group {:.0} % of MLS commits are made in vain, and DiMLS or turns win",
+        "above {rate:.1} updates a second of one group {:.0} % of MLS commits are superseded, and DiMLS or turns win",
         OVERLAP_HIGH * 100.0
     )
 }

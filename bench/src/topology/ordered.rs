@@ -97,7 +97,7 @@ impl Ordered<'_> {
         for members in &self.plan.members {
             rows.push(self.load(world, *members).await?);
             if self.has_turns() && *members <= TURN_MEMBERS_MAX {
-                rows.push(self.load_in_turn(world, *members).await?);
+                rows.push(self.load_with_turns(world, *members).await?);
             }
         }
         if self.has_turns() {
@@ -122,7 +122,7 @@ impl Ordered<'_> {
         Ok(Row::new(self.topology, self.design.name(), members, rate, &loaded))
     }
 
-    async fn load_in_turn(&self, world: &World, members: usize) -> anyhow::Result<Row> {
+    async fn load_with_turns(&self, world: &World, members: usize) -> anyhow::Result<Row> {
         let Plan { time, seed, .. } = *self.plan;
         let (rate, turn) = (self.plan.rate * TURNS_RATE, world.turn(self.sync));
         let label = format!("{}, groups of {members}", self.of("turns"));
@@ -147,7 +147,7 @@ impl Ordered<'_> {
             for members in &self.plan.contention {
                 self.progress.now(format!("{}: {members} members want to commit", self.of("turns")));
                 let turn = world.turn(self.sync);
-                in_turn.push(commit_in_turn(world, self.chains, *members, turn).await?);
+                in_turn.push(commit_when_our_turn(world, self.chains, *members, turn).await?);
             }
             if let Some(row) = rows.iter_mut().find(|row| row.design == "turns") {
                 row.add_contention(&in_turn);
@@ -222,7 +222,7 @@ async fn commit_at_once(world: &World, path: LoadPath, members: usize) -> anyhow
 }
 
 /// Each member of a group with turns commits once, when it has the commit of the one before it.
-async fn commit_in_turn(
+async fn commit_when_our_turn(
     world: &World,
     chains: &Chains<'_>,
     members: usize,

@@ -242,7 +242,7 @@ pub(crate) fn crossover(rows: &[Row]) -> Table {
         "MLS commit B",
         "DiMLS with all acknowledgements B",
         "smaller",
-        "MLS in vain above /s",
+        "MLS superseded above /s",
         "sessions",
         "DiMLS undelivered",
     ]);

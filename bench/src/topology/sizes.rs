@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail};
 use mls_client::{
     demls::{
-        BranchStates, DmlsGroup, DmlsMessage, Processed, StateId,
+        BranchStates, DemlsGroup, DemlsMessage, Processed, StateId,
         states::{MemoryRecords, StateChange},
     },
     dimls::measure::measure,
@@ -137,14 +137,14 @@ fn measure_demls(members: usize, commits: usize, path: Path) -> anyhow::Result<M
     let id = GroupId::from_slice(format!("size-{members}").as_bytes());
     let (signer, credential) = credential("founder")?;
     let config = create_config(path);
-    let mut founder = DmlsGroup::create(&crypto, &signer, &config, id.clone(), credential)?;
+    let mut founder = DemlsGroup::create(&crypto, &signer, &config, id.clone(), credential)?;
     let (_, follower) = key_package(1, &OpenMlsRustCrypto::default())?;
     let mut packages = vec![follower.key_package().clone()];
     packages.extend(people(members)?.iter().skip(1).map(|person| person.key_package.clone()));
     let own = founder.commit(&crypto, &signer, |builder| builder.propose_adds(packages))?;
     let welcome = own.welcome.context("a commit that adds has a Welcome")?;
     let mut founder = own.next;
-    let mut follower = DmlsGroup::join(&crypto, config.join_config(), received(&welcome)?, &follower, None)?;
+    let mut follower = DemlsGroup::join(&crypto, config.join_config(), received(&welcome)?, &follower, None)?;
 
     let mut records = MemoryRecords::default();
     let mut states = BranchStates::open(&records, id.clone())?;
@@ -157,7 +157,7 @@ fn measure_demls(members: usize, commits: usize, path: Path) -> anyhow::Result<M
         made.push(begun.elapsed());
         commit_bytes += own.message.len();
         let begun = Instant::now();
-        let staged = match follower.process(&crypto, DmlsMessage::decode(&own.message)?)? {
+        let staged = match follower.process(&crypto, DemlsMessage::decode(&own.message)?)? {
             Processed::Commit(staged) => staged,
             _ => bail!("a commit was taken for something else"),
         };

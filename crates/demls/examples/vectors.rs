@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use demls::{
-    DmlsEpoch, DmlsMessage, Secret,
+    DemlsEpoch, DemlsMessage, Secret,
     kdf::Kdf,
     key_schedule::{child_init, commit_confirmation, derive_fs_secret, dmls_epoch, parent_init_secret},
     pprf::Pprf,
@@ -50,7 +50,7 @@ pub fn vectors() -> anyhow::Result<Value> {
     ];
     let key_schedule: Vec<Value> =
         suites.iter().map(|suite| key_schedule_vector(&crypto, &kdf, *suite)).collect::<Result<_, _>>()?;
-    let epoch = DmlsEpoch::from_slice(&given(&crypto, "dmls_epoch")?)?;
+    let epoch = DemlsEpoch::from_slice(&given(&crypto, "dmls_epoch")?)?;
     let message = given(&crypto, "message")?;
     Ok(json!({
         "description": "DeMLS: PPRF, key schedule and message framing. All byte strings in hex. See docs/demls.md.",
@@ -62,7 +62,7 @@ pub fn vectors() -> anyhow::Result<Value> {
             "note": "message stands for an encoded MLSMessage; only the framing around it is shown",
             "message": hex::encode(message),
             "dmls_epoch": hex::encode(epoch.as_slice()),
-            "dmls_message": hex::encode(DmlsMessage::encode_bytes(&message, &epoch)),
+            "dmls_message": hex::encode(DemlsMessage::encode_bytes(&message, &epoch)),
         }],
     }))
 }

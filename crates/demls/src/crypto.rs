@@ -56,7 +56,7 @@ pub trait Backend: OpenMlsCrypto + OpenMlsRand {}
 impl<T: OpenMlsCrypto + OpenMlsRand> Backend for T {}
 
 /// The decorator for one operation in one state.
-pub struct DmlsCrypto<'a, B> {
+pub struct DemlsCrypto<'a, B> {
     backend: &'a B,
     role: Role,
     parent: Option<&'a EpochKeys>,
@@ -102,10 +102,10 @@ pub(crate) struct Outcome {
     pub(crate) error: Option<DemlsError>,
 }
 
-impl<'a, B: Backend> DmlsCrypto<'a, B> {
+impl<'a, B: Backend> DemlsCrypto<'a, B> {
     /// A decorator for one operation in the state whose keys are `parent` (none: no state exists yet).
     pub(crate) fn new(backend: &'a B, role: Role, parent: Option<&'a EpochKeys>) -> Self {
-        DmlsCrypto { backend, role, parent, seen: Mutex::default() }
+        DemlsCrypto { backend, role, parent, seen: Mutex::default() }
     }
 
     pub(crate) fn into_outcome(self) -> Outcome {
@@ -224,3 +224,7 @@ impl<'a, B: Backend> DmlsCrypto<'a, B> {
         }
     }
 }
+
+// The former spelling, which programs may still use.
+#[doc(hidden)]
+pub use self::DemlsCrypto as DmlsCrypto;

@@ -3,7 +3,7 @@
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
 use super::{
-    key_schedule::DmlsEpoch,
+    key_schedule::DemlsEpoch,
     pprf::Pprf,
     secret::{Secret, SecretBuffer},
     wire::{DecodeError, Reader},
@@ -15,7 +15,7 @@ const VERSION: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EpochKeys {
     /// Names the state on the wire.
-    pub(crate) epoch: DmlsEpoch,
+    pub(crate) epoch: DemlsEpoch,
     /// The epoch authenticator, which is how OpenMLS names the same state.
     pub(crate) authenticator: Vec<u8>,
     /// What OpenMLS stores in place of the init secret.
@@ -36,7 +36,7 @@ impl ZeroizeOnDrop for EpochKeys {}
 
 impl EpochKeys {
     /// The name of the state on the wire.
-    pub fn epoch(&self) -> &DmlsEpoch {
+    pub fn epoch(&self) -> &DemlsEpoch {
         &self.epoch
     }
 
@@ -83,7 +83,7 @@ impl EpochKeys {
             other => return Err(reader.error(format!("expected version {VERSION}, got {other}"))),
         }
         let keys = EpochKeys {
-            epoch: DmlsEpoch::from_slice(reader.vector()?)?,
+            epoch: DemlsEpoch::from_slice(reader.vector()?)?,
             authenticator: reader.vector()?.to_vec(),
             init_handle: reader.vector()?.to_vec(),
             external_handle: reader.vector()?.to_vec(),

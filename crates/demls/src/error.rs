@@ -2,7 +2,7 @@
 
 use openmls_traits::types::{Ciphersuite, CryptoError};
 
-use super::{key_schedule::DmlsEpoch, kv::KvError, pprf::PprfError, states::StoreError, wire::DecodeError};
+use super::{key_schedule::DemlsEpoch, kv::KvError, pprf::PprfError, states::StoreError, wire::DecodeError};
 
 /// Why an operation on a DeMLS group failed. Unless said otherwise, the state it was tried on is as it was before.
 #[derive(Debug, thiserror::Error)]
@@ -33,13 +33,13 @@ pub enum DemlsError {
     #[error("the message belongs to state {got:?}, not to {expected:?}")]
     WrongEpoch {
         /// The state it was given to.
-        expected: DmlsEpoch,
+        expected: DemlsEpoch,
         /// The state that it names.
-        got: DmlsEpoch,
+        got: DemlsEpoch,
     },
     /// No state that is kept has this name.
     #[error("no state with {0:?} is kept")]
-    UnknownEpoch(DmlsEpoch),
+    UnknownEpoch(DemlsEpoch),
     /// The ciphersuite is not one that DeMLS supports here.
     #[error("ciphersuite {0:?} is not supported; expected one of 0x0001, 0x0002, 0x0003")]
     UnsupportedCiphersuite(Ciphersuite),

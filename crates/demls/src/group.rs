@@ -13,23 +13,23 @@ use openmls::prelude::{
 use openmls_traits::signatures::Signer;
 
 pub use self::{
-    commit::{Merged, OwnCommit, Processed, StagedDmlsCommit},
+    commit::{Merged, OwnCommit, Processed, StagedDemlsCommit},
     join::ExternalJoin,
 };
 use super::{
     crypto::{Backend, Outcome, Role},
     epoch_keys::EpochKeys,
     error::DemlsError,
-    key_schedule::DmlsEpoch,
+    key_schedule::DemlsEpoch,
     kv::KvStorage,
     limits::EPOCH_EXTENSION,
-    message::DmlsMessage,
-    provider::DmlsProvider,
+    message::DemlsMessage,
+    provider::DemlsProvider,
     state::EpochState,
 };
 
 /// A group in one state. It is all in memory: [`super::BranchStates`] stores it.
-pub struct DmlsGroup {
+pub struct DemlsGroup {
     mls: MlsGroup,
     state: EpochState,
     /// The values from before a commit was staged, until it is merged or something else is done.
@@ -40,7 +40,7 @@ pub struct DmlsGroup {
     welcomed_by: Option<Credential>,
 }
 
-impl DmlsGroup {
+impl DemlsGroup {
     /// A new group whose only member is the caller.
     pub fn create<B: Backend>(
         backend: &B,
@@ -50,7 +50,7 @@ impl DmlsGroup {
         credential: CredentialWithKey,
     ) -> Result<Self, DemlsError> {
         let values = KvStorage::default();
-        let provider = DmlsProvider::new(backend, Role::Author, None, &values);
+        let provider = DemlsProvider::new(backend, Role::Author, None, &values);
         let created = MlsGroup::new_with_group_id(&provider, signer, config, group_id, credential);
         let mut outcome = provider.into_outcome();
         let mls = checked("the group cannot be created", created, &mut outcome)?;
@@ -65,7 +65,7 @@ impl DmlsGroup {
         if !belongs {
             return Err(DemlsError::KeysMismatch);
         }
-        Ok(DmlsGroup {
+        Ok(DemlsGroup {
             mls,
             state,
             before_staging: None,
@@ -83,7 +83,7 @@ impl DmlsGroup {
         mut outcome: Outcome,
     ) -> Result<Self, DemlsError> {
         let keys = take_epoch(&mut outcome, mls.epoch_authenticator().as_slice())?;
-        let provider = DmlsProvider::new(backend, Role::Receiver, None, &values);
+        let provider = DemlsProvider::new(backend, Role::Receiver, None, &values);
         let policy = PastEpochDeletionPolicy::MaxEpochs(0);
         checked(
             "the retention of past epochs cannot be set",
@@ -91,7 +91,7 @@ impl DmlsGroup {
             &mut Outcome::default(),
         )?;
         let state = EpochState { group_id: mls.group_id().clone(), values, keys: Some(keys) };
-        Ok(DmlsGroup {
+        Ok(DemlsGroup {
             mls,
             state,
             before_staging: None,
@@ -112,7 +112,7 @@ impl DmlsGroup {
     }
 
     /// The name of the state on the wire. Fails when this member was removed in this state.
-    pub fn epoch(&self) -> Result<&DmlsEpoch, DemlsError> {
+    pub fn epoch(&self) -> Result<&DemlsEpoch, DemlsError> {
         self.state.epoch()
     }
 
@@ -147,7 +147,7 @@ impl DmlsGroup {
     }
 
     /// Commits that are made from this opened state leave the ratchet tree out of their Welcome and their GroupInfo. New members pass it to
-    /// [`DmlsGroup::join`].
+    /// [`DemlsGroup::join`].
     pub fn leave_tree_out_of_welcomes(&mut self) {
         self.welcomes_lack_tree = true;
     }
@@ -159,7 +159,7 @@ impl DmlsGroup {
         Ok(())
     }
 
-    /// Who has signed the Welcome, if this was returned by [`DmlsGroup::join`].
+    /// Who has signed the Welcome, if this was returned by [`DemlsGroup::join`].
     pub fn welcomed_by(&self) -> Option<&Credential> {
         self.welcomed_by.as_ref()
     }
@@ -293,37 +293,37 @@ impl DmlsGroup {
         &'a self,
         backend: &'a B,
         role: Role,
-    ) -> Result<DmlsProvider<'a, B>, DemlsError> {
-        Ok(DmlsProvider::new(backend, role, Some(self.state.keys()?), &self.state.values))
+    ) -> Result<DemlsProvider<'a, B>, DemlsError> {
+        Ok(DemlsProvider::new(backend, role, Some(self.state.keys()?), &self.state.values))
     }
 
     fn outgoing<B: Backend, E: std::error::Error + Send + Sync + 'static>(
         &mut self,
         backend: &B,
         operation: &'static str,
-        create: impl FnOnce(&mut MlsGroup, &DmlsProvider<'_, B>) -> Result<MlsMessageOut, E>,
+        create: impl FnOnce(&mut MlsGroup, &DemlsProvider<'_, B>) -> Result<MlsMessageOut, E>,
     ) -> Result<Vec<u8>, DemlsError> {
         self.ready()?;
         let keys = self.state.keys.as_ref().ok_or(DemlsError::Removed)?;
-        let provider = DmlsProvider::new(backend, Role::Author, Some(keys), &self.state.values);
+        let provider = DemlsProvider::new(backend, Role::Author, Some(keys), &self.state.values);
         let created = create(&mut self.mls, &provider);
         let message = checked(operation, created, &mut provider.into_outcome())?;
-        DmlsMessage::encode(&message, &keys.epoch)
+        DemlsMessage::encode(&message, &keys.epoch)
     }
 }
 
-/// The name of the state that a GroupInfo of [`DmlsGroup::group_info`] belongs to.
-pub fn epoch_in(group_info: &VerifiableGroupInfo) -> Option<DmlsEpoch> {
+/// The name of the state that a GroupInfo of [`DemlsGroup::group_info`] belongs to.
+pub fn epoch_in(group_info: &VerifiableGroupInfo) -> Option<DemlsEpoch> {
     let found = group_info.extensions().iter().find_map(|extension| match extension {
         Extension::Unknown(EPOCH_EXTENSION, UnknownExtension(bytes)) => Some(bytes),
         _ => None,
     });
-    DmlsEpoch::from_slice(found?).ok()
+    DemlsEpoch::from_slice(found?).ok()
 }
 
 fn provider_crypto<'p, 'a, B: Backend>(
-    provider: &'p DmlsProvider<'a, B>,
-) -> &'p super::crypto::DmlsCrypto<'a, B> {
+    provider: &'p DemlsProvider<'a, B>,
+) -> &'p super::crypto::DemlsCrypto<'a, B> {
     openmls_traits::OpenMlsProvider::crypto(provider)
 }
 
@@ -348,3 +348,7 @@ fn take_epoch(outcome: &mut Outcome, authenticator: &[u8]) -> Result<EpochKeys, 
         .ok_or(DemlsError::KeysMismatch)?;
     Ok(outcome.epochs.swap_remove(index))
 }
+
+// The former spelling, which programs may still use.
+#[doc(hidden)]
+pub use self::{DemlsGroup as DmlsGroup, StagedDemlsCommit as StagedDmlsCommit};

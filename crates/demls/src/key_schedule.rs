@@ -15,16 +15,16 @@ use super::{
 /// `dmls_epoch`: names one exact state of a group, on the wire and in the clear. KDF.Nh bytes. It is a claim: it routes messages
 /// and never decides anything.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DmlsEpoch(Vec<u8>);
+pub struct DemlsEpoch(Vec<u8>);
 
-impl DmlsEpoch {
+impl DemlsEpoch {
     /// Takes a claimed `dmls_epoch` of 1 to [`MAX_DMLS_EPOCH_BYTES`] bytes.
     pub fn from_slice(bytes: &[u8]) -> Result<Self, DecodeError> {
         if bytes.is_empty() || bytes.len() > MAX_DMLS_EPOCH_BYTES {
             let reason = format!("expected 1 to {MAX_DMLS_EPOCH_BYTES} bytes, got {}", bytes.len());
             return Err(DecodeError::new("dmls_epoch", reason));
         }
-        Ok(DmlsEpoch(bytes.to_vec()))
+        Ok(DemlsEpoch(bytes.to_vec()))
     }
 
     /// The bytes.
@@ -33,17 +33,20 @@ impl DmlsEpoch {
     }
 }
 
-impl fmt::Debug for DmlsEpoch {
+impl fmt::Debug for DemlsEpoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DmlsEpoch(")?;
+        f.write_str("DemlsEpoch(")?;
         self.0.iter().take(6).try_for_each(|byte| write!(f, "{byte:02x}"))?;
         f.write_str("..)")
     }
 }
 
 /// dmls_epoch = DeriveSecret(epoch_secret, "epoch").
-pub fn dmls_epoch<C: OpenMlsCrypto>(kdf: &Kdf<'_, C>, epoch_secret: &[u8]) -> Result<DmlsEpoch, CryptoError> {
-    Ok(DmlsEpoch(kdf.derive_secret(epoch_secret, "epoch")?.as_slice().to_vec()))
+pub fn dmls_epoch<C: OpenMlsCrypto>(
+    kdf: &Kdf<'_, C>,
+    epoch_secret: &[u8],
+) -> Result<DemlsEpoch, CryptoError> {
+    Ok(DemlsEpoch(kdf.derive_secret(epoch_secret, "epoch")?.as_slice().to_vec()))
 }
 
 /// parent_init_secret = DeriveSecret(epoch_secret, "parent_init"): the root of the epoch's PPRF.
@@ -72,7 +75,7 @@ pub fn child_init<C: OpenMlsCrypto>(
 }
 
 /// DeriveFSSecret: evaluates and then punctures. Staging a commit must only evaluate, because a commit that turns out to be invalid
-/// or is never merged would be burnt; so [`super::crypto::DmlsCrypto`] evaluates and the merge punctures.
+/// or is never merged would be burnt; so [`super::crypto::DemlsCrypto`] evaluates and the merge punctures.
 pub fn derive_fs_secret<C: OpenMlsCrypto>(
     kdf: &Kdf<'_, C>,
     parent: &mut Pprf,
@@ -82,3 +85,7 @@ pub fn derive_fs_secret<C: OpenMlsCrypto>(
     parent.puncture_along(input, copath)?;
     Ok(output)
 }
+
+// The former spelling, which programs may still use.
+#[doc(hidden)]
+pub use self::DemlsEpoch as DmlsEpoch;

@@ -1,7 +1,7 @@
 //! DeMLS on the published, unmodified OpenMLS: MLS groups whose members can keep several states side by side without giving up
 //! forward secrecy (draft-kohbrok-mls-dmls, FREEK).
 //!
-//! [`DmlsGroup`] is a group in one state; [`BranchStates`] keeps the states of a group on disk. docs/demls.md describes the key
+//! [`DemlsGroup`] is a group in one state; [`BranchStates`] keeps the states of a group on disk. docs/demls.md describes the key
 //! schedule, the encodings, what the draft leaves open and the test vectors.
 
 pub mod crypto;
@@ -25,12 +25,19 @@ pub mod wire;
 pub use self::{
     crypto::{Backend, CIPHERSUITES},
     error::DemlsError,
-    group::{DmlsGroup, ExternalJoin, Merged, OwnCommit, Processed, StagedDmlsCommit, epoch_in},
-    key_schedule::DmlsEpoch,
-    message::DmlsMessage,
-    provider::DmlsProvider,
+    group::{DemlsGroup, ExternalJoin, Merged, OwnCommit, Processed, StagedDemlsCommit, epoch_in},
+    key_schedule::DemlsEpoch,
+    message::DemlsMessage,
+    provider::DemlsProvider,
     secret::Secret,
     state::EpochState,
     states::{BranchStates, StateId},
     wire::DecodeError,
+};
+
+// The former spelling, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    DemlsEpoch as DmlsEpoch, DemlsGroup as DmlsGroup, DemlsMessage as DmlsMessage,
+    DemlsProvider as DmlsProvider, StagedDemlsCommit as StagedDmlsCommit,
 };

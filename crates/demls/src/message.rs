@@ -6,7 +6,7 @@ use openmls::prelude::{
 
 use super::{
     error::DemlsError,
-    key_schedule::DmlsEpoch,
+    key_schedule::DemlsEpoch,
     limits::MAX_DMLS_MESSAGE_BYTES,
     secret::SecretBuffer,
     wire::{DecodeError, Reader},
@@ -16,14 +16,14 @@ const WHAT: &str = "DMLSMessage";
 
 /// A received DMLSMessage: a public or private message, and the state that it claims to belong to.
 #[derive(Debug)]
-pub struct DmlsMessage {
+pub struct DemlsMessage {
     message: ProtocolMessage,
-    epoch: DmlsEpoch,
+    epoch: DemlsEpoch,
 }
 
-impl DmlsMessage {
+impl DemlsMessage {
     /// Wraps an outgoing message.
-    pub fn encode(message: &MlsMessageOut, epoch: &DmlsEpoch) -> Result<Vec<u8>, DemlsError> {
+    pub fn encode(message: &MlsMessageOut, epoch: &DemlsEpoch) -> Result<Vec<u8>, DemlsError> {
         let message = message
             .to_bytes()
             .map_err(|error| DemlsError::mls("an outgoing message cannot be encoded")(error.into()))?;
@@ -31,7 +31,7 @@ impl DmlsMessage {
     }
 
     /// Wraps an encoded MLSMessage.
-    pub fn encode_bytes(message: &[u8], epoch: &DmlsEpoch) -> Vec<u8> {
+    pub fn encode_bytes(message: &[u8], epoch: &DemlsEpoch) -> Vec<u8> {
         let mut out = SecretBuffer::with_capacity(message.len() + 2 + epoch.as_slice().len());
         out.extend(message);
         out.vector(epoch.as_slice());
@@ -47,7 +47,7 @@ impl DmlsMessage {
         let (message, rest) = MlsMessageIn::tls_deserialize_bytes(bytes)
             .map_err(|error| DecodeError::new(WHAT, format!("expected an MLSMessage first: {error}")))?;
         let mut reader = Reader::new(WHAT, rest);
-        let epoch = DmlsEpoch::from_slice(reader.vector()?)?;
+        let epoch = DemlsEpoch::from_slice(reader.vector()?)?;
         reader.finish()?;
         let message = match message.extract() {
             MlsMessageBodyIn::PublicMessage(message) => message.into(),
@@ -59,11 +59,11 @@ impl DmlsMessage {
                 ));
             }
         };
-        Ok(DmlsMessage { message, epoch })
+        Ok(DemlsMessage { message, epoch })
     }
 
     /// The state that the message claims to belong to.
-    pub fn epoch(&self) -> &DmlsEpoch {
+    pub fn epoch(&self) -> &DemlsEpoch {
         &self.epoch
     }
 
@@ -77,3 +77,7 @@ impl DmlsMessage {
         self.message
     }
 }
+
+// The former spelling, which programs may still use.
+#[doc(hidden)]
+pub use self::DemlsMessage as DmlsMessage;

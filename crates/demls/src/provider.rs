@@ -3,26 +3,26 @@
 use openmls_traits::OpenMlsProvider;
 
 use super::{
-    crypto::{Backend, DmlsCrypto, Outcome, Role},
+    crypto::{Backend, DemlsCrypto, Outcome, Role},
     epoch_keys::EpochKeys,
     kv::KvStorage,
 };
 
 /// Serves one operation in one state.
-pub struct DmlsProvider<'a, B: Backend> {
-    crypto: DmlsCrypto<'a, B>,
+pub struct DemlsProvider<'a, B: Backend> {
+    crypto: DemlsCrypto<'a, B>,
     backend: &'a B,
     storage: &'a KvStorage,
 }
 
-impl<'a, B: Backend> DmlsProvider<'a, B> {
+impl<'a, B: Backend> DemlsProvider<'a, B> {
     pub(crate) fn new(
         backend: &'a B,
         role: Role,
         parent: Option<&'a EpochKeys>,
         storage: &'a KvStorage,
     ) -> Self {
-        DmlsProvider { crypto: DmlsCrypto::new(backend, role, parent), backend, storage }
+        DemlsProvider { crypto: DemlsCrypto::new(backend, role, parent), backend, storage }
     }
 
     pub(crate) fn into_outcome(self) -> Outcome {
@@ -30,8 +30,8 @@ impl<'a, B: Backend> DmlsProvider<'a, B> {
     }
 }
 
-impl<'a, B: Backend> OpenMlsProvider for DmlsProvider<'a, B> {
-    type CryptoProvider = DmlsCrypto<'a, B>;
+impl<'a, B: Backend> OpenMlsProvider for DemlsProvider<'a, B> {
+    type CryptoProvider = DemlsCrypto<'a, B>;
     type RandProvider = B;
     type StorageProvider = KvStorage;
 
@@ -39,7 +39,7 @@ impl<'a, B: Backend> OpenMlsProvider for DmlsProvider<'a, B> {
         self.storage
     }
 
-    fn crypto(&self) -> &DmlsCrypto<'a, B> {
+    fn crypto(&self) -> &DemlsCrypto<'a, B> {
         &self.crypto
     }
 

@@ -3,11 +3,11 @@
 use openmls::prelude::{GroupId, HashType};
 
 use super::{
-    crypto::Backend, epoch_keys::EpochKeys, error::DemlsError, kdf::Kdf, key_schedule::DmlsEpoch,
+    crypto::Backend, epoch_keys::EpochKeys, error::DemlsError, kdf::Kdf, key_schedule::DemlsEpoch,
     kv::KvStorage, pprf::Copath, secret::Secret,
 };
 
-/// One state of a group, not opened. [`super::DmlsGroup::open`] opens it.
+/// One state of a group, not opened. [`super::DemlsGroup::open`] opens it.
 #[derive(Clone)]
 pub struct EpochState {
     pub(crate) group_id: GroupId,
@@ -28,7 +28,7 @@ impl EpochState {
     }
 
     /// The name of the state on the wire. Fails when this member was removed in this state.
-    pub fn epoch(&self) -> Result<&DmlsEpoch, DemlsError> {
+    pub fn epoch(&self) -> Result<&DemlsEpoch, DemlsError> {
         Ok(&self.keys()?.epoch)
     }
 

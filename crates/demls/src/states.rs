@@ -31,7 +31,7 @@ pub use self::{
 };
 use super::{
     epoch_keys::EpochKeys,
-    key_schedule::DmlsEpoch,
+    key_schedule::DemlsEpoch,
     kv::{KvStorage, Value},
     limits::MAX_STATES_PER_GROUP,
     state::EpochState,
@@ -47,7 +47,7 @@ pub struct BranchStates {
 /// What is known of a state without reading it.
 struct Known {
     parent: Option<StateId>,
-    epoch: Option<DmlsEpoch>,
+    epoch: Option<DemlsEpoch>,
     pending: bool,
     values: BTreeMap<Vec<u8>, Stored>,
 }
@@ -156,7 +156,7 @@ impl BranchStates {
     }
 
     /// The state that a message claims to belong to. What comes of it is up to OpenMLS: a claim decides nothing.
-    pub fn route(&self, epoch: &DmlsEpoch) -> Option<StateId> {
+    pub fn route(&self, epoch: &DemlsEpoch) -> Option<StateId> {
         self.states.iter().find(|(_, state)| state.epoch.as_ref() == Some(epoch)).map(|(id, _)| *id)
     }
 

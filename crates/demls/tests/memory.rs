@@ -11,7 +11,7 @@ use common::{
     *,
 };
 use demls::{
-    BranchStates, DmlsGroup, DmlsMessage, Processed,
+    BranchStates, DemlsGroup, DemlsMessage, Processed,
     kdf::Kdf,
     states::{MemoryRecords, StateChange},
 };
@@ -61,8 +61,8 @@ fn in_memory(secrets: &Masked) -> usize {
     Wanted::new(secrets).found().len()
 }
 
-fn process(recorder: &Recorder, group: &mut DmlsGroup, message: &[u8]) -> demls::StagedDmlsCommit {
-    match group.process(recorder, DmlsMessage::decode(message).unwrap()).unwrap() {
+fn process(recorder: &Recorder, group: &mut DemlsGroup, message: &[u8]) -> demls::StagedDemlsCommit {
+    match group.process(recorder, DemlsMessage::decode(message).unwrap()).unwrap() {
         Processed::Commit(staged) => staged,
         _ => panic!("expected a commit"),
     }
@@ -77,7 +77,7 @@ fn no_secret_of_a_processed_commit_and_none_of_a_deleted_state_stays_in_memory()
     let bundle = bob.key_package();
     let own = alice.commit(&mut a, &[bundle.key_package().clone()]);
     let welcome = received_welcome(own.welcome.as_ref().unwrap());
-    let mut b = DmlsGroup::join(&crypto, &bob.join_config(POLICY), welcome, &bundle, None).unwrap();
+    let mut b = DemlsGroup::join(&crypto, &bob.join_config(POLICY), welcome, &bundle, None).unwrap();
     let mut a = alice.settle(a, own).next;
 
     // Control: what is in use is found.

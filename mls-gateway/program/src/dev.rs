@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::Args;
 use mls_gateway::{
     cli::{LOG_FILTER, listen, until_told_to_stop},
-    mesh::DimlsParts,
+    dimls::DimlsParts,
     server::{DemlsParts, Gateway, Parts},
     web::Pages,
 };

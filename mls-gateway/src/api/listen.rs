@@ -176,7 +176,7 @@ impl Api {
             behind: BTreeSet::new(),
             steps: FuturesUnordered::new(),
             found: VecDeque::new(),
-            in_turn: None,
+            telling: None,
             told_all: false,
             until_caught_up,
             is_over: false,
@@ -243,7 +243,7 @@ struct Listener {
     steps: FuturesUnordered<Pin<Box<dyn Future<Output = Step> + Send>>>,
     found: VecDeque<ListenResponse>,
     /// The group that these are of, until they are told.
-    in_turn: Option<Telling>,
+    telling: Option<Telling>,
     told_all: bool,
     until_caught_up: bool,
     is_over: bool,
@@ -295,7 +295,7 @@ impl Listener {
                 }
                 return Some((Ok(response), self));
             }
-            if let Some(turn) = self.in_turn.take() {
+            if let Some(turn) = self.telling.take() {
                 self.go_on(turn);
             }
             if self.behind.is_empty() && !self.told_all {
@@ -419,7 +419,7 @@ impl Listener {
                     };
                     self.found.push_back(about(turn.number, event));
                 }
-                self.in_turn = Some(turn);
+                self.telling = Some(turn);
             }
             Step::Ended { error: GatewayError::Stopping, .. } => return Err(GatewayError::Stopping),
             Step::Ended { number, serial, error } => {

@@ -57,7 +57,7 @@ impl Inbox {
                 let (batches, arriving) = mpsc::channel(INBOX_BATCHES_MAX);
                 let (client_id, places) = (self.who.client.clone(), self.places.clone());
                 let sink = Arc::new(Sink { client_id, open: Mutex::new((places, batches)) });
-                (self.who.api.cluster.follower.inbox(sink), arriving)
+                (self.who.api.cluster.upstream.inbox(sink), arriving)
             });
             match arriving.next().await {
                 Some(found) => {

@@ -50,7 +50,7 @@ pub struct Cluster {
     /// Which shard a group lives in.
     pub locator: Locator,
     /// Groups and inboxes as they grow.
-    pub follower: Upstream,
+    pub upstream: Upstream,
     /// What the nodes say about their quorum.
     pub board: Arc<QuorumBoard>,
     /// Which cluster this gateway belongs to.
@@ -82,13 +82,13 @@ impl Cluster {
         let pool = Pool::new(addresses, network, Arc::clone(&board), Arc::clone(&binding), watcher, site);
         let modes = Modes::new();
         let reader = Arc::new(Reader::new(Arc::clone(&pool)));
-        let (follower, follow_task) = Upstream::start(Arc::clone(&pool));
+        let (upstream, follow_task) = Upstream::start(Arc::clone(&pool));
         let mode_task = tokio::spawn(Arc::clone(&modes).run(Arc::clone(&board)));
         Self {
             router: Router::new(pool, Arc::clone(&modes), rng.fork()),
             locator: Locator::new(Arc::clone(&reader)),
             reader,
-            follower,
+            upstream,
             board,
             binding,
             clones,

@@ -117,7 +117,7 @@ impl Delivery {
                 tracing::debug!(%error, "a signal is dropped");
             }
         };
-        lossy(self.cluster.follower.signals(), ()).for_each_concurrent(SIGNALS_AT_ONCE, pass_on).await;
+        lossy(self.cluster.upstream.signals(), ()).for_each_concurrent(SIGNALS_AT_ONCE, pass_on).await;
     }
 
     async fn tell(

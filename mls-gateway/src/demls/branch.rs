@@ -287,13 +287,13 @@ impl Group {
         self.core.lock().await.unrecorded.iter().copied().collect()
     }
 
-    /// Waits until a state is known here, for `patience` at most.
+    /// Waits until a state is known here, for `time_limit` at most.
     pub(crate) async fn wait_for_state(
         &self,
         state: &StateId,
-        patience: std::time::Duration,
+        time_limit: std::time::Duration,
     ) -> Result<bool, StoreError> {
-        let deadline = tokio::time::Instant::now() + patience;
+        let deadline = tokio::time::Instant::now() + time_limit;
         let mut changes = self.changes();
         loop {
             changes.borrow_and_update();
@@ -315,7 +315,7 @@ impl Group {
     pub(crate) async fn wait_for_entry(
         &self,
         seq: u64,
-        patience: std::time::Duration,
+        time_limit: std::time::Duration,
     ) -> Result<(), GatewayError> {
         let mut changes = self.changes();
         let reached = async {
@@ -331,7 +331,7 @@ impl Group {
             }
         };
         let late = || GatewayError::Unreachable("the copy of the log is behind".into());
-        tokio::time::timeout(patience, reached).await.unwrap_or_else(|_| Err(late()))
+        tokio::time::timeout(time_limit, reached).await.unwrap_or_else(|_| Err(late()))
     }
 }
 

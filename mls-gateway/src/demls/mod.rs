@@ -1,15 +1,15 @@
 //! DeMLS groups, which a gateway carries on without a quorum.
 //!
 //! Of every DeMLS group that its clients use a gateway keeps its own copy of the log and its branches (`store`), knows what commits do to the
-//! membership (`states`), and when it may decide what (`keeper`). It tells the cluster of everything that the log lacks (`reporting`), and
+//! membership (`states`), and when it may decide what (`mode`). It tells the cluster of everything that the log lacks (`reporting`), and
 //! exchanges branches with other gateways (`relay`). The rules are `group_log::fork`. The other modules of the gateway use what is named here.
 
 mod branch;
 mod group;
-mod keeper;
 mod leaving;
 mod log;
 mod members;
+mod mode;
 mod path;
 mod registry;
 mod relay;

@@ -17,8 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     group::{Group, RetentionConfig},
-    keeper, leaving,
+    leaving,
     log::{self, Sink},
+    mode,
     path::Paths,
     reporting,
     store::{GroupRows, Promise, Seat, Store, StoreError},
@@ -241,7 +242,7 @@ impl Registry {
     /// A group is settled, or not.
     pub(super) fn note(&self, group: &Arc<Group>, unsettled: bool) {
         let mut groups = self.unsettled.lock();
-        // Its keeper may look once more after a group is deleted.
+        // The task of its mode may look once more after a group is deleted.
         let unsettled = unsettled && !group.failure().is_some_and(|failure| failure.is_deleted());
         let was = if unsettled {
             groups.insert(group.id.clone(), Arc::clone(group)).is_some()
@@ -262,9 +263,9 @@ impl Registry {
         }
         let group = Arc::new(Group::open(rows, id.clone(), promise, self.keeping)?);
         let sink = Sink::new(&group)?;
-        let (followed, following) = self.paths.cluster.follower.group(Arc::clone(&sink) as _);
+        let (followed, following) = self.paths.cluster.upstream.group(Arc::clone(&sink) as _);
         let paths = || Arc::clone(&self.paths);
-        let keeping = keeper::keep(Arc::clone(&group), paths(), self.this.clone(), self.times.clone());
+        let keeping = mode::track(Arc::clone(&group), paths(), self.this.clone(), self.times.clone());
         let tasks = [
             tokio::spawn(log::follow(
                 Arc::clone(&group),

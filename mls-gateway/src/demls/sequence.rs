@@ -94,11 +94,11 @@ async fn insist(
     sequencer: &group_log::fork::GatewayId,
     entry: &BranchEntry,
 ) -> Result<Option<Sequenced>, GatewayError> {
-    let patience = Instant::now() + SEQUENCER_TIMEOUT;
+    let deadline = Instant::now() + SEQUENCER_TIMEOUT;
     loop {
         match ask(group, paths, sequencer, entry).await? {
             Said::Done(sequenced) => return Ok(Some(sequenced)),
-            Said::Again if Instant::now() < patience => sleep(SEQUENCER_PAUSE).await,
+            Said::Again if Instant::now() < deadline => sleep(SEQUENCER_PAUSE).await,
             Said::Next | Said::Again => return Ok(None),
         }
     }

@@ -111,7 +111,7 @@ impl Fanout {
             return Err(GatewayError::overloaded("the number of followed groups", FOLLOWED_GROUPS_MAX));
         }
         let feed = Feed::new(group_id.clone(), head, Arc::clone(&self.budget))?;
-        let (upstream, following) = self.cluster.follower.group(Arc::clone(&feed) as _);
+        let (upstream, following) = self.cluster.upstream.group(Arc::clone(&feed) as _);
         feeds.insert(group_id.clone(), Followed { feed, idle_since: None, upstream, _following: following });
         metrics::followed_groups(feeds.len());
         Ok(())

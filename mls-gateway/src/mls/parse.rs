@@ -402,7 +402,7 @@ pub fn welcome(bytes: &Bytes) -> Result<Vec<Vec<u8>>, ParseError> {
     Ok(message.welcome_key_package_references().into_iter().map(|of| of.to_vec()).collect())
 }
 
-/// Checks that a Welcome is for exactly these recipients: nobody it names waits in vain, and nobody is sent one he cannot open.
+/// Checks that a Welcome is for exactly these recipients: everybody it names gets it, and nobody is sent one that they cannot open.
 pub fn check_recipients(welcome_refs: &[Vec<u8>], recipients: &[WelcomeRecipient]) -> Result<(), ParseError> {
     const WHAT: &str = "recipients";
     let count = |limit, got| ParseError::new(WHAT, Problem::TooLarge { limit, got });

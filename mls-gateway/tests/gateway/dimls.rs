@@ -9,7 +9,7 @@ use concordat_proto::{
 };
 use group_log::{ClientId, dimls::Setup};
 use mls_gateway::{
-    mesh::DimlsParts,
+    dimls::DimlsParts,
     server::{DemlsParts, Gateway},
 };
 use service_kit::net::tcp_network;

@@ -22,7 +22,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::{
     support::{
-        Client, PATIENCE, accepted, assert_refused, channel_to, client, create_request, credentials::by,
+        Client, TIMEOUT, accepted, assert_refused, channel_to, client, create_request, credentials::by,
         fake::FakeCluster, gateway, member::Member, pair, real::RealCluster, soon, submit, until,
     },
     welcomes::invite,
@@ -376,7 +376,7 @@ fn open_streams_do_not_keep_a_runtime_from_ending() {
             drop((open, runtime));
             ended.send(())
         });
-        end.recv_timeout(PATIENCE).expect("a task goes on without ever waiting");
+        end.recv_timeout(TIMEOUT).expect("a task goes on without ever waiting");
     }
 }
 

@@ -9,7 +9,7 @@ use concordat_proto::gateway::v1::{
 };
 use group_log::{ClientId, dimls::Setup};
 use mls_gateway::{
-    mesh::{Bounds, DROPPED_TIMEOUT, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
+    dimls::{Bounds, DROPPED_TIMEOUT, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     secured::Secured,
 };
 use openmls::prelude::{BasicCredential, Ciphersuite, CredentialWithKey, MlsGroup};
@@ -27,27 +27,22 @@ const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed2
 const WIDE: Bounds = Bounds { stream_bytes: STREAM_BYTES_MAX, total_bytes: TOTAL_BYTES_MAX };
 
 async fn gateway(dir: &Path, peers: &[String], bounds: Bounds, mesh: &str) -> MeshGateway {
-    patient(dir, peers, bounds, mesh, DROPPED_TIMEOUT).await
+    with_dropped_timeout(dir, peers, bounds, mesh, DROPPED_TIMEOUT).await
 }
 
 /// One that waits so long for what another has dropped.
-async fn patient(
+async fn with_dropped_timeout(
     dir: &Path,
     peers: &[String],
     bounds: Bounds,
     mesh: &str,
-    patience: Duration,
+    dropped_timeout: Duration,
 ) -> MeshGateway {
     let Secured { gateways, clients, authenticator, gatekeeper, .. } = secured();
     let incoming = clients.listen("127.0.0.1:0".into()).await.unwrap();
     let mesh = gateways.listen(mesh.into()).await.unwrap();
     let rng = Randomness::from_os();
-    let dimls = DimlsParts {
-        bounds,
-        peers: peers.to_vec(),
-        dropped_patience: patience,
-        ..DimlsParts::new(dir.into())
-    };
+    let dimls = DimlsParts { bounds, peers: peers.to_vec(), dropped_timeout, ..DimlsParts::new(dir.into()) };
     let parts = MeshParts::trusting(dimls, incoming, mesh, gateways, rng);
     MeshGateway::start(MeshParts { authenticator, gatekeeper, ..parts }).unwrap()
 }
@@ -245,8 +240,8 @@ async fn what_nobody_brings_in_time_is_given_up_although_nothing_else_happens() 
     filled(&path("small"), &items, Bounds { stream_bytes: 2500, ..WIDE }).await;
     let small = gateway(&path("small"), &[], WIDE, "127.0.0.1:0").await;
     let peers = [small.mesh_address().to_string()];
-    let patience = Duration::from_millis(700);
-    let behind = patient(&path("behind"), &peers, WIDE, "127.0.0.1:0", patience).await;
+    let dropped_timeout = Duration::from_millis(700);
+    let behind = with_dropped_timeout(&path("behind"), &peers, WIDE, "127.0.0.1:0", dropped_timeout).await;
     let came = read(&mut calls(&behind), 2, 20).await;
     let Some(Err(dropped)) = came.first() else { panic!("{came:?}") };
     assert_eq!(came[1..], (dropped + 1..=20).map(Ok).collect::<Vec<_>>());

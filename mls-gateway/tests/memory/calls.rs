@@ -10,7 +10,7 @@ use concordat_proto::{
 use h2::{RecvStream, client::SendRequest};
 use mls_gateway::{
     admission::calls::Call,
-    mesh::DimlsParts,
+    dimls::DimlsParts,
     server::{DemlsParts, Gateway},
 };
 use prost::{Message, encoding::encode_varint};

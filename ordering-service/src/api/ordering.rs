@@ -29,10 +29,10 @@ use super::{
     subscribe, wakeups,
 };
 use crate::{
+    client_scope::ClientScope,
     error::ApiError,
     limits,
     node::{Node, blocking},
-    vouch::Vouched,
     watchers::Watching,
 };
 
@@ -51,8 +51,8 @@ impl OrderingApi {
     }
 
     /// The clients that the caller speaks for.
-    fn vouched<T>(&self, request: &Request<T>) -> Vouched {
-        Vouched::of(&self.node.config.gateway_clients, request.extensions())
+    fn scope<T>(&self, request: &Request<T>) -> ClientScope {
+        ClientScope::of(&self.node.config.gateway_clients, request.extensions())
     }
 
     /// The answer to a read of a group, which may have been deleted before or during the read.
@@ -73,7 +73,7 @@ impl Ordering for OrderingApi {
 
     async fn submit(&self, request: Request<Streaming<SubmitRequest>>) -> Result<Response<Answers>, Status> {
         let is_cut_off = request.metadata().contains_key(PASS_ON_KEY);
-        let caller = Caller { vouched: self.vouched(&request), is_cut_off };
+        let caller = Caller { scope: self.scope(&request), is_cut_off };
         Ok(Response::new(submit::serve(self.admission.clone(), caller, request.into_inner())))
     }
 
@@ -83,8 +83,8 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<Streaming<SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let vouched = self.vouched(&request);
-        Ok(Response::new(subscribe::serve(self.node.clone(), vouched, request.into_inner())?.boxed()))
+        let scope = self.scope(&request);
+        Ok(Response::new(subscribe::serve(self.node.clone(), scope, request.into_inner())?.boxed()))
     }
 
     async fn read_entries(
@@ -108,7 +108,7 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<ReadInboxRequest>,
     ) -> Result<Response<ReadInboxResponse>, Status> {
-        self.vouched(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
+        self.scope(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
         Ok(Response::new(read::inbox(&self.node, request.into_inner()).await?))
     }
 
@@ -116,7 +116,7 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<ListGroupsRequest>,
     ) -> Result<Response<ListGroupsResponse>, Status> {
-        self.vouched(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
+        self.scope(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
         Ok(Response::new(read::groups(&self.node, request.into_inner()).await?))
     }
 
@@ -124,7 +124,7 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<GetKeyPackageStatusRequest>,
     ) -> Result<Response<GetKeyPackageStatusResponse>, Status> {
-        self.vouched(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
+        self.scope(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
         Ok(Response::new(read::key_package_status(&self.node, request.into_inner()).await?))
     }
 
@@ -139,7 +139,7 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<ReadAccountsRequest>,
     ) -> Result<Response<ReadAccountsResponse>, Status> {
-        self.vouched(&request).check(&request.get_ref().reader).map_err(ApiError::from)?;
+        self.scope(&request).check(&request.get_ref().reader).map_err(ApiError::from)?;
         Ok(Response::new(accounts::read(&self.node, request.into_inner()).await?))
     }
 
@@ -154,9 +154,9 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<SendSignalRequest>,
     ) -> Result<Response<SendSignalResponse>, Status> {
-        let (vouched, signal) = (self.vouched(&request), request.into_inner().signal.unwrap_or_default());
+        let (scope, signal) = (self.scope(&request), request.into_inner().signal.unwrap_or_default());
         find::check_client_id(&signal.author)
-            .and_then(|()| vouched.check(&signal.author))
+            .and_then(|()| scope.check(&signal.author))
             .map_err(ApiError::from)?;
         accounts::pass_on(&self.node, signal)?;
         Ok(Response::new(SendSignalResponse {}))
@@ -166,7 +166,7 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<GetWakeupsRequest>,
     ) -> Result<Response<GetWakeupsResponse>, Status> {
-        self.vouched(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
+        self.scope(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
         Ok(Response::new(wakeups::of_client(&self.node, request.into_inner()).await?))
     }
 
@@ -174,8 +174,8 @@ impl Ordering for OrderingApi {
         &self,
         request: Request<FindSleepersRequest>,
     ) -> Result<Response<FindSleepersResponse>, Status> {
-        let vouched = self.vouched(&request);
-        Ok(Response::new(wakeups::sleepers(&self.node, &vouched, request.into_inner()).await?))
+        let scope = self.scope(&request);
+        Ok(Response::new(wakeups::sleepers(&self.node, &scope, request.into_inner()).await?))
     }
 
     async fn read_branch_entries(

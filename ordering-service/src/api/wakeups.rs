@@ -14,12 +14,12 @@ use futures::{StreamExt, stream::FuturesUnordered};
 
 use super::{find::check_client_id, read::directory};
 use crate::{
+    client_scope::ClientScope,
     error::{ApiError, too_large},
     hub::Topic,
     limits,
     node::{Node, blocking},
     storage::Sleepers,
-    vouch::Vouched,
 };
 
 /// Where a client can be woken.
@@ -43,7 +43,7 @@ pub(crate) async fn of_client(
 /// See [`ApiError`].
 pub(crate) async fn sleepers(
     node: &Arc<Node>,
-    vouched: &Vouched,
+    scope: &ClientScope,
     request: FindSleepersRequest,
 ) -> Result<FindSleepersResponse, ApiError> {
     let clients = request.client_ids;
@@ -56,7 +56,7 @@ pub(crate) async fn sleepers(
     });
     let (Sleepers { to_wake, woken }, overdue) = read.await?;
     let listening = listening_anywhere(node, &to_wake).await;
-    let speaks_for = |client: &Bytes| vouched.check(client).is_ok();
+    let speaks_for = |client: &Bytes| scope.check(client).is_ok();
     let (sleeping, others) =
         to_wake.into_iter().filter(|client| !listening.contains(client)).partition(speaks_for);
     let woken = woken.into_iter().filter(speaks_for).collect();
@@ -81,7 +81,7 @@ fn check_clients(clients: &[Bytes]) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Those that listen through any node. One that does not answer is taken for one without listeners: a device that is woken in vain finds out.
+/// Those that listen through any node. One that does not answer is taken for one without listeners: a needless wake-up does no harm.
 async fn listening_anywhere(node: &Arc<Node>, clients: &[Bytes]) -> HashSet<Bytes> {
     let here = clients.iter().filter(|client| node.hub.is_followed(Topic::Inbox, client));
     let mut listening: HashSet<Bytes> = here.cloned().collect();

@@ -60,7 +60,7 @@ export function person(client: Client): Person {
           const seen = told.map(
             ([kind, event]) => `${kind} ${(event as { text?: string }).text ?? (event as { error?: Error }).error?.message ?? ""}`,
           )
-          reject(new Error(`${client.id} waited in vain for "${name}"; it was told: ${seen.join("; ")}`))
+          reject(new Error(`${client.id} timed out waiting for "${name}"; it was told: ${seen.join("; ")}`))
         }, TIMEOUT_MS)
         waiting.add(look)
         look()

@@ -91,14 +91,14 @@ impl Case {
 
 /// One snapshot is enough for the node that replaces `old`: the log behind it is still there.
 async fn slow_snapshot(world: &World, leader: u64, old: u64) -> anyhow::Result<()> {
-    let (new, patience) = (old + 10, 20 * SERVED_WITHIN);
+    let (new, time_limit) = (old + 10, 20 * SERVED_WITHIN);
     let raft = |id| Some(world.node(id)?.shards.get()?.get(1)?.metrics());
-    until("the leader's log to lose its beginning", patience, || raft(leader)?.purged).await?;
+    until("the leader's log to lose its beginning", time_limit, || raft(leader)?.purged).await?;
     let catches_up = async {
-        until("the new node to join", patience, || raft(new)).await?;
+        until("the new node to join", time_limit, || raft(new)).await?;
         let host = world.host(new).context("the new node has ended")?;
         host.set_disk(Duration::from_millis(600), Syncs::Sound);
-        let installed = until("its snapshot", patience, || raft(new)?.last_applied).await?;
+        let installed = until("its snapshot", time_limit, || raft(new)?.last_applied).await?;
         let purged = raft(leader).and_then(|raft| raft.purged);
         world.mend_disk(host);
         anyhow::ensure!(purged <= Some(installed), "the new node needs a second snapshot");

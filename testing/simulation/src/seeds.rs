@@ -20,7 +20,7 @@ use simulation::{
 };
 
 /// A run ends itself long before.
-const PATIENCE: Duration = Duration::from_secs(900);
+const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 /// What nodes and gateways log. It is always the same, because a run with more memory in use is another one.
 const LOGGED: &str = "info,openraft=off,ordering_service::raft=off";
 /// The variable that names a file for all events of a run.
@@ -217,7 +217,7 @@ fn attempt(args: &Args, seed: u64, without: &BTreeSet<usize>) -> Result<String, 
     let status = loop {
         match child.try_wait() {
             Ok(Some(status)) => break Some(status),
-            Ok(None) if begun.elapsed() < PATIENCE => thread::sleep(Duration::from_millis(5)),
+            Ok(None) if begun.elapsed() < RUN_TIMEOUT => thread::sleep(Duration::from_millis(5)),
             Ok(None) => {
                 // It may have ended just now.
                 let _ = child.kill();
@@ -235,7 +235,7 @@ fn attempt(args: &Args, seed: u64, without: &BTreeSet<usize>) -> Result<String, 
             Ok(told.lines().last().map(|line| format!("{line}\n")).unwrap_or_default())
         }
         Some(_) => Err(told),
-        None => Err(format!("{told}it hangs: {PATIENCE:?} were not enough")),
+        None => Err(format!("{told}it hangs: {RUN_TIMEOUT:?} were not enough")),
     }
 }
 

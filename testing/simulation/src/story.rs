@@ -157,7 +157,7 @@ async fn tell(Story { seed, without, syncs, case }: Story) -> anyhow::Result<Out
         clients_per_group: 2,
         gateway_clients_per_group: 1,
         branching_groups: usize::from(common.gateways > 1),
-        gateway_followers: true,
+        gateway_subscribers: true,
         data_shards: common.data_shards,
         message_bytes: 64,
         rest: Duration::from_millis(rng.random_range(150..600)),

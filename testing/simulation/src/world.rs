@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use group_log::{Retention, fork::GatewayId};
 use mls_gateway::{
     demls::{Store, Times},
-    mesh::DimlsParts,
+    dimls::DimlsParts,
     server::{DemlsParts, Gateway, Parts},
 };
 use ordering_service::{

@@ -61,7 +61,7 @@ pub async fn call(
     method: &Method,
     messages: Vec<Bytes>,
     metadata: MetadataMap,
-    patience: Duration,
+    time_limit: Duration,
 ) -> RawAnswer {
     let exchange = async {
         let mut grpc = Grpc::new(channel.clone());
@@ -73,7 +73,7 @@ pub async fn call(
         let mut answers = grpc.streaming(request, path, RawCodec).await?.into_inner();
         answers.message().await
     };
-    match timeout(patience, exchange).await {
+    match timeout(time_limit, exchange).await {
         Ok(Ok(Some(answer))) => RawAnswer::Answered(answer),
         Ok(Err(status)) => RawAnswer::Refused(status),
         Ok(Ok(None)) | Err(_) => RawAnswer::Silent,

@@ -8,7 +8,7 @@ use crate::limits::POLL_INTERVAL;
 
 /// A condition did not come true in time.
 #[derive(Debug, thiserror::Error)]
-#[error("waited {waited:?} in vain for {what}")]
+#[error("timed out after {waited:?} waiting for {what}")]
 pub struct Timeout {
     /// What was waited for.
     pub what: String,

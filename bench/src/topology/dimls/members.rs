@@ -209,7 +209,7 @@ impl Members {
             self.check()?;
             anyhow::ensure!(
                 begun.elapsed() < DGROUP_DEADLINE,
-                "waited {DGROUP_DEADLINE:?} in vain for {what}"
+                "timed out after {DGROUP_DEADLINE:?} waiting for {what}"
             );
             sleep(POLL_INTERVAL).await;
         }

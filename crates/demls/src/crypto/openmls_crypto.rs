@@ -9,10 +9,10 @@ use openmls_traits::{
     },
 };
 
-use super::{Backend, CIPHERSUITES, DmlsCrypto, EpochSecret, Path, Placeholder, Role};
+use super::{Backend, CIPHERSUITES, DemlsCrypto, EpochSecret, Path, Placeholder, Role};
 use crate::{error::DemlsError, kdf::KdfLabel, secret::Secret};
 
-impl<B: Backend> OpenMlsCrypto for DmlsCrypto<'_, B> {
+impl<B: Backend> OpenMlsCrypto for DemlsCrypto<'_, B> {
     fn supports(&self, ciphersuite: Ciphersuite) -> Result<(), CryptoError> {
         if !CIPHERSUITES.contains(&ciphersuite) {
             self.fail(&mut self.seen(), DemlsError::UnsupportedCiphersuite(ciphersuite));

@@ -20,7 +20,7 @@ fn expand(crypto: &impl OpenMlsCrypto, prk: &[u8], label: &str, context: &[u8]) 
 /// The keys of an epoch whose PPRF has this root.
 fn keys(root: [u8; 32]) -> EpochKeys {
     EpochKeys {
-        epoch: key_schedule::DmlsEpoch::from_slice(&[1; 32]).unwrap(),
+        epoch: key_schedule::DemlsEpoch::from_slice(&[1; 32]).unwrap(),
         authenticator: vec![2; 32],
         init_handle: vec![3; 32],
         pprf: Pprf::new(Secret::from_slice(&root)),
@@ -35,7 +35,7 @@ fn the_init_secret_of_an_epoch_is_a_handle_and_a_random_one() {
     let backend = RustCrypto::default();
     let mut handles = Vec::new();
     for _ in 0..2 {
-        let crypto = DmlsCrypto::new(&backend, Role::Receiver, None);
+        let crypto = DemlsCrypto::new(&backend, Role::Receiver, None);
         let epoch_secret = expand(&crypto, &[7; 32], "epoch", b"GroupContext");
         assert_eq!(epoch_secret, expand(&backend, &[7; 32], "epoch", b"GroupContext"));
         let handle = expand(&crypto, &epoch_secret, "init", b"");
@@ -59,7 +59,7 @@ fn the_init_secret_of_an_epoch_is_a_handle_and_a_random_one() {
 #[test]
 fn labels_of_the_key_schedule_pass_through_on_any_other_secret() {
     let backend = RustCrypto::default();
-    let crypto = DmlsCrypto::new(&backend, Role::Author, None);
+    let crypto = DemlsCrypto::new(&backend, Role::Author, None);
     // An external joiner expands on zeros; an exporter uses "epoch" without a context.
     for secret in [[0; 32], [9; 32]] {
         for label in ["init", "external", "epoch", "joiner", "path", "exporter"] {
@@ -89,7 +89,7 @@ fn joiner(
 fn a_joiner_secret_comes_from_the_pprf_and_leaves_it_unpunctured() {
     let backend = RustCrypto::default();
     let mut parent = keys([6; 32]);
-    let crypto = DmlsCrypto::new(&backend, Role::Receiver, Some(&parent));
+    let crypto = DemlsCrypto::new(&backend, Role::Receiver, Some(&parent));
     let got = joiner(&crypto, &parent, &[8; 32]).unwrap();
     let outcome = crypto.into_outcome();
 
@@ -105,7 +105,7 @@ fn a_joiner_secret_comes_from_the_pprf_and_leaves_it_unpunctured() {
 
     // And once it is punctured, the real reason comes out of band.
     assert_eq!(parent.pprf.evaluate(&kdf, input.as_slice()), Err(PprfError::Punctured));
-    let crypto = DmlsCrypto::new(&backend, Role::Receiver, Some(&parent));
+    let crypto = DemlsCrypto::new(&backend, Role::Receiver, Some(&parent));
     joiner(&crypto, &parent, &[8; 32]).unwrap_err();
     assert!(matches!(crypto.into_outcome().error, Some(DemlsError::AlreadyProcessed)));
 }
@@ -115,7 +115,7 @@ fn a_commit_secret_of_zeros_or_of_unknown_origin_is_refused_with_the_reason() {
     let backend = RustCrypto::default();
     let parent = keys([6; 32]);
     let refused = |role, commit_secret: &[u8]| {
-        let crypto = DmlsCrypto::new(&backend, role, Some(&parent));
+        let crypto = DemlsCrypto::new(&backend, role, Some(&parent));
         let result = crypto.hkdf_extract(HASH, &parent.init_handle, commit_secret);
         (result.is_err(), crypto.into_outcome().error)
     };
@@ -129,7 +129,7 @@ fn a_commit_secret_of_zeros_or_of_unknown_origin_is_refused_with_the_reason() {
 fn a_placeholder_serves_for_nothing_but_the_joiner() {
     let backend = RustCrypto::default();
     let parent = keys([6; 32]);
-    let crypto = DmlsCrypto::new(&backend, Role::Author, Some(&parent));
+    let crypto = DemlsCrypto::new(&backend, Role::Author, Some(&parent));
     let placeholder = crypto.hkdf_extract(HASH, &parent.init_handle, &[1; 32]).unwrap();
     let refused = crypto.hkdf_expand(HASH, placeholder.as_slice(), &info("welcome", b""), 32);
     assert!(refused.is_err());
@@ -142,11 +142,11 @@ fn an_external_handle_stands_for_the_external_secret_until_that_is_deleted() {
     let config = || CIPHERSUITES[0].hpke_config();
     let mut parent = keys([6; 32]);
     let real = backend.derive_hpke_keypair(config(), &[5; 32]).unwrap();
-    let crypto = DmlsCrypto::new(&backend, Role::Receiver, Some(&parent));
+    let crypto = DemlsCrypto::new(&backend, Role::Receiver, Some(&parent));
     assert_eq!(crypto.derive_hpke_keypair(config(), &parent.external_handle).unwrap().public, real.public);
     drop(crypto);
     parent.external_secret = None;
-    let crypto = DmlsCrypto::new(&backend, Role::Receiver, Some(&parent));
+    let crypto = DemlsCrypto::new(&backend, Role::Receiver, Some(&parent));
     assert!(crypto.derive_hpke_keypair(config(), &parent.external_handle).is_err());
     assert!(matches!(crypto.into_outcome().error, Some(DemlsError::NoExternalCommits)));
 }
@@ -154,7 +154,7 @@ fn an_external_handle_stands_for_the_external_secret_until_that_is_deleted() {
 #[test]
 fn the_decorator_may_be_called_from_any_thread() {
     fn check<T: Send + Sync>() {}
-    check::<DmlsCrypto<'_, RustCrypto>>();
+    check::<DemlsCrypto<'_, RustCrypto>>();
 }
 
 /// Each type is named with all its fields: what is secret must overwrite itself, or this does not compile.

@@ -7,15 +7,15 @@ use openmls::prelude::{
 };
 use openmls_traits::{OpenMlsProvider as _, signatures::Signer};
 
-use super::{DmlsGroup, checked, join::boxed, take_epoch};
+use super::{DemlsGroup, checked, join::boxed, take_epoch};
 use crate::{
     crypto::{Backend, Role},
     epoch_keys::EpochKeys,
     error::DemlsError,
     kv::{Kind, KvStorage},
-    message::DmlsMessage,
+    message::DemlsMessage,
     pprf::Copath,
-    provider::DmlsProvider,
+    provider::DemlsProvider,
     secret::Secret,
     state::EpochState,
 };
@@ -30,7 +30,7 @@ pub struct OwnCommit {
     /// The GroupInfo of the new state.
     pub group_info: Option<GroupInfo>,
     /// The state that the commit leads to.
-    pub next: DmlsGroup,
+    pub next: DemlsGroup,
 }
 
 /// What a received message was.
@@ -47,14 +47,14 @@ pub enum Processed {
         /// Its authenticated data.
         authenticated_data: Vec<u8>,
     },
-    /// A proposal, to be judged and then queued with [`DmlsGroup::accept_proposal`].
+    /// A proposal, to be judged and then queued with [`DemlsGroup::accept_proposal`].
     Proposal(Box<QueuedProposal>),
     /// A valid commit, to be judged and then merged.
-    Commit(StagedDmlsCommit),
+    Commit(StagedDemlsCommit),
 }
 
 /// A valid commit that was not merged yet. Dropping it leaves no trace.
-pub struct StagedDmlsCommit {
+pub struct StagedDemlsCommit {
     commit: StagedCommit,
     sender: Sender,
     next_keys: Option<EpochKeys>,
@@ -63,7 +63,7 @@ pub struct StagedDmlsCommit {
     staging: u64,
 }
 
-impl StagedDmlsCommit {
+impl StagedDemlsCommit {
     /// What the commit would change.
     pub fn commit(&self) -> &StagedCommit {
         &self.commit
@@ -80,10 +80,10 @@ pub struct Merged {
     /// The state that the commit was made in: punctured, only retained from now on.
     pub parent: EpochState,
     /// The state that the commit leads to.
-    pub next: DmlsGroup,
+    pub next: DemlsGroup,
 }
 
-impl DmlsGroup {
+impl DemlsGroup {
     /// Makes a commit, always with a path. `configure` adds to it what is to be committed beside the queued proposals.
     pub fn commit<B: Backend>(
         &mut self,
@@ -136,7 +136,7 @@ impl DmlsGroup {
         ) -> Result<CommitBuilder<'_, Initial>, CreateCommitError>,
     ) -> Result<OwnCommit, DemlsError> {
         let keys = self.state.keys.as_ref().ok_or(DemlsError::Removed)?;
-        let provider = DmlsProvider::new(backend, Role::Author, Some(keys), &self.state.values);
+        let provider = DemlsProvider::new(backend, Role::Author, Some(keys), &self.state.values);
         let built = configure(self.mls.commit_builder())
             .and_then(|builder| builder.force_self_update(true).load_psks(provider.storage()))
             .map_err(boxed)
@@ -161,7 +161,7 @@ impl DmlsGroup {
         let mut next_keys = take_epoch(&mut outcome, &authenticator)?;
         next_keys.parent_input = Some(parent_input);
 
-        let message = DmlsMessage::encode(bundle.commit(), &keys.epoch)?;
+        let message = DemlsMessage::encode(bundle.commit(), &keys.epoch)?;
         let welcome = bundle.to_welcome_msg();
         let group_info = bundle.into_group_info();
         let next = self.merged_copy(backend, next_keys)?;
@@ -172,10 +172,10 @@ impl DmlsGroup {
     }
 
     /// The state that the pending commit leads to, as a state of its own.
-    fn merged_copy<B: Backend>(&self, backend: &B, next_keys: EpochKeys) -> Result<DmlsGroup, DemlsError> {
+    fn merged_copy<B: Backend>(&self, backend: &B, next_keys: EpochKeys) -> Result<DemlsGroup, DemlsError> {
         let values = self.state.values.clone();
         let mut mls = MlsGroup::load(&values, &self.state.group_id)?.ok_or(DemlsError::KeysMismatch)?;
-        let provider = DmlsProvider::new(backend, Role::Author, None, &values);
+        let provider = DemlsProvider::new(backend, Role::Author, None, &values);
         let merged = mls.merge_pending_commit(&provider);
         checked("the own commit cannot be merged", merged, &mut provider.into_outcome())?;
         Ok(self.next(mls, values, Some(next_keys)))
@@ -185,7 +185,7 @@ impl DmlsGroup {
     pub fn process<B: Backend>(
         &mut self,
         backend: &B,
-        message: DmlsMessage,
+        message: DemlsMessage,
     ) -> Result<Processed, DemlsError> {
         self.ready()?;
         let keys = self.state.keys.as_ref().ok_or(DemlsError::Removed)?;
@@ -196,7 +196,7 @@ impl DmlsGroup {
             });
         }
         let before = self.state.values.clone();
-        let provider = DmlsProvider::new(backend, Role::Receiver, Some(keys), &self.state.values);
+        let provider = DemlsProvider::new(backend, Role::Receiver, Some(keys), &self.state.values);
         let processed = self.mls.process_message(&provider, message.into_message());
         let mut outcome = provider.into_outcome();
         if let Err(ProcessMessageError::InvalidCommit(StageCommitError::OwnCommitMismatch)) = processed {
@@ -234,7 +234,7 @@ impl DmlsGroup {
                     return Err(DemlsError::KeysMismatch);
                 }
                 let staging = self.stagings;
-                Ok(Processed::Commit(StagedDmlsCommit {
+                Ok(Processed::Commit(StagedDemlsCommit {
                     commit: *commit,
                     sender,
                     next_keys,
@@ -248,7 +248,7 @@ impl DmlsGroup {
 
     /// Merges a staged commit. The state it was made in is punctured, so that the commit cannot be derived from it again. When this
     /// fails, open the stored state again: nothing of it has changed.
-    pub fn merge<B: Backend>(self, backend: &B, staged: StagedDmlsCommit) -> Result<Merged, DemlsError> {
+    pub fn merge<B: Backend>(self, backend: &B, staged: StagedDemlsCommit) -> Result<Merged, DemlsError> {
         let mut merged = self.merge_provisionally(backend, staged)?;
         merged.parent.refuse_external_commits();
         Ok(merged)
@@ -259,7 +259,7 @@ impl DmlsGroup {
     pub fn merge_provisionally<B: Backend>(
         mut self,
         backend: &B,
-        staged: StagedDmlsCommit,
+        staged: StagedDemlsCommit,
     ) -> Result<Merged, DemlsError> {
         if staged.staging != self.stagings {
             self.ready()?;
@@ -268,15 +268,15 @@ impl DmlsGroup {
         let values = self.state.values.clone();
         self.state.puncture(backend, staged.parent_input.as_ref(), staged.copath)?;
         let parent = self.state.clone();
-        let provider = DmlsProvider::new(backend, Role::Receiver, None, &values);
+        let provider = DemlsProvider::new(backend, Role::Receiver, None, &values);
         let merged = self.mls.merge_staged_commit(&provider, staged.commit);
         checked("the commit cannot be merged", merged, &mut provider.into_outcome())?;
-        let DmlsGroup { mls, state, .. } = self;
+        let DemlsGroup { mls, state, .. } = self;
         let next = next(mls, state.group_id, values, staged.next_keys);
         Ok(Merged { parent, next })
     }
 
-    fn next(&self, mls: MlsGroup, values: KvStorage, keys: Option<EpochKeys>) -> DmlsGroup {
+    fn next(&self, mls: MlsGroup, values: KvStorage, keys: Option<EpochKeys>) -> DemlsGroup {
         next(mls, self.state.group_id.clone(), values, keys)
     }
 }
@@ -287,9 +287,9 @@ fn next(
     group_id: openmls::prelude::GroupId,
     values: KvStorage,
     keys: Option<EpochKeys>,
-) -> DmlsGroup {
+) -> DemlsGroup {
     values.delete_kind(Kind::EncryptionKeyPair);
-    DmlsGroup {
+    DemlsGroup {
         mls,
         state: EpochState { group_id, values, keys },
         before_staging: None,

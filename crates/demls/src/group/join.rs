@@ -7,14 +7,14 @@ use openmls::prelude::{
 };
 use openmls_traits::{OpenMlsProvider as _, signatures::Signer, storage::StorageProvider as _};
 
-use super::{DmlsGroup, checked};
+use super::{DemlsGroup, checked};
 use crate::{
     crypto::{Backend, Outcome, Role},
     error::DemlsError,
-    key_schedule::DmlsEpoch,
+    key_schedule::DemlsEpoch,
     kv::{Kind, KvStorage},
-    message::DmlsMessage,
-    provider::DmlsProvider,
+    message::DemlsMessage,
+    provider::DemlsProvider,
 };
 
 /// An external commit and the state it leads to.
@@ -24,10 +24,10 @@ pub struct ExternalJoin {
     /// The GroupInfo of the new state.
     pub group_info: Option<GroupInfo>,
     /// The state that the commit leads to.
-    pub next: DmlsGroup,
+    pub next: DemlsGroup,
 }
 
-impl DmlsGroup {
+impl DemlsGroup {
     /// Joins by a Welcome. `key_package` is the bundle that the Welcome was made for; the caller deletes it from its own store,
     /// in one step with storing the new state, unless it is a last resort.
     pub fn join<B: Backend>(
@@ -41,7 +41,7 @@ impl DmlsGroup {
         let reference = key_package.key_package().hash_ref(backend);
         let reference = checked("the KeyPackage cannot be referenced", reference, &mut Outcome::default())?;
         values.write_key_package(&reference, key_package)?;
-        let provider = DmlsProvider::new(backend, Role::Receiver, None, &values);
+        let provider = DemlsProvider::new(backend, Role::Receiver, None, &values);
         let joined = ProcessedWelcome::new_from_welcome(&provider, config, welcome)
             .and_then(|processed| {
                 // Other members' leaves may be older than the lifetimes that they once had: who is silent keeps nobody out.
@@ -58,7 +58,7 @@ impl DmlsGroup {
         let mut outcome = provider.into_outcome();
         let (mls, signer) = checked("the group cannot be joined by this Welcome", joined, &mut outcome)?;
         values.delete_kind(Kind::KeyPackage);
-        Ok(DmlsGroup { welcomed_by: Some(signer), ..Self::start(backend, mls, values, outcome)? })
+        Ok(DemlsGroup { welcomed_by: Some(signer), ..Self::start(backend, mls, values, outcome)? })
     }
 
     /// Joins by an external commit. `epoch` names the state of the GroupInfo on the wire and comes with it: a joiner cannot
@@ -70,12 +70,12 @@ impl DmlsGroup {
         config: &MlsGroupJoinConfig,
         group_info: VerifiableGroupInfo,
         ratchet_tree: Option<RatchetTreeIn>,
-        epoch: &DmlsEpoch,
+        epoch: &DemlsEpoch,
         credential: CredentialWithKey,
         leaf: LeafNodeParameters,
     ) -> Result<ExternalJoin, DemlsError> {
         let values = KvStorage::default();
-        let provider = DmlsProvider::new(backend, Role::Author, None, &values);
+        let provider = DemlsProvider::new(backend, Role::Author, None, &values);
         let mut builder =
             MlsGroup::external_commit_builder().with_config(config.clone()).skip_lifetime_validation();
         if let Some(tree) = ratchet_tree {
@@ -100,7 +100,7 @@ impl DmlsGroup {
             None => DemlsError::mls("the external commit cannot be made")(error),
         })?;
         let (commit, _, group_info) = bundle.into_contents();
-        let message = DmlsMessage::encode(&commit, epoch)?;
+        let message = DemlsMessage::encode(&commit, epoch)?;
         let next = Self::start(backend, mls, values, outcome)?;
         Ok(ExternalJoin { message, group_info, next })
     }

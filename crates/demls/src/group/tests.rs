@@ -20,7 +20,7 @@ fn no_real_secret_of_the_key_schedule_is_in_the_values_of_openmls() {
     };
     let config = MlsGroupCreateConfig::builder().ciphersuite(suite).build();
     let group_id = GroupId::from_slice(b"group");
-    let mut group = DmlsGroup::create(&backend, &signer, &config, group_id, credential).unwrap();
+    let mut group = DemlsGroup::create(&backend, &signer, &config, group_id, credential).unwrap();
     for _ in 0..3 {
         let keys = group.state.keys.clone().unwrap();
         let root = keys.pprf.encode()[3..].to_vec();
@@ -61,7 +61,7 @@ fn no_real_secret_of_the_key_schedule_is_in_the_values_of_openmls() {
 #[test]
 fn epoch_keys_are_read_back_as_they_were() {
     let keys = EpochKeys {
-        epoch: DmlsEpoch::from_slice(&[1; 32]).unwrap(),
+        epoch: DemlsEpoch::from_slice(&[1; 32]).unwrap(),
         authenticator: vec![2; 32],
         init_handle: vec![3; 32],
         pprf: crate::pprf::Pprf::new(crate::Secret::from_slice(&[6; 32])),
@@ -82,7 +82,7 @@ fn epoch_keys_are_read_back_as_they_were() {
 #[test]
 fn groups_and_their_states_may_move_between_threads() {
     fn check<T: Send>() {}
-    check::<DmlsGroup>();
+    check::<DemlsGroup>();
     check::<crate::BranchStates>();
-    check::<crate::StagedDmlsCommit>();
+    check::<crate::StagedDemlsCommit>();
 }

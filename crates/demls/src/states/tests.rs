@@ -32,7 +32,7 @@ proptest! {
         let _ = StateRecord::decode(&bytes);
         let _ = decode_keys(&bytes);
         let _ = EpochKeys::decode(&bytes);
-        let _ = crate::DmlsMessage::decode(&bytes);
+        let _ = crate::DemlsMessage::decode(&bytes);
         let _ = RecordName::from_parts(i64::from(bytes.first().copied().unwrap_or(0)), &bytes);
     }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use demls::{
-    BranchStates, DemlsError, DmlsGroup, DmlsMessage, ExternalJoin, Processed,
+    BranchStates, DemlsError, DemlsGroup, DemlsMessage, ExternalJoin, Processed,
     states::{RecordChange, RecordName, Records, SqliteRecords, StateChange},
 };
 use openmls::prelude::*;
@@ -44,8 +44,8 @@ impl Disk {
         BranchStates::open(&self.records(), GroupId::from_slice(GROUP_ID)).unwrap()
     }
 
-    fn open(&self, number: u8) -> DmlsGroup {
-        DmlsGroup::open(self.states().read(&self.records(), &state_id(number)).unwrap()).unwrap()
+    fn open(&self, number: u8) -> DemlsGroup {
+        DemlsGroup::open(self.states().read(&self.records(), &state_id(number)).unwrap()).unwrap()
     }
 
     fn keys(&self, number: u8) -> Vec<u8> {
@@ -68,15 +68,15 @@ impl Disk {
     }
 }
 
-fn process(client: &Client, group: &mut DmlsGroup, message: &[u8]) -> Result<Vec<u8>, DemlsError> {
-    match group.process(&client.crypto, DmlsMessage::decode(message).unwrap())? {
+fn process(client: &Client, group: &mut DemlsGroup, message: &[u8]) -> Result<Vec<u8>, DemlsError> {
+    match group.process(&client.crypto, DemlsMessage::decode(message).unwrap())? {
         Processed::Commit(staged) => Ok(staged.commit().epoch_authenticator().unwrap().as_slice().to_vec()),
         _ => panic!("expected a commit"),
     }
 }
 
 /// The root of a PPRF that was never punctured: version, nh, tag, root.
-fn root(group: &mut DmlsGroup) -> Vec<u8> {
+fn root(group: &mut DemlsGroup) -> Vec<u8> {
     let encoded = group.state().unwrap().keys().unwrap().pprf().encode();
     assert_eq!((encoded.len(), &encoded[..3]), (35, &[1, 32, 1][..]));
     encoded[3..].to_vec()
@@ -137,7 +137,7 @@ fn what_openmls_stores_are_handles_and_nothing_of_the_secrets_behind_them() {
     let own = alice.commit(&mut a, &[bundle.key_package().clone()]);
     let welcome = received_welcome(own.welcome.as_ref().unwrap());
     let watched = Recorder::default();
-    let mut b = DmlsGroup::join(&watched, &bob.join_config(POLICY), welcome, &bundle, None).unwrap();
+    let mut b = DemlsGroup::join(&watched, &bob.join_config(POLICY), welcome, &bundle, None).unwrap();
     let derived = watched.derived.into_inner().unwrap();
     let secret = |label: &str| -> Vec<u8> {
         let found: Vec<_> = derived.iter().filter(|one| one.label.as_deref() == Some(label)).collect();
@@ -203,7 +203,7 @@ fn a_processed_external_commit_cannot_be_derived_again_either() {
     let mut groups = group_of(POLICY, &[&alice, &bob]);
     let (mut b, mut a) = (groups.pop().unwrap(), groups.pop().unwrap());
     let info = a.group_info(&alice.crypto, &alice.signer, true).unwrap();
-    let ExternalJoin { message, next, .. } = DmlsGroup::join_external(
+    let ExternalJoin { message, next, .. } = DemlsGroup::join_external(
         &carol.crypto,
         &carol.signer,
         &carol.join_config(POLICY),

@@ -1,6 +1,6 @@
 //! DeMLS groups at work: creating, joining, committing, forking, late messages.
 
-use demls::{DemlsError, DmlsGroup, DmlsMessage, Processed};
+use demls::{DemlsError, DemlsGroup, DemlsMessage, Processed};
 use openmls::prelude::*;
 
 use crate::common::*;
@@ -39,7 +39,7 @@ fn other_ciphersuites_are_refused_by_name() {
     let suite = Ciphersuite::MLS_256_DHKEMP384_AES256GCM_SHA384_P384;
     let client = Client::new("alice");
     let config = MlsGroupCreateConfig::builder().ciphersuite(suite).build();
-    let created = DmlsGroup::create(
+    let created = DemlsGroup::create(
         &client.crypto,
         &client.signer,
         &config,
@@ -103,12 +103,12 @@ fn late_messages_are_read_in_the_state_they_were_sent_in() {
         let own = alice.commit(&mut a, &[]);
         let merged = bob.follow(b, &own.message);
         let mut next = merged.next;
-        let error = next.process(&bob.crypto, DmlsMessage::decode(&late).unwrap()).err().unwrap();
+        let error = next.process(&bob.crypto, DemlsMessage::decode(&late).unwrap()).err().unwrap();
         assert!(matches!(error, DemlsError::WrongEpoch { .. }), "{error}");
         let mut retained = reopened(&merged.parent);
         assert_eq!(bob.read(&mut retained, &late), b"late");
         // Its key is gone with it.
-        assert!(retained.process(&bob.crypto, DmlsMessage::decode(&late).unwrap()).is_err());
+        assert!(retained.process(&bob.crypto, DemlsMessage::decode(&late).unwrap()).is_err());
     }
 }
 
@@ -122,7 +122,7 @@ fn proposals_of_others_are_committed_updates_included() {
         let remove = b.propose_remove(&bob.crypto, &bob.signer, c.mls().own_leaf_index()).unwrap();
         for (client, group) in [(&alice, &mut a), (&carol, &mut c)] {
             for message in [&update, &remove] {
-                match group.process(&client.crypto, DmlsMessage::decode(message).unwrap()).unwrap() {
+                match group.process(&client.crypto, DemlsMessage::decode(message).unwrap()).unwrap() {
                     Processed::Proposal(proposal) => group.accept_proposal(*proposal).unwrap(),
                     _ => panic!("expected a proposal"),
                 }
@@ -137,4 +137,18 @@ fn proposals_of_others_are_committed_updates_included() {
         assert!(!removed.is_active());
         assert!(matches!(removed.send(&carol.crypto, &carol.signer, b"?"), Err(DemlsError::Removed)));
     }
+}
+
+#[test]
+fn programs_can_still_spell_the_types_dmls() {
+    fn assert_same<T: 'static, U: 'static>() {
+        assert_eq!(std::any::TypeId::of::<T>(), std::any::TypeId::of::<U>());
+    }
+    type Backend = openmls_rust_crypto::RustCrypto;
+    assert_same::<demls::DmlsEpoch, demls::key_schedule::DmlsEpoch>();
+    assert_same::<demls::DmlsGroup, demls::group::DmlsGroup>();
+    assert_same::<demls::DmlsMessage, demls::message::DmlsMessage>();
+    assert_same::<demls::StagedDmlsCommit, demls::group::StagedDmlsCommit>();
+    assert_same::<demls::DmlsProvider<Backend>, demls::DemlsProvider<Backend>>();
+    assert_same::<demls::crypto::DmlsCrypto<Backend>, demls::crypto::DemlsCrypto<Backend>>();
 }

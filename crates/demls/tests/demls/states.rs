@@ -1,7 +1,7 @@
 //! The states of a group on disk: shared, atomic, routed, measured.
 
 use demls::{
-    BranchStates, DmlsGroup, DmlsMessage, StateId,
+    BranchStates, DemlsGroup, DemlsMessage, StateId,
     limits::MAX_PUNCTURE_BYTES,
     states::{
         MemoryRecords, Record, RecordChange, RecordName, Records, SqliteRecords, StateChange, StoreError,
@@ -15,8 +15,8 @@ fn open(records: &MemoryRecords) -> BranchStates {
     BranchStates::open(records, GroupId::from_slice(GROUP_ID)).unwrap()
 }
 
-fn load(states: &BranchStates, records: &MemoryRecords, id: StateId) -> DmlsGroup {
-    DmlsGroup::open(states.read(records, &id).unwrap()).unwrap()
+fn load(states: &BranchStates, records: &MemoryRecords, id: StateId) -> DemlsGroup {
+    DemlsGroup::open(states.read(records, &id).unwrap()).unwrap()
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn states_survive_a_restart_and_messages_find_theirs() {
         let left = alice.commit(&mut a, &[]);
         let right = bob.commit(&mut b, &[]);
         for (number, own) in [(1, &left), (2, &right)] {
-            let message = DmlsMessage::decode(&own.message).unwrap();
+            let message = DemlsMessage::decode(&own.message).unwrap();
             let at = states.route(message.epoch()).unwrap();
             assert_eq!(at, state_id(0));
             let mut merged = carol.follow(load(&states, &records, at), &own.message);
@@ -52,7 +52,7 @@ fn states_survive_a_restart_and_messages_find_theirs() {
 
         for (client, group, number) in [(&alice, &mut a, 1), (&bob, &mut b, 2)] {
             let message = group.send(&client.crypto, &client.signer, b"content").unwrap();
-            let at = states.route(DmlsMessage::decode(&message).unwrap().epoch()).unwrap();
+            let at = states.route(DemlsMessage::decode(&message).unwrap().epoch()).unwrap();
             assert_eq!(at, state_id(number));
             let mut group = load(&states, &records, at);
             assert_eq!(carol.read(&mut group, &message), b"content");
@@ -60,7 +60,7 @@ fn states_survive_a_restart_and_messages_find_theirs() {
             // Stored: the key of the message is gone.
             states = open(&records);
             let mut again = load(&states, &records, at);
-            assert!(again.process(&carol.crypto, DmlsMessage::decode(&message).unwrap()).is_err());
+            assert!(again.process(&carol.crypto, DemlsMessage::decode(&message).unwrap()).is_err());
             assert_eq!(states.parent(&at), Some(state_id(0)));
         }
 
@@ -152,7 +152,7 @@ fn a_change_within_a_transaction_of_the_caller_stands_or_falls_with_it() {
         let stored = BranchStates::open(&SqliteRecords::new(&db), group_id.clone()).unwrap();
         assert_eq!((stored.contains(&state_id(0)), states.contains(&state_id(0))), (committed, committed));
     }
-    let group = DmlsGroup::open(states.read(&SqliteRecords::new(&db), &state_id(0)).unwrap()).unwrap();
+    let group = DemlsGroup::open(states.read(&SqliteRecords::new(&db), &state_id(0)).unwrap()).unwrap();
     assert!(agree(&[&group, &a]));
 }
 

@@ -2,24 +2,24 @@
 
 use std::collections::HashSet;
 
-use demls::{DemlsError, DmlsGroup, DmlsMessage, Processed};
+use demls::{DemlsError, DemlsGroup, DemlsMessage, Processed};
 use openmls::prelude::*;
 use openmls_rust_crypto::OpenMlsRustCrypto;
 
 use crate::common::{recorder::Recorder, *};
 
-fn decode(message: &[u8]) -> DmlsMessage {
-    DmlsMessage::decode(message).unwrap()
+fn decode(message: &[u8]) -> DemlsMessage {
+    DemlsMessage::decode(message).unwrap()
 }
 
-fn pair(policy: WireFormatPolicy) -> (Client, Client, DmlsGroup, DmlsGroup) {
+fn pair(policy: WireFormatPolicy) -> (Client, Client, DemlsGroup, DemlsGroup) {
     let (alice, bob) = (Client::new("alice"), Client::new("bob"));
     let mut groups = group_of(policy, &[&alice, &bob]);
     let (b, a) = (groups.pop().unwrap(), groups.pop().unwrap());
     (alice, bob, a, b)
 }
 
-fn punctures(group: &mut DmlsGroup) -> usize {
+fn punctures(group: &mut DemlsGroup) -> usize {
     group.state().unwrap().keys().unwrap().pprf().punctures()
 }
 
@@ -56,7 +56,7 @@ fn a_crash_between_staging_and_merging_burns_nothing() {
 }
 
 /// Flips a bit of the confirmation tag of a public commit and mends its membership tag, as an insider can.
-fn with_bad_confirmation_tag(group: &DmlsGroup, backend: &Recorder, message: &[u8]) -> Vec<u8> {
+fn with_bad_confirmation_tag(group: &DemlsGroup, backend: &Recorder, message: &[u8]) -> Vec<u8> {
     let epoch = group.epoch().unwrap().as_slice();
     // ... confirmation_tag<V> membership_tag<V> | dmls_epoch<V>, all of 32 bytes.
     let mut forged = message.to_vec();
@@ -130,13 +130,13 @@ fn external_joiners_get_in_and_commit() {
 
 fn external_join(
     member: &Client,
-    group: &mut DmlsGroup,
+    group: &mut DemlsGroup,
     joiner: &Client,
     policy: WireFormatPolicy,
 ) -> demls::ExternalJoin {
     let info = group.group_info(&member.crypto, &member.signer, true).unwrap();
     let info = received_group_info(&info);
-    DmlsGroup::join_external(
+    DemlsGroup::join_external(
         &joiner.crypto,
         &joiner.signer,
         &joiner.join_config(policy),
@@ -157,7 +157,7 @@ fn the_group_info_of_a_commit_admits_external_joiners_to_the_new_state() {
     let own = alice.commit(&mut a, &[]);
     let info = received_group_info(&own.group_info.clone().unwrap().into());
     let b = bob.follow(b, &own.message).next;
-    let join = DmlsGroup::join_external(
+    let join = DemlsGroup::join_external(
         &carol.crypto,
         &carol.signer,
         &carol.join_config(policy),
@@ -252,7 +252,7 @@ fn a_member_without_the_decorator_fails_closed() {
     ));
     // And the other way round.
     let bundle = without.self_update(&provider, &stock.signer, LeafNodeParameters::default()).unwrap();
-    let message = DmlsMessage::encode(bundle.commit(), a.epoch().unwrap()).unwrap();
+    let message = DemlsMessage::encode(bundle.commit(), a.epoch().unwrap()).unwrap();
     let error = a.process(&alice.crypto, decode(&message)).err().unwrap();
     assert!(matches!(error, DemlsError::Mls { .. }), "{error}");
     assert_eq!(punctures(&mut a), 0);
@@ -265,7 +265,7 @@ fn a_commit_without_a_path_is_refused() {
     let (provider, mut without, mut a) = stock_member(&alice, &stock, policy);
     let added = [dave.key_package().key_package().clone()];
     let (commit, ..) = without.add_members_without_update(&provider, &stock.signer, &added).unwrap();
-    let message = DmlsMessage::encode(&commit, a.epoch().unwrap()).unwrap();
+    let message = DemlsMessage::encode(&commit, a.epoch().unwrap()).unwrap();
     let error = a.process(&alice.crypto, decode(&message)).err().unwrap();
     assert!(matches!(error, DemlsError::CommitWithoutPath), "{error}");
     // Our own always have one, whatever the caller asks for.
@@ -282,7 +282,7 @@ fn stock_member(
     alice: &Client,
     stock: &Client,
     policy: WireFormatPolicy,
-) -> (OpenMlsRustCrypto, MlsGroup, DmlsGroup) {
+) -> (OpenMlsRustCrypto, MlsGroup, DemlsGroup) {
     let provider = OpenMlsRustCrypto::default();
     let bundle =
         KeyPackage::builder().build(stock.suite, &provider, &stock.signer, stock.credential.clone()).unwrap();
@@ -353,14 +353,14 @@ fn a_message_of_another_state_is_refused_before_anything_is_decrypted() {
 fn only_public_and_private_messages_travel_as_dmls_messages() {
     let (alice, _, mut a, _) = pair(PURE_CIPHERTEXT_WIRE_FORMAT_POLICY);
     let info = a.group_info(&alice.crypto, &alice.signer, false).unwrap();
-    let wrapped = DmlsMessage::encode(&info, a.epoch().unwrap()).unwrap();
-    assert!(DmlsMessage::decode(&wrapped).is_err());
+    let wrapped = DemlsMessage::encode(&info, a.epoch().unwrap()).unwrap();
+    assert!(DemlsMessage::decode(&wrapped).is_err());
 
     let good = a.send(&alice.crypto, &alice.signer, b"content").unwrap();
     assert_eq!(decode(&good).epoch(), a.epoch().unwrap());
-    assert!(DmlsMessage::decode(&[&good[..], &[0]].concat()).is_err(), "trailing bytes");
+    assert!(DemlsMessage::decode(&[&good[..], &[0]].concat()).is_err(), "trailing bytes");
     for end in 0..good.len() {
-        assert!(DmlsMessage::decode(&good[..end]).is_err(), "cut at {end}");
+        assert!(DemlsMessage::decode(&good[..end]).is_err(), "cut at {end}");
     }
 }
 

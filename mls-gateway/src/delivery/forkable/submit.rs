@@ -118,11 +118,11 @@ impl Forkable {
                 }
                 None => {
                     // It will be one or the other in a moment.
-                    let patience = started + MODE_TIMEOUT;
+                    let deadline = started + MODE_TIMEOUT;
                     // Or another gateway is about to have a branch.
-                    let look = (Instant::now() + RETRY_PAUSE_MAX).min(patience);
+                    let look = (Instant::now() + RETRY_PAUSE_MAX).min(deadline);
                     let waited = timeout_at(look, modes.wait_for(|now| *now != mode)).await.map(drop);
-                    if waited.is_err() && Instant::now() >= patience {
+                    if waited.is_err() && Instant::now() >= deadline {
                         return Err(match mode {
                             _ if in_doubt.is_some() => GatewayError::OutcomeUnknown,
                             Mode::Reconciling => GatewayError::Reconciling,
@@ -154,8 +154,8 @@ impl Forkable {
             commit.group_info = info;
         }
         // The log here may be a moment behind what the client has seen elsewhere.
-        let patience = if *group.live().borrow() { PARENT_TIMEOUT } else { MODE_TIMEOUT };
-        if !group.wait_for_state(&parent, patience).await? {
+        let time_limit = if *group.live().borrow() { PARENT_TIMEOUT } else { MODE_TIMEOUT };
+        if !group.wait_for_state(&parent, time_limit).await? {
             group.check_exists()?;
             return Err(GroupError::from(BranchRefusal::UnknownParent { parent }).into());
         }

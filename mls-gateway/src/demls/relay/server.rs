@@ -35,13 +35,13 @@ use tonic::{Request, Response, Status, service::interceptor::InterceptedService}
 use super::{Relay, repair::known};
 use crate::{
     demls::{Group, GroupError, Registry, group::Digest, read_log},
+    dimls::Exchange,
     error::GatewayError,
     grpc,
     limits::{
         BRANCH_IDS_MAX, BRANCH_PAGE_BYTES, LOG_BATCH_ENTRIES, RELAY_DIGEST_PAUSE, RELAY_DIGESTS_MAX,
         RELAY_HEARTBEAT, RELAY_HOPS_MAX, RELAY_MESSAGE_BYTES_MAX,
     },
-    mesh::Exchange,
     metrics,
 };
 

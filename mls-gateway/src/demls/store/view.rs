@@ -332,7 +332,7 @@ impl ForkView for GroupRows {
         Ok(row.map(|row| Recorded::decode(&row)).transpose()?)
     }
 
-    // A follower of the log sees no reports, only what became of them.
+    // A reader of the log sees no reports, only what became of them.
     fn candidate(&self, _: &EntryId) -> Result<Option<Candidate>, StoreError> {
         Ok(None)
     }

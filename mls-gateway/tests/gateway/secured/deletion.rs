@@ -19,7 +19,7 @@ use super::{
     table::Server,
     world::{Caller, World},
 };
-use crate::support::{PATIENCE, member::Member};
+use crate::support::{TIMEOUT, member::Member};
 
 /// The answer to a call, which is made again while a busy machine leaves the cluster without a leader.
 async fn answer<T>(call: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
@@ -31,7 +31,7 @@ async fn answer<T>(call: impl AsyncFn() -> Result<T, Status>) -> Result<T, Statu
             }
         }
     };
-    timeout(PATIENCE, answered).await.expect("the cluster has a quorum")
+    timeout(TIMEOUT, answered).await.expect("the cluster has a quorum")
 }
 
 async fn delete(room: &Room<'_>, name: &str) -> Result<(), Status> {
@@ -56,7 +56,7 @@ async fn end_of(mut events: Streaming<SubscribeResponse>) -> Status {
             }
         }
     };
-    timeout(PATIENCE, end).await.expect("the subscription ends")
+    timeout(TIMEOUT, end).await.expect("the subscription ends")
 }
 
 #[track_caller]

@@ -6,13 +6,13 @@ mod deletion;
 mod dimls;
 mod dishonest;
 mod expiry;
+mod gateway_clients;
 mod links;
 mod raw;
 mod roles;
 mod room;
 mod story;
 mod table;
-mod vouched;
 mod world;
 
 use std::collections::BTreeSet;

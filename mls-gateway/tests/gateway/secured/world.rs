@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use concordat_certs::{Authority, Issued, Lifetime, TokenSigner};
 use mls_gateway::{
-    mesh::{Bounds, DimlsParts, MeshGateway, MeshParts},
+    dimls::{Bounds, DimlsParts, MeshGateway, MeshParts},
     secured::{ClientArgs, Secured},
     server::{DemlsParts, Gateway, Parts},
 };
@@ -142,7 +142,7 @@ impl World {
             &row.path(),
             token,
             message,
-            if may { SILENCE } else { crate::support::PATIENCE },
+            if may { SILENCE } else { crate::support::TIMEOUT },
         )
         .await
     }

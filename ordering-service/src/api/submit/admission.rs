@@ -31,6 +31,7 @@ use super::{
     outbox::{Answers, NodeLoad, NotTaken, Outbox},
 };
 use crate::{
+    client_scope::ClientScope,
     command::{ShardKind, Spec},
     disk_pressure,
     error::{malformed, refused, too_large},
@@ -44,7 +45,6 @@ use crate::{
         shards::Shards,
     },
     types::{Proposed, ShardId},
-    vouch::Vouched,
 };
 
 pub(crate) struct Admission {
@@ -127,7 +127,7 @@ impl Admission {
         }
         // The only time on this node: what it says goes with it from here on.
         let read = read(&command);
-        if let Err(refusal) = read.as_ref().map_or(Ok(()), |read| caller.vouched.check_command(read)) {
+        if let Err(refusal) = read.as_ref().map_or(Ok(()), |read| caller.scope.check_command(read)) {
             outbox.refuse(id, answer(Answer::Refused(refusal)));
             return Ok(());
         }
@@ -159,7 +159,7 @@ impl Admission {
         let outbox = self.outbox();
         let mut answers = Answers(outbox.clone());
         let submission = Submission { id: 0, shard, command };
-        let caller = Caller { vouched: Vouched::for_all(), is_cut_off: false };
+        let caller = Caller { scope: ClientScope::for_all(), is_cut_off: false };
         let decided = async {
             self.take(&outbox, vec![submission], &caller).await.ok()?;
             answers.next().await?.ok()?.outcomes.pop()?.outcome

@@ -15,10 +15,10 @@ use tonic::{Status, Streaming};
 use self::outbox::Outbox;
 pub(crate) use self::{admission::Admission, outbox::Answers};
 use crate::{
+    client_scope::ClientScope,
     error::{ApiError, malformed},
     limits,
     placement::SiteTally,
-    vouch::Vouched,
 };
 
 /// The metadata key by which a gateway asks for submissions to be passed on to leaders that it does not reach.
@@ -26,7 +26,7 @@ pub(crate) const PASS_ON_KEY: &str = "concordat-pass-on";
 
 pub(crate) struct Caller {
     /// The clients that it speaks for.
-    pub(crate) vouched: Vouched,
+    pub(crate) scope: ClientScope,
     /// It does not reach every leader: what is for another node is passed on.
     pub(crate) is_cut_off: bool,
 }

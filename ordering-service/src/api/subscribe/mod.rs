@@ -20,12 +20,12 @@ use tonic::{Code, Status, Streaming};
 
 use self::follow::{Follow, Next, Page};
 use crate::{
+    client_scope::ClientScope,
     consensus::linearize,
     error::{ApiError, malformed},
     hub::DirtySet,
     limits,
     node::{Node, blocking},
-    vouch::Vouched,
 };
 
 /// Pages read by one visit to the storage.
@@ -34,14 +34,14 @@ const PAGES_PER_VISIT: usize = 64;
 /// Serves one stream until its reader goes away or the node stops.
 pub(crate) fn serve(
     node: Arc<Node>,
-    vouched: Vouched,
+    scope: ClientScope,
     requests: Streaming<SubscribeRequest>,
 ) -> Result<impl Stream<Item = Result<SubscribeResponse, Status>> + Send, ApiError> {
     let open = OpenStream::new(&node)?;
     let (out, responses) = mpsc::channel(limits::SUBSCRIBE_QUEUE);
     let subscriber = Subscriber {
         node,
-        vouched,
+        scope,
         dirty: Arc::default(),
         follows: HashMap::new(),
         unconfirmed: Vec::new(),
@@ -82,7 +82,7 @@ type Out = mpsc::Sender<Result<SubscribeResponse, Status>>;
 struct Subscriber {
     node: Arc<Node>,
     /// Whose inboxes it may follow.
-    vouched: Vouched,
+    scope: ClientScope,
     dirty: Arc<DirtySet>,
     follows: HashMap<u64, Follow>,
     /// Readers that are ahead of this node: a quorum has to say how far the logs go.
@@ -136,8 +136,8 @@ impl Subscriber {
         let (id, follow) = match request.request {
             Some(Request::Follow(follow)) => (follow.id, Follow::group(follow).map_err(ApiError::from)),
             Some(Request::FollowInbox(follow)) => {
-                let vouched = self.vouched.check(&follow.client_id).map_err(ApiError::from);
-                (follow.id, vouched.and_then(|()| Follow::inbox(follow)))
+                let scope = self.scope.check(&follow.client_id).map_err(ApiError::from);
+                (follow.id, scope.and_then(|()| Follow::inbox(follow)))
             }
             Some(Request::Unfollow(unfollow)) => {
                 self.unfollow(unfollow.id);

@@ -19,7 +19,7 @@ use super::{
     payload::Payloads,
     place::PayloadRef,
     prune,
-    roster::{self, GroupRoster, Vouched},
+    roster::{self, GroupRoster, RosterClaim},
     rows::{RecordRow, WelcomeRow},
     shard::{Known, Past},
     voids,
@@ -36,7 +36,7 @@ pub(super) fn submit(
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
     let (facts, after_void) = (submission.facts.take(), submission.after_void);
-    let (ends_group, vouched) = (submission.ends_group, Vouched::take(batch, &mut submission)?);
+    let (ends_group, claim) = (submission.ends_group, RosterClaim::take(batch, &mut submission)?);
     let group_quota = submission.group_quota;
     let attached = Attached::take(batch, &mut submission)?;
     let mut offer = Offer { at_ms: origin.at_ms, members_only: submission.members_only };
@@ -70,7 +70,7 @@ pub(super) fn submit(
         Ok(attached) => attached,
         Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
     };
-    if let (true, Some(_), Some(head)) = (is_commit, &vouched, &head) {
+    if let (true, Some(_), Some(head)) = (is_commit, &claim, &head) {
         offer.members_only |= GroupRoster { batch, group: &group }.is_turn_of_nobody(head, origin.at_ms)?;
     }
     let is_checked = expected::is_checked(origin.index);
@@ -84,11 +84,11 @@ pub(super) fn submit(
     let referenced = change.is_some();
     let change = change.map(|change| attached.onto(if ends_group { change.ending_group() } else { change }));
     if let Some(change) = change {
-        if let Some(vouched) = vouched {
+        if let Some(claim) = claim {
             let void_seq = reopened.map_or(0, |reopened| reopened.seq);
             match (GroupRoster { batch, group: &group }).admit(
                 &submission,
-                vouched,
+                claim,
                 head.as_ref(),
                 &change,
                 void_seq,

@@ -32,12 +32,12 @@ pub(super) const LAST_CLIENT: [u8; 129] = [0xff; 129];
 const READ_ATTEMPTS: usize = 16;
 
 /// What a gateway with access control says of a submission.
-pub(super) struct Vouched {
+pub(super) struct RosterClaim {
     pub sender: Sender,
     pub change: Option<Box<pb::RosterChange>>,
 }
 
-impl Vouched {
+impl RosterClaim {
     /// Nothing if the gateway has no access control, or rosters are not kept yet.
     pub(super) fn take(
         batch: &Batch<'_>,
@@ -73,7 +73,7 @@ impl GroupRoster<'_, '_> {
     pub(super) fn admit(
         &self,
         submission: &Submission,
-        vouched: Vouched,
+        claim: RosterClaim,
         before: Option<&Head>,
         entry: &Change,
         void_seq: u64,
@@ -81,7 +81,7 @@ impl GroupRoster<'_, '_> {
         let stored = self.stored()?.unwrap_or_default();
         let mut roster = stored;
         if before.is_some_and(|head| roster.describes(head.epoch)) {
-            match roster.admit(vouched.sender, &self.tenure(&submission.author)?) {
+            match roster.admit(claim.sender, &self.tenure(&submission.author)?) {
                 Ok(counted) => roster = counted,
                 Err(denied) => return Ok(Err(denied.into())),
             }
@@ -89,7 +89,7 @@ impl GroupRoster<'_, '_> {
         if !matches!(entry.record.kind, EntryKind::Commit | EntryKind::Create) {
             return Ok(Ok((roster != stored).then(|| Update { roster, tenures: Default::default() })));
         }
-        let Some(change) = vouched.change.filter(|change| change.void_seq == void_seq) else {
+        let Some(change) = claim.change.filter(|change| change.void_seq == void_seq) else {
             return Ok(Err(unchecked()));
         };
         let change = match RosterChange::try_from(*change) {

@@ -61,14 +61,14 @@ enum Stage {
         /// How often it was taken.
         tries: u32,
         /// How often it was woken before without coming.
-        in_vain: u32,
+        unanswered: u32,
     },
     /// It was woken, and has not come yet.
     Woken {
         /// From then on more news wakes it again.
         until_ms: u64,
         /// How often that was so by now.
-        in_vain: u32,
+        unanswered: u32,
     },
 }
 
@@ -83,37 +83,40 @@ impl Stage {
 
     /// `taker` wants to wake the client. True if it is to do so.
     fn taken(&self, taker: &Bytes, now_ms: u64) -> (Self, bool) {
-        let (tries, in_vain) = match self {
+        let (tries, unanswered) = match self {
             // It has not heard the answer.
             Stage::Due { taker: before, .. } if before == taker => return (self.clone(), true),
             _ if !self.can_be_taken(now_ms) => return (self.clone(), false),
             Stage::Quiet => (0, 0),
-            Stage::Due { tries, in_vain, .. } => (*tries, *in_vain),
-            Stage::Woken { in_vain, .. } => (0, *in_vain),
+            Stage::Due { tries, unanswered, .. } => (*tries, *unanswered),
+            Stage::Woken { unanswered, .. } => (0, *unanswered),
         };
         if tries >= WAKEUP_TRIES {
             return (Stage::Quiet, false);
         }
         let until_ms = now_ms.saturating_add(WAKEUP_TIMEOUT_MS << tries);
-        (Stage::Due { taker: taker.clone(), until_ms, tries: tries + 1, in_vain }, true)
+        (Stage::Due { taker: taker.clone(), until_ms, tries: tries + 1, unanswered }, true)
     }
 
     /// There is news, and whoever says so does not speak for the client.
     fn left_to_others(&self, now_ms: u64) -> Self {
-        let in_vain = match self {
+        let unanswered = match self {
             Stage::Quiet => 0,
-            Stage::Woken { until_ms, in_vain } if *until_ms <= now_ms => *in_vain,
+            Stage::Woken { until_ms, unanswered } if *until_ms <= now_ms => *unanswered,
             _ => return self.clone(),
         };
-        Stage::Due { taker: Bytes::new(), until_ms: now_ms, tries: 0, in_vain }
+        Stage::Due { taker: Bytes::new(), until_ms: now_ms, tries: 0, unanswered }
     }
 
     /// `taker` has woken the client.
     fn woken_by(&self, taker: &Bytes, now_ms: u64) -> Self {
         match self {
-            Stage::Due { taker: by, in_vain, .. } if by == taker => {
-                let pause = WAKEUP_AGAIN_MS << (*in_vain).min(WAKEUP_AGAIN_DOUBLINGS);
-                Stage::Woken { until_ms: now_ms.saturating_add(pause), in_vain: in_vain.saturating_add(1) }
+            Stage::Due { taker: by, unanswered, .. } if by == taker => {
+                let pause = WAKEUP_AGAIN_MS << (*unanswered).min(WAKEUP_AGAIN_DOUBLINGS);
+                Stage::Woken {
+                    until_ms: now_ms.saturating_add(pause),
+                    unanswered: unanswered.saturating_add(1),
+                }
             }
             // The client has come meanwhile, or somebody else was faster.
             _ => self.clone(),
@@ -142,17 +145,17 @@ impl WakeupsRow {
         let mut bytes = vec![VERSION];
         match &self.stage {
             Stage::Quiet => bytes.put_byte(0),
-            Stage::Due { taker, until_ms, tries, in_vain } => {
+            Stage::Due { taker, until_ms, tries, unanswered } => {
                 bytes.put_byte(1);
                 bytes.put_string(taker);
                 bytes.put_int(*until_ms);
                 bytes.put_int32(*tries);
-                bytes.put_int32(*in_vain);
+                bytes.put_int32(*unanswered);
             }
-            Stage::Woken { until_ms, in_vain } => {
+            Stage::Woken { until_ms, unanswered } => {
                 bytes.put_byte(2);
                 bytes.put_int(*until_ms);
-                bytes.put_int32(*in_vain);
+                bytes.put_int32(*unanswered);
             }
         }
         bytes.put_byte(u8::try_from(self.places.len()).unwrap_or(u8::MAX));
@@ -178,9 +181,9 @@ impl WakeupsRow {
                 taker: fields.string("taker")?,
                 until_ms: fields.int("until")?,
                 tries: fields.int32("tries")?,
-                in_vain: fields.int32("in vain")?,
+                unanswered: fields.int32("unanswered")?,
             },
-            2 => Stage::Woken { until_ms: fields.int("until")?, in_vain: fields.int32("in vain")? },
+            2 => Stage::Woken { until_ms: fields.int("until")?, unanswered: fields.int32("unanswered")? },
             got => return Err(DecodeError::Value { what: "stage", got: got.into() }),
         };
         let mut places = Vec::new();

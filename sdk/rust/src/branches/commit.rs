@@ -10,7 +10,7 @@ use super::{
     work::BranchWork,
 };
 use crate::{
-    demls::{DmlsGroup, states::StateChange},
+    demls::{DemlsGroup, states::StateChange},
     error::Error,
     group::{Intent, Plan, Refs, Waiting, encode, is_taken},
     identity::Identity,
@@ -34,7 +34,7 @@ pub(crate) fn build_commit(
         return Ok(None);
     };
     let epoch = opened.mls().epoch().as_u64();
-    let make = |group: &mut DmlsGroup, left_out: &Refs| {
+    let make = |group: &mut DemlsGroup, left_out: &Refs| {
         let takes = |queued: &QueuedProposal| is_taken(queued, left_out);
         let extensions = plan.judge(group.mls(), left_out, me)?;
         group.set_authenticated_data(plan.authenticated_data(group.mls()))?;
@@ -73,8 +73,8 @@ fn keep(
     work: &mut BranchWork<'_>,
     mut pending: Pending,
     message: Vec<u8>,
-    mut parent: DmlsGroup,
-    mut next: DmlsGroup,
+    mut parent: DemlsGroup,
+    mut next: DemlsGroup,
 ) -> Result<(), Error> {
     let (from, state) = (pending.parent(), pending.state_id());
     let meant = Meant { intent: pending.intent.clone(), role_changes: pending.role_changes.clone() };

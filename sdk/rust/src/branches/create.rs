@@ -10,7 +10,7 @@ use super::{
     work::{BranchWork, begin},
 };
 use crate::{
-    demls::{DmlsGroup, states::StateChange},
+    demls::{DemlsGroup, states::StateChange},
     error::Error,
     group::{encode, first_record, sender_ratchets, wire_format},
     identity::{Identity, capabilities},
@@ -34,7 +34,7 @@ pub(crate) fn create<'a>(
         .sender_ratchet_configuration(sender_ratchets())
         .build();
     let id = mls_group_id(&group);
-    let mut first = DmlsGroup::create(crypto, me.signer(), &config, id, me.credential())?;
+    let mut first = DemlsGroup::create(crypto, me.signer(), &config, id, me.credential())?;
     let group_info = encode(&first.group_info(crypto, me.signer(), true)?)?;
     let epoch = first.mls().epoch().as_u64();
     let (state, record) = first_record(&group, GroupKind::Demls, policy, epoch, group_info);

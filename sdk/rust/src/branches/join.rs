@@ -11,7 +11,7 @@ use super::{
     work::{BranchWork, begin},
 };
 use crate::{
-    demls::{DmlsGroup, epoch_in, states::StateChange},
+    demls::{DemlsGroup, epoch_in, states::StateChange},
     error::Error,
     event::EventKind,
     group::{External, Invitation, MemberId, Published, encode, join_config},
@@ -36,7 +36,7 @@ pub(crate) fn join_welcome<'a>(
     let welcome = invitation.read()?;
     let key_package = take_key_package(provider, &welcome)?;
     let config = join_config(policy, private_handshakes);
-    let mut joined = DmlsGroup::join(crypto, &config, welcome, &key_package, invitation.tree.clone())?;
+    let mut joined = DemlsGroup::join(crypto, &config, welcome, &key_package, invitation.tree.clone())?;
     invitation.check(joined.mls())?;
     let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
     let provisional = invitation.seq == 0;
@@ -104,7 +104,7 @@ pub(crate) fn join_external<'a>(
     let epoch = epoch_in(&group_info).ok_or_else(|| failed(&"the GroupInfo does not name its dmls_epoch"))?;
     let leaf = LeafNodeParameters::builder().with_capabilities(capabilities(me.ciphersuite())).build();
     let config = join_config(external.policy, private_handshakes);
-    let mut join = DmlsGroup::join_external(
+    let mut join = DemlsGroup::join_external(
         crypto,
         me.signer(),
         &config,

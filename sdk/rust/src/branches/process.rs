@@ -6,7 +6,7 @@ use openmls::prelude::{LeafNodeIndex, Sender};
 use super::{send, work::BranchWork};
 use crate::{
     changes::check_sender,
-    demls::{DemlsError, DmlsGroup, DmlsMessage, Processed, StagedDmlsCommit, states::StateChange},
+    demls::{DemlsError, DemlsGroup, DemlsMessage, Processed, StagedDemlsCommit, states::StateChange},
     error::Error,
     event::EventKind,
     group::{Roster, roles},
@@ -138,7 +138,7 @@ impl BranchWork<'_> {
     }
 
     /// Who removes whom: what removals that are owed later are checked against.
-    fn note_removals(&mut self, made: &Made<'_>, parent: &DmlsGroup, staged: &StagedDmlsCommit) {
+    fn note_removals(&mut self, made: &Made<'_>, parent: &DemlsGroup, staged: &StagedDemlsCommit) {
         let Sender::Member(committer) = staged.sender() else { return };
         let at = |leaf: LeafNodeIndex| {
             parent.mls().member_at(leaf).map(|member| client_id_of(&member.credential).to_vec())
@@ -231,6 +231,6 @@ fn is_full(error: &DemlsError) -> bool {
     matches!(error, DemlsError::Store(crate::demls::states::StoreError::TooManyStates { .. }))
 }
 
-fn processed(work: &BranchWork<'_>, state: &mut DmlsGroup, message: &[u8]) -> Result<Processed, DemlsError> {
-    state.process(work.crypto, DmlsMessage::decode(message)?)
+fn processed(work: &BranchWork<'_>, state: &mut DemlsGroup, message: &[u8]) -> Result<Processed, DemlsError> {
+    state.process(work.crypto, DemlsMessage::decode(message)?)
 }

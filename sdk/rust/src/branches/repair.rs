@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::work::BranchWork;
 use crate::{
-    demls::DmlsGroup,
+    demls::DemlsGroup,
     error::Error,
     group::{Intent, MemberId, RoleChange, members},
     identity::client_id_of,
@@ -107,7 +107,7 @@ impl BranchWork<'_> {
     }
 
     /// Keeps owing what the new head does not carry out.
-    pub(super) fn keep_owing(&mut self, head: &DmlsGroup) {
+    pub(super) fn keep_owing(&mut self, head: &DemlsGroup) {
         self.fork.owed.retain(|owed| {
             let there = head.mls().member_at(LeafNodeIndex::new(owed.leaf));
             there.is_some_and(|member| client_id_of(&member.credential) == owed.member.0)
@@ -132,7 +132,7 @@ impl BranchWork<'_> {
     }
 }
 
-fn owed_at(head: &DmlsGroup, leaves: &[u32]) -> Vec<OwedRemoval> {
+fn owed_at(head: &DemlsGroup, leaves: &[u32]) -> Vec<OwedRemoval> {
     let named = |leaf: &u32| {
         let member = head.mls().member_at(LeafNodeIndex::new(*leaf))?;
         let member = MemberId(client_id_of(&member.credential).to_vec());

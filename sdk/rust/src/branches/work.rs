@@ -12,7 +12,7 @@ use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
 
 use crate::{
-    demls::{BranchStates, DemlsError, DmlsGroup, EpochState, states::SqliteRecords, states::StateChange},
+    demls::{BranchStates, DemlsError, DemlsGroup, EpochState, states::SqliteRecords, states::StateChange},
     error::Error,
     group::{Roster, join_config},
     store::{
@@ -31,7 +31,7 @@ pub(crate) struct BranchWork<'a> {
     pub(super) nodes: BTreeMap<StateId, KnownEntry>,
     pub(super) states: BranchStates,
     /// The state that was used last, open, and exactly as it is stored.
-    last: Cell<Option<(StateId, DmlsGroup)>>,
+    last: Cell<Option<(StateId, DemlsGroup)>>,
     outbox_before: Vec<OutboxItem>,
     record_before: Option<GroupRecord>,
     pub(super) db: &'a Connection,
@@ -42,7 +42,7 @@ pub(crate) struct BranchWork<'a> {
 pub(crate) struct OpenStates {
     states: BranchStates,
     id: StateId,
-    pub(crate) last: DmlsGroup,
+    pub(crate) last: DemlsGroup,
 }
 
 impl Deref for BranchWork<'_> {
@@ -137,12 +137,12 @@ impl<'a> BranchWork<'a> {
     }
 
     /// Opens a state that is held. What is done to it is forgotten unless it is stored.
-    pub(super) fn open(&self, state: &StateId) -> Result<DmlsGroup, Error> {
+    pub(super) fn open(&self, state: &StateId) -> Result<DemlsGroup, Error> {
         match self.last.take() {
             Some((id, last)) if id == *state => Ok(last),
             other => {
                 self.last.set(other);
-                Ok(DmlsGroup::open(self.read(state)?)?)
+                Ok(DemlsGroup::open(self.read(state)?)?)
             }
         }
     }
@@ -166,7 +166,7 @@ impl<'a> BranchWork<'a> {
     }
 
     /// Stores one state again.
-    pub(super) fn store_again(&mut self, state: StateId, mut opened: DmlsGroup) -> Result<(), Error> {
+    pub(super) fn store_again(&mut self, state: StateId, mut opened: DemlsGroup) -> Result<(), Error> {
         self.store(StateChange::new().put(state, None, opened.state()?))?;
         self.last.set(Some((state, opened)));
         Ok(())

@@ -315,7 +315,7 @@ pub(super) enum Command {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Leave a group with all your devices: asks the other members to let go.
+    /// Leave a group with all your devices: asks the other members to commit the removal.
     Leave {
         #[command(flatten)]
         group: GroupArg,
@@ -400,7 +400,7 @@ pub(super) enum DgroupCommand {
 pub(super) enum KindArg {
     /// One agreed order; waits while there is no quorum. Choose it for most groups: the smallest updates, one state for all.
     Mls,
-    /// Goes on in every part of a split network, and puts itself together again afterwards. Choose it for ships, field networks and
+    /// Goes on in every part of a partitioned network, and puts itself together again afterwards. Choose it for ships, field networks and
     /// federations that must not stand still; a removed member may read a little longer in a part that has not heard of it.
     Demls,
     /// Needs no order and no quorum at all: every member has a Send Group of its own. Choose it for small groups whose gateways meet

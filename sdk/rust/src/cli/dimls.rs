@@ -50,13 +50,13 @@ pub(super) struct Dgroups(Arc<Mutex<BTreeMap<DgroupId, Arc<Dgroup>>>>);
 pub(super) struct Dgroup {
     shared: Arc<Shared<Client>>,
     remote: Remote,
-    /// Whoever wants them all subscribes before the follower starts.
+    /// Whoever wants them all subscribes before the worker starts.
     events: broadcast::Sender<Event>,
-    follower: OnceLock<Follower>,
+    worker: OnceLock<Worker>,
 }
 
 /// Who takes in what comes, and sends what is to be sent.
-struct Follower {
+struct Worker {
     /// Why it has ended, if it has.
     ended: watch::Receiver<Option<String>>,
     task: JoinHandle<()>,
@@ -70,7 +70,7 @@ impl Dgroups {
             shared: Shared::new(dgroup),
             remote,
             events: broadcast::Sender::new(EVENTS),
-            follower: OnceLock::new(),
+            worker: OnceLock::new(),
         };
         Ok(Arc::clone(lock(&self.0).entry(id).or_insert(Arc::new(dgroup))))
     }
@@ -92,8 +92,8 @@ impl Dgroups {
 }
 
 impl Dgroup {
-    fn follow(&self) -> &Follower {
-        self.follower.get_or_init(|| {
+    fn follow(&self) -> &Worker {
+        self.worker.get_or_init(|| {
             let (sender, mut told) = mpsc::channel(EVENTS);
             let (end, ended) = watch::channel(None);
             let following =
@@ -116,14 +116,14 @@ impl Dgroup {
                     }
                 }
             });
-            Follower { ended, task }
+            Worker { ended, task }
         })
     }
 
     async fn stop(&self) {
-        if let Some(follower) = self.follower.get() {
-            follower.task.abort();
-            let mut ended = follower.ended.clone();
+        if let Some(worker) = self.worker.get() {
+            worker.task.abort();
+            let mut ended = worker.ended.clone();
             // The channel closes when the task is gone.
             while ended.changed().await.is_ok() {}
         }

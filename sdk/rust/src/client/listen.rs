@@ -85,9 +85,9 @@ impl Client {
         while let Some(mut subscribers) = new_subscribers.next().await {
             sleep(GATHERING).await;
             subscribers.extend(new_subscribers.waiting());
-            let mut followers = Followers::default();
-            if let Err(error) = self.listen_once(subscribers, &mut new_subscribers, &mut followers).await {
-                followers.fail(&error);
+            let mut routes = Routes::default();
+            if let Err(error) = self.listen_once(subscribers, &mut new_subscribers, &mut routes).await {
+                routes.fail(&error);
             }
         }
     }
@@ -96,12 +96,12 @@ impl Client {
         &self,
         subscribers: Vec<Subscriber>,
         new_subscribers: &mut NewSubscribers,
-        followers: &mut Followers,
+        routes: &mut Routes,
     ) -> Result<(), CallError> {
         let listen_id = bytes::Bytes::copy_from_slice(&self.rng().bytes::<16>());
         let request = ListenRequest {
             listen_id: listen_id.clone(),
-            groups: followers.add(subscribers).1,
+            groups: routes.add(subscribers).1,
             ..ListenRequest::default()
         };
         let mut heard = self.transport().listen(request).await?;
@@ -109,7 +109,7 @@ impl Client {
             tokio::select! {
                 event = heard.next() => {
                     let Some(event) = event else { return Ok(()) };
-                    let Some(unheard) = followers.deliver(event?).await else { continue };
+                    let Some(unheard) = routes.deliver(event?).await else { continue };
                     let change =
                         ChangeListenRequest { listen_id: listen_id.clone(), drop: vec![unheard], add: Vec::new() };
                     if let Err(error) = self.transport().change_listen(change).await {
@@ -117,12 +117,12 @@ impl Client {
                     }
                 }
                 Some(subscribers) = new_subscribers.next() => {
-                    let drop = followers.gone();
-                    let (numbers, add) = followers.add(subscribers);
+                    let drop = routes.gone();
+                    let (numbers, add) = routes.add(subscribers);
                     let change = ChangeListenRequest { listen_id: listen_id.clone(), drop, add };
                     if let Err(error) = self.transport().change_listen(change).await {
                         // The others are still heard.
-                        followers.refuse(&numbers, &error);
+                        routes.refuse(&numbers, &error);
                     }
                 }
             }
@@ -132,12 +132,12 @@ impl Client {
 
 /// Who follows which group on a stream, by the group's number there.
 #[derive(Default)]
-struct Followers {
+struct Routes {
     by_number: HashMap<u64, mpsc::Sender<Item>>,
     last: u64,
 }
 
-impl Followers {
+impl Routes {
     fn add(&mut self, subscribers: Vec<Subscriber>) -> (Vec<u64>, Vec<ListenGroup>) {
         let number = |Subscriber { request, to }: Subscriber| {
             self.last += 1;
@@ -153,7 +153,7 @@ impl Followers {
         self.by_number.extract_if(|_, to| to.is_closed()).map(|(number, _)| number).collect()
     }
 
-    /// Returns the number of a group whose follower has gone, or does not get on.
+    /// Returns the number of a group whose subscriber has gone, or does not get on.
     async fn deliver(&mut self, ListenResponse { number, event }: ListenResponse) -> Option<u64> {
         let to = self.by_number.get(&number)?;
         let (item, is_last) = match event {

@@ -32,7 +32,7 @@ pub struct Shared<R> {
     link: watch::Sender<Link>,
 }
 
-/// How much the follower knows.
+/// How much the task knows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Link {
     CatchingUp,

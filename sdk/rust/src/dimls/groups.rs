@@ -61,7 +61,7 @@ pub struct Dgroups {
 
 struct Dgroup {
     session: Arc<Shared<Client>>,
-    follower: Task,
+    task: Task,
 }
 
 impl Dgroups {
@@ -104,7 +104,7 @@ impl Dgroups {
     /// Forgets a group with its messages. Nobody is told.
     pub async fn forget(&self, id: &DgroupId) -> Result<(), DgroupsError> {
         let dgroup = self.all().remove(id).ok_or(Error::UnknownGroup)?;
-        dgroup.follower.stop().await;
+        dgroup.task.stop().await;
         Ok(self.client.forget_dgroup(id)?)
     }
 
@@ -175,16 +175,16 @@ impl Dgroups {
 
     fn follow(&self, session: Session<Client>) {
         let (id, session) = (session.id(), Shared::new(session));
-        let follower =
+        let task =
             Task::spawn(follow_always(id, Arc::clone(&session), self.remote.clone(), self.events.clone()));
-        self.all().insert(id, Dgroup { session, follower });
+        self.all().insert(id, Dgroup { session, task });
     }
 
     /// Ends the work, and returns when nothing holds the state file any more.
     pub async fn stop(&self) {
         let all = std::mem::take(&mut *self.all());
         for dgroup in all.into_values() {
-            dgroup.follower.stop().await;
+            dgroup.task.stop().await;
         }
     }
 

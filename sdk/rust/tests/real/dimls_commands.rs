@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Stdio, time::Duration};
 
-use mls_gateway::mesh::{DimlsParts, MeshGateway, MeshParts};
+use mls_gateway::dimls::{DimlsParts, MeshGateway, MeshParts};
 use service_kit::{net::tcp_network, rng::Randomness};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},

@@ -12,7 +12,7 @@ use mls_client::{
     },
 };
 use mls_gateway::{
-    mesh::{DimlsParts, MeshGateway, MeshParts},
+    dimls::{DimlsParts, MeshGateway, MeshParts},
     secured::{ClientArgs, Secured},
 };
 use service_kit::{

@@ -11,7 +11,7 @@ use mls_client::{
     Store,
 };
 use mls_gateway::{
-    mesh::DimlsParts,
+    dimls::DimlsParts,
     server::{DemlsParts, Gateway, Parts},
 };
 use ordering_service::{

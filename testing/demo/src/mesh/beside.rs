@@ -19,7 +19,7 @@ use tokio::{
 };
 
 /// How long somebody waits for an answer. What has none by then goes on in the background.
-const PATIENCE: Duration = Duration::from_secs(4);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long setting up may take, on however busy a machine.
 const JOIN: Duration = Duration::from_secs(300);
 /// The group has not changed for so long: it never will.
@@ -80,9 +80,9 @@ impl Beside {
         let group = self.group.clone();
         self.acts.spawn(async move {
             // Without an answer it stays in the outbox, and is sent later.
-            let _ = timeout(PATIENCE, speaker.send(&group, body)).await;
+            let _ = timeout(ANSWER_TIMEOUT, speaker.send(&group, body)).await;
             if round.is_multiple_of(all) {
-                let _ = timeout(PATIENCE, updater.update(&group)).await;
+                let _ = timeout(ANSWER_TIMEOUT, updater.update(&group)).await;
             }
         });
     }

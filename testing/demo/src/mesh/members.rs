@@ -20,7 +20,7 @@ use testbed::cluster::Clients;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::pace::{Pace, Patience, Watch};
+use crate::pace::{Pace, Watch, Watchdog};
 
 /// How often a member asks its policy.
 const PULSE: Duration = Duration::from_millis(250);
@@ -165,13 +165,13 @@ impl Members {
 
     /// Waits until nothing is `left`, for as long as anything moves.
     pub(crate) async fn wait(&self, what: &str, left: impl Fn(&Members) -> usize) -> anyhow::Result<()> {
-        let mut patience = Patience::new();
+        let mut watchdog = Watchdog::new();
         loop {
             let left = left(self);
             if left == 0 {
                 return Ok(());
             }
-            patience.look(left, self.progress(), self.clock.now_ms()).with_context(|| {
+            watchdog.look(left, self.progress(), self.clock.now_ms()).with_context(|| {
                 format!("it did not come to this: {what}; {left} left; {}", self.what_is_left())
             })?;
             sleep(LOOK).await;
@@ -235,14 +235,14 @@ impl Members {
         mut beside: impl FnMut(usize),
     ) -> anyhow::Result<()> {
         let end = self.clock.now_ms() + time.as_millis() as u64;
-        let mut patience = Patience::new();
+        let mut watchdog = Watchdog::new();
         let mut round = 0;
         loop {
             let (now, left) = (self.clock.now_ms(), self.not_removed(away));
             if now >= end && left == 0 {
                 return Ok(());
             }
-            patience.look(left, self.progress(), now).context("the absent member is not removed by all")?;
+            watchdog.look(left, self.progress(), now).context("the absent member is not removed by all")?;
             // In the members' time, so that on a slow machine they do not say more than it can carry.
             if now < round as u64 * PAUSE_MS + (end - time.as_millis() as u64) {
                 sleep(LOOK).await;

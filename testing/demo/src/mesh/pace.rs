@@ -20,7 +20,7 @@ const LAG_MS: u64 = 4000;
 /// Nothing at all has moved for so long: it never will.
 const STANDSTILL: Duration = Duration::from_secs(180);
 /// So much of the members' time has brought nothing nearer: it never comes. Longer than all that their policies make them wait for.
-const IN_VAIN_MS: u64 = 180_000;
+const NO_PROGRESS_MS: u64 = 180_000;
 
 /// One member's view of the common clock. Remembers up to when it was read: whoever reads it is at work.
 #[derive(Debug, Clone)]
@@ -82,7 +82,7 @@ impl Pace {
 }
 
 /// Watches something come nearer. Gives up only when nothing has moved for a long time, however fast the machine is.
-pub(crate) struct Patience {
+pub(crate) struct Watchdog {
     /// The least that was left, and the members' time since.
     least: (usize, u64),
     /// What had moved last, and when.
@@ -90,7 +90,7 @@ pub(crate) struct Patience {
     moved: Instant,
 }
 
-impl Patience {
+impl Watchdog {
     pub(crate) fn new() -> Self {
         Self { least: (usize::MAX, 0), last: (0, 0), moved: Instant::now() }
     }
@@ -107,8 +107,11 @@ impl Patience {
             (self.last, self.moved) = ((progress, now_ms), Instant::now());
         }
         anyhow::ensure!(self.moved.elapsed() < STANDSTILL, "nothing has moved for {STANDSTILL:?}");
-        let in_vain = now_ms.saturating_sub(self.least.1);
-        anyhow::ensure!(in_vain < IN_VAIN_MS, "{in_vain} ms of the members' time brought nothing nearer");
+        let stalled_ms = now_ms.saturating_sub(self.least.1);
+        anyhow::ensure!(
+            stalled_ms < NO_PROGRESS_MS,
+            "{stalled_ms} ms of the members' time brought nothing nearer"
+        );
         Ok(())
     }
 }
@@ -140,13 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn patience_ends_when_nothing_comes_nearer_in_the_members_time_and_not_before() {
-        let mut patience = Patience::new();
+    fn the_watchdog_gives_up_when_nothing_comes_nearer_in_the_members_time_and_not_before() {
+        let mut watchdog = Watchdog::new();
         for now in 0..100 {
-            patience.look(100 - now as usize, now, now * 100_000).unwrap();
+            watchdog.look(100 - now as usize, now, now * 100_000).unwrap();
         }
-        patience.look(1, 1, 99 * 100_000 + IN_VAIN_MS - 1).unwrap();
-        assert!(patience.look(1, 2, 99 * 100_000 + IN_VAIN_MS).is_err(), "it moves in vain");
+        watchdog.look(1, 1, 99 * 100_000 + NO_PROGRESS_MS - 1).unwrap();
+        assert!(
+            watchdog.look(1, 2, 99 * 100_000 + NO_PROGRESS_MS).is_err(),
+            "it moves without coming nearer"
+        );
         let watch = Watch::of(&ManualClock::at_ms(5));
         assert_eq!((watch.read_ms(), watch.now_ms(), watch.read_ms()), (0, 5, 5));
     }

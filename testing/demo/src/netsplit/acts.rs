@@ -9,7 +9,7 @@ use super::world::{Group, Said};
 use crate::world::Member;
 
 /// How long a member waits for an answer. What has none by then goes on in the background.
-const PATIENCE: Duration = Duration::from_secs(4);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How long is waited for the first commit on a branch.
 const FORK_DEADLINE: Duration = Duration::from_secs(30);
@@ -18,7 +18,7 @@ const FORK_DEADLINE: Duration = Duration::from_secs(30);
 pub(super) async fn say(group: &Group, by: &Member, what: &str) {
     let body = format!("{} in {}: {what}", by.name, group.name).into_bytes();
     let before = view(group, by);
-    let answer = timeout(PATIENCE, by.client.send(&group.id, body.clone())).await;
+    let answer = timeout(ANSWER_TIMEOUT, by.client.send(&group.id, body.clone())).await;
     let entitled = match (&answer, before, view(group, by)) {
         (Ok(Ok(_)), Some(before), Some(after)) => before.intersection(&after).cloned().collect(),
         // It is sent later, in a state that nobody knows yet: whoever is in all of them is entitled.
@@ -34,14 +34,14 @@ pub(super) async fn say(group: &Group, by: &Member, what: &str) {
 
 /// Renews the member's keys.
 pub(super) async fn update(group: &Group, by: &Member) -> Option<Committed> {
-    let answer = timeout(PATIENCE, by.client.update(&group.id)).await.ok();
+    let answer = timeout(ANSWER_TIMEOUT, by.client.update(&group.id)).await.ok();
     count(group, by, "update", answer)
 }
 
 /// Adds somebody who waits.
 pub(super) async fn invite(group: &Group, by: &Member, whom: &Member) {
     let change = Change::new().invite_with(whom.id().clone(), group.key_package(whom));
-    let answer = timeout(PATIENCE, by.client.commit(&group.id, change)).await.ok();
+    let answer = timeout(ANSWER_TIMEOUT, by.client.commit(&group.id, change)).await.ok();
     if count(group, by, "invite", answer).is_some() {
         group.deeds().added.insert(whom.id().as_bytes().to_vec());
     }
@@ -49,7 +49,7 @@ pub(super) async fn invite(group: &Group, by: &Member, whom: &Member) {
 
 /// Removes somebody.
 pub(super) async fn remove(group: &Group, by: &Member, whom: &Member) {
-    let answer = timeout(PATIENCE, by.client.remove(&group.id, &[whom.id().clone()])).await.ok();
+    let answer = timeout(ANSWER_TIMEOUT, by.client.remove(&group.id, &[whom.id().clone()])).await.ok();
     count(group, by, "remove", answer);
     // Also if no answer came: the commit is pending, and will be made.
     group.deeds().removed.insert(whom.id().as_bytes().to_vec());

@@ -1,9 +1,9 @@
 //! Load for the ordering API, recorded: clients that race for every epoch, readers, and subscribers on every node.
 
 mod brancher;
-mod follower;
 mod reader;
 mod route;
+mod subscriber;
 mod worker;
 
 use std::{
@@ -50,7 +50,7 @@ pub struct LoadOptions {
     /// these groups publish no ratchet tree, without which a DeMLS group has no members.
     pub branching_groups: usize,
     /// Every gateway has a subscriber for each group without branches, too.
-    pub gateway_followers: bool,
+    pub gateway_subscribers: bool,
     /// Data shards of the cluster.
     pub data_shards: u32,
     /// Length of a message in bytes, at least 32.
@@ -68,7 +68,7 @@ impl Default for LoadOptions {
             clients_per_group: 4,
             gateway_clients_per_group: 0,
             branching_groups: 0,
-            gateway_followers: false,
+            gateway_subscribers: false,
             data_shards: 2,
             message_bytes: 200,
             rest: Duration::ZERO,
@@ -130,7 +130,7 @@ pub struct Load {
     provisional: Arc<AtomicU64>,
     stop: CancellationToken,
     workers: JoinSet<()>,
-    followers: Vec<follower::Follower>,
+    subscribers: Vec<subscriber::Subscriber>,
     gateways: Vec<String>,
     /// Gateways whose disk is lost.
     lost: BTreeSet<String>,
@@ -224,15 +224,15 @@ impl Load {
             stop.clone(),
         );
         workers.spawn(reads);
-        let mut followers: Vec<_> = members
+        let mut subscribers: Vec<_> = members
             .iter()
-            .map(|member| follower::Follower::start(&client, member, &groups, &history, options.seed))
+            .map(|member| subscriber::Subscriber::start(&client, member, &groups, &history, options.seed))
             .collect();
-        if options.gateway_followers {
+        if options.gateway_subscribers {
             let both = gateways.iter().flat_map(|gateway| groups.iter().map(move |group| (gateway, group)));
-            followers.extend(both.enumerate().map(|(number, (gateway, group))| {
+            subscribers.extend(both.enumerate().map(|(number, (gateway, group))| {
                 let rng = seed::rng(options.seed, u64::MAX / 4 + number as u64);
-                follower::Follower::start_at_gateway(&caller, gateway, group, &history, rng)
+                subscriber::Subscriber::start_at_gateway(&caller, gateway, group, &history, rng)
             }));
         }
         Ok(Self {
@@ -244,7 +244,7 @@ impl Load {
             provisional,
             stop,
             workers,
-            followers,
+            subscribers,
             gateways,
             lost: BTreeSet::new(),
         })
@@ -346,12 +346,12 @@ impl Load {
             .collect();
         let there: BTreeSet<&String> =
             members.iter().map(|member| &member.address).chain(&self.gateways).collect();
-        for follower in self.followers {
+        for subscriber in self.subscribers {
             // Nodes may have left.
-            if there.contains(&follower.address) {
-                follower.wait_until(&ends).await?;
+            if there.contains(&subscriber.address) {
+                subscriber.wait_until(&ends).await?;
             }
-            follower.finish().await;
+            subscriber.finish().await;
         }
         Ok((self.history.take(), logs))
     }

@@ -97,10 +97,11 @@ async fn no_bytes_whatsoever_harm_a_gateway() {
         let mut inputs = junk::classics();
         inputs.extend((0..RANDOM_MESSAGES).map(|_| junk::plausible(&mut rng, 3)));
         inputs.extend((0..RANDOM_MESSAGES).map(|_| junk::spoiled(&good, &mut rng)));
-        let patience = if method.streams_answers { STREAM_TIMEOUT } else { DEADLINE };
+        let time_limit = if method.streams_answers { STREAM_TIMEOUT } else { DEADLINE };
         for input in inputs {
             let length = input.len();
-            match raw::call(&world.channel, &method, vec![input], world.dialer.metadata(ME), patience).await {
+            match raw::call(&world.channel, &method, vec![input], world.dialer.metadata(ME), time_limit).await
+            {
                 RawAnswer::Answered(_) => {}
                 RawAnswer::Refused(status) => {
                     // What a handler that panicked looks like from outside.

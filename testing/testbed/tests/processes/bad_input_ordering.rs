@@ -58,10 +58,10 @@ async fn no_bytes_whatsoever_harm_a_node() {
         for method in raw::methods(service) {
             let mut inputs = junk::classics();
             inputs.extend((0..RANDOM_MESSAGES).map(|_| junk::plausible(&mut rng, 3)));
-            let patience = if method.streams_answers { STREAM_TIMEOUT } else { DEADLINE };
+            let time_limit = if method.streams_answers { STREAM_TIMEOUT } else { DEADLINE };
             for input in inputs {
                 let length = input.len();
-                match raw::call(&channel, &method, vec![input], MetadataMap::new(), patience).await {
+                match raw::call(&channel, &method, vec![input], MetadataMap::new(), time_limit).await {
                     RawAnswer::Answered(_) => {}
                     RawAnswer::Refused(status) => {
                         // What a handler that panicked looks like from outside.

@@ -44,7 +44,7 @@ const TURNS: usize = 6;
 const TURN_ENTRIES: usize = 60;
 /// By this much the median may be longer while there is a flood, which after all shares the processors.
 const SLOWER_AT_MOST: f64 = 3.0;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The epoch of both groups once their members are added.
 const EPOCH: u64 = 1;
@@ -169,7 +169,7 @@ async fn a_flood_on_one_group_is_refused_and_does_not_slow_another() {
     // What may be used at once is used up first, so that every turn is the same.
     flooding.goes_on.store(true, Ordering::Relaxed);
     let refused = || (flooding.refused.load(Ordering::Relaxed) > 10 * GROUP_ENTRIES).then_some(());
-    until("the flood is beyond what it may at once", PATIENCE, refused).await.unwrap();
+    until("the flood is beyond what it may at once", TIMEOUT, refused).await.unwrap();
 
     let (mut during, mut without) = (Vec::new(), Vec::new());
     let mut refused_in_turns = 0;
@@ -184,7 +184,7 @@ async fn a_flood_on_one_group_is_refused_and_does_not_slow_another() {
                 flooding.accepted.load(Ordering::Relaxed) + flooding.refused.load(Ordering::Relaxed);
             (answered >= flooding.sent.load(Ordering::Relaxed)).then_some(())
         };
-        until("the flood is answered", PATIENCE, answered).await.unwrap();
+        until("the flood is answered", TIMEOUT, answered).await.unwrap();
         without.extend(talk(&dialer, &quiet, &mut count).await);
     }
     let (slow, fast) = (median(during), median(without));
@@ -210,7 +210,7 @@ async fn a_flood_on_one_group_is_refused_and_does_not_slow_another() {
                 assert_eq!(reason(&status).as_deref(), Some("QUOTA"), "{status}");
                 break;
             }
-            Ok(_) => assert!(begun.elapsed() < PATIENCE, "the group has room for everybody"),
+            Ok(_) => assert!(begun.elapsed() < TIMEOUT, "the group has room for everybody"),
         }
     }
     flooders.shutdown().await;

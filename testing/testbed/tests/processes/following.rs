@@ -8,7 +8,7 @@ use testbed::{Cluster, ClusterOptions, Placement, seed, wait::eventually};
 
 use crate::client;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SITES: [&str; 3] = ["a", "b", "c"];
 
 /// Groups and inboxes that are followed on a node.
@@ -19,7 +19,7 @@ async fn followed_on(cluster: &Cluster, node: u64) -> Option<f64> {
 
 /// Waits until everything is followed on one of these nodes.
 async fn all_followed_on(cluster: &Cluster, nodes: &[u64]) {
-    eventually(format!("groups to be followed on {nodes:?} alone"), PATIENCE, async || {
+    eventually(format!("groups to be followed on {nodes:?} alone"), TIMEOUT, async || {
         let mut found = Vec::new();
         for node in (1..=3).filter(|id| cluster.node(*id).service().is_running()) {
             if followed_on(cluster, node).await? > 0.0 {

@@ -10,14 +10,14 @@ use crate::client;
 
 const SITES: [&str; 3] = ["a", "b", "c"];
 /// Far beyond what a busy machine needs.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A group of both, with a few commits and messages.
 async fn busy(ann: &Client, bob: &Client, kind: GroupKind) -> GroupId {
     let group = ann.create_group(NewGroup { kind, ..NewGroup::default() }).await.unwrap();
     ann.invite(&group, &[bob.id().clone()]).await.unwrap();
     let joined = || bob.group(&group).is_ok_and(|view| view.status == Status::Active).then_some(());
-    eventually("bob is in", PATIENCE, async || joined()).await.unwrap();
+    eventually("bob is in", TIMEOUT, async || joined()).await.unwrap();
     ann.send(&group, "hello").await.unwrap();
     bob.update(&group).await.unwrap();
     group
@@ -69,14 +69,14 @@ async fn what_dashboards_and_alerts_name_is_exported_by_running_processes() {
 
     // Nobody reaches anybody: DeMLS groups carry on at every site.
     links.split(&[&["a"], &["b"], &["c"]], Cut::Stall).unwrap();
-    eventually("a branch takes a commit", PATIENCE, async || {
+    eventually("a branch takes a commit", TIMEOUT, async || {
         matches!(ann.update(&group).await, Ok(Committed::Provisional { .. })).then_some(())
     })
     .await
     .unwrap();
     scrape(&cluster, &mut names).await;
     links.heal_all();
-    eventually("the branch is in the log", PATIENCE, async || {
+    eventually("the branch is in the log", TIMEOUT, async || {
         matches!(ann.update(&group).await, Ok(Committed::Accepted { .. })).then_some(())
     })
     .await

@@ -16,7 +16,7 @@ use testbed::{Cluster, ClusterOptions, Placement, find_binary, limits::STOP_DEAD
 use crate::{admin, client};
 
 /// Far beyond what a busy machine needs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn run(program: &str, args: &[&str], env: &[(&str, &str)]) -> Output {
     Command::new(find_binary(program).unwrap()).args(args).envs(env.iter().copied()).output().unwrap()
@@ -127,7 +127,7 @@ async fn a_first_node_that_lost_its_disk_forms_no_second_cluster() {
     first.service().kill().await.unwrap();
     fs::remove_dir_all(first.data_dir()).unwrap();
     first.service().start().unwrap();
-    eventually("the empty node answers", PATIENCE, async || first.admin().status().await.ok()).await.unwrap();
+    eventually("the empty node answers", TIMEOUT, async || first.admin().status().await.ok()).await.unwrap();
 
     // What the chart's job says, to the same node, as when the release was installed.
     let nodes: Vec<String> =
@@ -156,7 +156,7 @@ async fn an_eviction_says_first_what_it_costs_and_is_done_when_that_is_confirmed
     client.create_group(NewGroup { kind: GroupKind::Demls, ..NewGroup::default() }).await.unwrap();
 
     let gateways = || said(&admin(&cluster, &["gateways"]));
-    let gateway = eventually("the gateway is registered", PATIENCE, async || {
+    let gateway = eventually("the gateway is registered", TIMEOUT, async || {
         gateways().lines().nth(1)?.split_whitespace().next().map(str::to_owned)
     })
     .await

@@ -15,7 +15,7 @@ use testbed::{
 
 use crate::{admin, client};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const SITES: [&str; 3] = ["a", "b", "c"];
 /// Leaders are judged often, so that the test need not wait for long.
 const NODE_ARGS: [&str; 4] = ["--timing", "region", "--placement-window-ms", "300"];
@@ -51,7 +51,7 @@ async fn cluster_over(
 }
 
 async fn led_by(cluster: &Cluster, shard: u32, node: u64) {
-    eventually(format!("node {node} to lead shard {shard}"), PATIENCE, async || {
+    eventually(format!("node {node} to lead shard {shard}"), TIMEOUT, async || {
         (cluster.current_leader(shard).await? == node).then_some(())
     })
     .await
@@ -59,7 +59,7 @@ async fn led_by(cluster: &Cluster, shard: u32, node: u64) {
 }
 
 async fn hand_over(cluster: &Cluster, shard: u32, node: u64) {
-    eventually(format!("shard {shard} to be handed to node {node}"), PATIENCE, async || {
+    eventually(format!("shard {shard} to be handed to node {node}"), TIMEOUT, async || {
         let leader = cluster.current_leader(shard).await?;
         if leader != node {
             // Refused while a leader is new.
@@ -100,9 +100,9 @@ async fn a_leader_far_from_where_all_commits_come_from_moves_there_once_and_no_c
     for shard in [1, 2] {
         led_by(&cluster, shard, 3).await;
     }
-    load.progress(500, PATIENCE).await.unwrap();
+    load.progress(500, TIMEOUT).await.unwrap();
     // From where it is now, nothing is nearer.
-    eventually("the new leader knows what commits take", PATIENCE, async || {
+    eventually("the new leader knows what commits take", TIMEOUT, async || {
         let status = cluster.node(3).admin().status().await.ok()?;
         let expected = status.shards.get(1)?.expected_commit.as_ref()?;
         (expected.best_node_id == 3 && (29_000..45_000).contains(&expected.here_us)).then_some(())
@@ -130,18 +130,18 @@ async fn after_the_leader_at_home_died_and_came_back_leadership_returns_home() {
     }
     let home = cluster.node(3);
     home.service().kill().await.unwrap();
-    eventually("another leader of shard 1", PATIENCE, async || {
+    eventually("another leader of shard 1", TIMEOUT, async || {
         (cluster.current_leader(1).await? != 3).then_some(())
     })
     .await
     .unwrap();
-    load.progress(300, PATIENCE).await.unwrap();
+    load.progress(300, TIMEOUT).await.unwrap();
     home.service().start().unwrap();
     home.service().wait_ready().await.unwrap();
     for shard in [1, 2] {
         led_by(&cluster, shard, 3).await;
     }
-    load.progress(300, PATIENCE).await.unwrap();
+    load.progress(300, TIMEOUT).await.unwrap();
     eprintln!("placement: {:?}", load.finish(&cluster).await.unwrap());
 }
 
@@ -152,7 +152,7 @@ async fn a_leader_that_was_just_elected_hands_over_to_a_node_far_away_at_the_fir
     let node_args = ["--timing", "wan", "--leader-placement", "off"];
     let cluster = cluster_over([40, 5, 40], "wan", seed, &[], &node_args).await;
     let load = Load::start(&cluster, &LoadOptions { seed, ..LoadOptions::default() }).await.unwrap();
-    load.progress(1000, PATIENCE).await.unwrap();
+    load.progress(1000, TIMEOUT).await.unwrap();
     load.finish(&cluster).await.unwrap();
     for round in 0..4 {
         for shard in [1, 2] {
@@ -187,7 +187,7 @@ async fn preferred_sites_lead_without_any_load_and_get_the_groups_of_their_gatew
         let client = client(&cluster, gateway.site(), index);
         for _ in 0..4 {
             // A gateway knows the leaders' sites soon after they are there.
-            eventually(format!("a group from {} in shard {shard}", gateway.site()), PATIENCE, async || {
+            eventually(format!("a group from {} in shard {shard}", gateway.site()), TIMEOUT, async || {
                 let group = client.create_group(NewGroup::default()).await.ok()?;
                 let request = LocateRequest { group_id: group.to_bytes(), linearizable: true };
                 let located = nodes.wire(&server).locate(request).await.ok()?.into_inner();

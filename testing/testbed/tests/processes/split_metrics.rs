@@ -10,7 +10,7 @@ use crate::client;
 
 const SITES: [&str; 3] = ["a", "b", "c"];
 /// Far beyond what a busy machine needs.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The sum of the samples of a metric whose labels contain these words.
 fn value(metrics: &Metrics, name: &str, labels: &str) -> f64 {
@@ -20,7 +20,7 @@ fn value(metrics: &Metrics, name: &str, labels: &str) -> f64 {
 /// Waits until a gateway tells this of itself.
 async fn gateway_tells(cluster: &Cluster, site: usize, what: &str, holds: impl Fn(&Metrics) -> bool) {
     let gateway = &cluster.gateways()[site];
-    eventually(what, PATIENCE, async || {
+    eventually(what, TIMEOUT, async || {
         gateway.service().metrics().await.is_ok_and(|metrics| holds(&metrics)).then_some(())
     })
     .await
@@ -29,7 +29,7 @@ async fn gateway_tells(cluster: &Cluster, site: usize, what: &str, holds: impl F
 
 /// Waits until what all nodes say together is so.
 async fn nodes_tell(cluster: &Cluster, name: &str, labels: &str, holds: impl Fn(f64) -> bool) {
-    eventually(name, PATIENCE, async || {
+    eventually(name, TIMEOUT, async || {
         let mut sum = 0.0;
         for node in cluster.nodes() {
             sum += value(&node.service().metrics().await.ok()?, name, labels);
@@ -46,7 +46,7 @@ async fn until_answered(
     commit: impl AsyncFn() -> Result<Committed, mls_client::Error>,
     wanted: impl Fn(&Committed) -> bool,
 ) {
-    eventually(what, PATIENCE, async || commit().await.is_ok_and(|answer| wanted(&answer)).then_some(()))
+    eventually(what, TIMEOUT, async || commit().await.is_ok_and(|answer| wanted(&answer)).then_some(()))
         .await
         .unwrap();
 }
@@ -144,6 +144,6 @@ async fn together(founder: &Client, others: &[&Client]) -> GroupId {
     let ids: Vec<ClientId> = others.iter().map(|client| client.id().clone()).collect();
     founder.invite(&group, &ids).await.unwrap();
     let is_in = |client: &&Client| client.group(&group).is_ok_and(|view| view.status == Status::Active);
-    eventually("all are in", PATIENCE, async || others.iter().all(is_in).then_some(())).await.unwrap();
+    eventually("all are in", TIMEOUT, async || others.iter().all(is_in).then_some(())).await.unwrap();
     group
 }

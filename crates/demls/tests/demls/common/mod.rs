@@ -6,7 +6,7 @@ pub mod independent;
 pub mod memory;
 pub mod recorder;
 
-use demls::{DmlsGroup, DmlsMessage, EpochState, Merged, OwnCommit, Processed};
+use demls::{DemlsGroup, DemlsMessage, EpochState, Merged, OwnCommit, Processed};
 use group_log::StateId;
 use openmls::prelude::{
     tls_codec::{Deserialize as _, Serialize as _},
@@ -47,14 +47,14 @@ impl Client {
         KeyPackage::builder().build(self.suite, &provider, &self.signer, self.credential.clone()).unwrap()
     }
 
-    pub fn create(&self, policy: WireFormatPolicy) -> DmlsGroup {
+    pub fn create(&self, policy: WireFormatPolicy) -> DemlsGroup {
         let config = MlsGroupCreateConfig::builder()
             .ciphersuite(self.suite)
             .wire_format_policy(policy)
             .use_ratchet_tree_extension(true)
             .build();
         let group_id = GroupId::from_slice(GROUP_ID);
-        DmlsGroup::create(&self.crypto, &self.signer, &config, group_id, self.credential.clone()).unwrap()
+        DemlsGroup::create(&self.crypto, &self.signer, &config, group_id, self.credential.clone()).unwrap()
     }
 
     pub fn join_config(&self, policy: WireFormatPolicy) -> MlsGroupJoinConfig {
@@ -66,28 +66,28 @@ impl Client {
         policy: WireFormatPolicy,
         welcome: &MlsMessageOut,
         bundle: &KeyPackageBundle,
-    ) -> DmlsGroup {
+    ) -> DemlsGroup {
         let welcome = received_welcome(welcome);
-        DmlsGroup::join(&self.crypto, &self.join_config(policy), welcome, bundle, None).unwrap()
+        DemlsGroup::join(&self.crypto, &self.join_config(policy), welcome, bundle, None).unwrap()
     }
 
     /// A commit that adds `key_packages`, or updates only if there are none.
-    pub fn commit(&self, group: &mut DmlsGroup, key_packages: &[KeyPackage]) -> OwnCommit {
+    pub fn commit(&self, group: &mut DemlsGroup, key_packages: &[KeyPackage]) -> OwnCommit {
         group
             .commit(&self.crypto, &self.signer, |builder| builder.propose_adds(key_packages.to_vec()))
             .unwrap()
     }
 
     /// Processes and merges a commit of somebody else.
-    pub fn follow(&self, mut group: DmlsGroup, commit: &[u8]) -> Merged {
-        match group.process(&self.crypto, DmlsMessage::decode(commit).unwrap()).unwrap() {
+    pub fn follow(&self, mut group: DemlsGroup, commit: &[u8]) -> Merged {
+        match group.process(&self.crypto, DemlsMessage::decode(commit).unwrap()).unwrap() {
             Processed::Commit(staged) => group.merge(&self.crypto, staged).unwrap(),
             _ => panic!("expected a commit"),
         }
     }
 
     /// Settles an own commit: the state before it, retained, and the state after it.
-    pub fn settle(&self, group: DmlsGroup, own: OwnCommit) -> Merged {
+    pub fn settle(&self, group: DemlsGroup, own: OwnCommit) -> Merged {
         let mut parent = group.into_state().unwrap();
         let mut next = own.next;
         parent.settle(&self.crypto, next.state_mut().unwrap()).unwrap();
@@ -95,8 +95,8 @@ impl Client {
     }
 
     /// The content of an application message.
-    pub fn read(&self, group: &mut DmlsGroup, message: &[u8]) -> Vec<u8> {
-        match group.process(&self.crypto, DmlsMessage::decode(message).unwrap()).unwrap() {
+    pub fn read(&self, group: &mut DemlsGroup, message: &[u8]) -> Vec<u8> {
+        match group.process(&self.crypto, DemlsMessage::decode(message).unwrap()).unwrap() {
             Processed::Application { content, .. } => content,
             _ => panic!("expected an application message"),
         }
@@ -124,7 +124,7 @@ pub fn received_group_info(message: &MlsMessageOut) -> group_info::VerifiableGro
 }
 
 /// A group whose members are `clients`, all in one state; the first client created it.
-pub fn group_of(policy: WireFormatPolicy, clients: &[&Client]) -> Vec<DmlsGroup> {
+pub fn group_of(policy: WireFormatPolicy, clients: &[&Client]) -> Vec<DemlsGroup> {
     let creator = clients[0];
     let mut group = creator.create(policy);
     if clients.len() == 1 {
@@ -142,8 +142,8 @@ pub fn group_of(policy: WireFormatPolicy, clients: &[&Client]) -> Vec<DmlsGroup>
 }
 
 /// Whether all groups are in one and the same state.
-pub fn agree(groups: &[&DmlsGroup]) -> bool {
-    let name = |group: &DmlsGroup| {
+pub fn agree(groups: &[&DemlsGroup]) -> bool {
+    let name = |group: &DemlsGroup| {
         (group.epoch().unwrap().clone(), group.mls().epoch_authenticator().as_slice().to_vec())
     };
     groups.windows(2).all(|pair| name(pair[0]) == name(pair[1]))
@@ -154,8 +154,8 @@ pub fn state_id(number: u8) -> StateId {
 }
 
 /// Opens a copy of a state.
-pub fn reopened(state: &EpochState) -> DmlsGroup {
-    DmlsGroup::open(state.clone()).unwrap()
+pub fn reopened(state: &EpochState) -> DemlsGroup {
+    DemlsGroup::open(state.clone()).unwrap()
 }
 
 /// The policies that matter: handshakes in the clear, and everything encrypted.

@@ -13,7 +13,7 @@ use group_log::{
     fork::{Item, LogEntry, Mark},
     hash,
 };
-use mls_client::{Place, Status, demls::DmlsMessage};
+use mls_client::{Place, Status, demls::DemlsMessage};
 use openmls::prelude::{
     ContentType, MlsMessageBodyIn, MlsMessageIn, ProposalStore, PublicGroup, tls_codec::Deserialize,
 };
@@ -61,7 +61,7 @@ fn names(group_info: &[u8]) -> Vec<Vec<u8>> {
 impl History {
     /// Nothing unless it is for a DeMLS group.
     pub(super) fn submit(&mut self, author: &ClientId, request: &SubmitRequest) -> Option<EntryId> {
-        let message = DmlsMessage::decode(&request.message).ok()?.into_message();
+        let message = DemlsMessage::decode(&request.message).ok()?.into_message();
         let (parent, kind) = (StateId::from_slice(&request.parent_state_id).unwrap(), message.content_type());
         let (bytes, name) = (request.message.clone(), author.as_bytes().to_vec());
         let content = match kind {

@@ -26,7 +26,7 @@ use testbed::{
 };
 use tokio::{join, time::timeout};
 
-use super::world::{PATIENCE, People, World};
+use super::world::{People, TIMEOUT, World};
 
 const QUIET: Duration = Duration::from_secs(2);
 /// How long a stream may be silent before it counts as a subscription to nothing.
@@ -62,7 +62,7 @@ async fn note_log(world: &World, secrets: &mut Secrets, of: &str, group: &GroupI
 
 async fn joined(client: &Client, group: &GroupId) {
     let is_in = || client.group(group).is_ok_and(|view| view.status == Status::Active).then_some(());
-    eventually("the invited is in", PATIENCE, async || is_in()).await.unwrap();
+    eventually("the invited is in", TIMEOUT, async || is_in()).await.unwrap();
 }
 
 /// Created, joined, talked in, raced for, left.
@@ -106,7 +106,7 @@ pub async fn key_packages_and_welcomes(world: &World, people: &People, secrets: 
     secrets.add("the id of another group", group.as_bytes());
     ann.invite(&group, &[dan.id().clone()]).await.unwrap();
     let mut inbox = world.transport("dan", 1).watch_welcomes(WatchWelcomesRequest::default()).await.unwrap();
-    let pending = timeout(PATIENCE, inbox.next()).await.unwrap().unwrap().unwrap();
+    let pending = timeout(TIMEOUT, inbox.next()).await.unwrap().unwrap().unwrap();
     assert!(secrets.add("a Welcome", &pending.welcome) > 0);
     assert_eq!(dan.join_waiting(QUIET).await.unwrap(), [group]);
 }
@@ -222,7 +222,7 @@ pub async fn dimls_group(world: &World, secrets: &mut Secrets) {
         assert!(near.submit(&dgroup, &wrong).await.is_err());
     }
     let far = world.remote("bob", 2);
-    eventually("the item comes to another gateway", PATIENCE, async || {
+    eventually("the item comes to another gateway", TIMEOUT, async || {
         let mut told = far.subscribe(&dgroup, &[]).await.ok()?;
         let first = timeout(QUIET, told.next()).await.ok()??.ok()?;
         matches!(first, mls_client::dimls::remote::Delivery::Item(_)).then_some(())
@@ -240,25 +240,25 @@ pub async fn branches(world: &World, people: &People, secrets: &mut Secrets) {
     ann.invite(&group, &[bob.id().clone()]).await.unwrap();
     joined(bob, &group).await;
     world.links.split(&[&["a"], &["b"], &["c"]], Cut::Stall).unwrap();
-    eventually("a branch takes a commit", PATIENCE, async || {
-        let updated = timeout(PATIENCE, ann.update(&group)).await.unwrap();
+    eventually("a branch takes a commit", TIMEOUT, async || {
+        let updated = timeout(TIMEOUT, ann.update(&group)).await.unwrap();
         matches!(updated, Ok(Committed::Provisional { .. })).then_some(())
     })
     .await
     .unwrap();
-    timeout(PATIENCE, ann.send(&group, "without a quorum")).await.unwrap().unwrap();
+    timeout(TIMEOUT, ann.send(&group, "without a quorum")).await.unwrap().unwrap();
     let request = SubscribeRequest { group_id: group.to_bytes(), ..SubscribeRequest::default() };
     let mut told = world.transport("ann", 0).subscribe(request).await.unwrap();
     let mut noted = 0;
     while noted == 0 {
-        let event = timeout(PATIENCE, told.next()).await.unwrap().unwrap().unwrap().event;
+        let event = timeout(TIMEOUT, told.next()).await.unwrap().unwrap().unwrap().event;
         if let Some(Event::BranchEntry(event)) = event {
             noted += note(secrets, "a branch", event.entry.and_then(|entry| entry.content));
         }
     }
     world.links.heal_all();
-    eventually("the branches are in the log", PATIENCE, async || {
-        let updated = timeout(PATIENCE, ann.update(&group)).await.unwrap();
+    eventually("the branches are in the log", TIMEOUT, async || {
+        let updated = timeout(TIMEOUT, ann.update(&group)).await.unwrap();
         matches!(updated, Ok(Committed::Accepted { .. })).then_some(())
     })
     .await
@@ -272,7 +272,7 @@ pub async fn after_the_restart(world: &World) {
         for gateway in 0..3 {
             let transport = world.transport("ann", gateway);
             let request = ReadEntriesRequest { group_id: group.to_bytes(), ..ReadEntriesRequest::default() };
-            eventually("the log is read after the restart", PATIENCE, async || {
+            eventually("the log is read after the restart", TIMEOUT, async || {
                 transport.read_entries(request.clone()).await.ok().filter(|page| !page.entries.is_empty())
             })
             .await

@@ -16,7 +16,7 @@ use testbed::{
 };
 
 /// Far beyond what a busy machine needs.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 pub const SITES: [&str; 3] = ["a", "b", "c"];
 
 pub struct World {

@@ -17,7 +17,7 @@ use super::{
     dgroups::{Dgroup, Standing},
     limits::{FETCH_SILENCE, LINK_PAUSE, RANGES_MAX, STORE_BATCH_BYTES, STORE_BATCH_ITEMS},
     pull::{PullError, Puller, Told, Wanted},
-    store::MeshStore,
+    store::DimlsStore,
     stream::Stream,
 };
 use crate::{
@@ -59,11 +59,11 @@ pub(crate) struct Link {
 impl Link {
     /// A link to the gateway at `peer` (host:port). Does not connect yet.
     pub(crate) fn new(
-        store: Arc<MeshStore>,
+        store: Arc<DimlsStore>,
         peer: String,
         network: SharedNetwork,
         rng: Randomness,
-        patience: Duration,
+        dropped_timeout: Duration,
     ) -> Result<Self, tonic::transport::Error> {
         // The network encrypts, if it does, so to tonic it is a plain connection.
         let endpoint = Endpoint::from_shared(format!("http://{peer}"))?
@@ -73,7 +73,7 @@ impl Link {
             .keep_alive_while_idle(true);
         let client = MeshClient::new(Channel::lazy(&endpoint, network))
             .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
-        let puller = Arc::new(Mutex::new(Puller::new(store, patience)));
+        let puller = Arc::new(Mutex::new(Puller::new(store, dropped_timeout)));
         Ok(Link { puller, peer, client, rng, since: Instant::now() })
     }
 

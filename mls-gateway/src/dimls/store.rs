@@ -113,7 +113,7 @@ pub struct Changes {
 }
 
 /// All streams of a gateway.
-pub struct MeshStore {
+pub struct DimlsStore {
     db: Mutex<Connection>,
     storage_id: [u8; 16],
     bounds: Bounds,
@@ -122,7 +122,7 @@ pub struct MeshStore {
     recent: Mutex<Recent>,
 }
 
-impl MeshStore {
+impl DimlsStore {
     /// Opens the file `mesh.sqlite` in `dir`, or makes it. `fresh_id` names a new storage.
     pub fn open(dir: &Path, bounds: Bounds, fresh_id: [u8; 16]) -> Result<Arc<Self>, StoreError> {
         let db = Connection::open(dir.join("mesh.sqlite"))?;
@@ -136,7 +136,7 @@ impl MeshStore {
         let bytes: u64 = db.query_row("SELECT bytes FROM storage", [], |row| row.get(0))?;
         metrics::mesh_bytes(bytes);
         let (db, mark, recent) = (Mutex::new(db), watch::Sender::new(mark), Mutex::default());
-        Ok(Arc::new(MeshStore { db, storage_id, bounds, mark, recent }))
+        Ok(Arc::new(DimlsStore { db, storage_id, bounds, mark, recent }))
     }
 
     /// Names this storage.

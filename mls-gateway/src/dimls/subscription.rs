@@ -15,13 +15,13 @@ use tokio::sync::watch;
 use super::{
     api::{may_use, on_disk},
     limits::PAGE_ITEMS,
-    store::MeshStore,
+    store::DimlsStore,
     stream::Stream,
 };
 use crate::error::GatewayError;
 
 pub(super) struct Subscription {
-    store: Arc<MeshStore>,
+    store: Arc<DimlsStore>,
     drain: Drain,
     id: DgroupId,
     reader: ClientId,
@@ -39,7 +39,7 @@ pub(super) struct Subscription {
 
 impl Subscription {
     pub(super) fn new(
-        store: Arc<MeshStore>,
+        store: Arc<DimlsStore>,
         drain: Drain,
         id: DgroupId,
         reader: ClientId,
@@ -90,7 +90,7 @@ impl Subscription {
             let (id, reader, seen) =
                 (self.id, self.reader.clone(), std::mem::replace(&mut self.seen, newest));
             let look =
-                move |store: &MeshStore| Ok((store.standing(&id, &reader)?, store.streams(&id, seen)?));
+                move |store: &DimlsStore| Ok((store.standing(&id, &reader)?, store.streams(&id, seen)?));
             let (standing, streams) = on_disk(&self.store, look).await?;
             may_use(standing.ok_or(GatewayError::GroupNotFound)?)?;
             self.unread = streams;

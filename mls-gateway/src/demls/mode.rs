@@ -1,4 +1,4 @@
-//! Keeps the mode of one group: looks at what is known whenever that changes, and at the moments at which time alone decides.
+//! Tracks the mode of one group: looks at what is known whenever that changes, and at the moments at which time alone decides.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -27,8 +27,8 @@ impl Group {
         self.may_fork_now(&core)
     }
 
-    /// Waits until that is so, for `patience` at most. Returns whether it is.
-    pub(crate) async fn wait_until_it_may_fork(&self, patience: Duration) -> bool {
+    /// Waits until that is so, for `time_limit` at most. Returns whether it is.
+    pub(crate) async fn wait_until_it_may_fork(&self, time_limit: Duration) -> bool {
         let mut changes = self.changes();
         let counted_on = async {
             loop {
@@ -41,7 +41,7 @@ impl Group {
                 }
             }
         };
-        timeout(patience, counted_on).await.unwrap_or(false)
+        timeout(time_limit, counted_on).await.unwrap_or(false)
     }
 
     fn may_fork_now(&self, core: &Core) -> bool {
@@ -60,7 +60,7 @@ impl Drop for Counted<'_> {
 }
 
 /// Runs for as long as the group is held.
-pub(super) async fn keep(
+pub(super) async fn track(
     group: Arc<Group>,
     paths: Arc<Paths>,
     registry: std::sync::Weak<Registry>,

@@ -9,7 +9,7 @@ use service_kit::rng::Randomness;
 use tempfile::TempDir;
 
 use super::*;
-use crate::mesh::{
+use crate::dimls::{
     limits::{DROPPED_TIMEOUT, ITEM_OVERHEAD_BYTES, PAGE_ITEMS},
     store::Bounds,
 };
@@ -68,14 +68,14 @@ fn room_for(count: u64) -> u64 {
 struct Gateway {
     dir: TempDir,
     bounds: Bounds,
-    store: Arc<MeshStore>,
+    store: Arc<DimlsStore>,
     /// By the gateway that is pulled from.
     pullers: HashMap<usize, Puller>,
 }
 
 impl Gateway {
-    fn open(dir: &TempDir, bounds: Bounds) -> Arc<MeshStore> {
-        MeshStore::open(dir.path(), bounds, Randomness::from_os().bytes()).unwrap()
+    fn open(dir: &TempDir, bounds: Bounds) -> Arc<DimlsStore> {
+        DimlsStore::open(dir.path(), bounds, Randomness::from_os().bytes()).unwrap()
     }
 
     fn new(bounds: Bounds) -> Self {
@@ -185,7 +185,7 @@ impl World {
 }
 
 /// Returns whether everything came before the link broke.
-fn fetch(puller: &mut Puller, other: &MeshStore, wanted: &[Wanted], left: &mut usize) -> bool {
+fn fetch(puller: &mut Puller, other: &DimlsStore, wanted: &[Wanted], left: &mut usize) -> bool {
     for Wanted { dgroup, owner, from, to } in wanted {
         let mut next = *from;
         while next <= *to {
@@ -386,7 +386,7 @@ impl World {
 
     /// Which gateways have anything of the DGroup for clients.
     fn having(&self) -> Vec<usize> {
-        let has = |store: &MeshStore| {
+        let has = |store: &DimlsStore| {
             store.bytes().unwrap() > 0
                 || OWNERS.iter().any(|name| !store.setups_of(&client(name)).unwrap().is_empty())
         };

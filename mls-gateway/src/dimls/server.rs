@@ -18,8 +18,8 @@ use tonic::{Request, service::interceptor::InterceptedService};
 
 use super::{
     DimlsApi, Exchange,
-    keep::{DimlsParts, KeepError},
-    store::MeshStore,
+    parts::{DimlsParts, DimlsStartError},
+    store::DimlsStore,
 };
 use crate::{
     admission::{Admission, paced},
@@ -36,7 +36,7 @@ use crate::{
 pub enum StartError {
     /// Streams can not be kept.
     #[error(transparent)]
-    Keep(#[from] KeepError),
+    Keep(#[from] DimlsStartError),
     /// Metrics could not be set up.
     #[error(transparent)]
     Metrics(#[from] RecorderError),
@@ -83,7 +83,7 @@ impl MeshParts {
 pub struct MeshGateway {
     address: SocketAddr,
     mesh_address: SocketAddr,
-    store: Arc<MeshStore>,
+    store: Arc<DimlsStore>,
     drain: Drain,
     tasks: Vec<AbortOnDropHandle<()>>,
 }
@@ -132,7 +132,7 @@ impl MeshGateway {
         self.mesh_address
     }
 
-    pub fn store(&self) -> &Arc<MeshStore> {
+    pub fn store(&self) -> &Arc<DimlsStore> {
         &self.store
     }
 

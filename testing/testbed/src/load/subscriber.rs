@@ -41,7 +41,7 @@ use super::AUTHOR;
 const HANG_UP_ONE_IN: u32 = 200;
 
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(super) struct Subscriber {
     pub(super) address: String,
     seen: Seen,
     stop: CancellationToken,
@@ -51,7 +51,7 @@ pub(super) struct Follower {
 
 type Seen = Arc<Mutex<Vec<Subscription>>>;
 
-impl Follower {
+impl Subscriber {
     pub(super) fn start(
         client: &OrderingClient,
         member: &Member,

@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status};
 use super::{
     dgroups::Standing,
     limits::{CLIENT_DGROUPS_MAX, DGROUPS_MAX, SETUP_BYTES_MAX},
-    store::{MeshStore, StoreError, Stored},
+    store::{DimlsStore, StoreError, Stored},
     subscription::Subscription,
 };
 use crate::{
@@ -44,7 +44,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct DimlsApi {
     /// Nothing in a gateway that keeps no data.
-    pub(crate) store: Option<Arc<MeshStore>>,
+    pub(crate) store: Option<Arc<DimlsStore>>,
     pub(crate) meter: Arc<Meter>,
     pub(crate) drain: Drain,
 }
@@ -87,8 +87,8 @@ pub(super) fn may_use((standing, is_deleted): (Standing, bool)) -> Result<(), Ga
 
 /// Runs what waits for the disk where it holds nobody up.
 pub(crate) async fn on_disk<T: Send + 'static>(
-    store: &Arc<MeshStore>,
-    work: impl FnOnce(&MeshStore) -> Result<T, StoreError> + Send + 'static,
+    store: &Arc<DimlsStore>,
+    work: impl FnOnce(&DimlsStore) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, GatewayError> {
     let store = Arc::clone(store);
     match tokio::task::spawn_blocking(move || work(&store)).await {
@@ -109,7 +109,7 @@ impl DimlsApi {
             .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
     }
 
-    fn store(&self) -> Result<&Arc<MeshStore>, GatewayError> {
+    fn store(&self) -> Result<&Arc<DimlsStore>, GatewayError> {
         self.store.as_ref().ok_or(GatewayError::NoStorage)
     }
 
@@ -159,7 +159,7 @@ impl DimlsApi {
             return Err(GatewayError::NotYours("only a member brings a DGroup"));
         }
         let id = setup.id();
-        let create = move |store: &MeshStore| store.standing(&store.create(&setup, &caller)?, &caller);
+        let create = move |store: &DimlsStore| store.standing(&store.create(&setup, &caller)?, &caller);
         may_use(on_disk(self.store()?, create).await?.ok_or(GatewayError::GroupNotFound)?).map(|()| id)
     }
 

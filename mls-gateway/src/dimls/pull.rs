@@ -17,7 +17,7 @@ use group_log::{
 use super::{
     api::{Item, check},
     dgroups::Dgroup,
-    store::{MeshStore, StoreError, Stored},
+    store::{DimlsStore, StoreError, Stored},
     stream::Stream,
 };
 use crate::{
@@ -64,21 +64,27 @@ pub(crate) enum PullError {
 
 /// One gateway's side of its link to another.
 pub(crate) struct Puller {
-    store: Arc<MeshStore>,
+    store: Arc<DimlsStore>,
     /// The other's storage, and the mark up to which everything was taken in.
     known: (Bytes, u64),
     /// Streams of which the other has dropped what is lacking here: until when a third gateway may bring it, and what the other has.
     behind: HashMap<(DgroupId, ClientId), (Duration, Stream)>,
     /// How long that is.
-    patience: Duration,
+    dropped_timeout: Duration,
     /// DGroups that the last news was about.
     setups: HashMap<DgroupId, Setup>,
 }
 
 impl Puller {
     /// Nothing is known of the other yet.
-    pub(crate) fn new(store: Arc<MeshStore>, patience: Duration) -> Self {
-        Self { store, known: (Bytes::new(), 0), behind: HashMap::new(), patience, setups: HashMap::new() }
+    pub(crate) fn new(store: Arc<DimlsStore>, dropped_timeout: Duration) -> Self {
+        Self {
+            store,
+            known: (Bytes::new(), 0),
+            behind: HashMap::new(),
+            dropped_timeout,
+            setups: HashMap::new(),
+        }
     }
 
     /// The other's storage, and the mark in it from which on it is to tell what has changed.
@@ -212,7 +218,8 @@ impl Puller {
         let mut ours = self.store.stream(&id, owner)?;
         let key = (id, owner.clone());
         if ours.is_behind(&theirs) {
-            let (until, known) = self.behind.entry(key.clone()).or_insert((now + self.patience, theirs));
+            let (until, known) =
+                self.behind.entry(key.clone()).or_insert((now + self.dropped_timeout, theirs));
             *known = theirs;
             if *until > now && ours != Stream::EMPTY {
                 // Another gateway may still have it.

@@ -1,4 +1,4 @@
-//! For which clients a gateway may speak. Gateways vouch for their clients; where they belong to several operators, each can be held to its
+//! For which clients a gateway may speak. Gateways authenticate their clients; where they belong to several operators, each can be held to its
 //! own.
 
 use std::{str::FromStr, sync::Arc};
@@ -23,14 +23,14 @@ const ANY: &str = "*";
 /// `GATEWAY=CLIENTS`: the gateway of this name speaks for clients whose ids are like this, and for their people's other devices.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Vouch {
+pub struct ScopeRule {
     /// The gateway's name in its certificate.
     gateway: String,
     /// An id with at most one [`ANY`] in it.
     clients: String,
 }
 
-impl FromStr for Vouch {
+impl FromStr for ScopeRule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -47,7 +47,7 @@ impl FromStr for Vouch {
     }
 }
 
-impl TryFrom<String> for Vouch {
+impl TryFrom<String> for ScopeRule {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -55,13 +55,13 @@ impl TryFrom<String> for Vouch {
     }
 }
 
-impl From<Vouch> for String {
-    fn from(vouch: Vouch) -> Self {
-        format!("{}={}", vouch.gateway, vouch.clients)
+impl From<ScopeRule> for String {
+    fn from(rule: ScopeRule) -> Self {
+        format!("{}={}", rule.gateway, rule.clients)
     }
 }
 
-impl Vouch {
+impl ScopeRule {
     fn covers(&self, client: &[u8]) -> bool {
         match self.clients.split_once(ANY) {
             Some((first, last)) => {
@@ -76,9 +76,9 @@ impl Vouch {
 
 /// The clients that one caller speaks for. Clones are cheap.
 #[derive(Debug, Clone)]
-pub(crate) struct Vouched(Option<Arc<[Vouch]>>);
+pub(crate) struct ClientScope(Option<Arc<[ScopeRule]>>);
 
-impl Vouched {
+impl ClientScope {
     /// Everybody's.
     pub(crate) fn for_all() -> Self {
         Self(None)
@@ -86,7 +86,7 @@ impl Vouched {
 
     /// What `rules` say about the gateway that sent a request with these extensions. Without rules everybody speaks for all clients. With
     /// some, a gateway that none of them names has those for `*`, and speaks for nobody if there are none.
-    pub(crate) fn of(rules: &[Vouch], extensions: &Extensions) -> Self {
+    pub(crate) fn of(rules: &[ScopeRule], extensions: &Extensions) -> Self {
         let identity = extensions.get::<PeerInfo>().and_then(|info| info.identity.as_deref());
         let Some(Role::Gateway(name)) = identity.map(|identity| &identity.role) else { return Self(None) };
         if rules.is_empty() {
@@ -134,19 +134,19 @@ mod tests {
 
     use super::*;
 
-    fn vouched(rules: &[&str], gateway: &str) -> Vouched {
-        let rules: Vec<Vouch> = rules.iter().map(|rule| rule.parse().expect("a rule")).collect();
+    fn scope(rules: &[&str], gateway: &str) -> ClientScope {
+        let rules: Vec<ScopeRule> = rules.iter().map(|rule| rule.parse().expect("a rule")).collect();
         let identity =
             PeerIdentity { domain: "d".into(), role: Role::Gateway(gateway.into()), expires_at: 0 };
         let mut extensions = Extensions::new();
         extensions.insert(PeerInfo { identity: Some(Arc::new(identity)), ..PeerInfo::default() });
-        Vouched::of(&rules, &extensions)
+        ClientScope::of(&rules, &extensions)
     }
 
     #[test]
     fn a_gateway_speaks_for_the_clients_of_its_operator_only() {
         let rules = ["west=*@west.example", "west=guest", "east=east/*"];
-        let (west, east) = (vouched(&rules, "west"), vouched(&rules, "east"));
+        let (west, east) = (scope(&rules, "west"), scope(&rules, "east"));
         for (client, by_west, by_east) in [
             (&b"ann@west.example"[..], true, false),
             (b"guest", true, false),
@@ -158,20 +158,20 @@ mod tests {
         ] {
             assert_eq!((west.check(client).is_ok(), east.check(client).is_ok()), (by_west, by_east));
         }
-        assert!(vouched(&["a=xy*yz"], "a").check(b"xyz").is_err(), "the ends do not overlap");
+        assert!(scope(&["a=xy*yz"], "a").check(b"xyz").is_err(), "the ends do not overlap");
     }
 
     #[test]
     fn without_rules_all_speak_for_all_and_with_some_the_others_need_one() {
-        assert!(vouched(&[], "west").check(b"ann").is_ok());
-        assert!(vouched(&["east=*"], "west").check(b"ann").is_err());
-        assert!(vouched(&["east=e*", "*=a*"], "west").check(b"ann").is_ok());
-        assert!(vouched(&["east=e*", "*=a*"], "east").check(b"ann").is_err());
+        assert!(scope(&[], "west").check(b"ann").is_ok());
+        assert!(scope(&["east=*"], "west").check(b"ann").is_err());
+        assert!(scope(&["east=e*", "*=a*"], "west").check(b"ann").is_ok());
+        assert!(scope(&["east=e*", "*=a*"], "east").check(b"ann").is_err());
     }
 
     #[test]
     fn every_command_in_the_name_of_a_client_is_looked_at() {
-        let west = vouched(&["west=w*"], "west");
+        let west = scope(&["west=w*"], "west");
         let commands = |client: &'static [u8]| {
             let client = Bytes::from_static(client);
             vec![
@@ -210,11 +210,11 @@ mod tests {
 
     #[test]
     fn rules_are_read_as_documented() {
-        let rule: Vouch = " west=*@west.example".parse().expect("a rule");
+        let rule: ScopeRule = " west=*@west.example".parse().expect("a rule");
         assert_eq!(String::from(rule.clone()), "west=*@west.example");
-        assert_eq!(Vouch::try_from("west=*@west.example".to_owned()), Ok(rule));
+        assert_eq!(ScopeRule::try_from("west=*@west.example".to_owned()), Ok(rule));
         for bad in ["", "west", "west=", "=x", "west=*a*"] {
-            assert!(bad.parse::<Vouch>().is_err(), "{bad}");
+            assert!(bad.parse::<ScopeRule>().is_err(), "{bad}");
         }
     }
 }

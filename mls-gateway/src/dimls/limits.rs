@@ -1,4 +1,4 @@
-//! The bounds of the mesh, each with its unit.
+//! The bounds of DiMLS groups, each with its unit.
 
 use std::time::Duration;
 

@@ -8,12 +8,12 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     DROPPED_TIMEOUT, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX,
     link::Link,
-    store::{Bounds, MeshStore, StoreError},
+    store::{Bounds, DimlsStore, StoreError},
 };
 
 /// Why streams can not be kept.
 #[derive(Debug, thiserror::Error)]
-pub enum KeepError {
+pub enum DimlsStartError {
     #[error("cannot keep data in {path}: {source}; choose another folder with --data-dir")]
     Folder { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -34,7 +34,7 @@ pub struct DimlsParts {
     /// host:port of other gateways that this one pulls from.
     pub peers: Vec<String>,
     /// How long items that one gateway has dropped are waited for, in case another one still has them.
-    pub dropped_patience: Duration,
+    pub dropped_timeout: Duration,
 }
 
 impl DimlsParts {
@@ -44,7 +44,7 @@ impl DimlsParts {
             data_dir,
             bounds: Bounds { stream_bytes: STREAM_BYTES_MAX, total_bytes: TOTAL_BYTES_MAX },
             peers: Vec::new(),
-            dropped_patience: DROPPED_TIMEOUT,
+            dropped_timeout: DROPPED_TIMEOUT,
         }
     }
 
@@ -54,17 +54,18 @@ impl DimlsParts {
         network: &SharedNetwork,
         rng: &Randomness,
         tasks: &mut Vec<AbortOnDropHandle<()>>,
-    ) -> Result<Arc<MeshStore>, KeepError> {
+    ) -> Result<Arc<DimlsStore>, DimlsStartError> {
         if self.peers.len() > PEERS_MAX {
-            return Err(KeepError::TooManyPeers { got: self.peers.len() });
+            return Err(DimlsStartError::TooManyPeers { got: self.peers.len() });
         }
         let path = self.data_dir;
-        std::fs::create_dir_all(&path).map_err(|source| KeepError::Folder { path: path.clone(), source })?;
-        let store = MeshStore::open(&path, self.bounds, rng.bytes())?;
+        std::fs::create_dir_all(&path)
+            .map_err(|source| DimlsStartError::Folder { path: path.clone(), source })?;
+        let store = DimlsStore::open(&path, self.bounds, rng.bytes())?;
         for peer in self.peers {
             let (store, network) = (Arc::clone(&store), Arc::clone(network));
-            let link = Link::new(store, peer.clone(), network, rng.fork(), self.dropped_patience)
-                .map_err(|_| KeepError::Peer(peer))?;
+            let link = Link::new(store, peer.clone(), network, rng.fork(), self.dropped_timeout)
+                .map_err(|_| DimlsStartError::Peer(peer))?;
             tasks.push(AbortOnDropHandle::new(tokio::spawn(link.run())));
         }
         Ok(store)

@@ -21,7 +21,7 @@ fn item(owner: &'static str, seq: u64, bytes: usize) -> (DgroupId, Item) {
     (setup().id(), Item { owner, seq, message: vec![seq as u8; bytes].into(), welcome: Bytes::new() })
 }
 
-fn numbers(store: &MeshStore, owner: &'static str) -> Vec<u64> {
+fn numbers(store: &DimlsStore, owner: &'static str) -> Vec<u64> {
     let owner = ClientId::new(owner).unwrap();
     store.read(&setup().id(), &owner, 0, 1000, 1000).unwrap().iter().map(|item| item.seq).collect()
 }
@@ -29,7 +29,7 @@ fn numbers(store: &MeshStore, owner: &'static str) -> Vec<u64> {
 #[test]
 fn items_come_in_any_order_and_are_contiguous_when_the_gap_is_closed() {
     let dir = tempfile::tempdir().unwrap();
-    let store = MeshStore::open(dir.path(), WIDE, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), WIDE, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     let insert = |seq| store.insert(&[item("ann", seq, 10)]).unwrap()[0];
     assert_eq!(insert(1), Stored::Kept { contiguous: 1 });
@@ -41,7 +41,7 @@ fn items_come_in_any_order_and_are_contiguous_when_the_gap_is_closed() {
     assert_eq!(insert(5000), Stored::TooFar { contiguous: 4 });
     // Another process finds the same, and the same storage id.
     drop(store);
-    let store = MeshStore::open(dir.path(), WIDE, [2; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), WIDE, [2; 16]).unwrap();
     assert_eq!(store.storage_id(), [1; 16]);
     assert_eq!(numbers(&store, "ann"), [1, 2, 3, 4]);
     assert_eq!(store.setup(&setup().id()).unwrap(), Some(setup()));
@@ -51,7 +51,7 @@ fn items_come_in_any_order_and_are_contiguous_when_the_gap_is_closed() {
 fn at_the_bound_the_oldest_of_the_stream_go_and_the_newest_stay() {
     let dir = tempfile::tempdir().unwrap();
     let bounds = Bounds { stream_bytes: 4 * (100 + ITEM_OVERHEAD_BYTES), total_bytes: 1 << 30 };
-    let store = MeshStore::open(dir.path(), bounds, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), bounds, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     for seq in 1..=10 {
         store.insert(&[item("ann", seq, 100)]).unwrap();
@@ -71,7 +71,7 @@ fn at_the_bound_the_oldest_of_the_stream_go_and_the_newest_stay() {
 fn at_the_bound_of_all_the_largest_stream_gives() {
     let dir = tempfile::tempdir().unwrap();
     let bounds = Bounds { stream_bytes: 1 << 30, total_bytes: 6 * (100 + ITEM_OVERHEAD_BYTES) };
-    let store = MeshStore::open(dir.path(), bounds, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), bounds, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     store.insert(&[item("bob", 1, 100), item("bob", 2, 100)]).unwrap();
     for seq in 1..=20 {
@@ -85,7 +85,7 @@ fn at_the_bound_of_all_the_largest_stream_gives() {
 #[test]
 fn changes_are_told_once_in_pages_and_only_if_there_are_any() {
     let dir = tempfile::tempdir().unwrap();
-    let store = MeshStore::open(dir.path(), WIDE, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), WIDE, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     store.insert(&[item("ann", 1, 1)]).unwrap();
@@ -103,7 +103,7 @@ fn changes_are_told_once_in_pages_and_only_if_there_are_any() {
 #[test]
 fn a_stream_goes_on_behind_what_is_gone_everywhere() {
     let dir = tempfile::tempdir().unwrap();
-    let store = MeshStore::open(dir.path(), WIDE, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), WIDE, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     let ann = ClientId::new("ann").unwrap();
     store.insert(&[item("ann", 1, 1), item("ann", 6, 1)]).unwrap();
@@ -117,7 +117,7 @@ fn a_stream_goes_on_behind_what_is_gone_everywhere() {
 fn what_waits_for_others_has_to_fit() {
     let dir = tempfile::tempdir().unwrap();
     let bounds = Bounds { stream_bytes: 4 * (100 + ITEM_OVERHEAD_BYTES), total_bytes: 1 << 30 };
-    let store = MeshStore::open(dir.path(), bounds, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), bounds, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     let insert = |seq| store.insert(&[item("ann", seq, 100)]).unwrap()[0];
     for seq in 2..=5 {
@@ -138,7 +138,7 @@ fn what_waits_for_others_has_to_fit() {
 fn with_nothing_to_drop_the_bound_of_all_is_kept_by_refusing() {
     let dir = tempfile::tempdir().unwrap();
     let bounds = Bounds { stream_bytes: 1 << 30, total_bytes: 2 * (100 + ITEM_OVERHEAD_BYTES) };
-    let store = MeshStore::open(dir.path(), bounds, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), bounds, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     store.insert(&[item("ann", 1, 100), item("bob", 1, 100)]).unwrap();
     let error = store.insert(&[item("bob", 2, 1000)]).unwrap_err();
@@ -152,7 +152,7 @@ fn with_nothing_to_drop_the_bound_of_all_is_kept_by_refusing() {
 fn what_is_kept_is_counted_through_drops_skips_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let bounds = Bounds { stream_bytes: 5 * (100 + ITEM_OVERHEAD_BYTES), total_bytes: 1 << 30 };
-    let store = MeshStore::open(dir.path(), bounds, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), bounds, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     for seq in 1..=9 {
         store.insert(&[item("ann", seq, 100)]).unwrap();
@@ -171,13 +171,13 @@ fn what_is_kept_is_counted_through_drops_skips_and_restarts() {
     assert_eq!(store.bytes().unwrap(), counted());
     let before = store.bytes().unwrap();
     drop(store);
-    assert_eq!(MeshStore::open(dir.path(), bounds, [2; 16]).unwrap().bytes().unwrap(), before);
+    assert_eq!(DimlsStore::open(dir.path(), bounds, [2; 16]).unwrap().bytes().unwrap(), before);
 }
 
 #[test]
 fn what_a_client_submits_goes_with_the_news_and_what_a_gateway_brings_does_not() {
     let dir = tempfile::tempdir().unwrap();
-    let store = MeshStore::open(dir.path(), WIDE, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), WIDE, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     let submit = |seq| {
         let (dgroup, item) = item("ann", seq, 10);
@@ -198,7 +198,7 @@ fn what_a_client_submits_goes_with_the_news_and_what_a_gateway_brings_does_not()
 #[test]
 fn a_reader_that_follows_is_told_of_the_streams_that_have_changed_since() {
     let dir = tempfile::tempdir().unwrap();
-    let store = MeshStore::open(dir.path(), WIDE, [1; 16]).unwrap();
+    let store = DimlsStore::open(dir.path(), WIDE, [1; 16]).unwrap();
     store.create(&setup(), &client("ann")).unwrap();
     store.insert(&[item("ann", 1, 10)]).unwrap();
     let mark = *store.marks().borrow();
@@ -215,8 +215,8 @@ fn numbered(number: u64, members: &[&str]) -> Setup {
 }
 
 /// A store that does not wait for the disk.
-fn unsynced(dir: &tempfile::TempDir, bounds: Bounds) -> Arc<MeshStore> {
-    let store = MeshStore::open(dir.path(), bounds, [1; 16]).unwrap();
+fn unsynced(dir: &tempfile::TempDir, bounds: Bounds) -> Arc<DimlsStore> {
+    let store = DimlsStore::open(dir.path(), bounds, [1; 16]).unwrap();
     store.db.lock().pragma_update(None, "synchronous", "OFF").unwrap();
     store
 }
@@ -312,7 +312,7 @@ fn every_released_format_opens_whole() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         Connection::open(dir.path().join("mesh.sqlite")).unwrap().execute_batch(sample).unwrap();
-        let (store, id) = (MeshStore::open(dir.path(), WIDE, [9; 16]).unwrap(), setup().id());
+        let (store, id) = (DimlsStore::open(dir.path(), WIDE, [9; 16]).unwrap(), setup().id());
         assert_eq!((store.storage_id(), store.bytes().unwrap()), ([1; 16], 3 * (2 + ITEM_OVERHEAD_BYTES)));
         assert_eq!((numbers(&store, "ann"), numbers(&store, "bob")), (vec![1, 2], vec![3]));
         assert_eq!(store.read(&id, &client("ann"), 2, 2, 1).unwrap(), [item("ann", 2, 2).1]);

@@ -21,14 +21,14 @@ use super::{
     api::on_disk,
     dgroups::{Dgroup, Standing},
     limits::{EVENTS_MAX, PAGE_ITEMS, RANGES_MAX, WATCH_PAGE},
-    store::{MeshStore, Named},
+    store::{DimlsStore, Named},
 };
 use crate::{error::GatewayError, limits::CLUSTER_MESSAGE_BYTES_MAX};
 
 /// The service. Clones share everything.
 #[derive(Clone)]
 pub(crate) struct Exchange {
-    pub(crate) store: Arc<MeshStore>,
+    pub(crate) store: Arc<DimlsStore>,
     pub(crate) drain: Drain,
 }
 
