@@ -87,7 +87,7 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Longest pause of who lost to somebody else's commit in a DeMLS group: after a split many members commit at the same time.
 pub const LOSS_PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// How long nothing may come of the Welcomes that wait before there are no more.
+/// How long to wait for a Welcome that the gateway does not have yet.
 pub const WELCOME_WAIT: Duration = Duration::from_millis(300);
 
 /// How long a command waits for another process to let go of the state file.

@@ -3,38 +3,79 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use concordat_proto::{
-    gateway::v1::{AckWelcomesRequest, GetHeadRequest, GetRatchetTreeRequest, WatchWelcomesRequest},
-    log::v1::{PendingWelcome, Reason},
+    gateway::v1::{
+        AckWelcomesRequest, GetHeadRequest, GetRatchetTreeRequest, ListenRequest, ListenResponse,
+        WatchWelcomesRequest, listen_response,
+    },
+    log::v1::{InboxCursor, PendingWelcome, Reason},
 };
-use futures::StreamExt;
+use futures::{
+    StreamExt, TryFutureExt, TryStreamExt,
+    future::ready,
+    stream::{self, BoxStream},
+};
 use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId};
 use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
+use tonic::Code;
 
 use super::Client;
 use crate::{
     error::Error,
     event::{Event, EventKind},
     group::{ExternalJoinReason, Invitation},
-    limits::{FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
+    limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
     runtime::timeout,
     store::{LeftReason, Status},
-    transport::CallStream,
+    transport::{CallError, CallStream},
     wire,
     work::Work,
 };
 
+/// Ends when nothing has come for `quiet`.
+fn until_silent<T: Send + 'static>(items: CallStream<T>, quiet: Duration) -> CallStream<T> {
+    let next = move |mut items: CallStream<T>| async move {
+        let item = timeout(quiet, items.next()).await.ok()??;
+        Some((item, items))
+    };
+    stream::unfold(items, next).boxed()
+}
+
 impl Client {
-    /// Takes in the Welcomes that wait, until none has come for `quiet`. Returns the groups that were joined.
+    /// Takes in the Welcomes that wait, and those that come until none has for `quiet`. Returns the groups that were joined.
     pub async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
-        let mut welcomes = self.watch_welcomes().await?;
+        let mut welcomes = self.waiting_welcomes(quiet).await?;
         let mut joined = Vec::new();
-        while let Ok(Some(welcome)) = timeout(quiet, welcomes.next()).await {
+        while let Some(welcome) = welcomes.next().await {
             joined.extend(self.take_in(welcome?).await?);
         }
         if !joined.is_empty() {
             self.publish_key_packages().await?;
         }
         Ok(joined)
+    }
+
+    /// The Welcomes that come until none has for `quiet`. A slow link is silent, too, so the gateway is asked for the rest after that.
+    async fn waiting_welcomes(
+        &self,
+        quiet: Duration,
+    ) -> Result<BoxStream<'_, Result<PendingWelcome, CallError>>, Error> {
+        let coming = until_silent(self.watch_welcomes().await?, quiet);
+        Ok(coming.chain(self.unacknowledged_welcomes().try_flatten_stream()).boxed())
+    }
+
+    /// What is in the inbox. It ends early at a gateway that is too old to say where the inbox ends, or that reaches no node.
+    async fn unacknowledged_welcomes(&self) -> Result<CallStream<PendingWelcome>, CallError> {
+        let welcomes = Some(InboxCursor::default());
+        let request = ListenRequest { welcomes, until_caught_up: true, ..ListenRequest::default() };
+        let events = match self.retry(|| self.transport().listen(request.clone())).await {
+            Err(error) if error.code == Code::Unimplemented => return Ok(stream::empty().boxed()),
+            events => until_silent(events?, CALL_TIMEOUT),
+        };
+        let welcome = |response: ListenResponse| match response.event {
+            Some(listen_response::Event::Welcome(welcome)) => ready(Ok(Some(welcome))),
+            _ => ready(Ok(None)),
+        };
+        Ok(events.try_filter_map(welcome).boxed())
     }
 
     pub(super) async fn watch_welcomes(&self) -> Result<CallStream<PendingWelcome>, Error> {
@@ -122,8 +163,8 @@ impl Client {
 
     /// Takes in a Welcome to a group that waits, if there is one: for whoever cannot go on, and has the turn to commit.
     pub(super) async fn is_let_in_again(&self, group: &GroupId) -> Result<bool, Error> {
-        let mut welcomes = self.watch_welcomes().await?;
-        while let Ok(Some(welcome)) = timeout(WELCOME_WAIT, welcomes.next()).await {
+        let mut welcomes = self.waiting_welcomes(WELCOME_WAIT).await?;
+        while let Some(welcome) = welcomes.next().await {
             let welcome = welcome?;
             // One that cannot be used is seen to when the others are taken in.
             if welcome.group_id == group.as_bytes() && self.accept(group, welcome).await.unwrap_or(false) {

@@ -667,6 +667,7 @@ async fn a_running_client_follows_all_its_groups_on_one_stream() {
         invite().await;
     }
     bob.join_waiting(Duration::from_secs(2)).await.unwrap();
+    watched.listens.store(0, SeqCst);
     let running = bob.start();
     // One more joins while the stream is open, and another is left.
     let late = invite().await;

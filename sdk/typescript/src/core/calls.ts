@@ -1,8 +1,8 @@
 // Makes the core's calls, through any transport of Connect.
-import { fromBinary, toBinary } from "@bufbuild/protobuf"
-import { Code, ConnectError, createClient, type Transport } from "@connectrpc/connect"
+import { fromBinary, isMessage, toBinary } from "@bufbuild/protobuf"
+import { Code, ConnectError, type Transport } from "@connectrpc/connect"
 import { DimlsGroups } from "../../gen/concordat/gateway/v1/dimls_pb.js"
-import { Gateway } from "../../gen/concordat/gateway/v1/gateway_pb.js"
+import { Gateway, ListenRequestSchema } from "../../gen/concordat/gateway/v1/gateway_pb.js"
 import { People } from "../../gen/concordat/gateway/v1/people_pb.js"
 import { ErrorInfoSchema } from "../../gen/google/rpc/error_details_pb.js"
 import { type ConcordatError, DEVICE_REVOKED, toConcordatError } from "../error.js"
@@ -21,9 +21,7 @@ interface Running {
 
 export class Calls {
   readonly #running = new Map<number, Running>()
-  /** What says which device calls. Known from the core's first call on. */
-  #header: Record<string, string> | undefined
-  /** Settles when the gateway has answered the newest `Listen`. */
+  /** Settles when the gateway has answered the newest `Listen` that can be changed. */
   #listening: Promise<unknown> = Promise.resolve()
 
   constructor(
@@ -47,18 +45,6 @@ export class Calls {
       if (call.timeoutMs === undefined) this.report(error)
       this.fail(call.call, error)
     }
-  }
-
-  /** Whether the inbox may have a Welcome. Not if that cannot be learnt: the core's own calls then say why. */
-  async hasWelcome(signal: AbortSignal): Promise<boolean> {
-    const headers = this.#header
-    if (!headers) return true
-    const events = createClient(Gateway, this.transport).listen({ welcomes: {}, untilCaughtUp: true }, { signal, headers, timeoutMs: SILENCE_MS })
-    let found = false
-    try {
-      for await (const { event } of events) found ||= event.case === "welcome"
-    } catch {}
-    return found
   }
 
   /** Tells the core that a call has failed. */
@@ -93,7 +79,6 @@ export class Calls {
     if (!method) throw new ConnectError(`there is no call ${path}`, Code.Unimplemented)
     const [request, { signal }] = [fromBinary(method.input, message), running.stop]
     const header = device === undefined ? {} : { "concordat-device": device }
-    this.#header = header
     // If it overtook its stream, each of its groups would get a stream of its own, and a browser has only six.
     if (method === Gateway.method.changeListen) await this.#listening
     if (method.methodKind === "unary") {
@@ -107,7 +92,7 @@ export class Calls {
     let timer = silence()
     try {
       const answers = this.transport.stream({ ...method, methodKind: "server_streaming" }, signal, undefined, header, requests)
-      if (method === Gateway.method.listen) this.#listening = answers.catch(() => {})
+      if (isMessage(request, ListenRequestSchema) && request.listenId.length > 0) this.#listening = answers.catch(() => {})
       for await (const answer of (await answers).message) {
         clearTimeout(timer)
         this.give({ type: "answer", call, message: toBinary(method.output, answer) })

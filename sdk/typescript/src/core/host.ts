@@ -18,8 +18,6 @@ const FORMAT = 2
 const BLOCK = "block/"
 /** Never has a value. Deleting anything makes a store drop the old values that it may still have. */
 const ERASED = "erased"
-/** Invitations that keep coming do not hold `sync()` for longer. */
-const INBOX_WAIT_MS = 30_000
 
 const keyOf = (block: number) => BLOCK + block.toString(16).padStart(8, "0")
 /** The core takes whole numbers only. */
@@ -86,13 +84,7 @@ export class Host implements Core {
   }
 
   async request(request: Request): Promise<unknown> {
-    const ask = () => this.#ask((number) => ({ type: "request", number, request }))
-    if (request.type === "syncAll") {
-      // The core takes a short silence for an empty inbox, and a slow network is silent, too.
-      const end = Date.now() + INBOX_WAIT_MS
-      while (Date.now() < end && (await this.#calls.hasWelcome(this.#stopped.signal))) await ask()
-    }
-    return ask()
+    return this.#ask((number) => ({ type: "request", number, request }))
   }
 
   close(): Promise<void> {

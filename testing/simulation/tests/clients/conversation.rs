@@ -291,6 +291,19 @@ fn closing_ends_a_group_for_everybody() {
 }
 
 #[test]
+fn a_slow_link_is_not_taken_for_an_empty_inbox() {
+    simulate(async |service| {
+        let (ann, bob) = (service.client("ann"), service.client("bob"));
+        bob.publish_key_packages().await.unwrap();
+        bob.transport.faults().stream_delay = Duration::from_secs(3);
+        assert_eq!(bob.join_waiting(QUIET).await.unwrap(), []);
+        let group = ann.create_group(NewGroup::default()).await.unwrap();
+        ann.invite(&group, &[id("bob")]).await.unwrap();
+        assert_eq!(bob.join_waiting(QUIET).await.unwrap(), [group]);
+    });
+}
+
+#[test]
 fn a_welcome_that_comes_twice_is_taken_in_once_and_the_last_resort_is_renewed() {
     simulate(async |service| {
         let (ann, bob) = (service.client("ann"), service.client("bob"));

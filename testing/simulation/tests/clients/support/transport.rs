@@ -35,6 +35,8 @@ pub(crate) struct Faults {
     pub(crate) expired: bool,
     /// The gateway is of a version without `Listen` and `ClaimKeyPackages`.
     pub(crate) old_gateway: bool,
+    /// How long after its call the first event of `Listen` and `WatchWelcomes` arrives.
+    pub(crate) stream_delay: Duration,
     /// Given in the place of the newest GroupInfo.
     pub(crate) group_info: Option<pb::GetGroupInfoResponse>,
     /// Delivered once, before those of the inbox.
@@ -138,6 +140,15 @@ impl FaultyTransport {
         self.call(call)
     }
 
+    fn delayed<'a, T: Send + 'static>(&self, call: Call<'a, CallStream<T>>) -> Call<'a, CallStream<T>> {
+        match self.faults().stream_delay {
+            Duration::ZERO => call,
+            delay => {
+                call.map_ok(move |events| sleep(delay).map(|()| events).flatten_stream().boxed()).boxed()
+            }
+        }
+    }
+
     /// Some entries of the stream come again later, and it ends now and then.
     fn disturbed<'a, T: Clone + Send + 'static>(
         &'a self,
@@ -227,7 +238,7 @@ impl Transport for FaultyTransport {
     }
 
     fn listen(&self, request: pb::ListenRequest) -> Call<'_, CallStream<pb::ListenResponse>> {
-        let events = self.new_call(self.gateway().listen(request));
+        let events = self.delayed(self.new_call(self.gateway().listen(request)));
         self.disturbed(events, |told| matches!(told.event, Some(listen_response::Event::Entry(_))))
     }
 
@@ -241,6 +252,6 @@ impl Transport for FaultyTransport {
             }
             stream::iter(extra).map(placeless).chain(inbox).boxed()
         };
-        self.call(self.gateway().watch_welcomes(request)).map_ok(with_extra).boxed()
+        self.delayed(self.call(self.gateway().watch_welcomes(request))).map_ok(with_extra).boxed()
     }
 }
