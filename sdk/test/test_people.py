@@ -73,6 +73,7 @@ class People(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(other.name, "phone")
         await laptop.client.revoke_device(other.id)
         await bob.next("removed", lambda event: event.member == other.id)
+        await phone.next("problem", lambda event: event.group is None and "revoked" in event.text)
         with self.assertRaises(ConcordatError.Unauthenticated):
             await phone.client.devices()
 

@@ -90,7 +90,7 @@ impl Client {
         self.create_ordered(GroupKind::Mls).await
     }
 
-    /// Begins a DeMLS group: it goes on in every part of a split network, and comes together again.
+    /// Begins a DeMLS group: it goes on in every part of a partitioned network, and comes together again.
     pub async fn create_demls(&self) -> Result<Arc<Group>, ConcordatError> {
         self.create_ordered(GroupKind::Demls).await
     }
@@ -225,7 +225,7 @@ impl Client {
     /// Waits for what happens next, and returns nothing once this client is stopped. Whoever stops waiting misses nothing.
     pub async fn next_event(&self) -> Option<Event> {
         let mut receivers = self.receivers.lock().await;
-        let Receivers { ordered, unordered, notices, notice_count } = &mut *receivers;
+        let Receivers { ordered, unordered, notices, notice_count, revocation } = &mut *receivers;
         loop {
             if let Some((group, notice)) = notices.pop_front() {
                 let group = Some(Group::new(&self.core, Id::Ordered(group)));
@@ -247,6 +247,9 @@ impl Client {
                         false => notice_count.mark_changed(),
                     }
                     Ok(None)
+                }
+                Ok(()) = revocation.changed() => {
+                    Ok(revocation.borrow().as_ref().map(|refusal| Event::Problem { group: None, text: refusal.to_string() }))
                 }
                 () = self.core.stopped.cancelled() => return None,
             };

@@ -12,8 +12,8 @@ use std::{
 
 pub(crate) use mls_client::text::name as name_of;
 use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Running, Security,
-    Store,
+    CallError, Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Running,
+    Security, Store,
     dimls::{
         DgroupId,
         groups::{Dgroups, Heard},
@@ -88,6 +88,7 @@ pub(crate) struct Receivers {
     pub(crate) notices: VecDeque<(mls_client::GroupId, mls_client::Notice)>,
     /// Changes when notices were stored. Some come without an event.
     pub(crate) notice_count: watch::Receiver<u64>,
+    pub(crate) revocation: watch::Receiver<Option<CallError>>,
 }
 
 /// Hears the transient messages.
@@ -147,6 +148,7 @@ impl Core {
             unordered: dgroups.events(),
             notices: VecDeque::new(),
             notice_count: client.notice_count(),
+            revocation: client.revocation(),
         };
         let transients = client.transients();
         let running = client.start();

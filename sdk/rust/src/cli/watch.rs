@@ -42,6 +42,9 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
     };
     let (mut events, mut transients, mut notices) =
         (client.events(), client.transients(), client.notice_count());
+    let mut revocation = client.revocation();
+    // The session may have learnt it for an earlier command.
+    revocation.mark_changed();
     let mut shown = show_messages(screen, client, &group, shown)?;
     show_notices(session);
     session.start();
@@ -72,6 +75,9 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
             heard = transients.recv() => if let Ok(heard) = heard && heard.group == group {
                 let who = show::speaker(&heard.sender, client.id());
                 screen.note(format_args!("* in passing, {who}: {}", String::from_utf8_lossy(&heard.body)));
+            },
+            Ok(()) = revocation.changed() => if let Some(refusal) = revocation.borrow().clone() {
+                return Err(mls_client::Error::from(refusal).into());
             },
             Ok(()) = notices.changed() => show_notices(session),
             () = &mut talking => break,

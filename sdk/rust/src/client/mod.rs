@@ -69,7 +69,7 @@ use crate::{
     open::OpenGroups,
     runtime,
     store::{GroupRecord, Notice, Store, StoredMessage, groups},
-    transport::Transport,
+    transport::{CallError, Transport},
     work::{GroupView, Saved, Work},
 };
 
@@ -128,6 +128,8 @@ struct Inner {
     transients: broadcast::Sender<Transient>,
     /// Counts operations that may have stored notices.
     notices: watch::Sender<u64>,
+    /// The refusal by which this client has learnt that it is revoked.
+    revocation: watch::Sender<Option<CallError>>,
     /// What is known of revoked members. Of a group that is not here, nothing.
     gone: Mutex<HashMap<GroupId, Gone>>,
     tally: Tally,
@@ -187,6 +189,7 @@ impl Client {
             events: broadcast::channel(EVENT_QUEUE).0,
             transients: broadcast::channel(TRANSIENT_QUEUE).0,
             notices: watch::Sender::new(0),
+            revocation: watch::Sender::new(None),
             gone: Mutex::default(),
             tally: Tally::default(),
             changed: Notify::new(),

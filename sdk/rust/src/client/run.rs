@@ -6,6 +6,7 @@ use concordat_proto::gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response
 use futures::{StreamExt, TryStreamExt, future::ready};
 use group_log::{ChainError, GroupId};
 use service_kit::backoff::Backoff;
+use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tonic::Code;
 
@@ -16,7 +17,7 @@ use crate::{
     limits::PROPOSAL_COMMIT_DELAY,
     runtime::{Task, sleep},
     store::Status,
-    transport::CallStream,
+    transport::{CallError, CallStream},
 };
 
 /// A client at work. Dropping it stops the work; what is stored stays, and is gone on with next time.
@@ -46,6 +47,12 @@ impl Client {
         Running { task: Task::spawn(async move { client.run(&tracker).await }), helpers }
     }
 
+    /// Changes once, to the gateway's refusal, when a running client learns that this device was revoked or its account deleted. Nothing
+    /// arrives after that: tell the user, and stop.
+    pub fn revocation(&self) -> watch::Receiver<Option<CallError>> {
+        self.inner.revocation.subscribe()
+    }
+
     /// The work itself; never returns.
     async fn run(&self, helpers: &TaskTracker) {
         let inbox = self.clone();
@@ -53,20 +60,20 @@ impl Client {
         let ((handle, new_subscribers), listener) = (ListenHandle::new(), self.clone());
         let _listener =
             Task::spawn(helpers.track_future(async move { listener.listen(new_subscribers).await }));
-        let mut followers: HashMap<GroupId, Task> = HashMap::new();
+        let mut tasks: HashMap<GroupId, Task> = HashMap::new();
         loop {
             let changed = self.inner.changed.notified();
             let groups = self.with_store(|store| store.group_ids()).unwrap_or_default();
             for group in groups {
                 // Whoever has lost its place tries once to come back.
-                let wanted = match followers.get(&group) {
+                let wanted = match tasks.get(&group) {
                     None => self.follows(&group) || self.record(&group).is_ok_and(|r| r.has_lost_its_place()),
-                    Some(follower) => follower.is_finished() && self.follows(&group),
+                    Some(task) => task.is_finished() && self.follows(&group),
                 };
                 if wanted {
                     let (client, followed, handle) = (self.clone(), group.clone(), handle.clone());
                     let follow = async move { client.run_group(&followed, &handle).await };
-                    followers.insert(group, Task::spawn(helpers.track_future(follow)));
+                    tasks.insert(group, Task::spawn(helpers.track_future(follow)));
                 }
             }
             changed.await;
@@ -80,8 +87,12 @@ impl Client {
     async fn run_inbox(&self) {
         let mut backoff = self.backoff();
         loop {
-            if let Err(error) = self.receive_welcomes(&mut backoff).await {
-                tracing::debug!(%error, "the inbox is not watched now; trying again");
+            match self.receive_welcomes(&mut backoff).await {
+                Err(Error::Call(error)) if error.is_revoked() => {
+                    self.inner.revocation.send_if_modified(|known| known.replace(error).is_none());
+                }
+                Err(error) => tracing::debug!(%error, "the inbox is not watched now; trying again"),
+                Ok(()) => {}
             }
             Tally::count(&self.tally().reconnects);
             self.pause(&mut backoff, None).await;

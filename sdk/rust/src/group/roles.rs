@@ -238,3 +238,77 @@ pub(crate) fn notices(
     notices.extend((before != after).then_some(Notice::RolesChanged));
     notices
 }
+
+#[cfg(test)]
+mod tests {
+    use openmls::prelude::*;
+    use openmls_basic_credential::SignatureKeyPair;
+    use openmls_rust_crypto::OpenMlsRustCrypto;
+
+    use super::{Flags, Notice, Rights, RoleChange, changed, extensions_with, notices};
+    use crate::identity::{DEFAULT_CIPHERSUITE as SUITE, capabilities};
+
+    /// A member on bare OpenMLS, which keeps no rules.
+    struct Bare {
+        provider: OpenMlsRustCrypto,
+        signer: SignatureKeyPair,
+        credential: CredentialWithKey,
+    }
+
+    fn bare(name: &str) -> Bare {
+        let signer = SignatureKeyPair::new(SUITE.signature_algorithm()).unwrap();
+        let credential = BasicCredential::new(name.into()).into();
+        let credential = CredentialWithKey { credential, signature_key: signer.public().into() };
+        Bare { provider: OpenMlsRustCrypto::default(), signer, credential }
+    }
+
+    /// What the admin Ann is told when Bob, who has no rights, removes Cy by a commit with this authenticated data.
+    fn told_of_a_forbidden_removal(authenticated_data: Vec<u8>) -> Vec<Notice> {
+        let [ann, bob, cy] = ["ann", "bob", "cy"].map(bare);
+        let config = MlsGroupCreateConfig::builder()
+            .ciphersuite(SUITE)
+            .capabilities(capabilities(SUITE))
+            .wire_format_policy(PURE_PLAINTEXT_WIRE_FORMAT_POLICY)
+            .use_ratchet_tree_extension(true)
+            .build();
+        let mut anns = MlsGroup::new(&ann.provider, &ann.signer, &config, ann.credential).unwrap();
+        let roles = changed(None, &[RoleChange::MemberRights(Rights::ADMINS_ONLY.0)], b"ann");
+        let extensions = extensions_with(&anns, &roles).unwrap();
+        anns.update_group_context_extensions(&ann.provider, extensions, &ann.signer).unwrap();
+        anns.merge_pending_commit(&ann.provider).unwrap();
+        let key_packages = [&bob, &cy].map(|of| {
+            let builder = KeyPackage::builder().leaf_node_capabilities(capabilities(SUITE));
+            builder.build(SUITE, &of.provider, &of.signer, of.credential.clone()).unwrap().into_key_package()
+        });
+        let (_, welcome, _) = anns.add_members(&ann.provider, &ann.signer, &key_packages).unwrap();
+        anns.merge_pending_commit(&ann.provider).unwrap();
+        let received = |bytes: &[u8]| MlsMessageIn::tls_deserialize_exact_bytes(bytes).unwrap();
+        let MlsMessageBodyIn::Welcome(welcome) = received(&welcome.to_bytes().unwrap()).extract() else {
+            unreachable!()
+        };
+        let joining = StagedWelcome::new_from_welcome(&bob.provider, config.join_config(), welcome, None);
+        let mut bobs = joining.unwrap().into_group(&bob.provider).unwrap();
+
+        bobs.set_aad(authenticated_data);
+        let (commit, ..) = bobs.remove_members(&bob.provider, &bob.signer, &[LeafNodeIndex::new(2)]).unwrap();
+        let commit = commit.to_bytes().unwrap();
+        let message = received(&commit).try_into_protocol_message().unwrap();
+        let processed = anns.process_message(&ann.provider, message).unwrap();
+        let ProcessedMessageContent::StagedCommitMessage(staged) = processed.content() else {
+            unreachable!()
+        };
+        notices(&anns, processed.sender(), staged, &commit, &[])
+    }
+
+    #[test]
+    fn members_are_told_who_has_broken_the_roles() {
+        let told = told_of_a_forbidden_removal(Vec::new());
+        assert!(matches!(&told[..], [Notice::Overstepped { by, .. }] if by == b"bob"), "{told:?}");
+    }
+
+    #[test]
+    fn claiming_a_revocation_does_not_hide_a_removal() {
+        let told = told_of_a_forbidden_removal(Flags::REMOVES_GONE.encode());
+        assert_eq!(told, [Notice::RemovedAsGone { by: b"bob".into(), member: b"cy".into() }]);
+    }
+}

@@ -85,6 +85,40 @@ async fn nothing_is_encrypted_for_a_stolen_device_even_by_a_member_without_right
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_device_is_told_that_it_is_revoked() {
+    let company = Company::start(1).await;
+    let ([phone], laptop) = (company.phones(["ann"]).await, company.device("ann", "laptop", 0).await);
+    let running = [&phone, &laptop].map(Client::start);
+    let mut revocation = phone.revocation();
+    laptop.revoke_device(phone.id()).await.unwrap();
+    timeout(DEADLINE, revocation.changed()).await.unwrap().unwrap();
+    assert!(revocation.borrow().as_ref().unwrap().is_revoked());
+    assert!(laptop.revocation().borrow().is_none());
+    for running in running {
+        running.stop().await;
+    }
+    company.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_are_told_of_a_removal_that_only_a_revocation_explains() {
+    let company = Company::start(1).await;
+    for (kind, person) in KINDS.into_iter().zip(["dan", "dee"]) {
+        let [ann, bob, stolen] =
+            company.phones([&format!("ann-{person}"), &format!("bob-{person}"), person]).await;
+        let group = group_of(kind, &ann, &[&bob, &stolen]).await;
+        ann.set_member_rights(&group, Rights::ADMINS_ONLY).await.unwrap();
+        company.device(person, "laptop", 0).await.revoke_device(stolen.id()).await.unwrap();
+        bob.sync(&group).await.unwrap();
+        bob.send(&group, "a secret").await.unwrap();
+        ann.sync(&group).await.unwrap();
+        let [by, member] = [&bob, &stolen].map(|client| client.id().as_bytes().to_vec());
+        assert_eq!(ann.notices(&group).unwrap().last(), Some(&Notice::RemovedAsGone { by, member }));
+    }
+    company.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_do_what_their_role_allows_and_a_group_keeps_an_admin() {
     let company = Company::start(1).await;
     let [ann, bob, cy, dan] = company.phones(["ann", "bob", "cy", "dan"]).await;

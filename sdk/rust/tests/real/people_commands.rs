@@ -97,6 +97,7 @@ async fn a_team(kind: &str) {
     has(&laptop.fail(&["revoke", "tablet"]).await, "no device tablet");
     laptop.run(&["revoke", "phone"]).await;
     has(&phone.fail(&["send", "stolen"]).await, "revoked");
+    has(&phone.fail(&["watch"]).await, "revoked");
     has(&bob.run(&["status"]).await, "members   ann;device=laptop, bob;device=pad\n");
 
     has(&bob.run(&["block", "eve"]).await, "Blocked: eve");
