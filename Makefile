@@ -90,14 +90,22 @@ references: programs ## Write docs/api-reference.md and docs/settings.md again, 
 	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --test processes references::
 
 .PHONY: nightly
-nightly: ## Everything that is too slow for every change: new seeds, planted bugs, installation, fuzzing, a rolling upgrade; hours
-	$(MAKE) --keep-going new-seeds bugs install-check fuzz upgrade-check
+nightly: ## Everything that is too slow for every change: new seeds, planted bugs, all packages and Kubernetes, installation, fuzzing, a rolling upgrade; hours
+	$(MAKE) --keep-going new-seeds bugs packages kubernetes install-check fuzz upgrade-check
 
 .PHONY: new-seeds
 new-seeds: ## The tests, the search of the fork rules and an hour of simulation, from one new seed
 	@source scripts/run.sh; trap report EXIT; \
-		$(MAKE) --keep-going test search || failed=1; \
+		CONCORDAT_TIMINGS=8 $(MAKE) --keep-going test search || failed=1; \
 		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--from $$CONCORDAT_SEED --within 3600" && exit $${failed:-0}
+
+.PHONY: packages
+packages: programs ## Make the packages for TypeScript, Python and Kotlin, and run all their tests
+	CONCORDAT_BIN=$(abspath $(TARGET_DIR))/debug sdk/test.sh
+
+.PHONY: kubernetes
+kubernetes: programs ## The whole life of a release on a Kubernetes of its own, where one can be started
+	helm/e2e/here $(TARGET_DIR)/debug all
 
 .PHONY: install-check
 install-check: ## Install from git and from every package, outside the checkout, and talk through each; PROFILE=dev, ARGS="programs crate"

@@ -42,7 +42,25 @@ jobs:
             make test ARGS="--test processes -- full_file_system:: failing_disk::" | tee "$RUNNER_TEMP/disks"
           grep -q '^Repeat this run.* Nothing was skipped' "$RUNNER_TEMP/disks"
 
-  # `.ci/run` skips this where it cannot start a Kubernetes of its own.
+  # `.ci/run` leaves the longest of these tests out.
+  packages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+      - uses: actions/cache/restore@v5
+        with:
+          path: |
+            ~/.cache/concordat/rocksdb-*
+            ~/.cache/concordat/tools
+          key: tools-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
+      - run: make packages
+        env:
+          CARGO_INCREMENTAL: 0
+
+  # `.ci/run` has only the quick steps of this, and skips them where it cannot start a Kubernetes of its own.
   kubernetes:
     runs-on: ubuntu-24.04
     timeout-minutes: 120

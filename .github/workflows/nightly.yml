@@ -1,4 +1,4 @@
-# The parts of `make nightly`, each on a machine of its own.
+# The parts of `make nightly`, each on a machine of its own. The packages and Kubernetes are in ci.yml.
 name: Nightly
 
 on:

@@ -32,6 +32,10 @@ npm pack --silent --pack-destination "$packed" >/dev/null
 tar -xzf "$packed"/*.tgz -C "$packed" --strip-components 1
 npm run --silent lint
 [ $# -gt 0 ] || set -- test/*.test.ts
+if [ "$1" = --quick ]; then
+  mapfile -t quick < <(printf '%s\n' test/*.test.ts | grep -vE '/(browser-people|messenger|page)\.')
+  set -- "${quick[@]}"
+fi
 # A few at the same time: they mostly wait. Each file has a cluster of its own.
 run() { node --import tsx --test --test-concurrency=2 --test-reporter=spec "$@"; }
 run "$@"

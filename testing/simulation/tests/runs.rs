@@ -31,13 +31,10 @@ fn nodes_that_answer_before_they_have_stored_are_found() {
     assert!((1..=10).any(|seed| told(seed).contains(&format!("seed {seed} fails after"))));
 }
 
-/// A case ends well, whatever its timing.
+/// A case ends well, whatever its timing. `CONCORDAT_TIMINGS` tries more of them.
 fn holds(case: &str) {
-    holds_in(case, "4");
-}
-
-fn holds_in(case: &str, seeds: &str) {
-    let output = run(&["--case", case, "--seeds", seeds, "--first"]);
+    let seeds = std::env::var("CONCORDAT_TIMINGS").unwrap_or_else(|_| "2".into());
+    let output = run(&["--case", case, "--seeds", &seeds, "--first"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
@@ -79,12 +76,12 @@ fn a_leader_pauses_before_it_dials_a_dead_node_again() {
 
 #[test]
 fn a_dishonest_member_poses_as_nobody_and_stays_removed() {
-    holds_in("dishonest-member", "2");
+    holds("dishonest-member");
 }
 
 #[test]
 fn a_dishonest_member_that_is_removed_on_a_branch_stays_removed() {
-    holds_in("dishonest-demls-member", "2");
+    holds("dishonest-demls-member");
 }
 
 /// Among the faults of this seed, one kills a node in the very moment in which another one has started it.
