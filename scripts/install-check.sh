@@ -73,7 +73,8 @@ talk() {
 }
 
 programs() {
-  cargo install --locked --profile "$PROFILE" --root "$work/cargo" --git "$url" ordering-service mls-gateway mls-client concordat-certs
+  # Without a folder that they share, cargo compiles all dependencies for each program, and RocksDB twice.
+  cargo install --locked --profile "$PROFILE" --root "$work/cargo" --target-dir "$CARGO_TARGET_DIR" --git "$url" ordering-service mls-gateway mls-client concordat-certs
   export CONCORDAT_BIN=$work/cargo/bin
   with_gateway "$CONCORDAT_BIN" talk "$CONCORDAT_BIN"
 }
