@@ -22,6 +22,7 @@ use crate::{
     error::Error,
     limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BRANCH_ENTRIES, UPLOAD_BRANCH_BYTES},
     runtime::{Instant, timeout_at},
+    store::Status,
     transport::{CallError, CallStream},
     wire,
 };
@@ -52,7 +53,20 @@ impl Client {
         self.bring_branches(group).await?;
         self.catch_up(group, 0).await?;
         self.bring_branches(group).await?;
-        self.look_at_branches(group).await
+        let looked = self.look_at_branches(group).await;
+        self.unless_removed(group, looked).await
+    }
+
+    /// Forgives a failure if this client has been removed meanwhile: the log says so, and that is all that there is to learn or do.
+    pub(super) async fn unless_removed(&self, group: &GroupId, done: Result<(), Error>) -> Result<(), Error> {
+        match &done {
+            Err(Error::Call(error)) if error.reason == Some(pb::Reason::PermissionDenied) => {
+                self.catch_up(group, 0).await?;
+            }
+            Err(Error::NotMember(_)) => {}
+            _ => return done,
+        }
+        if matches!(self.record(group)?.status, Status::Left(_)) { Ok(()) } else { done }
     }
 
     /// Applies entries of the log. What was applied in front of a bad one stays applied.

@@ -115,6 +115,12 @@ impl Client {
     /// running client asks again in each new epoch until it is gone. Whoever is alone in a group closes it, and so does the last one of
     /// several who all want to leave. The person's other devices are removed first.
     pub async fn leave(&self, group: &GroupId) -> Result<(), Error> {
+        let was_member = self.record(group)?.takes_part();
+        let asked = self.ask_to_leave(group).await;
+        if was_member { self.unless_removed(group, asked).await } else { asked }
+    }
+
+    async fn ask_to_leave(&self, group: &GroupId) -> Result<(), Error> {
         self.remove_own_devices(group, |_| true).await?;
         self.finish_pending_commit(group).await?;
         let record = self.record(group)?;

@@ -1,15 +1,16 @@
 //! What happens to people: phones are lost, restored from backups, and away for long; somebody has no KeyPackage; everybody leaves.
 
-use std::{collections::BTreeSet, fs, sync::Arc};
+use std::{collections::BTreeSet, fs, sync::Arc, time::Duration};
 
 use concordat_proto::log::v1::Reason;
 use mls_client::{
-    Change, Client, Committed, DEFAULT_CIPHERSUITE, Error, EventKind, Identity, KeyPolicy, LeftReason,
-    ManualClock, NewGroup, Options, Policy, Status, Store, SystemClock, WallClock,
+    Change, Client, Committed, DEFAULT_CIPHERSUITE, Error, EventKind, GroupId, GroupKind, Identity,
+    KeyPolicy, LeftReason, ManualClock, NewGroup, Options, Policy, Status, Store, SystemClock, WallClock,
 };
 use openmls::prelude::Ciphersuite;
+use tokio::time::sleep;
 
-use crate::support::{QUIET, Service, assert_agreement, group_of, id, simulate, texts};
+use crate::support::{QUIET, Service, assert_agreement, gather, group_of, id, simulate, texts};
 
 /// The KeyPackages of a client that can be claimed: those for one use, or all.
 fn published(service: &Service, name: &str, one_time: bool) -> BTreeSet<bytes::Bytes> {
@@ -316,4 +317,36 @@ fn keys_are_renewed_by_age_in_groups_and_at_the_gateway() {
         }
         assert!(published().is_disjoint(&first), "the one of last resort is replaced, too");
     });
+}
+
+/// Ann removes Bob again and again, each time at another moment of what he `does`.
+fn removed_meanwhile(does: impl AsyncFn(&Client, &GroupId)) {
+    simulate(async |service| {
+        let members = [service.client("ann"), service.client("bob")];
+        let [ann, bob] = &members;
+        for kind in [GroupKind::Mls, GroupKind::Demls] {
+            for delay_ms in (0..60).step_by(3) {
+                let group = gather(&members, NewGroup { kind, ..NewGroup::default() }).await;
+                let removal = async {
+                    sleep(Duration::from_millis(delay_ms)).await;
+                    ann.remove(&group, &[id("bob")]).await.unwrap();
+                };
+                let later = async {
+                    sleep(Duration::from_millis(15)).await;
+                    does(bob, &group).await;
+                };
+                tokio::join!(removal, later);
+            }
+        }
+    });
+}
+
+#[test]
+fn who_is_removed_while_it_syncs_learns_that_and_gets_no_refusal() {
+    removed_meanwhile(async |bob, group| while bob.sync(group).await.unwrap().status == Status::Active {});
+}
+
+#[test]
+fn who_is_removed_while_it_declines_has_declined() {
+    removed_meanwhile(async |bob, group| bob.decline(group).await.unwrap());
 }
