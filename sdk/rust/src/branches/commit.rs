@@ -118,6 +118,6 @@ pub(crate) fn answered_provisionally(
         branch_entries::set_body(work.db, &work.group, &id, Some(&encoded))?;
     }
     work.put_node(KnownEntry { processed: true, ..node })?;
-    work.record.resolve(Resolution::Provisional { epoch });
+    work.accept_pending(Resolution::Provisional { epoch });
     advance(work, state, &parent, me.as_bytes())
 }

@@ -207,7 +207,7 @@ fn stand_at_head(
 fn resolve_pending(work: &mut BranchWork<'_>, state: StateId, at: Position, seq: u64, by: &[u8]) {
     let Some(pending) = &work.record.pending else { return };
     if pending.state_id() == state {
-        work.record.resolve(Resolution::Merged { seq, epoch: at.epoch });
+        work.accept_pending(Resolution::Merged { seq, epoch: at.epoch });
     } else if !work.descends(&pending.parent(), &state) {
         work.record.resolve(Resolution::Superseded { seq });
         work.events.push(EventKind::Superseded { seq, by: by.to_vec() });

@@ -12,7 +12,7 @@ use crate::{
     error::Error,
     group::{Intent, MemberId, RoleChange, members},
     identity::client_id_of,
-    store::{Again, OwedRemoval, Status},
+    store::{Again, OwedRemoval, Pending, Resolution, Status},
 };
 
 /// What a client has to do before it does anything else.
@@ -37,8 +37,8 @@ pub(super) struct Meant {
     pub(super) role_changes: Vec<RoleChange>,
 }
 
-/// What comes next for this client.
-pub(crate) fn duty(work: &BranchWork<'_>, me: &ClientId) -> Result<Duty, Error> {
+/// What comes next for this client. Forgets what others have done for it.
+pub(crate) fn duty(work: &mut BranchWork<'_>, me: &ClientId) -> Result<Duty, Error> {
     if work.record.status != Status::Active {
         return Ok(Duty::None);
     }
@@ -55,7 +55,7 @@ pub(crate) fn duty(work: &BranchWork<'_>, me: &ClientId) -> Result<Duty, Error> 
     let there: BTreeSet<_> = members(opened.mls()).into_iter().map(|(_, id)| id).collect();
     let again = &work.fork.again;
     let others = again.remove.iter().filter(|member| member.0 != me.as_bytes()).cloned().collect();
-    Ok(Duty::Again(Again {
+    let rest = Again {
         // Whoever is named by both gets a new leaf.
         add: again
             .add
@@ -65,7 +65,9 @@ pub(crate) fn duty(work: &BranchWork<'_>, me: &ClientId) -> Result<Duty, Error> 
             .collect(),
         remove: Intent { remove: others, ..Intent::default() }.rest(&there).remove,
         update: again.update,
-    }))
+    };
+    work.fork.again = rest.clone();
+    Ok(if rest.is_empty() { Duty::None } else { Duty::Again(rest) })
 }
 
 /// A gateway answered that these leaves have to be removed first.
@@ -123,12 +125,23 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    /// What was to be done again is done, as far as it was in `done`.
-    pub(crate) fn did_again(&mut self, done: &Again) {
+    /// The pending commit was accepted, by the quorum or on a branch. Only what it did need not be done again: another commit of this client
+    /// may have lost while it was on its way.
+    pub(super) fn accept_pending(&mut self, resolution: Resolution) {
+        let Some(Pending { intent, .. }) = self.record.resolve(resolution) else { return };
+        // Changes of roles go with a key update.
+        let is_updated = intent.update && self.record.role_changes.is_empty();
         let again = &mut self.fork.again;
-        again.add.retain(|member| !done.add.contains(member));
-        again.remove.retain(|member| !done.remove.contains(member));
-        again.update &= !done.update;
+        again.add.retain(|member| !intent.adds(member));
+        again.remove.retain(|member| !intent.remove.contains(member));
+        again.update &= !is_updated;
+    }
+
+    /// Of what was `due` to be done again, only the `possible` will be.
+    pub(crate) fn give_up(&mut self, due: &Again, possible: &Intent) {
+        let again = &mut self.fork.again;
+        again.add.retain(|member| !due.add.contains(member) || possible.adds(member));
+        again.remove.retain(|member| !due.remove.contains(member) || possible.remove.contains(member));
     }
 }
 

@@ -304,8 +304,7 @@ impl Client {
 
     /// A new change takes the place of deferred invitations of those whom it names.
     pub(super) fn cancel_invitations(&self, group: &GroupId, intent: &Intent) -> Result<(), Error> {
-        let is_named =
-            |id: &MemberId| intent.remove.contains(id) || intent.add.iter().any(|add| add.client_id == *id);
+        let is_named = |id: &MemberId| intent.remove.contains(id) || intent.adds(id);
         if !self.record(group)?.deferred_invitations.iter().any(is_named) {
             return Ok(());
         }

@@ -27,22 +27,22 @@ impl Client {
                 Duty::Remove(remove) => {
                     self.pursue(group, Intent { remove, ..Intent::default() }).await?;
                 }
-                Duty::Again(again) => {
+                Duty::Again(due) => {
                     let add = |client_id| Invitee { client_id, key_package: Vec::new() };
-                    let add = again.add.into_iter().map(add).collect();
-                    let intent = Intent { add, remove: again.remove, update: again.update, proposals: false };
+                    let add = due.add.iter().cloned().map(add).collect();
+                    let intent =
+                        Intent { add, remove: due.remove.clone(), update: due.update, proposals: false };
                     let intent = self.permitted(group, intent)?;
                     // Who cannot be added now is not: it must not be in the way of everything else.
                     let (intent, missing) = self.prepare(group, intent, false).await?;
                     for missing in missing {
                         tracing::warn!(error = %missing.reason, "somebody whom a lost branch added is not added again");
                     }
-                    let before = self.record(group)?.fork.map(|fork| fork.again).unwrap_or_default();
-                    self.pursue(group, intent).await?;
                     self.with_branches(group, |work| {
-                        work.did_again(&before);
+                        work.give_up(&due, &intent);
                         Ok(())
                     })?;
+                    self.pursue(group, intent).await?;
                 }
             }
         }

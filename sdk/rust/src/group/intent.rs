@@ -106,6 +106,10 @@ impl Intent {
         }
     }
 
+    pub(crate) fn adds(&self, member: &MemberId) -> bool {
+        self.add.iter().any(|add| add.client_id == *member)
+    }
+
     /// Tells whether it removes a client.
     pub(crate) fn removes(&self) -> impl Fn(&[u8]) -> bool + use<'_> {
         let clients: BTreeSet<_> = self.remove.iter().map(|id| id.0.as_slice()).collect();

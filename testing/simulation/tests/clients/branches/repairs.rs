@@ -1,9 +1,9 @@
 //! After a branch has lost: removals first, then what was done there, once more.
 
-use mls_client::{Change, Error, Options, Status};
+use mls_client::{Change, Error, Options, Rights, Role, Status};
 
 use super::story::{at_three_sites, finish, heal_and_check, is_provisional, story, story_with};
-use crate::support::{QUIET, id, impatient, texts};
+use crate::support::{QUIET, id, impatient, texts, until};
 
 #[test]
 fn a_removal_on_a_branch_that_loses_is_made_again_before_anything_else() {
@@ -109,6 +109,38 @@ fn whoever_added_somebody_on_a_branch_that_lost_adds_it_again() {
         members.push(zoe);
         heal_and_check(service, group, &members).await;
         assert_eq!(members[3].group(group).unwrap().members.len(), 4);
+    });
+}
+
+#[test]
+fn a_role_from_a_lost_branch_is_given_again_also_if_the_log_says_so_during_the_key_update() {
+    at_three_sites(async |service| {
+        let (members, group) = story_with(service, &["ann", "bob", "cy"], Options::default()).await;
+        let ([ann, _, cy], group) = (&members[..], &group) else { unreachable!() };
+        ann.set_member_rights(group, Rights::ADMINS_ONLY).await.unwrap();
+        ann.set_role(group, &id("cy"), Role::Admin).await.unwrap();
+        cy.sync(group).await.unwrap();
+        service.split(&[0, 0, 1], Some(0)).await;
+        cy.set_role(group, &id("bob"), Role::Admin).await.unwrap();
+        ann.update(group).await.unwrap();
+
+        // Ann's commit makes cy renew its keys. Only the `Side` entry after it says that cy's own commit has lost.
+        cy.transport.faults().lose_submissions = true;
+        cy.move_to(0);
+        let running = cy.client.start();
+        until("cy renews its keys", || cy.group(group).unwrap().commit_pending).await;
+        assert_eq!(service.marks(group).0, 0);
+        service.heal().await;
+        until("cy has read the Side entry", || {
+            service.marks(group).0 > 0 && cy.group(group).unwrap().seq == service.log(group).len() as u64
+        })
+        .await;
+        assert!(cy.group(group).unwrap().commit_pending);
+        cy.transport.faults().lose_submissions = false;
+        until("cy has nothing left to do", || !cy.group(group).unwrap().repairing).await;
+        running.stop().await;
+        heal_and_check(service, group, &members).await;
+        assert_eq!(ann.roles(group).unwrap().unwrap().role(b"bob"), Role::Admin);
     });
 }
 

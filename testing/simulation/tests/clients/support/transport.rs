@@ -23,7 +23,7 @@ use super::{Service, history::History};
 pub(crate) struct Faults {
     /// How many of a hundred calls fail, half of them after they had their effect. As many events of streams come twice, or are the last.
     pub(crate) percent: u64,
-    /// Submissions do not reach the gateway.
+    /// Submissions and branch entries do not reach the gateway.
     pub(crate) lose_submissions: bool,
     /// The answer to the next call is lost.
     pub(crate) lose_answer: bool,
@@ -132,6 +132,10 @@ impl FaultyTransport {
         self.call(call.inspect_ok(note(false)).boxed()).inspect_ok(note(true)).boxed()
     }
 
+    fn upload<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
+        if self.faults().lose_submissions { async { Err(lost()) }.boxed() } else { self.call(call) }
+    }
+
     /// A call that older gateways do not know.
     fn new_call<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
         if self.faults().old_gateway {
@@ -186,7 +190,7 @@ impl Transport for FaultyTransport {
         call create_group(pb::CreateGroupRequest) -> Accepted;
         call read_branch_entries(pb::ReadBranchEntriesRequest) -> pb::ReadBranchEntriesResponse;
         call offer_branch_entries(pb::OfferBranchEntriesRequest) -> pb::OfferBranchEntriesResponse;
-        call upload_branch_entries(pb::UploadBranchEntriesRequest) -> pb::UploadBranchEntriesResponse;
+        upload upload_branch_entries(pb::UploadBranchEntriesRequest) -> pb::UploadBranchEntriesResponse;
         call get_head(pb::GetHeadRequest) -> Head;
         call report_commit(pb::ReportCommitRequest) -> pb::ReportCommitResponse;
         call close_group(pb::CloseGroupRequest) -> Accepted;
