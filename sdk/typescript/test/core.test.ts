@@ -6,7 +6,7 @@ import type { Interceptor } from "@connectrpc/connect"
 import { createGrpcTransport } from "@connectrpc/connect-node"
 import { identify } from "../src/gateway.js"
 import { Client, type ClientOptions, MemoryStore, tsMls } from "../src/node.js"
-import { agree, Counting, type Person, person } from "./people.js"
+import { agree, Counting, type Person, person, until } from "./people.js"
 import { type Secured, startSecured } from "./programs.js"
 
 let gateway: Secured
@@ -54,6 +54,36 @@ test("who is removed from a DeMLS group is told, reads nothing more, and can be 
   assert.deepEqual(
     (await olis.messages()).map(({ text }) => text),
     ["with oli"],
+  )
+})
+
+test("who is removed while it reads a group has left, and has no problem", async () => {
+  let beforeSubscribing = async () => {}
+  const held: Interceptor = (next) => async (request) => {
+    if (request.method.name === "Subscribe") await beforeSubscribing()
+    return next(request)
+  }
+  const [rae, sam] = [await meet("rae"), await meet("sam", undefined, [held])]
+  const problems: string[] = []
+  sam.client.on("problem", ({ error }) => problems.push(error.reason))
+  const group = await rae.client.create({ kind: "demls", members: ["sam"] })
+  const { group: sams } = await sam.next("joined")
+  beforeSubscribing = async () => {
+    await group.remove("sam")
+    await sam.next("left")
+  }
+  await sams.sync()
+  assert.deepEqual([sams.status, problems], ["removed", []])
+})
+
+test("a DiMLS group shows who has joined, also if nobody speaks", async () => {
+  const [tom, uma] = [await meet("tom"), await meet("uma")]
+  const group = await tom.client.create({ kind: "dimls", members: ["uma"] })
+  await group.sync()
+  const [umas] = await uma.client.joinDimls()
+  await until(
+    () => group.members.length === 2 && umas?.members.length === 2,
+    () => `the members are ${group.members} and ${umas?.members}`,
   )
 })
 

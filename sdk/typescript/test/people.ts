@@ -79,14 +79,22 @@ export async function open(address: string, id: string, { store = new MemoryStor
   return person(await Client.open(store, createGrpcTransport({ baseUrl: address, interceptors }), { id, ...ENGINE, ...options }))
 }
 
-/** Waits until all of them are in the same state of a group. */
-export async function agree(...groups: (Group | undefined)[]): Promise<void> {
+/** Waits for what no event tells. */
+export async function until(holds: () => boolean, otherwise: () => string): Promise<void> {
   const deadline = Date.now() + TIMEOUT_MS
-  const states = () => groups.map((group) => `${group?.epoch} ${group?.members} ${Buffer.from(group?.authenticator ?? []).toString("hex")}`)
-  while (new Set(states()).size > 1) {
-    if (Date.now() > deadline) throw new Error(`they do not agree: ${states().join("; ")}`)
+  while (!holds()) {
+    if (Date.now() > deadline) throw new Error(otherwise())
     await new Promise((resolve) => setTimeout(resolve, 20))
   }
+}
+
+/** Waits until all of them are in the same state of a group. */
+export async function agree(...groups: (Group | undefined)[]): Promise<void> {
+  const states = () => groups.map((group) => `${group?.epoch} ${group?.members} ${Buffer.from(group?.authenticator ?? []).toString("hex")}`)
+  await until(
+    () => new Set(states()).size <= 1,
+    () => `they do not agree: ${states().join("; ")}`,
+  )
 }
 
 /** A store that counts what is written to it. */

@@ -26,6 +26,7 @@ const TRIM_MESSAGES: u64 = 1000;
 pub(crate) struct Teller {
     ordered: Receiver<mls_client::Event>,
     dimls: Receiver<(DgroupId, Heard)>,
+    own_dimls_commits: Receiver<DgroupId>,
     transients: Receiver<Transient>,
     notices: watch::Receiver<u64>,
     /// Who has come and who has gone, for the next commit that is told.
@@ -45,6 +46,7 @@ impl Teller {
             invitations,
             ordered,
             dimls,
+            own_dimls_commits: open.dgroups.own_commits(),
             transients,
             notices,
             members: BTreeMap::new(),
@@ -77,6 +79,7 @@ impl Teller {
             changed.insert(Id::Dimls(group));
             events.extend(dimls_event(open, heard).map(|event| (Id::Dimls(group), event)));
         }
+        changed.extend(drain(&mut self.own_dimls_commits).into_iter().map(Id::Dimls));
         if !changed.is_empty() || self.notices.has_changed().unwrap_or(false) {
             self.notices.mark_unchanged();
             for (id, event) in notices(open) {

@@ -30,6 +30,8 @@ pub struct Shared<R> {
     changed: Notify,
     /// Sent again after every item that was received or confirmed.
     link: watch::Sender<Link>,
+    /// Of the own Send Group: no event tells of own commits.
+    pub(super) own_epoch: watch::Sender<u64>,
 }
 
 /// How much the task knows.
@@ -45,6 +47,7 @@ impl<R: Records> Shared<R> {
     /// Shares a session.
     pub fn new(session: Session<R>) -> Arc<Self> {
         Arc::new(Shared {
+            own_epoch: watch::Sender::new(session.own_epoch()),
             session: Mutex::new(session),
             changed: Notify::new(),
             link: watch::Sender::new(Link::CatchingUp),
@@ -54,6 +57,7 @@ impl<R: Records> Shared<R> {
     /// Does something with the session. What it puts into the outbox is sent.
     pub fn with<T>(&self, work: impl FnOnce(&mut Session<R>) -> T) -> T {
         let result = work(&mut self.lock());
+        self.note_own_epoch();
         self.changed.notify_one();
         result
     }
@@ -91,6 +95,12 @@ impl<R: Records> Shared<R> {
     /// The session, for one's own use again.
     pub fn into_session(self) -> Session<R> {
         self.session.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note_own_epoch(&self) {
+        let session = self.lock();
+        let epoch = session.own_epoch();
+        self.own_epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
     }
 
     fn lock(&self) -> MutexGuard<'_, Session<R>> {
@@ -251,6 +261,7 @@ async fn round<R: Records>(
             }
             () = shared.changed.notified() => Vec::new(),
         };
+        shared.note_own_epoch();
         tell(events, news);
     }
 }

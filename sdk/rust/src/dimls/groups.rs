@@ -57,6 +57,7 @@ pub struct Dgroups {
     remote: Remote,
     all: Arc<Mutex<BTreeMap<DgroupId, Dgroup>>>,
     events: broadcast::Sender<(DgroupId, Heard)>,
+    own_commits: broadcast::Sender<DgroupId>,
 }
 
 struct Dgroup {
@@ -73,6 +74,7 @@ impl Dgroups {
             remote,
             all: Arc::default(),
             events: broadcast::Sender::new(EVENTS),
+            own_commits: broadcast::Sender::new(EVENTS),
         };
         for id in Records::dgroups(client).map_err(DimlsError::from)? {
             dgroups.follow(Session::open(client.clone(), client.identity()?, &id)?);
@@ -83,6 +85,11 @@ impl Dgroups {
     /// Everything that happens from now on.
     pub fn events(&self) -> broadcast::Receiver<(DgroupId, Heard)> {
         self.events.subscribe()
+    }
+
+    /// Names a group whenever this client has committed in it. That changes its [view](Session::view), and is no event.
+    pub fn own_commits(&self) -> broadcast::Receiver<DgroupId> {
+        self.own_commits.subscribe()
     }
 
     /// The groups.
@@ -175,8 +182,20 @@ impl Dgroups {
 
     fn follow(&self, session: Session<Client>) {
         let (id, session) = (session.id(), Shared::new(session));
-        let task =
-            Task::spawn(follow_always(id, Arc::clone(&session), self.remote.clone(), self.events.clone()));
+        let following = follow_always(id, Arc::clone(&session), self.remote.clone(), self.events.clone());
+        let (mut epoch, own_commits) = (session.own_epoch.subscribe(), self.own_commits.clone());
+        let task = Task::spawn(async move {
+            let telling = async {
+                while epoch.changed().await.is_ok() {
+                    // Nobody has to listen.
+                    _ = own_commits.send(id);
+                }
+            };
+            tokio::select! {
+                () = following => {}
+                () = telling => {}
+            }
+        });
         self.all().insert(id, Dgroup { session, task });
     }
 

@@ -12,6 +12,8 @@ import { type Call, type Input, toFailure } from "./protocol.js"
 /** Messages of one stream that the core has been given and has not read. */
 const WINDOW = 64
 const TOKEN_PAUSE_MS = 100
+/** How the subscription of one group ends when this client is out of it or has lost its place. The core tells that as `left` or `missed`. */
+const TOLD_BY_CORE = ["PERMISSION_DENIED", "GROUP_CLOSED", "PRUNED", "CURSOR_AHEAD", "CURSOR_MISMATCH"]
 
 interface Running {
   readonly stop: AbortController
@@ -42,7 +44,8 @@ export class Calls {
     } catch (cause) {
       if (!this.#running.delete(call.call)) return
       const error = toConcordatError(ConnectError.from(cause))
-      if (call.timeoutMs === undefined) this.report(error)
+      const isTold = call.path === `/${Gateway.typeName}/${Gateway.method.subscribe.name}` && TOLD_BY_CORE.includes(error.reason)
+      if (call.timeoutMs === undefined && !isTold) this.report(error)
       this.fail(call.call, error)
     }
   }

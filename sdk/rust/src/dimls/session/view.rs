@@ -66,10 +66,14 @@ impl<R: Records> Session<R> {
             id: self.id,
             members: remaining.iter().map(|member| self.client(*member).clone()).collect(),
             removed_by: self.record.removals.by(self.me).map(|by| self.client(by).clone()),
-            epoch: self.graph.entered(self.me).unwrap_or_default(),
+            epoch: self.own_epoch(),
             peers: numbers.filter(|member| *member != self.me).map(peer).collect(),
             outbox: self.outbox.len(),
         }
+    }
+
+    pub(in crate::dimls) fn own_epoch(&self) -> u64 {
+        self.graph.entered(self.me).unwrap_or_default()
     }
 
     /// The DGroup's id.
