@@ -272,7 +272,7 @@ fn put_aside(
     }
     let commits: Vec<_> = ids.iter().filter_map(|id| work.nodes.get(&id.as_state()).cloned()).collect();
     for node in commits.iter().filter(|node| node.is_own && !node.intent.is_empty()) {
-        work.do_again(&node.intent)?;
+        work.do_again(node)?;
     }
     work.events.push(EventKind::PutAside { seq: entry.seq, entries: ids.len(), late });
     go_back(work, entry.seq)

@@ -146,6 +146,10 @@ impl BranchWork<'_> {
         let Some(by) = at(*committer) else { return };
         for removal in staged.commit().remove_proposals() {
             if let Some(member) = at(removal.remove_proposal().removed()) {
+                if matches!(made.place, Place::Side { .. }) {
+                    // The log has named the commit that added it before this one.
+                    self.fork.again.add.retain(|added| added.0 != member);
+                }
                 self.fork.note_removal(made.id, &by, member);
             }
         }

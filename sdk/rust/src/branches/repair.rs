@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use group_log::ClientId;
+use group_log::{ClientId, EntryId};
 use openmls::prelude::LeafNodeIndex;
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ use crate::{
     error::Error,
     group::{Intent, MemberId, RoleChange, members},
     identity::client_id_of,
-    store::{Again, OwedRemoval, Pending, Resolution, Status},
+    store::{Again, OwedRemoval, Pending, Resolution, Status, branch_entries::KnownEntry},
 };
 
 /// What a client has to do before it does anything else.
@@ -116,10 +116,13 @@ impl BranchWork<'_> {
         });
     }
 
-    /// An own commit has lost.
-    pub(super) fn do_again(&mut self, intent: &[u8]) -> Result<(), Error> {
+    /// An own commit has lost. Whom it added, and a commit after it removed, stays out.
+    pub(super) fn do_again(&mut self, lost: &KnownEntry) -> Result<(), Error> {
         let damaged = |e| Error::Store(crate::store::StoreError::damaged("intent of a commit", e));
-        let Meant { intent, role_changes } = serde_json::from_slice(intent).map_err(damaged)?;
+        let Meant { mut intent, role_changes } = serde_json::from_slice(&lost.intent).map_err(damaged)?;
+        let is_later =
+            |commit: EntryId| commit != lost.id && self.descends(&commit.as_state(), &lost.id.as_state());
+        intent.add.retain(|add| !self.fork.removals_of(&add.client_id).any(is_later));
         self.record.role_changes.extend(role_changes);
         self.fork.again.take(&intent);
         Ok(())

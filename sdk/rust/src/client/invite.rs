@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use concordat_proto::{gateway::v1::ReadEntriesRequest, log::v1::Reason};
-use group_log::{ClientId, GroupId};
+use group_log::{ClientId, GroupId, person::person_of};
 use openmls::prelude::{ExtensionType, MlsGroup};
 
 use super::{Change, Client, Committed, key_packages::no_key_package};
@@ -302,13 +302,21 @@ impl Client {
         Ok(())
     }
 
-    /// A new change takes the place of deferred invitations of those whom it names.
+    /// A new change takes the place of deferred invitations of those whom it names, and whom it removes is not added again.
     pub(super) fn cancel_invitations(&self, group: &GroupId, intent: &Intent) -> Result<(), Error> {
-        let is_named = |id: &MemberId| intent.remove.contains(id) || intent.adds(id);
-        if !self.record(group)?.deferred_invitations.iter().any(is_named) {
-            return Ok(());
+        let is_removed = |id: &MemberId| intent.remove.iter().any(|of| of == id || of.0 == person_of(&id.0));
+        let is_named = |id: &MemberId| is_removed(id) || intent.adds(id);
+        let record = self.record(group)?;
+        if record.deferred_invitations.iter().any(is_named) {
+            self.with_record(group, |record| record.deferred_invitations.retain(|id| !is_named(id)))?;
         }
-        self.with_record(group, |record| record.deferred_invitations.retain(|id| !is_named(id)))
+        if record.fork.is_some_and(|fork| fork.again.add.iter().any(is_removed)) {
+            self.with_branches(group, |work| {
+                work.fork.again.add.retain(|id| !is_removed(id));
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     pub(super) async fn invite_deferred_locked(&self, group: &GroupId) -> Result<(), Error> {

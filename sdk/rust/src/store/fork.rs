@@ -95,7 +95,12 @@ impl ForkRecord {
 
     /// Whether one of these commits removed the member, as far as they were read.
     pub(crate) fn has_removal(&self, commits: &BTreeSet<EntryId>, member: &MemberId) -> bool {
-        self.removals.iter().any(|r| r.member == *member && commits.contains(&EntryId(r.commit)))
+        self.removals_of(member).any(|commit| commits.contains(&commit))
+    }
+
+    /// The commits that removed the member, as far as they were read.
+    pub(crate) fn removals_of(&self, member: &MemberId) -> impl Iterator<Item = EntryId> {
+        self.removals.iter().filter(move |r| r.member == *member).map(|r| EntryId(r.commit))
     }
 
     /// Forgets the removals of commits that are not known any more.

@@ -1,9 +1,9 @@
 //! After a branch has lost: removals first, then what was done there, once more.
 
-use mls_client::{Change, Error, Options, Rights, Role, Status};
+use mls_client::{Change, Error, GroupId, Options, Rights, Role, Status};
 
 use super::story::{at_three_sites, finish, heal_and_check, is_provisional, story, story_with};
-use crate::support::{QUIET, id, impatient, texts, until};
+use crate::support::{Member, QUIET, id, impatient, texts, until};
 
 #[test]
 fn a_removal_on_a_branch_that_loses_is_made_again_before_anything_else() {
@@ -110,6 +110,52 @@ fn whoever_added_somebody_on_a_branch_that_lost_adds_it_again() {
         heal_and_check(service, group, &members).await;
         assert_eq!(members[3].group(group).unwrap().members.len(), 4);
     });
+}
+
+/// Cy adds Zoe on a branch that loses. She is removed `on_the_branch`, or `afterwards` before Cy has added her again.
+fn stays_out(
+    on_the_branch: impl AsyncFn(&[Member], &GroupId),
+    afterwards: impl AsyncFn(&[Member], &GroupId),
+) {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;
+        let ([ann, _, cy, _], group) = (&members[..], &group) else { unreachable!() };
+        service.open("zoe", 2, impatient()).publish_key_packages().await.unwrap();
+        let key_package = ann.claim_key_package(&id("zoe")).await.unwrap();
+        service.split(&[0, 0, 1], Some(0)).await;
+        cy.commit(group, Change::new().invite_with(id("zoe"), key_package)).await.unwrap();
+        on_the_branch(&members, group).await;
+        ann.update(group).await.unwrap();
+        service.heal().await;
+        service.stable(group).await;
+        // Dan is first, and finds nobody to remove.
+        finish(&members[3], group).await;
+        cy.sync(group).await.unwrap();
+        afterwards(&members, group).await;
+        finish(cy, group).await;
+        assert_eq!(cy.group(group).unwrap().members.len(), 4, "zoe is back");
+        heal_and_check(service, group, &members).await;
+    });
+}
+
+async fn remove_zoe(member: &Member, group: &GroupId) {
+    member.sync(group).await.unwrap();
+    member.remove(group, &[id("zoe")]).await.unwrap();
+}
+
+#[test]
+fn whom_a_client_added_and_removed_on_a_branch_that_lost_stays_out() {
+    stays_out(async |members, group| remove_zoe(&members[2], group).await, async |_, _| {});
+}
+
+#[test]
+fn whom_another_member_removed_on_the_branch_is_not_added_again() {
+    stays_out(async |members, group| remove_zoe(&members[3], group).await, async |_, _| {});
+}
+
+#[test]
+fn a_removal_takes_back_an_addition_that_was_to_be_made_again() {
+    stays_out(async |_, _| {}, async |members, group| remove_zoe(&members[2], group).await);
 }
 
 #[test]
