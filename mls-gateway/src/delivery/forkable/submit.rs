@@ -223,14 +223,19 @@ impl Forkable {
         };
         Ok(Some(match outcome {
             Ok(Final::Accepted(accepted)) => {
-                self.registry.expect(&group.id, accepted.seq);
                 delivery.announce(news, false);
-                Answered::Final(Box::new(Outcome::Accepted(accepted)))
+                if prepared.entry.content.kind() == EntryKind::Commit {
+                    self.once_copied(accepted.seq, Outcome::Accepted(accepted)).await
+                } else {
+                    self.registry.expect(&group.id, accepted.seq);
+                    Answered::Final(Box::new(Outcome::Accepted(accepted)))
+                }
             }
             Ok(Final::Superseded(mut superseded)) => {
                 // Facts are for gateways.
                 superseded.winner.iter_mut().for_each(|winner| winner.facts = None);
-                Answered::Final(Box::new(Outcome::Superseded(superseded)))
+                let seq = superseded.winner.as_ref().map_or(0, |winner| winner.seq);
+                self.once_copied(seq, Outcome::Superseded(superseded)).await
             }
             Ok(Final::OnSide(side)) => Answered::Final(Box::new(Outcome::OnSide(side))),
             Ok(Final::RemoveFirst(owed)) => Answered::Final(Box::new(remove_first(group, owed)?)),
@@ -252,6 +257,19 @@ impl Forkable {
             }
             Err(error) => return Err(error),
         }))
+    }
+
+    /// Holds back an answer that takes its client into the epoch after the commit `seq`, until the copy has that commit: in a partition,
+    /// nothing can be built here on a state that the copy lacks. If the partition comes first, the answer counts as lost.
+    async fn once_copied(&self, seq: u64, outcome: Outcome) -> Answered {
+        self.registry.expect(&self.copy.id, seq);
+        let mut modes = self.copy.modes();
+        tokio::select! {
+            biased;
+            // The answer is true even if the copy is late for another reason.
+            _ = self.copy.wait_for_entry(seq, MODE_TIMEOUT) => Answered::Final(Box::new(outcome)),
+            _ = modes.wait_for(|mode| *mode == Mode::Forked) => Answered::Unknown,
+        }
     }
 
     async fn branch(

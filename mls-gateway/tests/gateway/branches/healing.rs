@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use concordat_proto::{
     gateway::v1::{
-        Mode, OfferBranchEntriesRequest, ReadBranchEntriesRequest, ReadEntriesRequest,
+        Mode, OfferBranchEntriesRequest, ReadBranchEntriesRequest, ReadEntriesRequest, SubmitRequest,
         UploadBranchEntriesRequest, submit_response::Outcome, subscribe_response::Event,
     },
     log::v1::{BranchEntry, CanonicalCursor, Cursor, content::Content, cursor::Chain},
@@ -13,7 +13,8 @@ use group_log::fork::{Item, LeafId, Mark};
 use tonic::Code;
 
 use super::site::{
-    FORKED_WITHIN, GROUP, Site, add, after, branch_entry, create, made_in, provisional, sites, told_mode,
+    FORKED_WITHIN, GROUP, Site, accepted_in_the_end, add, after, branch_entry, create, made_in, provisional,
+    sites, told_mode,
 };
 use crate::support::{
     Client, Events, accepted, assert_refused, create_request,
@@ -91,6 +92,64 @@ async fn without_a_quorum_the_group_goes_on_and_its_branch_becomes_canonical() {
     told_mode(&mut events, Mode::Ordered).await;
     assert_eq!(accepted(submit(&mut bobs, said).await).seq, 3, "final, and the same");
     accepted(submit(&mut calls, made_in(&second, alice.update())).await);
+}
+
+/// The cluster decides on a commit, and the quorum is lost before the gateway's copy has more than it has now. Returns the answer.
+async fn decided_as_the_quorum_goes(cluster: &FakeCluster, site: &Site, commit: SubmitRequest) -> Outcome {
+    let decided = || cluster.get(|state| state.forks.submissions);
+    let (before, mut calls) = (decided(), site.client(b"alice"));
+    let lose_the_quorum = async {
+        until("the commit is decided", async || decided() > before).await;
+        cluster.set(|state| state.no_quorum = true);
+    };
+    tokio::join!(submit(&mut calls, commit), lose_the_quorum).0
+}
+
+#[tokio::test]
+async fn whose_commit_is_accepted_as_the_partition_begins_goes_on() {
+    let cluster = FakeCluster::start(1).await;
+    let (site, mut calls) = alone(&cluster).await;
+    let mut alice = Member::new("alice");
+    let first = create(&mut calls, &mut alice).await;
+    site.registered(&cluster).await;
+    cluster.set(|state| state.laggard = Some((0, site.group().log_seq().unwrap())));
+
+    let commit = made_in(&first, alice.update());
+    let second = after(&first, &commit);
+    let answer = decided_as_the_quorum_goes(&cluster, &site, commit.clone()).await;
+    alice.merge();
+    let next = made_in(&second, alice.update());
+    provisional(submit(&mut calls, next.clone()).await);
+    assert_eq!(provisional(answer).state_id, second.to_bytes());
+
+    cluster.set(|state| (state.no_quorum, state.laggard) = (false, None));
+    assert_eq!(accepted_in_the_end(&mut calls, &commit).await.state_id, second.to_bytes());
+    assert_eq!(accepted_in_the_end(&mut calls, &next).await.state_id, after(&second, &next).to_bytes());
+}
+
+#[tokio::test]
+async fn whose_commit_is_superseded_as_the_partition_begins_goes_on() {
+    let cluster = FakeCluster::start(1).await;
+    let (site, mut calls) = alone(&cluster).await;
+    let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
+    let first = create(&mut calls, &mut alice).await;
+    let second = add(&mut calls, &mut alice, &mut bob, &first).await;
+    site.registered(&cluster).await;
+    cluster.set(|state| state.laggard = Some((0, site.group().log_seq().unwrap())));
+
+    let (winner, mut bobs) = (made_in(&second, bob.update()), site.client(b"bob"));
+    let before = cluster.get(|state| state.forks.submissions);
+    // Nobody waits for its answer: of this commit only the cluster knows.
+    tokio::select! {
+        _ = bobs.submit(winner) => {}
+        () = until("it is decided", async || cluster.get(|state| state.forks.submissions) > before) => {}
+    }
+    let commit = made_in(&second, alice.update());
+    let third = after(&second, &commit);
+    let answer = decided_as_the_quorum_goes(&cluster, &site, commit).await;
+    assert_eq!(provisional(answer).state_id, third.to_bytes());
+    alice.merge();
+    provisional(submit(&mut calls, made_in(&third, alice.say("on I go"))).await);
 }
 
 #[tokio::test]

@@ -194,11 +194,11 @@ impl Shared {
     /// What this node shows after `seq`.
     fn entries(&self, node: usize, group_id: &Bytes, seq: u64, max: usize) -> Vec<log::Entry> {
         let state = self.state();
+        let shown = state.laggard.filter(|(index, _)| *index == node).map_or(u64::MAX, |(_, shown)| shown);
         if let Some(group) = state.forks.groups.get(group_id) {
-            return group.entries(seq, max);
+            return group.entries(seq, max).into_iter().filter(|entry| entry.seq <= shown).collect();
         }
         let Some(group) = state.logs.get(group_id) else { return Vec::new() };
-        let shown = state.laggard.filter(|(index, _)| *index == node).map_or(u64::MAX, |(_, shown)| shown);
         let mut entries: Vec<log::Entry> =
             group.entries(seq + 1, max).filter(|e| e.seq <= shown).map(Into::into).collect();
         if state.forger == Some(node) {

@@ -18,6 +18,8 @@ pub struct Forks {
     pub groups: BTreeMap<Bytes, Group>,
     /// Collections are not closed.
     pub keep_open: bool,
+    /// Submissions that were decided.
+    pub submissions: usize,
 }
 
 #[derive(Default)]
@@ -38,6 +40,7 @@ impl Forks {
     pub fn apply(&mut self, GroupCommand { group_id, command }: GroupCommand) -> Outcome {
         let group = self.groups.entry(group_id.to_bytes()).or_default();
         if let Command::Submit { submission, facts } = &command {
+            self.submissions += 1;
             let state = submission.parent_state_id.unwrap_or_else(|| match &submission.content {
                 Content::Create(c) => {
                     group_log::hash::create_state_id(&group_id, submission.epoch, &c.group_info)
