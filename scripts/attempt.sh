@@ -2,7 +2,8 @@
 # Runs one check under a time limit: scripts/attempt.sh NAME MINUTES COMMAND...
 #
 # A check that fails is final, unless .config/depends-on-load.txt names it and explains every failure in its output: then it gets one more
-# try. Second tries, and lines with the word SKIPPED, are added to the file that TEST_REPORT names.
+# try. Second tries, and lines with the word SKIPPED, are added to the file that TEST_REPORT names; the last lines of a check that has failed,
+# to the one that TEST_FAILURES names.
 set -uo pipefail
 list=$(dirname "${BASH_SOURCE[0]}")/../.config/depends-on-load.txt
 name=$1 minutes=$2
@@ -21,7 +22,7 @@ try() {
   wait "$check" || status=$?
   wait
   trap - INT TERM
-  ((status != 124)) || echo "$name: no result after $minutes minutes"
+  ((status != 124)) || echo "$name: no result after $minutes minutes" | tee -a "$log"
   return "$status"
 }
 
@@ -39,11 +40,19 @@ is_explained_by_load() {
   return 1
 }
 
+fail() {
+  {
+    printf '\n%s failed:\n' "$name"
+    { failures | head -n 5; echo ...; tail -n 25 "$log"; } | cut -c 1-300 | sed 's/^/  /'
+  } >>"${TEST_FAILURES:-/dev/null}"
+  exit 1
+}
+
 if ! try "$@"; then
-  is_explained_by_load || exit 1
+  is_explained_by_load || fail
   printf '\n%s failed in a way that load explains. Second and last try:\n' "$name"
   first=$(failures | head -n 1 | cut -c 1-200)
-  try "$@" || exit 1
+  try "$@" || fail
   echo "FLAKY: $name passed at the second try, after: $first" >>"${TEST_REPORT:-/dev/null}"
 fi
 grep -aw SKIPPED "$log" >>"${TEST_REPORT:-/dev/null}" || true

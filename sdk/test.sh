@@ -20,7 +20,9 @@ trap 'rm -rf "$SCRATCH"' EXIT
 export SCRATCH PROFILE=${PROFILE:-dev} TMPDIR=$SCRATCH PYTHONDONTWRITEBYTECODE=1
 # Not among the packages of whoever runs this.
 export MAVEN_OPTS="-Dmaven.repo.local=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/maven -Dkotlin.compiler.daemon=false"
+# Maven would wait half an hour for a repository that has fallen silent.
+MAVEN_OPTS+=" -Dmaven.wagon.rto=60000 -Daether.connector.requestTimeout=60000"
 python3 -m unittest -v test_page
 [ "${1:-}" != --page ] || exit 0
-"$SCRATCH/chat-python/env/bin/python" -m unittest -v test_groups test_people test_scenarios
+"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_groups test_people test_scenarios
 ../typescript/test.sh "$@"

@@ -126,7 +126,7 @@ class Groups(unittest.IsolatedAsyncioTestCase):
         program = "import sys, test_groups; test_groups.say_something(*sys.argv[1:])"
         for number in range(10):
             command = [sys.executable, "-c", program, self.gateway.address, f"noa-{number}"]
-            done = await asyncio.to_thread(subprocess.run, command, cwd=HERE, capture_output=True, text=True)
+            done = await asyncio.to_thread(subprocess.run, command, cwd=HERE, capture_output=True, text=True, timeout=TIMEOUT)
             self.assertEqual((done.returncode, done.stderr), (0, ""))
 
     async def test_a_state_is_of_one_client_and_of_one_process(self):

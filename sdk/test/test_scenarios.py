@@ -10,7 +10,6 @@ import json
 import os
 import resource
 import shutil
-import signal
 import subprocess
 import sys
 import unittest
@@ -106,9 +105,9 @@ class Members(unittest.IsolatedAsyncioTestCase):
         self.processes = {}
         for name, command in COMMANDS.items():
             proof = [self.secured.ca, self.secured.token_file(name)] if self.secured else []
+            # Python ignores SIGXFSZ, and they inherit that: on a full disk their writes fail, and they live on.
             self.processes[name] = await asyncio.create_subprocess_exec(
-                *command, name, str(self.folder / name), self.gateway, *proof, stdout=subprocess.PIPE,
-                preexec_fn=lambda: signal.signal(signal.SIGXFSZ, signal.SIG_IGN), restore_signals=False,
+                *command, name, str(self.folder / name), self.gateway, *proof, stdout=subprocess.PIPE, restore_signals=False
             )
         for name in COMMANDS:
             self.assertEqual(await self.line(name), "ready", name)

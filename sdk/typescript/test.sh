@@ -36,8 +36,8 @@ if [ "$1" = --quick ]; then
   mapfile -t quick < <(printf '%s\n' test/*.test.ts | grep -vE '/(browser-people|page)\.')
   set -- "${quick[@]}"
 fi
-# A few at the same time: they mostly wait. Each file has a cluster of its own.
-run() { node --import tsx --test --test-concurrency=2 --test-reporter=spec "$@"; }
+# A few at the same time: they mostly wait. Each file has a cluster of its own, and ten minutes.
+run() { node --import tsx --test --test-concurrency=2 --test-timeout=600000 --test-reporter=spec "$@"; }
 run "$@"
 # What both clients can do holds for the one on ts-mls, too.
 mapfile -t both < <(grep -l '\bLEGACY\b' "$@")

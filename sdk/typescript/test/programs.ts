@@ -1,5 +1,5 @@
 // The project's own programs, as the tests use them: `mls-gateway dev`, and `mls-client`, whose engine is OpenMLS.
-import { type ChildProcess, execFile, spawn } from "node:child_process"
+import { execFile, spawn } from "node:child_process"
 import { once } from "node:events"
 import { existsSync } from "node:fs"
 import { mkdtemp, readFile } from "node:fs/promises"
@@ -7,6 +7,7 @@ import { type AddressInfo, createServer } from "node:net"
 import { tmpdir } from "node:os"
 import { join, resolve } from "node:path"
 import { createInterface } from "node:readline"
+import type { Readable } from "node:stream"
 import { setTimeout } from "node:timers/promises"
 import { promisify } from "node:util"
 import { type Browser, chromium } from "playwright-core"
@@ -38,28 +39,36 @@ export function launch(): Promise<Browser> {
   return chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args })
 }
 
+/** Starts a server, which ends with this process at the latest. */
+function serve(name: string, args: string[]): { stdout: Readable; stop(): Promise<void> } {
+  const child = spawn(program(name), args, { env: { CONCORDAT_LOG: "error", ...process.env }, stdio: ["ignore", "pipe", "pipe"] })
+  // Not inherited: the test runner would wait for ever for a server that has outlived its test file.
+  child.stderr.on("data", (logged) => process.stderr.write(logged))
+  const kill = () => child.kill()
+  process.once("exit", kill)
+  const ended = once(child, "exit").finally(() => process.off("exit", kill))
+  return {
+    stdout: child.stdout,
+    stop: async () => {
+      kill()
+      await ended
+    },
+  }
+}
+
 /** A cluster and a gateway on a port of their own. */
 export async function startGateway(): Promise<Running> {
-  const env = { CONCORDAT_LOG: "error", ...process.env }
   // Programs from elsewhere would look for the page of the checkout in which they were built.
   const pageFile = process.env.CONCORDAT_BIN ? ["--page-file", join(root, "sdk/typescript/page/dist/page.html")] : []
-  const child = spawn(program("mls-gateway"), ["dev", "--listen", "127.0.0.1:0", ...pageFile], { env, stdio: ["ignore", "pipe", "inherit"] })
-  const ended = once(child, "exit")
+  const { stdout, stop } = serve("mls-gateway", ["dev", "--listen", "127.0.0.1:0", ...pageFile])
   let greeting = ""
-  for await (const line of createInterface(child.stdout)) {
+  for await (const line of createInterface(stdout)) {
     greeting += `${line}\n`
     const address = /^gateway\s+(\S+)$/m.exec(greeting)?.[1]
     const page = /^page\s+(http:\/\/[^:]+:\d+)/m.exec(greeting)?.[1]
     if (!address || !page || !line.startsWith("Ctrl-C")) continue
-    child.stdout.resume()
-    return {
-      address,
-      page,
-      stop: async () => {
-        child.kill()
-        await ended
-      },
-    }
+    stdout.resume()
+    return { address, page, stop }
   }
   throw new Error("the gateway did not start")
 }
@@ -102,16 +111,14 @@ export async function startSecured(flags: (certs: string) => string[] = () => []
     string,
     string,
   ]
-  const children: ChildProcess[] = []
-  const start = (name: string, ...args: string[]) =>
-    children.push(
-      spawn(program(name), ["serve", ...args], { env: { CONCORDAT_LOG: "error", ...process.env }, stdio: ["ignore", "ignore", "inherit"] }),
-    )
+  const stops: (() => Promise<void>)[] = []
+  const start = (name: string, ...args: string[]) => {
+    const { stdout, stop } = serve(name, ["serve", ...args])
+    stdout.resume()
+    stops.push(stop)
+  }
   const stop = async () => {
-    for (const child of children) {
-      child.kill()
-      if (child.exitCode === null) await once(child, "exit")
-    }
+    for (const stopOne of stops) await stopOne()
   }
   const eventually = async (what: () => Promise<unknown>) => {
     for (let tries = 0; ; tries++) {
