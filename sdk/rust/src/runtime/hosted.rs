@@ -4,6 +4,7 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    future::poll_fn,
     pin::{Pin, pin},
     task::{Context, Poll, Waker},
     time::Duration,
@@ -16,6 +17,9 @@ use futures::{
 };
 pub use web_time::Instant;
 
+/// After so many polls in one [`run`] the host gets its turn and timers expire, even if tasks keep waking one another.
+const POLLS_PER_RUN: u32 = 10_000;
+
 thread_local! {
     static TASKS: (RefCell<LocalPool>, LocalSpawner) = {
         let pool = LocalPool::new();
@@ -24,6 +28,7 @@ thread_local! {
     };
     static TIMERS: RefCell<BTreeMap<(Instant, u64), Waker>> = RefCell::default();
     static LAST_TIMER: Cell<u64> = const { Cell::new(0) };
+    static POLLS_LEFT: Cell<u32> = const { Cell::new(0) };
 }
 
 /// Runs all tasks until each of them waits. Returns after how long to call this again, unless something else comes first.
@@ -34,6 +39,7 @@ pub fn run() -> Option<Duration> {
         std::mem::replace(timers, later)
     });
     due.into_values().for_each(Waker::wake);
+    POLLS_LEFT.set(POLLS_PER_RUN);
     TASKS.with(|(pool, _)| pool.borrow_mut().run_until_stalled());
     TIMERS.with_borrow(|timers| {
         timers.keys().next().map(|(at, _)| at.saturating_duration_since(Instant::now()))
@@ -42,8 +48,16 @@ pub fn run() -> Option<Duration> {
 
 /// Runs `work` to its end, in the background.
 pub fn spawn(work: impl Future<Output = ()> + 'static) {
+    let (mut work, mut next_run) = (Box::pin(work), None);
+    let bounded = poll_fn(move |context| match POLLS_LEFT.get().checked_sub(1) {
+        Some(left) => {
+            POLLS_LEFT.set(left);
+            work.as_mut().poll(context)
+        }
+        None => Pin::new(next_run.insert(yield_now())).poll(context),
+    });
     // The pool lives as long as the thread.
-    let _ = TASKS.with(|(_, spawner)| spawner.spawn_local(work));
+    let _ = TASKS.with(|(_, spawner)| spawner.spawn_local(bounded));
 }
 
 /// Does what takes its time.
@@ -110,4 +124,26 @@ pub async fn timeout_at<T>(deadline: Instant, work: impl Future<Output = T>) -> 
 /// Waits for `work`, for `duration` at most.
 pub async fn timeout<T>(duration: Duration, work: impl Future<Output = T>) -> Result<T, Elapsed> {
     timeout_at(Instant::now() + duration, work).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use super::*;
+
+    #[test]
+    fn a_task_that_never_rests_keeps_neither_the_host_nor_its_timeout_waiting() {
+        let (mut polls, is_over) = (0, Rc::new(Cell::new(false)));
+        let restless = poll_fn(move |context| {
+            polls += 1;
+            assert!(polls <= 2 * POLLS_PER_RUN, "the host never gets its turn");
+            context.waker().wake_by_ref();
+            Poll::<()>::Pending
+        });
+        let told = Rc::clone(&is_over);
+        spawn(async move { told.set(timeout(Duration::ZERO, restless).await.is_err()) });
+        assert_eq!((run(), is_over.get()), (Some(Duration::ZERO), false));
+        assert_eq!((run(), is_over.get()), (None, true));
+    }
 }

@@ -4,6 +4,11 @@
 #[cfg_attr(not(target_family = "wasm"), path = "native.rs")]
 mod platform;
 
+// It needs nothing of WebAssembly, so its tests run with all others.
+#[cfg(all(test, not(target_family = "wasm")))]
+#[expect(dead_code, reason = "here only its tests use it")]
+mod hosted;
+
 use futures::FutureExt;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
