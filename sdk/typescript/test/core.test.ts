@@ -87,6 +87,16 @@ test("a DiMLS group shows who has joined, also if nobody speaks", async () => {
   )
 })
 
+test("who speaks in a DiMLS group that nobody has joined goes on", async () => {
+  const group = await (await meet("vic")).client.create({ kind: "dimls", members: ["wes"] })
+  await group.sync()
+  await group.send("is anybody there?")
+  assert.deepEqual(
+    (await group.messages()).map(({ text }) => text),
+    ["is anybody there?"],
+  )
+})
+
 test("a DiMLS group needs nobody to agree, and goes on with other members in a successor", async () => {
   const [cem, dot] = [await meet("cem"), await meet("dot")]
   const group = await cem.client.create({ kind: "dimls", members: ["dot"] })

@@ -26,7 +26,7 @@ use crate::{
 /// A session that several tasks use.
 pub struct Shared<R> {
     session: Mutex<Session<R>>,
-    /// There may be something to send.
+    /// There is something to send.
     changed: Notify,
     /// Sent again after every item that was received or confirmed.
     link: watch::Sender<Link>,
@@ -58,7 +58,10 @@ impl<R: Records> Shared<R> {
     pub fn with<T>(&self, work: impl FnOnce(&mut Session<R>) -> T) -> T {
         let result = work(&mut self.lock());
         self.note_own_epoch();
-        self.changed.notify_one();
+        // Not for a mere look: `follow` would tell whoever waits for it, who would look again, and neither would ever rest.
+        if self.lock().outbox().next().is_some() {
+            self.changed.notify_one();
+        }
         result
     }
 

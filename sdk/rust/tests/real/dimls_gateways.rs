@@ -1,6 +1,6 @@
 //! Sessions at work through real gateways, with TLS everywhere: between clients and gateways, and between gateways.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{fs, future::poll_fn, path::Path, pin::pin, sync::Arc, time::Duration};
 
 use concordat_certs::{Authority, Issued, Lifetime};
 use mls_client::{
@@ -63,6 +63,48 @@ async fn gateway(
     MeshGateway::start(parts).unwrap()
 }
 
+fn member(
+    dir: &Path,
+    authority: &Authority,
+    id: &ClientId,
+    setup: &Setup,
+    at: &MeshGateway,
+) -> (Arc<Shared<Store>>, Remote) {
+    let name = String::from_utf8(id.as_bytes().to_vec()).unwrap();
+    let role = Role::Client(id.as_bytes().to_vec());
+    let certificate = put(dir, &name, &authority.issue(&role, &[], Lifetime::days(1)).unwrap());
+    let security = Security { ca: Some(dir.join("ca.pem")), certificate: Some(certificate), token: None };
+    let mut store = Store::in_memory().unwrap();
+    let identity = Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE).unwrap();
+    let policy = Policy { acknowledge_after_ms: 100, ..Policy::default() };
+    let session = Session::create(store, identity, setup, policy, SystemClock::shared().now_ms()).unwrap();
+    (Shared::new(session), Remote::new(&format!("https://{}", at.address()), id, &security).unwrap())
+}
+
+#[tokio::test]
+async fn a_message_that_waits_for_its_first_reader_keeps_nobody_busy() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new("test.concordat", Lifetime::days(1)).unwrap();
+    fs::write(dir.path().join("ca.pem"), authority.certificate()).unwrap();
+    let at = gateway(dir.path(), &authority, Role::Gateway("one".into()), "one", Vec::new()).await;
+    let ids = ["ann", "bob"].map(|name| ClientId::new(name).unwrap());
+    let setup = Setup::new([5; 16], ids.clone(), [u16::from(DEFAULT_CIPHERSUITE)], 32).unwrap();
+    let (shared, remote) = member(dir.path(), &authority, &ids[0], &setup, &at);
+    let (clock, minute) = (SystemClock::shared(), Duration::from_secs(60));
+    let following = follow(Arc::clone(&shared), remote, clock.clone(), minute, mpsc::channel(1).0);
+    let _follows = AbortOnDropHandle::new(tokio::spawn(following));
+    shared.caught_up(minute).await;
+    shared.flushed().await;
+
+    let (mut sending, mut polls) = (pin!(shared.send(b"anybody?", &clock, Duration::from_millis(300))), 0);
+    let counted = poll_fn(|context| {
+        polls += 1;
+        sending.as_mut().poll(context)
+    });
+    counted.await.unwrap();
+    assert!(polls < 20, "it was woken {polls} times, and nothing happened");
+}
+
 #[tokio::test]
 async fn members_at_two_gateways_hear_one_another_over_tls() {
     let dir = tempfile::tempdir().unwrap();
@@ -79,25 +121,10 @@ async fn members_at_two_gateways_hear_one_another_over_tls() {
 
     let ids = ["ann", "bob"].map(|name| ClientId::new(name).unwrap());
     let setup = Setup::new([5; 16], ids.clone(), [u16::from(DEFAULT_CIPHERSUITE)], 32).unwrap();
-    let policy = Policy { acknowledge_after_ms: 100, ..Policy::default() };
     let mut members = Vec::new();
     // Both read at the gateways that pull; ann writes at the first, so bob can only hear of it over links.
     for (id, at) in ids.iter().zip([&first, &third]) {
-        let name = String::from_utf8(id.as_bytes().to_vec()).unwrap();
-        let role = Role::Client(id.as_bytes().to_vec());
-        let (certificate, key) =
-            put(dir.path(), &name, &authority.issue(&role, &[], Lifetime::days(1)).unwrap());
-        let security = Security {
-            ca: Some(dir.path().join("ca.pem")),
-            certificate: Some((certificate, key)),
-            token: None,
-        };
-        let mut store = Store::in_memory().unwrap();
-        let identity = Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE).unwrap();
-        let session =
-            Session::create(store, identity, &setup, policy, SystemClock::shared().now_ms()).unwrap();
-        let shared = Shared::new(session);
-        let remote = Remote::new(&format!("https://{}", at.address()), id, &security).unwrap();
+        let (shared, remote) = member(dir.path(), &authority, id, &setup, at);
         // In the name of the other nobody is let in.
         let other = ids.iter().find(|other| *other != id).unwrap();
         let forged = mls_client::dimls::Item {
