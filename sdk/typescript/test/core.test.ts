@@ -91,10 +91,10 @@ test("who speaks in a DiMLS group that nobody has joined goes on", async () => {
   const group = await (await meet("vic")).client.create({ kind: "dimls", members: ["wes"] })
   await group.sync()
   await group.send("is anybody there?")
-  assert.deepEqual(
-    (await group.messages()).map(({ text }) => text),
-    ["is anybody there?"],
-  )
+  const wes = await meet("wes")
+  await wes.client.joinDimls()
+  await group.send("there you are")
+  assert.equal((await wes.next("message")).text, "there you are")
 })
 
 test("a DiMLS group needs nobody to agree, and goes on with other members in a successor", async () => {

@@ -6,7 +6,7 @@ mod platform;
 
 // It needs nothing of WebAssembly, so its tests run with all others.
 #[cfg(all(test, not(target_family = "wasm")))]
-#[expect(dead_code, reason = "here only its tests use it")]
+#[expect(dead_code, unreachable_pub, reason = "here only its tests use it")]
 mod hosted;
 
 use futures::FutureExt;
