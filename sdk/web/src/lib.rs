@@ -35,7 +35,7 @@ fn output(output: Output) {
     OUTPUTS.with_borrow_mut(|outputs| outputs.push(output));
 }
 
-/// Takes what has come, and works until everything waits. Returns what is to be stored and done.
+/// Takes what has come, and works until everything waits or the host is due its turn. Returns what is to be stored and done.
 #[wasm_bindgen]
 pub fn step(inputs: JsValue) -> Result<JsValue, JsValue> {
     serde_wasm_bindgen::from_value::<Vec<Input>>(inputs)?.into_iter().for_each(take);

@@ -31,7 +31,8 @@ thread_local! {
     static POLLS_LEFT: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Runs all tasks until each of them waits. Returns after how long to call this again, unless something else comes first.
+/// Runs all tasks until each of them waits, for a bounded number of polls.
+/// Returns after how long to call this again, unless something else comes first.
 pub fn run() -> Option<Duration> {
     let not_due = (Instant::now(), u64::MAX);
     let due = TIMERS.with_borrow_mut(|timers| {
