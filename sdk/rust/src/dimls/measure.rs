@@ -213,7 +213,7 @@ mod tests {
         assert!(large.stored_following_all_bytes() > 8 * large.stored_own_bytes);
     }
 
-    /// Ids and ratchets make messages of the same kind differ by a few bytes.
+    /// OpenMLS stores the bytes of keys as decimal numbers, so what is stored varies with the keys, by half a percent.
     fn is_about(documented: usize, measured: usize) -> bool {
         documented.abs_diff(measured) * 50 <= measured
     }
@@ -226,7 +226,7 @@ mod tests {
             let documented: Vec<usize> =
                 row.split('|').filter_map(|cell| cell.trim().parse().ok()).skip(1).collect();
             let m = measure(members).unwrap();
-            let measured = [
+            let on_the_wire = [
                 m.update_bytes,
                 m.acknowledge_one_bytes,
                 m.acknowledge_all_bytes,
@@ -234,15 +234,14 @@ mod tests {
                 m.replace_welcome_bytes,
                 m.message_bytes,
                 m.heal_one_bytes(),
-                m.stored_own_bytes,
-                m.stored_following_all_bytes(),
             ];
-            assert_eq!(documented.len(), measured.len(), "{row}");
-            for (documented, measured) in documented.iter().zip(measured) {
+            let [sent @ .., own, all] = documented.as_slice() else { panic!("{row}") };
+            assert_eq!(sent, on_the_wire, "{row}");
+            for (documented, measured) in [(own, m.stored_own_bytes), (all, m.stored_following_all_bytes())] {
                 assert!(is_about(*documented, measured), "{measured} in place of {documented} in {row}");
             }
             // What `Policy` says of an acknowledgement.
-            assert!(is_about(280, m.acknowledge_one_bytes));
+            assert_eq!(m.acknowledge_one_bytes, 280);
             let further = (m.acknowledge_all_bytes - m.acknowledge_one_bytes) / (m.followed - 1);
             assert_eq!(further, 88, "bytes of each further PSK");
         }
