@@ -37,6 +37,13 @@ async function together(creator: Person, other: Person): Promise<[Group, Group]>
 const api = (id: string) => plainApi(gateway.address, id)
 const texts = async (group: Group) => (await group.messages()).map(({ text }) => text)
 
+/** A way to the gateway on which the calls that `isLost` names fail. */
+const losing =
+  (isLost: (method: string) => boolean): Interceptor =>
+  (next) =>
+  (request) =>
+    isLost(request.method.name) ? Promise.reject(new ConnectError("down", Code.Unavailable)) : next(request)
+
 test("ids that differ invisibly have different names, which name them again", () => {
   const ids = ["ann", "\ufeffann", "an\u200dn", "ann ", "ann\u00a0", "\u202enna", "\\u{feff}ann"]
   const names = ids.map((id) => nameOf(utf8(id)))
@@ -102,7 +109,7 @@ test("a member does not resync into a group that was made up under the same id, 
 
 test("messages and invitations that failed for now are made as soon as they can be", async () => {
   let isDown = false
-  const weather: Interceptor = (next) => (request) => (isDown ? Promise.reject(new ConnectError("down", Code.Unavailable)) : next(request))
+  const weather = losing(() => isDown)
   const [eve, finn, gus] = [await meet("eve", { weather, patienceMs: 100 }), await meet("finn"), await meet("gus")]
   await meet("withdrawn")
   const [group] = await together(eve, finn)
@@ -117,6 +124,40 @@ test("messages and invitations that failed for now are made as soon as they can 
   await finn.next("message", ({ text }) => text === "stored")
   await agree(group, (await gus.next("joined")).group)
   assert.deepEqual(group.members, ["eve", "finn", "gus"])
+})
+
+test("a removal that failed for now is made before the next message, although the member has committed first", async () => {
+  let isDown = false
+  const weather = losing((method) => isDown && method === "Submit")
+  const [vera, stalker] = [await meet("vera", { weather, patienceMs: 100 }), await meet("stalker")]
+  const [group, his] = await together(vera, stalker)
+  isDown = true
+  await assert.rejects(group.remove("stalker"), { isTemporary: true })
+  await his.update()
+  await group.sync()
+  isDown = false
+  await group.send("my new address")
+  assert.deepEqual(group.members, ["vera"])
+  await stalker.next("left")
+  assert.deepEqual(await texts(his), [])
+})
+
+test("an invitation that failed for now does not bring back whom the group has removed since", async () => {
+  for (const lost of ["Submit", "ClaimKeyPackage"]) {
+    let isDown = false
+    const weather = losing((method) => isDown && method.startsWith(lost))
+    const [uma, tom] = [await meet(`uma-${lost}`, { weather, patienceMs: 100 }), await meet(`tom-${lost}`)]
+    const [unwanted, wanted] = [await meet(`unwanted-${lost}`), await meet(`wanted-${lost}`)]
+    const [group, toms] = await together(uma, tom)
+    isDown = true
+    await assert.rejects(group.invite(unwanted.client.id, wanted.client.id), { isTemporary: true })
+    await toms.invite(unwanted.client.id)
+    await toms.remove(unwanted.client.id)
+    await group.sync()
+    isDown = false
+    await agree(group, (await wanted.next("joined")).group)
+    assert.deepEqual(group.members, [tom.client.id, uma.client.id, wanted.client.id])
+  }
 })
 
 test("a store that fails for a while loses nothing", async () => {

@@ -9,7 +9,7 @@ import type { ChatMessage, Told } from "../events.js"
 import { deviceOf, personOf } from "../people.js"
 import { follow, PAST_EPOCHS } from "./chain.js"
 import type { Group } from "./group.js"
-import { compareMembers, tellNewKeys } from "./members.js"
+import { compareMembers, tellNewKeys, withdrawInvitations } from "./members.js"
 import type { Back } from "./voids.js"
 
 /** One group while something is done to it. All of it is stored at once, or nothing. */
@@ -130,6 +130,7 @@ async function committed(draft: Draft, entry: Entry, message: Uint8Array): Promi
   record.restored = false
   if (draft.mls.isRemoved) return end(draft, record.leaving ? Status.LEFT : Status.REMOVED, entry.author)
   tell(before.members, draft.mls)
+  withdrawInvitations(draft, before.members, draft.mls.members)
   if (draft.mls.successor) return ended(draft, draft.mls.successor, entry.author)
   if (record.leaving) askToLeave(record)
 }

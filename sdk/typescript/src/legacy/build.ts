@@ -63,12 +63,17 @@ export async function build(draft: Draft): Promise<Change | undefined> {
 }
 
 /** The first thing in the outbox, encrypted. */
-export async function encryptNext(draft: Draft, until: bigint | undefined): Promise<Outgoing | "nothing" | "commit first" | "remove first"> {
+export async function encryptNext(
+  draft: Draft,
+  until: bigint | undefined,
+): Promise<Outgoing | "nothing" | "commit first" | "remove first" | "finish first"> {
   const { record } = draft
   const [item] = record.outbox
   if (!item || (until !== undefined && item.id > until)) return "nothing"
   const mls = held(draft)
   if (item.message.length > 0) return item
+  // What was written after a removal is not for the removed member.
+  if (record.change?.remove.length) return "finish first"
   if (record.deferred?.remove.length) return "remove first"
   if (record.restored || (item.data && mls.hasProposals)) return "commit first"
   const made = item.data ? await mls.encrypt(item.data) : await mls.proposeToLeave()

@@ -372,6 +372,8 @@ export class Group extends Lacking implements AnyGroup {
     const { deferred } = this.#record
     // One at a time: somebody who has no KeyPackage keeps nobody else out.
     if (deferred && (deferred.remove.length > 0 || deferred.update)) await this.#request({ ...deferred, add: [] })
+    // A removal in the log withdraws an invitation.
+    if (deferred?.add.length) await this.sync()
     for (const { clientId } of deferred?.add ?? []) {
       const isWanted = this.#record.deferred?.add.some((invitee) => isEqual(invitee.clientId, clientId))
       if (isWanted) await this.#request({ add: [clientId], remove: [], update: false })
@@ -603,6 +605,10 @@ export class Group extends Lacking implements AnyGroup {
         for (let attempt = 0; attempt < ATTEMPTS; ) {
           const next = await this.#edit((draft) => encryptNext(draft, until))
           if (next === "nothing") return
+          if (next === "finish first") {
+            await this.#change()
+            continue
+          }
           if (next === "remove first") {
             await this.#request({ add: [], remove: this.#record.deferred?.remove ?? [], update: false })
             continue
