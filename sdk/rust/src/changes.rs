@@ -10,7 +10,7 @@ use crate::{
     event::EventKind,
     group::Roster,
     limits::MAX_FORMER_MEMBERS,
-    store::{Notice, Resync, known_keys},
+    store::{Departed, Notice, Resync, known_keys},
     work::{Base, Work},
 };
 
@@ -20,7 +20,7 @@ impl Base {
         self.notices.push(notice);
     }
 
-    /// Tells the difference between the members of two states.
+    /// Tells the difference between the members of two states. Nothing that was deferred applies to those who have gone.
     pub(crate) fn tell_members(&mut self, before: &Roster, after: &Roster) {
         let (old, new) = (before.ids(), after.ids());
         self.events.extend(new.difference(&old).map(|id| EventKind::MemberAdded { member: id.to_vec() }));
@@ -29,6 +29,10 @@ impl Base {
         let devices = new.difference(&old).filter(|id| people.contains(person_of(id)));
         self.notices.extend(devices.map(|id| Notice::NewDevice { member: id.to_vec() }));
         self.tell_new_keys(before, after);
+        if let Some(departed) = Departed::between(&old, &new) {
+            self.record.withdraw_invitations(&departed);
+            self.record.forget_removals_made(after);
+        }
         self.new_leaves.extend(after.since(before).cloned());
         let former = &mut self.record.former_members;
         former.retain(|key| !new.contains(key.member.as_slice()));

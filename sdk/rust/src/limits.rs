@@ -18,6 +18,9 @@ pub const REPORT_PAUSE: Duration = Duration::from_millis(250);
 /// Members that one commit may add, remove or both.
 pub const MAX_INTENT_MEMBERS: usize = 256;
 
+/// Invitations to one group that are stored while the gateway cannot be reached. Removals are bounded by the group's size.
+pub const MAX_DEFERRED_INVITATIONS: usize = 4 * MAX_INTENT_MEMBERS;
+
 /// From so many members on a group is large: a commit's path costs more than 3 kB while the parent nodes of the tree are blank.
 pub const LARGE_GROUP_MEMBERS: usize = 32;
 

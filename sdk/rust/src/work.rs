@@ -279,6 +279,7 @@ impl<'a> Work<'a> {
         };
         let keys_since_ms = self.record.keys_since_ms.filter(|_| keeps_keys);
         self.record.date_pending(keys_since_ms.unwrap_or(now_ms));
+        self.record.forget_deferred(intent);
         built
     }
 
@@ -317,14 +318,15 @@ impl<'a> Work<'a> {
 
     /// The pending commit that leads to `state` was refused for good. Returns false if it is pending no more.
     pub(crate) fn abandon(&mut self, state: StateId) -> Result<bool, Error> {
-        if self.record.pending_to(state).is_none() {
+        let Some(intent) = self.record.pending_to(state).map(|pending| pending.intent.clone()) else {
             return Ok(false);
-        }
+        };
         self.record.role_changes.clear();
         match self.record.status {
             Status::Joining => self.forget_state(Status::Left(LeftReason::NeverJoined))?,
             _ => self.set_aside(state)?,
         }
+        self.record.forget_deferred(&intent);
         Ok(true)
     }
 
@@ -447,6 +449,10 @@ impl Base {
             record.next_item = old.record.next_item;
             record.awaited.clone_from(&old.record.awaited);
             record.deferred_invitations.clone_from(&old.record.deferred_invitations);
+            record.deferred_removals.clone_from(&old.record.deferred_removals);
+            if let Some(intent) = old.record.pending_intent() {
+                record.defer_removals(intent);
+            }
             record.former_members.clone_from(&old.record.former_members);
             record.unconfirmed = old.record.unconfirmed;
             record.inviter.clone_from(&old.record.inviter);
@@ -471,6 +477,7 @@ impl Base {
         self.record.leaving = false;
         self.record.resync = None;
         self.record.deferred_invitations.clear();
+        self.record.deferred_removals.clear();
         self.record.role_changes.clear();
         self.keep_messages();
     }

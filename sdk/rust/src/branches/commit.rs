@@ -12,7 +12,7 @@ use super::{
 use crate::{
     demls::{DemlsGroup, states::StateChange},
     error::Error,
-    group::{Intent, Plan, Refs, Waiting, encode, is_taken},
+    group::{Intent, Plan, Refs, Roster, Waiting, encode, is_removal, is_taken},
     identity::Identity,
     store::{
         Pending, PendingKind, Resolution,
@@ -61,8 +61,12 @@ pub(crate) fn build_commit(
     pending.group_info = encode(&group_info)?;
     pending.recipients = recipients;
     pending.role_changes = plan.role_changes;
+    let removes = !plan.removed.is_empty() || opened.mls().pending_proposals().any(is_removal);
     for member in plan.removed.into_values() {
         work.fork.note_removal(state.into(), me.client_id().as_bytes(), member);
+    }
+    if removes {
+        work.add_no_more(&Roster::of(opened.mls()), own.next.mls(), true)?;
     }
     keep(work, pending, own.message, opened, own.next)?;
     Ok(Some(state))
@@ -78,8 +82,6 @@ fn keep(
 ) -> Result<(), Error> {
     let (from, state) = (pending.parent(), pending.state_id());
     let meant = Meant { intent: pending.intent.clone(), role_changes: pending.role_changes.clone() };
-    let intent =
-        serde_json::to_vec(&meant).map_err(|e| Error::Invalid(format!("an intent cannot be stored: {e}")))?;
     work.put_node(KnownEntry {
         id: state.into(),
         parent: from,
@@ -88,7 +90,7 @@ fn keep(
         is_own: true,
         processed: false,
         verdict: None,
-        intent,
+        intent: meant.encode()?,
     })?;
     let change = StateChange::new().put(from, None, parent.state()?).put(state, Some(from), next.state()?);
     work.store(change)?;

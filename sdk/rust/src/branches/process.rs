@@ -87,6 +87,7 @@ impl BranchWork<'_> {
         let notices =
             roles::notices(parent.mls(), staged.sender(), staged.commit(), message, &self.fork.owed);
         let before = Roster::of(parent.mls());
+        let removes = staged.commit().remove_proposals().next().is_some();
         let merged = match made.is_final() {
             true => parent.merge(self.crypto, staged),
             false => parent.merge_provisionally(self.crypto, staged),
@@ -111,6 +112,9 @@ impl BranchWork<'_> {
             stored => stored?,
         }
         self.notices.extend(notices);
+        if removes {
+            self.add_no_more(&before, merged.next.mls(), made.is_final())?;
+        }
         Ok(if stays { Taken::Held } else { Taken::Removed })
     }
 
@@ -146,10 +150,6 @@ impl BranchWork<'_> {
         let Some(by) = at(*committer) else { return };
         for removal in staged.commit().remove_proposals() {
             if let Some(member) = at(removal.remove_proposal().removed()) {
-                if matches!(made.place, Place::Side { .. }) {
-                    // The log has named the commit that added it before this one.
-                    self.fork.again.add.retain(|added| added.0 != member);
-                }
                 self.fork.note_removal(made.id, &by, member);
             }
         }

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use group_log::{ClientId, EntryId};
-use openmls::prelude::LeafNodeIndex;
+use group_log::ClientId;
+use openmls::prelude::{LeafNodeIndex, MlsGroup};
 use serde::{Deserialize, Serialize};
 
 use super::work::BranchWork;
 use crate::{
     demls::DemlsGroup,
     error::Error,
-    group::{Intent, MemberId, RoleChange, members},
+    group::{Intent, MemberId, RoleChange, Roster, members, wire_format},
     identity::client_id_of,
-    store::{Again, OwedRemoval, Pending, Resolution, Status, branch_entries::KnownEntry},
+    store::{
+        Again, Departed, OwedRemoval, Pending, Resolution, Status, StoreError, branch_entries::KnownEntry,
+    },
 };
 
 /// What a client has to do before it does anything else.
@@ -35,6 +37,16 @@ pub(super) struct Meant {
     pub(super) intent: Intent,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) role_changes: Vec<RoleChange>,
+}
+
+impl Meant {
+    pub(super) fn encode(&self) -> Result<Vec<u8>, Error> {
+        serde_json::to_vec(self).map_err(|e| Error::Invalid(format!("an intent cannot be stored: {e}")))
+    }
+
+    fn decode(stored: &[u8]) -> Result<Self, Error> {
+        serde_json::from_slice(stored).map_err(|e| StoreError::damaged("intent of a commit", e).into())
+    }
 }
 
 /// What comes next for this client. Forgets what others have done for it.
@@ -116,15 +128,48 @@ impl BranchWork<'_> {
         });
     }
 
-    /// An own commit has lost. Whom it added, and a commit after it removed, stays out.
+    /// An own commit has lost.
     pub(super) fn do_again(&mut self, lost: &KnownEntry) -> Result<(), Error> {
-        let damaged = |e| Error::Store(crate::store::StoreError::damaged("intent of a commit", e));
-        let Meant { mut intent, role_changes } = serde_json::from_slice(&lost.intent).map_err(damaged)?;
-        let is_later =
-            |commit: EntryId| commit != lost.id && self.descends(&commit.as_state(), &lost.id.as_state());
-        intent.add.retain(|add| !self.fork.removals_of(&add.client_id).any(is_later));
+        let Meant { mut intent, role_changes } = Meant::decode(&lost.intent)?;
+        // Whom the branch had removed before gets a new leaf, whether or not that removal is made again first.
+        let branch: BTreeSet<_> =
+            self.line(&lost.parent).filter(|at| self.is_dead(at)).map(Into::into).collect();
+        let back =
+            intent.add.iter().map(|add| &add.client_id).filter(|id| self.fork.has_removal(&branch, id));
+        intent.remove.extend(back.cloned());
         self.record.role_changes.extend(role_changes);
         self.fork.again.take(&intent);
+        Ok(())
+    }
+
+    /// A commit leads from `before` to `next`, on whichever branch. Whom it removes, no earlier commit of this client adds again.
+    ///
+    /// The exception is a commit `for_the_log` that makes an owed removal. It only repeats what a lost branch did, which may have added the
+    /// member again, as it does to give it a new leaf. Only public handshakes leave removals owed.
+    pub(super) fn add_no_more(
+        &mut self,
+        before: &Roster,
+        next: &MlsGroup,
+        for_the_log: bool,
+    ) -> Result<(), Error> {
+        let after = Roster::of(next);
+        let (before, mut after) = (before.ids(), after.ids());
+        let repeated = self.fork.again.remove.clone();
+        if for_the_log && next.configuration().wire_format_policy() == wire_format(false) {
+            after.extend(repeated.iter().map(|member| &member.0[..]));
+        }
+        let Some(departed) = Departed::between(&before, &after) else { return Ok(()) };
+        self.record.withdraw_invitations(&departed);
+        self.fork.again.add.retain(|member| !departed.includes(member));
+        let own: Vec<_> = self.nodes.values().filter(|node| !node.intent.is_empty()).cloned().collect();
+        for node in own {
+            let mut meant = Meant::decode(&node.intent)?;
+            let added = meant.intent.add.len();
+            meant.intent.add.retain(|add| !departed.includes(&add.client_id));
+            if meant.intent.add.len() < added {
+                self.put_node(KnownEntry { intent: meant.encode()?, ..node })?;
+            }
+        }
         Ok(())
     }
 

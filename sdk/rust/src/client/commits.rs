@@ -16,7 +16,7 @@ use concordat_proto::{
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use group_log::{ClientId, GroupId, StateId};
 
-use super::{Client, counters::Tally, invite::Invited, messages::is_ahead};
+use super::{Client, counters::Tally, deferred::may_succeed_later, invite::Invited, messages::is_ahead};
 use crate::{
     branches,
     error::Error,
@@ -52,6 +52,9 @@ pub enum Committed {
 
 impl Client {
     /// Removes members. A person's id stands for all its devices.
+    ///
+    /// If the gateway cannot answer in time the removal is stored. [`Client::resume`] or a running client makes it later, and no message of
+    /// this client leaves before it.
     pub async fn remove(&self, group: &GroupId, members: &[ClientId]) -> Result<Committed, Error> {
         self.commit(group, members.iter().cloned().fold(Change::new(), Change::remove)).await
     }
@@ -67,7 +70,7 @@ impl Client {
     pub async fn commit(&self, group: &GroupId, change: Change) -> Result<Committed, Error> {
         let locks = self.locks(group);
         let _guard = locks.commit.lock().await;
-        self.commit_from_here(group, change.0, true).await.map(|invited| invited.committed)
+        self.commit_or_defer(group, &change.0, true).await.map(|invited| invited.committed)
     }
 
     /// [`commit`](Client::commit) where a person's id stands for its unnamed device alone.
@@ -88,9 +91,9 @@ impl Client {
     ) -> Result<Invited, Error> {
         let locks = self.locks(group);
         let guard = locks.commit.lock().await;
-        let invited = self.commit_from_here(group, change.0.clone(), whole).await;
+        let invited = self.commit_or_defer(group, &change.0, whole).await;
         if invited.as_ref().is_err_and(Error::is_temporary) {
-            self.defer_invitations(group, &change.0)?;
+            self.defer_invitations(group, change.0)?;
         }
         drop(guard);
         // The new members are told the name. If that fails it waits in the outbox.
@@ -99,6 +102,16 @@ impl Client {
             && let Err(error) = Box::pin(self.flush(group)).await
         {
             tracing::debug!(%error, "new members are not told the group's name yet");
+        }
+        invited
+    }
+
+    /// Commits. Removals that fail for now are stored.
+    async fn commit_or_defer(&self, group: &GroupId, intent: &Intent, whole: bool) -> Result<Invited, Error> {
+        // Boxed, as others here: unoptimized, every caller has this future on its stack several times.
+        let invited = Box::pin(self.commit_from_here(group, intent.clone(), whole)).await;
+        if invited.as_ref().is_err_and(Error::is_temporary) {
+            self.defer_removals(group, intent)?;
         }
         invited
     }
@@ -132,7 +145,7 @@ impl Client {
     }
 
     /// Goes on with a commit of this client that is pending, if one is: learns what became of it, and builds it again if it lost. Does what
-    /// is owed after a branch has lost, and makes the invitations that an outage has deferred, too.
+    /// is owed after a branch has lost, and makes the changes that an outage has deferred, too.
     pub async fn resume(&self, group: &GroupId) -> Result<(), Error> {
         let locks = self.locks(group);
         let _guard = locks.commit.lock().await;
@@ -143,60 +156,76 @@ impl Client {
                 if let Some(pending) = pending {
                     self.pursue(group, pending.intent).await?;
                 }
+                self.remove_deferred_locked(group).await?;
             }
             pursued => pursued?,
         }
         self.repair_locked(group).await?;
-        self.invite_deferred_locked(group).await?;
+        self.change_roles_deferred_locked(group).await?;
+        Box::pin(self.invite_deferred_locked(group)).await?;
         self.renew_turns(group).await
     }
 
+    /// Goes on with the pending commit, and then makes the deferred removals.
     pub(super) async fn pursue_pending(&self, group: &GroupId) -> Result<(), Error> {
-        let Some(pending) = self.record(group)?.pending else { return Ok(()) };
-        let resolution = self.settle(group, pending.state_id()).await?;
-        let intent = match resolution {
-            Resolution::Superseded { .. } if pending.kind == PendingKind::Commit => pending.intent,
-            Resolution::SetAside if pending.kind == PendingKind::Commit => {
-                self.renew_key_packages(group, pending.intent).await?
+        if let Some(pending) = self.record(group)?.pending {
+            let resolution = self.settle(group, pending.state_id()).await?;
+            let has_lost = matches!(resolution, Resolution::Superseded { .. } | Resolution::SetAside);
+            if has_lost && pending.kind == PendingKind::Commit {
+                let mut intent = pending.intent;
+                if !intent.add.is_empty() {
+                    // The commit may be old, and a removal in the log withdraws an invitation.
+                    Box::pin(self.refresh(group)).await?;
+                    let wanted = self.record(group)?.deferred_invitations;
+                    intent.add.retain(|add| wanted.contains(&add.client_id));
+                }
+                if resolution == Resolution::SetAside {
+                    intent = self.renew_key_packages(group, intent).await?;
+                }
+                self.pursue(group, intent).await?;
             }
-            _ => return Ok(()),
-        };
-        self.pursue(group, intent).await.map(drop)
+        }
+        self.remove_deferred_locked(group).await
     }
 
-    /// Builds and submits until the intent is fulfilled. What the group owes comes first.
+    /// Builds and submits until the intent is fulfilled. What the group owes comes first. After a final error nothing of it is deferred.
     pub(super) fn pursue<'a>(
         &'a self,
         group: &'a GroupId,
-        mut intent: Intent,
+        intent: Intent,
     ) -> BoxFuture<'a, Result<Committed, Error>> {
-        let most = self.options().max_commit_attempts;
         let pursue = async move {
-            let mut backoff = self.backoff_after_loss();
-            for attempts in 1..=most {
-                self.pay_what_is_owed(group, &intent).await?;
-                let built = self.with(group, |work| work.build_commit(&intent, self.me(), self.now_ms()))?;
-                let Some(state) = built else { return Ok(Committed::NothingToDo) };
-                match self.settle(group, state).await? {
-                    Resolution::Merged { seq, epoch } => {
-                        return Ok(Committed::Accepted { seq, epoch, attempts });
-                    }
-                    Resolution::Provisional { epoch } => {
-                        return Ok(Committed::Provisional { epoch, attempts });
-                    }
-                    Resolution::Superseded { .. } => {}
-                    Resolution::SetAside => intent = self.renew_key_packages(group, intent).await?,
-                }
-                Tally::count(&self.tally().rebased);
-                if attempts > 1 {
-                    // Lost again: whoever is several commits behind must not walk through them one by one.
-                    self.refresh(group).await?;
-                }
-                self.pause(&mut backoff, None).await;
+            let pursued = self.build_and_settle(group, intent.clone()).await;
+            if pursued.as_ref().is_err_and(|error| !may_succeed_later(error))
+                && self.record(group).is_ok_and(|record| record.has_deferred())
+            {
+                self.with_record(group, |record| record.forget_deferred(&intent))?;
             }
-            Err(Error::Contention { attempts: most })
+            pursued
         };
         pursue.boxed()
+    }
+
+    async fn build_and_settle(&self, group: &GroupId, mut intent: Intent) -> Result<Committed, Error> {
+        let (mut backoff, most) = (self.backoff_after_loss(), self.options().max_commit_attempts);
+        for attempts in 1..=most {
+            self.pay_what_is_owed(group, &intent).await?;
+            let built = self.with(group, |work| work.build_commit(&intent, self.me(), self.now_ms()))?;
+            let Some(state) = built else { return Ok(Committed::NothingToDo) };
+            match self.settle(group, state).await? {
+                Resolution::Merged { seq, epoch } => return Ok(Committed::Accepted { seq, epoch, attempts }),
+                Resolution::Provisional { epoch } => return Ok(Committed::Provisional { epoch, attempts }),
+                Resolution::Superseded { .. } => {}
+                Resolution::SetAside => intent = self.renew_key_packages(group, intent).await?,
+            }
+            Tally::count(&self.tally().rebased);
+            if attempts > 1 {
+                // Lost again: whoever is several commits behind must not walk through them one by one.
+                self.refresh(group).await?;
+            }
+            self.pause(&mut backoff, None).await;
+        }
+        Err(Error::Contention { attempts: most })
     }
 
     /// A commit that was set aside may still be decided for, and a KeyPackage is used once.

@@ -172,13 +172,11 @@ impl Client {
     pub(super) async fn commit_for_people(
         &self,
         group: &GroupId,
-        mut intent: Intent,
+        intent: Intent,
         whole: bool,
     ) -> Result<Invited, Error> {
         let named: BTreeSet<_> = intent.add.iter().map(|add| add.client_id.clone()).collect();
-        // Whoever is named by both gets a new leaf.
-        let people = intent.remove.iter().filter(|id| split(&id.0).1.is_none() && !named.contains(id));
-        intent.remove.extend(people.map(|id| MemberId::all_devices(&id.0)).collect::<Vec<_>>());
+        let mut intent = intent.with_all_devices();
         intent.check(&self.record(group)?, self.id())?;
         let mut add = self.with_devices(std::mem::take(&mut intent.add)).await?;
         if add.iter().all(|add| named.contains(&add.client_id)) {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use concordat_proto::{gateway::v1::ReadEntriesRequest, log::v1::Reason};
-use group_log::{ClientId, GroupId, person::person_of};
+use group_log::{ClientId, GroupId};
 use openmls::prelude::{ExtensionType, MlsGroup};
 
 use super::{Change, Client, Committed, key_packages::no_key_package};
@@ -269,6 +269,10 @@ impl Client {
 
     /// Invites those who were awaited and can be invited by now. Nothing if nobody is awaited.
     pub async fn invite_awaited(&self, group: &GroupId) -> Result<Option<Invited>, Error> {
+        if !self.awaited(group)?.is_empty() {
+            // Whom the group has removed meanwhile is awaited no more.
+            Box::pin(self.sync(group)).await?;
+        }
         let mut awaited = self.awaited(group)?;
         if awaited.is_empty() {
             return Ok(None);
@@ -282,60 +286,6 @@ impl Client {
         });
         self.await_no_more(group, &awaited)?;
         Ok(Some(invited))
-    }
-
-    /// Stores the invitations of `intent` that no pending commit has.
-    pub(super) fn defer_invitations(&self, group: &GroupId, intent: &Intent) -> Result<(), Error> {
-        let members = self.group(group)?.members;
-        self.with_record(group, |record| {
-            let pending: Vec<_> = record.pending.iter().flat_map(|pending| &pending.intent.add).collect();
-            for Invitee { client_id, .. } in &intent.add {
-                let is_known = members.contains(&client_id.0)
-                    || record.deferred_invitations.contains(client_id)
-                    || pending.iter().any(|add| add.client_id == *client_id);
-                if !is_known && record.deferred_invitations.len() < MAX_INTENT_MEMBERS {
-                    record.deferred_invitations.push(client_id.clone());
-                }
-            }
-        })?;
-        self.publish(group, Vec::new());
-        Ok(())
-    }
-
-    /// A new change takes the place of deferred invitations of those whom it names, and whom it removes is not added again.
-    pub(super) fn cancel_invitations(&self, group: &GroupId, intent: &Intent) -> Result<(), Error> {
-        let is_removed = |id: &MemberId| intent.remove.iter().any(|of| of == id || of.0 == person_of(&id.0));
-        let is_named = |id: &MemberId| is_removed(id) || intent.adds(id);
-        let record = self.record(group)?;
-        if record.deferred_invitations.iter().any(is_named) {
-            self.with_record(group, |record| record.deferred_invitations.retain(|id| !is_named(id)))?;
-        }
-        if record.fork.is_some_and(|fork| fork.again.add.iter().any(is_removed)) {
-            self.with_branches(group, |work| {
-                work.fork.again.add.retain(|id| !is_removed(id));
-                Ok(())
-            })?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn invite_deferred_locked(&self, group: &GroupId) -> Result<(), Error> {
-        let deferred = self.record(group)?.deferred_invitations;
-        if deferred.is_empty() {
-            return Ok(());
-        }
-        let add =
-            deferred.into_iter().map(|client_id| Invitee { client_id, key_package: Vec::new() }).collect();
-        let intent = Intent { add, ..Change::new().0 };
-        match self.commit_for_people(group, intent.clone(), false).await {
-            Ok(invited) => invited.missing.iter().for_each(|missing| tracing::warn!("{}", missing.reason)),
-            Err(Error::Call(error)) if !error.is_final() => return Err(error.into()),
-            Err(error) if error.is_temporary() || error.is_storage() || error.is_out_of_place() => {
-                return Err(error);
-            }
-            Err(error) => tracing::warn!(%error, "a deferred invitation is given up"),
-        }
-        self.cancel_invitations(group, &intent)
     }
 
     fn set_awaited(&self, group: &GroupId, clients: &[ClientId]) -> Result<(), Error> {

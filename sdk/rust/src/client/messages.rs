@@ -185,6 +185,7 @@ impl Client {
             self.finish_pending_commit(group).await?;
         }
         loop {
+            Box::pin(self.remove_before_sending(group)).await?;
             // Nothing is encrypted for a stolen device.
             if can_ask
                 && self.gone(group) != Some(Gone::None)

@@ -4,6 +4,7 @@ mod commits;
 mod consent;
 mod counters;
 mod create;
+mod deferred;
 mod deletion;
 mod devices;
 mod dimls;

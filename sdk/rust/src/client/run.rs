@@ -240,7 +240,7 @@ impl Client {
             // Whoever follows the group finds the way back first.
             return Ok(());
         }
-        if record.pending.is_some() || !record.deferred_invitations.is_empty() {
+        if record.pending.is_some() || record.has_deferred() {
             self.resume(group).await?;
         }
         if self.record(group)?.status != Status::Active {

@@ -39,9 +39,13 @@ impl std::fmt::Debug for Transient {
 
 impl Client {
     /// Says something to the members that are running now, and are in the same epoch. It is stored nowhere, sent once, and may be lost.
+    /// It is dropped while this client has yet to remove a member.
     pub async fn send_transient(&self, group: &GroupId, body: &[u8]) -> Result<(), Error> {
         if body.len() > MAX_TRANSIENT_BODY_BYTES {
             return Err(Error::TooLong { limit: MAX_TRANSIENT_BODY_BYTES, got: body.len() });
+        }
+        if self.record(group)?.has_removals_to_make() {
+            return Ok(());
         }
         let salt = self.rng().bytes::<SALT_BYTES>();
         let message = self.look(group, |mls| seal(&*self.inner.crypto, mls, self.me(), salt, body))??;

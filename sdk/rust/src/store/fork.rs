@@ -61,6 +61,11 @@ impl Again {
         self.add.is_empty() && self.remove.is_empty() && !self.update
     }
 
+    /// Those to remove who do not only get a new leaf.
+    pub(crate) fn removals(&self) -> Vec<MemberId> {
+        self.remove.iter().filter(|member| !self.add.contains(member)).cloned().collect()
+    }
+
     /// What a lost commit was meant to do is to be done again.
     pub(crate) fn take(&mut self, intent: &Intent) {
         for add in &intent.add {
@@ -95,12 +100,7 @@ impl ForkRecord {
 
     /// Whether one of these commits removed the member, as far as they were read.
     pub(crate) fn has_removal(&self, commits: &BTreeSet<EntryId>, member: &MemberId) -> bool {
-        self.removals_of(member).any(|commit| commits.contains(&commit))
-    }
-
-    /// The commits that removed the member, as far as they were read.
-    pub(crate) fn removals_of(&self, member: &MemberId) -> impl Iterator<Item = EntryId> {
-        self.removals.iter().filter(move |r| r.member == *member).map(|r| EntryId(r.commit))
+        self.removals.iter().any(|r| r.member == *member && commits.contains(&EntryId(r.commit)))
     }
 
     /// Forgets the removals of commits that are not known any more.

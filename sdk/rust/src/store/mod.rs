@@ -8,6 +8,7 @@
 //! What is deleted is gone: pages are overwritten (`secure_delete`), and the rollback journal is cut to nothing at every commit.
 
 pub(crate) mod branch_entries;
+mod deferred;
 #[cfg(unix)]
 mod encrypted;
 pub(crate) mod epoch_secrets;
@@ -44,6 +45,7 @@ pub use self::{
     records::{GroupRecord, LeftReason, Pending, PendingKind, Recipient, Resolution, Resolved, Status},
 };
 pub(crate) use self::{
+    deferred::Departed,
     groups::GroupUpdate,
     records::{Position, Resync},
 };

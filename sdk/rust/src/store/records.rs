@@ -77,6 +77,9 @@ pub struct GroupRecord {
     /// Who is to be invited once the gateway can be reached.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deferred_invitations: Vec<MemberId>,
+    /// Who is to be removed then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) deferred_removals: Vec<MemberId>,
     /// The members that were removed last, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) former_members: Vec<MemberKey>,
@@ -351,6 +354,7 @@ impl GroupRecord {
             first_update_ms: None,
             awaited: Vec::new(),
             deferred_invitations: Vec::new(),
+            deferred_removals: Vec::new(),
             former_members: Vec::new(),
             resync: None,
             proposals_refused_in: None,
@@ -488,13 +492,16 @@ impl GroupRecord {
         }
     }
 
-    /// Resolves what is pending, if anything is.
+    /// Resolves what is pending, if anything is. What a commit that has lost was meant to do is deferred.
     pub(crate) fn resolve(&mut self, resolution: Resolution) -> Option<Pending> {
         let pending = self.pending.take()?;
         if let Resolution::Merged { .. } | Resolution::Provisional { .. } = resolution {
             self.keys_since_ms = pending.made_ms;
             self.role_changes.retain(|change| !pending.role_changes.contains(change));
             self.owes_name |= !pending.recipients.is_empty();
+        } else if pending.kind == PendingKind::Commit {
+            self.defer_invitations(&pending.intent);
+            self.defer_removals(&pending.intent);
         }
         self.resolved = Some(Resolved::new(pending.state_id(), resolution));
         Some(pending)

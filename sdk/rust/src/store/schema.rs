@@ -8,7 +8,7 @@ use super::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 6] = [
+const VERSIONS: [&str; 7] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -137,6 +137,9 @@ const VERSIONS: [&str; 6] = [
     ALTER TABLE identity ADD COLUMN own_groups_ms INTEGER;
     -- The published KeyPackages do not say that this client knows roles.
     UPDATE identity SET key_packages_ms = NULL;
+",
+    "
+    -- A group's record may have deferred removals, which an older program would drop.
 ",
 ];
 

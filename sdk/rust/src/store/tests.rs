@@ -184,11 +184,23 @@ fn a_file_of_version_4_opens_with_its_groups_messages_and_notices() {
 }
 
 #[test]
-fn files_of_versions_4_to_6_go_on_and_keep_no_secret_that_a_message_has_used() {
+fn a_file_of_version_7_keeps_a_deferred_removal() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("samples/version-7.state")).unwrap();
+    let store = Store::open(&path).unwrap();
+    let record = store.group_record(&store.group_ids().unwrap()[0]).unwrap().unwrap();
+    let removed: Vec<_> = record.deferred_removals.iter().map(|member| &member.0[..]).collect();
+    assert_eq!(removed, [&b"mal"[..], b"mal;device=*"]);
+}
+
+#[test]
+fn files_of_versions_4_to_7_go_on_and_keep_no_secret_that_a_message_has_used() {
     for sample in [
         &include_bytes!("samples/version-4.state")[..],
         include_bytes!("samples/version-5.state"),
         include_bytes!("samples/version-6.state"),
+        include_bytes!("samples/version-7.state"),
     ] {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state");
@@ -249,5 +261,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 6, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 7, got: 99 })));
 }

@@ -204,6 +204,26 @@ async fn an_invitation_that_failed_in_an_outage_is_made_later_unless_it_was_with
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_was_removed_in_an_outage_is_out_before_the_next_message() {
+    let service = Service::start().await;
+    let (bob, mal) = (service.client("bob").await, service.client("mal").await);
+    for kind in KINDS {
+        let group = group_of(kind, &service.client("ann").await, &[&bob, &mal]).await;
+        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let nowhere = Arc::new(GrpcTransport::new(&format!("http://{closed}"), &id("ann")).unwrap());
+        let options = Options { patience: Duration::ZERO, ..Options::default() };
+        let ann = Client::new(service.store("ann", "ann"), nowhere, options, Randomness::from_os()).unwrap();
+        assert!(ann.remove(&group, &[id("mal")]).await.unwrap_err().is_temporary());
+        drop(ann);
+        mal.update(&group).await.unwrap();
+        service.client("ann").await.send(&group, "my new address").await.unwrap();
+        assert_eq!(read(&bob, &group).await, ["ann: my new address"]);
+        assert_eq!(read(&mal, &group).await, Vec::<String>::new());
+    }
+    service.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_with_private_handshakes_uses_public_ones_where_the_group_does() {
     let service = Service::start().await;
     let ann = service.client("ann").await;

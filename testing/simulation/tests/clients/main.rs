@@ -4,6 +4,7 @@
 
 mod branches;
 mod conversation;
+mod deferred;
 mod interleavings;
 mod large_groups;
 mod people;

@@ -3,7 +3,7 @@
 use mls_client::{Change, Error, GroupId, Options, Rights, Role, Status};
 
 use super::story::{at_three_sites, finish, heal_and_check, is_provisional, story, story_with};
-use crate::support::{Member, QUIET, id, impatient, texts, until};
+use crate::support::{Member, QUIET, Service, id, impatient, texts, until};
 
 #[test]
 fn a_removal_on_a_branch_that_loses_is_made_again_before_anything_else() {
@@ -156,6 +156,82 @@ fn whom_another_member_removed_on_the_branch_is_not_added_again() {
 #[test]
 fn a_removal_takes_back_an_addition_that_was_to_be_made_again() {
     stays_out(async |_, _| {}, async |members, group| remove_zoe(&members[2], group).await);
+}
+
+#[test]
+fn whom_the_log_has_added_and_removed_meanwhile_is_not_added_again() {
+    stays_out(
+        async |members, group| {
+            members[0].invite(group, &[id("zoe")]).await.unwrap();
+            remove_zoe(&members[0], group).await;
+        },
+        async |_, _| {},
+    );
+}
+
+/// Cy gives Bob a new leaf on a branch that loses, because of what Ann does `meanwhile`. Returns how many members there are in the end.
+async fn replace_bobs_leaf(service: &Service, meanwhile: Change) -> usize {
+    let (members, group) = story(service, &["ann", "bob", "cy"]).await;
+    let ([ann, _, cy], group) = (&members[..], &group) else { unreachable!() };
+    let key_package = cy.claim_key_package(&id("bob")).await.unwrap();
+    service.split(&[0, 0, 1], Some(0)).await;
+    cy.commit(group, Change::new().remove(id("bob")).invite_with(id("bob"), key_package)).await.unwrap();
+    ann.commit(group, meanwhile).await.unwrap();
+    service.heal().await;
+    service.stable(group).await;
+    finish(ann, group).await;
+    finish(cy, group).await;
+    ann.sync(group).await.unwrap().members.len()
+}
+
+#[test]
+fn whom_a_lost_branch_removed_and_then_added_is_added_again() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;
+        let ([ann, _, cy, dan], group) = (&members[..], &group) else { unreachable!() };
+        let key_package = cy.claim_key_package(&id("bob")).await.unwrap();
+        service.split(&[0, 0, 1], Some(0)).await;
+        dan.remove(group, &[id("bob")]).await.unwrap();
+        cy.sync(group).await.unwrap();
+        cy.commit(group, Change::new().invite_with(id("bob"), key_package)).await.unwrap();
+        ann.update(group).await.unwrap();
+        service.heal().await;
+        service.stable(group).await;
+        finish(ann, group).await;
+        assert_eq!(ann.group(group).unwrap().members.len(), 3, "the removal is made first");
+        finish(cy, group).await;
+        assert_eq!(cy.group(group).unwrap().members.len(), 4);
+    });
+}
+
+#[test]
+fn a_new_leaf_from_a_lost_branch_is_given_again() {
+    at_three_sites(async |service| assert_eq!(replace_bobs_leaf(service, Change::new().update()).await, 3));
+}
+
+#[test]
+fn a_new_leaf_from_a_lost_branch_does_not_undo_a_removal_in_the_log() {
+    at_three_sites(async |service| {
+        assert_eq!(replace_bobs_leaf(service, Change::new().remove(id("bob"))).await, 2);
+    });
+}
+
+#[test]
+fn with_private_handshakes_no_message_overtakes_a_removal_that_is_to_be_made_again() {
+    at_three_sites(async |service| {
+        let options = Options { private_handshakes: true, ..impatient() };
+        let (members, group) = story_with(service, &["ann", "bob", "cy"], options).await;
+        let ([ann, bob, cy], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 0, 1], Some(0)).await;
+        cy.remove(group, &[id("bob")]).await.unwrap();
+        ann.update(group).await.unwrap();
+        service.heal().await;
+        cy.sync(group).await.unwrap();
+        cy.send(group, "without bob").await.unwrap();
+        heal_and_check(service, group, &members).await;
+        assert!(texts(bob, group).is_empty());
+        assert_eq!(texts(ann, group), ["without bob"]);
+    });
 }
 
 #[test]

@@ -198,6 +198,7 @@ impl Transport for FaultyTransport {
         call upload_key_packages(pb::UploadKeyPackagesRequest) -> pb::UploadKeyPackagesResponse;
         call claim_key_package(pb::ClaimKeyPackageRequest) -> pb::ClaimKeyPackageResponse;
         call ack_welcomes(pb::AckWelcomesRequest) -> u32;
+        call send_transient(pb::SendTransientRequest) -> pb::SendTransientResponse;
         new_call claim_key_packages(pb::ClaimKeyPackagesRequest) -> pb::ClaimKeyPackagesResponse;
         new_call change_listen(pb::ChangeListenRequest) -> pb::ChangeListenResponse;
     }
