@@ -1,5 +1,6 @@
 # syntax=docker/dockerfile:1
-# One image for everything: ordering-service, mls-gateway, and mls-client for `helm test`. The command names the program.
+# One image for everything: ordering-service, mls-gateway, mls-client for `helm test`, and concordat-certs for trying out. The command
+# names the program.
 #
 #   docker build -t concordat .
 #   docker run --rm --read-only concordat ordering-service --help
@@ -20,9 +21,9 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/target \
     ROCKSDB_LIB_DIR="$(scripts/rocksdb.sh --release)" ROCKSDB_STATIC=1 CARGO_TARGET_DIR=/target \
     CONCORDAT_REVISION="${REVISION}" \
-    cargo build --release --locked -p ordering-service -p mls-gateway -p mls-client \
+    cargo build --release --locked -p ordering-service -p mls-gateway -p mls-client -p concordat-certs \
     && mkdir /out \
-    && cp /target/release/ordering-service /target/release/mls-gateway /target/release/mls-client /out/ \
+    && cp /target/release/ordering-service /target/release/mls-gateway /target/release/mls-client /target/release/concordat-certs /out/ \
     && if [ "${PGO}" = yes ]; then \
         CARGO_TARGET_DIR=/target CONCORDAT_REVISION="${REVISION}" scripts/pgo.sh \
         && cp /target/pgo/ordering-service /target/pgo/mls-gateway /out/; \

@@ -16,7 +16,7 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
-PROGRAMS = ["ordering-service", "mls-gateway", "mls-client"]
+PROGRAMS = ["ordering-service", "mls-gateway", "mls-client", "concordat-certs"]
 ROOT = Path(__file__).resolve().parent.parent
 NOTICE = re.compile(r"(licen[cs]e|copying|copyright|notice|unlicense)([-._].*)?", re.IGNORECASE)
 # Code that comes with one of these is also offered under another licence, and that one is taken.
