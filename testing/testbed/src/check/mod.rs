@@ -9,11 +9,13 @@
 //! - order: what was known to be in a log before something else was submitted stands before it;
 //! - reads and subscriptions: ordered, unique, without a gap, never ahead of the log, never stale where they promise not to be.
 //!
-//! That is for groups without branches; [`check_branches`] is for the others.
+//! That is for groups without branches; [`check_branches`] is for the others. [`conversation`] checks what real clients have
+//! decrypted.
 
 mod access;
 mod answers;
 mod branches;
+pub mod conversation;
 mod logs;
 mod members;
 mod observed;

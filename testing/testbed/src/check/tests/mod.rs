@@ -1,6 +1,7 @@
 //! The checker accepts every correct run, and rejects every run with one lie in it.
 
 mod branching;
+mod conversations;
 mod lies;
 mod simulated;
 
