@@ -2,6 +2,7 @@
 
 pub(crate) mod clocks;
 pub(crate) mod compaction;
+pub(crate) mod confirmations;
 pub(crate) mod identity;
 pub(crate) mod network;
 pub(crate) mod peer;

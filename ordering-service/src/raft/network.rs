@@ -28,6 +28,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
+    confirmations::Confirmations,
     peer::{Peer, PeerError, Peers},
     timing::Timing,
     wire,
@@ -53,6 +54,7 @@ pub(crate) struct ShardNetwork {
     pub timing: Arc<Timing>,
     /// For pauses that differ from node to node.
     pub randomness: Randomness,
+    pub confirmations: Arc<Confirmations>,
 }
 
 /// What a client is for.
@@ -119,6 +121,7 @@ impl PeerClient {
         limit: Duration,
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let peer = self.peer()?;
+        let stamp = self.network.confirmations.stamp(&request);
         let request = pb::HeartbeatRequest {
             hello: peer.hello(),
             shard: self.network.shard,
@@ -127,7 +130,10 @@ impl PeerClient {
         let mut client = peer.fast();
         let answer = peer.ask(limit, client.heartbeat(request)).await;
         let answer = answer.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
-        wire::result_in(answer).map_err(|malformed| RPCError::Network(NetworkError::new(&malformed)))
+        let answer =
+            wire::result_in(answer).map_err(|malformed| RPCError::Network(NetworkError::new(&malformed)))?;
+        self.network.confirmations.record(self.target, stamp, &answer);
+        Ok(answer)
     }
 
     async fn ask_vote(
@@ -200,7 +206,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 sleep(self.network.timing.ping).await;
             }
             let lane = lane.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
-            let answers = lane.run(input, self.network.timing.append_progress);
+            let answers =
+                lane.run(input, self.network.timing.append_progress, self.network.confirmations.clone());
             let this = &*self;
             Ok(answers.map(move |r| r.map_err(|error| this.error(error, RPCTypes::AppendEntries))).boxed())
         })

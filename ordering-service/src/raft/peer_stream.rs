@@ -24,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::{
+    confirmations::{Confirmations, Stamp},
     peer::{Peer, PeerError},
     wire,
 };
@@ -155,8 +156,9 @@ struct Session<S> {
     lane: Lane,
     input: S,
     input_ended: bool,
-    /// Bytes of each request that is not answered yet, oldest first.
-    under_way: VecDeque<usize>,
+    confirmations: Arc<Confirmations>,
+    /// Bytes and stamp of each request that is not answered yet, oldest first.
+    under_way: VecDeque<(usize, Stamp)>,
     bytes_under_way: usize,
     progress_limit: Duration,
     deadline: Instant,
@@ -176,6 +178,7 @@ impl Lane {
         self,
         input: S,
         progress_limit: Duration,
+        confirmations: Arc<Confirmations>,
     ) -> impl Stream<Item = Result<wire::AppendResult, PeerError>> + Send
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -184,6 +187,7 @@ impl Lane {
             lane: self,
             input,
             input_ended: false,
+            confirmations,
             under_way: VecDeque::new(),
             bytes_under_way: 0,
             progress_limit,
@@ -254,9 +258,13 @@ where
     fn answered(&mut self, event: Option<LaneEvent>) -> Result<wire::AppendResult, PeerError> {
         match event {
             Some(LaneEvent::Result(result)) => {
-                self.bytes_under_way -= self.under_way.pop_front().unwrap_or(0);
+                let answer = wire::result_in(result).map_err(|malformed| self.lane.peer.broken(malformed))?;
+                if let Some((bytes, stamp)) = self.under_way.pop_front() {
+                    self.bytes_under_way -= bytes;
+                    self.confirmations.record(self.lane.peer.node_id(), stamp, &answer);
+                }
                 self.deadline = Instant::now() + self.progress_limit;
-                wire::result_in(result).map_err(|malformed| self.lane.peer.broken(malformed))
+                Ok(answer)
             }
             Some(LaneEvent::Failed(message)) => Err(self.lane.peer.broken(message)),
             None => Err(self.lane.peer.broken("the replication stream ended")),
@@ -265,6 +273,7 @@ where
 
     async fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), PeerError> {
         self.sent = Some(request.entries.last().map(|last| last.log_id).or(request.prev_log_id));
+        let stamp = self.confirmations.stamp(&request);
         let append = wire::append_out(request);
         let bytes = prost::Message::encoded_len(&append);
         let request = LaneAppend { lane: self.lane.id, shard: self.lane.shard, append: Some(append) };
@@ -277,7 +286,7 @@ where
         if self.under_way.is_empty() {
             self.deadline = Instant::now() + self.progress_limit;
         }
-        self.under_way.push_back(bytes);
+        self.under_way.push_back((bytes, stamp));
         self.bytes_under_way += bytes;
         Ok(())
     }

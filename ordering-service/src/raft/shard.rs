@@ -21,7 +21,12 @@ use openraft::{
 };
 use tokio::time::Instant;
 
-use super::{compaction::Compaction, wire};
+use super::{
+    compaction::Compaction,
+    confirmations::{Confirmations, Stamp},
+    reach::is_quorum,
+    wire,
+};
 use crate::{
     storage::{
         ShardReader, Snapshot, StateMachine,
@@ -48,6 +53,7 @@ pub struct Shard {
     id: ShardId,
     pub(super) raft: Raft,
     reader: ShardReader,
+    confirmations: Arc<Confirmations>,
     server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
     /// The last log entry that was on disk when the node started.
@@ -84,10 +90,20 @@ pub struct Progress {
 
 impl Shard {
     /// Wraps a running Raft group.
-    pub fn new(id: ShardId, raft: Raft, reader: ShardReader) -> Self {
+    pub fn new(id: ShardId, raft: Raft, reader: ShardReader, confirmations: Arc<Confirmations>) -> Self {
         let started_with = raft.metrics().borrow_watched().last_log_index;
         let (server, data, feature_level) = (raft.server_metrics(), raft.data_metrics(), AtomicU32::new(0));
-        Self { id, server, data, raft, reader, started_with, feature_level, erase_upto: AtomicU64::new(0) }
+        Self {
+            id,
+            server,
+            data,
+            raft,
+            reader,
+            confirmations,
+            started_with,
+            feature_level,
+            erase_upto: AtomicU64::new(0),
+        }
     }
 
     pub fn id(&self) -> ShardId {
@@ -236,14 +252,46 @@ impl Shard {
 
     /// Up to where the log has to be applied for a read to see everything that was accepted before, if this node leads.
     pub(crate) async fn read_index(&self) -> Result<ReadIndex, Stopped> {
+        let reads = self.confirmations.begin_read();
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _)) => Ok(ReadIndex::ReadLogId(wire::log_id_out(read.log_id()))),
+            Ok((read, _)) => {
+                // A read log id is at least the first entry of its leader, so it has that leader's term.
+                let term = read.log_id().committed_leader_id().term;
+                Ok(if self.is_confirmed(Stamp { term, reads }).await {
+                    ReadIndex::ReadLogId(wire::log_id_out(read.log_id()))
+                } else {
+                    ReadIndex::NoQuorum("no quorum has answered since the read began".into())
+                })
+            }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                 Ok(ReadIndex::LeaderNodeId(to.leader_id.unwrap_or(0)))
             }
             Err(RaftError::APIError(other)) => Ok(ReadIndex::NoQuorum(other.to_string())),
             Err(RaftError::Fatal(why)) => Err(self.stopped(why)),
         }
+    }
+
+    /// Waits until a quorum has confirmed the leadership since `read` began; [`super::confirmations`] says why openraft's word is not enough.
+    /// Whenever openraft is right, this is so already.
+    async fn is_confirmed(&self, read: Stamp) -> bool {
+        let mut changes = self.confirmations.changes();
+        let confirmed = async {
+            loop {
+                let mut nodes = self.confirmations.since(read);
+                {
+                    let server = self.server.borrow_watched();
+                    nodes.insert(server.id);
+                    if is_quorum(server.membership_config.membership(), &nodes) {
+                        return true;
+                    }
+                }
+                if changes.changed().await.is_err() {
+                    return false;
+                }
+            }
+        };
+        let lease = Duration::from_millis(self.raft.config().election_timeout_max);
+        tokio::time::timeout(lease, confirmed).await.unwrap_or(false)
     }
 
     /// Has the log purged up to `index` however short it is, because it holds deleted messages.

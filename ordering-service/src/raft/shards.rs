@@ -8,6 +8,7 @@ use std::{
 use service_kit::rng::Randomness;
 
 use super::{
+    confirmations::Confirmations,
     identity::Cluster,
     network::ShardNetwork,
     peer::Peers,
@@ -56,16 +57,18 @@ impl Shards {
         let mut shards = Vec::new();
         for id in 0..=cluster.data_shards {
             let opened = parts.storage.shard(id)?;
+            let confirmations = Arc::new(Confirmations::default());
             let network = ShardNetwork {
                 shard: id,
                 peers: parts.peers.clone(),
                 timing: parts.timing.clone(),
                 randomness: parts.randomness.fork(),
+                confirmations: confirmations.clone(),
             };
             let node_id = parts.peers.identity().node_id;
             let raft = Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine).await;
             let raft = raft.map_err(|e| StartError::Raft { shard: id, message: e.to_string() })?;
-            shards.push(Arc::new(Shard::new(id, raft, opened.reader)));
+            shards.push(Arc::new(Shard::new(id, raft, opened.reader, confirmations)));
         }
         Ok(Self(shards))
     }

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use mls_client::GroupKind;
-use testbed::{load::Load, wait::until};
-use tokio::time::sleep;
+use concordat_proto::ordering::v1::LocateRequest;
+use mls_client::{GroupId, GroupKind};
+use testbed::{load::Load, ordering::OrderingClient, wait::until};
+use tokio::time::{sleep, timeout};
 
 use crate::{
     dishonest,
@@ -39,6 +40,8 @@ pub enum Case {
     SlowSnapshot,
     /// A node next to the leader is down, and its machine refuses connections.
     NeighbourDown,
+    /// A leader is cut off and deposed. While it is asked for a linearizable read, old answers of its followers arrive.
+    DelayedAnswers,
     /// All machines stand still for a night.
     Night,
     /// Under access control, a member of an mls group poses as others, is removed, and tries to come back.
@@ -81,12 +84,54 @@ impl Case {
                 world.end_node(others[0], End::Killed)?;
                 sleep(Duration::from_secs(1)).await;
             }
+            Self::DelayedAnswers => delayed_answers(world).await?,
             Self::DishonestMember => dishonest::play(world, GroupKind::Mls).await?,
             Self::DishonestDemlsMember => dishonest::play(world, GroupKind::Demls).await?,
             Self::Night => machine::stand_still(Duration::from_secs(8 * 3600)),
         }
         Ok(load.progress(ANSWERS, SERVED_WITHIN).await?)
     }
+}
+
+/// The first answer commits an entry, of which the leader then wants to notify the other follower. The second answer must not count for that
+/// notice. This happens in the directory, where the load adds no further entries.
+async fn delayed_answers(world: &World) -> anyhow::Result<()> {
+    const ROUND_TRIP: Duration = Duration::from_millis(50);
+    let old = until("a leader", SERVED_WITHIN, || world.leader(0)).await?;
+    let (party, wire, ground) = (Party::try_from(old)?, world.wire(), world.ground());
+    let others = [party % 3 + 1, (party + 1) % 3 + 1];
+    let (deposed, rest): (Vec<_>, Vec<_>) = ground.members.iter().partition(|member| member.id == old);
+    let [at_old, at_others] = [&deposed, &rest].map(|members| {
+        OrderingClient::through(
+            ground.caller.clone(),
+            members.iter().map(|member| member.address.clone()).collect(),
+        )
+    });
+    let [warm, under_way, accepted] = ["warm", "under way", "accepted"].map(GroupId::new);
+    at_old.assign(&warm?, 1, SERVED_WITHIN).await?;
+    sleep(2 * ROUND_TRIP).await;
+
+    others.iter().for_each(|other| wire.cut(*other, party));
+    let _ = timeout(ROUND_TRIP, at_old.assign(&under_way?, 1, Duration::ZERO)).await;
+    others.iter().for_each(|other| wire.cut(party, *other));
+    let leads = |id: Party| world.node(id.into())?.shards.get()?.get(0)?.progress().leads_in;
+    until("another leader", SERVED_WITHIN, || others.into_iter().find_map(leads)).await?;
+    let accepted = accepted?;
+    at_others.assign(&accepted, 1, SERVED_WITHIN).await?;
+
+    let mut asked = at_old.wire(&deposed[0].address);
+    let (read, ()) = tokio::join!(
+        asked.locate(LocateRequest { group_id: accepted.to_bytes(), linearizable: true }),
+        async {
+            for other in others {
+                sleep(ROUND_TRIP).await;
+                wire.deliver_answers(other, party);
+            }
+        }
+    );
+    let is_stale = read.is_ok_and(|answer| !answer.get_ref().found);
+    anyhow::ensure!(!is_stale, "a linearizable read misses what was accepted before it began");
+    Ok(())
 }
 
 /// One snapshot is enough for the node that replaces `old`: the log behind it is still there.

@@ -92,7 +92,7 @@ struct State {
     knocks: BTreeMap<(Party, Party), (u64, u32)>,
     standing: BTreeMap<Party, Standing>,
     listeners: BTreeMap<String, Listener>,
-    /// The two directions of a connection have numbers that differ in the last bit.
+    /// The two directions of a connection have numbers that differ in the last bit, which is 0 from the dialer.
     pipes: BTreeMap<u64, Pipe>,
     /// Connections that nobody took. Dropped without the lock, because they say good-bye.
     unwanted: Vec<Io>,
@@ -226,6 +226,17 @@ impl Wire {
                 if let Some(writer) = pipe.writer.take() {
                     writer.wake();
                 }
+            }
+        });
+    }
+
+    /// Delivers what waits at a cut, but only in the connections that `to` has dialed. The way stays cut.
+    pub fn deliver_answers(&self, from: Party, to: Party) {
+        self.change(|state| {
+            let answers = |id: u64, pipe: &Pipe| id % 2 == 1 && (pipe.from, pipe.to) == (from, to);
+            for (_, pipe) in state.pipes.iter_mut().filter(|(id, pipe)| answers(**id, pipe)) {
+                pipe.arrived.append(&mut pipe.under_way);
+                pipe.reader.take().into_iter().for_each(Waker::wake);
             }
         });
     }

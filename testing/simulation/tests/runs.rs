@@ -65,6 +65,11 @@ fn a_node_that_reads_a_snapshot_slowly_catches_up() {
 }
 
 #[test]
+fn delayed_answers_confirm_no_read_at_a_deposed_leader() {
+    holds("delayed-answers");
+}
+
+#[test]
 fn machines_that_stood_still_for_a_night_go_on_at_once() {
     holds("night");
 }
