@@ -29,7 +29,7 @@ help: ## List the commands
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: ready ## Real processes and MLS groups, with TLS and tokens: a leader's crash, then a partition that heals; prove the result
+demo: ready ## Real processes and MLS groups, with TLS and tokens: a leader's crash, a partition that heals, a voyage; prove the result
 	$(CARGO) build $(PROGRAMS)
 	$(TARGET_DIR)/debug/concordat-demo $(ARGS)
 
@@ -76,7 +76,7 @@ test-programs: programs
 	$(CARGO) test --locked --workspace --no-run
 
 .PHONY: test
-test: programs ## Run the Rust tests, those on real processes included, and check the chart; CONCORDAT_SEED=7 repeats a run
+test: programs ## Run the Rust tests, those on real processes included, and check the chart; SLOW=1 adds the slowest, CONCORDAT_SEED=7 repeats a run
 	@CARGO="$(CARGO)" scripts/test.sh $(ARGS)
 
 .PHONY: features
@@ -90,13 +90,13 @@ references: programs ## Write docs/api-reference.md and docs/settings.md again, 
 	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --test processes references::
 
 .PHONY: nightly
-nightly: ## Everything that is too slow for every change: new seeds, planted bugs, all packages and Kubernetes, installation, fuzzing, a rolling upgrade; hours
-	$(MAKE) --keep-going new-seeds bugs packages kubernetes install-check fuzz upgrade-check
+nightly: ## Everything that is too slow for every change: new seeds, planted bugs, feature sets, the mesh, all packages, Kubernetes, installation, fuzzing, a rolling upgrade; hours
+	$(MAKE) --keep-going new-seeds bugs features demo-mesh packages kubernetes install-check fuzz upgrade-check
 
 .PHONY: new-seeds
-new-seeds: ## The tests, the search of the fork rules and an hour of simulation, from one new seed
+new-seeds: ## All tests, the search of the fork rules and an hour of simulation, from one new seed
 	@source scripts/run.sh; trap report EXIT; \
-		CONCORDAT_TIMINGS=8 $(MAKE) --keep-going test search || failed=1; \
+		SLOW=1 CONCORDAT_TIMINGS=8 $(MAKE) --keep-going test search || failed=1; \
 		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--from $$CONCORDAT_SEED --within 3600" && exit $${failed:-0}
 
 .PHONY: packages
@@ -117,9 +117,9 @@ fuzz: ready ## Fuzz the parsers with libFuzzer, under a cap on memory; `make tes
 	testing/fuzz/run $(ARGS)
 
 .PHONY: upgrade-check
-upgrade-check: programs ## A rolling upgrade from the programs of the last release, under load and with that release's clients
-	old=$${CONCORDAT_OLD_BIN_DIR:-$$(scripts/old-programs.sh)}; \
-		CONCORDAT_OLD_BIN_DIR=$$old CARGO="$(CARGO)" scripts/test.sh --test processes a_rolling_upgrade
+upgrade-check: programs ## A rolling upgrade from the programs of the last release, under load and with its clients. From then on `make test` has it, too
+	[[ -n $${CONCORDAT_OLD_BIN_DIR:-} ]] || scripts/old-programs.sh
+	CARGO="$(CARGO)" scripts/test.sh --test processes a_rolling_upgrade
 
 .PHONY: simulate
 simulate: ready ## Clusters on simulated machines, in which things go wrong as a seed says; SEEDS=200, FAST=1 for a night, or one alone: SEED=7

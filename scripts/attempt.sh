@@ -3,13 +3,13 @@
 #
 # A check that fails is final, unless .config/depends-on-load.txt names it and explains every failure in its output: then it gets one more
 # try. Second tries, and lines with the word SKIPPED, are added to the file that TEST_REPORT names; the last lines of a check that has failed,
-# to the one that TEST_FAILURES names.
+# to the one that TEST_FAILURES names; and its seconds, to the one that TEST_TIMES names.
 set -uo pipefail
 list=$(dirname "${BASH_SOURCE[0]}")/../.config/depends-on-load.txt
 name=$1 minutes=$2
 shift 2
 log=$(mktemp)
-trap 'rm -f "$log"' EXIT
+trap 'rm -f "$log"; echo "$SECONDS $name" >>"${TEST_TIMES:-/dev/null}"' EXIT
 
 try() {
   # In the background, so that Ctrl-C can be passed on: timeout ends the whole process group, servers included.

@@ -11,6 +11,13 @@ shift
 # Each of these tests runs a whole cluster of processes under load. With more at once, the clusters do little but elect leaders.
 [[ ${program##*/} != processes-* ]] || export RUST_TEST_THREADS=$(($(getconf _NPROCESSORS_ONLN) + 1))
 
+if [[ -n ${WITHOUT_NIGHTLY_TESTS:-} ]]; then
+  mapfile -t nightly < <(awk '/^[^#]/ { print "--skip=" $1 }' "$scripts/../.config/nightly-tests.txt")
+  set -- "$@" "${nightly[@]}"
+  # One timing of each simulated case. Set for that program alone: real nodes would warn of a misspelt CONCORDAT_TIMING.
+  [[ ${program##*/} != runs-* ]] || export CONCORDAT_TIMINGS=${CONCORDAT_TIMINGS:-1}
+fi
+
 tests=$("$program" "$@" --list | sed -n 's/: test$//p')
 [[ -n $tests ]] || exit 0
 mapfile -t alone < <(grep -Ff <(awk '/^[^#]/ { print $1 }' "$scripts/../.config/depends-on-load.txt") <<<"$tests")

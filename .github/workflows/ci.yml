@@ -30,6 +30,15 @@ jobs:
             ~/.cache/concordat/tools
           key: tools-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
           restore-keys: tools-${{ runner.os }}-
+      # The rolling upgrade runs if the programs of the last release are there. nightly.yml builds them, and the paths have to be its paths.
+      - uses: actions/cache/restore@v5
+        with:
+          path: |
+            ~/.cache/concordat/rocksdb-*
+            ~/.cache/concordat/programs-*
+            ~/.cache/concordat/tools
+          key: nightly-upgrade-check-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
+          restore-keys: nightly-upgrade-check-
       - run: .ci/run
         env:
           # No later run gets what the compiler would keep.
@@ -42,7 +51,7 @@ jobs:
             make test ARGS="--test processes -- full_file_system:: failing_disk::" | tee "$RUNNER_TEMP/disks"
           grep -q '^Repeat this run.* Nothing was skipped' "$RUNNER_TEMP/disks"
 
-  # `.ci/run` leaves the longest of these tests out.
+  # `.ci/run` leaves out the tests in Chromium and the slowest others.
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -60,7 +69,7 @@ jobs:
         env:
           CARGO_INCREMENTAL: 0
 
-  # `.ci/run` has only the quick steps of this, and skips them where it cannot start a Kubernetes of its own.
+  # `.ci/run` only renders the chart.
   kubernetes:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
