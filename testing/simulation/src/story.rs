@@ -134,7 +134,7 @@ async fn tell(Story { seed, without, syncs, case }: Story) -> anyhow::Result<Out
         sync_takes: Duration::from_micros(rng.random_range(50..5_000)),
         syncs,
         shortens_logs: case.is_some() || rng.random_ratio(1, POLICIES_ONE_IN),
-        members_only: matches!(case, Some(Case::DishonestMember | Case::DishonestDemlsMember)),
+        has_older_nodes: !matches!(case, Some(Case::DishonestMember | Case::DishonestDemlsMember)),
     };
     let wire = Wire::begin(seed::rng(seed, 2), way)?;
     let rules = Rules::default();

@@ -93,8 +93,8 @@ pub struct Common {
     pub syncs: Syncs,
     /// Leaders look for logs to shorten all the time.
     pub shortens_logs: bool,
-    /// Gateways enforce access control, and one alone serves DeMLS groups, too.
-    pub members_only: bool,
+    /// Some nodes know only an older feature level until they are restarted.
+    pub has_older_nodes: bool,
 }
 
 /// Called in every process after each of its steps, with the node if it is one.
@@ -189,8 +189,7 @@ impl World {
             segment_bytes: 1 << rng.random_range(12..20),
             ..Config::local(id, process.dir.clone())
         };
-        // At first some are of an older version, until they are restarted. Not under access control, which rests on the newest rules.
-        let rules = if process.lives == 1 && rng.random_ratio(1, 6) && !self.common.members_only {
+        let rules = if process.lives == 1 && rng.random_ratio(1, 6) && self.common.has_older_nodes {
             rng.random_range(0..NEWEST_RULES)
         } else {
             NEWEST_RULES
@@ -229,7 +228,6 @@ impl World {
             (process.stop.clone(), process.dir.join("db"), Times::of(self.common.timing));
         let (id, store) = (process.gateway.clone(), process.store.clone());
         let streams = DimlsParts { peers: peers.clone(), ..DimlsParts::new(process.dir.join("streams")) };
-        let members_only = self.common.members_only;
         self.launch(format!("gateway-{number}"), process, async move {
             let listen = async |port| match network.listen(gateway_address(number, port)).await {
                 Ok(incoming) => incoming,
@@ -238,11 +236,9 @@ impl World {
             let (incoming, relay) = (listen(API_PORT).await, listen(RELAY_PORT).await);
             let mut parts = Parts::new(ordering, incoming, network.clone(), Randomness::from_os());
             parts.site = site(party);
-            parts.members_only = members_only;
+            parts.members_only = true;
             parts.dimls = Some(streams);
-            if !peers.is_empty() || members_only {
-                parts.demls = Some(DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) });
-            }
+            parts.demls = Some(DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) });
             let gateway = match Gateway::start(parts) {
                 Ok(gateway) => gateway,
                 Err(error) => panic!("gateway {number} does not start: {error}"),

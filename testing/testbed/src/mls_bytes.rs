@@ -72,7 +72,7 @@ pub fn header(wire_format: u16) -> Vec<u8> {
 }
 
 /// A vector with its length in front (RFC 9420 section 2.1.2).
-fn put_vector(message: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put_vector(message: &mut Vec<u8>, bytes: &[u8]) {
     match bytes.len() {
         length @ 0..64 => message.put_u8(length as u8),
         length @ 64..16384 => message.put_u16(0x4000 | length as u16),

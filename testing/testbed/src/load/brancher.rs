@@ -1,6 +1,6 @@
 //! One client of one group with branches: it stands at one gateway, goes on wherever that lets it, and notes what it was told.
 //!
-//! Its messages are private and its tree is hidden, so that gateways see nothing of the members: no removal is ever owed.
+//! Its messages are private and its tree never changes, so no removal is ever owed.
 
 use std::{
     sync::{
@@ -30,10 +30,10 @@ use crate::{
     cluster::Dialer,
     history::{BranchCall, History, Told},
     limits::{ANSWER_DEADLINE, RETRY_PAUSE},
-    mls_bytes::{ContentType, group_info, private_message},
+    mls_bytes::{ContentType, private_message},
 };
 
-use super::rest;
+use super::{rest, tree::Tree};
 
 /// How long a client reads to find out where its group stands.
 const LOOK: Duration = Duration::from_secs(5);
@@ -59,6 +59,7 @@ pub(super) struct Brancher {
     accepted: Arc<AtomicU64>,
     provisional: Arc<AtomicU64>,
     group: GroupId,
+    tree: Arc<Tree>,
     gateway: String,
     dialer: Dialer,
     channel: Channel,
@@ -82,7 +83,7 @@ impl Brancher {
         history: Arc<History>,
         accepted: Arc<AtomicU64>,
         provisional: Arc<AtomicU64>,
-        group: GroupId,
+        (group, tree): (GroupId, Arc<Tree>),
         (gateway, dialer): (String, Dialer),
         name: String,
         (message_bytes, rest): (usize, Duration),
@@ -93,6 +94,7 @@ impl Brancher {
             accepted,
             provisional,
             group,
+            tree,
             channel: dialer.channel(&gateway),
             gateway,
             dialer,
@@ -130,7 +132,7 @@ impl Brancher {
 
     /// All clients of a group create it with the same bytes: one does, the others are told so.
     async fn create(&mut self, stop: &CancellationToken) {
-        let group_info = group_info(self.group.as_bytes(), 0);
+        let group_info = self.tree.group_info(0);
         let state = hash::create_state_id(&self.group, 0, &group_info);
         let request =
             CreateGroupRequest { group_info: group_info.clone(), kind: WireKind::Demls.into(), policy: None };
@@ -152,13 +154,17 @@ impl Brancher {
     }
 
     async fn attempt(&mut self, draft: &Draft) -> Told {
-        let message = match &draft.content {
-            Content::Commit(commit) => commit.message.clone(),
-            Content::Application { message } => message.clone(),
+        let (message, group_info) = match &draft.content {
+            Content::Commit(commit) => (commit.message.clone(), commit.group_info.clone()),
+            Content::Application { message } => (message.clone(), Bytes::new()),
             other => unreachable!("no client draws a {:?}", other.kind()),
         };
-        let request =
-            SubmitRequest { message, parent_state_id: draft.parent.to_bytes(), ..SubmitRequest::default() };
+        let request = SubmitRequest {
+            message,
+            group_info,
+            parent_state_id: draft.parent.to_bytes(),
+            ..SubmitRequest::default()
+        };
         let answer = self.client().submit(self.named(request)).await;
         let told = match answer.map(|answer| answer.into_inner().outcome) {
             Ok(Some(outcome)) => told(outcome),
@@ -246,7 +252,7 @@ impl Brancher {
             Content::Commit(Commit {
                 message: wrapped(ContentType::Commit),
                 welcome: Bytes::new(),
-                group_info: Bytes::new(),
+                group_info: self.tree.group_info(epoch + 1),
                 recipients: Vec::new(),
             })
         };

@@ -4,6 +4,7 @@ mod brancher;
 mod reader;
 mod route;
 mod subscriber;
+mod tree;
 mod worker;
 
 use std::{
@@ -46,8 +47,7 @@ pub struct LoadOptions {
     pub clients_per_group: usize,
     /// Clients beside them that race for each group through gateways.
     pub gateway_clients_per_group: usize,
-    /// Groups with branches (DeMLS), beside the others. Each has two clients at every gateway. Only at insecure clusters:
-    /// these groups publish no ratchet tree, without which a DeMLS group has no members.
+    /// Groups with branches (DeMLS), beside the others. Each has two clients at every gateway, all in the name of its one member.
     pub branching_groups: usize,
     /// Every gateway has a subscriber for each group without branches, too.
     pub gateway_subscribers: bool,
@@ -196,6 +196,8 @@ impl Load {
         for number in 0..options.branching_groups {
             let name = format!("branching-{number}-{:08x}", draw.next_u32());
             let group = GroupId::new(name.into_bytes()).expect("a short name is a group id");
+            let member = format!("member-{number}");
+            let tree = Arc::new(tree::Tree::new(group.clone(), &member));
             for (place, gateway) in gateways.iter().enumerate() {
                 for twin in 0..2 {
                     let part = u64::MAX / 2 + (number * 1000 + place * 2 + twin) as u64;
@@ -203,9 +205,9 @@ impl Load {
                         Arc::clone(&history),
                         Arc::clone(&accepted),
                         Arc::clone(&provisional),
-                        group.clone(),
+                        (group.clone(), Arc::clone(&tree)),
                         (gateway.clone(), caller.clone()),
-                        format!("client-{place}-{twin}"),
+                        member.clone(),
                         (options.message_bytes, options.rest),
                         seed::rng(options.seed, part),
                     );

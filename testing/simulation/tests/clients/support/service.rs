@@ -62,7 +62,7 @@ impl Service {
             sync_takes: Duration::ZERO,
             syncs: Syncs::Sound,
             shortens_logs: true,
-            members_only: true,
+            has_older_nodes: false,
         };
         let wire = Wire::begin(testbed::seed::rng(seed, 2), LOCAL).unwrap();
         let world = World::new(wire, "servers".into(), common, Arc::new(|_| {}));
