@@ -11,6 +11,7 @@ use tokio::{net::TcpStream, time::timeout};
 use crate::{
     direction::Direction,
     limits::CONNECT_TIMEOUT,
+    narrow,
     pipe::{End, carry},
     timer::Timer,
 };
@@ -56,7 +57,14 @@ impl Route {
     async fn dial(&self, begun: Instant) -> io::Result<TcpStream> {
         let mut timer = Timer::new()?;
         self.there.arrive(self.there.send(0, begun), &mut timer).await?;
-        let dialed = match timeout(CONNECT_TIMEOUT, TcpStream::connect(&self.target)).await {
+        let connecting = async {
+            if self.there.is_narrow {
+                narrow::connect(&self.target).await
+            } else {
+                TcpStream::connect(&self.target).await
+            }
+        };
+        let dialed = match timeout(CONNECT_TIMEOUT, connecting).await {
             Ok(dialed) => dialed,
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         };

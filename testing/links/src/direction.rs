@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::watch;
 
-use crate::{quality::Quality, timer::Timer};
+use crate::{limits::SEGMENT_BYTES, quality::Quality, timer::Timer};
 
 /// What a cut does to connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +34,8 @@ pub(crate) struct Direction {
     line: Mutex<Line>,
     gate: watch::Sender<Gate>,
     arrived: AtomicU64,
+    segments: AtomicU64,
+    pub(crate) is_narrow: bool,
 }
 
 #[derive(Debug)]
@@ -45,7 +47,7 @@ struct Line {
 }
 
 impl Direction {
-    pub(crate) fn new(seed: u64, number: u64) -> Self {
+    pub(crate) fn new(seed: u64, number: u64, is_narrow: bool) -> Self {
         let now = Instant::now();
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         rng.set_stream(number);
@@ -53,6 +55,8 @@ impl Direction {
             line: Mutex::new(Line { quality: Quality::default(), free_at: now, rng }),
             gate: watch::Sender::new(Gate::Open { since: now }),
             arrived: AtomicU64::new(0),
+            segments: AtomicU64::new(0),
+            is_narrow,
         }
     }
 
@@ -92,7 +96,13 @@ impl Direction {
         self.arrived.load(Ordering::Relaxed)
     }
 
+    /// Segments that have arrived so far.
+    pub(crate) fn segments(&self) -> u64 {
+        self.segments.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn count(&self, bytes: usize) {
+        self.segments.fetch_add(bytes.div_ceil(SEGMENT_BYTES) as u64, Ordering::Relaxed);
         self.arrived.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
@@ -123,6 +133,12 @@ impl Direction {
         }
     }
 
+    /// Completes when this direction is not cut.
+    pub(crate) async fn open(&self) {
+        // The sender of the gate is `self`, and so cannot be gone.
+        let _ = self.gate.subscribe().wait_for(|gate| matches!(gate, Gate::Open { .. })).await;
+    }
+
     /// Completes when this direction resets its connections.
     pub(crate) async fn reset(&self) {
         let closed = self.gate.subscribe().wait_for(|gate| *gate == Gate::Closed(Cut::Reset)).await.is_ok();
@@ -139,7 +155,7 @@ mod tests {
     #[test]
     fn the_same_seed_draws_the_same_jitter() {
         let draw = |seed| {
-            let direction = Direction::new(seed, 3);
+            let direction = Direction::new(seed, 3, false);
             let jitter = Duration::from_millis(5);
             direction.set_quality(Quality { jitter, ..Quality::default() });
             let at = Instant::now() + Duration::from_secs(1);
@@ -152,7 +168,7 @@ mod tests {
 
     #[test]
     fn what_is_sent_waits_until_the_line_is_free() {
-        let direction = Direction::new(1, 0);
+        let direction = Direction::new(1, 0, false);
         let (delay, bandwidth) = (Duration::from_millis(10), std::num::NonZeroU64::new(1000));
         direction.set_quality(Quality { delay, bandwidth, ..Quality::default() });
         let at = Instant::now() + Duration::from_secs(1);

@@ -7,6 +7,7 @@
 //!
 //! What is emulated, and what is not:
 //! - A direction's connections share its bandwidth, first come, first served. Bytes of one connection stay in order.
+//! - On [narrow](Links::narrow) links they take turns, a segment each, and a sender can get only a few segments ahead of the line.
 //! - The first bytes of a connection wait for the round trip of its handshake. The kernel accepts the caller at once, so `connect`
 //!   itself does not take that time, and does not fail while the link is cut: the connection is silent, or reset, instead.
 //! - A cut that stalls loses what is on its way; it arrives one delay after the link has healed, as if it had been sent again at that
@@ -30,6 +31,7 @@
 mod connection;
 mod direction;
 pub mod limits;
+mod narrow;
 mod network;
 mod pipe;
 mod quality;

@@ -11,6 +11,15 @@ pub(crate) const CONNECTIONS_MAX: usize = 4096;
 /// Bytes that are read from a sender at once.
 pub(crate) const PIECE_BYTES: usize = 16 * 1024;
 
+/// Bytes of one TCP segment on a narrow link, where a piece is one segment.
+pub const SEGMENT_BYTES: usize = 1400;
+
+/// The receive buffer of a narrow link's sockets. The kernel doubles it.
+pub(crate) const NARROW_WINDOW_BYTES: usize = 8 * 1024;
+
+/// A narrow link reads a connection's next segment this long before the previous one has left, so that a late timer leaves no gap.
+pub(crate) const READ_AHEAD: Duration = Duration::from_millis(20);
+
 /// Pieces of one direction of one connection that are on their way.
 pub(crate) const PIECES_MAX: usize = 8192;
 

@@ -17,6 +17,7 @@ use crate::{
     connection::{Route, round_trip},
     direction::{Cut, Direction},
     limits::{ACCEPT_BACKOFF, CONNECTIONS_MAX, DELAY_MAX, SITES_MAX},
+    narrow,
     quality::Quality,
 };
 
@@ -64,7 +65,16 @@ pub struct Links {
 impl Links {
     /// Links between all `sites`, without delay and whole. The same seed draws the same jitter.
     pub fn start(sites: impl IntoIterator<Item = impl Into<String>>, seed: u64) -> Result<Self, LinkError> {
-        let sites: Vec<String> = sites.into_iter().map(Into::into).collect();
+        Self::between(sites.into_iter().map(Into::into).collect(), seed, false)
+    }
+
+    /// [`start`](Self::start) for thin lines, such as a satellite's: sockets have small buffers, and connections share the bandwidth fairly.
+    /// This takes more processor time for each byte.
+    pub fn narrow(sites: impl IntoIterator<Item = impl Into<String>>, seed: u64) -> Result<Self, LinkError> {
+        Self::between(sites.into_iter().map(Into::into).collect(), seed, true)
+    }
+
+    fn between(sites: Vec<String>, seed: u64, are_narrow: bool) -> Result<Self, LinkError> {
         let distinct: std::collections::BTreeSet<_> = sites.iter().collect();
         if sites.is_empty() || sites.len() > SITES_MAX || distinct.len() < sites.len() {
             return Err(LinkError::Sites(format!("{sites:?}")));
@@ -73,7 +83,7 @@ impl Links {
         let directions = pairs
             .filter(|(from, to)| from != to)
             .zip(0..)
-            .map(|(pair, number)| (pair, Arc::new(Direction::new(seed, number))))
+            .map(|(pair, number)| (pair, Arc::new(Direction::new(seed, number, are_narrow))))
             .collect();
         let stop = CancellationToken::new();
         let (runtime, thread) = drive(stop.clone())?;
@@ -95,7 +105,8 @@ impl Links {
         if let Some(address) = open.get(&key) {
             return Ok(address.clone());
         }
-        let listener = StdListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let listener =
+            if there.is_narrow { narrow::listen()? } else { StdListener::bind((Ipv4Addr::LOCALHOST, 0))? };
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?.to_string();
         let route = Route { there: Arc::clone(there), back: Arc::clone(back), target: target.to_owned() };
@@ -181,6 +192,11 @@ impl Links {
     /// Bytes that have arrived in the direction `from` → `to`, without headers.
     pub fn bytes(&self, from: &str, to: &str) -> Result<u64, LinkError> {
         Ok(self.direction(from, to)?.arrived())
+    }
+
+    /// TCP segments with data that have arrived in the direction `from` → `to`, to estimate the bytes of their headers.
+    pub fn segments(&self, from: &str, to: &str) -> Result<u64, LinkError> {
+        Ok(self.direction(from, to)?.segments())
     }
 
     /// Bytes that have arrived over all links.

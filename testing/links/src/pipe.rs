@@ -7,11 +7,12 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::tcp::{ReadHalf, WriteHalf},
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::sleep_until,
 };
 
 use crate::{
     direction::Direction,
-    limits::{PIECE_BYTES, PIECES_MAX},
+    limits::{PIECE_BYTES, PIECES_MAX, READ_AHEAD, SEGMENT_BYTES},
     timer::Timer,
 };
 
@@ -62,16 +63,26 @@ async fn send(
             break End::Aborted;
         };
         bytes.reserve(PIECE_BYTES);
-        let read = match (&mut from).take(PIECE_BYTES as u64).read_buf(&mut bytes).await {
+        let quality = direction.quality();
+        let takes_turns = direction.is_narrow && quality.bandwidth.is_some();
+        let most = if takes_turns { SEGMENT_BYTES } else { PIECE_BYTES };
+        let read = match (&mut from).take(most as u64).read_buf(&mut bytes).await {
             Ok(0) => break End::Finished,
             Ok(read) => read,
             Err(_) => break End::Aborted,
         };
         drop(permit.split(PIECE_BYTES - read));
+        if direction.is_narrow {
+            // Or what was read during a cut would arrive all at once after it, faster than the line.
+            direction.open().await;
+        }
         last = last.max(direction.send(read, ready.max(Instant::now())));
         // Nobody takes it any more: the other half has ended, and says how.
         if pieces.send((last, Piece::Bytes(bytes.split().freeze(), permit))).await.is_err() {
             return Ok(());
+        }
+        if takes_turns && let Some(next_turn) = last.checked_sub(quality.delay + READ_AHEAD) {
+            sleep_until(next_turn.into()).await;
         }
     };
     // That the sender is gone is told over the link as well, and no faster than its last words.

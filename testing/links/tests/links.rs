@@ -251,6 +251,47 @@ fn a_stalled_link_holds_no_more_than_its_buffer() {
     assert!(taken < limits::BUFFER_BYTES_MIN + kernel, "{taken} bytes were taken");
 }
 
+/// A narrow link of 100 kB/s that is cut, and a connection on which as much was written as the link and the kernel take.
+fn congested() -> (Links, String, TcpStream, usize) {
+    let links = Links::narrow(["a", "b"], 7).unwrap();
+    links.set_both("a", "b", Quality { bandwidth: NonZeroU64::new(100_000), ..Quality::default() }).unwrap();
+    let address = echo(&links);
+    let mut stream = connect(&address);
+    ping(&mut stream).unwrap();
+    links.cut_both("a", "b", Cut::Stall).unwrap();
+    stream.set_write_timeout(Some(300 * MS)).unwrap();
+    let mut taken = 0;
+    while let Ok(written) = stream.write(&[0; 4096]) {
+        taken += written;
+    }
+    (links, address, stream, taken)
+}
+
+#[test]
+fn a_narrow_link_takes_little_during_a_cut_and_keeps_its_rate_after_it() {
+    let (links, _, mut stream, taken) = congested();
+    assert!(taken < limits::BUFFER_BYTES_MIN, "{taken} bytes were taken");
+    let healed = Instant::now();
+    links.heal_all();
+    stream.read_exact(&mut vec![0; taken]).unwrap();
+    assert!(
+        healed.elapsed().as_secs_f64() >= taken as f64 / 100_000.0,
+        "{taken} bytes in {:?}",
+        healed.elapsed()
+    );
+    assert!(links.segments("a", "b").unwrap() > (taken / limits::SEGMENT_BYTES) as u64);
+}
+
+#[test]
+fn on_a_narrow_link_a_short_message_overtakes_the_bulk_of_another_connection() {
+    let (links, address, _bulk, taken) = congested();
+    // So slow that the bulk takes many seconds, however busy this machine is.
+    links.set_both("a", "b", Quality { bandwidth: NonZeroU64::new(5_000), ..Quality::default() }).unwrap();
+    links.heal_all();
+    ping(&mut connect(&address)).unwrap();
+    assert!(links.bytes("a", "b").unwrap() < taken as u64 / 2, "of {taken} bytes");
+}
+
 #[test]
 fn the_end_of_a_connection_travels_over_the_link() {
     let links = links(Quality::delay(20 * MS));
