@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mls_client::{GroupId, Status};
 use testbed::{
     Cluster,
-    check::{FinalLogs, Views, agreed_log, check_access},
+    check::{FinalLogs, Views, agreed_log, check_access, conversation::Order},
 };
 
 use crate::{
@@ -21,7 +21,8 @@ pub(crate) struct Proof {
     pub(crate) epoch: u64,
     pub(crate) authenticator: String,
     pub(crate) entries: usize,
-    pub(crate) read: messages::Read,
+    pub(crate) messages: usize,
+    pub(crate) readings: usize,
 }
 
 /// Proves everything about one group, or adds what is wrong to `findings`.
@@ -44,7 +45,6 @@ pub(crate) async fn prove(
         }
     }
     let views = group.views();
-    wrong.extend(views.disagreements());
     wrong.extend(access(cluster, &group.id, &views, group.members.iter().map(AsRef::as_ref)).await?);
     let log = agreed_log(logs, &group.id).inspect_err(|why| wrong.push((*why).into())).unwrap_or_default();
     let (timeline, epoch) = (group.roster.timeline(), views.first().map_or(0, |view| view.epoch));
@@ -54,6 +54,10 @@ pub(crate) async fn prove(
     if timeline.newest() != Some((epoch, &views.members())) {
         wrong.push("the founder's list of members is not the group's".into());
     }
+    let conversation = messages::of_log(group, log, &timeline, &mut wrong);
+    let clients = group.members.iter().map(|member| &member.client);
+    let verdict = conversation.check_clients(clients, &group.id, Order::Causal);
+    wrong.extend(verdict.faults.iter().map(ToString::to_string));
     findings.extend(wrong.iter().map(|what| format!("{}: {what}", group.name)));
     Ok(Proof {
         name: group.name.clone(),
@@ -61,7 +65,8 @@ pub(crate) async fn prove(
         epoch,
         authenticator: views.authenticator(),
         entries: log.len(),
-        read: messages::prove(group, log, &timeline, findings),
+        messages: conversation.said.len(),
+        readings: verdict.readings,
     })
 }
 

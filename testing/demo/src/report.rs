@@ -19,7 +19,7 @@ pub(crate) fn print(
 ) {
     println!("{}", figures(groups, tally, crash, retried));
     println!("{}", proved(proofs));
-    let readings: usize = proofs.iter().map(|proof| proof.read.readings).sum();
+    let readings: usize = proofs.iter().map(|proof| proof.readings).sum();
     let claim = format!(
         "all members of each of the {} groups are in one epoch with one epoch authenticator, all nodes hold the same logs,\n\
          and every application message was decrypted by everyone entitled to it ({readings} readings).",
@@ -87,8 +87,8 @@ fn proved(proofs: &[Proof]) -> Table {
             proof.epoch.to_string(),
             format!("{}...", proof.authenticator),
             proof.entries.to_string(),
-            proof.read.messages.to_string(),
-            proof.read.readings.to_string(),
+            proof.messages.to_string(),
+            proof.readings.to_string(),
         ]);
     }
     table

@@ -10,7 +10,10 @@ use anyhow::Context;
 use mls_client::{Client, GroupId, GroupKind, NewGroup, Options, Randomness, Running, Store};
 use testbed::{
     Cluster,
-    check::{Views, check_access},
+    check::{
+        Views, check_access,
+        conversation::{Conversation, Order, Verdict},
+    },
     wait::until,
 };
 use tokio::{
@@ -26,14 +29,12 @@ const JOIN: Duration = Duration::from_secs(300);
 const STANDSTILL: Duration = Duration::from_secs(180);
 /// Between two looks at the group.
 const LOOK: Duration = Duration::from_millis(200);
-/// More than anybody says.
-const ALL: usize = 100_000;
 
 /// The group, and all its members.
 pub(crate) struct Beside {
     group: GroupId,
     members: Vec<(Client, Running)>,
-    said: Vec<Vec<u8>>,
+    conversation: Conversation,
     /// What is under way.
     acts: JoinSet<()>,
 }
@@ -61,7 +62,7 @@ impl Beside {
             .context("creating the DeMLS group")?;
         let others: Vec<_> = members[1..].iter().map(|(client, _)| client.id().clone()).collect();
         founder.invite(&group, &others).await.context("inviting to the DeMLS group")?;
-        let beside = Beside { group, members, said: Vec::new(), acts: JoinSet::new() };
+        let beside = Beside { group, members, conversation: Conversation::default(), acts: JoinSet::new() };
         let all = beside.members.len();
         until("all members to join the DeMLS group".to_owned(), JOIN, || {
             (beside.views().0.len() == all).then_some(())
@@ -74,9 +75,10 @@ impl Beside {
     pub(crate) fn act(&mut self, round: usize) {
         let all = self.members.len();
         let body = format!("round {round} of the DeMLS group").into_bytes();
-        self.said.push(body.clone());
         let (speaker, updater) =
             (self.members[round % all].0.clone(), self.members[(round / all) % all].0.clone());
+        let everybody = self.members.iter().map(|(client, _)| client.id().as_bytes().to_vec()).collect();
+        self.conversation.say(speaker.id().as_bytes(), body.clone(), everybody);
         let group = self.group.clone();
         self.acts.spawn(async move {
             // Without an answer it stays in the outbox, and is sent later.
@@ -110,8 +112,8 @@ impl Beside {
     /// Waits until it is settled and everybody has read everything, as long as anything changes.
     pub(crate) async fn settle(&self) -> anyhow::Result<()> {
         let (mut last, mut changed) = (String::new(), Instant::now());
-        while !self.is_settled() || self.missing() > 0 {
-            let now = format!("{}; {} readings missing", self.views(), self.missing());
+        while !self.is_settled() || self.verdict().missing() > 0 {
+            let now = format!("{}; {} readings missing", self.views(), self.verdict().missing());
             if now != last {
                 (last, changed) = (now, Instant::now());
             }
@@ -121,19 +123,16 @@ impl Beside {
         Ok(())
     }
 
-    /// How many readings are missing: everybody has to read everything.
-    pub(crate) fn missing(&self) -> usize {
-        let lacks = |client: &Client| {
-            let read = client.messages(&self.group, 0, ALL).unwrap_or_default();
-            self.said.iter().filter(|body| !read.iter().any(|message| message.body == **body)).count()
-        };
-        self.members.iter().map(|(client, _)| lacks(client)).sum()
+    /// Whether everybody has read everything, once and in order.
+    pub(crate) fn verdict(&self) -> Verdict {
+        let clients = self.members.iter().map(|(client, _)| client);
+        self.conversation.check_clients(clients, &self.group, Order::Causal)
     }
 
     /// The group in words.
     pub(crate) fn told(&self) -> String {
         let views = self.views();
         let epoch = views.0.iter().map(|(_, view)| view.epoch).max().unwrap_or_default();
-        format!("{} members, epoch {epoch}, {} messages", self.members.len(), self.said.len())
+        format!("{} members, epoch {epoch}, {} messages", self.members.len(), self.conversation.said.len())
     }
 }

@@ -128,7 +128,7 @@ async fn play(dir: &std::path::Path, seed: u64, times: &Times) -> anyhow::Result
     members.say_last_words(AWAY)?;
     members.update_all(AWAY)?;
     said("everybody has said a last word, and made a last UPDATE");
-    let everywhere = |members: &Members| members.misread(AWAY) + members.stale_pairs(AWAY);
+    let everywhere = |members: &Members| members.verdict().missing() + members.stale_pairs(AWAY);
     if let Err(error) = members.wait("everything is everywhere", everywhere).await {
         said(&format!("NOT TRUE: {error:#}"));
     }

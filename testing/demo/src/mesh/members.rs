@@ -1,7 +1,7 @@
 //! Twelve members, each with a state file of its own, at the gateways in turn.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -16,7 +16,10 @@ use mls_client::{
     },
 };
 use service_kit::clock::{ManualClock, SharedClock, WallClock};
-use testbed::cluster::Clients;
+use testbed::{
+    check::conversation::{Conversation, Order, Shown, Verdict},
+    cluster::Clients,
+};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -47,8 +50,9 @@ pub(crate) struct Members {
     clock: ManualClock,
     /// Moves the clock.
     pace: Option<AbortOnDropHandle<()>>,
-    /// Every message: who said it and when, by its text.
-    pub(crate) said: BTreeMap<Vec<u8>, (ClientId, Instant)>,
+    /// When each message was sent, by its text.
+    pub(crate) said: BTreeMap<Vec<u8>, Instant>,
+    conversation: Conversation,
     /// What all of them were told.
     pub(crate) delays: Arc<std::sync::Mutex<Heard>>,
 }
@@ -83,6 +87,7 @@ impl Members {
             clock: clock.clone(),
             pace: None,
             said: BTreeMap::new(),
+            conversation: Conversation::default(),
             delays: Arc::default(),
         };
         for (number, id) in ids.into_iter().enumerate() {
@@ -221,7 +226,10 @@ impl Members {
 
     fn say(&mut self, number: usize, text: String) -> anyhow::Result<()> {
         let member = &self.members[number];
-        self.said.insert(text.clone().into_bytes(), (member.id.clone(), Instant::now()));
+        self.said.insert(text.clone().into_bytes(), Instant::now());
+        let readers = self.members.iter().filter(|other| other.at_work.is_some() && other.id != member.id);
+        let readers = readers.map(|reader| reader.id.as_bytes().to_vec()).collect();
+        self.conversation.say(member.id.as_bytes(), text.clone(), readers);
         member.shared.with(|session| session.protect(text.as_bytes())).context("saying something")?;
         Ok(())
     }
@@ -315,23 +323,14 @@ impl Members {
         messages.into_iter().map(|message| (message.sender, message.body)).collect()
     }
 
-    /// Messages of others that those who are there have not read, and readings too many.
-    pub(crate) fn misread(&self, away: usize) -> usize {
-        self.present(away).map(|member| self.missing(member) + self.surplus(member)).sum()
-    }
-
-    /// Messages of others that a member has not read.
-    pub(crate) fn missing(&self, member: &Member) -> usize {
-        let read: BTreeSet<(ClientId, Vec<u8>)> = self.read(member).into_iter().collect();
-        let foreign = self.said.iter().filter(|(_, (who, _))| *who != member.id);
-        foreign.filter(|(text, (who, _))| !read.contains(&(who.clone(), (*text).clone()))).count()
-    }
-
-    /// What a member has read beyond what was said to it once.
-    pub(crate) fn surplus(&self, member: &Member) -> usize {
-        let read = self.read(member);
-        let foreign = self.said.values().filter(|(who, _)| *who != member.id).count();
-        read.len().saturating_sub(foreign - self.missing(member))
+    /// Whether each member has read, once and in order, what the others said while it was there.
+    pub(crate) fn verdict(&self) -> Verdict {
+        let shown =
+            |(sender, body): (ClientId, _)| Shown { sender: sender.as_bytes().to_vec(), body, id: None };
+        let history = |member: &Member| {
+            (member.id.as_bytes().to_vec(), self.read(member).into_iter().map(shown).collect())
+        };
+        self.conversation.check(&self.members.iter().map(history).collect(), Order::Causal)
     }
 
     /// Pairs in which the one has not taken in the other's latest UPDATE.

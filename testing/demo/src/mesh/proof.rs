@@ -31,16 +31,13 @@ pub(crate) fn report(
         ),
         links.most_up < links.links && links.up.len() == links.links,
     );
-    let (missing, surplus) = present().fold((0, 0), |(missing, surplus), member| {
-        (missing + members.missing(member), surplus + members.surplus(member))
-    });
-    let entitled = members.said.len() * (present().count() - 1);
+    let verdict = members.verdict();
     holds(
         format!(
-            "every message reached everyone entitled to it, once: {} messages, {entitled} deliveries, {missing} missing, {surplus} too many",
+            "every message reached everyone entitled to it, once: {} messages, {verdict}",
             members.said.len()
         ),
-        missing == 0 && surplus == 0 && entitled > 0,
+        verdict.holds() && verdict.readings > 0,
     );
     holds(
         format!(
@@ -71,13 +68,13 @@ pub(crate) fn report(
         }),
     );
 
+    let verdict = beside.verdict();
     holds(
         format!(
-            "the DeMLS group beside it is in one state everywhere, and everybody has read everything ({}; {} readings missing)",
-            beside.told(),
-            beside.missing()
+            "the DeMLS group beside it is in one state everywhere, and everybody has read everything ({}; {verdict})",
+            beside.told()
         ),
-        beside.is_settled() && beside.missing() == 0,
+        beside.is_settled() && verdict.holds(),
     );
     holds(
         format!(
@@ -92,9 +89,7 @@ pub(crate) fn report(
         .iter()
         // Whoever stayed away reads late by its own will.
         .filter(|(reader, ..)| *reader != absent.id)
-        .filter_map(|(_, text, at)| {
-            members.said.get(text).map(|(_, said)| at.saturating_duration_since(*said))
-        })
+        .filter_map(|(_, text, at)| members.said.get(text).map(|said| at.saturating_duration_since(*said)))
         .collect();
     delays.sort();
     let at =

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use mls_client::{Change, Committed, Error, GroupKind, Status};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::world::{Group, Said};
+use super::world::Group;
 use crate::world::Member;
 
 /// How long a member waits for an answer. What has none by then goes on in the background.
@@ -26,7 +26,7 @@ pub(super) async fn say(group: &Group, by: &Member, what: &str) {
         _ => group.first_members(),
     };
     let mut deeds = group.deeds();
-    deeds.said.push(Said { body, entitled });
+    deeds.conversation.say(by.id().as_bytes(), body, entitled);
     if !matches!(answer, Ok(Ok(_))) {
         deeds.waiting += 1;
     }

@@ -4,7 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use group_log::{EntryKind, fork::Item};
 use mls_client::{GroupKind, Place};
-use testbed::{check::agreed_log, ordering::WholeLogs};
+use testbed::{
+    check::{
+        agreed_log,
+        conversation::{Conversation, Order},
+    },
+    ordering::WholeLogs,
+};
 
 use super::world::{Deeds, Group};
 use crate::limits::ALL_MESSAGES;
@@ -47,7 +53,6 @@ pub(super) fn prove(group: &Group, logs: &WholeLogs, findings: &mut Vec<String>)
     let deeds = group.deeds();
     deeds.errors.iter().for_each(|error| wrong(error.clone()));
     let members = views.members();
-    views.disagreements().into_iter().for_each(&mut wrong);
     if !views.retain_nothing() {
         wrong(format!("old states are still kept:{views}"));
     }
@@ -57,7 +62,9 @@ pub(super) fn prove(group: &Group, logs: &WholeLogs, findings: &mut Vec<String>)
     for name in deeds.added.difference(&deeds.removed).filter(|name| !members.contains(*name)) {
         wrong(format!("{} was added, and is not a member", told(name)));
     }
-    let readings = prove_readings(group, &deeds, &mut wrong);
+    let clients = group.everybody().map(|member| &member.client).collect::<Vec<_>>();
+    let verdict = with_final_members(group, &deeds).check_clients(clients, &group.id, Order::Causal);
+    verdict.faults.iter().for_each(|fault| wrong(fault.to_string()));
     let marks = same_log(group, logs, &mut wrong);
     Proof {
         name: group.name.clone(),
@@ -66,30 +73,27 @@ pub(super) fn prove(group: &Group, logs: &WholeLogs, findings: &mut Vec<String>)
         authenticator: views.authenticator(),
         ordered: deeds.accepted,
         provisional: deeds.provisional,
-        messages: deeds.said.len(),
-        readings,
+        messages: deeds.conversation.said.len(),
+        readings: verdict.readings,
         marks,
     }
 }
 
-/// Everybody has read what they were entitled to. Returns how many readings that were.
-fn prove_readings(group: &Group, deeds: &Deeds, wrong: &mut impl FnMut(String)) -> usize {
-    let mut read: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>> = BTreeMap::new();
+/// The conversation, with the entitled members corrected for the additions and removals of all sides.
+fn with_final_members(group: &Group, deeds: &Deeds) -> Conversation {
     // Messages of the canonical chain, with the epoch they were sent in.
     let mut canonical: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
     for member in group.everybody() {
-        let Ok(messages) = member.client.messages(&group.id, 0, ALL_MESSAGES) else { continue };
-        for message in messages {
+        for message in member.client.messages(&group.id, 0, ALL_MESSAGES).unwrap_or_default() {
             if let Place::Canonical { .. } = message.place {
-                canonical.insert(message.body.clone(), message.epoch);
+                canonical.insert(message.body, message.epoch);
             }
-            read.entry(member.id().as_bytes().to_vec()).or_default().insert(message.body);
         }
     }
     let joined: BTreeMap<_, _> =
         group.views().0.into_iter().map(|(name, view)| (name, view.joined_epoch)).collect();
-    let mut readings = 0;
-    for said in &deeds.said {
+    let mut conversation = deeds.conversation.clone();
+    for said in &mut conversation.said {
         // Who was removed on some side may have been gone before it came. Who was added belongs to the group from where the canonical
         // chain says so: before that there was no Welcome to read anything with.
         let stayed = said.entitled.difference(&deeds.removed).filter(|name| !deeds.added.contains(*name));
@@ -97,14 +101,9 @@ fn prove_readings(group: &Group, deeds: &Deeds, wrong: &mut impl FnMut(String)) 
             let since = joined.get(*name);
             canonical.get(&said.body).zip(since).is_some_and(|(epoch, since)| epoch >= since)
         });
-        for name in stayed.chain(came) {
-            readings += 1;
-            if !read.get(name).is_some_and(|bodies| bodies.contains(&said.body)) {
-                wrong(format!("{} has not read `{}`", told(name), String::from_utf8_lossy(&said.body)));
-            }
-        }
+        said.entitled = stayed.chain(came).cloned().collect();
     }
-    readings
+    conversation
 }
 
 /// All nodes hold one log; a plain MLS group's has nothing put aside. Returns how many entries speak of branches.

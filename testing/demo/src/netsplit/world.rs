@@ -11,7 +11,11 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use links::{Links, Quality};
 use mls_client::{Client, ClientId, GroupId, GroupKind, NewGroup, Randomness};
-use testbed::{Cluster, ClusterOptions, Placement, check::Views, wait::until};
+use testbed::{
+    Cluster, ClusterOptions, Placement,
+    check::{Views, conversation::Conversation},
+    wait::until,
+};
 
 use crate::{limits::SETTLE_DEADLINE, progress::Progress, world::Member};
 
@@ -32,18 +36,11 @@ const MEMBERS_PER_SITE: usize = 3;
 /// Clients at each site who wait to be added to the group.
 const WAITING_PER_SITE: usize = 2;
 
-/// A message that somebody has sent.
-#[derive(Debug, Clone)]
-pub(super) struct Said {
-    pub(super) body: Vec<u8>,
-    /// Members of the state that it was sent in, as its sender saw it.
-    pub(super) entitled: BTreeSet<Vec<u8>>,
-}
-
 /// What was done to a group, and so has to be true in the end.
 #[derive(Debug, Default)]
 pub(super) struct Deeds {
-    pub(super) said: Vec<Said>,
+    /// Entitled are the members of the state that a message was sent in, as its sender saw it.
+    pub(super) conversation: Conversation,
     pub(super) removed: BTreeSet<Vec<u8>>,
     pub(super) added: BTreeSet<Vec<u8>>,
     /// Answers that were given on a branch.
