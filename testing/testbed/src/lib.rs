@@ -1,6 +1,7 @@
 //! A real Concordat cluster on loopback: real processes, real sockets, real disks, for tests, the demo and benchmarks.
 //!
 //! - [`Cluster`] starts ordering nodes and gateways, bootstraps them, and kills, freezes, restarts and adds them.
+//! - [`ship`] is a cluster ashore and a site behind a satellite line.
 //! - [`ordering`] talks straight to the cluster; [`load`] keeps it busy and records everything that clients were told.
 //! - [`check`] holds a [`history::History`] against the final logs: linearizability of every group's log, in O(n log n).
 //! - [`disk_faults`] makes the disk of one process fail or fill up, without privileges.
@@ -26,6 +27,7 @@ mod scrape;
 mod scratch;
 pub mod secrets;
 pub mod seed;
+pub mod ship;
 pub mod wait;
 
 pub use binaries::{BinaryError, find_binary};

@@ -38,5 +38,8 @@ pub(crate) const LINK_QUEUE_ENTRIES: usize = 1024;
 /// Findings of one kind that a check reports; more are only counted.
 pub(crate) const MAX_REPORTED_VIOLATIONS: usize = 5;
 
+/// How long a ship's backlog or a reader may make no progress. Longer than a site takes to find a cut and to connect again.
+pub const STANDSTILL: Duration = Duration::from_secs(120);
+
 /// How long gateways may take to bring everything that was on branches into the log, once there is a quorum again.
 pub(crate) const BRANCH_REST_DEADLINE: Duration = Duration::from_secs(60);

@@ -96,6 +96,11 @@ impl Certificates {
         self.issue(role, Vec::new())
     }
 
+    /// Issues a certificate to a server of the caller's own at `host`.
+    pub fn server_files(&self, role: Role, host: &str) -> Result<Files, CertificatesError> {
+        self.issue(role, vec![host.to_owned()])
+    }
+
     /// The CA and the token file of a client.
     pub(super) fn security(&self, client: &[u8]) -> Result<Security, CertificatesError> {
         Ok(Security {

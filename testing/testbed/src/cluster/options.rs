@@ -26,6 +26,8 @@ pub struct ClusterOptions {
     pub programs: Option<PathBuf>,
     /// The sites that the processes stand at. Without it: all at one.
     pub placement: Option<Placement>,
+    /// A site that is behind a thin line: its gateways relay only to one another.
+    pub remote_site: Option<String>,
 }
 
 /// Where the processes stand. Those of different sites reach one another over the links between their sites; clients and tests connect
@@ -53,6 +55,7 @@ impl Default for ClusterOptions {
             dir: None,
             programs: None,
             placement: None,
+            remote_site: None,
         }
     }
 }

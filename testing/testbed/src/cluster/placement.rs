@@ -1,6 +1,6 @@
 //! A cluster spread over sites: every process is told by which link it reaches those of other sites.
 
-use super::{Cluster, ClusterError, ClusterOptions};
+use super::{Cluster, ClusterError, ClusterOptions, Gateway};
 use crate::process::Service;
 
 impl ClusterOptions {
@@ -21,8 +21,10 @@ impl Cluster {
     /// Tells every gateway where the others are.
     pub(super) fn lay_out_relays(&self) {
         let gateways = self.gateways();
+        let is_remote = |gateway: &Gateway| self.options.remote_site.as_deref() == Some(gateway.site());
         for gateway in gateways.iter().filter(|gateway| !gateway.site().is_empty()) {
-            for other in gateways.iter().filter(|other| other.address() != gateway.address()) {
+            let near = gateways.iter().filter(|other| is_remote(other) == is_remote(gateway));
+            for other in near.filter(|other| other.address() != gateway.address()) {
                 gateway.service().add_args(["--relay".to_owned(), other.relay().to_owned()]);
             }
         }
