@@ -58,8 +58,7 @@ async fn groups_with_branches_go_on_at_every_site_and_every_accepted_entry_is_in
         placement: Some(Placement { links: Arc::clone(&links), nodes: sites.clone(), gateways: sites }),
         node_args: ["--timing", "region"].map(str::to_owned).to_vec(),
         gateway_args: ["--profile", "region"].map(str::to_owned).to_vec(),
-        // The load's DeMLS groups publish no ratchet tree. `split_metrics`, `secrecy` and the demo split real ones under access control.
-        ..ClusterOptions::insecure()
+        ..ClusterOptions::default()
     };
     let cluster = Cluster::start(options).await.unwrap();
     let options = LoadOptions { groups: 2, branching_groups: 3, seed, ..LoadOptions::default() };
