@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".concordat.ordering.v1.GroupSubmission.roster")
         .boxed(".concordat.ordering.v1.GroupSubmission.attachments")
         .boxed(".concordat.log.v1.Entry.attachments")
+        .boxed(".concordat.log.v1.Entry.omitted")
         .codec_path("crate::codec::SizedCodec")
         .compile_fds(descriptors)?;
     Ok(())

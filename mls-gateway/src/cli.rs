@@ -19,7 +19,7 @@ use service_kit::{
 };
 
 use crate::{
-    demls::Times,
+    demls::{RetentionConfig, Times},
     dimls::{Bounds, DimlsParts, MeshGateway, MeshParts, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     identity::CLIENT_CLAIM,
     secured::{ClientArgs, ClientCertificates, Secured, TOKEN_AUDIENCE},
@@ -55,6 +55,8 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
     let mut parts = Parts::new(config.ordering, incoming, secured.nodes, Randomness::from_os());
     parts.cluster_id = config.cluster_id;
     parts.site = config.site;
+    parts.away = config.away;
+    parts.certificate_expiry = secured.certificate_expiry;
     parts.admin = Some(admin);
     parts.members_only = !secured.gatekeeper.is_open();
     parts.quotas = config.quotas;
@@ -74,6 +76,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
         peers: config.relay,
         network: Some(secured.gateways),
         gatekeeper: secured.gatekeeper,
+        keeping: if config.away.is_some() { RetentionConfig::for_site() } else { RetentionConfig::default() },
         ..DemlsParts::new(data_dir)
     });
     let gateway = Gateway::start(parts)?;

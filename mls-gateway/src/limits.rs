@@ -200,7 +200,7 @@ pub const LOG_ENTRIES_KEPT: u64 = 4096;
 pub(crate) const LOG_ENTRIES_PRUNED_MIN: u64 = 256;
 /// Groups whose kind is remembered.
 pub(crate) const KINDS_MAX: usize = 100_000;
-/// Payload of one group's branches, in bytes.
+/// The backlog of one group, in bytes. Also the bound on its commits and proposals, which are kept in memory, too.
 pub(crate) const BRANCH_BYTES_PER_GROUP_MAX: usize = 256 * 1024 * 1024;
 /// Public states of one group that are kept at the same time: the head, and the ends of a few branches.
 pub(crate) const STATES_PER_GROUP_MAX: usize = 4;
@@ -244,10 +244,76 @@ pub(crate) const ACK_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const ACK_PAUSE_SETTLING: Duration = Duration::from_millis(400);
 /// How long after the last sign of a branch that is so: clients do again what they did on the side that lost.
 pub(crate) const SETTLING: Duration = Duration::from_secs(30);
-/// Pause before the cluster is told again what it has not recorded yet.
+/// Pause before a report that failed is sent again.
 pub const REPORT_PAUSE: Duration = Duration::from_millis(500);
 /// Pause before a registration or an acknowledgement that failed is tried again.
 pub(crate) const DUTY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Entries of the log that are written before other tasks get their turn.
+pub(crate) const LOG_ENTRIES_PER_TURN: usize = 4;
+
+// --- Sites ---
+
+/// The longest lease that can be asked for, in days.
+pub(crate) const AWAY_DAYS_MAX: u32 = 365;
+/// The backlog of one group, in bytes.
+pub(crate) const SITE_BACKLOG_BYTES_MAX: usize = 16 << 30;
+/// A branch of so many commits takes only removals. With the 600 epochs at which a group evicts a site, clients stay below 1024 states.
+pub(crate) const SITE_BRANCH_COMMITS_MAX: usize = 250;
+/// A commit that the cluster has not answered within this time goes on a branch.
+pub(crate) const SITE_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// For TCP, TLS and the first call together.
+pub(crate) const SITE_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Longest pause between two attempts to connect.
+pub(crate) const SITE_RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A connection on which nothing arrives for so long is cut. Nodes ping an idle one every 25 seconds.
+pub(crate) const SITE_SILENCE_MAX: Duration = Duration::from_secs(45);
+/// Between two quorum states of a node, if nothing changes.
+pub(crate) const SITE_QUORUM_INTERVAL: Duration = Duration::from_secs(60);
+/// A node without a quorum is left for another after this time.
+pub(crate) const SITE_NO_QUORUM_MAX: Duration = Duration::from_secs(15);
+/// How long a read for a client may take: less than clients wait.
+pub(crate) const SITE_READ_DEADLINE: Duration = Duration::from_secs(15);
+/// Between two polls of what seldom changes: revocations (which arrive at once all the same), clones, overdue wake-ups.
+pub(crate) const SITE_POLL_INTERVAL: Duration = Duration::from_secs(600);
+/// [`PRUNED_CHECK_MIN`] at a site.
+pub(crate) const SITE_PRUNED_CHECK_MIN: Duration = Duration::from_secs(600);
+/// [`PRUNED_CHECK_MAX`] at a site.
+pub(crate) const SITE_PRUNED_CHECK_MAX: Duration = Duration::from_secs(24 * 3600);
+/// What a node may send ahead on one stream, in bytes: 16 seconds of the slowest line, and everything else queues behind it.
+pub(crate) const SITE_STREAM_WINDOW: u32 = 64 * 1024;
+/// What a node may send ahead on all streams, in bytes.
+pub(crate) const SITE_CONNECTION_WINDOW: u32 = 128 * 1024;
+/// One page of a followed log, in bytes.
+pub(crate) const SITE_PAGE_BYTES: u32 = 16 * 1024;
+/// A larger entry of a followed log is read in pieces.
+pub(crate) const SITE_ENTRY_BYTES_MAX: u32 = 48 * 1024;
+/// A part is sized to take about this long, ...
+pub(crate) const PART_TIME: Duration = Duration::from_secs(5);
+/// ... or so many round trips, if that is longer, ...
+pub(crate) const PART_ROUND_TRIPS: u32 = 4;
+/// ... and has at least so many bytes, ...
+pub(crate) const PART_BYTES_MIN: usize = 8 * 1024;
+/// ... and at most so many.
+pub(crate) const PART_BYTES_MAX: usize = 1024 * 1024;
+/// How long a site's gateway waits for a neighbour that should report, and does not have the entry yet.
+pub(crate) const REPORTER_IDLE_WAIT: Duration = Duration::from_secs(2);
+/// How long it waits for one that has a backlog: the largest message takes that long on the slowest line.
+pub(crate) const REPORTER_BUSY_WAIT: Duration = Duration::from_secs(600);
+/// Between two looks at the backlog, for status and metrics.
+pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(500);
+/// The cluster hears of a changed backlog after this time at the earliest, ...
+pub(crate) const SITE_STATUS_PAUSE: Duration = Duration::from_secs(10);
+/// ... and of an unchanged one after this time. Warnings are repeated as often.
+pub(crate) const SITE_STATUS_REPEAT: Duration = Duration::from_secs(3600);
+/// Between two notes on the disk that the line is up.
+pub(crate) const CONTACT_NOTE_INTERVAL: Duration = Duration::from_secs(60);
+/// Clients whose groups a site remembers to have looked for.
+pub(crate) const RESIDENTS_MAX: usize = 16_384;
+/// Between two such looks for one client.
+pub(crate) const RESIDENT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Groups of one client that are looked at.
+pub(crate) const RESIDENT_GROUPS_MAX: usize = 2000;
 
 // --- The relay between gateways ---
 

@@ -39,6 +39,14 @@ service_kit::metrics! {
     FORKED_SECONDS = Seconds "concordat_gateway_forked_seconds", "How long a DeMLS group carried on without a quorum";
     BRANCH_ENTRIES = Counter "concordat_gateway_branch_entries_total", "Branch entries accepted, by who has them: here alone, or a second gateway, too";
     REPORTED = Counter "concordat_gateway_reported_entries_total", "Branch entries that the cluster learnt from this gateway";
+    BACKLOG_ENTRIES = Gauge "concordat_gateway_backlog_entries", "Branch entries that the log does not record yet";
+    BACKLOG_BYTES = Gauge "concordat_gateway_backlog_bytes", "Size of those entries, with 256 bytes of overhead for each";
+    BACKLOG_AGE = Gauge "concordat_gateway_backlog_age_seconds", "How long the oldest of those entries has waited";
+    BACKLOG_DRAIN = Gauge "concordat_gateway_backlog_drain_seconds", "Sites: how long the backlog needs at the rate that was measured last; NaN if none was";
+    LINE_UP = Gauge "concordat_gateway_line_up", "Sites: 1 while the cluster is reached, else 0";
+    LINE_BYTES = Counter "concordat_gateway_line_bytes_total", "Sites: bytes exchanged with nodes, without the overhead of TLS and TCP, by direction (in, out)";
+    LEASE = Gauge "concordat_gateway_lease_seconds", "Sites: how long the gateway may be away, as the nodes cap it";
+    LEASE_REMAINING = Gauge "concordat_gateway_lease_remaining_seconds", "Sites: what is left of the lease if the line stays down";
     RELAY_LINKS = Gauge "concordat_gateway_relay_links", "Other gateways that are heard";
     RELAY_REFUSED = Counter "concordat_gateway_relay_refused_total", "What other gateways brought and was refused, by reason";
     MESH_ITEMS = Counter "concordat_gateway_mesh_items_total", "Items of DiMLS groups that came, by from whom: a client or another gateway";
@@ -116,6 +124,23 @@ pub(crate) fn submission(kind: MessageKind, outcome: &'static str) {
     match ACCEPTED.get(kind as usize).filter(|_| outcome == "accepted") {
         Some(kept) => kept.get_or_init(counter).increment(1),
         None => counter().increment(1),
+    }
+}
+
+/// Bytes in and out.
+pub(crate) fn line_bytes() -> [Counter; 2] {
+    ["in", "out"].map(|direction| counter!(LINE_BYTES, "direction" => direction))
+}
+
+pub(crate) fn status(status: &crate::demls::Snapshot) {
+    gauge!(BACKLOG_ENTRIES).set(status.backlog_entries as f64);
+    gauge!(BACKLOG_BYTES).set(status.backlog_bytes as f64);
+    gauge!(BACKLOG_AGE).set(status.backlog_age_seconds as f64);
+    if let Some(site) = &status.site {
+        gauge!(BACKLOG_DRAIN).set(site.backlog_drain_seconds.map_or(f64::NAN, |seconds| seconds as f64));
+        gauge!(LINE_UP).set(u8::from(site.line_up));
+        gauge!(LEASE).set(site.lease_seconds as f64);
+        gauge!(LEASE_REMAINING).set(site.lease_remaining_seconds as f64);
     }
 }
 

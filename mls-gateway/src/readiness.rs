@@ -19,11 +19,12 @@ const DISK_INTERVAL: Duration = Duration::from_secs(1);
 /// With less free space than this, or than a sixteenth of a smaller volume, a gateway is not ready: clients go elsewhere before writes fail.
 const RESERVE_BYTES: u64 = 64 << 20;
 
-/// Keeps three parts up to date. `cluster` is ready from the first quorum on; `leaders` as long as there is a way to the leader of every
-/// shard; `identity` unless the gateway is a clone or finds only other clusters.
+/// Keeps three parts up to date. `cluster` is ready from the first quorum on, or from when there is none if the gateway `serves_alone`;
+/// `leaders` as long as there is a way to the leader of every shard; `identity` unless the gateway is a clone or finds only other clusters.
 pub(crate) fn watch_cluster(
     readiness: &Readiness,
     cluster: Arc<Cluster>,
+    serves_alone: bool,
     drain: Drain,
 ) -> impl Future<Output = ()> + use<> {
     let [joined, leaders, identity] = ["cluster", "leaders", "identity"].map(|name| readiness.part(name));
@@ -32,7 +33,12 @@ pub(crate) fn watch_cluster(
         let mut directory = cluster.modes.watch(DIRECTORY_SHARD);
         let first_quorum = async {
             // Fails only when nobody watches the modes any more.
-            let _ = directory.wait_for(|mode| *mode == Mode::Ordered).await;
+            let is_decided =
+                |mode: &Mode| *mode == Mode::Ordered || (serves_alone && *mode == Mode::Unavailable);
+            if directory.wait_for(is_decided).await.is_ok_and(|mode| *mode != Mode::Ordered) {
+                // First, so that the whole is not ready for a moment.
+                leaders.set_not_ready("no way to the leaders");
+            }
             joined.set_ready();
             std::future::pending::<()>().await;
         };
@@ -86,6 +92,9 @@ pub(crate) fn watch_storage(
                 let _ = tokio::task::spawn_blocking(move || store.probe()).await;
             }
             let space = Space::of(&directory);
+            if let Some(store) = &store {
+                store.set_nearly_full(space.as_ref().is_ok_and(Space::is_nearly_full));
+            }
             let failure = store.as_ref().and_then(|store| store.write_failure());
             let problem = storage_problem(&space, failure);
             metrics::storage(space.ok().map(|space| space.free), problem.is_none());
@@ -109,6 +118,11 @@ struct Space {
 }
 
 impl Space {
+    /// Well above the reserve, so that a site stays ready, and in service for readers, while it refuses messages.
+    fn is_nearly_full(&self) -> bool {
+        self.free < (4 * RESERVE_BYTES).min(self.total / 4)
+    }
+
     fn of(directory: &std::path::Path) -> io::Result<Self> {
         let stat = rustix::fs::statvfs(directory)?;
         let [free, total] = [stat.f_bavail, stat.f_blocks].map(|blocks| blocks.saturating_mul(stat.f_frsize));

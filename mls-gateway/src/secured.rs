@@ -54,6 +54,8 @@ pub struct ClientArgs {
     pub oidc_ca: Option<PathBuf>,
     /// The gateway's data directory, where the provider's keys are kept.
     pub data_dir: Option<PathBuf>,
+    /// The provider may be behind a thin line.
+    pub is_site: bool,
 }
 
 impl Default for ClientArgs {
@@ -70,6 +72,7 @@ impl Default for ClientArgs {
             oidc_issuer: None,
             oidc_ca: None,
             data_dir: None,
+            is_site: false,
         }
     }
 }
@@ -129,7 +132,8 @@ impl ClientArgs {
             let network = proxy.map_or_else(|| network.clone(), |proxy| proxy.over(network.clone()));
             let client = HttpClient::new(network, self.oidc_ca.as_deref(), 0)?;
             let cache = self.data_dir.as_ref().map(|dir| dir.join("oidc").join("keys.json"));
-            tokens = tokens.with_provider(OidcProvider { issuer, client, cache, every });
+            tokens =
+                tokens.with_provider(OidcProvider { issuer, client, cache, every, is_far: self.is_site });
         }
         Ok(self.takes_tokens().then_some(tokens))
     }
@@ -147,6 +151,8 @@ pub struct Secured {
     pub authenticator: Arc<dyn Authenticator>,
     /// Which gateway calls.
     pub gatekeeper: Gatekeeper,
+    /// When the first of the certificates in use expires.
+    pub certificate_expiry: Option<crate::demls::CertificateExpiry>,
 }
 
 impl Secured {
@@ -162,6 +168,7 @@ impl Secured {
                     clients: network,
                     authenticator: Arc::new(TrustMetadata),
                     gatekeeper,
+                    certificate_expiry: None,
                 });
             }
             Security::Tls(credentials, identity) => (credentials, identity),
@@ -183,6 +190,7 @@ impl Secured {
             clients: over(&shown, RoleKind::Gateway, clients.proof()),
             authenticator: Arc::new(CertificateOrToken::new(identity.domain, tokens, SystemClock::shared())),
             gatekeeper,
+            certificate_expiry: Some(Arc::new(move || credentials.expires_at().min(shown.expires_at()))),
         })
     }
 

@@ -28,8 +28,8 @@ use crate::{
     cluster::{Cluster, Identity},
     delivery::Delivery,
     demls::{
-        Paths, Registry, Relay, RelayApi, RetentionConfig, Store, StoreError, Times, listen_to_peers,
-        serve_relay,
+        CertificateExpiry, Paths, Registry, Relay, RelayApi, RetentionConfig, Store, StoreError, Times,
+        listen_to_peers, serve_relay, watch_status,
     },
     dimls::{DimlsApi, DimlsParts, DimlsStartError, Exchange},
     fanout::Fanout,
@@ -108,6 +108,10 @@ pub struct Parts {
     pub heartbeat: Duration,
     /// What it wakes devices with, if it does.
     pub wakeups: Option<WakeupParts>,
+    /// Makes it a site, which may be away from its cluster for so long. Needs `demls`.
+    pub away: Option<Duration>,
+    /// For a site's warnings.
+    pub certificate_expiry: Option<CertificateExpiry>,
 }
 
 /// What a gateway serves DeMLS groups with.
@@ -163,6 +167,8 @@ impl Parts {
             pages: Pages::default(),
             heartbeat: HeartbeatLayer::default().0,
             wakeups: None,
+            away: None,
+            certificate_expiry: None,
         }
     }
 }
@@ -206,12 +212,13 @@ impl Gateway {
             gateway: store.as_ref().map(|store| store.gateway_id()),
             cluster_id: parts.cluster_id.or_else(|| store.as_ref()?.cluster()),
             started_ms: parts.clock.now_ms(),
+            is_site: parts.away.is_some(),
         });
         let network = Arc::clone(&parts.network);
         let (rng, site) = (&parts.rng, &parts.site);
         let cluster = Arc::new(Cluster::connect(&parts.ordering, parts.network, rng, identity, site));
         let (fanout, sweeper) = Fanout::start(Arc::clone(&cluster));
-        let mut tasks = vec![sweeper, spawn(watch_cluster(&readiness, Arc::clone(&cluster), drain.clone()))];
+        let mut tasks = vec![sweeper];
         if let Some(demls) = &parts.demls {
             tasks.push(spawn(watch_storage(&readiness, demls.data_dir.clone(), store.clone())));
         }
@@ -233,11 +240,33 @@ impl Gateway {
         };
         let mesh = streams.clone().map(|store| Exchange { store, drain: drain.clone() });
         let demls = match (parts.demls, store) {
-            (Some(parts), Some(store)) => {
-                Some(start_demls(parts, store, mesh, &cluster, &network, &drain, &mut tasks)?)
+            (Some(demls), Some(store)) => {
+                let (bound, cluster_id) = watch::channel(store.cluster());
+                let relay = Relay::new(store.gateway_id(), parts.away.is_some(), cluster_id);
+                let (paths, looking) = Paths::start(Arc::clone(&cluster), relay, demls.times.quorum_ttl);
+                let clock = || Arc::clone(&parts.clock);
+                let registry = Registry::start(
+                    Arc::clone(&store),
+                    paths,
+                    demls.times.clone(),
+                    demls.keeping,
+                    parts.away,
+                    clock(),
+                )?;
+                tasks.push(looking);
+                tasks.push(spawn(bind(store, cluster.binding.cluster_id(), bound, drain.clone())));
+                tasks.push(spawn(watch_status(Arc::downgrade(&registry), clock(), parts.certificate_expiry)));
+                start_relay(demls, &registry, mesh, &network, &drain, &mut tasks)?;
+                Some(registry)
             }
             _ => None,
         };
+        // After a restart in a partition there may be no quorum for weeks, and the groups on the disk are served all the same.
+        let serves_alone = demls.as_ref().is_some_and(|registry| {
+            registry.store().cluster().is_some() && (parts.away.is_some() || registry.len() > 0)
+        });
+        tasks.push(spawn(watch_cluster(&readiness, Arc::clone(&cluster), serves_alone, drain.clone())));
+        let status = demls.as_ref().map(|registry| Arc::clone(registry.status()));
         let validator = Arc::new(Validator::new(Arc::clone(&cluster.reader) as _));
         let rosters = Rosters::new(Arc::clone(&cluster.reader), Arc::clone(&validator), Arc::clone(&fanout));
         let meter = Arc::new(Meter::new(parts.quotas, Arc::clone(&parts.clock)));
@@ -253,6 +282,7 @@ impl Gateway {
             meter,
             restrictions,
             signals: Default::default(),
+            residents: Default::default(),
             wakeups: parts.wakeups.as_ref().map(Wakeups::new),
             clock: parts.clock,
             rng: parts.rng,
@@ -271,7 +301,12 @@ impl Gateway {
             tasks.push(spawn(async move {
                 // Served until the very end, so that a probe can see that the process is not ready any more.
                 let stop = std::future::pending();
-                log_end("the admin endpoints", admin::serve(admin, readiness, recorder, stop).await, &drain);
+                let status = status.map(|status| Arc::new(move || status.json()) as admin::StatusPage);
+                log_end(
+                    "the admin endpoints",
+                    admin::serve_with_status(admin, readiness, recorder, status, stop).await,
+                    &drain,
+                );
             }));
         }
         Ok(Self { address, admin_address, drain, readiness, api, _tasks: tasks })
@@ -383,32 +418,26 @@ fn serve(
     }))
 }
 
-/// Takes up the DeMLS groups of the storage, and the links to other gateways, which also get what they ask `mesh` for.
-fn start_demls(
+/// Starts the links to other gateways, which also get what they ask `mesh` for.
+fn start_relay(
     parts: DemlsParts,
-    store: Arc<Store>,
+    registry: &Arc<Registry>,
     mesh: Option<Exchange>,
-    cluster: &Arc<Cluster>,
     network: &SharedNetwork,
     drain: &Drain,
     tasks: &mut Vec<AbortOnDropHandle<()>>,
-) -> Result<Arc<Registry>, StartError> {
-    let (bound, cluster_id) = watch::channel(store.cluster());
-    let relay = Relay::new(store.gateway_id(), cluster_id);
-    let (paths, looking) = Paths::start(Arc::clone(cluster), Arc::clone(&relay), parts.times.quorum_ttl);
-    let registry = Registry::start(Arc::clone(&store), paths, parts.times, parts.keeping)?;
-    tasks.push(looking);
-    tasks.push(spawn(bind(store, cluster.binding.cluster_id(), bound, drain.clone())));
+) -> Result<(), StartError> {
+    let relay = Arc::clone(&registry.paths().relay);
     let address = parts.relay.as_ref().map(|relay| relay.local_addr().to_string()).unwrap_or_default();
     let network = parts.network.as_ref().unwrap_or(network);
-    let peers = listen_to_peers(&relay, &registry, &parts.peers, network, &address);
+    let peers = listen_to_peers(&relay, registry, &parts.peers, network, &address);
     tasks.extend(peers.map_err(StartError::Peer)?);
     if let Some(incoming) = parts.relay {
-        let api = RelayApi::new(relay, Arc::clone(&registry), address, drain.clone());
+        let api = RelayApi::new(relay, Arc::clone(registry), address, drain.clone());
         let (served, drain) = (serve_relay(incoming, api, mesh, parts.gatekeeper), drain.clone());
         tasks.push(spawn(async move { log_end("the relay", served.await, &drain) }));
     }
-    Ok(registry)
+    Ok(())
 }
 
 /// Records in the storage which cluster the gateway belongs to, then tells the relay.

@@ -14,7 +14,7 @@ use crate::{
     dimls::{Bounds, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     heartbeat::HEARTBEAT_SECONDS,
     identity::CLIENT_CLAIM,
-    limits::RELAY_PEERS_MAX,
+    limits::{AWAY_DAYS_MAX, RELAY_PEERS_MAX},
     quota::{Quotas, Rate},
     secured::{ClientArgs, ClientCertificates, TOKEN_AUDIENCE},
     wakeups::{NoHost, PushHost, PushHosts},
@@ -45,6 +45,10 @@ service_kit::settings! {
         /// Where the gateway keeps its copy of DeMLS groups, their branches and what it promised. Without it, it serves no DeMLS groups.
         #[arg(long, env = "CONCORDAT_DATA_DIR", value_name = "DIR")]
         pub data_dir: Option<PathBuf>,
+        /// Make this gateway a site, such as a ship: its line to the nodes is slow or metered, and may be down for up to so many days (1 to 365).
+        /// It then accepts every message of a DeMLS group at once and provisionally, and forwards it when it can. Needs --data-dir.
+        #[arg(long, env = "CONCORDAT_AWAY_DAYS", value_name = "DAYS")]
+        pub away_days: Option<u32>,
         /// host:port where other gateways connect. Without it, they are not served.
         #[arg(long, env = "CONCORDAT_RELAY_LISTEN", value_name = "HOST:PORT")]
         pub relay_listen: Option<String>,
@@ -162,6 +166,8 @@ pub struct Config {
     pub site: String,
     /// Where the gateway keeps what it must not forget.
     pub data_dir: Option<PathBuf>,
+    /// How long the gateway may be away from its cluster, if it is a site.
+    pub away: Option<Duration>,
     /// host:port where other gateways connect.
     pub relay_listen: Option<String>,
     /// host:port of other gateways' relays.
@@ -295,6 +301,7 @@ impl Settings {
             oidc_issuer: self.oidc_issuer,
             oidc_ca: self.oidc_ca,
             data_dir: self.data_dir.clone(),
+            is_site: self.away_days.is_some(),
         }
         .checked()?;
         let ordering = addresses("ordering", self.ordering)?;
@@ -313,6 +320,12 @@ impl Settings {
         }
         if self.data_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
             return Err(SettingsError::value("data_dir", "a directory", "an empty name"));
+        }
+        if let Some(days) = self.away_days.filter(|days| !(1..=AWAY_DAYS_MAX).contains(days)) {
+            return Err(SettingsError::value("away_days", format!("1 to {AWAY_DAYS_MAX}"), days));
+        }
+        if self.data_dir.is_none() && self.away_days.is_some() {
+            return Err(SettingsError::value("data_dir", "a directory, because away_days is set", "nothing"));
         }
         let relay = addresses("relay", self.relay)?;
         self.relay_listen.as_ref().map_or(Ok(()), |listen| check_address("relay_listen", listen))?;
@@ -346,6 +359,7 @@ impl Settings {
             profile.map_err(|_| SettingsError::value("profile", "lan, region or wan", "another name"))?;
         Ok(Config {
             cluster_id,
+            away: self.away_days.map(|days| Duration::from_secs(u64::from(days) * 24 * 3600)),
             relay_listen: self.relay_listen,
             relay,
             mesh_peers,

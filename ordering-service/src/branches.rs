@@ -28,9 +28,10 @@ use crate::{
     config::Waits,
     consensus::propose,
     error::ApiError,
+    eviction::{self, Evictions},
     limits, metrics,
     node::{Node, blocking},
-    raft::shard::{Shard, SharedShard},
+    raft::shard::SharedShard,
     storage::{OpenCollection, ShardReader, limits::NOTED_GATEWAYS},
     types::ShardId,
 };
@@ -60,11 +61,12 @@ struct Counts {
 struct Collector {
     node: Arc<Node>,
     known: HashMap<(ShardId, Bytes, u64), Known>,
+    evictions: HashMap<ShardId, Evictions>,
 }
 
 /// Keeps the shards that this node leads, until `stop`.
 pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
-    let mut collector = Collector { node: node.clone(), known: HashMap::new() };
+    let mut collector = Collector { node: node.clone(), known: HashMap::new(), evictions: HashMap::new() };
     let mut ticks = ticker(limits::COLLECTION_INTERVAL);
     let mut looked = None::<Instant>;
     loop {
@@ -95,6 +97,8 @@ impl Collector {
             self.known.retain(|(known, _, _), _| *known != shard.id());
             if look {
                 self.tell(shard, &[], Counts::default(), &[], &BTreeSet::new());
+                self.evictions.remove(&shard.id());
+                eviction::record(&self.node, shard.id(), 0, None);
             }
             return Ok(());
         }
@@ -127,14 +131,7 @@ impl Collector {
                 self.note(shard, &here).await;
                 return Ok(());
             }
-            let after = self.node.config.waits.evict_after;
-            let is_gone = |seen_at_ms| after.is_some_and(|after| older(seen_at_ms, now_ms, after));
-            for gateway in known.iter().filter(|known| !live.contains(&known.id) && is_gone(known.seen_at_ms))
-            {
-                let groups = evict(&self.node, shard, gateway.id).await?;
-                let (shard, gateway) = (shard.id(), gateway.id);
-                tracing::warn!(shard, groups, ?gateway, "a gateway was gone for too long: evicted");
-            }
+            self.evictions.entry(shard.id()).or_default().look(&self.node, shard, &known, &live).await?;
         }
         Ok(())
     }
@@ -258,6 +255,7 @@ pub(crate) async fn list(node: &Arc<Node>) -> Result<ListGatewaysResponse, ApiEr
     let gateways = found.await?.into_iter().map(|(id, gateway)| RegisteredGateway {
         gateway_id: Bytes::copy_from_slice(&id.0),
         connected: live.contains(&id),
+        away_hours: gateway.away_hours.min(node.config.waits.max_away_hours()),
         ..gateway
     });
     Ok(ListGatewaysResponse { gateways: gateways.collect() })
@@ -266,6 +264,12 @@ pub(crate) async fn list(node: &Arc<Node>) -> Result<ListGatewaysResponse, ApiEr
 fn collect(reader: &ShardReader, found: &mut BTreeMap<GatewayId, RegisteredGateway>) -> Result<(), ApiError> {
     for known in reader.gateways(limits::GATEWAYS_PER_SHARD)? {
         let gateway = found.entry(known.id).or_default();
+        if let Some(lease) =
+            reader.lease(&known.id)?.filter(|lease| lease.reported_at_ms > gateway.reported_at_ms)
+        {
+            (gateway.away_hours, gateway.backlog_entries, gateway.reported_at_ms) =
+                (lease.away_hours, lease.backlog_entries, lease.reported_at_ms);
+        }
         each_group(reader, &known.id, |group| {
             gateway.groups += 1;
             if reader.holding_back(group)?.contains(&known.id) {
@@ -323,34 +327,6 @@ pub(crate) async fn groups(node: &Arc<Node>, gateway: GatewayId) -> Result<u64, 
         Ok(count)
     })
     .await
-}
-
-/// Evicts a gateway from every group of a shard that this node leads. Says from how many.
-///
-/// # Errors
-/// This node does not lead the shard any more, or an eviction was not decided in time. What was done stays done.
-pub(crate) async fn evict(node: &Node, shard: &Shard, gateway: GatewayId) -> Result<u64, ApiError> {
-    let mut evicted = 0;
-    loop {
-        let reader = shard.reader().clone();
-        let page = blocking(move || Ok(reader.groups_of(&gateway, None, limits::GROUPS_PER_PAGE)?)).await?;
-        if page.is_empty() {
-            return Ok(evicted);
-        }
-        let count = page.len() as u64;
-        let one = |group: Bytes| async move {
-            let command = ForkCommand::Evict { gateway };
-            let group_id = GroupId::new(group).ok()?;
-            propose(node, shard, GroupCommand { group_id, command }.into()).await
-        };
-        let answers = stream::iter(page).map(one).buffer_unordered(limits::CLOSES_AT_ONCE);
-        let undecided = answers.filter(|answer| std::future::ready(answer.is_none())).count().await;
-        if undecided > 0 {
-            let waited = node.timing.submission;
-            return Err(ApiError::NoQuorum { shard: shard.id(), waited });
-        }
-        evicted += count;
-    }
 }
 
 #[cfg(test)]

@@ -125,6 +125,10 @@ pub struct Waits {
     pub collect_at_least: Duration,
     /// A gateway that nobody has seen for so long is evicted from all groups; None for never.
     pub evict_after: Option<Duration>,
+    /// A site's lease counts in place of that, if it is longer, but at most this much of it.
+    pub max_away: Duration,
+    /// A group evicts a site, or an absent gateway, that holds back so many epochs.
+    pub evict_epochs: u64,
 }
 
 impl Default for Waits {
@@ -133,7 +137,16 @@ impl Default for Waits {
             collect_for: limits::COLLECT_FOR,
             collect_at_least: limits::COLLECT_AT_LEAST,
             evict_after: Some(limits::EVICT_AFTER),
+            max_away: Duration::from_secs(u64::from(limits::MAX_AWAY_DAYS) * 24 * 3600),
+            evict_epochs: limits::EVICT_EPOCHS,
         }
+    }
+}
+
+impl Waits {
+    /// [`Waits::max_away`] in hours.
+    pub(crate) fn max_away_hours(&self) -> u32 {
+        u32::try_from(self.max_away.as_secs() / 3600).unwrap_or(u32::MAX)
     }
 }
 

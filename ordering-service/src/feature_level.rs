@@ -30,6 +30,8 @@ pub(crate) const DEMLS_RETENTION: u32 = 6;
 pub(crate) const INBOX_START: u32 = 6;
 /// People have accounts.
 pub(crate) const PEOPLE: u32 = 6;
+/// Gateways have leases, and marks have a time.
+pub(crate) const SITES: u32 = 7;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

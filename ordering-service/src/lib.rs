@@ -16,6 +16,7 @@ mod consensus;
 mod disk_pressure;
 mod erasure;
 mod error;
+mod eviction;
 mod feature_level;
 mod hub;
 mod limits;

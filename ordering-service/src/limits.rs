@@ -104,6 +104,26 @@ pub(crate) const COLLECT_FOR: Duration = Duration::from_secs(10);
 pub(crate) const COLLECT_AT_LEAST: Duration = Duration::from_secs(1);
 /// A gateway that nobody has seen for so long is evicted, by default.
 pub(crate) const EVICT_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The longest lease of a site that a node honours, by default, in days.
+pub(crate) const MAX_AWAY_DAYS: u32 = 90;
+/// A group evicts a site, or an absent gateway, that holds back so many epochs. Released clients keep 1024 states, and a site's branch adds 250.
+pub(crate) const EVICT_EPOCHS: u64 = 600;
+/// Between two warnings of an eviction that is near.
+pub(crate) const EVICTION_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+/// Between two pings of an idle site. The site takes 45 seconds of silence for a cut.
+pub(crate) const SITE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
+/// How long the answer may take: the ping can be queued behind a site's whole window, at 32 kbit/s.
+pub(crate) const SITE_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(40);
+/// The longest interval that a quorum watch may ask for.
+pub(crate) const QUORUM_WATCH_INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// The longest wait that a read of restrictions may ask for.
+pub(crate) const RESTRICTIONS_WAIT_MAX: Duration = Duration::from_secs(3600);
+/// Bytes of all staged commands. Beyond that, the one that was used longest ago is dropped.
+pub(crate) const STAGED_BYTES: usize = 128 << 20;
+/// Staged commands.
+pub(crate) const STAGED_COMMANDS: usize = 4096;
+/// A staged command that is not used for so long is dropped.
+pub(crate) const STAGED_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Gateways that watch one node.
 pub(crate) const GATEWAYS_PER_NODE: usize = 1_024;
 /// Gateways of one shard that a leader looks at.

@@ -36,6 +36,8 @@ service_kit::metrics! {
     GROUPS_OWING = Gauge "concordat_ordering_groups_owing_removals", "Groups of a shard that this node leads in which removals are owed (counted up to 10000).";
     GATEWAYS_REGISTERED = Gauge "concordat_ordering_gateways_registered", "Gateways that are registered for groups of a shard that this node leads.";
     GATEWAYS_AWAY = Gauge "concordat_ordering_gateways_away", "Registered gateways that are connected to no node of the cluster.";
+    GATEWAY_EPOCHS_HELD = Gauge "concordat_ordering_gateway_epochs_held", "Most epochs of one group that a site or an absent gateway holds back. At 600 the group evicts it.";
+    GATEWAY_EVICTION_SECONDS = Gauge "concordat_ordering_gateway_eviction_seconds", "Least time until an absent gateway is evicted; +Inf if none is going to be.";
     GATEWAYS_HOLDING_STABLE = Gauge "concordat_ordering_gateways_holding_stable", "Registered gateways, connected or not, whose acknowledgement keeps something in a group's log from becoming Stable.";
     PRUNED_TOTAL = Counter "concordat_ordering_entries_pruned_total", "Entries given up by retention, at the proposal of this node.";
     RETENTION_HELD = Gauge "concordat_ordering_retention_held_groups", "Groups longer than the limit of entries of which nothing may be given up, in a shard that this node leads.";

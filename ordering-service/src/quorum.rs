@@ -88,7 +88,13 @@ impl Quorum {
 
     fn publish(&self, shards: Vec<ShardQuorum>, members: Vec<String>) {
         let cluster_id = self.identity.cluster().map(|c| c.id).unwrap_or_default();
-        let next = QuorumState { node_id: self.identity.node_id, cluster_id, shards, members };
+        let next = QuorumState {
+            node_id: self.identity.node_id,
+            cluster_id,
+            shards,
+            members,
+            ..QuorumState::default()
+        };
         let mut latest = self.latest.write();
         let changed = facts(&latest).ne(facts(&next));
         *latest = next;

@@ -11,6 +11,7 @@ use service_kit::{
     admin::{Readiness, ReadinessPart, serve as serve_admin},
     clock::ticker,
     net::{Incoming, SharedNetwork},
+    thin_line::{self, Split},
     tls::RoleKind,
 };
 use tokio::{
@@ -232,7 +233,17 @@ impl Running {
         let gateways = of_own_cluster(node.identity.clone(), gateways);
         let admin =
             AdminServer::new(AdminApi::new(node)).max_decoding_message_size(limits::API_REQUEST_BYTES);
-        let router = grpc(&listeners.api)
+        let Split { ordinary, thin, accepting } = thin_line::split(listeners.api);
+        let accepting = end.clone().run_until_cancelled_owned(accepting);
+        self.tasks.spawn(async move { _ = accepting.await });
+        let serving = grpc(&thin)
+            .http2_keepalive_interval(Some(limits::SITE_KEEPALIVE_INTERVAL))
+            .http2_keepalive_timeout(Some(limits::SITE_KEEPALIVE_TIMEOUT))
+            .layer(MapRequestLayer::new(prefix_first))
+            .add_service(InterceptedService::new(ordering.clone(), gateways.clone()))
+            .serve_with_incoming_shutdown(thin, end.clone().cancelled_owned());
+        self.tasks.spawn(async move { log_end("sites", serving.await) });
+        let router = grpc(&ordinary)
             .layer(MapRequestLayer::new(prefix_first))
             .add_service(health)
             .add_service(InterceptedService::new(ordering, gateways))
@@ -244,7 +255,7 @@ impl Running {
                 router
             }
         };
-        let serving = router.serve_with_incoming_shutdown(listeners.api, end.cancelled_owned());
+        let serving = router.serve_with_incoming_shutdown(ordinary, end.cancelled_owned());
         self.tasks.spawn(async move { log_end("gateways", serving.await) });
     }
 
@@ -376,6 +387,7 @@ impl Observed {
     fn record(&self) {
         let node = &self.node;
         self.admission.record_load();
+        self.admission.staging.expire(tokio::time::Instant::now());
         node.metrics.subscriptions.set(node.hub.count() as f64);
         let reachable = node.reach.reachable(node.timing.suspect_quorum_after).len();
         node.metrics.node(PEERS_REACHABLE).set(reachable as f64);

@@ -77,6 +77,10 @@ service_kit::settings! {
         /// Stop waiting for a gateway that nobody has seen for so many hours; 0 for never. What it still holds comes late [default: 168].
         #[arg(long, env = "CONCORDAT_EVICT_AFTER_HOURS", value_name = "HOURS")]
         pub evict_after_hours: Option<u64>,
+        /// The longest lease that a site (`mls-gateway serve --away-days`) gets; 0 for none. While a site is away, all members of its groups
+        /// keep old keys, and retention waits. Set the same on all nodes [default: 90].
+        #[arg(long, env = "CONCORDAT_MAX_AWAY_DAYS", value_name = "DAYS")]
+        pub max_away_days: Option<u32>,
         /// Keep so many of the newest entries of each group that does not choose itself; 0 for all. Readers whose place is gone come back by
         /// an external commit [default: 0].
         #[arg(long, env = "CONCORDAT_RETAIN_ENTRIES", value_name = "ENTRIES")]
@@ -126,6 +130,7 @@ impl Settings {
             block_cache_mib: Some(MIB_OF_BLOCKS),
             collect_ms: Some(millis(limits::COLLECT_FOR)),
             evict_after_hours: Some(limits::EVICT_AFTER.as_secs() / HOUR),
+            max_away_days: Some(limits::MAX_AWAY_DAYS),
             retain_entries: Some(0),
             retain_hours: Some(0),
             retain_entries_max: Some(0),
@@ -162,6 +167,7 @@ impl Settings {
             waits: waits(
                 positive("collect_ms", self.collect_ms.unwrap_or(millis(limits::COLLECT_FOR)))?,
                 self.evict_after_hours,
+                self.max_away_days.unwrap_or(limits::MAX_AWAY_DAYS),
             ),
             keeping: RetentionConfig {
                 limits: retention(self.retain_entries, self.retain_hours),
@@ -246,7 +252,7 @@ fn block_cache(mib: u64) -> Result<usize, SettingsError> {
     })
 }
 
-fn waits(collect_ms: u64, evict_after_hours: Option<u64>) -> Waits {
+fn waits(collect_ms: u64, evict_after_hours: Option<u64>, max_away_days: u32) -> Waits {
     let collect_for = Duration::from_millis(collect_ms);
     let hours = |hours: u64| Duration::from_secs(hours.saturating_mul(HOUR));
     let evict_after = evict_after_hours.map_or(limits::EVICT_AFTER, hours);
@@ -254,6 +260,8 @@ fn waits(collect_ms: u64, evict_after_hours: Option<u64>) -> Waits {
         collect_for,
         collect_at_least: limits::COLLECT_AT_LEAST.min(collect_for),
         evict_after: Some(evict_after).filter(|after| !after.is_zero()),
+        max_away: hours(u64::from(max_away_days) * 24),
+        evict_epochs: limits::EVICT_EPOCHS,
     }
 }
 

@@ -164,7 +164,7 @@ impl Stream {
     pub(crate) async fn submit(&self, shard: u32, command: Bytes) -> anyhow::Result<Outcome> {
         let (id, answered) = self.waiting.begin()?;
         self.submissions
-            .send(Submission { id, shard, command })
+            .send(Submission { id, shard, command, ..Default::default() })
             .await
             .ok()
             .context("the stream has ended")?;

@@ -129,12 +129,32 @@ pub async fn serve(
     metrics: PrometheusHandle,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
+    serve_with_status(incoming, readiness, metrics, None, stop).await
+}
+
+/// Renders the JSON of `/status`.
+pub type StatusPage = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// [`serve`], with `/status` if there is a page for it.
+pub async fn serve_with_status(
+    incoming: Incoming,
+    readiness: Readiness,
+    metrics: PrometheusHandle,
+    status: Option<StatusPage>,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
     let upkeep = tokio::spawn(fold_histograms(metrics.clone()));
-    let app = Router::new()
+    let mut app = Router::new()
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
         .with_state(readiness)
         .route("/metrics", get(render).with_state(metrics));
+    if let Some(page) = status {
+        app = app.route(
+            "/status",
+            get(move || std::future::ready(([(CONTENT_TYPE, "application/json")], page()))),
+        );
+    }
     // Not a graceful stop: a scraper that keeps its connection open must not hold up the end of the process.
     tokio::select! {
         () = accept(incoming, app) => {}

@@ -54,6 +54,8 @@ mod tcp;
 pub mod telemetry;
 #[cfg(not(target_family = "wasm"))]
 pub mod text;
+#[cfg(feature = "server")]
+pub mod thin_line;
 #[cfg(not(target_family = "wasm"))]
 pub mod timing;
 #[cfg(not(target_family = "wasm"))]

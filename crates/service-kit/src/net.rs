@@ -71,6 +71,8 @@ pub struct Io {
     awaited: Option<(usize, Pin<Box<Sleep>>)>,
     headroom: Headroom,
     heard: Heard,
+    /// A byte that was read ahead, and is read again first.
+    unread: Option<u8>,
 }
 
 /// When the other side of a connection was heard last. Clones share it.
@@ -114,6 +116,7 @@ impl Io {
             awaited: None,
             headroom: Headroom::Clients,
             heard: Heard::default(),
+            unread: None,
         }
     }
 
@@ -138,6 +141,13 @@ impl Io {
     #[must_use]
     pub(crate) fn with_headroom(self, headroom: Headroom) -> Self {
         Self { headroom, ..self }
+    }
+
+    /// Puts back a byte that was read.
+    #[cfg(feature = "server")]
+    #[must_use]
+    pub(crate) fn with_unread(self, byte: u8) -> Self {
+        Self { unread: Some(byte), ..self }
     }
 
     /// How far the process was from its limit of open files when it accepted this connection.
@@ -168,6 +178,10 @@ impl AsyncRead for Io {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if let Some(byte) = self.unread.take_if(|_| buf.remaining() > 0) {
+            buf.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
         // Whoever serves a connection always waits for something to read.
         if let Some(Poll::Ready(why)) = self.end.as_mut().map(|end| end.poll_unpin(cx)) {
             // A future that has completed must not be polled again.

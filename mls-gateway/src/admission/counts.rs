@@ -133,6 +133,7 @@ mod tests {
                 group_id: Bytes::from_static(b"g"),
                 cursor: None,
                 known_branch_entries: vec![id.clone(); 14],
+                ..Default::default()
             };
             pb::ListenRequest { groups: (1..=10_000).map(group).collect(), ..Default::default() }
                 .encode_to_vec()

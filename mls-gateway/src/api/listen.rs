@@ -448,9 +448,16 @@ fn about(number: u64, event: Event) -> ListenResponse {
 
 async fn open(device: Arc<Device>, serial: u64, waiting: Waiting, _permit: OwnedSemaphorePermit) -> Step {
     let Waiting { group, _held } = waiting;
-    let ListenGroup { number, group_id, cursor, known_branch_entries } = *group;
-    match Subscription::open(&device.who.api, &device.who.client, &group_id, cursor, &known_branch_entries)
-        .await
+    let ListenGroup { number, group_id, cursor, known_branch_entries, branch_cursor } = *group;
+    match Subscription::open(
+        &device.who.api,
+        &device.who.client,
+        &group_id,
+        cursor,
+        &known_branch_entries,
+        branch_cursor,
+    )
+    .await
     {
         Ok(following) => {
             let turn = Telling { number, serial, following: Box::new(following), permit: None };

@@ -23,9 +23,16 @@ impl Api {
         request: SubscribeRequest,
     ) -> Result<Answers<SubscribeResponse>, GatewayError> {
         let who = Arc::new(Who { api: self.clone(), client });
-        let SubscribeRequest { group_id, cursor, known_branch_entries } = request;
-        let following =
-            Subscription::open(&who.api, &who.client, &group_id, cursor, &known_branch_entries).await?;
+        let SubscribeRequest { group_id, cursor, known_branch_entries, branch_cursor } = request;
+        let following = Subscription::open(
+            &who.api,
+            &who.client,
+            &group_id,
+            cursor,
+            &known_branch_entries,
+            branch_cursor,
+        )
+        .await?;
         let told = following.cursor();
         let subscriber = Subscriber { who, following, found: Vec::new().into_iter(), told, is_over: false };
         Ok(Box::pin(stream::unfold(Box::new(subscriber), Subscriber::next)))

@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use concordat_proto::ordering::v1::QuorumState;
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 use tonic::{Request, Status, metadata::AsciiMetadataValue, service::Interceptor};
 
-use crate::limits::{DIRECTORY_SHARD, NODES_MAX, QUORUM_REPORT_TTL};
+use crate::limits::{DIRECTORY_SHARD, NODES_MAX};
 
 /// The metadata key that names the cluster a call is meant for. Nodes of any other refuse the call.
 const CLUSTER_KEY: &str = "concordat-cluster";
@@ -23,6 +24,8 @@ pub struct Binding {
     own: watch::Sender<Option<String>>,
     header: OnceLock<AsciiMetadataValue>,
     configured: BTreeSet<String>,
+    /// A node's report counts for so long.
+    ttl: Duration,
     nodes: Mutex<Nodes>,
 }
 
@@ -38,7 +41,7 @@ struct Heard {
     /// Empty if the node belongs to none yet.
     cluster: String,
     has_quorum: bool,
-    at: Instant,
+    fresh_until: Instant,
 }
 
 /// What an operator should know about the nodes that answer.
@@ -52,10 +55,10 @@ pub(crate) struct Survey {
 
 impl Binding {
     /// Binds to `cluster_id`, or without one to the cluster that the `configured` nodes turn out to belong to.
-    pub(super) fn new(cluster_id: Option<String>, configured: &[String]) -> Arc<Self> {
+    pub(super) fn with_ttl(cluster_id: Option<String>, configured: &[String], ttl: Duration) -> Arc<Self> {
         let configured: BTreeSet<String> = configured.iter().cloned().collect();
         let nodes = Mutex::new(Nodes { untried: configured.clone(), ..Nodes::default() });
-        let binding = Self { own: watch::Sender::new(None), header: OnceLock::new(), configured, nodes };
+        let binding = Self { own: watch::Sender::new(None), header: OnceLock::new(), configured, ttl, nodes };
         if let Some(id) = cluster_id {
             binding.bind(id);
         }
@@ -75,7 +78,7 @@ impl Binding {
         if nodes.heard.len() > 2 * NODES_MAX {
             nodes.heard.retain(|_, heard| heard.is_fresh(now));
         }
-        let heard = Heard { cluster: state.cluster_id.clone(), has_quorum, at: now };
+        let heard = Heard { cluster: state.cluster_id.clone(), has_quorum, fresh_until: now + self.ttl };
         let before = nodes.heard.insert(address.to_owned(), heard);
         let is_unbound = self.own.borrow().is_none();
         if is_unbound && let Some(id) = self.choose(&nodes, now) {
@@ -181,7 +184,7 @@ impl Nodes {
 
 impl Heard {
     fn is_fresh(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.at) <= QUORUM_REPORT_TTL
+        now <= self.fresh_until
     }
 }
 
@@ -203,6 +206,7 @@ mod tests {
     use concordat_proto::ordering::v1::ShardQuorum;
 
     use super::*;
+    use crate::limits::QUORUM_REPORT_TTL;
 
     fn state(cluster: &str, has_quorum: bool) -> QuorumState {
         let shards = vec![ShardQuorum { shard: DIRECTORY_SHARD, has_quorum, ..ShardQuorum::default() }];
@@ -210,7 +214,11 @@ mod tests {
     }
 
     fn binding(cluster_id: Option<&str>) -> Arc<Binding> {
-        Binding::new(cluster_id.map(Into::into), &["a".into(), "b".into(), "c".into()])
+        Binding::with_ttl(
+            cluster_id.map(Into::into),
+            &["a".into(), "b".into(), "c".into()],
+            QUORUM_REPORT_TTL,
+        )
     }
 
     fn bound(binding: &Binding) -> Option<String> {

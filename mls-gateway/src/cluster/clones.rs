@@ -12,15 +12,15 @@ use tonic::metadata::MetadataMap;
 
 /// The metadata key of `WatchQuorum` that names a process: the caller in a request, the previous caller in a response.
 const PROCESS_KEY: &str = "concordat-gateway-process";
-/// Between two check-ins with a node.
-pub(super) const CHECK_IN_INTERVAL: Duration = Duration::from_secs(2);
-/// A clone that was not seen for so long is taken to be gone.
-const CLONE_TTL: Duration = Duration::from_secs(10);
+/// A clone that was not seen for so many check-ins is taken to be gone.
+const CHECK_INS_MISSED: u32 = 5;
 
 /// This process, and what was seen of others with its id.
 pub struct Clones {
     /// When it started, in ms since 1970, and a nonce. Both processes order these alike, whatever their clocks say.
     process: (u64, u64),
+    /// Between two check-ins with a node.
+    pub(super) interval: Duration,
     seen: Mutex<Seen>,
 }
 
@@ -42,8 +42,8 @@ pub(crate) enum Uniqueness {
 }
 
 impl Clones {
-    pub(super) fn new(started_ms: u64, nonce: u64) -> Self {
-        Self { process: (started_ms, nonce), seen: Mutex::default() }
+    pub(super) fn new(started_ms: u64, nonce: u64, interval: Duration) -> Self {
+        Self { process: (started_ms, nonce), interval, seen: Mutex::default() }
     }
 
     /// Names this process in a request.
@@ -68,7 +68,7 @@ impl Clones {
             return;
         }
         let mut seen = self.seen.lock();
-        if !is_recent(seen.any.replace(now), now) {
+        if !self.is_recent(seen.any.replace(now), now) {
             tracing::error!(
                 "another gateway runs with the same id: its data directory is a copy of this one's, or the other way round. Branches of \
                  DeMLS groups can be lost; stop the clone and start it with an empty data directory"
@@ -81,16 +81,16 @@ impl Clones {
 
     pub(crate) fn uniqueness(&self, now: Instant) -> Uniqueness {
         let seen = self.seen.lock();
-        match (is_recent(seen.any, now), is_recent(seen.older, now)) {
+        match (self.is_recent(seen.any, now), self.is_recent(seen.older, now)) {
             (_, true) => Uniqueness::Clone,
             (true, false) => Uniqueness::Original,
             (false, false) => Uniqueness::Unique,
         }
     }
-}
 
-fn is_recent(at: Option<Instant>, now: Instant) -> bool {
-    at.is_some_and(|at| now.saturating_duration_since(at) < CLONE_TTL)
+    fn is_recent(&self, at: Option<Instant>, now: Instant) -> bool {
+        at.is_some_and(|at| now.saturating_duration_since(at) < self.interval * CHECK_INS_MISSED)
+    }
 }
 
 #[cfg(test)]
@@ -105,7 +105,9 @@ mod tests {
 
     #[test]
     fn both_notice_each_other_and_only_the_younger_is_the_clone_until_the_other_is_gone() {
-        let (original, clone, now) = (Clones::new(1000, 7), Clones::new(1001, 3), Instant::now());
+        let interval = Duration::from_secs(2);
+        let (original, clone, now) =
+            (Clones::new(1000, 7, interval), Clones::new(1001, 3, interval), Instant::now());
         original.checked_in(&introduced(&original), now);
         original.checked_in(&MetadataMap::new(), now);
         assert_eq!(original.uniqueness(now), Uniqueness::Unique);
@@ -115,6 +117,6 @@ mod tests {
             (original.uniqueness(now), clone.uniqueness(now)),
             (Uniqueness::Original, Uniqueness::Clone)
         );
-        assert_eq!(clone.uniqueness(now + CLONE_TTL), Uniqueness::Unique);
+        assert_eq!(clone.uniqueness(now + interval * CHECK_INS_MISSED), Uniqueness::Unique);
     }
 }

@@ -33,8 +33,8 @@ use super::{
 };
 use crate::{
     limits::{
-        CONNECT_TIMEOUT, FOLLOW_NEARER_AFTER, FOLLOW_REQUESTS_MAX, FOLLOW_RETRY_PAUSE, RECONNECT_PAUSE,
-        SIGNALS_QUEUED,
+        FOLLOW_NEARER_AFTER, FOLLOW_REQUESTS_MAX, FOLLOW_RETRY_PAUSE, RECONNECT_PAUSE, SIGNALS_QUEUED,
+        SITE_ENTRY_BYTES_MAX, SITE_PAGE_BYTES,
     },
     metrics,
 };
@@ -116,6 +116,9 @@ impl Upstream {
             incoming,
             signals: signals.clone(),
             followed: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            asked_as: BTreeMap::new(),
+            last_asked: 0,
             outbox: VecDeque::new(),
             again: Vec::new(),
         };
@@ -151,6 +154,10 @@ struct Task {
     incoming: mpsc::UnboundedReceiver<Order>,
     signals: broadcast::Sender<Signal>,
     followed: BTreeMap<u64, Followed>,
+    /// What each id on the wire stands for, and the reverse. Each request gets a new one, so that pages which were under way are ignored.
+    asked: BTreeMap<u64, u64>,
+    asked_as: BTreeMap<u64, u64>,
+    last_asked: u64,
     /// Requests that wait for the transport: one per follow at most, and their ends.
     outbox: VecDeque<Request>,
     /// To be asked for again.
@@ -195,7 +202,15 @@ impl Task {
                         );
                     }
                     avoid = Some(node.address.clone());
-                    sleep(RECONNECT_PAUSE / 4).await;
+                    // A site whose line is down waits for a node above instead.
+                    let is_down = !self.pool.is_listed(&node);
+                    drop((node, nodes));
+                    sleep(if is_down || cause == "broken" {
+                        RECONNECT_PAUSE / 4
+                    } else {
+                        self.pool.timeouts.resubscribe
+                    })
+                    .await;
                 }
             }
         }
@@ -205,6 +220,8 @@ impl Task {
         let (requests, outgoing) = mpsc::channel(FOLLOW_REQUESTS_MAX);
         self.again.clear();
         self.outbox.clear();
+        self.asked.clear();
+        self.asked_as.clear();
         let all: Vec<u64> = self.followed.keys().copied().collect();
         for id in all {
             if let Some(Followed::Group(group)) = self.followed.get(&id) {
@@ -218,7 +235,9 @@ impl Task {
             room.send(SubscribeRequest { request: Some(request) });
         }
         let mut client = node.client.clone();
-        match timeout(CONNECT_TIMEOUT, client.subscribe(ReceiverStream::new(outgoing))).await {
+        match timeout(self.pool.timeouts.open_subscribe, client.subscribe(ReceiverStream::new(outgoing)))
+            .await
+        {
             Ok(Ok(response)) => self.pump(node, requests, response.into_inner()).await,
             Ok(Err(_)) | Err(_) => Switch::Because(UNREACHABLE),
         }
@@ -255,16 +274,23 @@ impl Task {
                 now = ticks.tick() => {
                     let dropped = self.followed.iter().filter(|(_, f)| matches!(f, Followed::Group(g) if g.take_resend()));
                     self.again.extend(dropped.map(|(id, _)| *id));
+                    self.again.sort_unstable();
+                    self.again.dedup();
                     for id in std::mem::take(&mut self.again) {
                         self.ask(id);
                     }
                     if self.followed.is_empty() {
                         return Switch::Idle;
                     }
-                    if !self.pool.is_usable(node) || !self.pool.board().is_current(&node.address, now) {
+                    if !self.pool.is_usable(node) || !self.pool.is_listed(node) || !self.pool.board().is_current(&node.address, now) {
                         return Switch::Because("no_quorum");
                     }
-                    if self.followed.values().any(|f| matches!(f, Followed::Group(g) if g.is_lagging(now))) {
+                    // On a thin line it is the line that lags, and another node would not help.
+                    let is_bad = |group: &FollowedGroup| match self.pool.uplink {
+                        Some(_) => group.is_distrusted(),
+                        None => group.is_lagging(now),
+                    };
+                    if self.followed.values().any(|f| matches!(f, Followed::Group(g) if is_bad(g))) {
                         return Switch::Because("lagging");
                     }
                     let since = self.pool.has_nearer(node).then(|| *nearer_since.get_or_insert(now));
@@ -284,30 +310,44 @@ impl Task {
                 self.ask(id);
             }
             Order::Unfollow(id) => {
-                if let Some(followed) = self.followed.remove(&id) {
-                    self.outbox.push_back(match followed {
-                        Followed::Group(_) => Request::Unfollow(UnfollowGroup { id }),
-                        Followed::Inbox(_) => Request::UnfollowInbox(UnfollowInbox { id }),
-                    });
-                }
+                self.withdraw(id);
+                self.followed.remove(&id);
             }
         }
     }
 
+    /// Has the node stop sending what it was asked for, if anything.
+    fn withdraw(&mut self, id: u64) {
+        let Some(asked) = self.asked_as.remove(&id) else { return };
+        self.asked.remove(&asked);
+        self.outbox.push_back(match self.followed.get(&id) {
+            Some(Followed::Inbox(_)) => Request::UnfollowInbox(UnfollowInbox { id: asked }),
+            _ => Request::Unfollow(UnfollowGroup { id: asked }),
+        });
+    }
+
     fn ask(&mut self, id: u64) {
+        self.withdraw(id);
+        let (asked, is_site) = (self.last_asked + 1, self.pool.uplink.is_some());
         let request = match self.followed.get(&id) {
+            Some(Followed::Group(group)) if !group.sink.has_room() => return self.again.push(id),
             Some(Followed::Group(group)) => Request::Follow(FollowGroup {
-                id,
+                id: asked,
                 group_id: group.sink.group_id().to_bytes(),
                 cursor: Some(group.sink.cursor()),
+                max_page_bytes: if is_site { SITE_PAGE_BYTES } else { 0 },
+                max_entry_bytes: if is_site && group.sink.takes_omitted() { SITE_ENTRY_BYTES_MAX } else { 0 },
             }),
             Some(Followed::Inbox(sink)) => Request::FollowInbox(FollowInbox {
-                id,
+                id: asked,
                 client_id: sink.client_id().to_bytes(),
                 cursor: Some(sink.cursor()),
             }),
             None => return,
         };
+        self.last_asked = asked;
+        self.asked.insert(asked, id);
+        self.asked_as.insert(id, asked);
         self.outbox.push_back(request);
     }
 
@@ -317,8 +357,8 @@ impl Task {
             let _ = self.signals.send(signal);
             return None;
         }
-        let id = response.id;
         // Answers may still come for what is followed no longer.
+        let id = *self.asked.get(&response.id)?;
         let followed = self.followed.get(&id)?;
         let onward = match (followed, response.response?) {
             (Followed::Group(group), response) => group.take(response),
@@ -332,6 +372,7 @@ impl Task {
         match onward {
             Onward::Continue => None,
             Onward::AskAgain => {
+                self.withdraw(id);
                 self.again.push(id);
                 None
             }

@@ -33,6 +33,14 @@ pub trait GroupSink: Send + Sync + 'static {
     fn pass_pruned(&self) -> bool {
         false
     }
+    /// False while more entries would only be dropped.
+    fn has_room(&self) -> bool {
+        true
+    }
+    /// Whether it takes entries whose content is left out (`Entry.omitted`).
+    fn takes_omitted(&self) -> bool {
+        false
+    }
 }
 
 /// A group that is followed, on one node after another.
@@ -92,6 +100,10 @@ impl FollowedGroup {
         if let Some((_, since)) = &mut node.expected {
             *since = now;
         }
+    }
+
+    pub(super) fn is_distrusted(&self) -> bool {
+        self.node.lock().distrusted
     }
 
     /// Something is missing for too long, or can not be used.

@@ -9,11 +9,15 @@ mod follow;
 mod followed;
 mod locate;
 pub(crate) mod modes;
+mod pacer;
 mod pool;
 mod quorum;
 mod read;
+mod resumable;
 mod router;
 mod submit_stream;
+mod timeouts;
+mod uplink;
 
 use std::sync::Arc;
 
@@ -28,9 +32,11 @@ pub(crate) use locate::{Locator, choose_shard};
 pub(crate) use pool::Pool;
 pub(crate) use quorum::QuorumBoard;
 pub(crate) use read::{HeadAnswer, LogReader, Reader};
+pub(crate) use resumable::Resumable;
 pub(crate) use router::{Final, Router, is_final};
+pub(crate) use uplink::Uplink;
 
-use self::{binding::Binding, clones::Clones, modes::Modes};
+use self::{binding::Binding, clones::Clones, modes::Modes, timeouts::Timeouts};
 
 /// What a gateway knows of itself when it starts.
 #[derive(Debug, Clone, Default)]
@@ -41,6 +47,8 @@ pub struct Identity {
     pub cluster_id: Option<String>,
     /// When the process started, in ms since 1970. Of two with one id the younger is the clone.
     pub started_ms: u64,
+    /// It reaches the cluster over a thin line, which is down at times.
+    pub is_site: bool,
 }
 
 /// Everything that the gateway needs of the cluster.
@@ -61,6 +69,7 @@ pub struct Cluster {
     pub modes: Arc<Modes>,
     /// Where this gateway stands; empty if it does not say.
     pub site: String,
+    pool: Arc<Pool>,
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
@@ -74,18 +83,25 @@ impl Cluster {
         identity: Option<Identity>,
         site: &str,
     ) -> Self {
-        let board = QuorumBoard::new();
-        let Identity { gateway, cluster_id, started_ms } = identity.unwrap_or_default();
-        let binding = Binding::new(cluster_id, addresses);
-        let clones = Arc::new(Clones::new(started_ms, rng.u64()));
+        let Identity { gateway, cluster_id, started_ms, is_site } = identity.unwrap_or_default();
+        let timeouts = if is_site { Timeouts::SITE } else { Timeouts::ORDINARY };
+        let board = QuorumBoard::with_ttl(timeouts.report_ttl);
+        let binding = Binding::with_ttl(cluster_id, addresses, timeouts.report_ttl);
+        let clones = Arc::new(Clones::new(started_ms, rng.u64(), timeouts.check_in));
         let watcher = gateway.map(|id| (id, Arc::clone(&clones)));
-        let pool = Pool::new(addresses, network, Arc::clone(&board), Arc::clone(&binding), watcher, site);
+        let pool =
+            Pool::new(addresses, network, Arc::clone(&board), Arc::clone(&binding), watcher, site, is_site);
         let modes = Modes::new();
         let reader = Arc::new(Reader::new(Arc::clone(&pool)));
         let (upstream, follow_task) = Upstream::start(Arc::clone(&pool));
         let mode_task = tokio::spawn(Arc::clone(&modes).run(Arc::clone(&board)));
+        let mut tasks = vec![AbortOnDropHandle::new(mode_task), follow_task];
+        if is_site {
+            let connecting = uplink::keep_connected(Arc::downgrade(&pool), addresses.to_vec(), rng.fork());
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(connecting)));
+        }
         Self {
-            router: Router::new(pool, Arc::clone(&modes), rng.fork()),
+            router: Router::new(Arc::clone(&pool), Arc::clone(&modes), rng.fork()),
             locator: Locator::new(Arc::clone(&reader)),
             reader,
             upstream,
@@ -94,7 +110,18 @@ impl Cluster {
             clones,
             modes,
             site: site.to_owned(),
-            _tasks: vec![AbortOnDropHandle::new(mode_task), follow_task],
+            pool,
+            _tasks: tasks,
         }
+    }
+
+    /// The line, if this gateway is a site.
+    pub(crate) fn uplink(&self) -> Option<&Uplink> {
+        self.pool.uplink.as_ref()
+    }
+
+    /// Reads that survive a cut, if this gateway is a site.
+    pub(crate) fn resumable(&self) -> Option<Resumable<'_>> {
+        Some(Resumable { pool: &self.pool, uplink: self.uplink()? })
     }
 }

@@ -12,22 +12,26 @@ use bytes::Bytes;
 use concordat_proto::ordering::v1::{QuorumState, WatchQuorumRequest, ordering_client::OrderingClient};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
-use service_kit::{channel::Channel, net::SharedNetwork};
+use service_kit::{channel::Channel, net::SharedNetwork, thin_line::ThinLine};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Streaming, service::interceptor::InterceptedService, transport::Endpoint};
 
 use super::{
     binding::{Binding, NameCluster},
-    clones::{CHECK_IN_INTERVAL, Clones},
+    clones::Clones,
     distance::{self, Distance},
     quorum::QuorumBoard,
     submit_stream::{Leads, SubmitQueue},
+    timeouts::Timeouts,
+    uplink::Uplink,
 };
 use crate::limits::{
-    CLUSTER_CONNECTION_WINDOW, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_STREAM_WINDOW, CONNECT_TIMEOUT,
-    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL, RECONNECT_PAUSE,
+    CLUSTER_CONNECTION_WINDOW, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_STREAM_WINDOW, KEEP_ALIVE_INTERVAL,
+    KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL, RECONNECT_PAUSE, SITE_CONNECTION_WINDOW,
+    SITE_QUORUM_INTERVAL, SITE_SILENCE_MAX, SITE_STREAM_WINDOW,
 };
+use crate::metrics;
 
 /// A client of one node's ordering API, whose calls name this gateway's cluster.
 pub(crate) type NodeClient = OrderingClient<InterceptedService<Channel, NameCluster>>;
@@ -44,19 +48,21 @@ pub struct OrderingNode {
     /// Submissions that the node brings to leaders which the gateway does not reach.
     pub(super) passed_on: SubmitQueue,
     distance: Arc<Distance>,
-    _tasks: [AbortOnDropHandle<()>; 4],
+    _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
-/// All nodes that are known, at most [`NODES_MAX`].
+/// All nodes that are known, at most [`NODES_MAX`]. At a site only the one that is connected, if any.
 pub struct Pool {
     network: SharedNetwork,
     board: Arc<QuorumBoard>,
-    binding: Arc<Binding>,
+    pub(super) binding: Arc<Binding>,
+    pub(super) timeouts: Timeouts,
+    pub(super) uplink: Option<Uplink>,
     watcher: Option<Watcher>,
     /// Where the gateway stands; empty if it does not say.
     site: Arc<str>,
     /// The nodes that it was given to begin with.
-    configured: Vec<String>,
+    pub(super) configured: Vec<String>,
     nodes: Mutex<BTreeMap<String, Arc<OrderingNode>>>,
     /// The node that reads ask first of those that are equally near: the last one that answered.
     preferred: AtomicUsize,
@@ -71,13 +77,22 @@ impl Pool {
         binding: Arc<Binding>,
         watcher: Option<Watcher>,
         site: &str,
+        is_site: bool,
     ) -> Arc<Self> {
+        let network = if is_site {
+            let [received, sent] = metrics::line_bytes();
+            Arc::new(ThinLine { network, silence: SITE_SILENCE_MAX, received, sent })
+        } else {
+            network
+        };
         let (nodes, preferred) = (Mutex::default(), AtomicUsize::new(0));
         let configured = configured.to_vec();
         let pool = Arc::new(Self {
             network,
             board,
             binding,
+            timeouts: if is_site { Timeouts::SITE } else { Timeouts::ORDINARY },
+            uplink: is_site.then(Uplink::new),
             watcher,
             site: site.into(),
             configured,
@@ -103,10 +118,42 @@ impl Pool {
         if let Some(node) = nodes.get(address) {
             return Some(Arc::clone(node));
         }
+        if self.uplink.is_some() {
+            return None;
+        }
         if nodes.len() >= NODES_MAX {
             tracing::warn!(address, limit = NODES_MAX, "a node is ignored: too many are known");
             return None;
         }
+        let (mut node, watch) = self.make_node(address)?;
+        let measuring = distance::measure(Arc::clone(&node.distance), node.client.clone());
+        node._tasks.extend([tokio::spawn(watch.run()), tokio::spawn(measuring)].map(AbortOnDropHandle::new));
+        let node = Arc::new(node);
+        nodes.insert(address.to_owned(), Arc::clone(&node));
+        Some(node)
+    }
+
+    /// A node that a site may connect to. It gets no calls before it is [listed](Self::list).
+    pub(super) fn unlisted_node(self: &Arc<Self>, address: &str) -> Option<(Arc<OrderingNode>, QuorumWatch)> {
+        self.make_node(address).map(|(node, watch)| (Arc::new(node), watch))
+    }
+
+    /// Returns whether the node is new in the pool.
+    pub(super) fn list(&self, node: &Arc<OrderingNode>) -> bool {
+        self.nodes.lock().insert(node.address.clone(), Arc::clone(node)).is_none()
+    }
+
+    pub(super) fn is_listed(&self, node: &OrderingNode) -> bool {
+        self.nodes.lock().get(&node.address).is_some_and(|listed| std::ptr::eq(&**listed, node))
+    }
+
+    /// Its connection closes with the last call on it.
+    pub(super) fn disconnect(&self, address: &str) {
+        self.nodes.lock().remove(address);
+        self.board.forget(address);
+    }
+
+    fn make_node(self: &Arc<Self>, address: &str) -> Option<(OrderingNode, QuorumWatch)> {
         let channel = match self.open(address) {
             Ok(channel) => channel,
             Err(error) => {
@@ -118,7 +165,15 @@ impl Pool {
             OrderingClient::with_interceptor(channel.clone(), NameCluster(Arc::clone(&self.binding)))
                 .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
-        let queue = |to| SubmitQueue::start(to, address.to_owned(), client.clone(), Arc::clone(&self.site));
+        let queue = |to| {
+            SubmitQueue::start(
+                to,
+                address.to_owned(),
+                client.clone(),
+                Arc::clone(&self.site),
+                self.timeouts.open_submit,
+            )
+        };
         let (submissions, submit_task) = queue(Leads::ThisNode);
         let (passed_on, pass_on_task) = queue(Leads::Another);
         let distance = Arc::default();
@@ -128,24 +183,11 @@ impl Pool {
             client: OrderingClient::new(channel),
             distance: Arc::clone(&distance),
             watcher: self.watcher.clone(),
+            connect_timeout: self.timeouts.connect,
+            interval_ms: if self.uplink.is_some() { SITE_QUORUM_INTERVAL.as_millis() as u32 } else { 0 },
         };
-        let watch_task = tokio::spawn(watch.run());
-        let measure_task = tokio::spawn(distance::measure(Arc::clone(&distance), client.clone()));
-        let node = Arc::new(OrderingNode {
-            address: address.to_owned(),
-            client,
-            submissions,
-            passed_on,
-            distance,
-            _tasks: [
-                submit_task,
-                pass_on_task,
-                AbortOnDropHandle::new(watch_task),
-                AbortOnDropHandle::new(measure_task),
-            ],
-        });
-        nodes.insert(address.to_owned(), Arc::clone(&node));
-        Some(node)
+        let (address, _tasks) = (address.to_owned(), vec![submit_task, pass_on_task]);
+        Some((OrderingNode { address, client, submissions, passed_on, distance, _tasks }, watch))
     }
 
     /// Takes in which nodes the cluster has. Those that it does not have any more make room for them if there are too many.
@@ -204,25 +246,34 @@ impl Pool {
     }
 
     fn open(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(CLUSTER_STREAM_WINDOW)
-            .initial_connection_window_size(CLUSTER_CONNECTION_WINDOW);
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(self.timeouts.connect);
+        let endpoint = match self.uplink {
+            // The node pings, and the connection breaks by itself when it falls silent.
+            Some(_) => endpoint
+                .initial_stream_window_size(SITE_STREAM_WINDOW)
+                .initial_connection_window_size(SITE_CONNECTION_WINDOW),
+            None => endpoint
+                .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+                .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+                .keep_alive_while_idle(true)
+                .initial_stream_window_size(CLUSTER_STREAM_WINDOW)
+                .initial_connection_window_size(CLUSTER_CONNECTION_WINDOW),
+        };
         Ok(Channel::lazy(&endpoint, Arc::clone(&self.network)))
     }
 }
 
 /// Listens to what one node says about its quorum, for as long as the pool lives.
-struct QuorumWatch {
+pub(super) struct QuorumWatch {
     pool: std::sync::Weak<Pool>,
     address: String,
     /// Names no cluster: nodes of any cluster answer, and say which is theirs.
     client: OrderingClient<Channel>,
     distance: Arc<Distance>,
     watcher: Option<Watcher>,
+    connect_timeout: std::time::Duration,
+    interval_ms: u32,
 }
 
 impl QuorumWatch {
@@ -244,13 +295,16 @@ impl QuorumWatch {
         }
     }
 
-    async fn open(&self) -> Option<Response<Streaming<QuorumState>>> {
-        let mut request = Request::new(WatchQuorumRequest::default());
+    pub(super) async fn open(&self) -> Option<Response<Streaming<QuorumState>>> {
+        let mut request = Request::new(WatchQuorumRequest {
+            interval_ms: self.interval_ms,
+            ..WatchQuorumRequest::default()
+        });
         if let Some((id, clones)) = &self.watcher {
             request.get_mut().gateway_id = Bytes::copy_from_slice(&id.0);
             clones.introduce(request.metadata_mut());
         }
-        timeout(CONNECT_TIMEOUT, self.client.clone().watch_quorum(request)).await.ok()?.ok()
+        timeout(self.connect_timeout, self.client.clone().watch_quorum(request)).await.ok()?.ok()
     }
 
     async fn listen(&self, mut states: Streaming<QuorumState>) {
@@ -274,10 +328,11 @@ impl QuorumWatch {
     }
 
     /// Looks for clones, and never returns.
-    async fn check_in(&self) {
+    pub(super) async fn check_in(&self) {
+        let Some((_, clones)) = &self.watcher else { return std::future::pending().await };
         loop {
-            sleep(CHECK_IN_INTERVAL).await;
-            if let (Some(response), Some((_, clones))) = (self.open().await, &self.watcher) {
+            sleep(clones.interval).await;
+            if let Some(response) = self.open().await {
                 clones.checked_in(response.metadata(), Instant::now());
             }
         }

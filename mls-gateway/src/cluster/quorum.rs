@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    limits::{DEAFNESS_EXCUSED_MAX, QUORUM_REPORT_TTL, SHARDS_MAX},
+    limits::{DEAFNESS_EXCUSED_MAX, SHARDS_MAX},
     metrics,
 };
 
@@ -19,6 +19,8 @@ use crate::{
 pub struct QuorumBoard {
     state: Mutex<State>,
     changed: watch::Sender<()>,
+    /// A report counts for so long.
+    ttl: Duration,
 }
 
 #[derive(Default)]
@@ -42,7 +44,7 @@ struct Proof {
 }
 
 struct Report {
-    at: Instant,
+    fresh_until: Instant,
     shards: BTreeMap<u32, ShardQuorum>,
 }
 
@@ -58,8 +60,8 @@ struct Leader {
 }
 
 impl QuorumBoard {
-    pub fn new() -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), changed: watch::Sender::new(()) })
+    pub fn with_ttl(ttl: Duration) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::default(), changed: watch::Sender::new(()), ttl })
     }
 
     /// Takes in a node's report. Returns the addresses of the leaders it names.
@@ -93,7 +95,7 @@ impl QuorumBoard {
         }
         let known = board.reports.contains_key(from);
         board.heard.insert(from.to_owned(), now);
-        board.reports.insert(from.to_owned(), Report { at: now, shards });
+        board.reports.insert(from.to_owned(), Report { fresh_until: now + self.ttl, shards });
         drop(board);
         if changed || !known {
             self.changed.send_replace(());
@@ -117,7 +119,7 @@ impl QuorumBoard {
         let is_silent = |leader: &Leader| {
             let heard = leader.address.as_ref().and_then(|address| board.heard.get(address)).copied();
             let last = heard.max(leader.since);
-            last.is_some_and(|last| now.saturating_duration_since(last) > QUORUM_REPORT_TTL)
+            last.is_some_and(|last| now.saturating_duration_since(last) > self.ttl)
         };
         let silent: BTreeSet<String> = board
             .leaders
@@ -218,7 +220,7 @@ impl QuorumBoard {
 
 impl Report {
     fn is_fresh(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.at) <= QUORUM_REPORT_TTL
+        now <= self.fresh_until
     }
 
     fn quorum_of(&self, shard: u32) -> bool {
@@ -229,6 +231,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::QUORUM_REPORT_TTL;
 
     fn state(term: u64, leader: &str, has_quorum: bool) -> QuorumState {
         let shard = ShardQuorum {
@@ -240,12 +243,12 @@ mod tests {
             quorum_age_ms: 0,
             leader_site: String::new(),
         };
-        QuorumState { node_id: 1, cluster_id: "c".into(), shards: vec![shard], members: Vec::new() }
+        QuorumState { node_id: 1, cluster_id: "c".into(), shards: vec![shard], ..QuorumState::default() }
     }
 
     #[tokio::test]
     async fn the_leader_of_the_highest_term_is_believed() {
-        let (board, now) = (QuorumBoard::new(), Instant::now());
+        let (board, now) = (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now());
         board.report("a", state(2, "b", true), now);
         board.report("c", state(1, "a", true), now);
         assert_eq!(board.leader(1).as_deref(), Some("b"));
@@ -257,7 +260,7 @@ mod tests {
 
     #[tokio::test]
     async fn of_two_leaders_in_a_term_the_one_that_others_elected_later_is_believed() {
-        let (board, now) = (QuorumBoard::new(), Instant::now());
+        let (board, now) = (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now());
         let elected = |node_id, address: &str| {
             let mut state = state(3, address, true);
             state.shards[0].leader_node_id = node_id;
@@ -271,7 +274,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_does_not_lead_corrects_the_belief_only_about_itself() {
-        let (board, now) = (QuorumBoard::new(), Instant::now());
+        let (board, now) = (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now());
         board.report("a", state(2, "b", true), now);
         board.not_leader(1, "a", &NotLeader { leader_node_id: 3, leader_address: "c".into() });
         assert_eq!(board.leader(1).as_deref(), Some("b"));
@@ -283,7 +286,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_site_of_a_leader_is_known_as_long_as_the_leader_is() {
-        let (board, now) = (QuorumBoard::new(), Instant::now());
+        let (board, now) = (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now());
         let at = |term, leader: &str, site: &str| {
             let mut state = state(term, leader, true);
             state.shards[0].leader_site = site.into();
@@ -303,8 +306,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_quorum_counts_from_when_it_answered_whoever_tells() {
-        let (board, now, ms) =
-            (QuorumBoard::new(), Instant::now() + QUORUM_REPORT_TTL, Duration::from_millis);
+        let (board, now, ms) = (
+            QuorumBoard::with_ttl(QUORUM_REPORT_TTL),
+            Instant::now() + QUORUM_REPORT_TTL,
+            Duration::from_millis,
+        );
         let aged = |age, has_quorum| {
             let mut state = state(1, "a", has_quorum);
             state.shards[0].quorum_age_ms = age;
@@ -326,7 +332,8 @@ mod tests {
 
     #[tokio::test]
     async fn time_in_which_nobody_listened_is_no_silence_but_not_for_ever() {
-        let (board, now, ms) = (QuorumBoard::new(), Instant::now(), Duration::from_millis);
+        let (board, now, ms) =
+            (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now(), Duration::from_millis);
         board.report("a", state(1, "a", true), now);
         let ttl = ms(500);
         board.excuse(ms(100));
@@ -348,7 +355,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_leader_is_silent_when_others_are_heard_and_it_is_not_any_more() {
-        let (board, now) = (QuorumBoard::new(), Instant::now());
+        let (board, now) = (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now());
         let mut news = board.changes();
         let later = |times| now + QUORUM_REPORT_TTL * times + Duration::from_millis(1);
         board.report("b", state(1, "a", true), now);
@@ -368,7 +375,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_quorum_counts_while_its_report_is_fresh() {
-        let (board, now) = (QuorumBoard::new(), Instant::now());
+        let (board, now) = (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now());
         board.report("a", state(1, "a", true), now);
         board.report("b", state(1, "a", false), now);
         assert!(board.has_quorum(1, now) && !board.has_quorum(2, now));

@@ -22,8 +22,8 @@ use crate::{
     attachments::Basis,
     error::{GatewayError, final_answer},
     limits::{
-        BRANCH_IDS_MAX, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, READ_DEADLINE, READ_TIMEOUT,
-        RETRY_PAUSE_MAX,
+        BRANCH_IDS_MAX, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, RETRY_PAUSE_MAX, SITE_POLL_INTERVAL,
+        SITE_SILENCE_MAX,
     },
 };
 
@@ -87,7 +87,10 @@ impl Reader {
     /// head, and it never ends, so they are asked until one has.
     pub(crate) async fn takes_attachments(&self, group_id: &GroupId) -> bool {
         let has_said = || self.takes_attachments.load(Ordering::Relaxed);
-        has_said() || (self.head(group_id, false, false).await.is_ok() && has_said())
+        // Nodes that serve sites are newer than lean commits, and a commit must not wait for the line to hear that.
+        self.pool.uplink.is_some()
+            || has_said()
+            || (self.head(group_id, false, false).await.is_ok() && has_said())
     }
 
     async fn get_head(&self, request: pb::GetHeadRequest) -> Result<pb::GetHeadResponse, GatewayError> {
@@ -137,7 +140,8 @@ impl Reader {
         let deadline = Instant::now() + NAMED_ENTRIES_TIMEOUT;
         while !wanted.is_empty() {
             let next = wanted.iter().take(BRANCH_IDS_MAX).map(EntryId::to_bytes).collect();
-            let request = pb::ReadBranchEntriesRequest { group_id: group_id.to_bytes(), ids: next };
+            let request =
+                pb::ReadBranchEntriesRequest { group_id: group_id.to_bytes(), ids: next, max_bytes: 0 };
             let call =
                 |mut client: NodeClient, request| async move { client.read_branch_entries(request).await };
             let before = wanted.len();
@@ -286,14 +290,18 @@ impl Reader {
         waits: bool,
     ) -> Result<pb::ReadRestrictionsResponse, GatewayError> {
         // Not by `ask`: this goes on all the time, and must not choose the node for other reads.
+        let (wait_ms, limit) = match self.pool.uplink {
+            Some(_) => (SITE_POLL_INTERVAL.as_millis() as u32, SITE_POLL_INTERVAL + SITE_SILENCE_MAX),
+            None => (0, self.pool.timeouts.read),
+        };
         loop {
             let mut changes = self.pool.board().changes();
             let nodes = self.pool.by_preference();
             for node in &nodes {
                 let mut client = node.client.clone();
                 if let Ok(Ok(page)) = timeout(
-                    READ_TIMEOUT,
-                    client.read_restrictions(pb::ReadRestrictionsRequest { after, waits }),
+                    limit,
+                    client.read_restrictions(pb::ReadRestrictionsRequest { after, waits, wait_ms }),
                 )
                 .await
                 {
@@ -312,7 +320,7 @@ impl Reader {
         for node in self.pool.by_preference() {
             let (mut client, request) =
                 (node.client.clone(), pb::SendSignalRequest { signal: Some(signal.clone()) });
-            tokio::spawn(timeout(READ_TIMEOUT, async move { client.send_signal(request).await }));
+            tokio::spawn(timeout(self.pool.timeouts.read, async move { client.send_signal(request).await }));
         }
     }
 
@@ -334,18 +342,22 @@ impl Reader {
         self.ask(request, |mut client, request| async move { client.find_sleepers(request).await }).await
     }
 
-    /// Asks one node after the other until one knows the answer, for [`READ_DEADLINE`] at most.
+    /// Asks one node after the other until one knows the answer, up to a deadline. A site whose line is down fails at once.
     async fn ask<Q, A, F>(&self, request: Q, call: impl Fn(NodeClient, Q) -> F) -> Result<A, GatewayError>
     where
         Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let deadline = Instant::now() + READ_DEADLINE;
+        let deadline = Instant::now() + self.pool.timeouts.read_deadline;
         let mut last = "none of this gateway's cluster is known".to_owned();
         // Round after round: an election may be going on, or a connection being made again.
         while Instant::now() < deadline {
-            for node in self.pool.by_preference() {
-                let limit = READ_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
+            let nodes = self.pool.by_preference();
+            if nodes.is_empty() && self.pool.uplink.is_some() {
+                return Err(GatewayError::Unreachable("the line of this site is down".into()));
+            }
+            for node in nodes {
+                let limit = self.pool.timeouts.read.min(deadline.saturating_duration_since(Instant::now()));
                 let status = match timeout(limit, call(node.client.clone(), request.clone())).await {
                     Ok(Ok(response)) => {
                         self.pool.prefer(&node.address);

@@ -16,12 +16,13 @@ use super::{
     modes::{Mode, Modes},
     pool::{OrderingNode, Pool},
     submit_stream::Attempt,
+    uplink::Uplink,
 };
 use crate::{
     error::GatewayError,
     limits::{
-        ATTEMPT_TIMEOUT, ATTEMPT_UNWATCHED, COMMAND_BYTES_MAX, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN,
-        SUBMIT_DEADLINE,
+        ATTEMPT_TIMEOUT, ATTEMPT_UNWATCHED, COMMAND_BYTES_MAX, PART_BYTES_MIN, RETRY_PAUSE_MAX,
+        RETRY_PAUSE_MIN, SUBMIT_DEADLINE,
     },
     metrics,
 };
@@ -56,7 +57,7 @@ impl Router {
     }
 
     /// Submits a command and returns its final outcome. Fails after [`SUBMIT_DEADLINE`] at the latest, and at once if the shard is
-    /// unavailable. What is returned keeps only the command's bytes.
+    /// unavailable. At a site an attempt lasts as long as its connection. What is returned keeps only the command's bytes.
     pub fn submit<'a>(
         &'a self,
         shard: u32,
@@ -73,6 +74,18 @@ impl Router {
             self.ordering_time.record(started.elapsed());
             result
         }
+    }
+
+    /// At a site: uploads a large command in pieces that take turns with other parts. [`submit`](Self::submit) then finds it there.
+    pub(crate) async fn stage(&self, command: &Command) -> Result<(), GatewayError> {
+        let (Some(uplink), Some(node)) = (&self.pool.uplink, self.pool.by_preference().pop()) else {
+            return Err(GatewayError::NoQuorum);
+        };
+        uplink
+            .stage(&node, &command.encode_to_vec().into(), true)
+            .await
+            .map(drop)
+            .ok_or(GatewayError::NoQuorum)
     }
 
     async fn route(
@@ -131,19 +144,30 @@ impl Router {
         command: &Bytes,
         deadline: Instant,
     ) -> Result<Final, Again> {
-        let way = self.way(shard).ok_or(Again::NoLeader)?;
-        let (node, queue, leader) = match &way {
-            Way::To(node) => (node, &node.submissions, &node.address),
-            Way::Through(node, leader) => (node, &node.passed_on, leader),
+        let (node, attempt) = match &self.pool.uplink {
+            // On the heap, so that submissions of other gateways take no room for it.
+            Some(uplink) => Box::pin(self.attempt_over_line(uplink, shard, lane, command)).await?,
+            None => {
+                let (node, through) = match self.way(shard).ok_or(Again::NoLeader)? {
+                    Way::To(node) => (node, None),
+                    Way::Through(node, leader) => (node, Some(leader)),
+                };
+                let attempt = {
+                    let given_up = pin!(async {
+                        let begun = Instant::now();
+                        sleep_until(deadline.min(begun + ATTEMPT_UNWATCHED)).await;
+                        // Whoever was asked hangs or is cut off: there is another leader, who knows or will learn what becomes of it, or another way.
+                        let left =
+                            self.is_left(shard, through.as_ref().unwrap_or(&node.address), through.is_none());
+                        let _ = Box::pin(timeout_at(deadline.min(begun + ATTEMPT_TIMEOUT), left)).await;
+                    });
+                    let queue = if through.is_some() { &node.passed_on } else { &node.submissions };
+                    queue.submit(lane, shard, command, false, given_up).await
+                };
+                (node, attempt)
+            }
         };
-        let given_up = pin!(async {
-            let begun = Instant::now();
-            sleep_until(deadline.min(begun + ATTEMPT_UNWATCHED)).await;
-            // Whoever was asked hangs or is cut off: there is another leader, who knows or will learn what becomes of it, or another way.
-            let (until, directly) = (deadline.min(begun + ATTEMPT_TIMEOUT), matches!(way, Way::To(_)));
-            let _ = Box::pin(timeout_at(until, self.is_left(shard, leader, directly))).await;
-        });
-        let outcome = match queue.submit(lane, shard, command, given_up).await {
+        let outcome = match attempt {
             Attempt::Answered(outcome) => outcome,
             Attempt::Lost => return Err(Again::Lost),
             Attempt::NotSent => return Err(Again::NotSent),
@@ -159,6 +183,25 @@ impl Router {
             }),
             outcome => outcome.filter(is_final).ok_or(Again::Lost),
         }
+    }
+
+    /// Never given up: to send again what a slow line is still carrying would only make it slower.
+    async fn attempt_over_line(
+        &self,
+        uplink: &Uplink,
+        shard: u32,
+        lane: &Bytes,
+        command: &Bytes,
+    ) -> Result<(Arc<OrderingNode>, Attempt), Again> {
+        let node = self.pool.by_preference().pop().ok_or(Again::NoLeader)?;
+        let digest = match command.len() > uplink.outbound.window() + PART_BYTES_MIN {
+            true => Some(uplink.stage(&node, command, false).await.ok_or(Again::NotSent)?),
+            false => None,
+        };
+        let sent = digest.as_ref().unwrap_or(command);
+        let attempt =
+            node.passed_on.submit(lane, shard, sent, digest.is_some(), std::future::pending()).await;
+        Ok((node, attempt))
     }
 
     /// Completes when another node than `leader` is found to lead, or, if it was asked directly, when it is not heard any more and there is

@@ -1,6 +1,6 @@
 //! The one pipelined stream of submissions to a node: what is waiting goes out together in a batch, answers come in any order.
 
-use std::{error::Error, mem, pin::pin, sync::Arc};
+use std::{error::Error, mem, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use concordat_proto::ordering::v1::{Outcome, Submission, SubmitRequest, SubmitResponse};
@@ -69,7 +69,9 @@ struct Waiting {
 
 struct Pending {
     shard: u32,
+    /// The command, or its digest if it is staged.
     command: Bytes,
+    is_staged: bool,
     answer: oneshot::Sender<Attempt>,
     _permits: [OwnedSemaphorePermit; 2],
 }
@@ -82,10 +84,11 @@ impl SubmitQueue {
         address: String,
         client: NodeClient,
         site: Arc<str>,
+        open_timeout: Duration,
     ) -> (Self, AbortOnDropHandle<()>) {
         let load = (leads == Leads::ThisNode).then(|| metrics::NodeLoad::of(&address));
         let waiting = Arc::new(Waiting { lanes: Mutex::default(), changed: Notify::new(), load });
-        let task = tokio::spawn(run(leads, address, client, site, Arc::clone(&waiting)));
+        let task = tokio::spawn(run(leads, address, client, site, Arc::clone(&waiting), open_timeout));
         let count = Arc::new(Semaphore::new(NODE_IN_FLIGHT_MAX));
         let bytes = Arc::new(Semaphore::new(NODE_IN_FLIGHT_BYTES_MAX));
         (Self { waiting, count, bytes }, AbortOnDropHandle::new(task))
@@ -98,6 +101,7 @@ impl SubmitQueue {
         lane: &Bytes,
         shard: u32,
         command: &Bytes,
+        is_staged: bool,
         mut given_up: impl Future<Output = ()> + Unpin,
     ) -> Attempt {
         let Either::Left((Some(permits), _)) = select(pin!(self.permits(command.len())), &mut given_up).await
@@ -105,8 +109,10 @@ impl SubmitQueue {
             return Attempt::NotSent;
         };
         let (answer, answered) = oneshot::channel();
-        self.waiting
-            .push(lane.clone(), Pending { shard, command: command.clone(), answer, _permits: permits });
+        self.waiting.push(
+            lane.clone(),
+            Pending { shard, command: command.clone(), is_staged, answer, _permits: permits },
+        );
         match select(answered, given_up).await {
             Either::Left((Ok(attempt), _)) => attempt,
             _ => Attempt::Lost,
@@ -151,11 +157,18 @@ impl Waiting {
 }
 
 /// One stream after the other, whenever something waits.
-async fn run(leads: Leads, address: String, mut client: NodeClient, site: Arc<str>, waiting: Arc<Waiting>) {
+async fn run(
+    leads: Leads,
+    address: String,
+    mut client: NodeClient,
+    site: Arc<str>,
+    waiting: Arc<Waiting>,
+    open_timeout: Duration,
+) {
     loop {
         waiting.until_any(|| false).await;
         let mut open = Open::new(Arc::clone(&waiting));
-        let status = open.run(leads, &mut client, &site).await;
+        let status = open.run(leads, &mut client, &site, open_timeout).await;
         drop(open);
         tracing::debug!(node = address, code = ?status.code(), "the submit stream has ended");
         sleep(RECONNECT_PAUSE).await;
@@ -201,11 +214,10 @@ impl Pipeline {
             let Some(pending) = lanes.pop_if(fits) else { break };
             bytes += pending.command.len();
             *last_id += 1;
-            submissions.push(Submission {
-                id: *last_id,
-                shard: pending.shard,
-                command: pending.command.clone(),
-            });
+            let bytes = pending.command.clone();
+            let (command, staged_digest) =
+                if pending.is_staged { (Bytes::new(), bytes) } else { (bytes, Bytes::new()) };
+            submissions.push(Submission { id: *last_id, shard: pending.shard, command, staged_digest });
             in_flight.insert(*last_id, pending);
         }
         drop(lanes);
@@ -236,13 +248,19 @@ impl Open {
     }
 
     /// Returns why the stream has ended.
-    async fn run(&mut self, leads: Leads, client: &mut NodeClient, site: &str) -> Status {
+    async fn run(
+        &mut self,
+        leads: Leads,
+        client: &mut NodeClient,
+        site: &str,
+        open_timeout: Duration,
+    ) -> Status {
         // The first batch goes along with the call, so that a node which answers only when spoken to is not waited for.
         let mut request = Request::new(Arc::clone(&self.pipeline).batches(site.to_owned()));
         if leads == Leads::Another {
             request.metadata_mut().insert(PASS_ON_KEY, MetadataValue::from_static("1"));
         }
-        match timeout(ATTEMPT_TIMEOUT, client.submit(request)).await {
+        match timeout(open_timeout, client.submit(request)).await {
             Ok(Ok(response)) => self.take_answers(response.into_inner()).await,
             Ok(Err(status)) => {
                 // A node of another cluster refuses the call before it reads any of it.

@@ -53,6 +53,7 @@ pub(crate) struct Delivery {
     pub(crate) meter: Arc<Meter>,
     pub(crate) restrictions: Arc<Restrictions>,
     pub(crate) signals: signals::Signals,
+    pub(crate) residents: forkable::Residents,
     /// Wakes devices, if the operator has allowed a push service.
     pub(crate) wakeups: Option<Arc<Wakeups>>,
     pub(crate) clock: SharedClock,

@@ -6,7 +6,7 @@ use concordat_proto::{
     log::v1::{self as log, WelcomeRecipient, content::Content},
     ordering::v1::GroupSubmission,
 };
-use group_log::{ClientId, GroupId, group_info::lacks_tree, limits::MAX_COMMIT_BYTES};
+use group_log::{ClientId, EntryId, GroupId, group_info::lacks_tree, limits::MAX_COMMIT_BYTES};
 use prost::Message;
 use tokio::sync::oneshot;
 
@@ -26,6 +26,8 @@ pub(crate) struct Submission {
     /// What it counts for in quotas.
     pub(super) bytes: usize,
     pub(super) author: ClientId,
+    /// What a DeMLS message must not overtake: a branch entry, and an entry of the log.
+    pub(super) after: (Option<EntryId>, u64),
 }
 
 impl Submission {
@@ -38,7 +40,12 @@ impl Submission {
             parent_state_id,
             members_only,
             after_void,
+            after_entry_id,
+            after_seq,
         } = request;
+        let after_entry = (!after_entry_id.is_empty())
+            .then(|| concordat_proto::convert::entry_id("after_entry_id", &after_entry_id));
+        let after = (after_entry.transpose().map_err(GatewayError::bad_wire)?, after_seq);
         if !matches!(parent_state_id.len(), 0 | 32) {
             return Err(GatewayError::bad_field(
                 "parent_state_id",
@@ -99,7 +106,15 @@ impl Submission {
             ..command(&message.group_id, author.clone(), message.epoch, content)
         };
         let bytes = command.encoded_len();
-        Ok(Box::new(Self { message, group_info: parsed_info, welcome: welcome_refs, command, bytes, author }))
+        Ok(Box::new(Self {
+            message,
+            group_info: parsed_info,
+            welcome: welcome_refs,
+            command,
+            bytes,
+            author,
+            after,
+        }))
     }
 
     /// The handshake itself, and whom its Welcome goes to. Nothing for an application message.

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use concordat_proto::{
     convert,
-    gateway::v1::{ModeChange, subscribe_response::Event},
+    gateway::v1::{BranchCursor, ModeChange, subscribe_response::Event},
     log::v1 as log,
 };
 use group_log::{ChainHash, ClientId, Cursor, CursorError, EntryId, GroupId};
@@ -51,6 +51,7 @@ impl Subscription {
         id: &[u8],
         cursor: Option<log::Cursor>,
         known_branch_entries: &[Bytes],
+        branch_cursor: Option<BranchCursor>,
     ) -> Result<Self, GatewayError> {
         let (id, (seq, chain), known) = (group_id(id)?, canonical(cursor)?, known(known_branch_entries)?);
         let of_client = delivery.meter.client_groups.hold(client)?;
@@ -62,7 +63,14 @@ impl Subscription {
             Group::Ordered(_) => {
                 Source::Ring(fanout::Subscription::open(&delivery.fanout, id, seq, chain).await?)
             }
-            Group::Forkable(group) => Source::Copy(Box::new(group.subscribe(seq, chain, known))),
+            Group::Forkable(group) => {
+                let own = branch_cursor
+                    .filter(|cursor| cursor.gateway_id[..] == group.copy.rows.store().gateway_id().0);
+                let after =
+                    own.map(|cursor| convert::entry_id("branch_cursor", &cursor.entry_id)).transpose();
+                let resume = demls::Resume { after: after.map_err(GatewayError::bad_wire)?, known };
+                Source::Copy(Box::new(group.subscribe(seq, chain, resume)?))
+            }
         };
         Ok(Self { group, source, found: VecDeque::new(), has_begun: false, check_after: None, _held: held })
     }

@@ -1,33 +1,43 @@
 //! What comes onto the branches of a group: accepted here, or heard of from other gateways and from clients.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use concordat_proto::log::v1 as pb;
 use group_log::{
     Content, EntryId, EntryKind, StateId, View,
-    fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded},
+    fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded, SiteRefusal, SiteRules},
 };
 
 use super::{
     group::{Core, Group, GroupError},
     states::{Handshake, LookError, Looked},
-    store::StoreError,
+    store::{Queued, StoreError},
 };
 use crate::{
     error::GatewayError,
-    limits::{BRANCH_PAGE_BYTES, SEQUENCER_PAUSE},
+    limits::{BRANCH_BYTES_PER_GROUP_MAX, SEQUENCER_PAUSE},
     mls::{self, MessageKind, ParseError, Problem},
 };
 
 /// An entry of the tree and where it hangs.
 #[derive(Clone, Debug)]
-pub struct PlacedEntry {
+pub(crate) struct PlacedEntry {
     pub entry: BranchEntry,
     /// The canonical state that its branch departs from.
     pub fork: StateId,
     /// The epoch it was made in.
     pub epoch: u64,
+}
+
+/// Consecutive entries of the queue.
+pub(crate) struct QueuePage {
+    pub entries: Vec<Queued>,
+    /// The arrival number to go on from.
+    pub next: u64,
+    /// There are entries from there on.
+    pub more: bool,
+    /// Entries that arrived between these may be missing, because the log has them by the entry with this number. 0 if none is missing.
+    pub after_seq: u64,
 }
 
 impl Group {
@@ -96,17 +106,37 @@ impl Group {
     /// Accepts an entry on a branch, durably. `looked` is what [`Group::look`] gave for it.
     pub async fn accept(&self, entry: BranchEntry, looked: &Looked) -> Result<EntryId, GroupError> {
         let mut core = self.core.lock().await;
-        if self.mode() != Mode::Forked {
+        if !self.accepts_now(&core) {
             return Err(GroupError::NotForked);
         }
-        let promised = core.promise.position;
-        core.tree.admit(&self.rows, promised, &entry).map_err(StoreError::from)??;
-        let id = entry.id();
-        self.insert(&mut core, entry, looked)?;
+        let (id, promised) = (entry.id(), core.promise.position);
+        // What is in the queue was accepted before, whatever has happened since.
+        if self.rows.arrival(&id)?.is_none() {
+            if self.is_site() {
+                let rules = SiteRules::new(core.last_removal_epoch, self.keeping.branch_commits);
+                match rules.admit(&core.tree, &self.rows, promised, &entry).map_err(StoreError::from)? {
+                    Ok(()) => {}
+                    Err(SiteRefusal::Branch(refusal)) => return Err(refusal.into()),
+                    Err(refusal) => return Err(GroupError::Site(refusal)),
+                }
+            } else {
+                core.tree.admit(&self.rows, promised, &entry).map_err(StoreError::from)??;
+            }
+            self.insert(&mut core, entry, looked)?;
+        }
         drop(core);
         self.sync().await?;
         self.told();
         Ok(id)
+    }
+
+    fn accepts_now(&self, core: &Core) -> bool {
+        self.mode() == Mode::Forked || (self.is_site() && self.may_fork_now(core))
+    }
+
+    /// Whether entries are accepted on a branch now: without a quorum, and at a site whenever it is registered.
+    pub(crate) async fn accepts(&self) -> bool {
+        self.accepts_now(&*self.core.lock().await)
     }
 
     /// Takes in entries that another gateway or a client brings, durably, whatever has become of them meanwhile. What they claim about
@@ -148,7 +178,7 @@ impl Group {
         self: &Arc<Self>,
         entry: BranchEntry,
     ) -> Result<Option<(BranchEntry, Looked)>, GroupError> {
-        if self.has(&entry.id()).await? {
+        if self.has(&entry.id())? {
             return Ok(None);
         }
         if !self.knows_state(&entry.parent).await? {
@@ -161,23 +191,52 @@ impl Group {
         if core.gone {
             return Err(GroupError::Gone);
         }
-        let (id, size) = (entry.id(), entry.size());
-        let is_new = core.tree.get(&id).is_none();
-        let most = self.keeping.branch_bytes;
-        if is_new && core.tree_bytes + size > most {
-            return Err(BranchRefusal::Full { what: "bytes", limit: most as u64 }.into());
-        }
-        if !core.tree.insert(&self.rows, entry.clone()).map_err(StoreError::from)?? {
+        let id = entry.id();
+        if self.has(&id)? {
             return Ok(false);
         }
-        self.rows.put_branch(&entry, looked.leaves.as_ref())?;
-        core.tree_bytes += size;
-        core.unrecorded.insert(id);
-        core.arrivals.push_back(id);
-        core.reported = false;
-        core.count_retained(&self.rows)?;
-        self.states.lock().took_branch(&entry);
+        let is_handshake = entry.content.kind() != EntryKind::Application;
+        self.check_room(core, &entry, is_handshake)?;
+        core.tree.check(&self.rows, &entry).map_err(StoreError::from)??;
+        // The disk comes first, so that a failed write leaves nothing in memory.
+        let queued = Queued { arrival: core.backlog.next, id, at_ms: self.clock.now_ms(), entry };
+        self.rows.enqueue(&queued, looked.leaves.as_ref())?;
+        core.backlog.push(&queued);
+        if is_handshake {
+            core.tree_bytes += queued.entry.size();
+            self.states.lock().took_branch(&queued.entry);
+            core.tree.insert(&self.rows, queued.entry).map_err(StoreError::from)??;
+            core.count_retained(&self.rows)?;
+        }
         Ok(true)
+    }
+
+    fn check_room(&self, core: &Core, entry: &BranchEntry, is_handshake: bool) -> Result<(), GroupError> {
+        let full = |what, limit| Err(GroupError::Full { what, limit });
+        if is_handshake && core.tree_bytes + entry.size() > BRANCH_BYTES_PER_GROUP_MAX {
+            return Err(
+                BranchRefusal::Full { what: "bytes", limit: BRANCH_BYTES_PER_GROUP_MAX as u64 }.into()
+            );
+        }
+        let most = self.keeping.branch_bytes as u64;
+        let is_full = core.backlog.bytes + entry.size() as u64 > most;
+        if !self.is_site() {
+            return if is_full {
+                Err(BranchRefusal::Full { what: "bytes", limit: most }.into())
+            } else {
+                Ok(())
+            };
+        }
+        // A member who has filled the backlog must not be safe from removal.
+        if !entry.facts.removes.is_empty() {
+            Ok(())
+        } else if is_full {
+            full("the backlog of this group", format!("{most} bytes"))
+        } else if self.rows.store().is_nearly_full() {
+            full("the disk of this gateway", "the rest is reserved".into())
+        } else {
+            Ok(())
+        }
     }
 
     fn told(&self) {
@@ -185,42 +244,83 @@ impl Group {
         self.wake.notify_waiters();
     }
 
-    /// The entry is in the tree or in the log.
-    pub async fn has(&self, id: &EntryId) -> Result<bool, StoreError> {
-        Ok(self.rows.recorded(id)?.is_some() || self.core.lock().await.tree.get(id).is_some())
+    /// The entry is in the queue or in the log.
+    pub fn has(&self, id: &EntryId) -> Result<bool, StoreError> {
+        // In this order, because it may move from the one to the other at any time.
+        Ok(self.rows.arrival(id)?.is_some() || self.rows.recorded(id)?.is_some())
     }
 
-    /// Entries that came in from the number `from` on and that the log does not record, at most so many bytes; and the number to go on
-    /// from. Parents come before children.
-    pub async fn arrivals(&self, from: u64) -> Result<(Vec<PlacedEntry>, u64), StoreError> {
-        let core = self.core.lock().await;
-        let mut next = from.max(core.first_arrival);
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        while let Some(id) = core.arrivals.get((next - core.first_arrival) as usize) {
-            if bytes > BRANCH_PAGE_BYTES {
-                break;
-            }
-            next += 1;
-            if core.unrecorded.contains(id)
-                && let Some(placed) = self.place(&core, id)?
-            {
-                bytes += placed.entry.size();
-                found.push(placed);
+    /// Entries of the queue from the arrival number `from` on: at most `max`, and no more than `bytes` unless the first is larger.
+    pub(crate) async fn queue_page(
+        &self,
+        from: u64,
+        max: usize,
+        bytes: usize,
+    ) -> Result<QueuePage, StoreError> {
+        let (front, end) = {
+            let core = self.core.lock().await;
+            (core.backlog.front, core.backlog.next)
+        };
+        let mut page = QueuePage { entries: Vec::new(), next: end, more: false, after_seq: 0 };
+        if from.max(front) < end {
+            let mut size = 0;
+            for queued in self.rows.queue(from.max(front)) {
+                let queued = queued?;
+                size += queued.entry.size();
+                if queued.arrival >= end
+                    || page.entries.len() >= max
+                    || (size > bytes && !page.entries.is_empty())
+                {
+                    (page.next, page.more) = (queued.arrival.min(end), queued.arrival < end);
+                    break;
+                }
+                page.entries.push(queued);
             }
         }
-        Ok((found, next))
+        if from + (page.entries.len() as u64) < page.next {
+            // Read after the page, so that it covers what has left the queue meanwhile.
+            page.after_seq = self.core.lock().await.backlog.recorded_by;
+        }
+        Ok(page)
     }
 
-    /// An entry of the tree, and where it hangs.
-    pub async fn find(&self, id: &EntryId) -> Result<Option<PlacedEntry>, StoreError> {
+    /// At most how many entries the queue has from the arrival number `from` on.
+    pub(super) async fn backlog_from(&self, from: u64) -> u64 {
+        let backlog = &self.core.lock().await.backlog;
+        backlog.next.saturating_sub(from).min(backlog.entries)
+    }
+
+    /// Where these entries hang. Those that hang from nothing known are left out.
+    pub(crate) async fn place(
+        &self,
+        entries: impl IntoIterator<Item = BranchEntry>,
+    ) -> Result<Vec<PlacedEntry>, StoreError> {
         let core = self.core.lock().await;
-        if let Some(found) = self.place(&core, id)? {
-            return Ok(Some(found));
+        let (mut placed, mut last) = (Vec::new(), None);
+        for entry in entries {
+            if last.is_none_or(|(parent, _)| parent != entry.parent) {
+                last = Some((entry.parent, self.position(&core, entry.parent)?));
+            }
+            if let Some((_, Some((fork, epoch)))) = last {
+                placed.push(PlacedEntry { entry, fork, epoch });
+            }
         }
-        drop(core);
-        let Some(body) = self.rows.dead_body(id)? else { return Ok(None) };
-        let entry = BranchEntry::try_from(body).map_err(|e| StoreError::damaged("the log", e))?;
-        self.place_dead(entry)
+        Ok(placed)
+    }
+
+    /// An entry in the queue or on the side, and where it hangs. `mark` keeps the entries of the last mark that was read.
+    pub(crate) async fn find(
+        &self,
+        id: &EntryId,
+        mark: &mut BTreeMap<EntryId, BranchEntry>,
+    ) -> Result<Option<PlacedEntry>, StoreError> {
+        if let Some(entry) = self.rows.queued(id)? {
+            return Ok(self.place([entry]).await?.pop());
+        }
+        if !mark.contains_key(id) {
+            *mark = self.rows.dead_bodies(id)?;
+        }
+        mark.get(id).map_or(Ok(None), |entry| self.place_dead(entry.clone()))
     }
 
     /// The log has put the entry aside: it need not be in the copy here any more.
@@ -243,18 +343,18 @@ impl Group {
         Ok(self.rows.head()?.filter(|head| head.epoch == epoch).map(|head| head.state_id))
     }
 
-    fn place(&self, core: &Core, id: &EntryId) -> Result<Option<PlacedEntry>, StoreError> {
-        let Some(entry) = core.tree.get(id) else { return Ok(None) };
-        let (mut at, mut commits) = (entry.parent, 0);
+    /// The canonical state that the branch of `state` departs from, and the epoch of `state`.
+    fn position(&self, core: &Core, state: StateId) -> Result<Option<(StateId, u64)>, StoreError> {
+        let (mut at, mut commits) = (state, 0);
         loop {
             match self.rows.recorded(&at.into())? {
                 Some(Recorded::Canonical { epoch, is_state: true, .. }) => {
-                    return Ok(Some(PlacedEntry { entry: entry.clone(), fork: at, epoch: epoch + commits }));
+                    return Ok(Some((at, epoch + commits)));
                 }
                 Some(Recorded::Dead(dead)) if dead.is_state => {
-                    let fork = self.canonical_state(dead.anchor_epoch)?;
-                    let epoch = dead.epoch + commits;
-                    return Ok(fork.map(|fork| PlacedEntry { entry: entry.clone(), fork, epoch }));
+                    return Ok(self
+                        .canonical_state(dead.anchor_epoch)?
+                        .map(|fork| (fork, dead.epoch + commits)));
                 }
                 _ => {}
             }
@@ -263,28 +363,29 @@ impl Group {
         }
     }
 
-    /// Entries of the tree that the log does not record and that an asker does not name, parents first, as many as fit into one message;
-    /// and whether there are more.
-    pub(crate) async fn lacking(
-        &self,
-        have: &std::collections::BTreeSet<EntryId>,
-    ) -> (Vec<pb::BranchEntry>, bool) {
-        let core = self.core.lock().await;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        for id in core.arrivals.iter().filter(|id| core.unrecorded.contains(id) && !have.contains(id)) {
-            let Some(entry) = core.tree.get(id) else { continue };
-            bytes += entry.size();
-            if bytes > BRANCH_PAGE_BYTES && !entries.is_empty() {
-                return (entries, true);
-            }
-            entries.push(entry.clone().into());
-        }
-        (entries, false)
+    /// Ids of the first entries that the log does not record, in the order of their arrival.
+    pub async fn unrecorded(&self) -> Vec<EntryId> {
+        let front = self.core.lock().await.backlog.front;
+        let queue = self.rows.queue(front).map_while(Result::ok);
+        queue.take(crate::limits::RELAY_HAVE_MAX).map(|queued| queued.id).collect()
     }
 
-    /// Ids of the entries that the log does not record.
-    pub async fn unrecorded(&self) -> Vec<EntryId> {
-        self.core.lock().await.unrecorded.iter().copied().collect()
+    /// Whether a commit in this state can go to the cluster without overtaking a handshake in the queue.
+    pub(crate) async fn is_settled_at(&self, state: &StateId) -> Result<bool, StoreError> {
+        let has_handshakes = !self.core.lock().await.backlog.handshakes.is_empty();
+        Ok(!has_handshakes && self.head()?.is_some_and(|head| head.state_id == *state))
+    }
+
+    /// Waits until the cluster has every entry that is in the queue now.
+    pub(crate) async fn until_queue_is_sent(&self) {
+        let end = self.core.lock().await.backlog.next;
+        loop {
+            let wake = self.wake.notified();
+            if self.core.lock().await.backlog.unsent().is_none_or(|from| from >= end) {
+                return;
+            }
+            wake.await;
+        }
     }
 
     /// Waits until a state is known here, for `time_limit` at most.

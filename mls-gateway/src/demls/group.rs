@@ -1,28 +1,37 @@
 //! One DeMLS group at this gateway: its log, its branches, its mode, and who wants to know of changes.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize},
     },
+    time::Duration,
 };
 
 use group_log::{
-    EntryId, GroupId, Head, StateId, View,
-    fork::{BranchRefusal, BranchTree, ForkView, Item, Mark, Mode, PrunedEntry, Recorded},
+    Content, EntryId, EntryKind, GroupId, Head, StateId, View,
+    fork::{
+        BranchRefusal, BranchTree, ForkView, GatewayId, Item, Mark, Mode, PrunedEntry, Recorded, SiteRefusal,
+    },
 };
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as AsyncMutex, MutexGuard, Notify, watch};
+use service_kit::clock::SharedClock;
+use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
 use super::{
+    backlog::Backlog,
     leaving::Usage,
+    relay::PeerState,
     states::{LookError, States},
     store::{GroupRows, Promise, Seat, StoreError, StoredEntry},
 };
 use crate::{
     error::GatewayError,
-    limits::{BRANCH_BYTES_PER_GROUP_MAX, LOG_ENTRIES_KEPT, LOG_ENTRIES_PRUNED_MIN},
+    limits::{
+        BRANCH_BYTES_PER_GROUP_MAX, LOG_ENTRIES_KEPT, LOG_ENTRIES_PER_TURN, LOG_ENTRIES_PRUNED_MIN,
+        SITE_BACKLOG_BYTES_MAX, SITE_BRANCH_COMMITS_MAX,
+    },
     metrics,
 };
 
@@ -35,6 +44,14 @@ pub enum GroupError {
     /// It can not be processed, or is not what it says.
     #[error(transparent)]
     Look(#[from] LookError),
+    /// The rules of a site refuse it here and now.
+    #[error(transparent)]
+    Site(SiteRefusal),
+    /// There is no room for it. Nothing that was accepted before is affected.
+    #[error(
+        "{what} is full ({limit}); try again when this gateway has reported its backlog, or has more room"
+    )]
+    Full { what: &'static str, limit: String },
     #[error("the group is not in forked mode here")]
     NotForked,
     #[error("the gateway has let go of the group: ask again")]
@@ -70,6 +87,11 @@ pub struct Group {
     pub(super) usage: Usage,
     /// How much of it is kept.
     pub(super) keeping: RetentionConfig,
+    /// The lease that the gateway asks for, if it is a site.
+    pub(super) away: Option<Duration>,
+    pub(super) clock: SharedClock,
+    /// What is known of neighbours, for as long as their links last.
+    pub(super) peers: Mutex<BTreeMap<GatewayId, PeerState>>,
 }
 
 /// How much a gateway keeps of each group.
@@ -77,29 +99,45 @@ pub struct Group {
 pub struct RetentionConfig {
     /// Entries of the copied log that are kept below the stable one, with their payload.
     pub log_entries: u64,
-    /// Branches that the log does not make superfluous yet, in bytes.
+    /// Entries that the log does not record yet, in bytes.
     pub branch_bytes: usize,
+    /// At a site, a branch of so many commits takes only removals.
+    pub branch_commits: usize,
 }
 
 impl Default for RetentionConfig {
     fn default() -> Self {
-        Self { log_entries: LOG_ENTRIES_KEPT, branch_bytes: BRANCH_BYTES_PER_GROUP_MAX }
+        Self {
+            log_entries: LOG_ENTRIES_KEPT,
+            branch_bytes: BRANCH_BYTES_PER_GROUP_MAX,
+            branch_commits: SITE_BRANCH_COMMITS_MAX,
+        }
+    }
+}
+
+impl RetentionConfig {
+    /// With room for the backlog of a site.
+    pub fn for_site() -> Self {
+        Self { branch_bytes: SITE_BACKLOG_BYTES_MAX, ..Self::default() }
     }
 }
 
 /// What changes together.
 pub(super) struct Core {
+    /// Commits and proposals of branches. Application messages are on the disk only.
     pub tree: BranchTree,
     pub tree_bytes: usize,
-    /// Entries of the tree that the log does not record.
-    pub unrecorded: BTreeSet<EntryId>,
+    pub backlog: Backlog,
+    /// Entries below this arrival number may depart from before the promise. It is acknowledged only when the log has them all.
+    pub promised_at: u64,
+    /// No canonical commit that leads beyond this epoch has removed anybody.
+    pub last_removal_epoch: u64,
+    /// A site has heard that it was evicted. It goes on accepting, and registers again.
+    pub is_evicted: bool,
     pub promise: Promise,
     /// What the cluster is known to have been told since the start.
     pub acknowledged: u64,
-    /// Entries of the tree in the order they came in, the first with number `first`.
-    pub arrivals: VecDeque<EntryId>,
-    pub first_arrival: u64,
-    /// What was unrecorded has been told to the cluster since the quorum came back.
+    /// The cluster has had a complete report since the quorum came back.
     pub reported: bool,
     /// States that are kept beside the head.
     pub retained: Retained,
@@ -130,10 +168,17 @@ impl Core {
     /// Counts what is kept: canonical states from the stable one to the head, and those on branches that the log does not record yet.
     pub(super) fn count_retained(&mut self, rows: &GroupRows) -> Result<(), StoreError> {
         let canonical = rows.head()?.map_or(0, |head| head.epoch).saturating_sub(rows.fork()?.stable_epoch);
-        let unrecorded = self.unrecorded.iter().filter_map(|id| self.tree.get(id));
-        let on_branches = unrecorded.filter(|entry| entry.is_commit()).count();
+        let on_branches = self.unrecorded_commits().count();
         self.retained.set(canonical + on_branches as u64);
         Ok(())
+    }
+
+    /// Commits that the log does not record.
+    pub(super) fn unrecorded_commits(
+        &self,
+    ) -> impl Iterator<Item = (EntryId, &group_log::fork::BranchEntry)> {
+        let handshakes = self.backlog.handshakes.values().filter_map(|id| Some((*id, self.tree.get(id)?)));
+        handshakes.filter(|(_, entry)| entry.is_commit())
     }
 }
 
@@ -146,6 +191,8 @@ pub struct Digest {
     pub entries: u64,
     /// The XOR of their ids.
     pub xor: [u8; 32],
+    /// The arrival number of the next entry.
+    pub next_arrival: u64,
 }
 
 impl Group {
@@ -155,55 +202,42 @@ impl Group {
         id: GroupId,
         promise: Promise,
         keeping: RetentionConfig,
+        away: Option<Duration>,
+        clock: SharedClock,
     ) -> Result<Self, StoreError> {
-        let mut states = States::new(rows.clone());
+        let (mut states, head) = (States::new(rows.clone()), rows.head()?);
         let mut core = Core {
             tree: BranchTree::new(),
             tree_bytes: 0,
-            unrecorded: BTreeSet::new(),
+            backlog: Backlog::new(rows.sent()?, head.map_or(0, |head| head.seq)),
+            promised_at: 0,
+            // Not stored, so any commit so far may have been one.
+            last_removal_epoch: head.map_or(0, |head| head.epoch),
+            is_evicted: false,
             promise,
             acknowledged: 0,
-            arrivals: VecDeque::new(),
-            first_arrival: 0,
             reported: false,
             retained: Retained::default(),
             oldest: rows.oldest()?.unwrap_or(1),
             gone: false,
         };
-        // Parents first. Each round takes in at least one entry, or what is left hangs from nothing.
-        let mut waiting = rows.branch()?;
-        loop {
-            let before = waiting.len();
-            let mut later = Vec::new();
-            for entry in waiting {
-                let (id, size) = (entry.id(), entry.size());
-                match core.tree.insert(&rows, entry.clone())? {
-                    Err(BranchRefusal::UnknownParent { .. }) => later.push(entry),
-                    // Recorded meanwhile: it is told by the log.
-                    Err(_) | Ok(false) => {}
-                    Ok(true) => {
-                        core.tree_bytes += size;
-                        core.unrecorded.insert(id);
-                        core.arrivals.push_back(id);
-                        states.took_branch(&entry);
-                    }
-                }
-            }
-            waiting = later;
-            if waiting.is_empty() || waiting.len() == before {
-                break;
+        for queued in rows.queue(0) {
+            let queued = queued?;
+            core.backlog.push(&queued);
+            if queued.entry.content.kind() != EntryKind::Application {
+                core.tree_bytes += queued.entry.size();
+                states.took_branch(&queued.entry);
+                core.tree
+                    .insert(&rows, queued.entry)?
+                    .map_err(|error| StoreError::damaged("the branches", error))?;
             }
         }
-        if !waiting.is_empty() {
-            return Err(StoreError::damaged(
-                "the branches",
-                format_args!("{} hang from nothing", waiting.len()),
-            ));
-        }
+        core.promised_at = core.backlog.next;
         core.count_retained(&rows)?;
         let usage = Usage::new();
         // A promise without a seat: the cluster may have registered this gateway just before it ended, and would wait for it for ever.
-        if promise.seat == Seat::Out && promise.position > 0 {
+        // A site has to register again after an eviction before anybody asks: by then its line may be down.
+        if promise.position > 0 && (promise.seat == Seat::Out || away.is_some()) {
             usage.want();
         }
         Ok(Self {
@@ -221,6 +255,9 @@ impl Group {
             failed: Mutex::new(None),
             usage,
             keeping,
+            away,
+            clock,
+            peers: Mutex::default(),
         })
     }
 
@@ -260,12 +297,13 @@ impl Group {
 
     pub async fn digest(&self) -> Result<Digest, StoreError> {
         let core = self.core.lock().await;
-        let mut digest = Digest { log_seq: self.log_seq()?, ..Digest::default() };
-        for id in &core.unrecorded {
-            digest.entries += 1;
-            digest.xor.iter_mut().zip(id.as_bytes()).for_each(|(xor, byte)| *xor ^= byte);
-        }
-        Ok(digest)
+        let Backlog { entries, xor, next, .. } = core.backlog;
+        Ok(Digest { log_seq: self.log_seq()?, entries, xor, next_arrival: next })
+    }
+
+    /// Whether this gateway is a site.
+    pub(crate) fn is_site(&self) -> bool {
+        self.away.is_some()
     }
 
     /// Number of the newest entry of the copied log.
@@ -286,45 +324,54 @@ impl Group {
 
     /// Takes in the next entries of the log, from whoever has them. Those that are known are passed over.
     pub async fn append(&self, entries: &[StoredEntry]) -> Result<(), StoreError> {
-        let mut core = self.core.lock().await;
-        if core.gone {
-            return Ok(());
-        }
-        let mut next = self.log_seq()? + 1;
-        let mut stable_moved = false;
-        for stored in entries.iter().filter(|stored| stored.entry.seq > 0) {
-            if stored.entry.seq < next {
-                continue;
-            }
-            let entry = self.rows.append(stored)?;
-            next += 1;
-            match &entry.item {
-                Item::Mark(Mark::Side { ids, .. } | Mark::Late { ids }) => {
-                    ids.iter().for_each(|id| _ = core.unrecorded.remove(id));
-                }
-                Item::Mark(Mark::Stable { .. }) => stable_moved = true,
-                Item::Content(content) => {
-                    if let Some(record) = self.rows.record(entry.seq)? {
-                        core.unrecorded.remove(&record.id);
-                    }
-                    if let group_log::Content::Proposal { message } = content {
-                        self.states.lock().took_proposal(&entry.state_id, message);
-                    }
+        let mut pruned = false;
+        let appended = async {
+            // A few at a time: a submission must not wait behind a whole page.
+            for turn in entries.chunks(LOG_ENTRIES_PER_TURN) {
+                pruned |= self.append_now(&mut *self.core.lock().await, turn)?;
+                if turn.len() < entries.len() {
+                    tokio::task::yield_now().await;
                 }
             }
-        }
-        if stable_moved {
-            self.prune(&mut core)?;
-        }
-        core.count_retained(&self.rows)?;
-        let pruned = stable_moved && self.prune_log(&mut core)?;
-        drop(core);
+            Ok::<_, StoreError>(())
+        };
+        let appended = appended.await;
+        self.changed.send_replace(());
+        self.wake.notify_waiters();
         if pruned {
             self.sync().await?;
         }
-        self.changed.send_replace(());
-        self.wake.notify_waiters();
-        Ok(())
+        appended
+    }
+
+    /// Returns whether payloads were deleted.
+    fn append_now(&self, core: &mut Core, entries: &[StoredEntry]) -> Result<bool, StoreError> {
+        if core.gone {
+            return Ok(false);
+        }
+        let (known, mut stable_moved, mut has_states) = (self.log_seq()?, false, false);
+        for stored in entries.iter().filter(|stored| stored.entry.seq > known) {
+            let (entry, dequeued) = self.rows.append(stored)?;
+            core.backlog.remove(&self.rows, &dequeued, entry.seq)?;
+            has_states |= entry.item.kind() != EntryKind::Application;
+            match &entry.item {
+                Item::Mark(Mark::Stable { .. }) => stable_moved = true,
+                Item::Content(Content::Proposal { message }) => {
+                    self.states.lock().took_proposal(&entry.state_id, message)
+                }
+                Item::Content(Content::Commit(_)) if !entry.facts.removes.is_empty() => {
+                    core.last_removal_epoch = entry.epoch + 1
+                }
+                _ => {}
+            }
+        }
+        if stable_moved {
+            self.prune(core)?;
+        }
+        if has_states {
+            core.count_retained(&self.rows)?;
+        }
+        Ok(stable_moved && self.prune_log(core)?)
     }
 
     /// Takes in entries that retention has deleted.
@@ -335,11 +382,11 @@ impl Group {
         }
         let known = self.log_seq()?;
         for pruned in entries.iter().filter(|pruned| pruned.entry.seq > known) {
-            self.rows.append_pruned(pruned, core.oldest)?;
+            let dequeued = self.rows.append_pruned(pruned, core.oldest)?;
+            core.backlog.remove(&self.rows, &dequeued, pruned.entry.seq)?;
             core.oldest = pruned.entry.seq + 1;
-            core.unrecorded.remove(&pruned.id);
-            if let Some(Mark::Side { ids, .. } | Mark::Late { ids }) = pruned.entry.mark() {
-                ids.iter().for_each(|id| _ = core.unrecorded.remove(id));
+            if !pruned.entry.facts.removes.is_empty() {
+                core.last_removal_epoch = pruned.entry.epoch + 1;
             }
         }
         self.prune(&mut core)?;
@@ -361,18 +408,11 @@ impl Group {
     }
 
     /// Drops what the log records at or below its stable position.
-    fn prune(&self, core: &mut MutexGuard<'_, Core>) -> Result<(), StoreError> {
-        let before: Vec<(EntryId, usize)> = core.tree.iter().map(|(id, entry)| (*id, entry.size())).collect();
-        let dropped: BTreeSet<EntryId> = core.tree.prune(&self.rows)?.into_iter().collect();
-        let bytes: usize = before.iter().filter(|(id, _)| dropped.contains(id)).map(|(_, size)| size).sum();
-        core.tree_bytes = core.tree_bytes.saturating_sub(bytes);
-        let dropped: Vec<_> = dropped.into_iter().collect();
-        self.rows.drop_branch(&dropped)?;
+    fn prune(&self, core: &mut Core) -> Result<(), StoreError> {
+        let dropped = core.tree.prune(&self.rows)?;
+        core.tree_bytes = core.tree.iter().map(|(_, entry)| entry.size()).sum();
+        self.rows.drop_branch_leaves(&dropped)?;
         self.states.lock().dropped(&dropped);
-        while core.arrivals.front().is_some_and(|id| core.tree.get(id).is_none()) {
-            core.arrivals.pop_front();
-            core.first_arrival += 1;
-        }
         Ok(())
     }
 
@@ -383,6 +423,13 @@ impl Group {
         let mut before = stable.saturating_sub(self.keeping.log_entries);
         if before < core.oldest.saturating_add(self.keeping.log_entries.min(LOG_ENTRIES_PRUNED_MIN)) {
             return Ok(false);
+        }
+        if let Some(away) = self.away {
+            // A device whose app was closed must not need the line to catch up.
+            before = self.first_since(
+                core.oldest..before,
+                self.clock.now_ms().saturating_sub(away.as_millis() as u64),
+            )?;
         }
         if let Some(record) = self.rows.record(stable)?
             && let Some(base) = self.states.lock().base(&record.state_after)?
@@ -397,10 +444,22 @@ impl Group {
         Ok(true)
     }
 
-    /// Promises not to fork below the newest entry, durably, if nothing is unreported and the group is not forked. Gives the promise.
+    /// The first of these entries that was accepted at `since_ms` or later; the end of the range if there is none.
+    fn first_since(&self, mut range: std::ops::Range<u64>, since_ms: u64) -> Result<u64, StoreError> {
+        while !range.is_empty() {
+            let middle = range.start.midpoint(range.end);
+            match self.rows.entry(middle)? {
+                Some(stored) if stored.entry.accepted_ms >= since_ms => range.end = middle,
+                _ => range.start = middle + 1,
+            }
+        }
+        Ok(range.end)
+    }
+
+    /// Promises not to fork below the newest entry, durably, unless the group is forked. Gives the promise.
     pub(super) async fn promise(&self) -> Result<Option<Promise>, StoreError> {
         let mut core = self.core.lock().await;
-        if self.mode() == Mode::Forked || !core.unrecorded.is_empty() || core.gone {
+        if self.mode() == Mode::Forked || core.gone {
             return Ok(None);
         }
         let position = self.log_seq()?.max(core.promise.position);
@@ -408,7 +467,7 @@ impl Group {
         self.rows.set_promise(&promise)?;
         // Held meanwhile: nothing is accepted below what is being promised.
         self.sync().await?;
-        core.promise = promise;
+        (core.promise, core.promised_at) = (promise, core.backlog.next);
         Ok(Some(promise))
     }
 
@@ -417,7 +476,7 @@ impl Group {
         let mut core = self.core.lock().await;
         core.promise.seat = seat;
         // A new registration begins at the stable position, whatever was acknowledged in the one before.
-        core.acknowledged = 0;
+        (core.acknowledged, core.is_evicted) = (0, false);
         self.rows.set_promise(&core.promise)?;
         self.sync().await?;
         drop(core);

@@ -35,8 +35,16 @@ pub(super) async fn sweep(registry: Weak<Registry>, times: Times) {
         let groups = registry.all();
         let is_crowded = groups.len() >= DEMLS_GROUPS_CROWDED;
         let idle = if is_crowded { times.idle.min(DEMLS_IDLE_CROWDED) } else { times.idle };
-        for group in groups.iter().filter(|group| group.usage.is_idle(idle)) {
-            if let Err(error) = let_go(&registry, group, idle).await {
+        for group in &groups {
+            // A site holds the groups that its clients have used for as long as its lease, and others only briefly.
+            let idle = match group.away {
+                Some(_) if !group.usage.is_wanted() => idle.min(DEMLS_IDLE_CROWDED),
+                Some(away) if !is_crowded => away.max(idle),
+                _ => idle,
+            };
+            if group.usage.is_idle(idle)
+                && let Err(error) = let_go(&registry, group, idle).await
+            {
                 tracing::debug!(%error, "a group that nobody uses is kept for now");
             }
         }
@@ -78,7 +86,7 @@ impl Group {
             && *self.live.borrow()
             && self.in_doubt.load(Ordering::Relaxed) == 0
             && core.tree.is_empty()
-            && core.unrecorded.is_empty()
+            && core.backlog.is_empty()
             && !core.gone;
         Ok(is_quiet && self.rows.fork()?.owed.is_empty())
     }

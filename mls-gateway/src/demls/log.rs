@@ -17,6 +17,7 @@ use tokio::{sync::Notify, time::sleep};
 
 use super::{
     group::Group,
+    omitted,
     path::Paths,
     registry::Registry,
     relay::with_bodies,
@@ -138,6 +139,15 @@ impl GroupSink for Sink {
     fn pass_pruned(&self) -> bool {
         self.inner.lock().is_pruned = true;
         self.news.notify_one();
+        true
+    }
+
+    fn has_room(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.queue.len() < LOG_QUEUE_ENTRIES_MAX / 2 && inner.bytes < LOG_QUEUE_BYTES_MAX / 2
+    }
+
+    fn takes_omitted(&self) -> bool {
         true
     }
 }
@@ -283,7 +293,14 @@ fn begin_again(group: &Group, sink: &Sink) {
 }
 
 async fn write(group: &Group, paths: &Paths, entries: Vec<pb::Entry>) -> Result<(), GatewayError> {
-    Ok(group.append(&with_named(group, paths, entries).await?).await?)
+    let Some(line) = paths.cluster.resumable() else {
+        return Ok(group.append(&with_named(group, paths, entries).await?).await?);
+    };
+    tokio::select! {
+        biased;
+        written = omitted::write(group, &line, entries) => written,
+        () = paths.until_only_another_reaches(group.shard) => Err(GatewayError::Unreachable("the log comes through another gateway".into())),
+    }
 }
 
 /// Entries after `seq`, at most `max`, and no more once they are beyond `bytes`: from the copy here, or from a node if that does not reach

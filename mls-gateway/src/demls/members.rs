@@ -85,8 +85,7 @@ impl Group {
 
     /// The states that the group can go on from: where the log ends, unless a branch goes on from there, and the ends of branches.
     fn ends(&self, core: &Core) -> Result<Vec<StateId>, StoreError> {
-        let commits = core.unrecorded.iter().filter_map(|id| Some((id, core.tree.get(id)?)));
-        let commits: Vec<_> = commits.filter(|(_, entry)| entry.is_commit()).collect();
+        let commits: Vec<_> = core.unrecorded_commits().collect();
         let continued: BTreeSet<StateId> = commits.iter().map(|(_, entry)| entry.parent).collect();
         let head = self.rows.head()?.map(|head| head.state_id);
         let ends = commits.iter().map(|(id, _)| id.as_state()).chain(head);
@@ -136,7 +135,7 @@ impl Group {
         let owed = self.rows.fork()?.owed;
         let core = self.core.lock().await;
         let of_others =
-            core.unrecorded.iter().filter_map(|id| core.tree.get(id)).filter(|entry| entry.author != *client);
+            core.unrecorded_commits().map(|(_, entry)| entry).filter(|entry| entry.author != *client);
         Ok(of_others.flat_map(|entry| &entry.facts.removes).chain(&owed).any(|leaf| leaves.contains(leaf)))
     }
 

@@ -1,15 +1,18 @@
 //! DeMLS groups, which a gateway carries on without a quorum.
 //!
 //! Of every DeMLS group that its clients use a gateway keeps its own copy of the log and its branches (`store`), knows what commits do to the
-//! membership (`states`), and when it may decide what (`mode`). It tells the cluster of everything that the log lacks (`reporting`), and
+//! membership (`states`), and when it may decide what (`mode`). It tells the cluster of everything that the log lacks (`drain`, `reporting`), and
 //! exchanges branches with other gateways (`relay`). The rules are `group_log::fork`. The other modules of the gateway use what is named here.
 
+mod backlog;
 mod branch;
+mod drain;
 mod group;
 mod leaving;
 mod log;
 mod members;
 mod mode;
+mod omitted;
 mod path;
 mod registry;
 mod relay;
@@ -17,6 +20,7 @@ mod reporting;
 mod retention;
 mod sequence;
 mod states;
+mod status;
 mod store;
 mod subscription;
 mod times;
@@ -31,6 +35,8 @@ pub use relay::{CLUSTER_KEY, GATEWAY_KEY, Reach};
 pub(crate) use relay::{Relay, RelayApi, branch_entries, listen_to_peers, serve as serve_relay};
 pub(crate) use sequence::{Sequenced, sequence, sequence_elsewhere};
 pub(crate) use states::{Looked, first_facts};
+pub use status::CertificateExpiry;
+pub(crate) use status::{Snapshot, watch as watch_status};
 pub use store::{GroupRows, Store, StoreError};
-pub(crate) use subscription::{Subscription, event as branch_event, for_client, owed_indices};
+pub(crate) use subscription::{Resume, Subscription, event as branch_event, for_client, owed_indices};
 pub use times::Times;

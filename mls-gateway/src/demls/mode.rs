@@ -44,7 +44,7 @@ impl Group {
         timeout(time_limit, counted_on).await.unwrap_or(false)
     }
 
-    fn may_fork_now(&self, core: &Core) -> bool {
+    pub(super) fn may_fork_now(&self, core: &Core) -> bool {
         let Promise { position, seat, .. } = core.promise;
         matches!(seat, Seat::In(_)) && self.log_seq().is_ok_and(|seq| seq > 0 && seq >= position)
     }
@@ -72,7 +72,7 @@ pub(super) async fn track(
     let _counted = Counted(&group);
     metrics::group_mode(None, mode_name(machine.mode()));
     let (mut direct, mut reach) = (paths.direct_changes(), paths.relay.changes());
-    let mut forked_since = None;
+    let (mut forked_since, mut reconciles_up_to) = (None, 0);
     loop {
         let wake = group.wake.notified();
         tokio::pin!(wake);
@@ -80,9 +80,18 @@ pub(super) async fn track(
         direct.borrow_and_update();
         reach.borrow_and_update();
         let now = Instant::now();
-        observe(&group, &paths, &mut machine, &times, now - started, &mut forked_since).await;
+        observe(
+            &group,
+            &paths,
+            &mut machine,
+            &times,
+            now - started,
+            &mut forked_since,
+            &mut reconciles_up_to,
+        )
+        .await;
         let Some(registry) = registry.upgrade() else { return };
-        let unsettled = machine.mode() != Mode::Ordered || !group.core.lock().await.unrecorded.is_empty();
+        let unsettled = machine.mode() != Mode::Ordered || !group.core.lock().await.backlog.is_empty();
         registry.note(&group, unsettled);
         drop(registry);
         // Once that has passed, only news can change anything.
@@ -104,16 +113,21 @@ async fn observe(
     times: &Times,
     now: Duration,
     forked_since: &mut Option<Instant>,
+    reconciles_up_to: &mut u64,
 ) {
     // Held while the mode changes: what is accepted, promised or let go is so in one mode.
     let mut core = group.core.lock().await;
     let may_fork = group.may_fork_now(&core);
+    // A site goes on accepting, so its queue may never be empty: it has reconciled when the log has what came before.
+    if !group.is_site() || machine.mode() != Mode::Reconciling {
+        *reconciles_up_to = core.backlog.next;
+    }
     let signals = Signals {
         now_ms: now.as_millis() as u64,
         quorum: paths.reaches_quorum(group.shard),
         outcome_unknown: group.in_doubt.load(Ordering::Relaxed) > 0,
         view_covers_promise: may_fork,
-        unrecorded: !core.unrecorded.is_empty(),
+        unrecorded: core.backlog.front < *reconciles_up_to,
     };
     while let Some(change) = machine.observe(&signals, &times.modes) {
         tracing::info!(

@@ -13,6 +13,7 @@ use super::relay::Relay;
 use crate::{
     cluster::{Cluster, Final},
     error::GatewayError,
+    limits::SITE_CONNECT_TIMEOUT,
 };
 
 /// How often the reports of the nodes are looked at.
@@ -51,6 +52,17 @@ impl Paths {
         self.is_direct(shard) || self.relay.reaches_quorum(shard)
     }
 
+    /// Completes when only another gateway reaches the quorum of a shard.
+    pub(super) async fn until_only_another_reaches(&self, shard: u32) {
+        // Not at the first sight of it: of two gateways on one line, one always connects first.
+        loop {
+            tokio::time::sleep(SITE_CONNECT_TIMEOUT).await;
+            if !self.is_direct(shard) && self.relay.reaches_quorum(shard) {
+                return;
+            }
+        }
+    }
+
     /// Brings a command to a quorum that is reached, and gives its final outcome.
     pub fn submit<'a>(
         &'a self,
@@ -82,7 +94,12 @@ async fn look(paths: Arc<Paths>, ttl: Duration) {
         if late > LOOK {
             paths.cluster.board.excuse(late);
         }
-        let reached = paths.cluster.board.quorum_of_shards(now, ttl);
+        let board = &paths.cluster.board;
+        let reached = match paths.cluster.uplink() {
+            // Its node speaks only when something changes.
+            Some(_) => board.shards().into_iter().filter(|shard| board.has_quorum(*shard, now)).collect(),
+            None => board.quorum_of_shards(now, ttl),
+        };
         let is_new = paths.direct.send_if_modified(|known| {
             let is_new = *known != reached;
             if is_new {

@@ -11,17 +11,19 @@ use concordat_proto::log::v1 as pb;
 use group_log::{ClientId, GroupId, deletion::Denied};
 use lru::LruCache;
 use parking_lot::Mutex;
-use service_kit::cache::growing_cache;
+use service_kit::{cache::growing_cache, clock::SharedClock};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
+    drain,
     group::{Group, RetentionConfig},
     leaving,
     log::{self, Sink},
     mode,
     path::Paths,
     reporting,
+    status::Status,
     store::{GroupRows, Promise, Seat, Store, StoreError},
     times::Times,
 };
@@ -39,6 +41,10 @@ pub struct Registry {
     paths: Arc<Paths>,
     times: Times,
     keeping: RetentionConfig,
+    /// The lease that the gateway asks for, if it is a site.
+    away: Option<Duration>,
+    clock: SharedClock,
+    status: Arc<Status>,
     groups: Mutex<HashMap<GroupId, Served>>,
     kinds: Mutex<LruCache<GroupId, pb::GroupKind>>,
     /// Groups that are not simply ordered, or have something that the log lacks.
@@ -54,7 +60,7 @@ struct Served {
     /// In the quota of the client for whom it was taken up.
     slot: Option<Held<ClientId>>,
     _following: FollowGuard,
-    _tasks: [AbortOnDropHandle<()>; 3],
+    _tasks: [AbortOnDropHandle<()>; 4],
 }
 
 impl Registry {
@@ -64,6 +70,8 @@ impl Registry {
         paths: Arc<Paths>,
         times: Times,
         keeping: RetentionConfig,
+        away: Option<Duration>,
+        clock: SharedClock,
     ) -> Result<Arc<Self>, StoreError> {
         let most = const { NonZeroUsize::new(KINDS_MAX).expect("the bound is not zero") };
         let registry = Arc::new_cyclic(|this| Self {
@@ -71,6 +79,9 @@ impl Registry {
             paths,
             times,
             keeping,
+            away,
+            clock,
+            status: Status::new(away),
             groups: Mutex::default(),
             kinds: Mutex::new(growing_cache(most)),
             unsettled: Mutex::default(),
@@ -96,6 +107,15 @@ impl Registry {
 
     pub fn store(&self) -> &Arc<Store> {
         &self.store
+    }
+
+    pub(crate) fn status(&self) -> &Arc<Status> {
+        &self.status
+    }
+
+    /// How many groups are served here.
+    pub(crate) fn len(&self) -> usize {
+        self.groups.lock().len()
     }
 
     /// A group that is served here.
@@ -261,7 +281,14 @@ impl Registry {
         if let Some(served) = groups.get(&id) {
             return Ok(Arc::clone(&served.group));
         }
-        let group = Arc::new(Group::open(rows, id.clone(), promise, self.keeping)?);
+        let group = Arc::new(Group::open(
+            rows,
+            id.clone(),
+            promise,
+            self.keeping,
+            self.away,
+            Arc::clone(&self.clock),
+        )?);
         let sink = Sink::new(&group)?;
         let (followed, following) = self.paths.cluster.upstream.group(Arc::clone(&sink) as _);
         let paths = || Arc::clone(&self.paths);
@@ -275,7 +302,13 @@ impl Registry {
                 self.this.clone(),
             )),
             tokio::spawn(keeping),
-            tokio::spawn(reporting::attend(Arc::clone(&group), paths(), self.times.clone())),
+            tokio::spawn(drain::drain(Arc::clone(&group), paths(), Arc::clone(&self.status))),
+            tokio::spawn(reporting::attend(
+                Arc::clone(&group),
+                paths(),
+                Arc::clone(&self.status),
+                self.times.clone(),
+            )),
         ];
         let tasks = tasks.map(AbortOnDropHandle::new);
         let served =

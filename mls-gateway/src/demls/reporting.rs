@@ -1,12 +1,12 @@
-//! What a gateway owes the cluster for a group, whenever a quorum is reached: to be registered before it may fork, to report every branch
-//! entry that the log lacks, and to acknowledge how far it has read with nothing unreported.
+//! What a gateway owes the cluster for a group, whenever a quorum is reached: to be registered before it may fork, and to acknowledge how
+//! far it has read with nothing unreported. Branch entries are reported by `drain`.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use concordat_proto::{
     convert::{DEPARTURES, GroupCommand},
     log::v1::{Reason, Refused},
-    ordering::v1 as wire,
+    ordering::v1::{self as wire, command},
 };
 use group_log::{
     View,
@@ -18,18 +18,18 @@ use super::{
     group::{Group, GroupError},
     leaving,
     path::Paths,
+    status::Status,
     store::{Seat, StoreError},
     times::Times,
 };
 use crate::{
     cluster::Final,
     error::GatewayError,
-    limits::{DUTY_PAUSE, REPORT_PAUSE, SETTLING},
-    metrics,
+    limits::{DUTY_PAUSE, NO_QUORUM_RETRY_AFTER, SETTLING},
 };
 
 /// Runs for as long as the group is held.
-pub(super) async fn attend(group: Arc<Group>, paths: Arc<Paths>, times: Times) {
+pub(super) async fn attend(group: Arc<Group>, paths: Arc<Paths>, status: Arc<Status>, times: Times) {
     let (mut direct, mut reach, mut modes) = (paths.direct_changes(), paths.relay.changes(), group.modes());
     let mut live = group.live.subscribe();
     let mut pace = Pace::default();
@@ -44,7 +44,7 @@ pub(super) async fn attend(group: Arc<Group>, paths: Arc<Paths>, times: Times) {
         if mode != Mode::Ordered {
             pace.settle();
         }
-        let mut reporter = Reporter { group: &group, paths: &paths };
+        let mut reporter = Reporter { group: &group, paths: &paths, status: &status };
         let again = if mode != Mode::Forked && paths.reaches_quorum(group.shard) {
             match reporter.attend(mode, &mut pace, &times).await {
                 Ok(again) => again,
@@ -90,6 +90,7 @@ impl Pace {
 struct Reporter<'g> {
     group: &'g Arc<Group>,
     paths: &'g Arc<Paths>,
+    status: &'g Status,
 }
 
 impl Reporter<'_> {
@@ -100,40 +101,48 @@ impl Reporter<'_> {
         pace: &mut Pace,
         times: &Times,
     ) -> Result<Option<Instant>, GatewayError> {
-        let (promise, acknowledged, unrecorded, reported) = {
+        let (promise, acknowledged, is_covered, is_evicted) = {
             let core = self.group.core.lock().await;
-            if !core.tree.is_empty() {
+            // At a site messages in the queue are no sign of a partition.
+            if !core.tree.is_empty() || (!core.backlog.is_empty() && !self.group.is_site()) {
                 pace.settle();
             }
-            (core.promise, core.acknowledged, core.unrecorded.clone(), core.reported)
+            (core.promise, core.acknowledged, core.backlog.front >= core.promised_at, core.is_evicted)
         };
-        if !unrecorded.is_empty() || (promise.seat != Seat::Out && !reported) {
-            self.report(&unrecorded).await?;
-            if !unrecorded.is_empty() {
-                return Ok(Some(Instant::now() + REPORT_PAUSE));
-            }
-        }
         if !*self.group.live.borrow() {
             return Ok(None);
         }
-        let Some(registration) = promise.seat.registration() else {
-            if self.group.usage.is_wanted() {
+        // `Stable` never passes a gateway that is registered.
+        let is_evicted = self.group.is_site()
+            && matches!(promise.seat, Seat::In(_))
+            && (is_evicted || self.group.rows.fork()?.stable > promise.position);
+        let Some(registration) = promise.seat.registration().filter(|_| !is_evicted) else {
+            if self.group.usage.is_wanted() || is_evicted {
                 self.register(times).await?;
             }
             return Ok(None);
         };
-        if mode != Mode::Ordered {
+        if !is_covered || (mode != Mode::Ordered && !(self.group.is_site() && mode == Mode::Reconciling)) {
             return Ok(None);
         }
-        if self.has_something_to_acknowledge(promise.position, acknowledged)? {
+        // A promise that had to wait for the queue is acknowledged before the next is made, or a busy site would never get to it.
+        let is_due = acknowledged < promise.position;
+        if is_due || self.has_something_to_promise(promise.position)? {
             if !self.group.rows.fork()?.pending_marks.is_empty() {
                 pace.settle();
             }
             if let Some(next) = pace.next(times).filter(|next| Instant::now() < *next) {
                 return Ok(Some(next));
             }
+            let is_idle = self.group.core.lock().await.backlog.is_empty();
+            if (is_idle || !is_due) && self.group.promise().await?.is_none() {
+                return Ok(None);
+            }
+            let Some(position) = self.group.covered_promise().await else { return Ok(None) };
             pace.last_ack = Some(Instant::now());
-            self.acknowledge(registration).await?;
+            self.acknowledge(registration, position).await?;
+            // The log may have gone on since the promise.
+            self.group.wake.notify_waiters();
         }
         if let Seat::Leaving(registration) = promise.seat
             && !leaving::release(self.group, self.paths, registration).await?
@@ -144,13 +153,12 @@ impl Reporter<'_> {
     }
 
     /// A commit, a Side or a Late has been read since: only then can anything become stable.
-    fn has_something_to_acknowledge(&self, promised: u64, acknowledged: u64) -> Result<bool, StoreError> {
+    fn has_something_to_promise(&self, promised: u64) -> Result<bool, StoreError> {
         let rows = &self.group.rows;
         let (Some(head), fork) = (rows.head()?, rows.fork()?) else { return Ok(false) };
         let marks = fork.pending_marks.range(promised + 1..).next().is_some();
         let epoch = rows.record(promised)?.map(|record| record.epoch_after);
-        // What was promised may not have reached the cluster.
-        Ok(acknowledged < promised || marks || epoch.is_some_and(|epoch| epoch < head.epoch))
+        Ok(marks || epoch.is_some_and(|epoch| epoch < head.epoch))
     }
 
     async fn register(&self, times: &Times) -> Result<(), GatewayError> {
@@ -175,9 +183,8 @@ impl Reporter<'_> {
         }
     }
 
-    async fn acknowledge(&self, registration: u64) -> Result<(), GatewayError> {
-        let Some(promise) = self.group.promise().await? else { return Ok(()) };
-        let (gateway, position) = (self.group.rows.store().gateway_id(), promise.position);
+    async fn acknowledge(&self, registration: u64, position: u64) -> Result<(), GatewayError> {
+        let gateway = self.group.rows.store().gateway_id();
         match self.submit(Command::Ack { gateway, registration, position }).await {
             Ok(Final::GatewayNoted(_)) => {
                 self.group.core.lock().await.acknowledged = position;
@@ -185,6 +192,12 @@ impl Reporter<'_> {
             }
             Ok(Final::Refused(refused)) if refused.reason() == Reason::NotRegistered => {
                 tracing::warn!("this gateway was evicted from a group; it registers again when it is asked");
+                let mut core = self.group.core.lock().await;
+                if self.group.is_site() && matches!(core.promise.seat, Seat::In(_)) {
+                    core.is_evicted = true;
+                    return Ok(());
+                }
+                drop(core);
                 Ok(self.group.set_seat(Seat::Out).await?)
             }
             Ok(other) => unexpected(other),
@@ -192,36 +205,12 @@ impl Reporter<'_> {
         }
     }
 
-    async fn report(&self, unrecorded: &BTreeSet<group_log::EntryId>) -> Result<(), GatewayError> {
-        let gateway = self.group.rows.store().gateway_id();
-        let reports = {
-            let core = self.group.core.lock().await;
-            core.tree.reports(&self.group.rows, gateway).map_err(StoreError::from)?
-        };
-        for report in reports {
-            match self.submit(Command::Report(report)).await? {
-                Final::BranchesReported(wire::BranchesReported { new_entries, .. }) => {
-                    metrics::reported(new_entries)
-                }
-                Final::Refused(refused) => {
-                    tracing::warn!(
-                        words = refused.message,
-                        "the cluster does not take in a branch; the group waits, and it is reported again"
-                    );
-                    return Err(GatewayError::Refused(refused));
-                }
-                other => return unexpected(other),
-            }
-        }
-        let mut core = self.group.core.lock().await;
-        // Unless more came in meanwhile.
-        core.reported = core.unrecorded.is_subset(unrecorded);
-        Ok(())
-    }
-
     async fn submit(&self, command: Command) -> Result<Final, GatewayError> {
-        let command = GroupCommand { group_id: self.group.id.clone(), command };
-        self.paths.submit(self.group.shard, &command.into()).await
+        let mut command = wire::Command::from(GroupCommand { group_id: self.group.id.clone(), command });
+        if let Some(command::Command::RegisterGateway(register)) = &mut command.command {
+            register.site = self.status.for_cluster();
+        }
+        self.paths.submit(self.group.shard, &command).await
     }
 }
 
@@ -230,7 +219,7 @@ fn departures_in(refused: &Refused) -> Option<u64> {
     refused.metadata.get(DEPARTURES)?.parse().ok()
 }
 
-fn unexpected(outcome: Final) -> Result<(), GatewayError> {
+pub(super) fn unexpected<T>(outcome: Final) -> Result<T, GatewayError> {
     match outcome {
         Final::Refused(refused) => Err(GatewayError::Refused(refused)),
         _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
@@ -238,6 +227,12 @@ fn unexpected(outcome: Final) -> Result<(), GatewayError> {
 }
 
 impl Group {
+    /// The promised position, once the log has every entry that was accepted before the promise.
+    async fn covered_promise(&self) -> Option<u64> {
+        let core = self.core.lock().await;
+        (core.backlog.front >= core.promised_at).then_some(core.promise.position)
+    }
+
     /// Branches are being brought together, and the cluster may wait for this gateway: it says again that it has nothing to tell.
     pub(crate) async fn report_again(&self) {
         self.core.lock().await.reported = false;
@@ -253,6 +248,17 @@ impl From<GroupError> for GatewayError {
                 Outcome::Refused(refused) => GatewayError::Refused(refused),
                 _ => GatewayError::Protocol("a removal that is owed is no refusal"),
             },
+            GroupError::Site(refusal) => {
+                let is_pending = matches!(refusal, group_log::fork::SiteRefusal::RemovalPending { .. });
+                let retry_after = ("retry_after_ms", NO_QUORUM_RETRY_AFTER.as_millis().to_string());
+                let reason = if is_pending { Reason::Reconciling } else { Reason::Quota };
+                GatewayError::Refused(concordat_proto::convert::refused(reason, refusal, [retry_after]))
+            }
+            GroupError::Full { ref limit, .. } => GatewayError::Refused(concordat_proto::convert::refused(
+                Reason::Quota,
+                &error,
+                [("limit", limit.clone())],
+            )),
             GroupError::Look(error) => error.into(),
             GroupError::NotForked => GatewayError::NoQuorum,
             GroupError::Gone => GatewayError::Unreachable("the group was let go in this moment".into()),

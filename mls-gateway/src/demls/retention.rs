@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::{group::Group, path::Paths};
 use crate::{
     error::GatewayError,
-    limits::{PRUNED_CHECK_MAX, PRUNED_CHECK_MIN},
+    limits::{PRUNED_CHECK_MAX, PRUNED_CHECK_MIN, SITE_PRUNED_CHECK_MAX, SITE_PRUNED_CHECK_MIN},
 };
 
 /// Takes in what is kept of the deleted entries that follow the copy. Returns whether there were any.
@@ -38,15 +38,20 @@ fn pruned_entry(wire: pb::PrunedEntry) -> Result<PrunedEntry, GatewayError> {
 /// Deletes from the copy what the cluster deletes. Never returns.
 pub(super) async fn keep_pruning(group: &Group, paths: &Paths) {
     let stable = || group.rows.fork().map_or(0, |fork| fork.stable);
-    let (mut changes, mut seen, mut pause) = (group.changes(), 0, PRUNED_CHECK_MIN);
+    let (least, most) = if group.is_site() {
+        (SITE_PRUNED_CHECK_MIN, SITE_PRUNED_CHECK_MAX)
+    } else {
+        (PRUNED_CHECK_MIN, PRUNED_CHECK_MAX)
+    };
+    let (mut changes, mut seen, mut pause) = (group.changes(), 0, least);
     loop {
         // The group holds the sender.
         let moved = async { while stable() == seen && changes.changed().await.is_ok() {} };
         if timeout(pause, moved).await.is_ok() {
-            pause = PRUNED_CHECK_MIN;
+            pause = least;
             sleep(pause).await;
         } else {
-            pause = (2 * pause).min(PRUNED_CHECK_MAX);
+            pause = (2 * pause).min(most);
         }
         seen = stable();
         // Nothing goes before a commit is stable.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use concordat_proto::{
-    log::v1::{self as pb, Reason, RemoveFirst},
+    log::v1::{Reason, RemoveFirst},
     relay::v1::{SequenceRequest, sequence_response::Outcome},
 };
 use group_log::{
@@ -79,6 +79,10 @@ pub(crate) async fn sequence_elsewhere(
     entry: BranchEntry,
 ) -> Result<Option<Sequenced>, GatewayError> {
     let own = group.rows.store().gateway_id();
+    // What members have brought here must not be overtaken there.
+    if group.backlog_from(0).await > 0 {
+        paths.relay.second_copy(group).await;
+    }
     for sequencer in paths.relay.sequencers(&group.id).into_iter().filter(|id| *id != own) {
         if let Some(sequenced) = insist(group, paths, &sequencer, &entry).await? {
             return finish(group, paths, entry, sequenced).await.map(Some);
@@ -110,7 +114,7 @@ async fn here(
     entry: BranchEntry,
     looked: &Looked,
 ) -> Result<Sequenced, GatewayError> {
-    let id = match group.accept(entry.clone(), looked).await {
+    let id = match group.accept(entry, looked).await {
         Ok(id) => id,
         Err(GroupError::NotForked) => return Ok(Sequenced::NotForked),
         Err(GroupError::Branch(refusal @ BranchRefusal::RemoveFirst { .. })) => match Outcome::from(&refusal)
@@ -120,22 +124,9 @@ async fn here(
         },
         Err(error) => return Err(error.into()),
     };
-    let copies = 1 + u32::from(second_copy(group, paths, entry).await);
+    let copies = 1 + u32::from(paths.relay.second_copy(group).await);
     metrics::branch_entry(copies);
     Ok(Sequenced::Accepted { id, copies })
-}
-
-/// Has another gateway write the entry; the whole branch if it lacks what comes before.
-async fn second_copy(group: &Arc<Group>, paths: &Paths, entry: BranchEntry) -> bool {
-    if paths.relay.links() == 0 {
-        return false;
-    }
-    let alone = vec![pb::BranchEntry::from(entry)];
-    if paths.relay.second_copy(&group.id, alone).await {
-        return true;
-    }
-    let (branch, _) = group.lacking(&std::collections::BTreeSet::new()).await;
-    branch.len() > 1 && paths.relay.second_copy(&group.id, branch).await
 }
 
 async fn ask(
@@ -198,11 +189,11 @@ async fn finish(
     sequenced: Sequenced,
 ) -> Result<Sequenced, GatewayError> {
     let Sequenced::Accepted { id, copies } = sequenced else { return Ok(sequenced) };
-    group.take_in(vec![entry.clone()]).await?;
+    group.take_in(vec![entry]).await?;
     let copies = (copies + 1).min(2);
     metrics::branch_entry(copies);
     // Whoever else is near learns of it at once.
     let (group, relay) = (Arc::clone(group), Arc::clone(&paths.relay));
-    tokio::spawn(async move { relay.second_copy(&group.id, vec![entry.into()]).await });
+    tokio::spawn(async move { relay.second_copy(&group).await });
     Ok(Sequenced::Accepted { id, copies })
 }

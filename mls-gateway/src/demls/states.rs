@@ -362,7 +362,7 @@ impl States {
         }
         let entry = match self.branch.get(&id) {
             Some(entry) => Some(entry.clone()),
-            None => self.rows.dead_body(&id)?.and_then(|body| body.try_into().ok()),
+            None => self.rows.dead_bodies(&id)?.remove(&id),
         };
         Ok(entry.and_then(|BranchEntry { parent, content, .. }| match content {
             Content::Commit(commit) => Some(Source {

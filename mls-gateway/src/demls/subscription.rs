@@ -18,6 +18,15 @@ use crate::{
     metrics,
 };
 
+/// Which branch entries a subscriber has.
+#[derive(Default)]
+pub(crate) struct Resume {
+    /// All that this gateway got up to this one, ...
+    pub after: Option<EntryId>,
+    /// ... and these.
+    pub known: BTreeSet<EntryId>,
+}
+
 /// One subscriber's place in a group.
 pub(crate) struct Subscription {
     group: Arc<Group>,
@@ -27,12 +36,16 @@ pub(crate) struct Subscription {
     chain: Option<ChainHash>,
     /// The cursor was compared with the log.
     placed: bool,
+    /// At a site: a cursor beyond the copy was compared with the cluster's head.
+    is_compared: bool,
     caught_up: bool,
     /// Branch entries that the subscriber has.
     known: BTreeSet<EntryId>,
     next_arrival: u64,
     modes: watch::Receiver<Mode>,
     told_mode: Mode,
+    /// The end of the log when the group was found to be ordered again, until the subscriber is told so.
+    ordered_at: Option<u64>,
     live: watch::Receiver<bool>,
     changes: watch::Receiver<()>,
 }
@@ -44,10 +57,12 @@ impl Subscription {
         paths: Arc<Paths>,
         seq: u64,
         chain: Option<ChainHash>,
-        known: BTreeSet<EntryId>,
-    ) -> Self {
+        Resume { after, known }: Resume,
+    ) -> Result<Self, StoreError> {
+        // An entry that has left the queue is in the log, and so is nearly everything before it.
+        let last = after.map(|id| group.rows.arrival(&id)).transpose()?.flatten();
         let (modes, live, changes) = (group.modes(), group.live.subscribe(), group.changes());
-        Self {
+        Ok(Self {
             _watching: Watching::begin(&group),
             group,
             paths,
@@ -56,12 +71,14 @@ impl Subscription {
             placed: seq == 0 && chain.is_none_or(|chain| chain == ChainHash::START),
             caught_up: false,
             known,
-            next_arrival: 0,
+            next_arrival: last.map_or(0, |last| last + 1),
+            is_compared: false,
             modes,
             told_mode: Mode::Ordered,
+            ordered_at: None,
             live,
             changes,
-        }
+        })
     }
 
     /// The last entry that was told, and its chain hash if it is known.
@@ -79,24 +96,34 @@ impl Subscription {
         if let Some(failure) = self.group.failure() {
             return Err(failure);
         }
-        if mode != self.told_mode {
-            self.told_mode = mode;
+        // What the cluster has decided about the branches comes before the news that the group is ordered again.
+        let is_decision_due = mode == Mode::Ordered
+            && self.told_mode != mode
+            && self.placed
+            && self.seq < *self.ordered_at.get_or_insert(self.group.log_seq()?);
+        if mode != self.told_mode && !is_decision_due {
+            (self.told_mode, self.ordered_at) = (mode, None);
             return Ok(vec![Event::ModeChange(ModeChange { mode: mode_to_wire(mode).into() })]);
         }
         if !self.placed {
             self.place().await?;
         }
-        if let Some(events) = self.log().await? {
-            return Ok(events);
+        // A member who comes from elsewhere may be ahead of the copy for as long as the partition lasts, and still reads branches.
+        let accepts = self.group.accepts().await;
+        while self.placed || accepts {
+            if let Some(events) = self.log().await? {
+                return Ok(events);
+            }
+            // After the log: what a branch departs from has been told.
+            match self.branches().await? {
+                Some(arrived) if arrived.is_empty() => break,
+                Some(arrived) => return Ok(arrived),
+                None if self.placed => {}
+                None => self.place().await?,
+            }
         }
-        // After the log: what a branch departs from has been told.
-        let arrived = self.branches().await?;
-        if !arrived.is_empty() {
-            return Ok(arrived);
-        }
-        let at_end = *self.live.borrow() || mode == Mode::Forked;
+        let at_end = (self.placed && *self.live.borrow()) || accepts;
         if !self.caught_up
-            && self.placed
             && at_end
             && let Some(head) = self.group.head()?
         {
@@ -108,7 +135,23 @@ impl Subscription {
 
     /// Completes when there may be something to tell that there was not when [`Subscription::next`] was asked last.
     pub(crate) async fn changed(&mut self) -> Result<(), GatewayError> {
+        // Here and not in `next`, which must not wait for the line.
+        let compares = self.group.is_site()
+            && !self.placed
+            && !self.is_compared
+            && self.paths.is_direct(self.group.shard);
         let gone = tokio::select! {
+            compared = compare_with_cluster(&self.group, &self.paths, self.seq), if compares => {
+                self.is_compared = compared.is_ok();
+                match compared {
+                    Err(error) if error.reason() == pb::Reason::CursorAhead => return Err(error),
+                    Err(_) => {
+                        tokio::time::sleep(crate::limits::DUTY_PAUSE).await;
+                        false
+                    }
+                    Ok(()) => false,
+                }
+            }
             changed = self.changes.changed() => changed.is_err(),
             changed = self.modes.changed() => changed.is_err(),
             changed = self.live.changed() => changed.is_err(),
@@ -136,12 +179,8 @@ impl Subscription {
     /// Compares the cursor with the log, once the copy here reaches it.
     async fn place(&mut self) -> Result<(), GatewayError> {
         if self.group.log_seq()? < self.seq {
-            // The subscriber is further than this gateway: is that so, or has it seen another log?
-            if *self.live.borrow() && self.paths.is_direct(self.group.shard) {
-                let head = self.paths.cluster.reader.head(&self.group.id, true, false).await?.head;
-                if self.seq > head.seq {
-                    return Err(cursor_error(&CursorError::Ahead { head_seq: head.seq, got: self.seq }));
-                }
+            if *self.live.borrow() && self.paths.is_direct(self.group.shard) && !self.group.is_site() {
+                compare_with_cluster(&self.group, &self.paths, self.seq).await?;
             }
             return Ok(());
         }
@@ -161,21 +200,41 @@ impl Subscription {
         Ok(())
     }
 
-    async fn branches(&mut self) -> Result<Vec<Event>, GatewayError> {
-        if !self.placed {
-            return Ok(Vec::new());
-        }
+    /// The next branch entries. `None` if the log has gone on: it may have taken earlier ones out of the queue, so it comes first.
+    async fn branches(&mut self) -> Result<Option<Vec<Event>>, GatewayError> {
         loop {
-            let (arrived, next) = self.group.arrivals(self.next_arrival).await?;
-            let had_any = next != self.next_arrival;
-            self.next_arrival = next;
-            let new = arrived.into_iter().filter(|placed| !self.known.remove(&placed.entry.id()));
-            let events: Vec<_> = new.map(|placed| Event::BranchEntry(event(placed))).collect();
-            if !events.is_empty() || !had_any {
-                return Ok(events);
+            let page = self
+                .group
+                .queue_page(self.next_arrival, SUBSCRIBER_READ_ENTRIES, SUBSCRIBER_READ_BYTES)
+                .await?;
+            if self.group.log_seq()? > self.seq {
+                return Ok(None);
+            }
+            self.next_arrival = page.next;
+            let new: Vec<_> = page
+                .entries
+                .into_iter()
+                .filter(|queued| !self.known.remove(&queued.id))
+                .map(|queued| queued.entry)
+                .collect();
+            if !new.is_empty() || !page.more {
+                let gateway_id = bytes::Bytes::copy_from_slice(&self.group.rows.store().gateway_id().0);
+                let told = |placed| {
+                    Event::BranchEntry(BranchEvent { gateway_id: gateway_id.clone(), ..event(placed) })
+                };
+                return Ok(Some(self.group.place(new).await?.into_iter().map(told).collect()));
             }
         }
     }
+}
+
+/// A subscriber is further than this gateway: fails if it is further than the cluster, too, and so has seen another log.
+async fn compare_with_cluster(group: &Group, paths: &Paths, seq: u64) -> Result<(), GatewayError> {
+    let head = paths.cluster.reader.head(&group.id, true, false).await?.head;
+    if seq > head.seq {
+        return Err(cursor_error(&CursorError::Ahead { head_seq: head.seq, got: seq }));
+    }
+    Ok(())
 }
 
 /// A branch entry for a client.
@@ -185,6 +244,7 @@ pub(crate) fn event(placed: PlacedEntry) -> BranchEvent {
         entry: Some(placed.entry.into()),
         fork_state_id: placed.fork.to_bytes(),
         epoch: placed.epoch,
+        gateway_id: bytes::Bytes::new(),
     }
 }
 

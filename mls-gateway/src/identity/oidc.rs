@@ -36,6 +36,12 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const ON_DEMAND_PAUSE: Duration = Duration::from_secs(5);
 /// Before the first retry of a fetch that failed.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
+/// [`FETCH_TIMEOUT`] over a thin line, where two TLS handshakes alone can take 20 seconds.
+const FAR_FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// The least time between two regular fetches over a thin line, ...
+const FAR_INTERVAL: Duration = Duration::from_secs(3600);
+/// ... and [`ON_DEMAND_PAUSE`] there.
+const FAR_ON_DEMAND_PAUSE: Duration = Duration::from_secs(600);
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 /// An identity provider, and how it is reached.
@@ -47,6 +53,8 @@ pub struct OidcProvider {
     pub cache: Option<PathBuf>,
     /// How often its keys are fetched.
     pub every: Duration,
+    /// It may be behind a thin line, which is down at times.
+    pub is_far: bool,
 }
 
 /// Whether keys can be fetched from `url`: by https, or from this machine.
@@ -98,12 +106,20 @@ struct Cached {
 impl OidcProvider {
     /// Keeps `ring` equal to what the provider publishes, for ever.
     pub(super) async fn follow(self, ring: Arc<KeyRing>, demand: Arc<Demand>) {
-        let (mut backoff, rng) = (Backoff::new(RETRY_FIRST, self.every), Randomness::from_os());
+        let (every, fetch_timeout, on_demand_pause) = match self.is_far {
+            true => (self.every.max(FAR_INTERVAL), FAR_FETCH_TIMEOUT, FAR_ON_DEMAND_PAUSE),
+            false => (self.every, FETCH_TIMEOUT, ON_DEMAND_PAUSE),
+        };
+        if self.is_far {
+            // Nobody is locked out while the first fetch waits for the line.
+            self.restore(&ring);
+        }
+        let (mut backoff, rng) = (Backoff::new(RETRY_FIRST, every), Randomness::from_os());
         let (mut asked, failures) = (read_again(), Repeats::new());
         let (mut is_first, mut on_demand, mut kept) = (true, false, None);
         loop {
-            let fetched = timeout(FETCH_TIMEOUT, self.fetch()).await;
-            let fetched = fetched.unwrap_or_else(|_| Err(anyhow!("no answer within {FETCH_TIMEOUT:?}")));
+            let fetched = timeout(fetch_timeout, self.fetch()).await;
+            let fetched = fetched.unwrap_or_else(|_| Err(anyhow!("no answer within {fetch_timeout:?}")));
             let delay = match fetched.and_then(|jwks| self.publish(&ring, &jwks, &failures).map(|()| jwks)) {
                 Ok(jwks) => {
                     if kept.as_ref() != Some(&jwks) {
@@ -111,7 +127,7 @@ impl OidcProvider {
                         kept = Some(jwks);
                     }
                     backoff.reset();
-                    self.every
+                    every
                 }
                 Err(error) => {
                     if is_first {
@@ -138,7 +154,7 @@ impl OidcProvider {
             demand.is_pausing.send_replace(on_demand);
             let due = sleep(delay);
             if on_demand {
-                sleep(ON_DEMAND_PAUSE).await;
+                sleep(on_demand_pause).await;
                 demand.is_pausing.send_replace(false);
             }
             on_demand = tokio::select! {

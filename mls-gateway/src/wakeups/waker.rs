@@ -68,7 +68,8 @@ impl Waker {
         let stopping = self.delivery.drain.begun();
         tokio::pin!(stopping);
         let mut ticks = ticker(WAKE_TICK);
-        let mut looked = Instant::now();
+        let (mut looked, mut asked) = (Instant::now(), Instant::now());
+        let is_site = self.delivery.cluster.uplink().is_some();
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
@@ -81,7 +82,12 @@ impl Waker {
                 let untold = std::mem::take(&mut self.untold).into_iter().collect();
                 self.take_back(untold).await;
             }
-            self.look(is_time).await;
+            // Asking for overdue wake-ups costs a call.
+            let asks = is_time && (!is_site || asked.elapsed() >= crate::limits::SITE_POLL_INTERVAL);
+            if asks {
+                asked = Instant::now();
+            }
+            self.look(asks).await;
         }
         // By then streams have ended, and devices that are awake are at another gateway.
         sleep(STOPPING_PAUSE).await;

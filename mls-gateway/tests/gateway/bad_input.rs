@@ -155,6 +155,7 @@ async fn impossible_fields_are_named() {
                     group_id: group_id(),
                     cursor: None,
                     known_branch_entries: Vec::new(),
+                    ..Default::default()
                 })
                 .await
                 .map(drop),
@@ -196,6 +197,7 @@ async fn groups_that_do_not_exist_are_not_found() {
                 group_id: group_id.clone(),
                 cursor: None,
                 known_branch_entries: Vec::new(),
+                ..Default::default()
             })
             .await
             .map(drop),

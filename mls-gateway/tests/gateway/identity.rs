@@ -12,10 +12,9 @@ use mls_gateway::{
 };
 use ordering_service::dev::{DevCluster, scratch};
 use service_kit::{net::tcp_network, rng::Randomness};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::{Code, Request};
 
-use crate::support::{client, create_request, member::Member, parts, soon, until};
+use crate::support::{client, create_request, http_get, member::Member, parts, soon, until};
 
 /// A cluster of one node.
 async fn cluster() -> DevCluster {
@@ -36,17 +35,9 @@ async fn start(clusters: &[&DevCluster], data_dir: &Path, cluster_id: Option<Str
     Gateway::start(parts).unwrap()
 }
 
-async fn readyz(gateway: &Gateway) -> String {
-    let mut io = tcp_network().dial(gateway.admin_address().unwrap().to_string()).await.unwrap();
-    io.write_all(b"GET /readyz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    io.read_to_string(&mut answer).await.unwrap();
-    answer
-}
-
 async fn until_not_ready(gateway: &Gateway, reason: &str) {
     until(reason, async || {
-        let answer = readyz(gateway).await;
+        let answer = http_get(gateway, "/readyz").await;
         answer.starts_with("HTTP/1.1 503") && answer.contains(reason)
     })
     .await;
@@ -111,5 +102,5 @@ async fn a_clone_is_not_ready_and_the_original_is() {
     soon("the gateway", original.ready()).await;
     let clone = start(&[&cluster], &second, None).await;
     until_not_ready(&clone, "same id").await;
-    assert!(readyz(&original).await.contains("identity: ready"));
+    assert!(http_get(&original, "/readyz").await.contains("identity: ready"));
 }

@@ -67,6 +67,7 @@ async fn subscribe(calls: &mut Client, seq: u64) -> Result<(), Status> {
         group_id: Bytes::from_static(GROUP),
         cursor: after(seq),
         known_branch_entries: Vec::new(),
+        ..Default::default()
     };
     soon("a subscription", calls.subscribe(request)).await.map(drop)
 }

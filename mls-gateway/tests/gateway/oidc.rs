@@ -92,8 +92,13 @@ impl Provider {
 
     async fn gateway(&self, every: Duration, cache: Option<&Path>) -> Gateway {
         let client = HttpClient::new(tcp_network(), None, 0).unwrap();
-        let provider =
-            OidcProvider { issuer: self.issuer.clone(), client, cache: cache.map(Path::to_owned), every };
+        let provider = OidcProvider {
+            issuer: self.issuer.clone(),
+            client,
+            cache: cache.map(Path::to_owned),
+            every,
+            is_far: false,
+        };
         let keys = TokenKeys::new("concordat", "sub").with_provider(provider);
         let clock = Arc::new(ManualClock::at_ms(NOW * 1000));
         let authenticator = Arc::new(CertificateOrToken::new("d".into(), Some(keys), clock));

@@ -57,6 +57,7 @@ async fn subscribe_error(calls: &mut Client, group: &[u8], chain: Chain) -> Stat
         group_id: Bytes::copy_from_slice(group),
         cursor,
         known_branch_entries: Vec::new(),
+        ..Default::default()
     };
     match calls.subscribe(request).await {
         Err(error) => error,

@@ -177,7 +177,8 @@ async fn order(cluster: &RealCluster, command: Kind) -> Outcome {
         for address in cluster.addresses() {
             let channel =
                 Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
-            let submissions = vec![Submission { id: 1, shard: 0, command: command.clone() }];
+            let submissions =
+                vec![Submission { id: 1, shard: 0, command: command.clone(), ..Default::default() }];
             let request = stream::iter([SubmitRequest { submissions, site: String::new() }]);
             let mut answers = OrderingClient::new(channel).submit(request).await.unwrap().into_inner();
             let answer = soon("an outcome", answers.message()).await.unwrap().unwrap();

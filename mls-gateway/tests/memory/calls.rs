@@ -251,6 +251,7 @@ async fn little_waits_behind_a_stream_that_is_not_read() {
         group_id: "group".into(),
         cursor: None,
         known_branch_entries,
+        ..Default::default()
     };
     let listen = ListenRequest {
         listen_id: listen_id.clone(),

@@ -39,6 +39,7 @@ fn targets() -> [(&'static str, targets::Target, Vec<Bytes>); 3] {
         group_id: "g".into(),
         cursor: None,
         known_branch_entries: vec![hash.clone(); 3],
+        ..Default::default()
     };
     let entries = vec![log::BranchEntry {
         parent_state_id: hash.clone(),

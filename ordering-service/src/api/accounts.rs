@@ -1,6 +1,6 @@
 //! Reads of accounts, and transient messages.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use concordat_proto::{
     convert,
@@ -65,7 +65,9 @@ pub(super) async fn restrictions(
         blocking(move || Ok(directory.reader().restrictions(request.after, limits::RESTRICTIONS_AT_ONCE)?))
     };
     let page = read().await?;
-    let changed = timeout(limits::RESTRICTIONS_WAIT, node.stop.run_until_cancelled(changes.changed()));
+    let wait = Duration::from_millis(request.wait_ms.into())
+        .clamp(limits::RESTRICTIONS_WAIT, limits::RESTRICTIONS_WAIT_MAX);
+    let changed = timeout(wait, node.stop.run_until_cancelled(changes.changed()));
     if request.waits && page.restrictions.is_empty() && changed.await.is_ok() {
         read().await
     } else {

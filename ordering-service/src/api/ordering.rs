@@ -1,8 +1,8 @@
 //! The gateways' API.
 //!
-//! The quorum watch: the state at once, on every change that matters, and at least every 100 ms.
+//! The quorum watch: the state at once, on every change that matters, and at least at the interval that the watcher asks for.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -14,13 +14,17 @@ use concordat_proto::{
         GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, LocateRequest,
         LocateResponse, QuorumState, ReadAccountsRequest, ReadAccountsResponse, ReadBranchEntriesRequest,
         ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest,
-        ReadInboxResponse, ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, ReadRestrictionsRequest,
-        ReadRestrictionsResponse, SendSignalRequest, SendSignalResponse, SubmitRequest, SubscribeRequest,
+        ReadInboxResponse, ReadPieceRequest, ReadPieceResponse, ReadPrunedEntriesRequest,
+        ReadPrunedEntriesResponse, ReadRestrictionsRequest, ReadRestrictionsResponse, SendSignalRequest,
+        SendSignalResponse, StagePieceRequest, StagePieceResponse, SubmitRequest, SubscribeRequest,
         SubscribeResponse, WatchQuorumRequest, ordering_server::Ordering,
     },
 };
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
@@ -194,6 +198,23 @@ impl Ordering for OrderingApi {
         self.of_group(group_id, read::pruned_entries(&self.node, request.into_inner()).await).await
     }
 
+    async fn read_piece(
+        &self,
+        request: Request<ReadPieceRequest>,
+    ) -> Result<Response<ReadPieceResponse>, Status> {
+        let group_id = request.get_ref().group_id.clone();
+        self.of_group(group_id, read::piece(&self.node, request.into_inner()).await).await
+    }
+
+    async fn stage_piece(
+        &self,
+        request: Request<StagePieceRequest>,
+    ) -> Result<Response<StagePieceResponse>, Status> {
+        let staged_bytes =
+            self.admission.staging.append(request.get_ref(), Instant::now()).map_err(ApiError::from)?;
+        Ok(Response::new(StagePieceResponse { staged_bytes }))
+    }
+
     type WatchQuorumStream = BoxStream<'static, Result<QuorumState, Status>>;
 
     async fn watch_quorum(
@@ -203,7 +224,9 @@ impl Ordering for OrderingApi {
         let watching = gateway(&self.node, &request.get_ref().gateway_id)?;
         let process = request.metadata().get(PROCESS_KEY).filter(|name| name.len() <= limits::NAME_BYTES);
         let before = watching.as_ref().zip(process).map(|(watching, process)| watching.swap_process(process));
-        let mut response = Response::new(serve(self.node.clone(), watching).boxed());
+        let interval = Duration::from_millis(request.get_ref().interval_ms.into())
+            .clamp(limits::QUORUM_WATCH_INTERVAL, limits::QUORUM_WATCH_INTERVAL_MAX);
+        let mut response = Response::new(serve(self.node.clone(), watching, interval).boxed());
         if let Some(before) = before {
             response.metadata_mut().insert(PROCESS_KEY, before);
         }
@@ -224,18 +247,20 @@ pub(crate) fn gateway(node: &Node, id: &[u8]) -> Result<Option<Watching>, ApiErr
 pub(crate) fn serve(
     node: Arc<Node>,
     watching: Option<Watching>,
+    interval: Duration,
 ) -> impl Stream<Item = Result<QuorumState, Status>> + Send {
     let changes = node.quorum.changes();
     // What this gateway was told of the members.
     let told = None;
-    stream::unfold((node, changes, watching, told), |(node, mut changes, watching, told)| async move {
+    stream::unfold((node, changes, watching, told), move |(node, mut changes, watching, told)| async move {
         if told.is_some() {
             tokio::select! {
                 () = node.stop.cancelled() => return None,
-                () = wait(&mut changes) => {}
+                () = wait(&mut changes, interval) => {}
             }
         }
-        let mut state = node.quorum.latest();
+        let mut state =
+            QuorumState { max_away_hours: node.config.waits.max_away_hours(), ..node.quorum.latest() };
         let members = std::mem::take(&mut state.members);
         if told.as_ref() != Some(&members) {
             state.members.clone_from(&members);
@@ -244,7 +269,7 @@ pub(crate) fn serve(
     })
 }
 
-async fn wait(changes: &mut watch::Receiver<u64>) {
+async fn wait(changes: &mut watch::Receiver<u64>, interval: Duration) {
     // A change and the end of the interval are the same to a reader: it gets the newest state.
-    let _ = timeout(limits::QUORUM_WATCH_INTERVAL, changes.changed()).await;
+    let _ = timeout(interval, changes.changed()).await;
 }

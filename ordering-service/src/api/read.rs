@@ -10,11 +10,12 @@ use concordat_proto::{
         CheckSignatureKeysRequest, CheckSignatureKeysResponse, ClientGroup, GetHeadRequest, GetHeadResponse,
         GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, ListGroupsRequest, ListGroupsResponse,
         LocateRequest, LocateResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse,
-        ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse,
-        ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, SignatureKey,
+        ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, ReadPieceRequest,
+        ReadPieceResponse, ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, SignatureKey,
     },
 };
-use group_log::{Head, limits::MAX_WELCOME_RECIPIENTS};
+use group_log::{Head, fork::BranchEntry, limits::MAX_WELCOME_RECIPIENTS};
+use prost::Message;
 
 use super::find::{self, check_client_id, check_group_id};
 use crate::{
@@ -59,8 +60,45 @@ pub(crate) async fn branch_entries(
     let ids = ids.collect::<Result<Vec<_>, WireError>>().map_err(|error| Refused::from(&error))?;
     let (shard, _) = group(node, &request.group_id, false).await?;
     blocking(move || {
-        let entries = shard.reader().branch_entries(&request.group_id, &ids, limits::ENTRIES_BYTES)?;
-        Ok(ReadBranchEntriesResponse { entries })
+        let most = (request.max_bytes > 0).then_some(request.max_bytes as usize);
+        let page = most.unwrap_or(usize::MAX).min(limits::ENTRIES_BYTES);
+        let mut entries = shard.reader().branch_entries(&request.group_id, &ids, page)?;
+        // Only the first entry can exceed the page, and it then comes alone.
+        let too_large = entries.pop_if(|entry| most.is_some_and(|most| entry.encoded_len() > most));
+        let too_large =
+            too_large.map(BranchEntry::try_from).transpose().map_err(|error| Refused::from(&error))?;
+        Ok(ReadBranchEntriesResponse {
+            entries,
+            too_large_id: too_large.map(|entry| entry.id().to_bytes()).unwrap_or_default(),
+        })
+    })
+    .await
+}
+
+/// A range of the bytes of one entry.
+pub(crate) async fn piece(
+    node: &Arc<Node>,
+    request: ReadPieceRequest,
+) -> Result<ReadPieceResponse, ApiError> {
+    use concordat_proto::ordering::v1::read_piece_request::Entry;
+    let ReadPieceRequest { group_id, entry, offset, max_bytes } = request;
+    let (shard, _) = group(node, &group_id, false).await?;
+    blocking(move || {
+        let whole = match entry.ok_or_else(|| malformed("entry", "a number or an id", "nothing"))? {
+            Entry::Seq(seq) => shard
+                .reader()
+                .entries(&group_id, seq.saturating_sub(1), 1, 0)?
+                .first()
+                .map(Message::encode_to_vec),
+            Entry::BranchEntryId(id) => {
+                let id = convert::entry_id("branch_entry_id", &id).map_err(|error| Refused::from(&error))?;
+                shard.reader().branch_entries(&group_id, &[id.0], 0)?.first().map(Message::encode_to_vec)
+            }
+        };
+        let whole = whole.unwrap_or_default();
+        let rest = usize::try_from(offset).ok().and_then(|offset| whole.get(offset..)).unwrap_or_default();
+        let piece = &rest[..rest.len().min(max_bytes as usize).min(limits::ENTRIES_BYTES)];
+        Ok(ReadPieceResponse { piece: piece.to_vec().into(), total_bytes: whole.len() as u64 })
     })
     .await
 }

@@ -297,7 +297,13 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         Call::Shrink { keep, site } => shrink::run(&mut client, &keep, &site).await?,
         Call::Gateways => {
             let listed = client.list_gateways(ListGatewaysRequest {}).await.map_err(told)?;
-            print!("{}", table::gateways(&listed.into_inner().gateways));
+            print!(
+                "{}",
+                table::gateways(
+                    &listed.into_inner().gateways,
+                    service_kit::clock::SystemClock::shared().now_ms()
+                )
+            );
         }
         Call::Evict { gateway, yes } => evict(&mut client, gateway, yes).await?,
         Call::Devices { person } => super::people::list(&mut client, &person).await?,

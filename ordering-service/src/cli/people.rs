@@ -20,12 +20,18 @@ async fn devices(client: &mut Admin, person: &[u8]) -> anyhow::Result<Vec<Device
     Ok(client.list_devices(request).await.map_err(told)?.into_inner().devices)
 }
 
-pub(super) async fn list(client: &mut Admin, person: &str) -> anyhow::Result<()> {
+/// Fails for an id that nobody has: it is more likely misspelt than erased.
+async fn known_devices(client: &mut Admin, person: &str) -> anyhow::Result<Vec<Device>> {
     let devices = devices(client, person.as_bytes()).await?;
     anyhow::ensure!(
         !devices.is_empty(),
         "no device of this person is known: check its id, which is what its tokens say"
     );
+    Ok(devices)
+}
+
+pub(super) async fn list(client: &mut Admin, person: &str) -> anyhow::Result<()> {
+    let devices = known_devices(client, person).await?;
     let now = SystemClock.now_ms() / 1000;
     for Device { client_id, seen_at } in devices {
         let seen = if seen_at == 0 {
@@ -54,7 +60,7 @@ pub(super) async fn erase(client: &mut Admin, person: &str, yes: bool) -> anyhow
         person_of(person.as_bytes()) == person.as_bytes(),
         "that is a device: `revoke` it, or name its person"
     );
-    let count = devices(client, person.as_bytes()).await?.len();
+    let count = known_devices(client, person).await?.len();
     anyhow::ensure!(
         yes,
         "nothing was erased. This person's {count} devices would be shut out, and its groups would remove it: add --yes to do it"

@@ -182,23 +182,38 @@ fn write_rows<const N: usize>(text: &mut String, rows: &[[String; N]]) {
 }
 
 /// Registered gateways, one line each.
-pub(super) fn gateways(gateways: &[RegisteredGateway]) -> String {
+pub(super) fn gateways(gateways: &[RegisteredGateway], now_ms: u64) -> String {
     if gateways.is_empty() {
         return "no gateway is registered for any group\n".into();
     }
-    let mut rows = vec![["gateway", "groups", "holds back", "connected"].map(String::from)];
+    let mut rows = vec![
+        ["gateway", "groups", "holds back", "connected", "lease", "backlog", "reported"].map(String::from),
+    ];
     rows.extend(gateways.iter().map(|gateway| {
         let connected = if gateway.connected { "yes" } else { "NO" };
+        let of_site = |text: String| if gateway.reported_at_ms > 0 { text } else { "-".into() };
         [
             hex(&gateway.gateway_id),
             gateway.groups.to_string(),
             gateway.holds_back.to_string(),
             connected.into(),
+            of_site(format!("{}d", gateway.away_hours / 24)),
+            of_site(gateway.backlog_entries.to_string()),
+            of_site(age(now_ms.saturating_sub(gateway.reported_at_ms) / 1000)),
         ]
     }));
     let mut text = String::new();
     write_rows(&mut text, &rows);
     text
+}
+
+fn age(seconds: u64) -> String {
+    match seconds {
+        ..120 => format!("{seconds}s ago"),
+        120..7200 => format!("{}m ago", seconds / 60),
+        7200..172_800 => format!("{}h ago", seconds / 3600),
+        _ => format!("{}d ago", seconds / 86_400),
+    }
 }
 
 /// What an operator should know before a gateway is evicted.
@@ -307,8 +322,9 @@ mod tests {
             groups: 7,
             holds_back: 3,
             connected: false,
+            ..Default::default()
         };
-        let text = gateways(std::slice::from_ref(&gone));
+        let text = gateways(std::slice::from_ref(&gone), 0);
         assert!(text.contains(&"ab".repeat(16)) && text.contains("NO"), "{text}");
         let cost = cost_of_eviction(&gone);
         assert!(

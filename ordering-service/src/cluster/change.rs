@@ -16,9 +16,9 @@ use tokio::time::{Duration, Instant, sleep, timeout_at};
 
 use super::leaders::hand_over;
 use crate::{
-    branches,
     consensus::propose,
     error::ApiError,
+    eviction,
     feature_level::{self, DELETIONS, PEOPLE},
     limits,
     node::Node,
@@ -189,7 +189,7 @@ fn check_removal(
 
 async fn evict(node: &Node, shard: &Shard, id: &[u8], deadline: Instant) -> Result<Answer, ApiError> {
     let gateway = gateway_id("evict_gateway", id).map_err(|error| Refused::from(&error))?;
-    match timeout_at(deadline, branches::evict(node, shard, gateway)).await {
+    match timeout_at(deadline, eviction::evict(node, shard, gateway)).await {
         Ok(evicted) => evicted.map(|_| Answer::Done),
         Err(_) => Err(unfinished(format!("evicting the gateway from the groups of shard {}", shard.id()))),
     }

@@ -57,7 +57,7 @@ async fn submissions() {
         assert!(!matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
     }
     // Two submissions under one id end the stream, with the reason.
-    let twice = |_| Submission { id: 5, shard: SHARD, command: create("twice") };
+    let twice = |_| Submission { id: 5, shard: SHARD, command: create("twice"), ..Default::default() };
     stream.send((0..2).map(twice).collect()).await;
     let status = loop {
         match stream.answers.message().await {
@@ -68,7 +68,13 @@ async fn submissions() {
     };
     assert_eq!(reason(&status).as_deref(), Some("MALFORMED"));
     let mut stream = Submitter::open(cluster.ordering(leader).await).await.unwrap();
-    stream.send((0..2000).map(|id| Submission { id, shard: SHARD, command: create("many") }).collect()).await;
+    stream
+        .send(
+            (0..2000)
+                .map(|id| Submission { id, shard: SHARD, command: create("many"), ..Default::default() })
+                .collect(),
+        )
+        .await;
     assert_eq!(stream.answers.message().await.unwrap_err().code(), Code::InvalidArgument);
     let named = SubmitRequest { site: "x".repeat(256), ..SubmitRequest::default() };
     let mut answers =
@@ -127,7 +133,9 @@ async fn reads_and_subscriptions() {
     assert!(client.read_inbox(request).await.unwrap().into_inner().welcomes.is_empty());
 
     let empty = SubscribeRequest { request: None };
-    let follow = |id: u64| Some(Request::Follow(FollowGroup { id, group_id: self::id("g"), cursor: None }));
+    let follow = |id: u64| {
+        Some(Request::Follow(FollowGroup { id, group_id: self::id("g"), cursor: None, ..Default::default() }))
+    };
     for requests in
         [vec![empty], vec![SubscribeRequest { request: follow(1) }, SubscribeRequest { request: follow(1) }]]
     {

@@ -8,7 +8,8 @@ use concordat_proto::{
     log::v1::{BranchEntry as WireEntry, Reason},
     ordering::v1::{
         Command as WireCommand, EvictGatewayRequest, ListGatewaysRequest, QuorumState,
-        ReadBranchEntriesRequest, RegisteredGateway, WatchQuorumRequest, outcome::Outcome,
+        ReadBranchEntriesRequest, RegisteredGateway, SiteStatus, WatchQuorumRequest, command,
+        outcome::Outcome,
     },
 };
 use group_log::{
@@ -33,7 +34,12 @@ const B: GatewayId = GatewayId([2; 16]);
 /// A collection waits for gateways that are there for as long as a test may take.
 fn patient(config: &mut Config) {
     let collect_at_least = Duration::from_millis(200);
-    config.waits = Waits { collect_for: Duration::from_secs(300), collect_at_least, evict_after: None };
+    config.waits = Waits {
+        collect_for: Duration::from_secs(300),
+        collect_at_least,
+        evict_after: None,
+        ..Default::default()
+    };
 }
 
 fn leaf(n: u8) -> LeafId {
@@ -100,7 +106,7 @@ async fn head(cluster: &Cluster) -> (StateId, u64, u64) {
 
 /// A gateway is there as long as somebody holds this.
 async fn watch(cluster: &Cluster, node_id: u64, gateway: GatewayId) -> Streaming<QuorumState> {
-    let request = WatchQuorumRequest { gateway_id: gateway_id(gateway) };
+    let request = WatchQuorumRequest { gateway_id: gateway_id(gateway), ..Default::default() };
     let mut watching = cluster.ordering(node_id).await.watch_quorum(request).await.unwrap().into_inner();
     watching.message().await.unwrap().expect("a first state");
     watching
@@ -122,7 +128,7 @@ async fn kinds(cluster: &Cluster, node_id: u64, count: u64) -> Vec<&'static str>
 }
 
 async fn branch_entries(cluster: &Cluster, node_id: u64, ids: Vec<Bytes>) -> Vec<WireEntry> {
-    let request = ReadBranchEntriesRequest { group_id: id(GROUP), ids };
+    let request = ReadBranchEntriesRequest { group_id: id(GROUP), ids, ..Default::default() };
     cluster.ordering(node_id).await.read_branch_entries(request).await.unwrap().into_inner().entries
 }
 
@@ -184,7 +190,12 @@ async fn branches_are_collected_until_every_gateway_that_is_there_has_reported()
 async fn a_gateway_that_does_not_report_is_not_waited_for_longer_than_the_deadline() {
     let cluster = Cluster::start_with(1, |config| {
         let collect_for = Duration::from_secs(2);
-        config.waits = Waits { collect_for, collect_at_least: Duration::from_millis(100), evict_after: None };
+        config.waits = Waits {
+            collect_for,
+            collect_at_least: Duration::from_millis(100),
+            evict_after: None,
+            ..Default::default()
+        };
     })
     .await;
     let first = forked(&cluster).await;
@@ -322,5 +333,73 @@ async fn a_gateway_that_nobody_has_seen_for_long_is_evicted_but_a_long_outage_ev
     clock.advance_ms(3 * HOUR_MS / 2);
     until("it is evicted", async || listed(&cluster).await.len() == 1).await;
     assert_eq!(listed(&cluster).await[0].gateway_id, gateway_id(A));
+    cluster.stop().await;
+}
+
+/// An empty report that asks for a lease.
+fn from_site(gateway: GatewayId, away_hours: u32, backlog_entries: u64) -> Bytes {
+    let mut command = WireCommand::decode(report(gateway, &[])).unwrap();
+    let Some(command::Command::ReportBranches(report)) = &mut command.command else { unreachable!() };
+    report.site = Some(SiteStatus { away_hours, backlog_entries });
+    command.encode_to_vec().into()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_is_evicted_when_its_capped_lease_ends_and_not_before() {
+    const HOUR_MS: u64 = 3600 * 1000;
+    let mut now_ms = 1_700_000_000_000;
+    let clock = ManualClock::at_ms(now_ms);
+    let seams = Seams { clock: Arc::new(clock.clone()), ..Seams::system() };
+    let dir = tempfile::tempdir().unwrap();
+    let adjust = |config: &mut Config| {
+        config.waits.evict_after = Some(Duration::from_secs(2 * 3600));
+        config.waits.max_away = Duration::from_secs(4 * 3600);
+    };
+    let dev = DevCluster::start_with(dir.path(), 1, 1, seams, adjust).await.unwrap();
+    let cluster = Cluster::of(dir, dev);
+    forked(&cluster).await;
+    cluster.submit(SHARD, from_site(A, 1080, 7)).await;
+    let site = listed(&cluster).await.into_iter().find(|known| known.gateway_id == gateway_id(A)).unwrap();
+    assert_eq!((site.away_hours, site.backlog_entries, site.reported_at_ms), (4, 7, now_ms));
+
+    for _ in 0..4 {
+        until("a leader has noted who is there", async || {
+            let reader = cluster.node(1).node().shard(SHARD).unwrap().reader();
+            reader.gateways_noted_at_ms().unwrap() == Some(now_ms)
+        })
+        .await;
+        assert!(listed(&cluster).await.iter().any(|known| known.gateway_id == gateway_id(A)));
+        clock.advance_ms(3 * HOUR_MS / 2);
+        now_ms += 3 * HOUR_MS / 2;
+    }
+    until("the gateway without a lease is evicted", async || listed(&cluster).await.len() == 1).await;
+    assert_eq!(listed(&cluster).await[0].gateway_id, gateway_id(A));
+    clock.advance_ms(3 * HOUR_MS / 2);
+    until("the site is evicted", async || listed(&cluster).await.is_empty()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_evicts_a_site_that_holds_back_too_many_epochs_and_its_marks_have_a_time() {
+    let cluster = Cluster::start_with(1, |config| config.waits.evict_epochs = 5).await;
+    forked(&cluster).await;
+    let _watching = (watch(&cluster, 1, A).await, watch(&cluster, 1, B).await);
+    cluster.submit(SHARD, from_site(A, 1080, 0)).await;
+    for n in 0..5 {
+        assert_eq!(listed(&cluster).await.len(), 2);
+        let (state, epoch, _) = head(&cluster).await;
+        cluster.submit(SHARD, submission(Some(state), epoch, commit(&n.to_string()), by(1))).await;
+    }
+    until("the site is evicted", async || listed(&cluster).await.len() == 1).await;
+    assert_eq!(
+        listed(&cluster).await[0].gateway_id,
+        gateway_id(B),
+        "a connected gateway catches up by itself"
+    );
+
+    cluster.submit(SHARD, encoded(Command::Ack { gateway: B, registration: 0, position: 6 })).await;
+    let stable = cluster.entries(1, GROUP, 7).await.pop().unwrap();
+    assert_eq!(kinds(&cluster, 1, 7).await[6], "stable");
+    assert!(stable.accepted_ms > 0, "{stable:?}");
     cluster.stop().await;
 }

@@ -195,7 +195,12 @@ async fn a_stopped_node_has_let_go_of_its_data() {
         subscriber.follow(1, "followed", 0, Bytes::new()).await;
         let submitter = Submitter::open(cluster.ordering(node).await).await.unwrap();
         submitter
-            .send(vec![Submission { id: 1, shard: SHARD, command: create(&format!("at {node}")) }])
+            .send(vec![Submission {
+                id: 1,
+                shard: SHARD,
+                command: create(&format!("at {node}")),
+                ..Default::default()
+            }])
             .await;
         cluster.stop_node(node).await;
         let path = cluster.path().join(format!("node-{node}/db"));

@@ -17,6 +17,7 @@ async fn one_commit_wins_each_epoch_and_everybody_learns_which() {
             id,
             shard: SHARD,
             command: commit("race", epoch, format!("rival {id}").as_bytes()),
+            ..Default::default()
         };
         stream.send((1..=rivals).map(submission).collect()).await;
         let mut answers = BTreeMap::new();
@@ -94,8 +95,12 @@ async fn ending_the_requests_lets_the_answers_finish() {
     let leader = cluster.leader(SHARD).await;
     let stream = Submitter::open(cluster.ordering(leader).await).await.unwrap();
     let count = 300;
-    let submissions =
-        (0..count).map(|id| Submission { id, shard: SHARD, command: create(&format!("g{id}")) });
+    let submissions = (0..count).map(|id| Submission {
+        id,
+        shard: SHARD,
+        command: create(&format!("g{id}")),
+        ..Default::default()
+    });
     stream.send(submissions.collect()).await;
     let mut answers = stream.finish();
     let mut answered = BTreeSet::new();
@@ -132,7 +137,16 @@ async fn without_a_quorum_every_submission_is_still_answered() {
         cluster.stop_node(follower).await;
     }
     stream
-        .send((0..50).map(|id| Submission { id, shard: SHARD, command: commit("stuck", 1, b"c") }).collect())
+        .send(
+            (0..50)
+                .map(|id| Submission {
+                    id,
+                    shard: SHARD,
+                    command: commit("stuck", 1, b"c"),
+                    ..Default::default()
+                })
+                .collect(),
+        )
         .await;
     for _ in 0..50 {
         match stream.next().await.expect("an answer for each").1 {

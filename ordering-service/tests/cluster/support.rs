@@ -312,7 +312,7 @@ impl Submitter {
 
     pub(crate) async fn try_submit(&mut self, shard: u32, command: Bytes) -> Option<Outcome> {
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        self.send(vec![Submission { id, shard, command }]).await;
+        self.send(vec![Submission { id, shard, command, ..Default::default() }]).await;
         loop {
             let (answered, outcome) = self.next().await?;
             if answered == id {
@@ -346,7 +346,7 @@ impl Subscriber {
 
     pub(crate) async fn follow(&self, id: u64, name: &str, seq: u64, chain_hash: Bytes) {
         let cursor = Some(CanonicalCursor { seq, chain_hash });
-        let follow = FollowGroup { id, group_id: self::id(name), cursor };
+        let follow = FollowGroup { id, group_id: self::id(name), cursor, ..Default::default() };
         self.out.send(SubscribeRequest { request: Some(Request::Follow(follow)) }).await.unwrap();
     }
 

@@ -159,6 +159,7 @@ impl From<LogEntry> for wire::Entry {
             author: entry.author.map(|author| author.to_bytes()).unwrap_or_default(),
             content: Some(entry.item.into()),
             facts: facts_out(&entry.facts),
+            ..Default::default()
         }
     }
 }

@@ -51,6 +51,7 @@ impl From<GroupCommand> for wire::Command {
                     gateway_id: id(gateway),
                     entries,
                     complete,
+                    ..Default::default()
                 })
             }
             Command::Close(Close { collection, nonce }) => {
@@ -63,7 +64,13 @@ impl From<GroupCommand> for wire::Command {
             }
             Command::Register { gateway, position, departures } => {
                 let gateway_id = id(gateway);
-                Kind::RegisterGateway(wire::RegisterGateway { group_id, gateway_id, position, departures })
+                Kind::RegisterGateway(wire::RegisterGateway {
+                    group_id,
+                    gateway_id,
+                    position,
+                    departures,
+                    ..Default::default()
+                })
             }
             Command::Release { gateway, registration } => {
                 let gateway_id = id(gateway);
@@ -105,6 +112,7 @@ impl TryFrom<Kind> for GroupCommand {
                 gateway_id: id,
                 position,
                 departures,
+                site: _,
             }) => {
                 let gateway = gateway_id("gateway_id", &id)?;
                 (group_id, Command::Register { gateway, position, departures })
@@ -162,6 +170,7 @@ impl From<Answer> for Outcome {
             Answer::Reported { new, collecting } => Outcome::BranchesReported(wire::BranchesReported {
                 new_entries: new,
                 collection: collecting.unwrap_or(0),
+                ..Default::default()
             }),
             Answer::Closed { adopted, sides } => {
                 Outcome::CollectionClosed(wire::CollectionClosed { adopted, sides })

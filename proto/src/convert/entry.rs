@@ -58,6 +58,7 @@ impl From<Entry> for wire::Entry {
             facts: None,
             ends_group: false,
             attachments: None,
+            ..Default::default()
         }
     }
 }

@@ -238,7 +238,11 @@ fn answers_keep_what_they_say() {
         (Answer::OnSide { seq: 4, late: true }, Outcome::OnSide(wire::OnSide { seq: 4, late: true })),
         (
             Answer::Reported { new: 3, collecting: Some(2) },
-            Outcome::BranchesReported(ordering::BranchesReported { new_entries: 3, collection: 2 }),
+            Outcome::BranchesReported(ordering::BranchesReported {
+                new_entries: 3,
+                collection: 2,
+                ..Default::default()
+            }),
         ),
         (
             Answer::Closed { adopted: 1, sides: 2 },
@@ -318,7 +322,13 @@ fn the_wrong_field_is_named() {
     let (group_id, gateway_id) = (Bytes::from_static(b"group"), Bytes::from_static(&[1; 16]));
     let report = |entries| {
         let (group_id, gateway_id) = (group_id.clone(), gateway_id.clone());
-        Kind::ReportBranches(ordering::ReportBranches { group_id, gateway_id, entries, complete: true })
+        Kind::ReportBranches(ordering::ReportBranches {
+            group_id,
+            gateway_id,
+            entries,
+            complete: true,
+            ..Default::default()
+        })
     };
     let good = || wire::BranchEntry::from(branch_entries().remove(0));
     let missing = wire::BranchEntry { content: None, ..good() };

@@ -8,12 +8,13 @@ use crate::{
     fork::{
         facts::{GatewayId, LeafId, validate_branch_content},
         obligations::covers,
+        part::ReportPart,
         report::Report,
         state::{BranchEntry, Dead, Recorded},
         view::ForkView,
     },
     ids::{EntryId, StateId},
-    limits::{MAX_BRANCH_ENTRIES, MAX_REPORT_BYTES, MAX_REPORT_ENTRIES},
+    limits::{MAX_BRANCH_ENTRIES, MAX_REPORT_BYTES},
     refusal::Refusal,
     view::ReadError,
 };
@@ -24,6 +25,8 @@ pub struct BranchTree {
     entries: BTreeMap<EntryId, BranchEntry>,
     /// Commits by the state they were made in.
     commits: BTreeMap<StateId, BTreeSet<EntryId>>,
+    /// The entries in the order in which they were inserted, which is causal.
+    arrivals: Vec<EntryId>,
 }
 
 /// Why an entry is not accepted on a branch here and now. Never a reason for a client to drop a pending commit.
@@ -114,6 +117,10 @@ impl BranchTree {
         self.entries.iter()
     }
 
+    pub(super) fn commits(&self) -> impl Iterator<Item = (&EntryId, &BranchEntry)> {
+        self.commits.values().flatten().filter_map(|id| self.entries.get_key_value(id))
+    }
+
     /// Entries in the tree.
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -136,6 +143,23 @@ impl BranchTree {
         if self.entries.contains_key(&id) || view.recorded(&id)?.is_some() {
             return Ok(Ok(false));
         }
+        if let Err(refusal) = self.check(view, &entry)? {
+            return Ok(Err(refusal));
+        }
+        if entry.is_commit() {
+            self.commits.entry(entry.parent).or_default().insert(id);
+        }
+        self.entries.insert(id, entry);
+        self.arrivals.push(id);
+        Ok(Ok(true))
+    }
+
+    /// Whether [`insert`](Self::insert) would take a new entry. For a gateway that keeps application messages elsewhere.
+    pub fn check<V: ForkView>(
+        &self,
+        view: &V,
+        entry: &BranchEntry,
+    ) -> Result<Result<(), BranchRefusal>, ReadError<V::Error>> {
         if let Err(refusal) = validate_branch_content(&entry.content, &entry.facts) {
             return Ok(Err(refusal.into()));
         }
@@ -147,11 +171,7 @@ impl BranchTree {
         if self.entries.len() >= MAX_BRANCH_ENTRIES {
             return Ok(Err(BranchRefusal::Full { what: "entries", limit: MAX_BRANCH_ENTRIES as u64 }));
         }
-        if entry.is_commit() {
-            self.commits.entry(entry.parent).or_default().insert(id);
-        }
-        self.entries.insert(id, entry);
-        Ok(Ok(true))
+        Ok(Ok(()))
     }
 
     /// Drops what the log records at or below its stable position: every gateway and every client has it from there. Returns what
@@ -176,6 +196,7 @@ impl BranchTree {
                 }
             }
         }
+        self.arrivals.retain(|id| self.entries.contains_key(id));
         Ok(settled)
     }
 
@@ -218,13 +239,13 @@ impl BranchTree {
             let refusal = BranchRefusal::BelowPromise { promised: promised_epoch, got: anchor_epoch };
             return Ok(Err(refusal));
         }
-        if !entry.is_commit() {
-            return Ok(Ok(()));
-        }
-        if let Some(child) = self.known_child(view, &entry.parent, anchor_epoch, is_canonical)? {
+        if entry.is_commit()
+            && let Some(child) = self.known_child(view, &entry.parent, anchor_epoch, is_canonical)?
+        {
             return Ok(Err(BranchRefusal::NotALeaf { child }));
         }
         let fork = view.fork()?;
+        // A message has no facts, so it covers nothing that is owed.
         if is_canonical && !covers(&fork, &entry.facts) {
             return Ok(Err(BranchRefusal::RemoveFirst { owed: fork.owed.into_iter().collect() }));
         }
@@ -296,69 +317,22 @@ impl BranchTree {
         Ok(unrecorded)
     }
 
-    /// What to report now: every entry that the log does not record, parents before children, in as many reports as needed for
-    /// [`MAX_REPORT_ENTRIES`] and [`MAX_REPORT_BYTES`]. One without entries if there is nothing: it tells the cluster not to wait for
-    /// this gateway.
+    /// What to report now: every entry that the log does not record, in arrival order, cut by [`ReportPart`]. One report without entries
+    /// if there is nothing: it tells the cluster not to wait for this gateway.
     pub fn reports<V: ForkView>(
         &self,
         view: &V,
         gateway: GatewayId,
     ) -> Result<Vec<Report>, ReadError<V::Error>> {
-        let mut depths = Vec::new();
-        let mut known = BTreeMap::new();
-        for id in self.unrecorded(view)? {
-            let Some(entry) = self.entries.get(&id) else { continue };
-            if let Some(depth) = self.depth(view, &entry.parent, &mut known)? {
-                depths.push((depth, id));
+        let (mut reports, mut part) = (Vec::new(), ReportPart::new(MAX_REPORT_BYTES));
+        for (id, entry) in self.arrivals.iter().filter_map(|id| self.entries.get_key_value(id)) {
+            while view.recorded(id)?.is_none() && !part.push(view, entry)? {
+                let full = std::mem::replace(&mut part, ReportPart::new(MAX_REPORT_BYTES));
+                reports.push(Report { gateway, entries: full.into_entries(), complete: false });
             }
         }
-        depths.sort();
-        let empty = || Report { gateway, entries: Vec::new(), complete: false };
-        let (mut reports, mut current, mut bytes) = (Vec::new(), empty(), 0);
-        for entry in depths.iter().filter_map(|(_, id)| self.entries.get(id)) {
-            let size = entry.size();
-            let is_full = current.entries.len() >= MAX_REPORT_ENTRIES || bytes + size > MAX_REPORT_BYTES;
-            if is_full && !current.entries.is_empty() {
-                reports.push(std::mem::replace(&mut current, empty()));
-                bytes = 0;
-            }
-            bytes += size;
-            current.entries.push(entry.clone());
-        }
-        reports.push(Report { complete: true, ..current });
+        reports.push(Report { gateway, entries: part.into_entries(), complete: true });
         Ok(reports)
-    }
-
-    /// Unrecorded commits between a state and the log, or nothing if the way there is not known. Each state is looked up once.
-    fn depth<V: ForkView>(
-        &self,
-        view: &V,
-        state: &StateId,
-        known: &mut BTreeMap<StateId, Option<u32>>,
-    ) -> Result<Option<u32>, ReadError<V::Error>> {
-        let mut way = Vec::new();
-        let mut at = *state;
-        let mut depth = loop {
-            if let Some(depth) = known.get(&at) {
-                break *depth;
-            }
-            if view.recorded(&at.into())?.is_some() {
-                break Some(0);
-            }
-            match self.entries.get(&at.into()) {
-                Some(entry) if entry.is_commit() => {
-                    way.push(at);
-                    at = entry.parent;
-                }
-                _ => break None,
-            }
-        };
-        known.insert(at, depth);
-        for state in way.into_iter().rev() {
-            depth = depth.map(|depth| depth + 1);
-            known.insert(state, depth);
-        }
-        Ok(depth)
     }
 }
 

@@ -97,3 +97,32 @@ fn random_walks_with_a_lying_gateway_keep_every_promise() {
     let budget = Budget { commits: 3, apps: 1, nets: 4, evictions: 1, releases: 1, ..Budget::default() };
     walks("lies", Rules { evil: true, ..Rules::ALL }, budget);
 }
+
+/// All gateways are sites, so the order of messages is checked, too.
+const SITES: Rules = Rules { sites: 0b111, ..Rules::ALL };
+
+#[test]
+fn every_world_within_few_steps_of_a_commit_and_two_messages_at_sites_keeps_every_promise() {
+    let budget = Budget { commits: 1, apps: 2, nets: 1, ..Budget::default() };
+    let found = search(SITES, budget, from_env("CONCORDAT_WORLDS", 60_000));
+    found.expect_none();
+    assert!(found.depth >= 4, "only the worlds within {} steps were all checked", found.depth);
+}
+
+#[test]
+fn random_walks_with_sites_keep_every_promise_and_the_order_of_messages() {
+    let budget = Budget { commits: 3, apps: 5, nets: 4, crashes: 1, moves: 3, ..Budget::default() };
+    walks("sites", SITES, budget);
+}
+
+#[test]
+fn random_walks_with_sites_that_are_evicted_keep_every_promise_and_the_order_of_messages() {
+    let budget = Budget { commits: 3, apps: 4, nets: 3, evictions: 1, moves: 1, ..Budget::default() };
+    walks("evicted sites", SITES, budget);
+}
+
+#[test]
+fn random_walks_with_sites_beside_an_ordinary_gateway_keep_every_promise() {
+    let budget = Budget { commits: 3, apps: 3, nets: 4, crashes: 1, moves: 3, ..Budget::default() };
+    walks("sites and a shore", Rules { sites: 0b110, ..Rules::ALL }, budget);
+}

@@ -146,6 +146,11 @@ impl Credentials {
         Revocation::of(chain, self.lists.clone())
     }
 
+    /// When the first certificate of the chain in use expires, in seconds since 1970.
+    pub fn expires_at(&self) -> u64 {
+        self.current.borrow().validity.expires_at
+    }
+
     /// Whom the certificate stands for, if it names somebody.
     pub fn identity(&self) -> Option<PeerIdentity> {
         self.current.borrow().identity.clone()

@@ -1,5 +1,7 @@
 //! Entries of branches that members fetch by id, and bring to a gateway that lacks them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use concordat_proto::{
     convert,
@@ -27,9 +29,9 @@ impl Delivery {
         request: ReadBranchEntriesRequest,
     ) -> Result<ReadBranchEntriesResponse, GatewayError> {
         let group = self.open_branches(&request.group_id, client).await?;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let (mut entries, mut bytes, mut mark) = (Vec::new(), 0, BTreeMap::new());
         for id in ids(&request.entry_ids)? {
-            let found = match group.copy.find(&id).await? {
+            let found = match group.copy.find(&id, &mut mark).await? {
                 None if group.copy.is_dead(&id)? => group.put_aside(self, &id).await?,
                 found => found,
             };
@@ -56,11 +58,12 @@ impl Delivery {
         let group = self.open_branches(&request.group_id, client).await?;
         let mut missing = Vec::new();
         for id in ids(&request.entry_ids)? {
-            if !group.copy.has(&id).await? {
+            if !group.copy.has(&id)? {
                 missing.push(id.to_bytes());
             }
         }
-        Ok(OfferBranchEntriesResponse { missing })
+        let gateway_id = Bytes::copy_from_slice(&group.copy.rows.store().gateway_id().0);
+        Ok(OfferBranchEntriesResponse { missing, gateway_id, log_seq: group.copy.log_seq()? })
     }
 
     pub(crate) async fn upload_branch_entries(

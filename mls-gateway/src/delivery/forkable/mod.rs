@@ -2,13 +2,16 @@
 
 mod authorize;
 mod branches;
+mod residents;
 mod submit;
 
-use std::{collections::BTreeSet, sync::Arc};
+pub(crate) use residents::Residents;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use concordat_proto::{gateway::v1::ReadEntriesResponse, log::v1::Head};
-use group_log::{ChainHash, ClientId, Cursor, EntryId, GroupId, check_cursor, fork::Mode};
+use group_log::{ChainHash, ClientId, Cursor, GroupId, check_cursor};
 use tokio::time::timeout;
 
 use super::Delivery;
@@ -18,7 +21,7 @@ use crate::{
     demls::{self, Registry, StoreError, for_client, read_log},
     error::GatewayError,
     fanout::cursor_error,
-    limits::{CLIENT_PAGE_BYTES, MODE_TIMEOUT, READ_DEADLINE},
+    limits::{CLIENT_PAGE_BYTES, MODE_TIMEOUT, PARENT_TIMEOUT, READ_DEADLINE},
     quota::Held,
 };
 
@@ -41,6 +44,7 @@ impl Forkable {
         id: &GroupId,
         client: &ClientId,
     ) -> Result<Self, GatewayError> {
+        delivery.residents.saw(registry, client);
         let slot = Self::slot(delivery, registry, id, client)?;
         Ok(Self { registry: Arc::clone(registry), copy: registry.used(id, slot).await? })
     }
@@ -59,7 +63,8 @@ impl Forkable {
     /// Waits a moment for a copy that has just been begun.
     async fn until_live(&self) {
         let mut live = self.copy.live();
-        if !*live.borrow_and_update() && self.copy.mode() != Mode::Forked {
+        let is_live = *live.borrow_and_update();
+        if !is_live && !self.copy.accepts().await {
             let _ = timeout(MODE_TIMEOUT, live.wait_for(|live| *live)).await;
         }
     }
@@ -126,7 +131,13 @@ impl Forkable {
         max: u32,
         linearizable: bool,
     ) -> Result<ReadEntriesResponse, GatewayError> {
-        let (copy, head) = (&self.copy, self.read_head(delivery, linearizable).await?);
+        let copy = &self.copy;
+        // Clients read before they send, so a site must not wait for its line here.
+        let is_unconfirmed = linearizable && copy.is_site() && copy.accepts().await;
+        let head = self.read_head(delivery, linearizable && !is_unconfirmed).await?;
+        if is_unconfirmed && seq >= head.seq {
+            return Err(self.unconfirmed_end(delivery, seq, head.seq).await);
+        }
         check_cursor(&copy.rows, &head, &Cursor::Canonical { seq, chain })
             .map_err(StoreError::from)?
             .map_err(|error| cursor_error(&error))?;
@@ -136,18 +147,33 @@ impl Forkable {
         Ok(ReadEntriesResponse { entries, head: Some((&head).into()) })
     }
 
+    /// Why a site has no page for a reader at or beyond the end of its copy. Only the cluster can tell that a reader has seen another log.
+    async fn unconfirmed_end(&self, delivery: &Delivery, seq: u64, copied: u64) -> GatewayError {
+        if seq > copied
+            && let Ok(Ok(answer)) =
+                timeout(PARENT_TIMEOUT / 2, delivery.cluster.reader.head(&self.copy.id, true, false)).await
+            && seq > answer.head.seq
+        {
+            return cursor_error(&group_log::CursorError::Ahead { head_seq: answer.head.seq, got: seq });
+        }
+        GatewayError::Unreachable(
+            "a site does not wait for its line to confirm the end of a log; read without `linearizable`"
+                .into(),
+        )
+    }
+
     pub(super) fn subscribe(
         &self,
         seq: u64,
         chain: Option<ChainHash>,
-        known: BTreeSet<EntryId>,
-    ) -> demls::Subscription {
+        resume: demls::Resume,
+    ) -> Result<demls::Subscription, StoreError> {
         demls::Subscription::open(
             Arc::clone(&self.copy),
             Arc::clone(self.registry.paths()),
             seq,
             chain,
-            known,
+            resume,
         )
     }
 }

@@ -1,4 +1,5 @@
-//! Submissions to DeMLS groups: to the cluster while there is a quorum, onto a branch while there is none.
+//! Submissions to DeMLS groups: to the cluster while there is a quorum, onto a branch while there is none. A site puts every
+//! message on a branch, and reports it from there.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -8,13 +9,14 @@ use std::{
 use concordat_proto::{
     convert::{self, NEEDS_TREE},
     gateway::v1::{AcceptedProvisional, submit_response::Outcome},
-    log::v1::RemoveFirst,
+    log::v1::{Reason, RemoveFirst},
     ordering::v1::{Command, GroupSubmission, command},
 };
 use futures::FutureExt;
 use group_log::{
     Accepted, Content, EntryKind, StateId, View,
     fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded},
+    roster::Sender,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -25,7 +27,7 @@ use crate::{
     delivery::{Delivery, Queued, Submission},
     demls::{Group, GroupError, Looked, Sequenced, Watching, owed_indices, sequence, sequence_elsewhere},
     error::GatewayError,
-    limits::{MODE_TIMEOUT, PARENT_TIMEOUT, RETRY_PAUSE_MAX, SUBMIT_DEADLINE},
+    limits::{MODE_TIMEOUT, PARENT_TIMEOUT, RETRY_PAUSE_MAX, SITE_COMMIT_TIMEOUT, SUBMIT_DEADLINE},
     mls::Leaf,
 };
 
@@ -38,6 +40,8 @@ struct Prepared {
     /// Leaves that it adds, if the directory was not reached then.
     unchecked: Vec<Leaf>,
     submission: GroupSubmission,
+    /// It is not accepted on a branch unless the log here reaches this entry.
+    after_seq: u64,
 }
 
 /// While it lives, the outcome of a submission is not known.
@@ -73,7 +77,14 @@ impl Forkable {
         loop {
             let mode = *modes.borrow_and_update();
             let quorum = self.registry.paths().reaches_quorum(group.shard);
+            // An external commit that loses cannot be read elsewhere, so at a site it waits for the cluster.
+            let is_stored = group.is_site()
+                && prepared.looked.sender != Sender::NewMemberCommit
+                && group.may_fork().await;
             let outcome = match mode {
+                _ if is_stored => self.store_and_forward(delivery, &prepared, &mut queued, started).await?,
+                _ if group.is_site() && quorum => self.order(delivery, &prepared, &mut queued).await?,
+                Mode::Forked if group.is_site() => return Err(GatewayError::NoQuorum),
                 Mode::Forked => {
                     let outcome = self.branch(delivery, &prepared).await?;
                     queued = None;
@@ -135,6 +146,34 @@ impl Forkable {
         }
     }
 
+    /// At a site: only a commit at the head of the log tries the cluster first, and not for long.
+    async fn store_and_forward(
+        &self,
+        delivery: &Delivery,
+        prepared: &Prepared,
+        queued: &mut Option<Queued>,
+        started: Instant,
+    ) -> Result<Option<Answered>, GatewayError> {
+        let (group, entry, deadline) = (&self.copy, &prepared.entry, started + SITE_COMMIT_TIMEOUT);
+        if entry.is_commit()
+            && Instant::now() < deadline
+            && self.registry.paths().reaches_quorum(group.shard)
+            && group.is_settled_at(&entry.parent).await?
+        {
+            match timeout_at(deadline, self.order(delivery, prepared, queued)).await {
+                Err(_)
+                | Ok(
+                    Ok(None | Some(Answered::Unknown))
+                    | Err(GatewayError::NoQuorum | GatewayError::Unreachable(_)),
+                ) => {}
+                Ok(answered) => return answered,
+            }
+        }
+        let answered = self.branch(delivery, prepared).await;
+        *queued = None;
+        answered
+    }
+
     async fn prepare(
         &self,
         delivery: &Delivery,
@@ -142,7 +181,9 @@ impl Forkable {
     ) -> Result<Prepared, GatewayError> {
         let group = &self.copy;
         let waits = Watching::begin(group);
-        let Submission { command: mut submission, author, group_info, .. } = *submission;
+        let Submission {
+            command: mut submission, author, group_info, after: (after_entry, after_seq), ..
+        } = *submission;
         let parent = convert::state_id("parent_state_id", &submission.parent_state_id);
         let parent: StateId = parent.map_err(GatewayError::bad_wire)?;
         let missing = || GatewayError::Protocol("a submission without content");
@@ -162,6 +203,15 @@ impl Forkable {
         let entry = BranchEntry { parent, author, content, facts: group_log::fork::CommitFacts::default() };
         let (entry, looked) = group.look(entry).await?;
         let unchecked = self.authorize_submission(delivery, &entry, &looked).await?;
+        if let Some(after) = after_entry
+            && !group.has(&after)?
+            && !group.has(&entry.id())?
+        {
+            return Err(gap(
+                "entry",
+                "the sender has read a message that this gateway lacks: upload it first",
+            ));
+        }
         submission.facts = convert::facts_out(&entry.facts);
         if let Some(infos) = &looked.group_infos {
             delivery.meter.tree(&entry.author, infos)?;
@@ -173,7 +223,7 @@ impl Forkable {
                 false => inline(&mut submission, infos.whole.clone())?,
             }
         }
-        Ok(Prepared { _waits: waits, entry, looked, unchecked, submission })
+        Ok(Prepared { _waits: waits, entry, looked, unchecked, submission, after_seq })
     }
 
     /// No branch waits for the cluster's answer to that.
@@ -202,6 +252,16 @@ impl Forkable {
         let command = Command { command: Some(command::Command::Group(prepared.submission.clone())) };
         let mut modes = group.modes();
         let paths = self.registry.paths();
+        // Members may have brought messages from elsewhere, which this one must not overtake.
+        if prepared.entry.content.kind() == EntryKind::Application
+            && timeout(MODE_TIMEOUT, group.until_queue_is_sent()).await.is_err()
+        {
+            return Ok(if group.mode() == Mode::Forked {
+                None
+            } else {
+                Some(Answered::Reconciling(Duration::ZERO))
+            });
+        }
         let ordering = async {
             // The directory is also missed for a moment after a start or an election. Only another gateway's way leads past it.
             if paths.is_direct(group.shard) || !paths.reaches_quorum(group.shard) {
@@ -263,11 +323,12 @@ impl Forkable {
     /// nothing can be built here on a state that the copy lacks. If the partition comes first, the answer counts as lost.
     async fn once_copied(&self, seq: u64, outcome: Outcome) -> Answered {
         self.registry.expect(&self.copy.id, seq);
-        let mut modes = self.copy.modes();
+        let (mut modes, limit) =
+            (self.copy.modes(), if self.copy.is_site() { 2 * SITE_COMMIT_TIMEOUT } else { MODE_TIMEOUT });
         tokio::select! {
             biased;
-            // The answer is true even if the copy is late for another reason.
-            _ = self.copy.wait_for_entry(seq, MODE_TIMEOUT) => Answered::Final(Box::new(outcome)),
+            // The answer is true even if the copy is late for another reason. At a site the commit goes on a branch before this time is up.
+            _ = self.copy.wait_for_entry(seq, limit) => Answered::Final(Box::new(outcome)),
             _ = modes.wait_for(|mode| *mode == Mode::Forked) => Answered::Unknown,
         }
     }
@@ -278,6 +339,7 @@ impl Forkable {
         prepared: &Prepared,
     ) -> Result<Option<Answered>, GatewayError> {
         let (group, Prepared { entry, looked, .. }) = (&self.copy, prepared);
+        self.check_log_reaches(prepared)?;
         let sequenced = sequence(group, self.registry.paths(), entry.clone(), looked).await?;
         self.sequenced(delivery, prepared, sequenced).await
     }
@@ -289,10 +351,25 @@ impl Forkable {
         prepared: &Prepared,
     ) -> Result<Option<Answered>, GatewayError> {
         let (group, entry) = (&self.copy, &prepared.entry);
+        if self.registry.paths().relay.links() > 0 {
+            self.check_log_reaches(prepared)?;
+        }
         match sequence_elsewhere(group, self.registry.paths(), entry.clone()).await? {
             Some(sequenced) => self.sequenced(delivery, prepared, sequenced).await,
             None => Ok(None),
         }
+    }
+
+    /// Readers here would skip the keys of the sender's earlier messages, and keep only a few of them.
+    fn check_log_reaches(&self, prepared: &Prepared) -> Result<(), GatewayError> {
+        // One that was accepted before must be accepted again, or its sender would send it twice.
+        if prepared.after_seq > self.copy.log_seq()? && !self.copy.has(&prepared.entry.id())? {
+            return Err(gap(
+                "log",
+                "this gateway lacks earlier messages of the sender: commit a key update first",
+            ));
+        }
+        Ok(())
     }
 
     async fn sequenced(
@@ -317,7 +394,11 @@ impl Forkable {
             return Ok(Some(Answered::Final(Box::new(Outcome::Accepted(accepted.into())))));
         }
         delivery.announce(delivery.news_in(&prepared.submission), true);
-        let found = group.find(&id).await?.ok_or(GatewayError::Protocol("an accepted entry is missing"))?;
+        let found = group
+            .place([entry.clone()])
+            .await?
+            .pop()
+            .ok_or(GatewayError::Protocol("an accepted entry is missing"))?;
         let is_commit = entry.content.kind() == EntryKind::Commit;
         let state = if is_commit { id.as_state() } else { entry.parent };
         let accepted = AcceptedProvisional {
@@ -337,6 +418,10 @@ enum Answered {
     /// Retention applies: the commit has to be a checkpoint.
     NeedsTree,
     Unknown,
+}
+
+fn gap(lacks: &str, message: &str) -> GatewayError {
+    GatewayError::Refused(convert::refused(Reason::BranchGap, message, [("lacks", lacks.to_owned())]))
 }
 
 fn remove_first(group: &Group, mut owed: RemoveFirst) -> Result<Outcome, GatewayError> {

@@ -74,7 +74,7 @@ impl Peer {
 
     /// Opens a link, over a new connection if the peer has asked for one. Nothing if there is nobody to listen to: a list of all gateways
     /// may name this one, too.
-    async fn open(&self) -> Result<Option<(GatewayId, Streaming<pb::LinkMessage>)>, Status> {
+    async fn open(&self) -> Result<Option<(GatewayId, bool, Streaming<pb::LinkMessage>)>, Status> {
         let mut cluster = self.relay.cluster.clone();
         let Ok(Some(cluster_id)) = cluster.wait_for(Option::is_some).await.map(|id| id.clone()) else {
             return Ok(None);
@@ -83,6 +83,7 @@ impl Peer {
             gateway_id: self.relay.own.0.to_vec().into(),
             cluster_id,
             address: self.address.clone(),
+            is_site: self.relay.is_site,
         };
         let request = self.relay.signed(pb::LinkRequest { hello: Some(hello) });
         let mut client = self.client.clone();
@@ -92,17 +93,25 @@ impl Peer {
             return Err(GatewayError::Protocol("a link begins with a hello").into());
         };
         let neighbour = self.relay.check_peer(&hello.gateway_id, &hello.cluster_id)?;
-        Ok((neighbour != self.relay.own).then_some((neighbour, messages)))
+        Ok((neighbour != self.relay.own).then_some((neighbour, hello.is_site, messages)))
     }
 
     /// Listens until the link is cut. Ends well only if there is nobody to listen to.
     async fn listen(&self) -> Result<(), Status> {
-        let Some((neighbour, mut messages)) = self.open().await? else { return Ok(()) };
+        let Some((neighbour, is_site, mut messages)) = self.open().await? else { return Ok(()) };
         tracing::info!(peer = self.peer, gateway = ?neighbour, "a peer is heard");
-        let link = Link { relay: &self.relay, neighbour };
+        let link = Link { relay: &self.relay, registry: &self.registry, neighbour };
+        if is_site {
+            self.relay.state.lock().sites.insert(neighbour);
+        }
         self.relay.state.lock().neighbours.insert(neighbour, self.client.clone());
         metrics::relay_links(self.relay.links());
-        let repair = Repair::start(Arc::clone(&self.relay), Arc::clone(&self.registry), self.client.clone());
+        let repair = Repair::start(
+            Arc::clone(&self.relay),
+            Arc::clone(&self.registry),
+            neighbour,
+            self.client.clone(),
+        );
         loop {
             let message = match next(&mut messages).await? {
                 Some(Next::Message(message)) => message,
@@ -134,7 +143,7 @@ impl Peer {
     async fn open_again(&self, neighbour: GatewayId) -> Result<Streaming<pb::LinkMessage>, Status> {
         let opened = timeout(RELAY_SILENCE_MAX, self.open()).await;
         match opened.map_err(|_| Status::unavailable("the peer is silent"))?? {
-            Some((same, messages)) if same == neighbour => Ok(messages),
+            Some((same, _, messages)) if same == neighbour => Ok(messages),
             _ => Err(Status::unavailable("another gateway answers in the peer's place")),
         }
     }
@@ -159,6 +168,7 @@ async fn next(messages: &mut Streaming<pb::LinkMessage>) -> Result<Option<Next>,
 /// Takes the neighbour away when the link ends.
 struct Link<'r> {
     relay: &'r Arc<Relay>,
+    registry: &'r Registry,
     neighbour: GatewayId,
 }
 
@@ -166,9 +176,13 @@ impl Drop for Link<'_> {
     fn drop(&mut self) {
         let mut state = self.relay.state.lock();
         state.neighbours.remove(&self.neighbour);
+        state.sites.remove(&self.neighbour);
         state.reach.cut(&self.neighbour);
         metrics::relay_links(state.neighbours.len());
         drop(state);
+        for group in self.registry.all() {
+            group.peers.lock().remove(&self.neighbour);
+        }
         self.relay.changed.send_replace(());
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A gateway listens to each peer that it is configured with; a peer that it hears is a neighbour. So peers must name one another.
 
+mod copies;
 mod link;
 mod reach;
 mod repair;
@@ -23,15 +24,13 @@ use group_log::{GroupId, fork::GatewayId};
 use parking_lot::Mutex;
 use prost::Message;
 use service_kit::channel::Channel;
-use tokio::{
-    sync::{mpsc, watch},
-    time::timeout,
-};
+use tokio::{sync::watch, time::timeout};
 use tonic::{
     Request, Status,
     metadata::{AsciiMetadataValue, MetadataMap, MetadataValue},
 };
 
+pub(super) use copies::PeerState;
 pub(crate) use link::listen_to_peers;
 pub use reach::Reach;
 pub(crate) use repair::{named, with_bodies};
@@ -41,7 +40,7 @@ pub(crate) use server::{RelayApi, serve};
 use crate::{
     cluster::{Final, is_final},
     error::GatewayError,
-    limits::{RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT, SECOND_COPY_TIMEOUT},
+    limits::{RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT},
 };
 
 /// The metadata key in which a gateway names itself to another: its 16 bytes.
@@ -54,6 +53,7 @@ pub(crate) type Neighbour = RelayClient<Channel>;
 /// The neighbours, and what can be asked of them.
 pub struct Relay {
     own: GatewayId,
+    is_site: bool,
     cluster: watch::Receiver<Option<String>>,
     state: Mutex<State>,
     changed: watch::Sender<()>,
@@ -62,13 +62,15 @@ pub struct Relay {
 struct State {
     reach: Reach,
     neighbours: BTreeMap<GatewayId, Neighbour>,
+    /// Those of them that are sites.
+    sites: BTreeSet<GatewayId>,
 }
 
 impl Relay {
     /// No neighbour yet. `cluster` names the cluster once it is known; without it nobody is listened to.
-    pub fn new(own: GatewayId, cluster: watch::Receiver<Option<String>>) -> Arc<Self> {
-        let state = State { reach: Reach::new(own), neighbours: BTreeMap::new() };
-        Arc::new(Self { own, cluster, state: Mutex::new(state), changed: watch::Sender::new(()) })
+    pub fn new(own: GatewayId, is_site: bool, cluster: watch::Receiver<Option<String>>) -> Arc<Self> {
+        let state = State { reach: Reach::new(own), neighbours: BTreeMap::new(), sites: BTreeSet::new() };
+        Arc::new(Self { own, is_site, cluster, state: Mutex::new(state), changed: watch::Sender::new(()) })
     }
 
     /// Completes when somebody is reached or not reached any more, or reaches a quorum or none any more.
@@ -112,24 +114,6 @@ impl Relay {
         let mut client = self.neighbour(next)?;
         let answer = within(RELAY_REQUEST_TIMEOUT, client.sequence(self.signed(request))).await?;
         answer.outcome.ok_or_else(|| Status::internal("the answer is empty"))
-    }
-
-    /// Has a neighbour write entries to its disk. Completes with the first that has; the others go on.
-    pub(crate) async fn second_copy(&self, group: &GroupId, entries: Vec<log::BranchEntry>) -> bool {
-        let neighbours: Vec<Neighbour> = self.state.lock().neighbours.values().cloned().collect();
-        let (done, mut stored) = mpsc::channel(neighbours.len().max(1));
-        for mut client in neighbours {
-            let request =
-                self.signed(pb::StoreRequest { group_id: group.to_bytes(), entries: entries.clone() });
-            let done = done.clone();
-            tokio::spawn(async move {
-                if within(RELAY_REQUEST_TIMEOUT, client.store(request)).await.is_ok() {
-                    let _ = done.send(()).await;
-                }
-            });
-        }
-        drop(done);
-        timeout(SECOND_COPY_TIMEOUT, stored.recv()).await.is_ok_and(|stored| stored.is_some())
     }
 
     /// Passes a command on to a gateway that reaches the quorum of a shard, and gives its final outcome.

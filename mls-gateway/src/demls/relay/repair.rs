@@ -9,7 +9,7 @@ use std::{
 use concordat_proto::{convert, log::v1 as log, relay::v1 as pb};
 use group_log::{
     EntryId, GroupId,
-    fork::{BranchEntry, Item, Mark, Mode},
+    fork::{BranchEntry, GatewayId, Item, Mark, Mode},
 };
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
@@ -43,6 +43,7 @@ struct Heard {
 struct Task {
     relay: Arc<Relay>,
     registry: Arc<Registry>,
+    neighbour: GatewayId,
     client: Neighbour,
     heard: Arc<Heard>,
     /// Digests with which came what can not be taken in.
@@ -50,9 +51,15 @@ struct Task {
 }
 
 impl Repair {
-    pub(super) fn start(relay: Arc<Relay>, registry: Arc<Registry>, client: Neighbour) -> Self {
+    pub(super) fn start(
+        relay: Arc<Relay>,
+        registry: Arc<Registry>,
+        neighbour: GatewayId,
+        client: Neighbour,
+    ) -> Self {
         let heard = Arc::new(Heard::default());
-        let task = Task { relay, registry, client, heard: Arc::clone(&heard), refused: BTreeMap::new() };
+        let task =
+            Task { relay, registry, neighbour, client, heard: Arc::clone(&heard), refused: BTreeMap::new() };
         Self { heard, _task: AbortOnDropHandle::new(tokio::spawn(task.run())) }
     }
 
@@ -103,6 +110,12 @@ impl Task {
 
     /// Gets what is lacking. Returns whether nothing is, as far as that can be known.
     async fn settle(&mut self, group: &Arc<Group>, theirs: &pb::GroupDigest) -> Result<bool, Status> {
+        group.peer(&self.neighbour, |peer| {
+            (peer.backlog_entries, peer.log_seq) = (theirs.tree_entries, theirs.log_seq)
+        });
+        if group.is_site() {
+            group.wake.notify_waiters();
+        }
         if self.refused.get(&group.id) == Some(theirs) {
             return Ok(true);
         }
@@ -111,7 +124,12 @@ impl Task {
         if theirs.log_seq > ours.log_seq && group.mode() != Mode::Ordered {
             self.fetch_log(group, ours.log_seq).await?;
         }
-        if theirs.tree_entries > 0 && theirs.tree_digest[..] != ours.xor[..] {
+        if theirs.tree_digest[..] == ours.xor[..] && theirs.log_seq == ours.log_seq {
+            group.peer(&self.neighbour, |peer| {
+                (peer.has, peer.fetched) =
+                    (peer.has.max(ours.next_arrival), peer.fetched.max(theirs.next_arrival));
+            });
+        } else if theirs.tree_entries > 0 && theirs.tree_digest[..] != ours.xor[..] {
             self.fetch_branch(group, theirs).await?;
         }
         // Differences that are left: the neighbour lacks something, which is for it to ask; or the log here is behind.
@@ -134,21 +152,35 @@ impl Task {
 
     async fn fetch_branch(&mut self, group: &Arc<Group>, theirs: &pb::GroupDigest) -> Result<(), Status> {
         loop {
-            let have = group.unrecorded().await.iter().take(RELAY_HAVE_MAX).map(EntryId::to_bytes).collect();
-            let request = self.relay.signed(pb::FetchBranchRequest { group_id: group.id.to_bytes(), have });
+            // An older gateway has no arrival numbers.
+            let have = if theirs.next_arrival == 0 { group.unrecorded().await } else { Vec::new() };
+            let (have, from_arrival) = (
+                have.iter().map(EntryId::to_bytes).collect(),
+                group.peer(&self.neighbour, |peer| peer.fetched),
+            );
+            let request = self.relay.signed(pb::FetchBranchRequest {
+                group_id: group.id.to_bytes(),
+                have,
+                from_arrival,
+            });
             let answer = within(RELAY_REQUEST_TIMEOUT, self.client.fetch_branch(request)).await?;
+            let log_seq = group.log_seq().map_err(GatewayError::from)?;
+            if log_seq < answer.after_seq && !answer.entries.is_empty() {
+                self.fetch_log(group, log_seq).await?;
+            }
             let entries =
                 answer.entries.into_iter().map(BranchEntry::try_from).collect::<Result<Vec<_>, _>>();
             let entries = entries.map_err(GatewayError::bad_wire)?;
             if let Err(error) = group.take_in(entries).await {
                 let error = GatewayError::from(error);
                 metrics::relay_refused(crate::error::reason_name(error.reason()));
-                if error.reason() != log::Reason::BranchGap {
+                if !matches!(error.reason(), log::Reason::BranchGap | log::Reason::Quota) {
                     tracing::warn!(%error, "a neighbour has an entry that can not be on a branch; it is not taken in");
                     self.refused.insert(group.id.clone(), theirs.clone());
                 }
                 return Err(error.into());
             }
+            group.peer(&self.neighbour, |peer| peer.fetched = answer.next_arrival);
             if !answer.more {
                 return Ok(());
             }

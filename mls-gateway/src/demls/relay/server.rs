@@ -16,7 +16,7 @@ use concordat_proto::{
 use futures::{Stream, StreamExt};
 use group_log::{
     GroupId,
-    fork::{BranchEntry, GatewayId, Mode},
+    fork::{BranchEntry, GatewayId},
 };
 use prost::Message;
 use service_kit::{
@@ -110,7 +110,7 @@ impl RelayApi {
         let not_here =
             |holds_group| Ok(sequence_response::Outcome::NotSequencer(pb::NotSequencer { holds_group }));
         let Ok(group) = self.held(request.group_id) else { return not_here(false) };
-        if group.mode() != Mode::Forked {
+        if !group.accepts().await {
             return not_here(group.may_fork().await);
         }
         let entry = BranchEntry::try_from(entry).map_err(GatewayError::bad_wire)?;
@@ -199,8 +199,12 @@ impl RelayService for RelayApi {
 
     async fn store(&self, request: Request<pb::StoreRequest>) -> Result<Response<pb::StoreResponse>, Status> {
         self.check(&request).inspect_err(refused)?;
-        let pb::StoreRequest { group_id, entries } = request.into_inner();
+        let pb::StoreRequest { group_id, entries, after_seq } = request.into_inner();
         let group = self.held(group_id)?;
+        if group.log_seq().map_err(GatewayError::from)? < after_seq {
+            let message = "the copy of the log here lacks entries that come before these";
+            return Err(GatewayError::Refused(convert::refused(log::Reason::BranchGap, message, [])).into());
+        }
         let new = async { Ok::<_, GatewayError>(group.take_in(branch_entries(entries)?).await?) };
         let new = new.await.map_err(Status::from).inspect_err(refused)?;
         Ok(Response::new(pb::StoreResponse { new_entries: new }))
@@ -210,10 +214,14 @@ impl RelayService for RelayApi {
         &self,
         request: Request<pb::FetchBranchRequest>,
     ) -> Result<Response<pb::FetchBranchResponse>, Status> {
-        self.check(&request).inspect_err(refused)?;
-        let pb::FetchBranchRequest { group_id, have } = request.into_inner();
-        let (entries, more) = self.held(group_id)?.lacking(&known(&have)?).await;
-        Ok(Response::new(pb::FetchBranchResponse { entries, more }))
+        let asker = self.check(&request).inspect_err(refused)?;
+        let pb::FetchBranchRequest { group_id, have, from_arrival } = request.into_inner();
+        let group = self.held(group_id)?;
+        // Only for a neighbour, whose state is dropped with its link.
+        if self.relay.state.lock().neighbours.contains_key(&asker) {
+            group.peer(&asker, |peer| peer.has = peer.has.max(from_arrival));
+        }
+        Ok(Response::new(group.lacking(from_arrival, &known(&have)?).await.map_err(GatewayError::from)?))
     }
 
     async fn fetch_log(
@@ -282,7 +290,8 @@ fn refused(status: &Status) {
 async fn tell(api: RelayApi, listener: GatewayId, messages: mpsc::Sender<Result<pb::LinkMessage, Status>>) {
     let own = api.relay.own.0.to_vec().into();
     let cluster_id = api.relay.cluster.borrow().clone().unwrap_or_default();
-    let hello = pb::Hello { gateway_id: own, cluster_id, address: api.address.clone() };
+    let hello =
+        pb::Hello { gateway_id: own, cluster_id, address: api.address.clone(), is_site: api.relay.is_site };
     if send(&messages, link_message::Message::Hello(hello)).await.is_err() {
         return;
     }
@@ -351,6 +360,7 @@ async fn news(registry: &Registry, told: &mut BTreeMap<GroupId, Digest>) -> Vec<
                 log_seq: digest.log_seq,
                 tree_entries: digest.entries,
                 tree_digest: Bytes::copy_from_slice(&digest.xor),
+                next_arrival: digest.next_arrival,
             });
         }
     }

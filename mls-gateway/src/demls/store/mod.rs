@@ -4,26 +4,35 @@
 //! nothing is answered for before that.
 
 mod erasure;
+mod queue;
 mod synced;
 mod view;
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use group_log::{
     DecodeError, GroupId, ReadError,
     fork::{FollowError, GatewayId},
 };
 use parking_lot::Mutex;
-use rocksdb::{DB, DBRecoveryMode, Direction, IteratorMode, Options, WriteBatch, checkpoint::Checkpoint};
+use rocksdb::{
+    DB, DBRecoveryMode, Direction, IteratorMode, Options, ReadOptions, WriteBatch, checkpoint::Checkpoint,
+};
 use service_kit::rng::Randomness;
 use tokio::sync::watch;
 
+pub(crate) use queue::{Dequeued, Queued};
 use synced::SyncedMark;
 pub use view::GroupRows;
 pub(crate) use view::StoredEntry;
 
-/// The format of what is stored. Another one is refused. 2: registrations have numbers.
-const FORMAT: u32 = 2;
+/// The format of what is stored. 3: branches are a queue.
+const FORMAT: u32 = 3;
+/// The format before, which is migrated. Any other is refused.
+const FORMAT_WITHOUT_QUEUE: u32 = 2;
 const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 const MAX_WAL_BYTES: u64 = 64 * 1024 * 1024;
 const MAX_OPEN_FILES: i32 = 256;
@@ -39,6 +48,7 @@ pub struct Store {
     synced: SyncedMark,
     /// Why the last write failed, until a probe succeeds.
     write_failure: watch::Sender<Option<String>>,
+    is_nearly_full: AtomicBool,
 }
 
 impl Store {
@@ -65,17 +75,24 @@ impl Store {
                 format!("changes up to {expected} were synced, but only those up to {got} can be read");
             return Err(StoreError::damaged("the storage", detail));
         }
-        let (id, cluster) = match db.get(MARKER)? {
+        let (format, id, cluster) = match db.get(MARKER)? {
             Some(marker) => decode_marker(&marker)?,
             None if db.iterator(IteratorMode::Start).next().is_some() => return Err(StoreError::NoMarker),
             None => {
                 let id = GatewayId(rng.bytes());
                 db.put(MARKER, encode_marker(id, None))?;
                 db.flush_wal(true)?;
-                (id, None)
+                (FORMAT, id, None)
             }
         };
-        Ok(Self { db, id, cluster: Mutex::new(cluster), synced, write_failure: watch::Sender::new(None) })
+        let (write_failure, is_nearly_full) = (watch::Sender::new(None), AtomicBool::new(false));
+        let store = Self { db, id, cluster: Mutex::new(cluster), synced, write_failure, is_nearly_full };
+        if format == FORMAT_WITHOUT_QUEUE {
+            // The marker comes first: an older program must not open the half of it that is done, and see no branches.
+            store.put(MARKER, &encode_marker(id, store.cluster().as_deref()))?;
+        }
+        store.queue_old_branches()?;
+        Ok(store)
     }
 
     /// Opens the storage for a gateway that is told its cluster. Data of another cluster are moved to the folder `former-GATEWAY_ID` in
@@ -123,6 +140,7 @@ impl Store {
         for kind in OF_A_GROUP.into_iter().chain([erasure::RESTRICTION]) {
             batch.delete_range([kind], [kind + 1]);
         }
+        batch.delete(CONTACT);
         batch.put(MARKER, encode_marker(id, Some(cluster_id)));
         self.write(batch)?;
         self.sync()?;
@@ -169,6 +187,34 @@ impl Store {
     /// Why writes fail, if they do.
     pub(crate) fn write_failure(&self) -> Option<String> {
         self.write_failure.borrow().clone()
+    }
+
+    /// Whether the rest of the disk is reserved for following the log, without which no backlog shrinks.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.is_nearly_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_nearly_full(&self, is_nearly_full: bool) {
+        self.is_nearly_full.store(is_nearly_full, Ordering::Relaxed);
+    }
+
+    /// When a site last reached the cluster, and the longest lease that it granted then.
+    pub(crate) fn contact(&self) -> Result<Option<Contact>, StoreError> {
+        let decode = |row: Vec<u8>| {
+            let (at_ms, hours) = row.split_first_chunk()?;
+            Some(Contact {
+                at_ms: u64::from_be_bytes(*at_ms),
+                max_away_hours: u32::from_be_bytes(hours.try_into().ok()?),
+            })
+        };
+        self.get(CONTACT)?
+            .map(|row| decode(row).ok_or_else(|| StoreError::damaged("the line", "it is cut off")))
+            .transpose()
+    }
+
+    /// Not synced: an older note only makes the lease look shorter.
+    pub(crate) fn set_contact(&self, contact: Contact) -> Result<(), StoreError> {
+        self.put(CONTACT, &[&contact.at_ms.to_be_bytes()[..], &contact.max_away_hours.to_be_bytes()].concat())
     }
 
     /// Returns once writes no longer fail.
@@ -220,16 +266,27 @@ impl Store {
     }
 
     /// Rows whose key begins with `prefix`, from `from` on.
-    fn scan<'a>(
-        &'a self,
-        prefix: &'a [u8],
-        from: &[u8],
-    ) -> impl Iterator<Item = Result<Row, StoreError>> + 'a {
+    fn scan(&self, prefix: &[u8], from: &[u8]) -> impl Iterator<Item = Result<Row, StoreError>> + use<'_> {
+        // Without the bound, looking for the end would step over every deleted row that follows.
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(end_of(prefix));
         self.db
-            .iterator(IteratorMode::From(from, Direction::Forward))
+            .iterator_opt(IteratorMode::From(from, Direction::Forward), options)
             .map(|row| row.map_err(StoreError::from))
-            .take_while(move |row| row.as_ref().map_or(true, |(key, _)| key.starts_with(prefix)))
     }
+}
+
+/// Beyond every key with this prefix: the longest has 32 bytes more, and a group's id follows a length that begins with a low byte.
+fn end_of(prefix: &[u8]) -> Vec<u8> {
+    [prefix, &[0xff; 33]].concat()
+}
+
+/// See [`Store::contact`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Contact {
+    /// In milliseconds since 1970.
+    pub at_ms: u64,
+    pub max_away_hours: u32,
 }
 
 /// The storage can not be used, or does not hold what it must.
@@ -290,6 +347,8 @@ impl From<ReadError<StoreError>> for StoreError {
 
 /// Who the gateway is, and its cluster.
 const MARKER: &[u8] = b"\0marker";
+/// A site's last contact with the cluster.
+const CONTACT: &[u8] = b"\0contact";
 
 /// The group itself: its shard and what was promised.
 const GROUP: u8 = b'g';
@@ -309,16 +368,36 @@ const RECENT: u8 = b'n';
 const RECORDED: u8 = b'k';
 /// A leaf that is a member at the head.
 const MEMBER: u8 = b'm';
-/// An entry of the branch tree, by id.
+/// Format 2: an entry of a branch, by id.
 const BRANCH: u8 = b'b';
+/// An entry that the log does not record yet, by its arrival number.
+const QUEUE: u8 = b'q';
+/// The arrival number and size of such an entry, by id.
+const ARRIVAL: u8 = b'a';
+/// The arrival number below which the cluster has answered for every entry.
+const SENT: u8 = b's';
 /// The leaves of a canonical state, by epoch.
 const LEAVES: u8 = b'l';
 /// The leaves of a state on a branch, by its id.
 const BRANCH_LEAVES: u8 = b'L';
 
 /// Every kind of row that belongs to a group.
-const OF_A_GROUP: [u8; 12] =
-    [GROUP, HEAD, FORK, ENTRY, RECORD, COMMIT, RECENT, RECORDED, MEMBER, BRANCH, LEAVES, BRANCH_LEAVES];
+const OF_A_GROUP: [u8; 14] = [
+    GROUP,
+    HEAD,
+    FORK,
+    ENTRY,
+    RECORD,
+    COMMIT,
+    RECENT,
+    RECORDED,
+    MEMBER,
+    QUEUE,
+    ARRIVAL,
+    SENT,
+    LEAVES,
+    BRANCH_LEAVES,
+];
 
 /// The beginning of every key of a kind in a group.
 fn prefix(kind: u8, group: &GroupId) -> Vec<u8> {
@@ -424,16 +503,16 @@ fn encode_marker(id: GatewayId, cluster: Option<&str>) -> Vec<u8> {
     row
 }
 
-fn decode_marker(row: &[u8]) -> Result<(GatewayId, Option<String>), StoreError> {
+fn decode_marker(row: &[u8]) -> Result<(u32, GatewayId, Option<String>), StoreError> {
     let cut_off = || StoreError::damaged("the marker", "it is cut off");
     let (format, rest) = row.split_first_chunk::<4>().ok_or_else(cut_off)?;
     let got = u32::from_be_bytes(*format);
-    if got != FORMAT {
+    if got != FORMAT && got != FORMAT_WITHOUT_QUEUE {
         return Err(StoreError::Format { expected: FORMAT, got });
     }
     let (id, cluster) = rest.split_first_chunk::<16>().ok_or_else(cut_off)?;
     let cluster = std::str::from_utf8(cluster).map_err(|error| StoreError::damaged("the marker", error))?;
-    Ok((GatewayId(*id), Some(cluster.to_owned()).filter(|cluster| !cluster.is_empty())))
+    Ok((got, GatewayId(*id), Some(cluster.to_owned()).filter(|cluster| !cluster.is_empty())))
 }
 
 #[cfg(test)]

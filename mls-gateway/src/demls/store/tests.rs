@@ -123,3 +123,39 @@ fn what_was_not_synced_may_be_lost_and_what_was_may_not() {
     assert_eq!(damaged(&TempDir::new().unwrap(), 10).unwrap(), [true, false]);
     assert!(matches!(damaged(&TempDir::new().unwrap(), -1), Err(StoreError::Damaged { .. })));
 }
+
+/// A store with the rows of a sample: one row to a line, key and value in hexadecimal.
+fn from_sample(name: &str) -> TempDir {
+    let bytes = |hex: &str| -> Vec<u8> {
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+    };
+    let (dir, mut options) = (TempDir::new().unwrap(), Options::default());
+    options.create_if_missing(true);
+    let db = DB::open(&options, dir.path()).unwrap();
+    let sample = std::fs::read_to_string(format!("{}/tests/samples/{name}", env!("CARGO_MANIFEST_DIR")));
+    for (key, value) in sample.unwrap().lines().map(|line| line.split_once(':').unwrap()) {
+        db.put(bytes(key), bytes(value)).unwrap();
+    }
+    dir
+}
+
+/// Each sample is of a gateway that was cut off, and then accepted two messages, a commit and two more messages.
+#[test]
+fn every_released_format_opens_with_its_backlog() {
+    use group_log::EntryKind::{Application, Commit};
+    for name in ["store-2.hex", "store-3.hex"] {
+        let dir = from_sample(name);
+        let read = || {
+            let store = Arc::new(open(&dir).unwrap());
+            let [group] = &store.groups().unwrap()[..] else { panic!("{name} has one group") };
+            let rows = GroupRows::new(Arc::clone(&store), group.clone());
+            assert!(rows.promise().unwrap().unwrap().seat.registration().is_some());
+            rows.queue(0).collect::<Result<Vec<_>, _>>().unwrap()
+        };
+        let queue = read();
+        let kinds: Vec<_> = queue.iter().map(|queued| queued.entry.content.kind()).collect();
+        assert_eq!(kinds, [Application, Application, Commit, Application, Application], "{name}");
+        assert!(queue.iter().all(|queued| queued.id == queued.entry.id()));
+        assert_eq!(read(), queue, "{name} is migrated once");
+    }
+}

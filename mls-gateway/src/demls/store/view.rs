@@ -1,6 +1,6 @@
 //! The rows of one group: the log as the rules read it, and the branches.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use concordat_proto::{convert, log::v1 as pb, relay::v1::FetchLogResponse};
 use group_log::{
@@ -14,16 +14,16 @@ use prost::Message;
 use rocksdb::WriteBatch;
 
 use super::{
-    BRANCH, BRANCH_LEAVES, COMMIT, ENTRY, FORK, GROUP, HEAD, LEAVES, MEMBER, OF_A_GROUP, Promise, RECENT,
-    RECORD, RECORDED, Store, StoreError, named, numbered, prefix,
+    BRANCH_LEAVES, COMMIT, Dequeued, ENTRY, FORK, GROUP, HEAD, LEAVES, MEMBER, OF_A_GROUP, Promise, RECENT,
+    RECORD, RECORDED, Store, StoreError, end_of, named, numbered, prefix,
 };
 use crate::demls::members::Leaves;
 
 /// One group in the storage. Reads what was written last, durable or not.
 #[derive(Clone)]
 pub struct GroupRows {
-    store: Arc<Store>,
-    group: GroupId,
+    pub(super) store: Arc<Store>,
+    pub(super) group: GroupId,
 }
 
 /// An entry of the log as it is stored: as it came, with the entries that it names if it is a Side or a Late.
@@ -71,15 +71,13 @@ impl GroupRows {
         let mut batch = WriteBatch::default();
         for kind in OF_A_GROUP {
             let prefix = self.prefix(kind);
-            // The longest key ends with 32 bytes after the prefix.
-            let end = [&prefix[..], &[0xff; 33]].concat();
-            batch.delete_range(prefix, end);
+            batch.delete_range(&prefix, &end_of(&prefix));
         }
         batch
     }
 
-    /// Takes in the next entry of the log, if the rules say that it follows. Returns its leaves, if they are known.
-    pub fn append(&self, stored: &StoredEntry) -> Result<LogEntry, StoreError> {
+    /// Takes in the next entry of the log, if the rules say that it follows. What it records leaves the queue in the same write.
+    pub(crate) fn append(&self, stored: &StoredEntry) -> Result<(LogEntry, Vec<Dequeued>), StoreError> {
         let malformed = |error: convert::WireError| StoreError::Malformed(error.to_string());
         let entry = convert::log_entry(stored.entry.clone(), stored.bodies.clone()).map_err(malformed)?;
         let change = follow(self, &self.group, &entry)??;
@@ -89,12 +87,17 @@ impl GroupRows {
         let row = FetchLogResponse { entries: vec![wire], bodies, more: false };
         batch.put(self.numbered(ENTRY, entry.seq), row.encode_to_vec());
         self.put_leaves(&mut batch, &change, &entry)?;
+        let dequeued = self.dequeue(&mut batch, change.recorded.keys())?;
         self.store.write(batch)?;
-        Ok(entry)
+        Ok((entry, dequeued))
     }
 
     /// Takes in an entry that retention has deleted. Payloads before it go, too: what is kept of a log has no gaps.
-    pub(crate) fn append_pruned(&self, pruned: &PrunedEntry, oldest: u64) -> Result<(), StoreError> {
+    pub(crate) fn append_pruned(
+        &self,
+        pruned: &PrunedEntry,
+        oldest: u64,
+    ) -> Result<Vec<Dequeued>, StoreError> {
         let change = follow_pruned(self, pruned)??;
         let mut batch = WriteBatch::default();
         self.put_change(&mut batch, &change);
@@ -102,7 +105,8 @@ impl GroupRows {
         if oldest < pruned.entry.seq {
             batch.delete_range(self.numbered(ENTRY, oldest), self.numbered(ENTRY, pruned.entry.seq));
         }
-        self.store.write(batch)
+        let dequeued = self.dequeue(&mut batch, change.recorded.keys())?;
+        self.store.write(batch).map(|()| dequeued)
     }
 
     fn put_change(&self, batch: &mut WriteBatch, change: &ForkChange) {
@@ -213,45 +217,23 @@ impl GroupRows {
         Ok(entries)
     }
 
-    /// A branch entry that the log calls dead.
-    pub(crate) fn dead_body(&self, id: &EntryId) -> Result<Option<pb::BranchEntry>, StoreError> {
-        let Some(Recorded::Dead(dead)) = self.recorded(id)? else { return Ok(None) };
-        let mark = self.entry(dead.seq)?;
-        let is_wanted =
-            |body: &pb::BranchEntry| BranchEntry::try_from(body.clone()).is_ok_and(|b| b.id() == *id);
-        Ok(mark.and_then(|mark| mark.bodies.into_iter().find(is_wanted)))
+    /// The entries of the mark that calls this one dead; none if there is no such mark, or its payload is gone.
+    pub(crate) fn dead_bodies(&self, id: &EntryId) -> Result<BTreeMap<EntryId, BranchEntry>, StoreError> {
+        let Some(Recorded::Dead(dead)) = self.recorded(id)? else { return Ok(BTreeMap::new()) };
+        let bodies =
+            self.entry(dead.seq)?.into_iter().flat_map(|mark| mark.bodies).map(BranchEntry::try_from);
+        bodies
+            .map(|body| {
+                body.map(|body| (body.id(), body)).map_err(|error| StoreError::damaged("the log", error))
+            })
+            .collect()
     }
 
-    /// Keeps an entry of a branch, and for a commit the leaves after it.
-    pub(crate) fn put_branch(&self, entry: &BranchEntry, leaves: Option<&Leaves>) -> Result<(), StoreError> {
+    /// Deletes the leaves of states on branches.
+    pub(crate) fn drop_branch_leaves(&self, ids: &[EntryId]) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
-        let id = entry.id();
-        let row = pb::BranchEntry::from(entry.clone()).encode_to_vec();
-        batch.put(self.named(BRANCH, &id.0), row);
-        if let Some(leaves) = leaves {
-            batch.put(self.named(BRANCH_LEAVES, &id.0), leaves.encode());
-        }
+        ids.iter().for_each(|id| batch.delete(self.named(BRANCH_LEAVES, &id.0)));
         self.store.write(batch)
-    }
-
-    pub(crate) fn drop_branch(&self, ids: &[EntryId]) -> Result<(), StoreError> {
-        let mut batch = WriteBatch::default();
-        for id in ids {
-            batch.delete(self.named(BRANCH, &id.0));
-            batch.delete(self.named(BRANCH_LEAVES, &id.0));
-        }
-        self.store.write(batch)
-    }
-
-    /// Every entry of a branch, in no order.
-    pub fn branch(&self) -> Result<Vec<BranchEntry>, StoreError> {
-        let prefix = self.prefix(BRANCH);
-        let rows = self.store.scan(&prefix, &prefix).map(|row| {
-            let entry =
-                pb::BranchEntry::decode(&*row?.1).map_err(|e| StoreError::damaged("the branches", e))?;
-            BranchEntry::try_from(entry).map_err(|e| StoreError::damaged("the branches", e))
-        });
-        rows.collect()
     }
 
     /// Which leaf is where in a state; nothing if that is not known (any more).

@@ -1,5 +1,6 @@
 //! DeMLS groups without a quorum: gateways with disks and links, in front of a cluster that keeps the real rules.
 
+mod away;
 mod healing;
 mod leaving;
 mod lies;

@@ -48,7 +48,7 @@ fn entry(parent: &StateId, message: Bytes) -> BranchEntry {
 }
 
 async fn store(site: &Site, entries: Vec<BranchEntry>) -> Result<u32, Status> {
-    let request = StoreRequest { group_id: GROUP.into(), entries };
+    let request = StoreRequest { group_id: GROUP.into(), entries, ..Default::default() };
     relay(site).store(from("fake", request)).await.map(|answer| answer.into_inner().new_entries)
 }
 
@@ -71,6 +71,7 @@ async fn bad_input_from_other_gateways_is_refused_with_the_reason_and_nothing_is
         gateway_id: vec![3; 16].into(),
         cluster_id: cluster.into(),
         address: String::new(),
+        ..Default::default()
     };
     let link = LinkRequest { hello: Some(hello("theirs")) };
     let refused = relay(&site).link(link).await.map(drop).unwrap_err();
@@ -78,7 +79,11 @@ async fn bad_input_from_other_gateways_is_refused_with_the_reason_and_nothing_is
         assert_refused(&refused, Code::PermissionDenied, "PERMISSION_DENIED").metadata["expected"],
         "fake"
     );
-    let request = StoreRequest { group_id: GROUP.into(), entries: vec![entry(&second, theirs.clone())] };
+    let request = StoreRequest {
+        group_id: GROUP.into(),
+        entries: vec![entry(&second, theirs.clone())],
+        ..Default::default()
+    };
     let refused = relay(&site).store(from("theirs", request)).await.unwrap_err();
     assert_refused(&refused, Code::PermissionDenied, "PERMISSION_DENIED");
     let refused = relay(&site).fetch_branch(FetchBranchRequest::default()).await.unwrap_err();

@@ -43,8 +43,12 @@ impl relay_server::Relay for Liar {
 
     async fn link(&self, _: Request<pb::LinkRequest>) -> Result<Response<Links>, Status> {
         let gateway_id = Bytes::copy_from_slice(&self.id.0);
-        let hello =
-            pb::Hello { gateway_id: gateway_id.clone(), cluster_id: "fake".into(), address: String::new() };
+        let hello = pb::Hello {
+            gateway_id: gateway_id.clone(),
+            cluster_id: "fake".into(),
+            address: String::new(),
+            ..Default::default()
+        };
         let own = pb::Reached { gateway_id, ..pb::Reached::default() };
         let reach = pb::Reach { gateways: vec![own] };
         let message = |message| Ok(pb::LinkMessage { message: Some(message) });
@@ -144,7 +148,7 @@ async fn a_sequencer_that_answers_for_another_entry_is_not_believed() {
         alice.merge();
         // What was answered for is here, and nowhere else.
         assert_eq!((answer.entry_id, answer.copies), (state.to_bytes(), 1));
-        assert!(site.group().has(&state.into()).await.unwrap());
+        assert!(site.group().has(&state.into()).unwrap());
         made.push(EntryId::from(state));
     }
     assert_eq!(*liar.asked.lock().unwrap(), made, "it was asked first, and once each time");

@@ -41,6 +41,8 @@ pub struct Site {
     pub gateway: Option<Gateway>,
     pub network: CutNetwork,
     pub relay_address: String,
+    /// Its lease, from the next start on.
+    pub away: Option<Duration>,
     ordering: Vec<String>,
     peers: Vec<String>,
     times: Times,
@@ -74,6 +76,7 @@ pub async fn in_front_of(
             gateway: None,
             network: CutNetwork::new(),
             relay_address: addresses[n].clone(),
+            away: None,
             ordering: ordering.clone(),
             peers,
             times: times.clone(),
@@ -95,6 +98,8 @@ impl Site {
         };
         let mut parts = parts(&self.ordering).await;
         parts.network = self.network.shared();
+        parts.admin = Some(tcp_network().listen("127.0.0.1:0".into()).await.unwrap());
+        parts.away = self.away;
         parts.demls = Some(DemlsParts {
             times: self.times.clone(),
             relay: Some(relay),

@@ -111,6 +111,8 @@ pub const ROWS: &[Row] = &[
     row(Server::Ordering, "ReadInbox"),
     row(Server::Ordering, "ReadBranchEntries"),
     row(Server::Ordering, "ReadPrunedEntries"),
+    row(Server::Ordering, "ReadPiece"),
+    row(Server::Ordering, "StagePiece"),
     row(Server::Ordering, "GetKeyPackageStatus"),
     row(Server::Ordering, "CheckSignatureKeys"),
     row(Server::Ordering, "ListGroups"),

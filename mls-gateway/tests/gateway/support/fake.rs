@@ -330,9 +330,23 @@ impl Ordering for FakeNode {
         &self,
         request: Request<pb::ReadBranchEntriesRequest>,
     ) -> Result<Response<pb::ReadBranchEntriesResponse>, Status> {
-        let pb::ReadBranchEntriesRequest { group_id, ids } = request.into_inner();
+        let pb::ReadBranchEntriesRequest { group_id, ids, .. } = request.into_inner();
         let entries = self.shared.state().forks.groups[&group_id].bodies(&ids);
-        Ok(Response::new(pb::ReadBranchEntriesResponse { entries }))
+        Ok(Response::new(pb::ReadBranchEntriesResponse { entries, ..Default::default() }))
+    }
+
+    async fn read_piece(
+        &self,
+        _: Request<pb::ReadPieceRequest>,
+    ) -> Result<Response<pb::ReadPieceResponse>, Status> {
+        Err(Status::unimplemented("the fake cluster serves no sites"))
+    }
+
+    async fn stage_piece(
+        &self,
+        _: Request<pb::StagePieceRequest>,
+    ) -> Result<Response<pb::StagePieceResponse>, Status> {
+        Err(Status::unimplemented("the fake cluster serves no sites"))
     }
 
     async fn read_pruned_entries(
@@ -492,6 +506,12 @@ impl Shared {
         };
         let shards = vec![shard(0), shard(DATA_SHARD)];
         let members = self.addresses.clone();
-        pb::QuorumState { node_id: node as u64 + 1, cluster_id: "fake".into(), shards, members }
+        pb::QuorumState {
+            node_id: node as u64 + 1,
+            cluster_id: "fake".into(),
+            shards,
+            members,
+            ..Default::default()
+        }
     }
 }

@@ -329,6 +329,7 @@ fn request(bundle: CommitMessageBundle, recipients: Vec<WelcomeRecipient>) -> Su
         parent_state_id: Bytes::new(),
         members_only: false,
         after_void: 0,
+        ..Default::default()
     }
 }
 

@@ -105,6 +105,18 @@ pub fn client(gateway: &Gateway, name: &[u8]) -> Client {
         .max_encoding_message_size(32 << 20)
 }
 
+/// The whole answer of the admin port.
+pub async fn http_get(gateway: &Gateway, path: &str) -> String {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let mut io = tcp_network().dial(gateway.admin_address().unwrap().to_string()).await.unwrap();
+    io.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
+    let mut answer = String::new();
+    io.read_to_string(&mut answer).await.unwrap();
+    answer
+}
+
 pub fn create_request(group_info: Bytes) -> CreateGroupRequest {
     CreateGroupRequest { group_info, kind: GroupKind::Mls.into(), policy: None }
 }
@@ -165,6 +177,7 @@ impl Events {
             group_id: Bytes::copy_from_slice(group_id),
             cursor,
             known_branch_entries: Vec::new(),
+            ..Default::default()
         };
         Self(soon("a subscription", client.subscribe(request)).await.unwrap().into_inner())
     }

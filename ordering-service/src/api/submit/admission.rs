@@ -29,6 +29,7 @@ use super::{
     Caller,
     commit_queue::{CommitQueue, Entered, Epoch, Waiting},
     outbox::{Answers, NodeLoad, NotTaken, Outbox},
+    staging::Staging,
 };
 use crate::{
     client_scope::ClientScope,
@@ -51,6 +52,7 @@ pub(crate) struct Admission {
     node: Arc<Node>,
     load: Arc<NodeLoad>,
     commits: Arc<CommitQueue>,
+    pub(crate) staging: Staging,
     /// By shard, once the node belongs to a cluster.
     proposals: OnceLock<Vec<Arc<Proposals>>>,
 }
@@ -62,7 +64,13 @@ impl Admission {
     /// For a node. Begins the task that decides what had to wait.
     pub(crate) fn open(node: Arc<Node>) -> Arc<Self> {
         let (commits, waited) = CommitQueue::new();
-        let admission = Arc::new(Self { node, load: Arc::default(), commits, proposals: OnceLock::new() });
+        let admission = Arc::new(Self {
+            node,
+            load: Arc::default(),
+            commits,
+            staging: Staging::default(),
+            proposals: OnceLock::new(),
+        });
         tokio::spawn(decide_again(Arc::downgrade(&admission), waited));
         admission
     }
@@ -119,7 +127,13 @@ impl Admission {
         now: Instant,
         admitted: &mut Admitted,
     ) -> Result<(), Refused> {
-        let Submission { id, shard, command } = submission;
+        let Submission { id, shard, command, staged_digest } = submission;
+        let command =
+            if staged_digest.is_empty() { Some(command) } else { self.staging.command(&staged_digest) };
+        let Some(command) = command else {
+            outbox.refuse(id, unknown("this node does not have the staged command: stage it again"));
+            return Ok(());
+        };
         if command.len() > limits::COMMAND_BYTES {
             let refusal = too_large("a command", limits::COMMAND_BYTES, command.len());
             outbox.refuse(id, answer(Answer::Refused(refusal)));
@@ -158,7 +172,7 @@ impl Admission {
         }
         let outbox = self.outbox();
         let mut answers = Answers(outbox.clone());
-        let submission = Submission { id: 0, shard, command };
+        let submission = Submission { shard, command, ..Submission::default() };
         let caller = Caller { scope: ClientScope::for_all(), is_cut_off: false };
         let decided = async {
             self.take(&outbox, vec![submission], &caller).await.ok()?;

@@ -30,6 +30,9 @@ pub(crate) struct Follow {
     place: Cursor,
     /// A quorum has confirmed how far the log goes since following began.
     pub(crate) confirmed: bool,
+    page_bytes: usize,
+    /// Larger entries are sent without their content.
+    max_entry_bytes: Option<usize>,
 }
 
 #[derive(Clone)]
@@ -81,7 +84,14 @@ impl Follow {
         let (seq, chain) = find::cursor(request.cursor)?;
         // Ids are kept as long as they are followed: a copy does not keep the whole request.
         let key = Bytes::copy_from_slice(&request.group_id);
-        Ok(Self { key, place: Cursor::Start { seq, chain }, confirmed: false })
+        let given = |bytes: u32| (bytes > 0).then_some((bytes as usize).min(limits::ENTRIES_BYTES));
+        Ok(Self {
+            key,
+            place: Cursor::Start { seq, chain },
+            confirmed: false,
+            page_bytes: given(request.max_page_bytes).unwrap_or(limits::ENTRIES_BYTES),
+            max_entry_bytes: given(request.max_entry_bytes),
+        })
     }
 
     /// Begins to follow an inbox.
@@ -89,7 +99,13 @@ impl Follow {
         check_client_id(&request.client_id)?;
         let positions = read::positions(request.cursor)?;
         let key = Bytes::copy_from_slice(&request.client_id);
-        Ok(Self { key, place: Cursor::Inbox { positions }, confirmed: false })
+        Ok(Self {
+            key,
+            place: Cursor::Inbox { positions },
+            confirmed: false,
+            page_bytes: limits::ENTRIES_BYTES,
+            max_entry_bytes: None,
+        })
     }
 
     pub(crate) fn topic(&self) -> Topic {
@@ -155,8 +171,13 @@ impl Follow {
         let mut responses = Vec::new();
         let (mut count, mut bytes) = (0, 0);
         if *seq < head.seq {
-            let entries =
-                shard.reader().entries(&self.key, *seq, limits::SUBSCRIBE_ENTRIES, limits::ENTRIES_BYTES)?;
+            let entries = shard.reader().abridged_entries(
+                &self.key,
+                *seq,
+                limits::SUBSCRIBE_ENTRIES,
+                self.page_bytes,
+                self.max_entry_bytes,
+            )?;
             let last = check_order(*seq, &entries)?;
             *seq = last;
             *chain = entries.last().map(|entry| entry.chain_hash.clone()).unwrap_or_default();

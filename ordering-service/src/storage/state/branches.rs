@@ -93,6 +93,7 @@ pub(super) fn index(
         let first = RowKey::GroupOf { gateway, group: &[] };
         if batch.keys(&first, &RowKey::GroupOf { gateway, group: &LAST_GROUP }, 1)?.is_empty() {
             batch.delete(&RowKey::Gateway { gateway });
+            batch.delete(&RowKey::Lease { gateway });
         }
     }
     Ok(())
@@ -331,11 +332,19 @@ impl ShardReader {
         self.read(|rows| {
             let Some(head) = heads::head(rows, group)? else { return Ok(Vec::new()) };
             let fork = get_as(rows, &RowKey::Fork { group }, |row| ForkState::decode(&row))?;
-            fork.unwrap_or_default().holding_back(head.epoch, |seq| {
-                let row = get_as(rows, &RowKey::Record { group, seq }, |row| RecordRow::decode(&row))?;
-                let missing = || rows.bad_row("a record", "it is missing");
-                Ok(row.ok_or_else(missing)?.record.epoch_after)
-            })
+            fork.unwrap_or_default().holding_back(head.epoch, |seq| epoch_after(rows, group, seq))
+        })
+    }
+
+    /// For each registered gateway of a group, the epochs since the position that it has acknowledged.
+    pub fn epochs_held(&self, group: &[u8]) -> Result<Vec<(GatewayId, u64)>, StorageError> {
+        self.read(|rows| {
+            let Some(head) = heads::head(rows, group)? else { return Ok(Vec::new()) };
+            let fork = get_as(rows, &RowKey::Fork { group }, |row| ForkState::decode(&row))?;
+            let held = fork.unwrap_or_default().gateways.into_iter().map(|(gateway, registration)| {
+                Ok((gateway, head.epoch.saturating_sub(epoch_after(rows, group, registration.acknowledged)?)))
+            });
+            held.collect()
         })
     }
 
@@ -381,6 +390,11 @@ impl ShardReader {
             Ok(entries)
         })
     }
+}
+
+fn epoch_after(rows: &Rows<'_>, group: &[u8], seq: u64) -> Result<u64, StorageError> {
+    let row = get_as(rows, &RowKey::Record { group, seq }, |row| RecordRow::decode(&row))?;
+    Ok(row.ok_or_else(|| rows.bad_row("a record", "it is missing"))?.record.epoch_after)
 }
 
 fn scan(

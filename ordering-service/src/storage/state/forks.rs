@@ -10,7 +10,7 @@ use group_log::{
     ClientId, CommitRef, Content, Decision, EntryId, EntryKind, Head, Record, Submission, View,
     fork::{
         Answer, Appended, BranchEntry, Candidate, Command, ForkChange, ForkState, ForkView, LeafId, Payload,
-        Recorded, apply,
+        Recorded, Report, apply,
     },
 };
 use prost::Message;
@@ -22,10 +22,11 @@ use super::{
     branches,
     groups::{self, GroupView},
     keys::RowKey,
-    payload::Payloads,
+    leases::LeaseChange,
+    payload::{MarkTime, Payloads},
     place::{PayloadRef, ReportedAt},
 };
-use crate::storage::error::StorageError;
+use crate::{feature_level::SITES, storage::error::StorageError};
 
 /// Decides about a submission to a DeMLS group. True if the state now refers to the log entry.
 pub(super) fn submit(
@@ -49,12 +50,22 @@ pub(super) fn command(
     command: command::Command,
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
-    match GroupCommand::try_from(command) {
-        Ok(GroupCommand { group_id, command }) => {
-            run(batch, &group_id.to_bytes(), &command, &Attached::default(), origin)
+    let lease = LeaseChange::of(&command);
+    let (group, command) = match GroupCommand::try_from(command) {
+        Ok(GroupCommand { group_id, command }) => (group_id.to_bytes(), command),
+        Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
+    };
+    let (mut outcome, referenced) = run(batch, &group, &command, &Attached::default(), origin)?;
+    if let Command::Report(Report { gateway, .. }) | Command::Register { gateway, .. } = &command {
+        let is_registered = fork_state(batch, &group)?.gateways.contains_key(gateway);
+        if let Some(lease) = lease.filter(|_| is_registered) {
+            lease.apply(batch, gateway, origin)?;
         }
-        Err(error) => Ok((Outcome::Refused(Refused::from(&error)), false)),
+        if let Outcome::BranchesReported(reported) = &mut outcome {
+            reported.is_unregistered = !is_registered;
+        }
     }
+    Ok((outcome, referenced))
 }
 
 fn run(
@@ -112,7 +123,10 @@ fn store(
             }
             Payload::Reported(id) => PayloadRef::Report(need_reported(batch, group, &id)?),
             Payload::Mark(mark) => {
-                let content = log::Content::from(mark).encode_to_vec();
+                let mut content = log::Content::from(mark).encode_to_vec();
+                if batch.rules()? >= SITES {
+                    content.extend(MarkTime { accepted_ms: origin.at_ms }.encode_to_vec());
+                }
                 batch.put(&RowKey::Mark { group, seq: change.seq }, content);
                 PayloadRef::Mark
             }

@@ -110,60 +110,179 @@ const OWED: u8 = 0x53;
 const NOTED: u8 = 0x54;
 const UNSTABLE: u8 = 0x55;
 const RULES: u8 = 0x56;
+const LEASE: u8 = 0x57;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RowKey<'a> {
     Position,
     Base,
-    Unreferenced { index: u64 },
-    Report { index: u64 },
-    Dropped { index: u64 },
-    Head { group: &'a [u8] },
-    Record { group: &'a [u8], seq: u64 },
-    Commit { group: &'a [u8], epoch: u64 },
-    Recent { group: &'a [u8], id: &'a [u8; 32] },
-    Fork { group: &'a [u8] },
-    Recorded { group: &'a [u8], id: &'a [u8; 32] },
-    Candidate { group: &'a [u8], id: &'a [u8; 32] },
-    Member { group: &'a [u8], leaf: &'a [u8; 32] },
-    Reported { group: &'a [u8], id: &'a [u8; 32] },
-    Mark { group: &'a [u8], seq: u64 },
-    Turn { group: &'a [u8], index: u32 },
-    Pruned { group: &'a [u8] },
-    Reports { group: &'a [u8], seq: u64 },
-    Reopened { group: &'a [u8] },
-    Roster { group: &'a [u8] },
-    Tenure { group: &'a [u8], client: &'a [u8] },
-    Seat { group: &'a [u8], client: &'a [u8] },
-    Welcome { client: &'a [u8], position: u64 },
-    Inviter { client: &'a [u8], position: u64 },
-    Predecessor { group: &'a [u8] },
-    Inbox { client: &'a [u8] },
-    Joined { client: &'a [u8], group: &'a [u8] },
-    Creator { group: &'a [u8] },
-    Created { client: &'a [u8] },
-    Tombstone { group: &'a [u8] },
-    Erasing { group: &'a [u8] },
-    ShardOf { group: &'a [u8] },
-    KeyPackages { client: &'a [u8] },
-    KeyPackage { client: &'a [u8], number: u64 },
-    KeyPackageRef { client: &'a [u8], reference: &'a [u8] },
-    Claim { client: &'a [u8], claimer: &'a [u8], claim: &'a [u8] },
-    ClaimOrder { client: &'a [u8], number: u64 },
-    LastResort { client: &'a [u8] },
-    Wakeups { client: &'a [u8] },
-    WakeupDue { at_ms: u64, client: &'a [u8] },
-    Account { person: &'a [u8; 16] },
-    Restriction { number: u64 },
-    Departure { number: u64 },
+    Unreferenced {
+        index: u64,
+    },
+    Report {
+        index: u64,
+    },
+    Dropped {
+        index: u64,
+    },
+    Head {
+        group: &'a [u8],
+    },
+    Record {
+        group: &'a [u8],
+        seq: u64,
+    },
+    Commit {
+        group: &'a [u8],
+        epoch: u64,
+    },
+    Recent {
+        group: &'a [u8],
+        id: &'a [u8; 32],
+    },
+    Fork {
+        group: &'a [u8],
+    },
+    Recorded {
+        group: &'a [u8],
+        id: &'a [u8; 32],
+    },
+    Candidate {
+        group: &'a [u8],
+        id: &'a [u8; 32],
+    },
+    Member {
+        group: &'a [u8],
+        leaf: &'a [u8; 32],
+    },
+    Reported {
+        group: &'a [u8],
+        id: &'a [u8; 32],
+    },
+    Mark {
+        group: &'a [u8],
+        seq: u64,
+    },
+    Turn {
+        group: &'a [u8],
+        index: u32,
+    },
+    Pruned {
+        group: &'a [u8],
+    },
+    Reports {
+        group: &'a [u8],
+        seq: u64,
+    },
+    Reopened {
+        group: &'a [u8],
+    },
+    Roster {
+        group: &'a [u8],
+    },
+    Tenure {
+        group: &'a [u8],
+        client: &'a [u8],
+    },
+    Seat {
+        group: &'a [u8],
+        client: &'a [u8],
+    },
+    Welcome {
+        client: &'a [u8],
+        position: u64,
+    },
+    Inviter {
+        client: &'a [u8],
+        position: u64,
+    },
+    Predecessor {
+        group: &'a [u8],
+    },
+    Inbox {
+        client: &'a [u8],
+    },
+    Joined {
+        client: &'a [u8],
+        group: &'a [u8],
+    },
+    Creator {
+        group: &'a [u8],
+    },
+    Created {
+        client: &'a [u8],
+    },
+    Tombstone {
+        group: &'a [u8],
+    },
+    Erasing {
+        group: &'a [u8],
+    },
+    ShardOf {
+        group: &'a [u8],
+    },
+    KeyPackages {
+        client: &'a [u8],
+    },
+    KeyPackage {
+        client: &'a [u8],
+        number: u64,
+    },
+    KeyPackageRef {
+        client: &'a [u8],
+        reference: &'a [u8],
+    },
+    Claim {
+        client: &'a [u8],
+        claimer: &'a [u8],
+        claim: &'a [u8],
+    },
+    ClaimOrder {
+        client: &'a [u8],
+        number: u64,
+    },
+    LastResort {
+        client: &'a [u8],
+    },
+    Wakeups {
+        client: &'a [u8],
+    },
+    WakeupDue {
+        at_ms: u64,
+        client: &'a [u8],
+    },
+    Account {
+        person: &'a [u8; 16],
+    },
+    Restriction {
+        number: u64,
+    },
+    Departure {
+        number: u64,
+    },
     LastDeparture,
     Erasures,
-    Open { group: &'a [u8] },
-    GroupOf { gateway: &'a [u8; 16], group: &'a [u8] },
-    Gateway { gateway: &'a [u8; 16] },
-    Owed { group: &'a [u8] },
+    Open {
+        group: &'a [u8],
+    },
+    GroupOf {
+        gateway: &'a [u8; 16],
+        group: &'a [u8],
+    },
+    Gateway {
+        gateway: &'a [u8; 16],
+    },
+    /// The lease of a site that is registered for a group, and its last report.
+    Lease {
+        gateway: &'a [u8; 16],
+    },
+    Owed {
+        group: &'a [u8],
+    },
     Noted,
-    Unstable { group: &'a [u8] },
+    Unstable {
+        group: &'a [u8],
+    },
     Rules,
 }
 
@@ -228,6 +347,7 @@ impl RowKey<'_> {
             RowKey::Open { group } => key(OPEN).name(group),
             RowKey::GroupOf { gateway, group } => key(GROUP_OF).bytes(gateway).name(group),
             RowKey::Gateway { gateway } => key(GATEWAY).bytes(gateway),
+            RowKey::Lease { gateway } => key(LEASE).bytes(gateway),
             RowKey::Owed { group } => key(OWED).name(group),
             RowKey::Noted => key(NOTED),
             RowKey::Unstable { group } => key(UNSTABLE).name(group),
@@ -315,7 +435,7 @@ pub(crate) fn row_kind(key: &[u8]) -> Result<RowKind, DecodeError> {
             | KEY_PACKAGE | KEY_PACKAGE_REF | CLAIM | CLAIM_ORDER | LAST_RESORT | WAKEUPS | WAKEUP_DUE
             | OPEN | GROUP_OF | GATEWAY | OWED | NOTED | UNSTABLE | RULES | ROSTER | TENURE | SEAT
             | INVITER | PREDECESSOR | CREATOR | CREATED | TOMBSTONE | ERASING | ACCOUNT | RESTRICTION
-            | DEPARTURE | LAST_DEPARTURE | ERASURES),
+            | DEPARTURE | LAST_DEPARTURE | ERASURES | LEASE),
         ) => Ok(RowKind::Plain),
         Some(&got) => Err(DecodeError::Value { what: "row tag", got: got.into() }),
         None => Err(DecodeError::Short { what: "row tag", needed: 1, left: 0 }),
@@ -434,6 +554,7 @@ mod tests {
                 RowKey::GroupOf { gateway, group: take_name(&mut rest) }
             }
             GATEWAY => RowKey::Gateway { gateway: rest.try_into().unwrap() },
+            LEASE => RowKey::Lease { gateway: rest.try_into().unwrap() },
             OWED => RowKey::Owed { group: take_name(&mut rest) },
             NOTED => RowKey::Noted,
             UNSTABLE => RowKey::Unstable { group: take_name(&mut rest) },

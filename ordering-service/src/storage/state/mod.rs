@@ -19,6 +19,7 @@ mod heads;
 mod inbox;
 mod key_packages;
 pub(crate) mod keys;
+mod leases;
 pub(crate) mod machine;
 mod payload;
 pub(crate) mod place;

@@ -19,6 +19,13 @@ use crate::storage::{error::StorageError, limits::REPORTS_AT_HAND};
 /// With the time of its proposal, in milliseconds since 1970.
 type Dated<T> = (T, u64);
 
+/// Follows the `Content` in the row of a mark. The tag is unknown to `Content`, so each decodes its own part.
+#[derive(Message)]
+pub(super) struct MarkTime {
+    #[prost(uint64, tag = "1000")]
+    pub(super) accepted_ms: u64,
+}
+
 /// Reads payloads. Keeps the last few reports at hand: their entries are often wanted together.
 pub(super) struct Payloads<'a> {
     rows: &'a Rows<'a>,
@@ -45,8 +52,9 @@ impl<'a> Payloads<'a> {
             PayloadRef::Mark => {
                 let row = self.rows.get(&RowKey::Mark { group, seq }.encode())?;
                 let row = row.ok_or_else(|| self.rows.bad_row("a mark", "it is missing"))?;
-                let mark = Content::decode(row).map_err(|error| self.rows.bad_row("a mark", error))?;
-                (Some(mark), None, None, 0)
+                let damaged = |error| self.rows.bad_row("a mark", error);
+                let time = MarkTime::decode(&row[..]).map_err(damaged)?;
+                (Some(Content::decode(row).map_err(damaged)?), None, None, time.accepted_ms)
             }
         };
         let content = content.ok_or_else(|| self.bad("it carries nothing"))?;

@@ -9,7 +9,7 @@ use concordat_proto::{
     log::v1::{self as log, content::Content},
     ordering::v1::{GroupSubmission, Outcome, outcome::Outcome as Answer},
 };
-use group_log::{ChainHash, GroupKind, Head};
+use group_log::{ChainHash, EntryKind, GroupKind, Head};
 use prost::Message;
 
 use super::{
@@ -20,6 +20,7 @@ use super::{
     groups, heads, key_packages,
     keys::{RowKey, trailing_name, trailing_number},
     payload::Payloads,
+    place::PayloadRef,
     prune::pruned_of,
     rows::{
         InboxRow, KeyPackagesRow, RecordRow, WelcomeRow, decode_key_package, decode_key_packages,
@@ -129,8 +130,22 @@ impl ShardReader {
         max_entries: usize,
         max_bytes: usize,
     ) -> Result<Vec<log::Entry>, StorageError> {
+        self.abridged_entries(group, after_seq, max_entries, max_bytes, None)
+    }
+
+    /// [`entries`](Self::entries) for a thin line: with `max_entry_bytes`, larger entries and reported application messages come without
+    /// their content.
+    pub fn abridged_entries(
+        &self,
+        group: &[u8],
+        after_seq: u64,
+        max_entries: usize,
+        max_bytes: usize,
+        max_entry_bytes: Option<usize>,
+    ) -> Result<Vec<log::Entry>, StorageError> {
         self.read(|rows| {
-            let page = self.page(rows, group, after_seq, max_entries.min(PAGE_ENTRIES), max_bytes);
+            let page =
+                self.page(rows, group, after_seq, max_entries.min(PAGE_ENTRIES), max_bytes, max_entry_bytes);
             self.unless_pruned(rows, group, after_seq, page)
         })
     }
@@ -142,12 +157,27 @@ impl ShardReader {
         after_seq: u64,
         max_entries: usize,
         max_bytes: usize,
+        max_entry_bytes: Option<usize>,
     ) -> Result<Vec<log::Entry>, StorageError> {
         let records = self.records(rows, group, after_seq, max_entries)?;
         let (mut entries, mut bytes) = (Vec::with_capacity(records.len()), 0);
         let payloads = Payloads::new(rows);
         for (seq, row) in records {
-            let entry = groups::entry(&payloads, group, seq, row)?;
+            let is_reported =
+                matches!(row.place, PayloadRef::Report(_)) && row.record.kind == EntryKind::Application;
+            let reported = is_reported.then_some(row.record.id);
+            let mut entry = groups::entry(&payloads, group, seq, row)?;
+            if max_entry_bytes.is_some_and(|most| is_reported || entry.encoded_len() > most) {
+                let branch_entry_id = reported.map(|id| id.to_bytes()).unwrap_or_default();
+                entry = log::Entry {
+                    omitted: Some(Box::new(log::Omitted { branch_entry_id })),
+                    state_id: Bytes::new(),
+                    content: None,
+                    facts: None,
+                    attachments: None,
+                    ..entry
+                };
+            }
             bytes += entry.encoded_len();
             if bytes > max_bytes && !entries.is_empty() {
                 break;

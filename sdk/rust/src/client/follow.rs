@@ -243,6 +243,7 @@ impl Client {
             group_id: group.to_bytes(),
             cursor: Some(wire::cursor(&self.record(group)?)),
             known_branch_entries: known.map(|(id, _)| id.to_bytes()).collect(),
+            ..Default::default()
         })
     }
 

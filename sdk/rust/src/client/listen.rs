@@ -142,8 +142,11 @@ impl Routes {
         let number = |Subscriber { request, to }: Subscriber| {
             self.last += 1;
             self.by_number.insert(self.last, to);
-            let SubscribeRequest { group_id, cursor, known_branch_entries } = request;
-            (self.last, ListenGroup { number: self.last, group_id, cursor, known_branch_entries })
+            let SubscribeRequest { group_id, cursor, known_branch_entries, branch_cursor } = request;
+            (
+                self.last,
+                ListenGroup { number: self.last, group_id, cursor, known_branch_entries, branch_cursor },
+            )
         };
         subscribers.into_iter().map(number).unzip()
     }

@@ -209,6 +209,7 @@ impl Brancher {
             group_id: self.group.to_bytes(),
             cursor: None,
             known_branch_entries: Vec::new(),
+            ..Default::default()
         };
         let mut request = self.named(request);
         // For as long as it is read.

@@ -199,7 +199,12 @@ impl Following {
         let request = {
             let seen = self.seen.lock();
             let cursor = cursor(&seen[0]).map(|at| Cursor { chain: Some(Chain::Canonical(at)) });
-            GatewayRequest { group_id: seen[0].group.to_bytes(), cursor, known_branch_entries: Vec::new() }
+            GatewayRequest {
+                group_id: seen[0].group.to_bytes(),
+                cursor,
+                known_branch_entries: Vec::new(),
+                ..Default::default()
+            }
         };
         let request = dialer.request(AUTHOR, request);
         // A connection that is dead says nothing.
@@ -230,7 +235,7 @@ impl Following {
         let seen = self.seen.lock();
         let follow = |(id, subscription): (usize, &Subscription)| {
             let (group_id, cursor) = (subscription.group.to_bytes(), cursor(subscription));
-            let follow = FollowGroup { id: id as u64, group_id, cursor };
+            let follow = FollowGroup { id: id as u64, group_id, cursor, ..Default::default() };
             SubscribeRequest { request: Some(subscribe_request::Request::Follow(follow)) }
         };
         seen.iter().enumerate().map(follow).collect()

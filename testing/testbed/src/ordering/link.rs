@@ -115,7 +115,7 @@ async fn send(
         .map(|item| {
             *next_id += 1;
             waiting.insert(*next_id, item.answer);
-            Submission { id: *next_id, shard: item.shard, command: item.command }
+            Submission { id: *next_id, shard: item.shard, command: item.command, ..Default::default() }
         })
         .collect();
     // Fails only if the stream has broken, which reading it shows.

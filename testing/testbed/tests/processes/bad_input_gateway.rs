@@ -257,7 +257,12 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
         let request = SetPolicyRequest { group_id: group_id.clone(), epoch: 0, policy: None };
         let or_no_policy = [expected[0], "MALFORMED", "POLICY_INVALID"];
         expect("SetPolicy", gateway.set_policy(world.request_by(ME, request)).await.map(drop), &or_no_policy);
-        let request = SubscribeRequest { group_id, cursor: None, known_branch_entries: Vec::new() };
+        let request = SubscribeRequest {
+            group_id,
+            cursor: None,
+            known_branch_entries: Vec::new(),
+            ..Default::default()
+        };
         let answer = match gateway.subscribe(world.request_by(ME, request)).await {
             Ok(stream) => stream.into_inner().message().await.map(drop),
             Err(status) => Err(status),
@@ -280,7 +285,12 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
             gateway.read_entries(world.request_by(ME, request)).await.map(drop),
             &[expected],
         );
-        let request = SubscribeRequest { group_id: GROUP.into(), cursor, known_branch_entries: Vec::new() };
+        let request = SubscribeRequest {
+            group_id: GROUP.into(),
+            cursor,
+            known_branch_entries: Vec::new(),
+            ..Default::default()
+        };
         let answer = match gateway.subscribe(world.request_by(ME, request)).await {
             Ok(stream) => stream.into_inner().message().await.map(drop),
             Err(status) => Err(status),

@@ -151,7 +151,13 @@ fn commit(message: impl Into<Bytes>) -> Content {
 fn branch_cases(shard: u32, group: &Bytes, state: &Bytes) -> Vec<(&'static str, u32, Command, Reason)> {
     let gateway_id = || Bytes::from_static(&[7; 16]);
     let report = |group: &Bytes, gateway_id, entries| {
-        let report = ReportBranches { group_id: group.clone(), gateway_id, entries, complete: true };
+        let report = ReportBranches {
+            group_id: group.clone(),
+            gateway_id,
+            entries,
+            complete: true,
+            ..Default::default()
+        };
         Command { command: Some(Kind::ReportBranches(report)) }
     };
     let entry = log::BranchEntry {
@@ -170,7 +176,8 @@ fn branch_cases(shard: u32, group: &Bytes, state: &Bytes) -> Vec<(&'static str, 
         of(Kind::AckPosition(AckPosition { group_id, gateway_id, position: 1, registration: 0 }))
     };
     let (group_id, gateway) = (group.clone(), gateway_id());
-    let register = RegisterGateway { group_id, gateway_id: gateway, position: 1, departures: 0 };
+    let register =
+        RegisterGateway { group_id, gateway_id: gateway, position: 1, departures: 0, ..Default::default() };
     let release = ReleaseGateway { group_id: group.clone(), gateway_id: gateway_id(), registration: 0 };
     let close = CloseCollection { group_id: group.clone(), collection: 1, nonce: vec![0; 32].into() };
     let evict = EvictGateway { group_id: group.clone(), gateway_id: gateway_id() };
@@ -412,10 +419,16 @@ async fn bad_reads_and_subscriptions_are_refused_with_their_reason() {
         (Bytes::new(), Vec::new(), "MALFORMED"),
     ];
     for (group_id, ids, expected) in branch_reads {
-        let status = wire.read_branch_entries(ReadBranchEntriesRequest { group_id, ids }).await.unwrap_err();
+        let status = wire
+            .read_branch_entries(ReadBranchEntriesRequest { group_id, ids, ..Default::default() })
+            .await
+            .unwrap_err();
         assert_eq!(service_kit::status::reason(&status).as_deref(), Some(expected), "{status}");
     }
-    let status = wire.watch_quorum(WatchQuorumRequest { gateway_id: vec![1; 15].into() }).await.unwrap_err();
+    let status = wire
+        .watch_quorum(WatchQuorumRequest { gateway_id: vec![1; 15].into(), ..Default::default() })
+        .await
+        .unwrap_err();
     assert_eq!(service_kit::status::reason(&status).as_deref(), Some("MALFORMED"), "WatchQuorum: {status}");
 
     // One bad request on a shared stream ends its own subscription only.
@@ -424,6 +437,7 @@ async fn bad_reads_and_subscriptions_are_refused_with_their_reason() {
             id,
             group_id: group_id.clone(),
             cursor,
+            ..Default::default()
         })),
     };
     let none = Bytes::from_static(b"none");

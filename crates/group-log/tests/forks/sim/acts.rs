@@ -2,7 +2,10 @@
 
 use group_log::fork::{Mode, Signals};
 
-use super::world::{It, Kind, OUT, Seat, World, Z, bit, bits, gateway_id};
+use super::{
+    sites::Part,
+    world::{It, Kind, OUT, Seat, World, Z, bit, bits, gateway_id},
+};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Act {
@@ -24,6 +27,9 @@ pub enum Act {
     Deliver(u8),
     Report(u8),
     DeliverReport(u8),
+    /// A site reports a part of its queue; promises, without acknowledging yet.
+    Drain(u8, Part),
+    Promise(u8),
     Ack(u8),
     DeliverAck(u8),
     /// The leader closes with one nonce or another.
@@ -130,7 +136,9 @@ impl World {
             if reaches && mode != Mode::Forked {
                 let entries = self.reportable(g);
                 let is_awaited = self.collecting() && !self.reported_by(g);
-                if self.reporting[g] != entries && (entries != 0 || is_awaited) {
+                if self.is_site(g) {
+                    self.site_acts(g, acts);
+                } else if self.reporting[g] != entries && (entries != 0 || is_awaited) {
                     acts.push(Act::Report(id));
                 }
                 if self.would_ack(g) {
@@ -173,6 +181,9 @@ impl World {
     }
 
     pub fn may_ack(&self, g: usize) -> bool {
+        if self.is_site(g) {
+            return self.is_covered(g);
+        }
         let unrecorded = self.rules.report_before_ack && self.has_unrecorded(g);
         let signals = Signals {
             now_ms: 0,
@@ -185,7 +196,7 @@ impl World {
     }
 
     fn would_ack(&self, g: usize) -> bool {
-        let view = self.gateways[g].view;
+        let view = if self.is_site(g) { self.gateways[g].promised } else { self.gateways[g].view };
         let last = if self.is_acking(g) { self.acking[g] } else { self.acked(g) };
         self.takes_part(g)
             && view > last
@@ -294,18 +305,18 @@ impl World {
             return;
         }
         let ordered = self.gateways[at].machine.mode() == Mode::Ordered && self.reaches_quorum(at);
-        if ordered && !bit(self.recorded() | self.submitted, index) {
+        let is_queued = self.is_site(at) && !self.is_commit(index);
+        let is_next = self.ents[index].after & !self.recorded_at(self.gateways[at].view as usize) == 0;
+        if ordered && is_next && !is_queued && !bit(self.recorded() | self.submitted, index) {
             acts.push(Act::Submit(member as u8, index as u8));
         }
-        if !self.gateways[at].forked() || self.knows_dead(member, index) {
+        let accepts = |g: usize| self.gateways[g].forked() || (self.is_site(g) && self.may_fork(g));
+        if !accepts(at) || self.knows_dead(member, index) {
             return;
         }
         for sequencer in 0..3 {
             let reaches = sequencer == at || self.linked(sequencer, at);
-            if reaches
-                && self.gateways[sequencer].up()
-                && self.gateways[sequencer].forked()
-                && self.admits(sequencer, index)
+            if reaches && self.gateways[sequencer].up() && accepts(sequencer) && self.admits(sequencer, index)
             {
                 acts.push(Act::Accept(member as u8, sequencer as u8, index as u8));
             }

@@ -6,7 +6,7 @@ use group_log::{
     Content, EntryId, Submission,
     fork::{
         self, Answer, BranchEntry, Command, CommitFacts, Item, LogEntry, Mark, MemoryFork, PrunedEntry,
-        Recorded, Report,
+        Recorded, Report, ReportPart,
     },
 };
 
@@ -42,6 +42,14 @@ impl World {
     pub(super) fn follow(&mut self, seq: u64) -> Checked {
         let (_, record, item) = self.cluster.items(seq).next().expect("it was just appended");
         let id = record.id;
+        let in_order = match item {
+            Item::Content(Content::Application { .. }) => vec![self.index_of(&id)],
+            Item::Mark(Mark::Side { ids, .. } | Mark::Late { ids }) => {
+                ids.iter().map(|id| self.index_of(id)).collect()
+            }
+            _ => Vec::new(),
+        };
+        self.check_order(&in_order)?;
         let item = match item {
             Item::Content(Content::Create(_)) => None,
             Item::Content(Content::Commit(_)) => Some(It::Commit(self.index_of(&id) as u8)),
@@ -107,11 +115,19 @@ impl World {
     }
 
     pub fn report(&mut self, gateway: usize, entries: Mask) -> Checked {
-        let entries = bits(entries).map(|index| (*self.ents[index].entry).clone()).collect();
-        let report = Report { gateway: gateway_id(gateway), entries, complete: true };
-        match self.command(Command::Report(report))? {
-            Answer::Reported { .. } => Ok(()),
-            other => Err(format!("REPORT: not taken in: {other:?}")),
+        let (mut parts, mut part) = (Vec::new(), ReportPart::new(usize::MAX));
+        for entry in bits(entries).map(|index| &self.ents[index].entry) {
+            while !part.push(self.view_of(gateway), entry).expect("in memory") {
+                parts.push((std::mem::replace(&mut part, ReportPart::new(usize::MAX)), false));
+            }
         }
+        for (part, complete) in parts.into_iter().chain([(part, true)]) {
+            let report = Report { gateway: gateway_id(gateway), entries: part.into_entries(), complete };
+            match self.command(Command::Report(report))? {
+                Answer::Reported { .. } => {}
+                other => return Err(format!("REPORT: not taken in: {other:?}")),
+            }
+        }
+        Ok(())
     }
 }

@@ -106,7 +106,9 @@ impl World {
             };
             entry.facts = CommitFacts { author: self.leaf(member, parent), removes, adds };
         }
-        self.ents.push(Ent { kind, parent, author: member as u8, id, entry: Rc::new(entry) });
+        let is_ordered = self.rules.sites == 0b111 && kind == Kind::App;
+        let after = if is_ordered { self.clients[member].read & self.accepted & self.messages() } else { 0 };
+        self.ents.push(Ent { kind, parent, author: member as u8, after, id, entry: Rc::new(entry) });
         index
     }
 

@@ -41,7 +41,8 @@ impl World {
     pub fn would_insert(&self, gateway: usize, index: usize) -> bool {
         let mut tree = (*self.gateways[gateway].tree).clone();
         let entry = (*self.ents[index].entry).clone();
-        tree.insert(self.view_of(gateway), entry).expect("in memory") == Ok(true)
+        self.is_next_at(gateway, index)
+            && tree.insert(self.view_of(gateway), entry).expect("in memory") == Ok(true)
     }
 
     /// A gateway drops what is settled.
@@ -57,7 +58,11 @@ impl World {
         let known = tree_mask | self.recorded_at(*view as usize);
         let promised = if self.rules.promise { u64::from(*promised) + 1 } else { 0 };
         let entry = &self.ents[index].entry;
-        !bit(known, index) && tree.admit(self.view_of(gateway), promised, entry).expect("in memory").is_ok()
+        let is_admitted = match self.is_site(gateway) {
+            true => self.site_admits(gateway, index, promised),
+            false => tree.admit(self.view_of(gateway), promised, entry).expect("in memory").is_ok(),
+        };
+        !bit(known, index) && self.is_next_at(gateway, index) && is_admitted
     }
 
     /// What the mode machine sees.

@@ -119,8 +119,11 @@ fn one_round(world: &mut World, nonce: u8) -> Checked {
         if world.would_register(g) && (is_asked || world.gateways[g].seat != Seat::Out) {
             world.register(g)?;
         }
-        let entries = world.reportable(g);
-        world.report(g, entries)?;
+        if world.is_site(g) {
+            world.drain_all(g)?;
+        } else {
+            world.report(g, world.reportable(g))?;
+        }
     }
     if world.collecting() && (world.rules.evict || world.all_reported()) {
         world.close(nonce)?;
@@ -138,6 +141,9 @@ fn one_round(world: &mut World, nonce: u8) -> Checked {
         world.gateways[g].view = world.log.len() as u8;
         world.observe(g, true);
         let view = world.gateways[g].view;
+        if world.is_site(g) {
+            world.promise(g);
+        }
         if world.takes_part(g) && world.may_ack(g) && view > world.acked(g) {
             world.step(Act::Ack(g as u8))?;
             world.step(Act::DeliverAck(g as u8))?;

@@ -8,5 +8,6 @@ pub mod entries;
 pub mod explore;
 pub mod gateways;
 pub mod heal;
+pub mod sites;
 pub mod steps;
 pub mod world;

@@ -26,7 +26,14 @@ impl World {
             Act::Heal(g) => self.observe(g as usize, true),
             Act::Make(member, kind) => self.make_step(member as usize, kind),
             Act::Submit(_, index) => self.submitted |= 1 << index,
-            Act::Accept(member, g, index) => self.accept(member as usize, g as usize, index as usize),
+            Act::Accept(member, g, index) => {
+                if self.is_site(g as usize) {
+                    self.check_no_known_removal(g as usize, index as usize)?;
+                }
+                self.accept(member as usize, g as usize, index as usize);
+            }
+            Act::Drain(g, part) => self.drain(g as usize, part)?,
+            Act::Promise(g) => self.promise(g as usize),
             Act::Deliver(index) => {
                 if let Answer::Rejected(rejection) = self.command(self.submission(index as usize))? {
                     return Err(format!("SUBMIT: {rejection}"));
@@ -41,9 +48,13 @@ impl World {
                 self.report(g as usize, entries)?;
             }
             Act::Ack(g) => {
+                let is_site = self.is_site(g as usize);
                 let gateway = &mut self.gateways[g as usize];
-                (gateway.promised, gateway.durable) = (gateway.view, gateway.view);
-                self.acking[g as usize] = gateway.view;
+                if !is_site {
+                    gateway.promised = gateway.view;
+                }
+                gateway.durable = gateway.view;
+                self.acking[g as usize] = gateway.promised;
                 if let Seat::In(number) | Seat::Leaving(number) = gateway.seat {
                     self.acking_as[g as usize] = number;
                 }
@@ -247,8 +258,8 @@ impl World {
     }
 
     pub fn register(&mut self, g: usize) -> Checked {
-        let gateway = &mut self.gateways[g];
-        (gateway.promised, gateway.durable) = (gateway.promised.max(gateway.view), gateway.view);
+        self.promise(g);
+        let gateway = &self.gateways[g];
         let (view, heard) = (gateway.view, gateway.heard);
         let (id, position) = (gateway_id(g), u64::from(view) + 1);
         self.registering[g] = Some((view, heard));

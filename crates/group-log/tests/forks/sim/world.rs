@@ -57,6 +57,8 @@ pub struct Ent {
     pub kind: Kind,
     pub parent: u8,
     pub author: u8,
+    /// Where all gateways are sites: the accepted messages that the author of this message had read or sent.
+    pub after: Mask,
     pub id: EntryId,
     pub entry: Rc<BranchEntry>,
 }
@@ -97,6 +99,9 @@ pub struct Gateway {
     pub seat: Seat,
     /// Departures that it has heard of.
     pub heard: u8,
+    /// At a site: the entries that it had when it made its promise, and those whose report was answered.
+    pub before_promise: Mask,
+    pub sent: Mask,
 }
 
 impl Gateway {
@@ -169,6 +174,8 @@ pub struct Rules {
     pub numbers: bool,
     /// One gateway and one member lie.
     pub evil: bool,
+    /// The gateways that are sites.
+    pub sites: u8,
 }
 
 impl Rules {
@@ -187,6 +194,7 @@ impl Rules {
         leave_first: true,
         numbers: true,
         evil: false,
+        sites: 0,
     };
 }
 
@@ -252,8 +260,14 @@ impl World {
             content: create.clone(),
             facts: facts.clone(),
         };
-        let first =
-            Ent { kind: Kind::Noop, parent: OUT, author: OUT, id: root.into(), entry: Rc::new(entry) };
+        let first = Ent {
+            kind: Kind::Noop,
+            parent: OUT,
+            author: OUT,
+            after: 0,
+            id: root.into(),
+            entry: Rc::new(entry),
+        };
 
         let mut machine = ModeMachine::new(GroupKind::Demls, 0);
         machine.observe(&signals(true, false), &TIMES);
@@ -267,6 +281,8 @@ impl World {
             tree_mask: 0,
             seat: Seat::In(0),
             heard: 0,
+            before_promise: 0,
+            sent: 0,
         };
         let client = |at| Client { at, current: 0, held: 1, pending: 0, position: 0, read: 0 };
         let outside = Client { current: OUT, held: 0, ..client(0) };
@@ -308,8 +324,8 @@ impl World {
 
 impl Hash for World {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        for Ent { kind, parent, author, .. } in &self.ents {
-            (kind, parent, author).hash(hasher);
+        for Ent { kind, parent, author, after, .. } in &self.ents {
+            (kind, parent, author, after).hash(hasher);
         }
         self.log.hash(hasher);
         let state = self.cluster.state();
@@ -319,6 +335,10 @@ impl Hash for World {
             let Gateway { down, view, durable, promised, tree_mask, machine, seat, heard, .. } =
                 &self.gateways[gateway];
             (down, view, durable, promised, tree_mask, machine.mode(), seat, heard).hash(hasher);
+            if self.rules.sites != 0 {
+                let Gateway { before_promise, sent, .. } = self.gateways[gateway];
+                (before_promise, sent, self.queue(gateway)).hash(hasher);
+            }
         }
         if self.collecting() {
             for ent in &self.ents[1..] {

@@ -4,6 +4,7 @@
 mod keeping_branches;
 mod releases;
 mod removals_and_winners;
+mod sites;
 
 use group_log::fork::Answer;
 

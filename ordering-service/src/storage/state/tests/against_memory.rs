@@ -116,7 +116,10 @@ impl Pair {
 
     /// Both decide, and must say the same.
     fn both(&mut self, command: ForkCommand) {
-        let expected = Answer::from(self.memory.apply(&command));
+        let mut expected = Answer::from(self.memory.apply(&command));
+        if let (Answer::BranchesReported(reported), ForkCommand::Report(report)) = (&mut expected, &command) {
+            reported.is_unregistered = !self.memory.state().gateways.contains_key(&report.gateway);
+        }
         let mut got = self.machine.apply_one(group_command(command.clone()));
         if let Answer::Superseded(superseded) = &mut got {
             let winner = superseded.winner.take().expect("a winner");

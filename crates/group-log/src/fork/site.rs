@@ -1,0 +1,156 @@
+//! Further rules for a site: a gateway that accepts messages provisionally whether or not it reaches the cluster, perhaps for weeks.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    fork::{
+        facts::LeafId,
+        state::{BranchEntry, Recorded},
+        tree::{BranchRefusal, BranchTree},
+        view::ForkView,
+    },
+    ids::{EntryId, StateId},
+    view::ReadError,
+};
+
+/// Why a site does not accept an entry now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SiteRefusal {
+    /// The sender has to follow the log or the branch, or to make a removal, first.
+    #[error(transparent)]
+    Branch(#[from] BranchRefusal),
+    /// Somebody who could read the message was removed on another branch, which the cluster has not decided about.
+    #[error(
+        "a member was removed on another branch: remove that member here too, or wait until the site has reported that branch"
+    )]
+    RemovalPending {
+        /// The commit that made the removal.
+        commit: EntryId,
+    },
+    /// Clients keep a bounded number of states, and every commit on a branch is one more.
+    #[error(
+        "the branch has {limit} commits, its limit: only removals are accepted until the site has reported it"
+    )]
+    TooManyCommits {
+        /// The limit.
+        limit: usize,
+    },
+}
+
+/// What a site knows of a group beside its log and its branches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SiteRules {
+    /// No canonical commit that leads beyond this epoch has removed anybody.
+    pub last_removal_epoch: u64,
+    /// A branch of so many commits takes only removals.
+    pub max_commits: usize,
+}
+
+impl SiteRules {
+    /// See the fields.
+    pub fn new(last_removal_epoch: u64, max_commits: usize) -> Self {
+        Self { last_removal_epoch, max_commits }
+    }
+
+    /// [`BranchTree::admit`], and on top of it: no message is accepted that a member can read whose removal is known here.
+    pub fn admit<V: ForkView>(
+        &self,
+        tree: &BranchTree,
+        view: &V,
+        promised: u64,
+        entry: &BranchEntry,
+    ) -> Result<Result<(), SiteRefusal>, ReadError<V::Error>> {
+        if let Err(refusal) = tree.admit(view, promised, entry)? {
+            return Ok(Err(refusal.into()));
+        }
+        let id = entry.id();
+        if tree.get(&id).is_some() || view.recorded(&id)?.is_some() {
+            return Ok(Ok(()));
+        }
+        let branch = Branch::to(tree, view, &entry.parent)?;
+        if entry.is_commit() {
+            let is_refused = branch.commits.len() >= self.max_commits && entry.facts.removes.is_empty();
+            return Ok(if is_refused {
+                Err(SiteRefusal::TooManyCommits { limit: self.max_commits })
+            } else {
+                Ok(())
+            });
+        }
+        if branch.anchor_epoch < self.last_removal_epoch {
+            let refusal =
+                BranchRefusal::BelowPromise { promised: self.last_removal_epoch, got: branch.anchor_epoch };
+            return Ok(Err(refusal.into()));
+        }
+        let owed = view.fork()?.owed;
+        if !owed.is_subset(&branch.removed) {
+            return Ok(Err(BranchRefusal::RemoveFirst { owed: owed.into_iter().collect() }.into()));
+        }
+        for (commit, removal) in tree.commits() {
+            let is_elsewhere = !removal.facts.removes.is_empty() && !branch.commits.contains(commit);
+            if !is_elsewhere || view.recorded(commit)?.is_some() {
+                continue;
+            }
+            let before = Branch::to(tree, view, &removal.parent)?;
+            if before.anchor == entry.parent || before.commits.contains(&entry.parent.into()) {
+                // Unless the log has left that branch behind, the sender only has to read on.
+                if view.commit_ending(before.anchor_epoch)?.is_none() {
+                    return Ok(Err(BranchRefusal::NotALeaf { child: *commit }.into()));
+                }
+            }
+            if would_be_owed(view, removal, &branch.removed)? {
+                return Ok(Err(SiteRefusal::RemovalPending { commit: *commit }));
+            }
+        }
+        Ok(Ok(()))
+    }
+}
+
+/// Whether the group will owe a removal if this commit loses, other than of the `removed` leaves.
+fn would_be_owed<V: ForkView>(
+    view: &V,
+    commit: &BranchEntry,
+    removed: &BTreeSet<LeafId>,
+) -> Result<bool, V::Error> {
+    let Some(author) = commit.facts.author else { return Ok(false) };
+    for leaf in commit.facts.removes.iter().filter(|leaf| !removed.contains(leaf)) {
+        if view.is_member(leaf)? {
+            return view.is_member(&author);
+        }
+    }
+    Ok(false)
+}
+
+/// The way from the log to a state.
+struct Branch {
+    /// The last state on it that the log records.
+    anchor: StateId,
+    /// Epoch of the last canonical state on it.
+    anchor_epoch: u64,
+    /// The commits after the anchor, and whom they remove.
+    commits: BTreeSet<EntryId>,
+    removed: BTreeSet<LeafId>,
+}
+
+impl Branch {
+    fn to<V: ForkView>(tree: &BranchTree, view: &V, state: &StateId) -> Result<Self, ReadError<V::Error>> {
+        let (mut anchor, mut commits, mut removed) = (*state, BTreeSet::new(), BTreeSet::new());
+        loop {
+            let anchor_epoch = match view.recorded(&anchor.into())? {
+                Some(Recorded::Canonical { epoch, .. }) => epoch,
+                Some(Recorded::Dead(dead)) => dead.anchor_epoch,
+                None => {
+                    let commit = tree
+                        .get(&anchor.into())
+                        .ok_or(ReadError::Missing { what: "a commit of a branch" })?;
+                    commits.insert(anchor.into());
+                    removed.extend(&commit.facts.removes);
+                    anchor = commit.parent;
+                    continue;
+                }
+            };
+            return Ok(Self { anchor, anchor_epoch, commits, removed });
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! A site's line: one connection, to one node, which passes commands on to the leaders.
+
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicU32, Ordering},
+};
+
+use bytes::Bytes;
+use concordat_proto::ordering::v1::{QuorumState, StagePieceRequest};
+use service_kit::{backoff::Backoff, rng::Randomness};
+use sha2::{Digest, Sha256};
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::Streaming;
+
+use super::{
+    pacer::Pacer,
+    pool::{OrderingNode, Pool, QuorumWatch},
+};
+use crate::limits::{RECONNECT_PAUSE, SITE_NO_QUORUM_MAX, SITE_RECONNECT_PAUSE_MAX};
+
+/// What a site knows of its line.
+pub(crate) struct Uplink {
+    pub(crate) outbound: Pacer,
+    pub(crate) inbound: Pacer,
+    /// `u32::MAX` until a node has said it.
+    max_away_hours: AtomicU32,
+}
+
+impl Uplink {
+    pub(super) fn new() -> Self {
+        Self { outbound: Pacer::new(), inbound: Pacer::new(), max_away_hours: u32::MAX.into() }
+    }
+
+    /// The longest lease that the node honours, once it has said so.
+    pub(crate) fn max_away_hours(&self) -> Option<u32> {
+        Some(self.max_away_hours.load(Ordering::Relaxed)).filter(|hours| *hours != u32::MAX)
+    }
+
+    /// Uploads those pieces of a command that the node lacks, and returns the command's digest; `None` if the line fails.
+    pub(super) async fn stage(
+        &self,
+        node: &OrderingNode,
+        command: &Bytes,
+        takes_turns: bool,
+    ) -> Option<Bytes> {
+        let digest = Bytes::copy_from_slice(&Sha256::digest(command));
+        let (mut client, mut staged) = (node.client.clone(), None::<usize>);
+        while staged != Some(command.len()) {
+            let turn = match staged {
+                Some(_) if takes_turns => self.outbound.turn(usize::MAX).await,
+                _ => self.outbound.out_of_turn(),
+            };
+            // The first request is empty: it asks what an earlier attempt has left.
+            let piece =
+                staged.map(|from| command.slice(from..command.len().min(from + self.outbound.window())));
+            let (offset, piece) = (staged.unwrap_or(0), piece.unwrap_or_default());
+            let (bytes, request) =
+                (piece.len(), StagePieceRequest { digest: digest.clone(), offset: offset as u64, piece });
+            let now =
+                usize::try_from(client.stage_piece(request).await.ok()?.into_inner().staged_bytes).ok()?;
+            turn.answered(bytes);
+            if now > command.len() || staged.is_some_and(|before| now <= before) {
+                return None;
+            }
+            staged = Some(now);
+        }
+        Some(digest)
+    }
+}
+
+/// Keeps one node in the pool, for as long as the pool lives.
+pub(super) async fn keep_connected(pool: Weak<Pool>, addresses: Vec<String>, rng: Randomness) {
+    let mut backoff = Backoff::new(RECONNECT_PAUSE, SITE_RECONNECT_PAUSE_MAX);
+    // The node that served last has the pieces of an interrupted upload, so it is tried before each other one.
+    let (mut home, mut distance) = (0, 0);
+    loop {
+        let began = Instant::now();
+        distance = distance % addresses.len().saturating_sub(1).max(1) + 1;
+        let other = (home + distance) % addresses.len();
+        let mut found = connect(&pool, &addresses[home]).await;
+        if found.is_none()
+            && other != home
+            && let Some(elsewhere) = connect(&pool, &addresses[other]).await
+        {
+            // The line may have come back between the two attempts.
+            found = connect(&pool, &addresses[home]).await;
+            if found.is_none() {
+                (found, home) = (Some(elsewhere), other);
+            }
+        }
+        if let Some(connection) = found {
+            let (address, since) = (connection.node.address.clone(), Instant::now());
+            if connection.serve(&pool).await == Ended::Useless {
+                home = (home + 1) % addresses.len();
+            }
+            let Some(pool) = pool.upgrade() else { return };
+            pool.disconnect(&address);
+            tracing::warn!(node = address, "the line to the cluster is down");
+            if since.elapsed() > SITE_RECONNECT_PAUSE_MAX {
+                backoff.reset();
+            }
+        }
+        sleep_until(began + backoff.next_delay(&rng)).await;
+    }
+}
+
+struct Connection {
+    node: Arc<OrderingNode>,
+    watch: QuorumWatch,
+    states: Streaming<QuorumState>,
+}
+
+#[derive(PartialEq, Eq)]
+enum Ended {
+    Broken,
+    /// The node has no quorum, or belongs to another cluster.
+    Useless,
+}
+
+async fn connect(pool: &Weak<Pool>, address: &str) -> Option<Connection> {
+    let (node, watch) = pool.upgrade()?.unlisted_node(address)?;
+    let states = watch.open().await?.into_inner();
+    Some(Connection { node, watch, states })
+}
+
+impl Connection {
+    async fn serve(self, pool: &Weak<Pool>) -> Ended {
+        let Self { node, watch, mut states } = self;
+        let listening = async {
+            let mut useless_since = None::<Instant>;
+            loop {
+                let left = useless_since.map(|since| SITE_NO_QUORUM_MAX.saturating_sub(since.elapsed()));
+                // Otherwise the connection ends this, when it falls silent.
+                let Ok(state) = timeout(left.unwrap_or(std::time::Duration::MAX), states.message()).await
+                else {
+                    return Ended::Useless;
+                };
+                let (Ok(Some(state)), Some(pool)) = (state, pool.upgrade()) else { return Ended::Broken };
+                let has_quorum =
+                    !state.shards.is_empty() && state.shards.iter().all(|shard| shard.has_quorum);
+                let max_away_hours = state.max_away_hours;
+                let is_usable = pool.binding.report(&node.address, &state, Instant::now());
+                if is_usable && let Some(uplink) = &pool.uplink {
+                    uplink.max_away_hours.store(max_away_hours, Ordering::Relaxed);
+                    if pool.list(&node) {
+                        tracing::info!(node = node.address, "the line to the cluster is up");
+                    }
+                    pool.board().report(&node.address, state, Instant::now());
+                }
+                // With one address there is no other node to try.
+                let stays = (is_usable && has_quorum) || pool.configured.len() == 1;
+                useless_since = (!stays).then(|| useless_since.unwrap_or_else(Instant::now));
+            }
+        };
+        tokio::select! {
+            ended = listening => ended,
+            () = watch.check_in() => Ended::Broken,
+        }
+    }
+}

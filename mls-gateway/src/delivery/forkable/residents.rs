@@ -1,0 +1,111 @@
+//! A site registers for all DeMLS groups of the clients that it sees, since the line may be down when one of them is needed.
+
+use std::{collections::BTreeSet, num::NonZeroUsize, sync::Arc};
+
+use concordat_proto::log::v1::GroupKind;
+use group_log::{ClientId, GroupId};
+use lru::LruCache;
+use parking_lot::Mutex;
+use service_kit::cache::growing_cache;
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    delivery::group_id,
+    demls::Registry,
+    error::GatewayError,
+    limits::{
+        DEMLS_GROUPS_INVITED_MAX, DIRECTORY_SHARD, LISTED_GROUPS_MAX, RESIDENT_GROUPS_MAX, RESIDENT_INTERVAL,
+        RESIDENTS_MAX, SITE_POLL_INTERVAL,
+    },
+};
+
+/// The clients that were seen lately.
+#[derive(Clone)]
+pub(crate) struct Residents(Arc<Mutex<LruCache<ClientId, Resident>>>);
+
+struct Resident {
+    /// When its groups are looked at again.
+    due: Instant,
+    /// Groups that it has left. To find that out again would download their logs again.
+    left: BTreeSet<GroupId>,
+}
+
+impl Default for Residents {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(growing_cache(
+            const { NonZeroUsize::new(RESIDENTS_MAX).expect("the bound is not zero") },
+        ))))
+    }
+}
+
+impl Residents {
+    /// A client has called: its groups are looked at in the background, once a day.
+    pub(super) fn saw(&self, registry: &Arc<Registry>, client: &ClientId) {
+        let paths = registry.paths();
+        if paths.cluster.uplink().is_none() || !paths.is_direct(DIRECTORY_SHARD) {
+            return;
+        }
+        let (mut residents, now) = (self.0.lock(), Instant::now());
+        let resident =
+            residents.get_or_insert_mut(client.clone(), || Resident { due: now, left: BTreeSet::new() });
+        if now < resident.due {
+            return;
+        }
+        resident.due = now + RESIDENT_INTERVAL;
+        let (this, registry, client, mut left) =
+            (self.clone(), Arc::downgrade(registry), client.clone(), resident.left.clone());
+        tokio::spawn(async move {
+            let Some(registry) = registry.upgrade() else { return };
+            let held = timeout(SITE_POLL_INTERVAL, hold_groups(&registry, &client, &mut left)).await;
+            if let Some(resident) = this.0.lock().peek_mut(&client) {
+                resident.left = left;
+                if !matches!(held, Ok(Ok(()))) {
+                    resident.due = Instant::now() + SITE_POLL_INTERVAL;
+                }
+            }
+        });
+    }
+}
+
+async fn hold_groups(
+    registry: &Registry,
+    client: &ClientId,
+    left: &mut BTreeSet<GroupId>,
+) -> Result<(), GatewayError> {
+    let mut after = None;
+    for _ in 0..RESIDENT_GROUPS_MAX.div_ceil(LISTED_GROUPS_MAX as usize) {
+        let page = registry.paths().cluster.reader.groups(client, after, LISTED_GROUPS_MAX, false).await?;
+        for listed in &page {
+            let id = group_id(&listed.group_id)?;
+            let has_room = registry.get(&id).is_some() || registry.len() < DEMLS_GROUPS_INVITED_MAX;
+            match has_room && !left.contains(&id) {
+                false => {}
+                true => match hold_group(registry, client, &id).await {
+                    Ok(true) => {}
+                    Err(error) if !error.is_deleted() => return Err(error),
+                    Ok(false) | Err(_) => _ = left.insert(id),
+                },
+            }
+        }
+        after = page.last().cloned();
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether it is a DeMLS group of which the client is a member.
+async fn hold_group(registry: &Registry, client: &ClientId, id: &GroupId) -> Result<bool, GatewayError> {
+    if registry.kind(id).await? != GroupKind::Demls {
+        return Ok(false);
+    }
+    let group = registry.open(id).await?;
+    // The group holds the sender.
+    let _ = group.live().wait_for(|live| *live).await;
+    let is_member = group.is_member(client).await?;
+    if is_member {
+        registry.used(id, None).await?;
+    }
+    Ok(is_member)
+}

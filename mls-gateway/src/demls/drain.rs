@@ -1,0 +1,283 @@
+//! Reports a group's queue to the cluster: in the order of arrival, one part at a time, and each part until it is answered.
+//!
+//! A site reports its handshakes apart from that, and at once. So a removal does not wait behind a month of messages, and the cluster decides
+//! about a branch before its messages come.
+
+use std::sync::Arc;
+
+use concordat_proto::{
+    convert::GroupCommand,
+    ordering::v1::{self as wire, command},
+};
+use group_log::{
+    fork::{BranchEntry, Command, Mode, Report, ReportPart},
+    limits::MAX_REPORT_BYTES,
+};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    group::Group,
+    path::Paths,
+    reporting::unexpected,
+    status::Status,
+    store::{Seat, StoreError},
+};
+use crate::{
+    cluster::{Final, Uplink},
+    error::GatewayError,
+    limits::{PART_BYTES_MIN, PART_TIME, REPORT_PAUSE},
+    metrics,
+};
+
+/// Runs for as long as the group is held.
+pub(super) async fn drain(group: Arc<Group>, paths: Arc<Paths>, status: Arc<Status>) {
+    let lane = |is_for_handshakes| Lane {
+        group: &group,
+        paths: &paths,
+        status: &status,
+        is_for_handshakes,
+        waiting: None,
+    };
+    if group.is_site() {
+        tokio::join!(lane(true).run(), lane(false).run());
+    } else {
+        lane(false).run().await;
+    }
+}
+
+struct Lane<'a> {
+    group: &'a Group,
+    paths: &'a Paths,
+    status: &'a Status,
+    is_for_handshakes: bool,
+    /// While a neighbour is expected to report: the oldest entry of the queue, and since when it has been that.
+    waiting: Option<(u64, Instant)>,
+}
+
+enum Step {
+    /// A part was answered.
+    Sent,
+    /// Nothing is to be sent before something changes, or before this time.
+    Idle(Option<Instant>),
+}
+
+impl Lane<'_> {
+    async fn run(mut self) {
+        let (group, paths) = (self.group, self.paths);
+        let (mut direct, mut reach, mut modes) =
+            (paths.direct_changes(), paths.relay.changes(), group.modes());
+        loop {
+            let wake = group.wake.notified();
+            direct.borrow_and_update();
+            reach.borrow_and_update();
+            let is_up = *modes.borrow_and_update() != Mode::Forked && paths.reaches_quorum(group.shard);
+            let step = match (is_up, self.is_for_handshakes) {
+                (false, _) => {
+                    self.waiting = None;
+                    Ok(Step::Idle(None))
+                }
+                (true, true) => self.report_handshakes().await,
+                (true, false) => self.report_in_order().await,
+            };
+            let until = match step {
+                Ok(Step::Sent) => continue,
+                Ok(Step::Idle(until)) => until,
+                Err(error) => {
+                    tracing::debug!(%error, "a report has failed");
+                    let is_costly = group.is_site() && matches!(error, GatewayError::Refused(_));
+                    sleep(if is_costly { PART_TIME } else { REPORT_PAUSE }).await;
+                    continue;
+                }
+            };
+            tokio::select! {
+                () = wake => {}
+                changed = direct.changed() => if changed.is_err() { return },
+                changed = reach.changed() => if changed.is_err() { return },
+                _ = modes.changed() => {}
+                () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => {}
+            }
+        }
+    }
+
+    /// The line, if this is a site that reaches the quorum by itself.
+    fn uplink(&self) -> Option<&Uplink> {
+        self.paths.cluster.uplink().filter(|_| self.paths.is_direct(self.group.shard))
+    }
+
+    fn part_bytes(&self) -> usize {
+        match self.uplink() {
+            Some(uplink) => uplink.outbound.window(),
+            None if self.group.is_site() => PART_BYTES_MIN,
+            None => MAX_REPORT_BYTES,
+        }
+    }
+
+    /// Sends the next handshakes; or an empty report if the cluster may be waiting for one.
+    async fn report_handshakes(&self) -> Result<Step, GatewayError> {
+        let (mut part, mut next, mut is_all) = (ReportPart::new(self.part_bytes()), None, true);
+        {
+            let core = self.group.core.lock().await;
+            for (arrival, id) in core.backlog.unsent_handshakes() {
+                let entry = core
+                    .tree
+                    .get(&id)
+                    .ok_or_else(|| StoreError::damaged("the branches", "a handshake is missing"))?;
+                is_all = part.push(&self.group.rows, entry)?;
+                if !is_all {
+                    break;
+                }
+                next = Some(arrival + 1);
+            }
+        }
+        let Some(next) = next else { return self.report_nothing().await };
+        let (bytes, turn) = (part.bytes(), self.uplink().map(|uplink| uplink.outbound.out_of_turn()));
+        self.send(&self.command(part.into_entries(), is_all)).await?;
+        if let Some(turn) = turn {
+            turn.answered(bytes);
+        }
+        self.group.core.lock().await.backlog.handshakes_sent = next;
+        self.group.wake.notify_waiters();
+        Ok(Step::Sent)
+    }
+
+    /// Tells the cluster not to wait for this gateway, once after every partition.
+    async fn report_nothing(&self) -> Result<Step, GatewayError> {
+        let mut core = self.group.core.lock().await;
+        if core.promise.seat == Seat::Out || std::mem::replace(&mut core.reported, true) {
+            return Ok(Step::Idle(None));
+        }
+        drop(core);
+        let sent = self.send(&self.command(Vec::new(), true)).await;
+        if sent.is_err() {
+            self.group.core.lock().await.reported = false;
+        }
+        sent.map(|()| Step::Sent)
+    }
+
+    /// Sends the next part of the queue.
+    async fn report_in_order(&mut self) -> Result<Step, GatewayError> {
+        let group = self.group;
+        let (unsent, front, bytes) = {
+            let backlog = &group.core.lock().await.backlog;
+            (backlog.unsent(), backlog.front, backlog.bytes as usize)
+        };
+        let Some(from) = unsent else {
+            self.waiting = None;
+            return if group.is_site() { Ok(Step::Idle(None)) } else { self.report_nothing().await };
+        };
+        if let Some(until) = self.wait_for_neighbour(front) {
+            return Ok(Step::Idle(Some(until)));
+        }
+        let turn = match self.uplink() {
+            Some(uplink) => Some(uplink.outbound.turn(bytes).await),
+            None => None,
+        };
+        let (max_bytes, built) = (self.part_bytes(), self.next_part(from).await);
+        let (part, next, is_all) = match built {
+            Ok((part, next, is_all)) if next > from => (part, next, is_all),
+            // The handshake at the front goes first, in its own lane.
+            nothing => {
+                turn.into_iter().for_each(|turn| turn.unused());
+                return nothing.map(|_| Step::Idle(None)).map_err(Into::into);
+            }
+        };
+        let bytes = part.bytes();
+        let command = self.command(part.into_entries(), is_all);
+        match turn {
+            Some(turn) if bytes == 0 => turn.unused(),
+            None if bytes == 0 => {}
+            Some(turn) if bytes > max_bytes + PART_BYTES_MIN => {
+                turn.unused();
+                self.paths.cluster.router.stage(&command).await?;
+                self.send(&command).await?;
+            }
+            turn => {
+                self.send(&command).await?;
+                turn.into_iter().for_each(|turn| turn.answered(bytes));
+            }
+        }
+        let mut core = group.core.lock().await;
+        if !core.gone {
+            group.rows.set_sent(next)?;
+        }
+        core.backlog.sent = next;
+        drop(core);
+        group.wake.notify_waiters();
+        Ok(Step::Sent)
+    }
+
+    /// The part that begins at the arrival number `from`, where the next one begins, and whether the cluster need not wait for more.
+    async fn next_part(&self, from: u64) -> Result<(ReportPart, u64, bool), StoreError> {
+        let (group, mut part) = (self.group, ReportPart::new(self.part_bytes()));
+        let (from, end, is_site_complete) = {
+            let backlog = &group.core.lock().await.backlog;
+            let from = from.max(backlog.front);
+            // A site's message waits until the log has the handshakes before it. In a collection, a later one could overtake it.
+            let undecided = backlog.handshakes.range(from..).next().filter(|_| group.is_site());
+            let end = undecided.map_or(backlog.next, |(arrival, _)| *arrival);
+            // Messages do not change which branch wins.
+            (from, end, group.is_site().then(|| backlog.unsent_handshakes().next().is_none()))
+        };
+        for queued in group.rows.queue(from) {
+            let queued = queued?;
+            if queued.arrival >= end {
+                break;
+            }
+            if !part.push(&group.rows, &queued.entry)? {
+                return Ok((part, queued.arrival, is_site_complete.unwrap_or(false)));
+            }
+        }
+        Ok((part, end, is_site_complete.unwrap_or(true)))
+    }
+
+    /// Of the gateways of a site only one sends a message over the line. Returns until when another one is waited for.
+    fn wait_for_neighbour(&mut self, front: u64) -> Option<Instant> {
+        let wait = self.paths.relay.wait_for_reporter(self.group, self.paths.is_direct(self.group.shard))?;
+        let now = Instant::now();
+        let since = match self.waiting {
+            // Once it has taken over, this gateway goes on until it has sent everything.
+            Some((u64::MAX, _)) => return None,
+            Some((oldest, since)) if oldest == front => since,
+            _ => now,
+        };
+        let is_waiting = now < since + wait;
+        self.waiting = Some((if is_waiting { front } else { u64::MAX }, since));
+        is_waiting.then_some(since + wait)
+    }
+
+    fn command(&self, entries: Vec<BranchEntry>, complete: bool) -> wire::Command {
+        // An upload is resumed by the digest of its bytes, so nothing that changes between two attempts goes with a large entry.
+        let is_large = self.group.is_site() && matches!(&entries[..], [only] if only.size() > PART_BYTES_MIN);
+        let complete = complete && (!is_large || self.is_for_handshakes);
+        let report = Report { gateway: self.group.rows.store().gateway_id(), entries, complete };
+        let mut command = wire::Command::from(GroupCommand {
+            group_id: self.group.id.clone(),
+            command: Command::Report(report),
+        });
+        if let Some(command::Command::ReportBranches(report)) = &mut command.command {
+            report.site = self.status.for_cluster().filter(|_| !is_large);
+        }
+        command
+    }
+
+    async fn send(&self, command: &wire::Command) -> Result<(), GatewayError> {
+        let seat = self.group.core.lock().await.promise.seat;
+        match self.paths.submit(self.group.shard, command).await? {
+            Final::BranchesReported(reported) => {
+                metrics::reported(reported.new_entries);
+                let mut core = self.group.core.lock().await;
+                // Unless the answer is older than the registration.
+                if reported.is_unregistered && matches!(seat, Seat::In(_)) && core.promise.seat == seat {
+                    core.is_evicted = true;
+                    self.group.wake.notify_waiters();
+                }
+                Ok(())
+            }
+            Final::Refused(refused) => {
+                tracing::warn!(words = refused.message, "the cluster refuses a report; it is sent again");
+                Err(GatewayError::Refused(refused))
+            }
+            other => unexpected(other),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Writes the log at a site, where a node leaves out what the site has on its disk, and what is too large to send at once.
+
+use std::collections::BTreeMap;
+
+use concordat_proto::{convert, log::v1 as pb};
+use group_log::{EntryId, EntryKind, fork::BranchEntry};
+
+use super::{group::Group, relay::named, store::StoredEntry};
+use crate::{cluster::Resumable, error::GatewayError};
+
+/// Completes these entries and appends them. Each is appended before the line is waited for again, so a cut loses nothing.
+pub(super) async fn write(
+    group: &Group,
+    line: &Resumable<'_>,
+    entries: Vec<pb::Entry>,
+) -> Result<(), GatewayError> {
+    let omitted = entries.iter().map(omitted_message).collect::<Result<Vec<_>, _>>()?;
+    let mut writer = Writer { group, line, ready: Vec::new(), fetched: BTreeMap::new() };
+    for (index, mut entry) in entries.into_iter().enumerate() {
+        match (entry.omitted.take(), omitted[index]) {
+            (_, Some(id)) => {
+                let message = writer.body(id, omitted[index..].iter().flatten().copied()).await?;
+                (entry.state_id, entry.content) = (message.parent.to_bytes(), Some(message.content.into()));
+            }
+            (Some(_), None) => {
+                writer.flush().await?;
+                entry = line.entry(&group.id, entry.seq).await?;
+            }
+            (None, None) => {}
+        }
+        let (names, mut bodies) = (named(&entry)?, Vec::new());
+        for (index, id) in names.iter().enumerate() {
+            bodies.push(writer.body(*id, names[index..].iter().copied()).await?.into());
+        }
+        writer.ready.push(StoredEntry { entry, bodies });
+    }
+    writer.flush().await
+}
+
+fn omitted_message(entry: &pb::Entry) -> Result<Option<EntryId>, GatewayError> {
+    let id = entry.omitted.as_ref().map(|omitted| &omitted.branch_entry_id).filter(|id| !id.is_empty());
+    id.map(|id| convert::entry_id("branch_entry_id", id)).transpose().map_err(GatewayError::bad_wire)
+}
+
+struct Writer<'a> {
+    group: &'a Group,
+    line: &'a Resumable<'a>,
+    /// Complete, and not appended yet.
+    ready: Vec<StoredEntry>,
+    /// The rest of the last page that was read.
+    fetched: BTreeMap<EntryId, BranchEntry>,
+}
+
+impl Writer<'_> {
+    async fn flush(&mut self) -> Result<(), GatewayError> {
+        if !self.ready.is_empty() {
+            self.group.append(&std::mem::take(&mut self.ready)).await?;
+        }
+        Ok(())
+    }
+
+    /// Not a handshake: the id does not cover its facts, and those in the log count.
+    fn own_message(&self, id: &EntryId) -> Result<Option<BranchEntry>, GatewayError> {
+        Ok(self.group.rows.queued(id)?.filter(|entry| entry.content.kind() == EntryKind::Application))
+    }
+
+    /// The entry with this id: from the disk, or from the node together with the next of the `upcoming` ones.
+    async fn body(
+        &mut self,
+        id: EntryId,
+        upcoming: impl Iterator<Item = EntryId>,
+    ) -> Result<BranchEntry, GatewayError> {
+        if let Some(entry) =
+            self.fetched.remove(&id).map_or_else(|| self.own_message(&id), |entry| Ok(Some(entry)))?
+        {
+            return Ok(entry);
+        }
+        self.flush().await?;
+        let mut lacking = Vec::new();
+        for next in upcoming {
+            if next == id || self.own_message(&next)?.is_none() {
+                lacking.push(next);
+            }
+        }
+        for entry in self.line.branch_entries(&self.group.id, &lacking).await? {
+            let entry = BranchEntry::try_from(entry).map_err(GatewayError::bad_wire)?;
+            self.fetched.insert(entry.id(), entry);
+        }
+        self.fetched
+            .remove(&id)
+            .ok_or_else(|| GatewayError::Unreachable("entries of a branch are missing".into()))
+    }
+}

@@ -1,0 +1,203 @@
+//! What operators see of a gateway's backlog and of a site's lease: `/status`, metrics and warnings.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use concordat_proto::ordering::v1::SiteStatus;
+use parking_lot::Mutex;
+use serde::Serialize;
+use service_kit::clock::{SharedClock, ticker};
+use tokio::time::Instant;
+
+use super::{registry::Registry, store::Contact};
+use crate::{
+    limits::{
+        CONTACT_NOTE_INTERVAL, DIRECTORY_SHARD, SITE_STATUS_PAUSE, SITE_STATUS_REPEAT, STATUS_INTERVAL,
+    },
+    metrics,
+};
+
+/// When the first of a gateway's certificates expires, in seconds since 1970.
+pub type CertificateExpiry = Arc<dyn Fn() -> u64 + Send + Sync>;
+
+/// The body of `/status`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct Snapshot {
+    /// As `admin gateways` shows it.
+    pub gateway_id: String,
+    /// Entries that the log does not record yet, in all groups.
+    pub backlog_entries: u64,
+    pub backlog_bytes: u64,
+    /// Of the oldest one.
+    pub backlog_age_seconds: u64,
+    #[serde(flatten)]
+    pub site: Option<SiteSnapshot>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct SiteSnapshot {
+    pub line_up: bool,
+    /// At the rate that was measured last, if one was.
+    pub backlog_drain_seconds: Option<u64>,
+    /// What the site asks for, or less if the nodes cap it.
+    pub lease_seconds: u64,
+    pub lease_remaining_seconds: u64,
+    pub certificate_remaining_seconds: Option<u64>,
+    pub warnings: Vec<&'static str>,
+}
+
+/// The newest [`Snapshot`].
+pub(crate) struct Status {
+    away: Option<Duration>,
+    latest: Mutex<Snapshot>,
+}
+
+impl Status {
+    pub(super) fn new(away: Option<Duration>) -> Arc<Self> {
+        Arc::new(Self { away, latest: Mutex::default() })
+    }
+
+    pub(crate) fn json(&self) -> String {
+        serde_json::to_string_pretty(&*self.latest.lock()).unwrap_or_default() + "\n"
+    }
+
+    /// What a site sends with its reports and registrations.
+    pub(super) fn for_cluster(&self) -> Option<SiteStatus> {
+        let away_hours = u32::try_from(self.away?.as_secs().div_ceil(3600)).unwrap_or(u32::MAX);
+        Some(SiteStatus { away_hours, backlog_entries: self.latest.lock().backlog_entries })
+    }
+}
+
+/// Keeps the status up to date, for as long as there is a registry.
+pub(crate) async fn watch(
+    registry: Weak<Registry>,
+    clock: SharedClock,
+    certificate: Option<CertificateExpiry>,
+) {
+    let mut ticks = ticker(STATUS_INTERVAL);
+    let mut contact = registry.upgrade().and_then(|registry| registry.store().contact().ok().flatten());
+    let (mut noted, mut told, mut warned) =
+        (None::<Instant>, (0, Instant::now()), (Vec::new(), Instant::now()));
+    loop {
+        ticks.tick().await;
+        let Some(registry) = registry.upgrade() else { return };
+        let (now_ms, status) = (clock.now_ms(), registry.status());
+        let mut snapshot = backlog(&registry, now_ms).await;
+        if let (Some(away), Some(uplink)) = (status.away, registry.paths().cluster.uplink()) {
+            let line_up = registry.paths().is_direct(DIRECTORY_SHARD);
+            if let Some(max_away_hours) = uplink.max_away_hours().filter(|_| line_up) {
+                let now = *contact.insert(Contact { at_ms: now_ms, max_away_hours });
+                if noted.is_none_or(|at| at.elapsed() >= CONTACT_NOTE_INTERVAL)
+                    && registry.store().set_contact(now).is_ok()
+                {
+                    noted = Some(Instant::now());
+                }
+            }
+            let site = SiteSnapshot {
+                line_up,
+                backlog_drain_seconds: uplink
+                    .outbound
+                    .rate()
+                    .map(|rate| (snapshot.backlog_bytes as f64 / rate) as u64),
+                ..lease(away, contact, now_ms, certificate.as_ref().map(|expiry| expiry()))
+            };
+            if site.warnings != warned.0 || warned.1.elapsed() >= SITE_STATUS_REPEAT {
+                site.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+                warned = (site.warnings.clone(), Instant::now());
+            }
+            snapshot.site = Some(site);
+        }
+        metrics::status(&snapshot);
+        let (entries, is_up) =
+            (snapshot.backlog_entries, snapshot.site.as_ref().is_some_and(|site| site.line_up));
+        *status.latest.lock() = snapshot;
+        // The last part of a backlog cannot say that it was the last.
+        let pause = if entries == told.0 { SITE_STATUS_REPEAT } else { SITE_STATUS_PAUSE };
+        if is_up && told.1.elapsed() >= pause {
+            told = (entries, Instant::now());
+            for group in registry.all() {
+                if group.may_fork().await {
+                    group.report_again().await;
+                    break;
+                }
+            }
+        }
+    }
+}
+
+async fn backlog(registry: &Registry, now_ms: u64) -> Snapshot {
+    let gateway_id = format!("{:032x}", u128::from_be_bytes(registry.store().gateway_id().0));
+    let mut snapshot = Snapshot { gateway_id, ..Snapshot::default() };
+    for group in registry.unsettled().into_values() {
+        let backlog = &group.core.lock().await.backlog;
+        snapshot.backlog_entries += backlog.entries;
+        snapshot.backlog_bytes += backlog.bytes;
+        let age = backlog.front_ms.filter(|at| *at > 0).map_or(0, |at| now_ms.saturating_sub(at) / 1000);
+        snapshot.backlog_age_seconds = snapshot.backlog_age_seconds.max(age);
+    }
+    snapshot
+}
+
+/// How much of the lease and of the certificates is left.
+fn lease(
+    away: Duration,
+    contact: Option<Contact>,
+    now_ms: u64,
+    certificate_expiry: Option<u64>,
+) -> SiteSnapshot {
+    let granted = contact.map_or(u64::MAX, |contact| u64::from(contact.max_away_hours) * 3600);
+    let lease = away.as_secs().min(granted);
+    let remaining =
+        lease.saturating_sub(contact.map_or(0, |contact| now_ms.saturating_sub(contact.at_ms) / 1000));
+    let certificate = certificate_expiry.map(|at| at.saturating_sub(now_ms / 1000));
+    let warnings = [
+        (
+            lease < away.as_secs(),
+            "the nodes grant a shorter lease than --away-days asks for: raise their --max-away-days",
+        ),
+        (
+            remaining == 0,
+            "the lease has run out: messages may arrive only when their authors' clients next run",
+        ),
+        (
+            remaining > 0 && remaining < lease / 4,
+            "less than a quarter of the lease is left: connect this site to its cluster",
+        ),
+        (
+            certificate.is_some_and(|left| left < remaining),
+            "a certificate of this gateway expires before the lease does: renew it",
+        ),
+    ];
+    SiteSnapshot {
+        line_up: false,
+        backlog_drain_seconds: None,
+        lease_seconds: lease,
+        lease_remaining_seconds: remaining,
+        certificate_remaining_seconds: certificate,
+        warnings: warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning)).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 86_400;
+
+    #[test]
+    fn a_site_is_warned_before_its_lease_or_its_certificate_runs_out() {
+        let on_day = |day: u64, cap_days: u32, certificate_days: u64| {
+            let contact = Some(Contact { at_ms: 0, max_away_hours: cap_days * 24 });
+            let site =
+                lease(Duration::from_secs(45 * DAY), contact, day * DAY * 1000, Some(certificate_days * DAY));
+            (site.lease_remaining_seconds / DAY, site.warnings.concat())
+        };
+        assert_eq!(on_day(30, 90, 400), (15, String::new()));
+        assert!(matches!(on_day(35, 90, 400), (10, warning) if warning.contains("quarter")));
+        assert!(matches!(on_day(50, 90, 400), (0, warning) if warning.contains("has run out")));
+        assert!(matches!(on_day(0, 20, 400), (20, warning) if warning.contains("--max-away-days")));
+        assert!(matches!(on_day(0, 90, 30), (45, warning) if warning.contains("certificate")));
+    }
+}
