@@ -10,13 +10,14 @@ use concordat_proto::{
 use futures::{StreamExt, channel::mpsc, stream};
 use group_log::{ClientId, GroupId};
 use parking_lot::Mutex;
+use tokio::time::sleep;
 use tonic::Status;
 
 use super::{Answers, Api, subscribe::Who};
 use crate::{
     cluster::{Final, FollowGuard, InboxSink},
     error::GatewayError,
-    limits::{INBOX_BATCHES_MAX, SHARDS_MAX},
+    limits::{INBOX_BATCHES_MAX, RETRY_PAUSE_MAX, SHARDS_MAX},
     metrics,
 };
 
@@ -46,8 +47,11 @@ impl Inbox {
             if self.is_behind {
                 let reading = self.who.api.cluster.reader.inbox(&self.who.client, cursor(&self.places));
                 let found = match Box::pin(reading).await {
-                    // It has tried for a while, and goes on for as long as somebody waits.
-                    Err(GatewayError::Unreachable(_)) => continue,
+                    // It goes on for as long as somebody waits. At a site whose line is down the read fails at once.
+                    Err(GatewayError::Unreachable(_)) => {
+                        sleep(RETRY_PAUSE_MAX).await;
+                        continue;
+                    }
                     found => found?,
                 };
                 self.is_behind = !found.is_empty();
