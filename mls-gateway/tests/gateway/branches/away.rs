@@ -126,7 +126,7 @@ async fn a_large_message_crosses_the_line_in_pieces_in_both_directions() {
     let mut voyage = Voyage::begin(Some(LEASE)).await;
     let outbound = voyage.say(&"a".repeat(900_000));
     provisional(submit(&mut voyage.aboard(), outbound.clone()).await);
-    assert_eq!(messages_at(&voyage.shore, 1).await, [outbound.message.clone()]);
+    assert_eq!(messages_at(&voyage.shore, 1).await, std::slice::from_ref(&outbound.message));
     let inbound = made_in(&voyage.state, voyage.bob.say(&"b".repeat(900_000)));
     accepted(submit(&mut voyage.shore.client(b"bob"), inbound.clone()).await);
     assert_eq!(messages_at(&voyage.ship, 2).await, [outbound.message, inbound.message]);
