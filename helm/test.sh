@@ -34,7 +34,7 @@ if has python "whether defaults.json says what values.yaml says"; then
 fi
 
 if has helm "lint, templates, refusals"; then
-  for values in tests/good/*.yaml concordat/values-sites.yaml; do
+  for values in tests/good/*.yaml concordat/values-*.yaml; do
     helm lint --quiet --strict --kube-version "$kubernetes" concordat -f "$values" >"$work/lint" || fail "lint with $values: $(<"$work/lint")"
     for when in install upgrade; do
       flags=(-f "$values")

@@ -1,4 +1,5 @@
-# One release is the nodes and gateways of one site. values.schema.json checks every value; docs/operations.md explains how to run it.
+# One release is the nodes and gateways of one site, or its gateways alone (values-ship.yaml).
+# values.schema.json checks every value; docs/operations.md explains how to run it.
 
 image:
   repository: concordat
@@ -25,6 +26,8 @@ serviceAccount:
 
 # The ordering nodes, which run Raft. An odd number; five where three sites share one cluster.
 nodes:
+  # false installs gateways alone, for the cluster at gateways.ordering: no nodes, no bootstrap job and no operator's pod.
+  enabled: true
   replicas: 3
   # Settings of `ordering-service serve`, as its TOML file takes them (`ordering-service serve --help` explains each).
   settings:
@@ -36,6 +39,8 @@ nodes:
     hours: 0
     entriesMax: 0
     hoursMax: 0
+  # The longest lease that a site gets, whatever its gateways.awayDays asks for; 0 for none. The same for all nodes.
+  maxAwayDays: 90
   # Peer addresses (host:7200) of nodes of other sites, of which one is a member already. With any, this release forms no cluster
   # of its own: its nodes join that one.
   join: []
@@ -67,6 +72,24 @@ nodes:
     type: LoadBalancer
     # external-dns.alpha.kubernetes.io/hostname is added where advertiseDomain is set.
     annotations: {}
+  # Outside addresses of the nodes' API, for gateways with awayDays. TLS is passed through, because nodes check the gateways'
+  # certificates. The Raft port stays inside. Needs networkPolicy.remoteGateways.
+  expose:
+    # The names in the sites' gateways.ordering: the first leads to node 0, the second to node 1, and so on. Give at least two. They are
+    # added to the nodes' certificate.
+    hostnames: []
+    # A TLSRoute of the Gateway API for each name, on a listener with TLS passthrough.
+    route:
+      enabled: false
+      apiVersion: gateway.networking.k8s.io/v1
+      parentRefs: []
+      annotations: {}
+    # Or a service for each name.
+    service:
+      enabled: false
+      type: LoadBalancer
+      port: 7100
+      annotations: {}
   persistence:
     # Cannot be changed by an upgrade alone: docs/operations.md says how a volume grows.
     size: 50Gi
@@ -101,8 +124,15 @@ nodes:
 gateways:
   enabled: true
   replicas: 2
+  # The lease: for so many days these gateways may be cut off from the nodes, or on a thin line, without losing a message of a DeMLS
+  # group (docs/sites.md). 0 for ordinary gateways. tls.renewBefore has to be a week longer.
+  awayDays: 0
   # Settings of `mls-gateway serve`, as its TOML file takes them.
   settings: {}
+  # Public keys that sign clients' tokens (a JWKS, or PEM), in a ConfigMap or a Secret. Changes are read without a restart.
+  tokenKeys: { configMap: "", secret: "", key: tokens.pem }
+  # The CAs of the identity provider in settings.oidc_issuer (PEM), if the system does not trust them.
+  oidcCa: { configMap: "", secret: "", key: ca.crt }
   # What one client and one group may use: client_entries, client_bytes, group_entries, group_bytes, client_reads, client_claims (all a
   # second), client_streams, group_subscriptions. docs/security.md says what holds for those that are left out.
   quotas: {}
@@ -113,7 +143,7 @@ gateways:
     # Bytes kept of one member's stream, and of all of them; the built-in bounds if 0.
     streamBytes: 0
     totalBytes: 0
-  # API addresses (host:7100) of nodes of other sites, beside those of this release.
+  # API addresses (host:7100) of nodes of other sites, beside those of this release. Required without nodes.enabled.
   ordering: []
   # Relays (host:7402) of gateways of other sites. Theirs have to name those of this site.
   relay: []
@@ -129,8 +159,24 @@ gateways:
     # Local shows gateways who connects, Cluster hides it. Local if empty and networkPolicy.clients is set.
     externalTrafficPolicy: ""
     annotations: {}
-  # An Ingress ends TLS, so clients behind it need tokens. It has to speak gRPC over TLS to the gateways: the chart sets the annotations
-  # of ingress-nginx for that; add those of any other controller.
+  # A route of the Gateway API: the preferred way in for clients outside this Kubernetes cluster.
+  route:
+    enabled: false
+    # GRPCRoute (gRPC) and HTTPRoute (gRPC-Web, for browsers) end TLS, so clients need tokens. TLSRoute passes it through, and carries
+    # both protocols and client certificates.
+    kind: GRPCRoute
+    # For clusters whose Gateway API has the kind in another version.
+    apiVersion: gateway.networking.k8s.io/v1
+    parentRefs: []
+    hostnames: []
+    annotations: {}
+    # How a route that ends TLS checks the gateways' certificate: a ConfigMap with the key ca.crt (tls.caBundle.configMap if empty), and a
+    # name in the certificate (that of the service if empty).
+    backendTLS:
+      caConfigMap: ""
+      hostname: ""
+  # For clusters without the Gateway API. An Ingress ends TLS, so clients behind it need tokens. It has to speak gRPC over TLS to the
+  # gateways: add your controller's annotations for that. Those of ingress-nginx, which is retired, are set.
   ingress:
     enabled: false
     className: ""
@@ -138,21 +184,6 @@ gateways:
     # The secret with the certificate for host; the controller's default if empty.
     tlsSecret: ""
     annotations: {}
-  # A route of the Gateway API.
-  route:
-    enabled: false
-    # GRPCRoute ends TLS, so clients need tokens. TLSRoute passes it through, with client certificates.
-    kind: GRPCRoute
-    # For clusters whose Gateway API has the kind in another version.
-    apiVersion: gateway.networking.k8s.io/v1
-    parentRefs: []
-    hostnames: []
-    annotations: {}
-    # How a GRPCRoute checks the gateways' certificate: a ConfigMap with the key ca.crt (tls.caBundle.configMap if empty), and a name in
-    # the certificate (that of the service if empty).
-    backendTLS:
-      caConfigMap: ""
-      hostname: ""
   persistence:
     size: 10Gi
     storageClass: ""
@@ -201,7 +232,7 @@ backups:
   # A container that copies /backups elsewhere after each backup, to an object store for one: image, command, args, env, envFrom.
   copy: {}
 
-# A pod to run `ordering-service admin` in, with the operator's certificate.
+# A pod to run `ordering-service admin` in, with the operator's certificate. Only in releases with nodes.
 operator:
   enabled: true
   extraVolumes: []
@@ -243,8 +274,10 @@ networkPolicy:
   clients: []
   # Who may scrape metrics (NetworkPolicyPeer); every namespace if empty.
   monitoring: []
-  # CIDRs of other sites' nodes.
+  # CIDRs of other sites' nodes. Without nodes.enabled and without any, gateways may reach the ports of gateways.ordering anywhere.
   siteCIDRs: []
+  # Who may connect to the nodes' API through nodes.expose (NetworkPolicyPeer): the sites' addresses, or the pods of the Gateway.
+  remoteGateways: []
   # Where the Kubernetes API is (NetworkPolicyPeer), which nodes ask; anywhere if empty.
   kubernetes: []
   # More that all pods may connect to (NetworkPolicyEgressRule), such as a store for backups.

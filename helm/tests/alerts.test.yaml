@@ -348,3 +348,147 @@ tests:
               summary: Gateway g shares its id with another
               description: A data directory was copied. Branches of DeMLS groups can be lost until the clone starts with an empty one.
               runbook: docs/operations.md
+  - name: day 30 of a lease of 45 days, with a certificate for 22 more, is no fault
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_line_up{namespace="n",pod="g"}', values: '0x120' }
+      - { series: 'concordat_gateway_lease_seconds{namespace="n",pod="g"}', values: '3888000x120' }
+      - { series: 'concordat_gateway_lease_remaining_seconds{namespace="n",pod="g"}', values: '1296000-60x120' }
+      - { series: 'concordat_gateway_backlog_age_seconds{namespace="n",pod="g"}', values: '2592000+60x120' }
+      - { series: 'concordat_gateway_backlog_bytes{namespace="n",pod="g"}', values: '50000000+1000x120' }
+      - { series: 'concordat_tls_certificate_expiry_timestamp_seconds{namespace="n",pod="g",use="internal"}', values: '1900800x120' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",pod="g",shard="1"}', values: '3x120' }
+      - { series: 'concordat_gateway_groups{namespace="n",pod="g",mode="forked"}', values: '12x120' }
+      - { series: 'concordat_gateway_open_branches{namespace="n",pod="g"}', values: '12x120' }
+    alert_rule_test:
+      - { eval_time: 2h, alertname: ConcordatSiteLeaseEnding, exp_alerts: [] }
+      - { eval_time: 2h, alertname: ConcordatSiteBacklogOld, exp_alerts: [] }
+      - { eval_time: 2h, alertname: ConcordatSiteBacklogStuck, exp_alerts: [] }
+      - { eval_time: 2h, alertname: ConcordatCertificateEndsWithinLease, exp_alerts: [] }
+      - { eval_time: 2h, alertname: ConcordatNodesSilent, exp_alerts: [] }
+      - { eval_time: 2h, alertname: ConcordatGatewayUnavailable, exp_alerts: [] }
+      - { eval_time: 2h, alertname: ConcordatForkedMode, exp_alerts: [] }
+      - { eval_time: 2h, alertname: ConcordatCertificateExpiring, exp_alerts: [] }
+  - name: day 37 of that lease, with a public certificate for 7 more
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_line_up{namespace="n",pod="g"}', values: '0x120' }
+      - { series: 'concordat_gateway_lease_seconds{namespace="n",pod="g"}', values: '3888000x120' }
+      - { series: 'concordat_gateway_lease_remaining_seconds{namespace="n",pod="g"}', values: '691200-60x120' }
+      - { series: 'concordat_gateway_backlog_age_seconds{namespace="n",pod="g"}', values: '3196800+60x120' }
+      - { series: 'concordat_gateway_backlog_bytes{namespace="n",pod="g"}', values: '50000000+1000x120' }
+      - { series: 'concordat_tls_certificate_expiry_timestamp_seconds{namespace="n",pod="g",use="internal"}', values: '1296000x120' }
+      - { series: 'concordat_tls_certificate_expiry_timestamp_seconds{namespace="n",pod="g",use="public"}', values: '604800x120' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ConcordatSiteLeaseEnding, exp_alerts: [] }
+      - { eval_time: 10m, alertname: ConcordatSiteBacklogOld, exp_alerts: [] }
+      - { eval_time: 10m, alertname: ConcordatSiteBacklogStuck, exp_alerts: [] }
+      - { eval_time: 10m, alertname: ConcordatCertificateEndsWithinLease, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: ConcordatSiteLeaseEnding
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, pod: g }
+            exp_annotations:
+              summary: Less than a quarter of the lease of g is left
+              description: Bring the line up. After the lease, messages in the backlog arrive only when their authors resend them.
+              runbook: docs/operations.md
+      - eval_time: 20m
+        alertname: ConcordatSiteBacklogOld
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, pod: g }
+            exp_annotations:
+              summary: The backlog of g is almost as old as its lease is long
+              description: Its oldest messages are on the disks of this site only. The line has not been up for long enough to carry them.
+              runbook: docs/operations.md
+      - eval_time: 70m
+        alertname: ConcordatCertificateEndsWithinLease
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, pod: g, use: public }
+            exp_annotations:
+              summary: The public certificate of g ends before its lease
+              description: Renew it before the site leaves. With an expired certificate the gateway can neither serve nor deliver its backlog.
+              runbook: docs/operations.md
+  - name: the line returns after an hour, and only a backlog that is old and does not shrink is a fault
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_line_up{namespace="n",pod="drains"}', values: '0x59 1x120' }
+      - { series: 'concordat_gateway_backlog_age_seconds{namespace="n",pod="drains"}', values: '2592000x180' }
+      - { series: 'concordat_gateway_backlog_bytes{namespace="n",pod="drains"}', values: '50000000+1000x59 50000000-200000x120' }
+      - { series: 'concordat_gateway_line_up{namespace="n",pod="stuck"}', values: '0x59 1x120' }
+      - { series: 'concordat_gateway_backlog_age_seconds{namespace="n",pod="stuck"}', values: '2592000+60x180' }
+      - { series: 'concordat_gateway_backlog_bytes{namespace="n",pod="stuck"}', values: '50000000+1000x180' }
+      - { series: 'concordat_gateway_line_up{namespace="n",pod="busy"}', values: '0x59 1x120' }
+      - { series: 'concordat_gateway_backlog_age_seconds{namespace="n",pod="busy"}', values: '2x180' }
+      - { series: 'concordat_gateway_backlog_bytes{namespace="n",pod="busy"}', values: '1000x180' }
+      - { series: 'concordat_gateway_open_branches{namespace="n",pod="drains"}', values: '12x180' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",pod="drains",shard="1"}', values: '3x59 1x120' }
+    alert_rule_test:
+      - { eval_time: 100m, alertname: ConcordatSiteBacklogStuck, exp_alerts: [] }
+      - eval_time: 2h
+        alertname: ConcordatSiteBacklogStuck
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, pod: stuck }
+            exp_annotations:
+              summary: The backlog of stuck does not shrink
+              description: The line was up for most of an hour. It carries less than the site writes, or the cluster does not take the reports.
+              runbook: docs/operations.md
+      - { eval_time: 3h, alertname: ConcordatReconciliationStuck, exp_alerts: [] }
+  - name: ashore, a site is near its eviction by time and by epochs, and another cluster has a site that is away as planned
+    interval: 1m
+    input_series:
+      - { series: 'concordat_ordering_gateway_eviction_seconds{namespace="n",job="a",shard="1"}', values: '259800-60x60' }
+      - { series: 'concordat_ordering_gateway_eviction_seconds{namespace="n",job="a",shard="2"}', values: 'Inf+0x60' }
+      - { series: 'concordat_ordering_gateway_eviction_seconds{namespace="n",job="b",shard="1"}', values: '1296000-60x60' }
+      - { series: 'concordat_ordering_gateway_epochs_held{namespace="n",job="a",shard="1"}', values: '430+1x60' }
+      - { series: 'concordat_ordering_gateway_epochs_held{namespace="n",job="a",shard="2"}', values: '0x60' }
+      - { series: 'concordat_ordering_gateway_epochs_held{namespace="n",job="b",shard="1"}', values: '300x60' }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: ConcordatGatewayEvictionNear, exp_alerts: [] }
+      - { eval_time: 20m, alertname: ConcordatGatewayHoldsEpochs, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: ConcordatGatewayEvictionNear
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: a }
+            exp_annotations:
+              summary: An absent gateway is evicted within three days
+              description: "`admin gateways` names it. After the eviction, messages that it holds arrive only when their authors resend them."
+              runbook: docs/operations.md
+      - eval_time: 30m
+        alertname: ConcordatGatewayHoldsEpochs
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: a }
+            exp_annotations:
+              summary: A site or an absent gateway holds back 460 epochs of a group
+              description: At 600 the group evicts it, whatever its lease. `admin gateways` names it.
+              runbook: docs/operations.md
+  - name: a site does not hide the lost quorum of an ordinary gateway
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_line_up{namespace="n",pod="site"}', values: '0x10' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",pod="site",shard="1"}', values: '3x10' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",pod="g",shard="1"}', values: '3x10' }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ConcordatGatewayUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, pod: g, shard: "1" }
+            exp_annotations:
+              summary: Gateway g has no quorum of shard 1
+              description: Groups that do not fork are refused with NO_QUORUM there.
+              runbook: docs/operations.md
+  - name: a site's disk is low long before an ordinary gateway's
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_line_up{namespace="n",pod="site"}', values: '0x20' }
+      - { series: 'concordat_gateway_disk_free_bytes{namespace="n",pod="site"}', values: '600000000x9 400000000x10' }
+      - { series: 'concordat_gateway_disk_free_bytes{namespace="n",pod="g"}', values: '400000000x20' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ConcordatSiteDiskLow, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: ConcordatSiteDiskLow
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, pod: site }
+            exp_annotations:
+              summary: The disk of site has less than 512 MiB free
+              description: At 256 MiB a site refuses new messages. It keeps those that it has accepted.
+              runbook: docs/operations.md

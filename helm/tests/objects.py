@@ -7,6 +7,8 @@ import sys
 import yaml
 
 problems = []
+# Releases of gateways alone, with their lease in days.
+SITES = {"values-ship": 45, "boat": 365}
 
 
 def check(condition, message):
@@ -33,6 +35,7 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
     name, when = path.name.split(".")[:2]
     objects = [o for o in yaml.safe_load_all(path.read_text()) if o]
     at = f"{name} ({when}): "
+    is_site = name in SITES
 
     for owner, _, spec in pods(objects):
         who = at + owner["kind"] + " " + owner["metadata"]["name"]
@@ -77,7 +80,7 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
 
     # One job forms the cluster of the first site, whatever renders the chart. The nodes do the rest: nothing depends on an order of hooks.
     bootstraps = [o for o in objects if o["kind"] == "Job"]
-    check(len(bootstraps) == (0 if name == "site-b" else 1), at + f"{len(bootstraps)} jobs")
+    check(len(bootstraps) == (0 if name == "site-b" or is_site else 1), at + f"{len(bootstraps)} jobs")
     for job in bootstraps:
         command = job["spec"]["template"]["spec"]["containers"][0]["command"]
         nodes = named(objects, "StatefulSet", "-node")[0]["spec"]["replicas"]
@@ -137,7 +140,7 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
     for backup in [o for o in objects if o["kind"] == "CronJob"]:
         check(backup["spec"]["jobTemplate"]["spec"].get("activeDeadlineSeconds"), at + "a backup may hang for ever")
 
-    # Ingress and routes lead to the clients' service.
+    # Ingress and routes lead to services that exist, under names that the certificates have.
     ports = {(o["metadata"]["name"], port["port"]) for o in named(objects, "Service", "") for port in o["spec"]["ports"]}
     for o in objects:
         if o["kind"] == "Ingress":
@@ -146,15 +149,22 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
         if o["kind"].endswith("Route"):
             backend = o["spec"]["rules"][0]["backendRefs"][0]
             check((backend["name"], backend["port"]) in ports, at + f"the route leads to {backend}")
+            if "-ordering-" in backend["name"]:
+                check(o["kind"] == "TLSRoute", at + "a proxy hides the gateways' certificates from the nodes")
+                certified = named(objects, "Certificate", "-node")[0]["spec"]["dnsNames"]
+                check(set(o["spec"]["hostnames"]) <= set(certified), at + "the nodes' certificate lacks their outside name")
+                continue
+            if o["kind"] == "HTTPRoute":
+                check(o["spec"]["rules"][0]["timeouts"] == {"request": "0s"}, at + "the route cuts subscriptions")
             policies = named(objects, "BackendTLSPolicy", "")
-            check(len(policies) == (o["kind"] == "GRPCRoute"), at + f"{len(policies)} policies for TLS to the gateways")
+            check(len(policies) == (o["kind"] != "TLSRoute"), at + f"{len(policies)} policies for TLS to the gateways")
             expected = [p["spec"]["validation"]["hostname"] for p in policies] or o["spec"]["hostnames"]
             certified = named(objects, "Certificate", "-gateway")[0]["spec"]["dnsNames"]
             check(set(expected) <= set(certified), at + f"the gateways' certificate is not for {expected}")
 
     # `helm test` is there wherever there are gateways and a certificate for it.
     tests = [o for o in objects if o["metadata"].get("annotations", {}).get("helm.sh/hook") == "test"]
-    check(len(tests) == (0 if name in ("nodes-only", "given-secrets") else 1), at + "pods of helm test")
+    check(len(tests) == (0 if name in ("nodes-only", "given-secrets", "boat") else 1), at + "pods of helm test")
     for pod in tests:
         command = pod["spec"]["containers"][0]["command"]
         check(command[0] == "mls-client" and "check" in command, at + f"helm test says {command}")
@@ -184,6 +194,38 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
                     component = peer["podSelector"]["matchLabels"]["app.kubernetes.io/component"]
                     check(component == "node", at + f"{component} may connect where Raft is spoken")
 
+    # A site has nothing of the cluster but a gateway's certificate, and reaches the nodes through its policy.
+    settings = "".join(o["data"]["settings.toml"] for o in objects if o["kind"] == "ConfigMap" and "settings.toml" in o["data"])
+    leases = [line for line in settings.splitlines() if "away_days" in line]
+    expected = [f"away_days = {SITES[name]}"] if is_site else ["max_away_days = 60"] if name == "shore" else []
+    check(leases == expected, at + f"the settings say {leases}")
+    if is_site:
+        extra = [o["metadata"]["name"] for o in objects if o["kind"] in ("Job", "CronJob", "Deployment", "Role") or "-node" in o["metadata"]["name"]]
+        check(not extra and not named(objects, "Certificate", "-operator"), at + f"a site has {extra}, or an operator's certificate")
+        gateway = named(objects, "StatefulSet", "-gateway")[0]["spec"]
+        container = gateway["template"]["spec"]["containers"][0]
+        environment = {e["name"]: e["value"] for e in container["env"]}
+        egress = named(objects, "NetworkPolicy", "-gateway")[0]["spec"]["egress"]
+        outside = [rule for rule in egress if all("ipBlock" in peer for peer in rule.get("to", []))]
+        for address in environment["CONCORDAT_ORDERING"].split(","):
+            check(".svc." not in address, at + f"a site looks for a node of its own at {address}")
+            check(any({"port": int(address.rsplit(":", 1)[1])} in rule["ports"] for rule in outside), at + f"the policy blocks {address}")
+        check(len(environment["CONCORDAT_RELAY"].split(",")) == gateway["replicas"], at + "the gateways of a site are not linked")
+        check("exclude=leaders" in container["readinessProbe"]["httpGet"]["path"], at + "a site without its line is out of service")
+        issuer = environment["CONCORDAT_TOKEN_KEYS" if name == "values-ship" else "CONCORDAT_OIDC_CA"]
+        check(issuer.rsplit("/", 1)[0] in {mount["mountPath"] for mount in container["volumeMounts"]}, at + f"{issuer} is not mounted")
+
+    # Sites reach the API of one node by each name, and never their Raft port.
+    exposed = [
+        (o["spec"]["selector"]["statefulset.kubernetes.io/pod-name"], port["targetPort"])
+        for o in named(objects, "Service", "") if "-ordering-" in o["metadata"]["name"] for port in o["spec"]["ports"]
+    ]
+    check(exposed == ([("concordat-node-0", "api"), ("concordat-node-1", "api")] if name == "shore" else []), at + f"{exposed} are exposed")
+    if name == "shore":
+        rules = named(objects, "NetworkPolicy", "-node")[0]["spec"]["ingress"]
+        opened = [rule["ports"] for rule in rules if {"ipBlock": {"cidr": "203.0.113.0/24"}} in rule["from"]]
+        check(opened == [[{"port": "api"}]], at + f"sites may connect to {opened}")
+
     alerts = yaml.safe_load((pathlib.Path(__file__).parent.parent / "concordat/alerts/concordat.yaml").read_text())
     monitors = [o for o in objects if o["kind"] == "ServiceMonitor"]
     for monitor in monitors:
@@ -193,14 +235,17 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
             and o["metadata"]["labels"].get("app.kubernetes.io/component") in wanted
             and any(port["name"] == "admin" for port in o["spec"]["ports"])
         ]
-        check(len(scraped) == 2, at + f"{len(scraped)} services are scraped")
-    check(len(monitors) == (name == "all-on"), at + "service monitors")
+        check(len(scraped) == (1 if is_site else 2), at + f"{len(scraped)} services are scraped")
+    check(len(monitors) == (name in ("all-on", "boat")), at + "service monitors")
     for o in objects:
-        if o["kind"] == "PrometheusRule":
+        if o["kind"] == "PrometheusRule" and is_site:
+            expected = [group for group in alerts["groups"] if group["name"] != "concordat-ordering"]
+            check(o["spec"]["groups"] == expected, at + "a site does not have exactly the alerts of gateways")
+        elif o["kind"] == "PrometheusRule":
             expected = json.dumps(alerts["groups"]).replace("> 26 * 3600", "> 170 * 3600").replace('"26h"', '"170h"')
             check(expected.count("170") == 2 and o["spec"]["groups"] == json.loads(expected), at + "the alerts are not those of alerts/concordat.yaml")
         if o["kind"] == "ConfigMap" and o["metadata"]["name"].endswith("-dashboards"):
-            check(len(o["data"]) == 3, at + "expected three dashboards")
+            check(len(o["data"]) == 4, at + "expected four dashboards")
             for text in o["data"].values():
                 check(json.loads(text)["panels"], at + "a dashboard without panels")
 

@@ -4,10 +4,10 @@ groups:
   - name: concordat-ordering
     rules:
       - alert: ConcordatNodesSilent
-        # Each cluster that reported within a day; or none at all.
+        # Each cluster that reported within a day; or none at all, except at a site, which has no nodes.
         expr: |
           group by (namespace, job) (present_over_time(concordat_raft_has_quorum[1d])) unless group by (namespace, job) (concordat_raft_has_quorum)
-            or absent_over_time(concordat_raft_has_quorum[1d])
+            or (absent_over_time(concordat_raft_has_quorum[1d]) unless on () present_over_time(concordat_gateway_line_up[1d]))
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -121,10 +121,27 @@ groups:
           summary: The cluster has never been backed up
           description: No node knows of a backup of this cluster. Schedule backups, or look at why they fail.
           runbook: docs/operations.md
+      - alert: ConcordatGatewayEvictionNear
+        expr: min by (namespace, job) (concordat_ordering_gateway_eviction_seconds) < 3 * 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: An absent gateway is evicted within three days
+          description: "`admin gateways` names it. After the eviction, messages that it holds arrive only when their authors resend them."
+          runbook: docs/operations.md
+      - alert: ConcordatGatewayHoldsEpochs
+        expr: max by (namespace, job) (concordat_ordering_gateway_epochs_held) >= 450
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A site or an absent gateway holds back {{ $value }} epochs of a group
+          description: At 600 the group evicts it, whatever its lease. `admin gateways` names it.
+          runbook: docs/operations.md
+  # Only sites (gateways with --away-days) export concordat_gateway_line_up. For them a missing quorum and open branches are normal.
   - name: concordat-gateway
     rules:
       - alert: ConcordatGatewayUnavailable
-        expr: concordat_gateway_shard_mode == 3
+        expr: concordat_gateway_shard_mode == 3 unless on (namespace, job, instance, pod) concordat_gateway_line_up
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -139,7 +156,7 @@ groups:
           description: A node is damaged or lies. Its readers were protected, and it has to be found.
           runbook: docs/operations.md
       - alert: ConcordatForkedMode
-        expr: sum by (namespace, job) (concordat_gateway_groups{mode="forked"}) > 0
+        expr: sum by (namespace, job) (concordat_gateway_groups{mode="forked"} unless on (namespace, job, instance, pod) concordat_gateway_line_up) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -147,7 +164,9 @@ groups:
           description: "{{ $value }} groups are kept in branches by gateways. What they accept is provisional until the network is whole again."
           runbook: docs/operations.md
       - alert: ConcordatReconciliationStuck
-        expr: concordat_gateway_open_branches > 0 and on (namespace, job, instance, pod) max by (namespace, job, instance, pod) (concordat_gateway_shard_mode) == 1
+        expr: |
+          concordat_gateway_open_branches > 0 and on (namespace, job, instance, pod) max by (namespace, job, instance, pod) (concordat_gateway_shard_mode) == 1
+            unless on (namespace, job, instance, pod) concordat_gateway_line_up
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -185,6 +204,52 @@ groups:
         annotations:
           summary: Gateway {{ $labels.pod }} shares its id with another
           description: A data directory was copied. Branches of DeMLS groups can be lost until the clone starts with an empty one.
+          runbook: docs/operations.md
+  - name: concordat-site
+    rules:
+      - alert: ConcordatSiteLeaseEnding
+        expr: concordat_gateway_lease_remaining_seconds < concordat_gateway_lease_seconds / 4
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Less than a quarter of the lease of {{ $labels.pod }} is left
+          description: Bring the line up. After the lease, messages in the backlog arrive only when their authors resend them.
+          runbook: docs/operations.md
+      - alert: ConcordatSiteBacklogOld
+        expr: concordat_gateway_backlog_age_seconds > concordat_gateway_lease_seconds * 0.75
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The backlog of {{ $labels.pod }} is almost as old as its lease is long
+          description: Its oldest messages are on the disks of this site only. The line has not been up for long enough to carry them.
+          runbook: docs/operations.md
+      - alert: ConcordatSiteBacklogStuck
+        expr: |
+          concordat_gateway_backlog_age_seconds > 3600
+            and avg_over_time(concordat_gateway_line_up[1h]) > 0.5
+            and concordat_gateway_backlog_bytes >= concordat_gateway_backlog_bytes offset 1h
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The backlog of {{ $labels.pod }} does not shrink
+          description: The line was up for most of an hour. It carries less than the site writes, or the cluster does not take the reports.
+          runbook: docs/operations.md
+      - alert: ConcordatSiteDiskLow
+        expr: concordat_gateway_disk_free_bytes < 536870912 and concordat_gateway_line_up
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The disk of {{ $labels.pod }} has less than 512 MiB free
+          description: At 256 MiB a site refuses new messages. It keeps those that it has accepted.
+          runbook: docs/operations.md
+      - alert: ConcordatCertificateEndsWithinLease
+        # Compared with what is left of the lease: both run down together while the site is away.
+        expr: concordat_tls_certificate_expiry_timestamp_seconds - time() < ignoring (use) group_left concordat_gateway_lease_remaining_seconds
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.use }} certificate of {{ $labels.pod }} ends before its lease
+          description: Renew it before the site leaves. With an expired certificate the gateway can neither serve nor deliver its backlog.
           runbook: docs/operations.md
   - name: concordat-tls
     rules:

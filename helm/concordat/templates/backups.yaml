@@ -1,6 +1,7 @@
 {{- include "concordat.defaults" . }}
 {{- with .Values.backups }}
 {{- if .claim }}
+{{- if not $.Values.nodes.enabled }}{{ fail "backups.claim needs nodes.enabled: back the cluster up in the release that has its nodes" }}{{ end }}
 {{- $name := printf "%s-backup" (include "concordat.fullname" $) }}
 {{- $mount := dict "name" "backups" "mountPath" "/backups" }}
 {{- $tmp := dict "name" "tmp" "mountPath" "/tmp" }}

@@ -2,7 +2,7 @@
 {{- /* Forms the cluster, once: every node has to answer, and none may belong to one. An ordinary object, so that installations, upgrades that
       mend a failed installation, `kubectl apply` and Argo CD all have it. The pods of a job can not be changed, so its name goes with them. A
       job that has succeeded stays as it is and never runs again: nodes that lost all their disks are not made a second cluster. */}}
-{{- if and .Values.nodes.bootstrap.enabled (not .Values.nodes.join) }}
+{{- if and .Values.nodes.enabled .Values.nodes.bootstrap.enabled (not .Values.nodes.join) }}
 {{- $name := printf "%s-bootstrap" (include "concordat.fullname" .) }}
 {{- $spec := include "concordat.bootstrap" . }}
 {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items }}

@@ -1,6 +1,16 @@
 {{- include "concordat.defaults" . }}
+{{- if not (or .Values.nodes.enabled .Values.gateways.enabled) }}{{ fail "neither nodes.enabled nor gateways.enabled is set: there is nothing to install" }}{{ end }}
 {{- if .Values.gateways.enabled }}
 {{- $name := printf "%s-gateway" (include "concordat.fullname" .) }}
+{{- $ordering := .Values.gateways.ordering }}
+{{- if .Values.nodes.enabled }}{{ $ordering = concat (splitList "," (include "concordat.nodeAddresses" (dict "root" . "port" 7100 "count" 3))) $ordering }}{{ end }}
+{{- if not $ordering }}{{ fail "without nodes.enabled, gateways.ordering has to say where the nodes are" }}{{ end }}
+{{- if and .Values.gateways.awayDays .Values.gateways.autoscaling.enabled }}
+{{- fail "gateways.awayDays excludes gateways.autoscaling: a gateway that is scaled away takes its backlog along, and a new one cannot start without the line" }}
+{{- end }}
+{{- $hasTokenKeys := or .Values.gateways.tokenKeys.configMap .Values.gateways.tokenKeys.secret }}
+{{- $hasOidcCa := or .Values.gateways.oidcCa.configMap .Values.gateways.oidcCa.secret }}
+{{- if and $hasOidcCa (not .Values.gateways.settings.oidc_issuer) }}{{ fail "gateways.oidcCa needs gateways.settings.oidc_issuer" }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -13,6 +23,9 @@ data:
     listen = "[::]:7400"
     admin_listen = "[::]:7401"
     log_json = true
+    {{- with .Values.gateways.awayDays }}
+    away_days = {{ int . }}
+    {{- end }}
     {{- range $quota, $limit := .Values.gateways.quotas }}
     quota_{{ $quota }} = {{ int64 $limit }}
     {{- end }}
@@ -57,7 +70,7 @@ spec:
         app.kubernetes.io/component: gateway
         {{- with .Values.gateways.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        checksum/settings: {{ toJson (list .Values.gateways.settings .Values.gateways.quotas .Values.gateways.mesh) | sha256sum }}
+        checksum/settings: {{ toJson (list .Values.gateways.settings .Values.gateways.quotas .Values.gateways.mesh .Values.gateways.awayDays) | sha256sum }}
         {{- with .Values.gateways.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       serviceAccountName: {{ include "concordat.serviceAccount" . }}
@@ -90,7 +103,7 @@ spec:
           env:
             # A few are enough, the others are learnt from them; and scaling the nodes restarts no gateway.
             - name: CONCORDAT_ORDERING
-              value: {{ join "," (concat (splitList "," (include "concordat.nodeAddresses" (dict "root" . "port" 7100 "count" 3))) .Values.gateways.ordering) | quote }}
+              value: {{ join "," $ordering | quote }}
             # Gateways that reach one another without a quorum agree on one branch of a DeMLS group.
             - { name: CONCORDAT_RELAY_LISTEN, value: "[::]:7402" }
             - name: CONCORDAT_RELAY
@@ -100,6 +113,12 @@ spec:
             - { name: CONCORDAT_LOG, value: {{ .Values.log | quote }} }
             {{- with include "concordat.tracingEnv" . }}{{ nindent 12 . }}{{ end }}
             {{- include "concordat.tlsEnv" . | nindent 12 }}
+            {{- if $hasTokenKeys }}
+            - { name: CONCORDAT_TOKEN_KEYS, value: /token-keys/keys }
+            {{- end }}
+            {{- if $hasOidcCa }}
+            - { name: CONCORDAT_OIDC_CA, value: /oidc-ca/ca.crt }
+            {{- end }}
             {{- with .Values.gateways.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - { name: api, containerPort: 7400 }
@@ -113,7 +132,7 @@ spec:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 2
             failureThreshold: 60
-          # Neither probe fails because a quorum is lost: that is when a gateway is needed most.
+          # Neither probe fails because a quorum or a site's line is lost: that is when a gateway is needed most.
           livenessProbe:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 10
@@ -131,6 +150,12 @@ spec:
             - { name: settings, mountPath: /etc/concordat, readOnly: true }
             - { name: tmp, mountPath: /tmp }
             {{- include "concordat.tlsMount" . | nindent 12 }}
+            {{- if $hasTokenKeys }}
+            - { name: token-keys, mountPath: /token-keys, readOnly: true }
+            {{- end }}
+            {{- if $hasOidcCa }}
+            - { name: oidc-ca, mountPath: /oidc-ca, readOnly: true }
+            {{- end }}
             {{- with .Values.gateways.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: settings
@@ -139,6 +164,8 @@ spec:
         - name: tmp
           emptyDir: { sizeLimit: 64Mi }
         {{- include "concordat.tlsVolume" (dict "root" . "role" "gateway") | nindent 8 }}
+        {{- with include "concordat.fileVolume" (dict "name" "token-keys" "value" "gateways.tokenKeys" "from" .Values.gateways.tokenKeys "path" "keys") }}{{ indent 8 . }}{{ end }}
+        {{- with include "concordat.fileVolume" (dict "name" "oidc-ca" "value" "gateways.oidcCa" "from" .Values.gateways.oidcCa "path" "ca.crt") }}{{ indent 8 . }}{{ end }}
         {{- with .Values.gateways.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata:

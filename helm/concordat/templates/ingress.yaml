@@ -45,9 +45,13 @@ spec:
   hostnames: {{ toJson .hostnames }}
   rules:
     - backendRefs: [{ name: {{ $full }}, port: {{ $port }} }]
-{{- if eq .kind "GRPCRoute" }}
+      {{- if eq .kind "HTTPRoute" }}
+      # A subscription is one response that never ends.
+      timeouts: { request: 0s }
+      {{- end }}
+{{- if ne .kind "TLSRoute" }}
 {{- $bundle := ternary $.Values.tls.caBundle.configMap "" (eq $.Values.tls.caBundle.key "ca.crt") }}
-{{- $ca := default $bundle .backendTLS.caConfigMap | required "a GRPCRoute has to check the gateways' certificate: gateways.route.backendTLS.caConfigMap has to name a ConfigMap with the key ca.crt" }}
+{{- $ca := default $bundle .backendTLS.caConfigMap | required "a route that ends TLS has to check the gateways' certificate: gateways.route.backendTLS.caConfigMap has to name a ConfigMap with the key ca.crt" }}
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: BackendTLSPolicy

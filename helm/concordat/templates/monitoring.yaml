@@ -39,7 +39,12 @@ metadata:
     {{- with .Values.monitoring.prometheusRule.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   {{- $hours := int .Values.backups.maxAgeHours }}
-  {{- .Files.Get "alerts/concordat.yaml" | replace "> 26 * 3600" (printf "> %d * 3600" $hours) | replace "for: 26h" (printf "for: %dh" $hours) | nindent 2 }}
+  {{- $rules := .Files.Get "alerts/concordat.yaml" | replace "> 26 * 3600" (printf "> %d * 3600" $hours) | replace "for: 26h" (printf "for: %dh" $hours) | fromYaml }}
+  groups:
+    {{- range $rules.groups }}
+    {{- /* Without nodes, their silence is no fault. */}}
+    {{- if or $.Values.nodes.enabled (ne .name "concordat-ordering") }}{{ toYaml (list .) | nindent 4 }}{{ end }}
+    {{- end }}
 {{- end }}
 {{- if .Values.monitoring.dashboards.enabled }}
 ---

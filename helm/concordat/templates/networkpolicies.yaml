@@ -15,6 +15,7 @@
 {{- $always = append $always (dict "ports" (list (dict "port" (int $port)))) }}
 {{- end }}
 {{- $always = toYaml $always }}
+{{- if .Values.nodes.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -43,6 +44,7 @@ spec:
               {{- include "concordat.selector" . | nindent 14 }}
             matchExpressions:
               - { key: app.kubernetes.io/component, operator: In, values: [gateway, operator] }
+        {{- with .Values.networkPolicy.remoteGateways }}{{ toYaml . | nindent 8 }}{{ end }}
         {{- range .Values.networkPolicy.siteCIDRs }}
         - ipBlock: { cidr: {{ . }} }
         {{- end }}
@@ -65,6 +67,7 @@ spec:
         {{- range .Values.networkPolicy.siteCIDRs }}
         - ipBlock: { cidr: {{ . }} }
         {{- end }}
+{{- end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -100,6 +103,17 @@ spec:
         {{- end }}
   egress:
     {{- $always | nindent 4 }}
+    {{- if not .Values.nodes.enabled }}
+    {{- $ports := list }}
+    {{- range .Values.gateways.ordering }}{{ $ports = append $ports (dict "port" (regexFind "[0-9]+$" . | atoi)) }}{{ end }}
+    - ports: {{ toJson (uniq $ports) }}
+      {{- with .Values.networkPolicy.siteCIDRs }}
+      to:
+        {{- range . }}
+        - ipBlock: { cidr: {{ . }} }
+        {{- end }}
+      {{- end }}
+    {{- end }}
     - ports: [{ port: 7100 }, { port: 7402 }, { port: 7403 }]
       to:
         - podSelector:

@@ -1,4 +1,5 @@
 {{- include "concordat.defaults" . }}
+{{- if .Values.nodes.enabled }}
 {{- $full := include "concordat.fullname" . }}
 # Gives each node its name. Also before it is ready: nodes become ready by finding one another.
 apiVersion: v1
@@ -57,5 +58,6 @@ spec:
   ports:
     - { name: api, port: 7100, targetPort: api }
     - { name: peers, port: 7200, targetPort: peers }
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,4 +1,5 @@
 {{- include "concordat.defaults" . }}
+{{- if .Values.nodes.enabled }}
 {{- $name := printf "%s-node" (include "concordat.fullname" .) }}
 {{- $hold := include "concordat.stopHold" . | int }}
 {{- $grace := int .Values.nodes.terminationGracePeriodSeconds }}
@@ -24,6 +25,10 @@ data:
     retain_hours = {{ int64 .Values.nodes.retention.hours }}
     retain_entries_max = {{ int64 .Values.nodes.retention.entriesMax }}
     retain_hours_max = {{ int64 .Values.nodes.retention.hoursMax }}
+    {{- /* Left out at its default, so that the chart also runs images that do not know the key. */}}
+    {{- if ne (int .Values.nodes.maxAwayDays) 90 }}
+    max_away_days = {{ int .Values.nodes.maxAwayDays }}
+    {{- end }}
     {{- include "concordat.settings" .Values.nodes.settings | nindent 4 }}
 ---
 apiVersion: apps/v1
@@ -56,7 +61,7 @@ spec:
         app.kubernetes.io/component: node
         {{- with .Values.nodes.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        checksum/settings: {{ toJson (dict "site" .Values.site "settings" .Values.nodes.settings "retention" .Values.nodes.retention) | sha256sum }}
+        checksum/settings: {{ toJson (dict "site" .Values.site "settings" .Values.nodes.settings "retention" .Values.nodes.retention "maxAwayDays" .Values.nodes.maxAwayDays) | sha256sum }}
         {{- with .Values.nodes.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       serviceAccountName: {{ include "concordat.serviceAccount" . }}
@@ -195,4 +200,5 @@ spec:
     matchLabels:
       {{- include "concordat.selector" . | nindent 6 }}
       app.kubernetes.io/component: node
+{{- end }}
 {{- end }}

@@ -1,5 +1,6 @@
 {{- include "concordat.defaults" . }}
-{{- if .Values.operator.enabled }}
+{{- /* Its certificate administers the whole cluster, and so stays where the nodes are. */}}
+{{- if and .Values.nodes.enabled .Values.operator.enabled }}
 # A pod to give commands in: it holds the operator's certificate. Whoever may exec into it runs the cluster.
 apiVersion: apps/v1
 kind: Deployment

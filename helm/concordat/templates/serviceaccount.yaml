@@ -1,6 +1,6 @@
 {{- include "concordat.defaults" . }}
 {{- define "concordat.bootstrapAccount" -}}
-{{- ternary (printf "%s-bootstrap" (include "concordat.fullname" .)) (include "concordat.serviceAccount" .) .Values.serviceAccount.create -}}
+{{- ternary (printf "%s-bootstrap" (include "concordat.fullname" .)) (include "concordat.serviceAccount" .) (and .Values.serviceAccount.create .Values.nodes.enabled) -}}
 {{- end -}}
 
 {{- /* What pods may ask the Kubernetes API. Only those get a token, in a volume of their own, that need it. */}}
@@ -12,11 +12,11 @@
 {{- $see := dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list $set) "verbs" (list "get") }}
 {{- $renew := dict "apiGroups" (list "") "resources" (list "pods") "resourceNames" $pods "verbs" (list "get" "delete") }}
 {{- $accounts := list }}
-{{- if .Values.nodes.shrink.enabled }}
+{{- if and .Values.nodes.enabled .Values.nodes.shrink.enabled }}
 {{- /* Nodes see how many of them there are to be. */}}
 {{- $accounts = append $accounts (dict "name" $set "account" (include "concordat.serviceAccount" .) "rules" (list $scale)) }}
 {{- end }}
-{{- if and .Values.nodes.bootstrap.enabled (not .Values.nodes.join) }}
+{{- if and .Values.nodes.enabled .Values.nodes.bootstrap.enabled (not .Values.nodes.join) }}
 {{- /* Until the cluster is formed its pods can be made anew. */}}
 {{- $accounts = append $accounts (dict "name" (printf "%s-bootstrap" $full) "account" (include "concordat.bootstrapAccount" .) "rules" (list $see $renew)) }}
 {{- end }}
