@@ -94,10 +94,11 @@ nightly: ## Everything that is too slow for every change: new seeds, planted bug
 	$(MAKE) --keep-going new-seeds bugs features demo-mesh packages kubernetes install-check fuzz upgrade-check
 
 .PHONY: new-seeds
-new-seeds: ## All tests, the search of the fork rules and an hour of simulation, from one new seed
+new-seeds: ## All tests, the search of the fork rules and an hour of simulation with voyages, from one new seed
 	@source scripts/run.sh; trap report EXIT; \
 		SLOW=1 CONCORDAT_TIMINGS=8 $(MAKE) --keep-going test search || failed=1; \
-		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--from $$CONCORDAT_SEED --within 3600" && exit $${failed:-0}
+		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--voyage any --from $$CONCORDAT_SEED --within 1200" || failed=1; \
+		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--from $$CONCORDAT_SEED --within 2400" && exit $${failed:-0}
 
 .PHONY: packages
 packages: programs ## Make the packages for TypeScript, Python and Kotlin, and run all their tests
@@ -119,7 +120,7 @@ fuzz: ready ## Fuzz the parsers with libFuzzer, under a cap on memory; `make tes
 .PHONY: upgrade-check
 upgrade-check: programs ## A rolling upgrade from the programs of the last release, under load and with its clients. From then on `make test` has it, too
 	[[ -n $${CONCORDAT_OLD_BIN_DIR:-} ]] || scripts/old-programs.sh
-	CARGO="$(CARGO)" scripts/test.sh --test processes a_rolling_upgrade
+	CARGO="$(CARGO)" scripts/test.sh --test processes -- a_rolling_upgrade a_released_client
 
 .PHONY: simulate
 simulate: ready ## Clusters on simulated machines, in which things go wrong as a seed says; SEEDS=200, FAST=1 for a night, or one alone: SEED=7

@@ -8,8 +8,13 @@ shift
 # A doc test is a plain program.
 [[ $program != */rust_out ]] || exec "$program" "$@"
 
-# Each of these tests runs a whole cluster of processes under load. With more at once, the clusters do little but elect leaders.
-[[ ${program##*/} != processes-* ]] || export RUST_TEST_THREADS=$(($(getconf _NPROCESSORS_ONLN) + 1))
+if [[ ${program##*/} == processes-* ]]; then
+  # Each of these tests runs a whole cluster of processes under load. With more at once, the clusters do little but elect leaders.
+  export RUST_TEST_THREADS=$(($(getconf _NPROCESSORS_ONLN) + 1))
+  # The tests against the last release run wherever its programs have been built.
+  old=$("$scripts/old-programs.sh" --print)
+  [[ ! -d $old ]] || export CONCORDAT_OLD_BIN_DIR=${CONCORDAT_OLD_BIN_DIR:-$old}
+fi
 
 if [[ -n ${WITHOUT_NIGHTLY_TESTS:-} ]]; then
   mapfile -t nightly < <(awk '/^[^#]/ { print "--skip=" $1 }' "$scripts/../.config/nightly-tests.txt")

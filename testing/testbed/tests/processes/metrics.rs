@@ -1,10 +1,14 @@
-//! Every metric that a dashboard or an alert names is exported by running processes: an ordinary day, and a split.
+//! Every metric that a dashboard or an alert names is exported by running processes: an ordinary day, a split, and a site.
 
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc, time::Duration};
 
 use links::{Cut, Links, Quality};
 use mls_client::{Client, Committed, GroupId, GroupKind, NewGroup, Status};
-use testbed::{Cluster, ClusterOptions, Placement, wait::eventually};
+use testbed::{
+    Cluster, ClusterOptions, Placement,
+    ship::{Ship, ShipOptions},
+    wait::eventually,
+};
 
 use crate::client;
 
@@ -82,6 +86,14 @@ async fn what_dashboards_and_alerts_name_is_exported_by_running_processes() {
     .await
     .unwrap();
     scrape(&cluster, &mut names).await;
+
+    let ship = Ship::start(ShipOptions { nodes: 1, ..ShipOptions::default() }).await.unwrap();
+    eventually("a site shows its lease", TIMEOUT, async || {
+        scrape(&ship.cluster, &mut names).await;
+        names.contains("concordat_gateway_lease_remaining_seconds").then_some(())
+    })
+    .await
+    .unwrap();
 
     let named = named();
     assert!(named.len() > 50, "{named:?}");

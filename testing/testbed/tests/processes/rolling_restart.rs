@@ -24,7 +24,7 @@ use tokio::{
 };
 
 const PROGRESS: Duration = Duration::from_secs(60);
-/// Names the folder with the programs of the last release.
+/// Names the folder with the programs of the last release. `make test` sets it if they have been built.
 const OLD_PROGRAMS: &str = "CONCORDAT_OLD_BIN_DIR";
 
 /// SIGTERM, a clean exit, and ready again as `program` of this build.
@@ -71,7 +71,6 @@ async fn a_rolling_upgrade_under_load_fails_no_commit_and_old_clients_miss_no_me
         if kind == "dimls" {
             old.run(&ann, &["create", "--kind", kind, "--with", &bob]).await;
             old.run(&bob, &["dgroup", "join"]).await;
-            old.add_one_another([&ann, &bob]).await;
         } else {
             old.run(&ann, &["create", "--kind", kind]).await;
             old.run(&ann, &["invite", &bob]).await;
@@ -115,25 +114,9 @@ impl OldClients<'_> {
         command
     }
 
-    async fn run(&self, name: &str, args: &[&str]) -> String {
+    async fn run(&self, name: &str, args: &[&str]) {
         let output = self.command(name, 0, args).output().await.unwrap();
         assert!(output.status.success(), "{name} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    /// In that release, members of a DiMLS group add the others only while they watch.
-    async fn add_one_another(&self, names: [&str; 2]) {
-        let begun = Instant::now();
-        for name in names {
-            while !self.run(name, &["dgroup", "status"]).await.contains("reads and is read") {
-                assert!(begun.elapsed() < PROGRESS, "{name} does not come into the DiMLS group");
-                for name in names {
-                    let mut watch = self.command(name, 0, &["dgroup", "watch"]).spawn().unwrap();
-                    let _ = timeout(Duration::from_secs(2), watch.wait()).await;
-                    watch.kill().await.unwrap();
-                }
-            }
-        }
     }
 
     /// Watches at a gateway until all `texts` were shown, in order.
