@@ -171,9 +171,7 @@ impl Registry {
             return Err(GatewayError::overloaded("the number of DeMLS groups", DEMLS_GROUPS_MAX));
         }
         let rows = GroupRows::new(Arc::clone(&self.store), id.clone());
-        let promise = Promise { shard, ..Promise::default() };
-        rows.set_promise(&promise)?;
-        Ok(self.serve(id.clone(), rows, promise)?)
+        Ok(self.serve(id.clone(), rows, Promise { shard, ..Promise::default() })?)
     }
 
     /// A group was created as a DeMLS group: nobody need be asked what it is.
@@ -280,6 +278,10 @@ impl Registry {
         let mut groups = self.groups.lock();
         if let Some(served) = groups.get(&id) {
             return Ok(Arc::clone(&served.group));
+        }
+        // Under the lock: a caller that has waited longer for the cluster must not overwrite what the group has promised meanwhile.
+        if rows.promise()? != Some(promise) {
+            rows.set_promise(&promise)?;
         }
         let group = Arc::new(Group::open(
             rows,
