@@ -1,5 +1,7 @@
 //! What a sender says about a message to gateways and members alike, in its `authenticated_data` (RFC 9420 section 6).
 
+use crate::ids::EntryId;
+
 /// What stands before the byte with the flags.
 const PREFIX: &[u8] = b"concordat";
 
@@ -33,12 +35,26 @@ impl Flags {
         if self.0 == 0 { Vec::new() } else { [PREFIX, &[self.0]].concat() }
     }
 
+    /// As the `authenticated_data` of a message that was encrypted before, as the entry `first`.
+    pub fn encode_resend(self, first: &EntryId) -> Vec<u8> {
+        [PREFIX, &[self.0], first.as_bytes()].concat()
+    }
+
     /// Of an MLSMessage, public or private. Its signature covers them.
     pub fn of(message: &[u8]) -> Flags {
-        match authenticated_data(message).and_then(|data| data.strip_prefix(PREFIX)) {
-            Some([flags]) => Flags(*flags),
-            _ => Flags::default(),
-        }
+        parse(message).map_or(Flags::default(), |(flags, _)| flags)
+    }
+}
+
+/// The entry that an MLSMessage claims to repeat, if it is a resend.
+pub fn first_entry(message: &[u8]) -> Option<EntryId> {
+    parse(message)?.1
+}
+
+fn parse(message: &[u8]) -> Option<(Flags, Option<EntryId>)> {
+    match authenticated_data(message)?.strip_prefix(PREFIX)?.split_first()? {
+        (flags, []) => Some((Flags(*flags), None)),
+        (flags, first) => Some((Flags(*flags), Some(EntryId::from_slice(first).ok()?))),
     }
 }
 
@@ -77,5 +93,16 @@ mod tests {
             assert_eq!(Flags::of(&message), flags);
             assert!((0..message.len()).all(|end| Flags::of(&message[..end]) == Flags::default()));
         }
+    }
+
+    #[test]
+    fn a_resend_keeps_its_flags_and_names_exactly_one_entry() {
+        let message =
+            |data: &[u8]| [&[0, 1, 0, 2, 1, b'g'][..], &[0; 8], &[1, data.len() as u8], data].concat();
+        let first = EntryId([7; 32]);
+        let data = Flags::QUIET.encode_resend(&first);
+        assert_eq!((Flags::of(&message(&data)), first_entry(&message(&data))), (Flags::QUIET, Some(first)));
+        assert_eq!(first_entry(&message(&Flags::QUIET.encode())), None);
+        assert_eq!(parse(&message(&data[..data.len() - 1])), None);
     }
 }

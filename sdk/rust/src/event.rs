@@ -18,6 +18,15 @@ pub struct Event {
     pub kind: EventKind,
 }
 
+/// The history of a DeMLS group has changed other than at its end: messages have moved, or new ones stand before known ones. Read the
+/// visible [pages](crate::Client::page) again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reordered {
+    /// The group.
+    pub group: GroupId,
+}
+
 /// What happened.
 #[derive(Clone, PartialEq, Eq)]
 pub enum EventKind {
@@ -175,7 +184,8 @@ pub enum EventKind {
         /// Why.
         reason: String,
     },
-    /// The log does not fit together, or is not the one that was seen before. It is not followed any further.
+    /// The log does not fit together, or is not the one that was seen before. In the second case, as after a restore, the client resyncs if
+    /// it can; otherwise the group is not followed any further.
     LogRejected {
         /// What does not fit.
         reason: String,

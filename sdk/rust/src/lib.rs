@@ -61,6 +61,7 @@ pub mod transport;
 mod changes;
 mod group;
 mod identity;
+mod message_id;
 mod name;
 mod open;
 mod provider;
@@ -74,13 +75,14 @@ pub use client::{
 };
 pub use concordat_proto::log::v1::PushSubscription;
 pub use error::Error;
-pub use event::{Event, EventKind};
+pub use event::{Event, EventKind, Reordered};
 pub use group::{Intent, Invitee, MemberId};
 pub use group_log::{
     ClientId, GroupId, GroupKind, Policy, StateId,
     roles::{Right, Rights, Role, Roles},
 };
 pub use identity::{DEFAULT_CIPHERSUITE, DeviceProof, Identity};
+pub use message_id::MessageId;
 pub use provider::Values;
 pub use service_kit::{
     clock::{ManualClock, SharedClock, SystemClock, WallClock},

@@ -39,14 +39,29 @@ pub const FOLLOW_BATCH_ENTRIES: usize = 64;
 /// Messages of one group that wait to be accepted by the log.
 pub const MAX_OUTBOX_MESSAGES: usize = 1024;
 
-/// Decrypted messages of one group that are kept; the oldest beyond are deleted.
+/// Decrypted messages of one group that are kept. Older ones are deleted, except own messages that may have to be sent again.
 pub const MAX_STORED_MESSAGES: u64 = 100_000;
+
+/// That bound is enforced once in so many message numbers, because counting reads the whole history.
+pub(crate) const TRIM_INTERVAL: u64 = 1024;
+
+/// Late messages of one group that are remembered, so that their resends get the right position and are shown once.
+pub(crate) const MAX_LATE_MESSAGES: u64 = 2 * MAX_STORED_MESSAGES;
+
+/// Names of one group that wait for the log's decision. The lowest beyond are dropped.
+pub(crate) const MAX_PROVISIONAL_NAMES: usize = 32;
 
 /// Branch entries that are offered to a gateway, or asked of it, in one call.
 pub const BRANCH_IDS: usize = 1024;
 
 /// Branch entries that a gateway is told not to deliver again.
 pub const KNOWN_BRANCH_ENTRIES: usize = 4096;
+
+/// The same, once a gateway has given a cursor. These matter only at another gateway.
+pub(crate) const KNOWN_BESIDE_CURSOR: usize = 64;
+
+/// How often a message is submitted to a gateway that lacks what precedes it, before the client gives up waiting for that.
+pub(crate) const GAP_ATTEMPTS: u32 = 3;
 
 /// Branch entries that are brought to a gateway in one call, in bytes; a single one may be longer.
 pub const UPLOAD_BRANCH_BYTES: usize = 3 * 1024 * 1024;
@@ -147,6 +162,9 @@ pub(crate) const GONE_WAIT: Duration = Duration::from_secs(1);
 
 /// What a transient message may say: the rest of what gateways take is for its signature.
 pub const MAX_TRANSIENT_BODY_BYTES: usize = group_log::limits::MAX_TRANSIENT_BYTES - 256;
+
+/// Changes of order that a receiver may lag behind.
+pub(crate) const REORDERED_QUEUE: usize = 1024;
 
 /// Transient messages that a receiver may lag behind.
 pub(crate) const TRANSIENT_QUEUE: usize = 256;

@@ -9,7 +9,7 @@ use std::{
 
 use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
 use group_log::{
-    Accepted, ChainError, ChainVerifier, ClientId, EntryId, GroupId, GroupKind, Policy, StateId,
+    Accepted, ChainError, ChainVerifier, ClientId, GroupId, GroupKind, Policy, StateId,
     fork::{CommitFacts, Item, LogEntry},
     person::person_of,
 };
@@ -27,8 +27,8 @@ use crate::{
     open::Open,
     provider::{Provider, Values},
     store::{
-        GroupRecord, IDENTITY, LeftReason, Notice, OutboxItem, OutboxKind, Position, Resolution, Resync,
-        Status, StoreError, StoredMessage, groups, messages, namespace, notices, outbox::Special,
+        GroupRecord, IDENTITY, LeftReason, NewMessage, Notice, OutboxItem, OutboxKind, Position, Resolution,
+        Resync, Status, StoreError, groups, messages, namespace, notices, outbox::Special,
     },
     wire,
 };
@@ -55,8 +55,10 @@ pub(crate) struct Base {
     pub(crate) group: GroupId,
     pub(crate) record: GroupRecord,
     pub(crate) outbox: Vec<OutboxItem>,
-    /// Messages decrypted by this operation.
-    pub(crate) messages: Vec<StoredMessage>,
+    /// Messages decrypted by this operation that are not written yet.
+    pub(crate) messages: Vec<NewMessage>,
+    /// This operation has changed the history other than at its end.
+    pub(crate) is_reordered: bool,
     /// What this operation has to tell, in order.
     pub(crate) events: Vec<EventKind>,
     pub(crate) notices: Vec<Notice>,
@@ -65,8 +67,13 @@ pub(crate) struct Base {
     times: Vec<(u64, u64)>,
 }
 
-/// What there is to tell after an operation, and whether it has changed anything that others wait for.
-pub(crate) type Saved = (Vec<Event>, bool);
+/// What there is to tell after an operation.
+pub(crate) struct Saved {
+    pub(crate) events: Vec<Event>,
+    /// It has changed something that others may wait for.
+    pub(crate) changed: bool,
+    pub(crate) is_reordered: bool,
+}
 
 impl<'a> Work<'a> {
     /// Takes up a group from the store, or from what the last operation has left open.
@@ -365,18 +372,10 @@ impl<'a> Work<'a> {
         match (self, outcome) {
             (Work::Branching(work), outcome) => branches::answered(work, item, outcome, me),
             (Work::Single(work), Outcome::Accepted(accepted)) => {
-                group::sent(work, item.id, accepted.seq, me.as_bytes());
+                group::sent(work, item.id, item.entry_id(), accepted.seq, me.as_bytes());
                 Ok(())
             }
             _ => Err(Error::Protocol("an answer that no message gets in this group".into())),
-        }
-    }
-
-    /// Entries that branches have and the log does not, as far as this client took them in: their ids, and what gateways that lack them need.
-    pub(crate) fn undecided(&self) -> Result<Vec<(EntryId, Vec<u8>)>, Error> {
-        match self {
-            Work::Single(_) => Ok(Vec::new()),
-            Work::Branching(work) => work.undecided(),
         }
     }
 
@@ -435,6 +434,7 @@ impl Base {
             record,
             outbox,
             messages: Vec::new(),
+            is_reordered: false,
             events: Vec::new(),
             notices: Vec::new(),
             new_leaves: Vec::new(),
@@ -457,6 +457,8 @@ impl Base {
             record.unconfirmed = old.record.unconfirmed;
             record.inviter.clone_from(&old.record.inviter);
             record.name.clone_from(&old.record.name);
+            record.provisional_names.clone_from(&old.record.provisional_names);
+            record.number_after(&old.record);
             outbox.clone_from(&old.outbox);
         }
         let mut base = Base::new(group, record, outbox);
@@ -597,13 +599,13 @@ impl Base {
 
     /// An item of the outbox was refused for good: it must not be in the way of the next.
     pub(crate) fn give_up(&mut self, id: u64, reason: String) {
-        if let Some(item) = self.take_item(id).filter(OutboxItem::is_said) {
+        if let Some(item) = self.take_item(id).filter(|item| item.is_said() || item.is_resend()) {
             self.events.push(EventKind::MessageRefused { body: item.body.clone(), reason });
         }
     }
 
-    /// Stores the notices and the times of messages, which are written by now, and returns the events.
-    pub(crate) fn into_events(self, db: &Connection) -> Result<Vec<Event>, Error> {
+    /// Stores the notices and the times of messages, which are written by now, and returns what there is to tell.
+    pub(crate) fn into_saved(self, db: &Connection, changed: bool) -> Result<Saved, Error> {
         for (seq, accepted_ms) in &self.times {
             messages::date(db, &self.group, *seq, *accepted_ms)?;
         }
@@ -611,7 +613,8 @@ impl Base {
             notices::write(db, &self.group, notice, self.record.seq)?;
         }
         let group = self.group;
-        Ok(self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect())
+        let events = self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect();
+        Ok(Saved { events, changed, is_reordered: self.is_reordered })
     }
 
     /// The group as a user sees it, with the state that this client acts in.

@@ -8,17 +8,15 @@ use group_log::{
 use prost::Message;
 
 use super::{
-    follow::NOWHERE,
+    follow::{NOWHERE, conclude},
+    history::Recorded,
     process::{Made, Taken},
     work::BranchWork,
 };
 use crate::{
     error::Error,
     event::EventKind,
-    store::{
-        Place, Resolution, Status,
-        branch_entries::{self, KnownEntry},
-    },
+    store::{Place, Resolution, Status, Verdict, branch_entries::KnownEntry},
     work::authenticator,
 };
 
@@ -50,18 +48,26 @@ pub(crate) fn learn(
         if node.parent == NOWHERE && node.is_commit {
             // Known from a Welcome, which does not say where its state comes from.
             work.put_node(KnownEntry { parent: entry.parent, ..node.clone() })?;
-            branch_entries::set_body(work.db, &work.group, &id, Some(encoded))?;
+            work.keep_body(&id, encoded)?;
         }
         return Ok(Learned::Known);
     }
+    // The log may have recorded a message before this client had the state to read it in.
+    let verdict = known.as_ref().and_then(|node| node.verdict).filter(|_| !entry.is_commit());
     let made = Made {
         id,
         parent: entry.parent,
         author: Some(&entry.author),
         content: &entry.content,
         epoch: work.epoch_of(&entry.parent),
-        place: Place::Branch { entry: id },
+        place: match verdict {
+            None => Place::Branch { entry: id },
+            Some(Verdict { seq, dead: false }) => Place::Canonical { seq },
+            Some(Verdict { seq, dead: true }) => Place::Side { entry: id, seq },
+        },
+        index: None,
     };
+    let name = work.shown_name();
     let taken = match &entry.content {
         Content::Commit(commit) => match work.take_commit(&made, &commit.message)? {
             Taken::Unprocessable(reason) => {
@@ -84,7 +90,10 @@ pub(crate) fn learn(
         return Ok(Learned::NotEntitled);
     }
     work.put_node(KnownEntry { processed: true, ..known })?;
-    branch_entries::set_body(work.db, &work.group, &id, Some(encoded))?;
+    match verdict {
+        Some(_) => conclude(work, &made, Recorded::default(), true, name, me)?,
+        None => work.keep_body(&id, encoded)?,
+    }
     if matches!(entry.content, Content::Commit(_)) {
         let state = id.as_state();
         resolve_pending(work, state, made.epoch + 1);

@@ -14,10 +14,7 @@ use crate::{
     error::Error,
     group::{Intent, Plan, Refs, Roster, Waiting, encode, is_removal, is_taken},
     identity::Identity,
-    store::{
-        Pending, PendingKind, Resolution,
-        branch_entries::{self, KnownEntry},
-    },
+    store::{Pending, PendingKind, Resolution, branch_entries::KnownEntry},
     wire::commit_content,
 };
 
@@ -92,6 +89,7 @@ fn keep(
         verdict: None,
         intent: meant.encode()?,
     })?;
+    work.make_room(&from)?;
     let change = StateChange::new().put(from, None, parent.state()?).put(state, Some(from), next.state()?);
     work.store(change)?;
     pending.message = message;
@@ -117,7 +115,7 @@ pub(crate) fn answered_provisionally(
     }
     if node.verdict.is_none() {
         let encoded = on_branch(parent, content, me);
-        branch_entries::set_body(work.db, &work.group, &id, Some(&encoded))?;
+        work.keep_body(&id, &encoded)?;
     }
     work.put_node(KnownEntry { processed: true, ..node })?;
     work.accept_pending(Resolution::Provisional { epoch });

@@ -6,11 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use group_log::{
     ClientId, Content, EntryId, Policy, StateId,
+    flags::Flags,
     fork::{BranchEntry, Item, LogEntry, Mark},
     hash::entry_id,
 };
 
 use super::{
+    history::Recorded,
     process::{Made, Taken},
     work::BranchWork,
 };
@@ -19,9 +21,10 @@ use crate::{
     error::Error,
     event::EventKind,
     group::{Roster, former_leaves},
+    name::SharedName,
     store::{
         LeftReason, PendingKind, Place, Position, Resolution, Status, Verdict, branch_entries,
-        branch_entries::KnownEntry, messages,
+        branch_entries::KnownEntry,
     },
     work::authenticator,
 };
@@ -40,6 +43,7 @@ pub(crate) struct Followed {
 pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientId) -> Result<(), Error> {
     let entry = &followed.entry;
     let at = work.verify(entry)?;
+    let recorded = Recorded { is_late: false, accepted_ms: followed.accepted_ms };
     match &entry.item {
         Item::Content(Content::Create(create)) => created(work, entry, &create.group_info)?,
         Item::Content(content @ Content::Commit(commit)) => {
@@ -57,10 +61,12 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             work.tell_closed(entry.author.as_ref(), me);
         }
         Item::Mark(Mark::Side { ids, .. }) => {
-            put_aside(work, entry, ids, false, me)?;
+            put_aside(work, entry, ids, recorded, me)?;
             work.owe(&followed.owed_leaves)?;
         }
-        Item::Mark(Mark::Late { ids }) => put_aside(work, entry, ids, true, me)?,
+        Item::Mark(Mark::Late { ids }) => {
+            put_aside(work, entry, ids, Recorded { is_late: true, ..recorded }, me)?
+        }
         Item::Mark(Mark::Stable { position }) => work.settle_up_to(*position)?,
     }
     work.record.advance(at);
@@ -100,6 +106,8 @@ fn joined(work: &mut BranchWork<'_>, state: StateId, epoch: u64) -> Result<(), E
     work.record.status = Status::Active;
     work.record.joined_epoch = epoch;
     work.fork.set_current(Some(state));
+    // Branch entries that were passed over may be readable now.
+    work.fork.delivered = None;
     work.events.push(EventKind::Joined { epoch });
     Ok(())
 }
@@ -122,6 +130,7 @@ fn committed(
         content,
         epoch: entry.epoch,
         place: Place::Canonical { seq: entry.seq },
+        index: None,
     };
     let joining = work.record.status == Status::Joining;
     let taken = if joining { external(work, state)? } else { work.take_commit(&made, message)? };
@@ -134,7 +143,7 @@ fn committed(
     let processed = known.processed || taken != Taken::NotEntitled;
     let verdict = Some(Verdict { seq: entry.seq, dead: false });
     work.put_node(KnownEntry { parent: head, processed, verdict, ..known })?;
-    branch_entries::set_body(work.db, &work.group, &made.id, None)?;
+    branch_entries::forget_body(work.db, &work.group, &made.id)?;
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);
     match taken {
@@ -229,8 +238,9 @@ fn said(
         content,
         epoch: entry.epoch,
         place: Place::Canonical { seq: entry.seq },
+        index: None,
     };
-    decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, me)
+    decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, Recorded::default(), me)
 }
 
 /// A message that the log decides about: taken in, if it was not before on a branch.
@@ -239,16 +249,37 @@ fn decide(
     made: &Made<'_>,
     message: &[u8],
     verdict: Verdict,
+    recorded: Recorded,
     me: &ClientId,
 ) -> Result<(), Error> {
-    let known = work.node(&made.id)?;
+    let (known, name) = (work.node(&made.id)?, work.shown_name());
     let processed = known.as_ref().is_some_and(|node| node.processed)
         || (!matches!(work.record.status, Status::Joining) && work.take_message(made, message, me)?);
     let node = known.unwrap_or_else(|| made.node(me));
     work.put_node(KnownEntry { processed, verdict: Some(verdict), ..node })?;
-    branch_entries::set_body(work.db, &work.group, &made.id, None)?;
-    work.write_messages()?;
-    Ok(messages::settle(work.db, &work.group, &made.id, verdict.seq, verdict.dead)?)
+    branch_entries::forget_body(work.db, &work.group, &made.id)?;
+    if made.author == Some(me) {
+        work.fork.note_recorded(made.parent, verdict.seq);
+    }
+    conclude(work, made, recorded, processed, name, me)
+}
+
+/// Settles the message or name in an entry that the log has recorded. `name` was shown before the entry was read.
+pub(super) fn conclude(
+    work: &mut BranchWork<'_>,
+    made: &Made<'_>,
+    recorded: Recorded,
+    is_read: bool,
+    name: Option<SharedName>,
+    me: &ClientId,
+) -> Result<(), Error> {
+    match made.content {
+        Content::Application { message } if Flags::of(message).has(Flags::NAME) => {
+            work.judge_name(made, recorded.is_late, name, me)
+        }
+        Content::Application { .. } => work.settle_message(made, recorded, is_read),
+        _ => Ok(()),
+    }
 }
 
 /// Branch entries lost: they are read all the same, and whoever stands on them goes back.
@@ -256,33 +287,37 @@ fn put_aside(
     work: &mut BranchWork<'_>,
     entry: &LogEntry,
     ids: &[EntryId],
-    late: bool,
+    recorded: Recorded,
     me: &ClientId,
 ) -> Result<(), Error> {
     let bodies: BTreeMap<_, &BranchEntry> = entry.bodies.iter().map(|body| (body.id(), body)).collect();
     let verdict = Verdict { seq: entry.seq, dead: true };
-    for id in ids {
-        match bodies.get(id) {
-            Some(body) => lost(work, *id, body, verdict, me)?,
+    for (index, id) in ids.iter().enumerate() {
+        let kept = match bodies.contains_key(id) || work.nodes.contains_key(&id.as_state()) {
+            true => None,
+            false => {
+                branch_entries::body(work.db, &work.group, id)?.map(BranchEntry::try_from).transpose()?
+            }
+        };
+        match bodies.get(id).copied().or(kept.as_ref()) {
+            Some(body) => lost(work, (index, *id), body, verdict, recorded, me)?,
             None => lost_without_body(work, id, verdict)?,
-        }
-        if late {
-            work.send_again(id)?;
         }
     }
     let commits: Vec<_> = ids.iter().filter_map(|id| work.nodes.get(&id.as_state()).cloned()).collect();
     for node in commits.iter().filter(|node| node.is_own && !node.intent.is_empty()) {
         work.do_again(node)?;
     }
-    work.events.push(EventKind::PutAside { seq: entry.seq, entries: ids.len(), late });
+    work.events.push(EventKind::PutAside { seq: entry.seq, entries: ids.len(), late: recorded.is_late });
     go_back(work, entry.seq)
 }
 
 fn lost(
     work: &mut BranchWork<'_>,
-    id: EntryId,
+    (index, id): (usize, EntryId),
     body: &BranchEntry,
     verdict: Verdict,
+    recorded: Recorded,
     me: &ClientId,
 ) -> Result<(), Error> {
     let made = Made {
@@ -292,6 +327,7 @@ fn lost(
         content: &body.content,
         epoch: work.epoch_of(&body.parent),
         place: Place::Side { entry: id, seq: verdict.seq },
+        index: Some(index),
     };
     match &body.content {
         Content::Commit(commit) => {
@@ -303,10 +339,10 @@ fn lost(
             let known = work.node(&id)?.unwrap_or_else(|| made.node(me));
             let processed = known.processed || matches!(taken, Taken::Held | Taken::Removed);
             work.put_node(KnownEntry { processed, verdict: Some(verdict), ..known })?;
-            Ok(branch_entries::set_body(work.db, &work.group, &id, None)?)
+            Ok(branch_entries::forget_body(work.db, &work.group, &id)?)
         }
         Content::Proposal { message } | Content::Application { message } => {
-            decide(work, &made, message, verdict, me)
+            decide(work, &made, message, verdict, recorded, me)
         }
         _ => Ok(()),
     }
@@ -318,14 +354,20 @@ fn lost_without_body(work: &mut BranchWork<'_>, id: &EntryId, verdict: Verdict) 
     if node.is_commit && work.states.is_pending(&id.as_state()) {
         let (state, content) = (id.as_state(), Content::Close);
         let place = Place::Side { entry: *id, seq: verdict.seq };
-        let made =
-            Made { id: *id, parent: node.parent, author: None, content: &content, epoch: node.epoch, place };
+        let made = Made {
+            id: *id,
+            parent: node.parent,
+            author: None,
+            content: &content,
+            epoch: node.epoch,
+            place,
+            index: None,
+        };
         debug_assert!(work.states.contains(&state));
         work.take_commit(&made, &[])?;
     }
     work.put_node(KnownEntry { verdict: Some(verdict), ..node })?;
-    branch_entries::set_body(work.db, &work.group, id, None)?;
-    Ok(messages::settle(work.db, &work.group, id, verdict.seq, true)?)
+    Ok(branch_entries::forget_body(work.db, &work.group, id)?)
 }
 
 /// Whoever stands on what has lost goes back to the canonical head, or waits to be added again.

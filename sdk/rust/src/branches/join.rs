@@ -57,6 +57,9 @@ pub(crate) fn join_welcome<'a>(
         }
     };
     work.record.inviter = joined.welcomed_by().map(|inviter| MemberId(client_id_of(inviter).to_vec()));
+    // Branch entries that were passed over may be readable now.
+    work.fork.delivered = None;
+    work.make_room(&state)?;
     work.store(StateChange::new().put(state, None, joined.state()?))?;
     let node = match work.node(&state.into())? {
         Some(known) => KnownEntry { processed: true, ..known },

@@ -7,10 +7,14 @@ mod branch;
 mod commit;
 mod create;
 mod follow;
+mod history;
 mod join;
+mod names;
 mod process;
 mod repair;
 mod send;
+#[cfg(test)]
+mod tests;
 mod work;
 
 pub(crate) use self::{

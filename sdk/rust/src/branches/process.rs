@@ -11,7 +11,7 @@ use crate::{
     event::EventKind,
     group::{Roster, roles},
     identity::client_id_of,
-    store::{Place, StoredMessage, branch_entries::KnownEntry},
+    store::{Place, branch_entries::KnownEntry},
 };
 
 /// An entry, and where it is.
@@ -24,6 +24,8 @@ pub(super) struct Made<'e> {
     pub(super) content: &'e Content,
     pub(super) epoch: u64,
     pub(super) place: Place,
+    /// Its index in the mark that names it, if that is known.
+    pub(super) index: Option<usize>,
 }
 
 /// What became of a commit.
@@ -87,6 +89,7 @@ impl BranchWork<'_> {
         let notices =
             roles::notices(parent.mls(), staged.sender(), staged.commit(), message, &self.fork.owed);
         let before = Roster::of(parent.mls());
+        let own = parent.mls().own_leaf_node().map(|leaf| client_id_of(leaf.credential()).to_vec());
         let removes = staged.commit().remove_proposals().next().is_some();
         let merged = match made.is_final() {
             true => parent.merge(self.crypto, staged),
@@ -98,10 +101,13 @@ impl BranchWork<'_> {
         };
         let stays = merged.next.is_active();
         if !stays {
-            self.tell_new_keys(&before, &Roster::of(merged.next.mls()));
+            let after = Roster::of(merged.next.mls());
+            self.tell_new_keys(&before, &after);
+            self.record.has_new_leaf = own.is_some_and(|own| after.ids().contains(&own[..]));
         }
         let mut change = StateChange::new().put(made.parent, None, &merged.parent);
         if stays {
+            self.make_room(&made.parent)?;
             change = change.put(state, Some(made.parent), merged.next.state()?);
         }
         match self.store(change) {
@@ -155,7 +161,7 @@ impl BranchWork<'_> {
         }
     }
 
-    /// Takes in an application message or a proposal. Returns whether this client was entitled to it.
+    /// Takes in an application message or a proposal. Returns false if it may be readable later.
     pub(super) fn take_message(
         &mut self,
         made: &Made<'_>,
@@ -163,8 +169,10 @@ impl BranchWork<'_> {
         me: &ClientId,
     ) -> Result<bool, Error> {
         let is_application = matches!(made.content, Content::Application { .. });
-        if let Some(item) = self.own_item(message) {
-            send::sent(self, item, made.place, me);
+        // An earlier encryption of what waits counts, too: its answer was lost.
+        let earlier = self.outbox.iter().find(|item| item.is_said() && item.first_entry() == Some(made.id));
+        if let Some(item) = self.own_item(message).or(earlier.map(|item| item.id)) {
+            send::sent(self, item, &Made { author: Some(me), ..*made }, me)?;
         } else {
             if !self.states.contains(&made.parent) {
                 return Ok(false);
@@ -179,9 +187,9 @@ impl BranchWork<'_> {
                         return Ok(false);
                     }
                     if Flags::of(message).has(Flags::NAME) {
-                        self.hear_name(&sender, &content, roles::of(parent.mls()).as_ref(), me);
+                        self.hear_name(made, &sender, &content, roles::of(parent.mls()).as_ref(), me);
                     } else {
-                        self.hear(made, sender, content);
+                        self.keep_message(made, content, None)?;
                     }
                     self.store_again(made.parent, parent)?;
                 }
@@ -191,13 +199,19 @@ impl BranchWork<'_> {
                 }
                 // One's own that is known was taken in before: this state is an old copy.
                 Err(DemlsError::OwnMessage) => {
-                    self.record.outdated |= is_application && made.is_final() && made.author == Some(me);
+                    let is_own = is_application && made.is_final() && made.author == Some(me);
+                    self.record.outdated |= is_own && !self.has_message(made)?;
                 }
                 Ok(_) => {}
                 Err(DemlsError::Store(error)) => return Err(DemlsError::from(error).into()),
                 // A proposal that cannot be processed can be in no valid commit either.
                 Err(_) if !is_application => {}
-                Err(error) => self.unreadable(made, error.to_string()),
+                // It may be too far ahead of what its sender has said before. The log brings all of that, and then this one again.
+                Err(_) if matches!(made.place, Place::Branch { .. }) => return Ok(false),
+                Err(error) => {
+                    self.unreadable(made, error.to_string());
+                    return Ok(false);
+                }
             }
         }
         if !is_application {
@@ -215,19 +229,6 @@ impl BranchWork<'_> {
         };
         let author = made.author.map(|a| a.as_bytes().to_vec()).unwrap_or_default();
         self.events.push(EventKind::MessageUnreadable { seq, epoch: made.epoch, author, reason });
-    }
-
-    fn hear(&mut self, made: &Made<'_>, sender: Vec<u8>, body: Vec<u8>) {
-        let (epoch, place) = (made.epoch, made.place);
-        let seq = self.keep_message(|seq| StoredMessage {
-            seq,
-            place,
-            epoch,
-            sender: sender.clone(),
-            item: None,
-            body: body.clone(),
-        });
-        self.events.push(EventKind::MessageReceived { seq, place, epoch, sender, body });
     }
 }
 

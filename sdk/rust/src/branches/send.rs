@@ -4,18 +4,15 @@ use concordat_proto::{
     gateway::v1::submit_response::Outcome,
     log::v1::{Accepted, OnSide},
 };
-use group_log::{ClientId, Content, EntryId, hash::entry_id};
+use group_log::ClientId;
 
-use super::{branch::on_branch, work::BranchWork};
+use super::{branch::on_branch, follow::conclude, history::Recorded, process::Made, work::BranchWork};
 use crate::{
     error::Error,
-    event::EventKind,
+    group::roles,
     identity::Identity,
-    store::{
-        OutboxItem, OutboxKind, Place, StoredMessage, Verdict,
-        branch_entries::{self, KnownEntry},
-        messages,
-    },
+    name::{SharedName, may_name},
+    store::{OutboxItem, OutboxKind, Place, Verdict, branch_entries::KnownEntry},
 };
 
 /// Makes the message of the outbox item `id`, or makes it again in the state that this client stands in.
@@ -30,32 +27,26 @@ pub(crate) fn encrypt(work: &mut BranchWork<'_>, id: u64, me: &Identity) -> Resu
         OutboxKind::Leave => opened.propose_leave(work.crypto, me.signer())?,
     };
     item.set_message(message, epoch, current);
+    item.note_first_entry();
     work.store_again(current, opened)
 }
 
 /// The outbox item `id` is an entry of the log or of a branch.
-pub(super) fn sent(work: &mut BranchWork<'_>, id: u64, place: Place, me: &ClientId) {
-    if let Some(item) = work.take_item(id).filter(OutboxItem::is_said) {
-        let (epoch, body) = (item.epoch, item.body.clone());
-        let seq = work.keep_message(|seq| StoredMessage {
-            seq,
-            place,
-            epoch,
-            sender: me.as_bytes().to_vec(),
-            item: Some(id),
-            body: body.clone(),
-        });
-        work.events.push(EventKind::MessageSent { seq, place, epoch, body });
+pub(super) fn sent(work: &mut BranchWork<'_>, id: u64, made: &Made<'_>, me: &ClientId) -> Result<(), Error> {
+    let Some(item) = work.take_item(id) else { return Ok(()) };
+    if item.is_message() {
+        work.fork.note_sent(made.parent, made.id);
     }
-}
-
-/// What an outbox item is, once it is accepted.
-fn content_of(item: &OutboxItem) -> Content {
-    let message = item.message.clone().into();
-    match item.kind {
-        OutboxKind::Message => Content::Application { message },
-        OutboxKind::Leave => Content::Proposal { message },
+    if item.is_said() {
+        work.keep_message(made, item.body.clone(), Some(id))?;
+    } else if let Some(name) = SharedName::decode(&item.body).filter(|_| item.is_name()) {
+        // A name that was only passed on to a new member decides nothing.
+        let is_held = work.states.contains(&made.parent);
+        if !is_held || may_name(work.look_at(&made.parent, roles::of)?.as_ref(), me.as_bytes()) {
+            work.keep_provisional_name(made.id, &[], name);
+        }
     }
+    Ok(())
 }
 
 /// A gateway answered what became of an outbox item.
@@ -65,51 +56,47 @@ pub(crate) fn answered(
     outcome: &Outcome,
     me: &ClientId,
 ) -> Result<(), Error> {
-    let (content, parent) = (content_of(item), item.state_id());
-    let id = entry_id(&parent, &content);
-    let (place, verdict) = match *outcome {
+    let (id, content, parent) = (item.entry_id(), item.content(), item.state_id());
+    let (place, verdict, is_late) = match *outcome {
         Outcome::Accepted(Accepted { seq, .. }) => {
-            (Place::Canonical { seq }, Some(Verdict { seq, dead: false }))
+            (Place::Canonical { seq }, Some(Verdict { seq, dead: false }), false)
         }
-        Outcome::AcceptedProvisional(_) => (Place::Branch { entry: id }, None),
-        Outcome::OnSide(OnSide { seq, .. }) => {
-            (Place::Side { entry: id, seq }, Some(Verdict { seq, dead: true }))
+        Outcome::AcceptedProvisional(_) => (Place::Branch { entry: id }, None, false),
+        Outcome::OnSide(OnSide { seq, late, .. }) => {
+            (Place::Side { entry: id, seq }, Some(Verdict { seq, dead: true }), late)
         }
         Outcome::Superseded(_) | Outcome::RemoveFirst(_) => {
             return Err(Error::Protocol("an answer that only commits get".into()));
         }
     };
-    sent(work, item.id, place, me);
-    if work.node(&id)?.is_none_or(|node| !node.processed) {
-        work.put_node(KnownEntry {
-            id,
-            parent,
-            epoch: item.epoch,
-            is_commit: false,
-            is_own: true,
-            processed: true,
-            verdict,
-            intent: Vec::new(),
-        })?;
-        let encoded = verdict.is_none().then(|| on_branch(parent, content, me));
-        branch_entries::set_body(work.db, &work.group, &id, encoded.as_deref())?;
+    // Whoever follows the group may have seen the entry first, and queued the next resend under the same number.
+    let is_queued =
+        work.outbox.iter().any(|own| own.id == item.id && own.first_entry() == item.first_entry());
+    let is_known = work.node(&id)?.is_some_and(|node| node.processed);
+    if is_known && !is_queued {
+        return Ok(());
     }
-    // The log will not tell again what was read already.
-    if let Outcome::OnSide(OnSide { late: true, seq, .. }) = *outcome
-        && seq <= work.record.seq
-        && item.is_message()
-    {
-        work.enqueue(item.body.clone(), item.special)?;
+    let made =
+        Made { id, parent, author: Some(me), content: &content, epoch: item.epoch, place, index: None };
+    let before = work.shown_name();
+    if is_queued {
+        sent(work, item.id, &made, me)?;
+    }
+    let is_read = verdict.is_some_and(|verdict| verdict.seq <= work.record.seq);
+    if !is_known {
+        work.put_node(KnownEntry { processed: true, verdict, ..made.node(me) })?;
+        // A mark only names its entries.
+        if !is_read && !matches!(place, Place::Canonical { .. }) {
+            work.keep_body(&id, &on_branch(parent, content.clone(), me))?;
+        }
+    }
+    if let Some(verdict) = verdict {
+        work.record.sent_up_to = work.record.sent_up_to.max(verdict.seq);
+        work.fork.note_recorded(parent, verdict.seq);
+    }
+    if is_read {
+        // The log will not tell again what was read already.
+        conclude(work, &made, Recorded { is_late, accepted_ms: 0 }, true, before, me)?;
     }
     Ok(())
-}
-
-impl BranchWork<'_> {
-    /// An own message came late, so that perhaps nobody could read it.
-    pub(super) fn send_again(&mut self, id: &EntryId) -> Result<(), Error> {
-        if let Some(body) = messages::own_body(self.db, &self.group, id)? {
-            self.push_item(OutboxKind::Message, body, None);
-        }
-        Ok(())
-    }
 }

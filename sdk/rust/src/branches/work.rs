@@ -2,7 +2,7 @@
 
 use std::{
     cell::Cell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::{Deref, DerefMut},
 };
 
@@ -12,13 +12,16 @@ use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
 
 use crate::{
-    demls::{BranchStates, DemlsError, DemlsGroup, EpochState, states::SqliteRecords, states::StateChange},
+    demls::{
+        BranchStates, DemlsError, DemlsGroup, EpochState, limits::MAX_STATES_PER_GROUP,
+        states::SqliteRecords, states::StateChange,
+    },
     error::Error,
     group::{Roster, join_config},
     store::{
-        ForkRecord, GroupRecord, OutboxItem, Status, StoredMessage,
+        ForkRecord, GroupRecord, OutboxItem, Rank, Status,
         branch_entries::{self, KnownEntry},
-        groups, messages, outbox,
+        groups, history, outbox,
     },
     work::{Base, GroupView, Saved, lost, mls_group_id},
 };
@@ -41,6 +44,7 @@ pub(crate) struct BranchWork<'a> {
 /// What is kept in memory of such a group between operations.
 pub(crate) struct OpenStates {
     states: BranchStates,
+    nodes: BTreeMap<StateId, KnownEntry>,
     id: StateId,
     pub(crate) last: DemlsGroup,
 }
@@ -68,8 +72,17 @@ pub(crate) fn begin<'a>(
     old: Option<BranchWork<'a>>,
 ) -> Result<BranchWork<'a>, Error> {
     let states = BranchStates::open(&SqliteRecords::new(db), mls_group_id(&group)).map_err(damaged)?;
-    let fork = ForkRecord::new(old.as_ref().map_or(1, |old| old.fork.next_message));
-    let base = Base::begin(group, record, old.as_deref());
+    let fork = ForkRecord::new(old.as_ref().map(|old| &old.fork));
+    let mut base = Base::begin(group, record, old.as_deref());
+    // After a Welcome from a branch the log is read from its beginning, so nothing is skipped.
+    if let Some(old) =
+        old.as_ref().filter(|old| base.record.seq > 0 && old.record.chain() != base.record.chain())
+    {
+        let (seq, rank) = (old.record.seq, Rank::after(old.record.last_number()));
+        let was_member = !matches!(old.record.status, Status::Left(_) | Status::Closed);
+        history::settle_unseen(db, &base.group, seq, rank, was_member)?;
+        base.abandon_provisional_names();
+    }
     let (record_before, outbox_before) =
         old.map(|old| (old.record_before, old.outbox_before)).unwrap_or_default();
     let (nodes, last) = (BTreeMap::new(), Cell::default());
@@ -97,17 +110,19 @@ impl<'a> BranchWork<'a> {
         record: GroupRecord,
         open: Option<OpenStates>,
     ) -> Result<Self, Error> {
-        let (states, last) = match open {
-            Some(OpenStates { states, id, last }) => (states, Some((id, last))),
+        let (states, nodes, last) = match open {
+            Some(OpenStates { states, nodes, id, last }) => (states, nodes, Some((id, last))),
             None => {
-                (BranchStates::open(&SqliteRecords::new(db), mls_group_id(group)).map_err(damaged)?, None)
+                let states =
+                    BranchStates::open(&SqliteRecords::new(db), mls_group_id(group)).map_err(damaged)?;
+                (states, branch_entries::commits(db, group)?, None)
             }
         };
         let outbox = outbox::read(db, group)?;
         Ok(BranchWork {
             last: Cell::new(last),
             fork: record.fork.clone().unwrap_or_default(),
-            nodes: branch_entries::commits(db, group)?,
+            nodes,
             states,
             outbox_before: outbox.clone(),
             record_before: Some(record.clone()),
@@ -124,16 +139,17 @@ impl<'a> BranchWork<'a> {
         {
             self.record.proposals_pending = self.look_at(&current, MlsGroup::has_pending_proposals)?;
         }
+        self.queue_resend()?;
         self.record.fork = Some(self.fork.clone());
         let changed = self.record_before.as_ref() != Some(&self.record);
         if changed {
             groups::write_record(self.db, &self.group, &self.record)?;
         }
         outbox::write(self.db, &self.group, &self.outbox_before, &self.outbox)?;
-        messages::write(self.db, &self.group, &self.messages)?;
         let changed = changed || self.outbox != self.outbox_before;
-        let open = self.last.into_inner().map(|(id, last)| OpenStates { states: self.states, id, last });
-        Ok(((self.base.into_events(self.db)?, changed), open))
+        let (states, nodes) = (self.states, self.nodes);
+        let open = self.last.into_inner().map(|(id, last)| OpenStates { states, nodes, id, last });
+        Ok((self.base.into_saved(self.db, changed)?, open))
     }
 
     /// Opens a state that is held. What is done to it is forgotten unless it is stored.
@@ -170,6 +186,34 @@ impl<'a> BranchWork<'a> {
         self.store(StateChange::new().put(state, None, opened.state()?))?;
         self.last.set(Some((state, opened)));
         Ok(())
+    }
+
+    /// Deletes a state other than `needed` if no further one fits. It is taken from the middle: a site that was cut off has spoken in the
+    /// oldest states, and everybody else speaks in the newest.
+    pub(super) fn make_room(&mut self, needed: &StateId) -> Result<(), Error> {
+        if self.states.ids().count() < MAX_STATES_PER_GROUP {
+            return Ok(());
+        }
+        let pending = self.states.ids().filter(|state| self.states.is_pending(state));
+        let mut kept: BTreeSet<_> =
+            pending.flat_map(|state| [Some(state), self.states.parent(&state)]).flatten().collect();
+        kept.extend([*needed, self.record.state_id()].into_iter().chain(self.fork.current()));
+        let mut held: Vec<_> = self.states.ids().filter_map(|state| self.nodes.get(&state)).collect();
+        held.sort_by_key(|node| node.epoch);
+        held.drain(..held.len() / 2);
+        held.retain(|node| !kept.contains(&node.id.as_state()));
+        // The log may still go on through an undecided state.
+        let decided = held.iter().find(|node| node.verdict.is_some());
+        let Some(node) = decided.or(held.first()).map(|node| (*node).clone()) else { return Ok(()) };
+        self.store(StateChange::new().delete(node.id.as_state()))?;
+        // A processed commit without a state is one that removed this client.
+        self.put_node(KnownEntry { processed: false, ..node })
+    }
+
+    /// Keeps what an entry carries while the log does not have it, behind all that arrived before.
+    pub(super) fn keep_body(&mut self, id: &EntryId, body: &[u8]) -> Result<(), Error> {
+        self.fork.arrivals += 1;
+        Ok(branch_entries::keep_body(self.db, &self.group, id, body, self.fork.arrivals)?)
     }
 
     /// Keeps what is known of a commit or message.
@@ -252,20 +296,6 @@ impl<'a> BranchWork<'a> {
         Ok(())
     }
 
-    /// Keeps a message in the clear under its own number.
-    pub(super) fn keep_message(&mut self, make: impl FnOnce(u64) -> StoredMessage) -> u64 {
-        let number = self.fork.next_message;
-        self.fork.next_message += 1;
-        self.messages.push(make(number));
-        number
-    }
-
-    /// The messages of this operation are written now, so that what became of them can be noted.
-    pub(super) fn write_messages(&mut self) -> Result<(), Error> {
-        messages::write(self.db, &self.base.group, &std::mem::take(&mut self.base.messages))?;
-        Ok(())
-    }
-
     /// Those of these entries that were not taken in, so that what they carry is needed.
     pub(crate) fn not_taken_in(&self, ids: &[EntryId]) -> Result<Vec<EntryId>, Error> {
         let mut missing = Vec::new();
@@ -280,11 +310,6 @@ impl<'a> BranchWork<'a> {
     /// A look at the state that this client acts in.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&MlsGroup) -> T) -> Result<T, Error> {
         self.look_at(&self.active()?, look)
-    }
-
-    /// Entries that branches have and the log does not, as far as this client took them in: their ids.
-    pub(crate) fn undecided(&self) -> Result<Vec<(EntryId, Vec<u8>)>, Error> {
-        Ok(branch_entries::undecided(self.db, &self.group)?)
     }
 
     /// The group as a user sees it.

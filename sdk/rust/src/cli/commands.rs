@@ -7,8 +7,9 @@ use concordat_proto::log::v1::Reason;
 use group_log::person::person_of;
 use mls_client::{
     Committed, Error, EventKind, GroupId, GroupKind, Invited, KeyPackageCount, NewGroup, Place, Policy,
-    Status, dimls::Records, limits::WELCOME_WAIT, text::fingerprint,
+    Randomness, Status, dimls::Records, limits::WELCOME_WAIT, text::fingerprint,
 };
+use tokio::time::timeout;
 use tonic::Code;
 
 use super::{
@@ -17,6 +18,9 @@ use super::{
     session::{Group, Session, client_ids, own_id},
     show,
 };
+
+/// How long a message to a DeMLS group waits for the invitation of those who were not there before.
+const AWAITED_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) async fn identity(
     session: &Session,
@@ -73,7 +77,13 @@ pub(super) async fn create(
         KindArg::Dimls => bail!("a group of kind `dimls` is not created in a log"),
     };
     session.reach().await?;
-    let group = session.client.create_group(NewGroup { kind, policy, ..NewGroup::default() }).await?;
+    let group = GroupId::new(Randomness::from_os().bytes::<16>().to_vec())?;
+    if let Err(error) = session.client.create_group(NewGroup { id: Some(group.clone()), kind, policy }).await
+    {
+        // The user is told that it has failed, so it must not appear later. Nobody else knows its id.
+        let _ = session.client.abandon_group(&group);
+        return Err(error.into());
+    }
     session.screen.say(hex::encode(&group));
     session.screen.note("The group exists, with you in it. Add somebody with `invite NAME`.");
     if name.is_some() {
@@ -237,9 +247,14 @@ pub(super) async fn send(
         }
         Group::Dimls(id) => return dimls::send(session, &id, text).await,
     };
-    session.reach().await?;
+    session.reach_for(&group).await?;
     session.client.sync(&group).await?;
-    invite_awaited(session, &group).await?;
+    // Inviting needs the nodes, which a message to a DeMLS group must not wait for.
+    if !session.may_branch(&group) {
+        invite_awaited(session, &group).await?;
+    } else if let Ok(Err(error)) = timeout(AWAITED_WAIT, invite_awaited(session, &group)).await {
+        tracing::debug!(%error, "nobody who was awaited is invited now");
+    }
     let sent = match is_quiet {
         true => session.client.send_quietly(&group, text.join(" ")).await?,
         false => session.client.send(&group, text.join(" ")).await?,
@@ -248,7 +263,7 @@ pub(super) async fn send(
     session.screen.say(match stored.first().map(|message| message.place) {
         Some(Place::Canonical { seq }) => format!("Sent as entry {seq} in epoch {}.", sent.epoch),
         _ => format!(
-            "Sent on a branch in epoch {}, provisionally: only members in this partition read it for now.",
+            "Sent on a branch in epoch {}, provisionally: members elsewhere read it once it has reached the log.",
             sent.epoch
         ),
     });

@@ -16,7 +16,7 @@ pub(super) async fn history(
     let group = session.with_log(group.id.as_deref(), "page through").await?;
     if before.is_none() {
         let read = async {
-            session.reach().await?;
+            session.reach_for(&group).await?;
             client.sync(&group).await
         };
         if let Err(error) = read.await {
@@ -96,8 +96,8 @@ pub(super) async fn cancel(session: &Session, id: u64, group: &GroupArg) -> anyh
 
 /// Sends the messages that wait.
 pub(super) async fn flush(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
-    session.reach().await?;
     let group = session.with_log(group.id.as_deref(), "flush").await?;
+    session.reach_for(&group).await?;
     session.client.sync(&group).await?;
     session.client.flush(&group).await?;
     session.screen.say("No message waits.");

@@ -11,13 +11,13 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use concordat_proto::log::v1::Reason;
+use concordat_proto::{gateway::v1::OfferBranchEntriesRequest, log::v1::Reason};
 use futures::{FutureExt, future::join_all};
 use mls_client::{
-    CallError, Client, ClientId, Error, GroupId, GroupView, GrpcTransport, Identity, Options, Randomness,
-    Running, Security, Status, Store, SystemClock,
+    CallError, Client, ClientId, Error, GroupId, GroupKind, GroupView, GrpcTransport, Identity, Options,
+    Randomness, Running, Security, Status, Store, SystemClock,
     dimls::{DgroupId, Records, remote::Remote},
-    transport::Transport,
+    transport::{Call, Transport},
 };
 use serde_json::{Map, Value};
 use service_kit::{
@@ -132,10 +132,31 @@ impl Session {
     /// Makes sure that there is a gateway, so that a wrong address or certificate is named at once instead of being tried for long. One that
     /// is silent may be far away, and is waited for.
     pub(super) async fn reach(&self) -> Result<(), CallError> {
+        self.reach_by(|| self.transport.key_package_status()).await
+    }
+
+    /// [`reach`](Session::reach) for talking in a group. For a DeMLS group it asks nothing that needs the nodes, which may be cut off.
+    pub(super) async fn reach_for(&self, group: &GroupId) -> Result<(), CallError> {
+        if !self.may_branch(group) {
+            return self.reach().await;
+        }
+        let request = OfferBranchEntriesRequest { group_id: group.to_bytes(), entry_ids: Vec::new() };
+        match self.reach_by(|| self.transport.offer_branch_entries(request.clone())).await {
+            // This client was removed, which it reads in the log next.
+            Err(error) if error.reason == Some(Reason::PermissionDenied) => Ok(()),
+            reached => reached,
+        }
+    }
+
+    pub(super) fn may_branch(&self, group: &GroupId) -> bool {
+        self.client.group(group).is_ok_and(|view| view.kind == GroupKind::Demls)
+    }
+
+    async fn reach_by<'a, T>(&'a self, ask: impl Fn() -> Call<'a, T>) -> Result<(), CallError> {
         let begun = Instant::now();
         let asking = async {
             loop {
-                match self.transport.key_package_status().await {
+                match ask().await {
                     Err(error) if !is_answer(&error) && begun.elapsed() < STARTING => {
                         if hopeless().now_or_never().is_some() {
                             return Err(error);
@@ -180,11 +201,13 @@ impl Session {
         Ok(join_all(current.iter().map(|group| self.is_gone(group))).await.contains(&true))
     }
 
-    /// Groups with a log that this client is in.
+    /// Groups with a log that this client is in; if there is none, those that it is still creating.
     fn current(&self) -> anyhow::Result<Vec<GroupId>> {
         let groups = self.client.groups()?.into_iter();
         let current = groups.filter(|g| !matches!(g.status, Status::Left(_) | Status::Closed));
-        Ok(current.map(|view| view.group).collect())
+        let (creating, held): (Vec<_>, Vec<_>) =
+            current.partition(|g| g.status == Status::Joining && g.seq == 0);
+        Ok(if held.is_empty() { creating } else { held }.into_iter().map(|view| view.group).collect())
     }
 
     /// The group that is meant: named, or the only one that this client is in.

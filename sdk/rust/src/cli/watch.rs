@@ -6,8 +6,11 @@ use std::{
     time::Duration,
 };
 
-use mls_client::{Client, Event, EventKind, GroupId, LeftReason, StoredMessage};
-use tokio::{sync::broadcast::error::RecvError, time::sleep};
+use mls_client::{Client, Event, EventKind, GroupId, LeftReason, Status, StoredMessage};
+use tokio::{
+    sync::{Notify, broadcast::error::RecvError},
+    time::{Instant, sleep},
+};
 
 use super::{
     args::GroupArg,
@@ -23,6 +26,9 @@ const PAGE: usize = 500;
 
 /// How often those are invited who were not there before.
 const AWAITED: Duration = Duration::from_secs(5);
+
+/// How long after one change of order the next is not mentioned: a backlog makes many.
+const REORDERED_QUIET: Duration = Duration::from_secs(60);
 
 fn show_notices_of(session: &Session, event: &Event) {
     if !matches!(event.kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. }) {
@@ -42,6 +48,7 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
     };
     let (mut events, mut transients, mut notices) =
         (client.events(), client.transients(), client.notice_count());
+    let (mut reorderings, mut reordered_at) = (client.reorderings(), None::<Instant>);
     let mut revocation = client.revocation();
     // The session may have learnt it for an earlier command.
     revocation.mark_changed();
@@ -50,6 +57,8 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
     session.start();
     let mut talking = pin!(talk(session, &group));
     let mut inviting = pin!(invite_awaited(session, &group));
+    let (troubled, mut trouble) = (Notify::new(), None);
+    let mut given_up = pin!(until_given_up(client, &group, &troubled));
     let mut interrupted = pin!(interrupted());
     loop {
         tokio::select! {
@@ -61,6 +70,15 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
                     match event.kind {
                         EventKind::MessageReceived { .. } | EventKind::MessageSent { .. } => {
                             shown = show_messages(screen, client, &group, shown)?;
+                        }
+                        EventKind::Joined { .. } if trouble.take().is_some() => screen.note("* you are in the group again"),
+                        // The client may come back from these, and every attempt may report them again.
+                        kind @ (EventKind::Stuck { .. } | EventKind::LogRejected { .. } | EventKind::Left { reason: LeftReason::Removed { .. } }) => {
+                            if trouble.as_ref() != Some(&kind) {
+                                show_event(screen, &kind);
+                                troubled.notify_one();
+                                trouble = Some(kind);
+                            }
                         }
                         other => if show_event(screen, &other) { break },
                     }
@@ -76,6 +94,18 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
                 let who = show::speaker(&heard.sender, client.id());
                 screen.note(format_args!("* in passing, {who}: {}", String::from_utf8_lossy(&heard.body)));
             },
+            moved = reorderings.recv() => {
+                if moved.is_ok_and(|moved| moved.group == group) && reordered_at.is_none_or(|at| at.elapsed() > REORDERED_QUIET) {
+                    screen.note("* the log orders messages differently than they were shown here: see `history`");
+                    reordered_at = Some(Instant::now());
+                }
+            }
+            () = &mut given_up => {
+                if !matches!(client.group(&group)?.status, Status::Left(_)) {
+                    screen.note("* the group cannot be followed any further; try `rejoin`");
+                }
+                break;
+            }
             Ok(()) = revocation.changed() => if let Some(refusal) = revocation.borrow().clone() {
                 return Err(mls_client::Error::from(refusal).into());
             },
@@ -89,6 +119,21 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
     // What was sent last.
     show_messages(screen, client, &group, shown)?;
     Ok(())
+}
+
+/// Returns once the client has been `troubled`, and does not come back by a resync or a new leaf.
+async fn until_given_up(client: &Client, group: &GroupId, troubled: &Notify) {
+    loop {
+        troubled.notified().await;
+        loop {
+            match client.sync(group).await {
+                Ok(view) if matches!(view.status, Status::Stuck { .. } | Status::Left(_)) => return,
+                Ok(_) => break,
+                Err(error) if error.is_temporary() => sleep(AWAITED).await,
+                Err(_) => return,
+            }
+        }
+    }
 }
 
 fn show_inviter(session: &Session, group: &GroupId) {
@@ -122,7 +167,7 @@ async fn talk(session: &Session, group: &GroupId) {
 
 /// Says if there is no gateway, and invites those who come and were not there before. Never returns.
 async fn invite_awaited(session: &Session, group: &GroupId) {
-    if let Err(error) = session.reach().await {
+    if let Err(error) = session.reach_for(group).await {
         session.screen.note(format_args!("* {error} Trying on."));
     }
     loop {
@@ -183,16 +228,13 @@ fn show_event(screen: &Screen, event: &EventKind) -> bool {
             screen.note(format_args!("* a message of yours was refused: {reason}"))
         }
         EventKind::Stuck { reason, .. } => {
-            screen.note(format_args!("* a commit cannot be processed ({reason}); `rejoin` the group"));
-            return true;
+            screen.note(format_args!("* a commit cannot be processed ({reason}); trying to resync"));
         }
         EventKind::LogRejected { reason } => {
-            screen.note(format_args!("* the log was rejected: {reason}"));
-            return true;
+            screen.note(format_args!("* the log was rejected: {reason}; trying to resync"));
         }
         EventKind::Left { reason: LeftReason::Removed { by } } => {
             screen.note(format_args!("* you were removed by {}", show::name(by)));
-            return true;
         }
         EventKind::Left { reason: LeftReason::RemovedUnseen } => {
             screen.note("* you were removed while you were away");

@@ -98,7 +98,7 @@ impl Client {
         drop(guard);
         // The new members are told the name. If that fails it waits in the outbox.
         if invited.is_ok()
-            && self.record(group)?.name.is_some()
+            && self.shared_name(group)?.is_some()
             && let Err(error) = Box::pin(self.flush(group)).await
         {
             tracing::debug!(%error, "new members are not told the group's name yet");
@@ -269,7 +269,7 @@ impl Client {
                 policy: Some(record.policy().into()),
             };
             let create = || self.transport().create_group(request.clone());
-            let created = self.retry_unless(create, has_too_many_groups).await;
+            let created = self.retry_unless(create, is_full).await;
             created.map(Outcome::Accepted)
         } else {
             let request = SubmitRequest { after_void: record.after_void, ..wire::submit_pending(pending) };
@@ -368,7 +368,7 @@ impl Client {
             }
         }
         // Whether a commit is accepted that got no answer nobody knows: it stays pending.
-        if error.is_final() || (pending.kind == PendingKind::Create && has_too_many_groups(&error)) {
+        if error.is_final() || (pending.kind == PendingKind::Create && is_full(&error)) {
             if pending.kind == PendingKind::Commit && self.can_be_built_otherwise(group, pending, &error)? {
                 return Ok(());
             }
@@ -531,7 +531,7 @@ impl Client {
     }
 }
 
-/// The refusal of a create that waiting does not mend: other quotas hint at a delay.
-fn has_too_many_groups(error: &CallError) -> bool {
+/// A bound that waiting a moment does not mend, such as too many groups or a full disk: other quotas hint at a delay.
+pub(super) fn is_full(error: &CallError) -> bool {
     error.reason == Some(Reason::Quota) && error.retry_after.is_none()
 }

@@ -1,12 +1,12 @@
-//! Following a group: the log strictly in order, branches as they come, and bringing gateways what they lack.
+//! Following a group: the log strictly in order, and branches as they come.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use concordat_proto::{
     convert::log_entry,
     gateway::v1::{
-        BranchEvent, OfferBranchEntriesRequest, ReadBranchEntriesRequest, SubscribeRequest,
-        SubscribeResponse, UploadBranchEntriesRequest, subscribe_response::Event as Told,
+        BranchCursor, BranchEvent, Mode, ReadBranchEntriesRequest, SubscribeRequest, SubscribeResponse,
+        subscribe_response::Event as Told,
     },
     log::v1 as pb,
 };
@@ -20,9 +20,9 @@ use super::{Client, listen::ListenHandle};
 use crate::{
     branches::{self, Followed},
     error::Error,
-    limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BRANCH_ENTRIES, UPLOAD_BRANCH_BYTES},
-    runtime::{Instant, timeout_at},
-    store::Status,
+    limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BESIDE_CURSOR, KNOWN_BRANCH_ENTRIES},
+    runtime::{Instant, timeout},
+    store::{Delivered, GroupRecord, Status, branch_entries},
     transport::{CallError, CallStream},
     wire,
 };
@@ -43,6 +43,26 @@ fn owed_leaves(entry: &pb::Entry) -> Vec<u32> {
     }
 }
 
+/// What one subscription has said so far.
+struct Progress {
+    /// Everything that happened before it began was delivered.
+    caught_up: bool,
+    mode: Mode,
+    /// As [`membership`] was when it began.
+    membership: Option<u64>,
+}
+
+/// Changes whenever this client gets a state by other ways than following. What a subscription has passed over may be readable then.
+fn membership(record: &GroupRecord) -> Option<u64> {
+    (record.status == Status::Active).then_some(record.joined_epoch)
+}
+
+impl Progress {
+    fn new(record: &GroupRecord) -> Self {
+        Progress { caught_up: false, mode: Mode::Ordered, membership: membership(record) }
+    }
+}
+
 impl Client {
     /// Everything that the gateway knows: the log, and the branches; and the other way round, what this client knows and it does not.
     pub(super) async fn refresh(&self, group: &GroupId) -> Result<(), Error> {
@@ -53,7 +73,7 @@ impl Client {
         self.bring_branches(group).await?;
         self.catch_up(group, 0).await?;
         self.bring_branches(group).await?;
-        let looked = self.look_at_branches(group).await;
+        let looked = self.look_at_branches(group).await.map(drop);
         self.unless_removed(group, looked).await
     }
 
@@ -155,79 +175,35 @@ impl Client {
     }
 
     /// Takes in entries of branches.
-    fn deliver_branches(&self, group: &GroupId, events: Vec<BranchEvent>) -> Result<(), Error> {
+    fn deliver_branches(
+        &self,
+        group: &GroupId,
+        events: Vec<BranchEvent>,
+        progress: &Progress,
+    ) -> Result<(), Error> {
         if events.is_empty() {
             return Ok(());
         }
         let me = self.id();
-        let mut entries = Vec::new();
+        let (mut entries, mut gateway) = (Vec::new(), None);
         for event in events {
             let Some(entry) = event.entry else { continue };
+            gateway = event.gateway_id[..].try_into().ok();
             let encoded = entry.encode_to_vec();
             entries.push((BranchEntry::try_from(entry)?, encoded));
         }
         self.with_branches(group, |work| {
-            entries
-                .iter()
-                .try_for_each(|(entry, encoded)| branches::learn(work, entry, encoded, me).map(drop))
+            for (entry, encoded) in &entries {
+                branches::learn(work, entry, encoded, me)?;
+            }
+            if let Some((gateway, (last, _))) = gateway.zip(entries.last())
+                && progress.membership.is_some()
+                && progress.membership == membership(&work.record)
+            {
+                work.fork.delivered = Some(Delivered { gateway, entry: last.id().0 });
+            }
+            Ok(())
         })
-    }
-
-    /// Brings the gateway every entry that this client has taken in and the gateway lacks, its own or not: this is what survives a
-    /// gateway that is lost with its branches.
-    async fn bring_branches(&self, group: &GroupId) -> Result<(), Error> {
-        let held = self.with(group, |work| work.undecided())?;
-        for part in held.chunks(BRANCH_IDS) {
-            let entry_ids = part.iter().map(|(id, _)| id.to_bytes()).collect();
-            let request = OfferBranchEntriesRequest { group_id: group.to_bytes(), entry_ids };
-            let answer = match self.transport().offer_branch_entries(request).await {
-                Ok(answer) => answer,
-                Err(error) => return self.not_brought(&error),
-            };
-            let missing: BTreeSet<_> = answer.missing.into_iter().collect();
-            let mut entries = Vec::new();
-            let mut bytes = 0;
-            for (id, body) in part.iter().filter(|(id, _)| missing.contains(&id.to_bytes())) {
-                let entry = pb::BranchEntry::decode(body.as_slice())
-                    .map_err(|e| crate::store::StoreError::damaged("a branch entry", format!("{id}: {e}")))?;
-                if bytes + body.len() > UPLOAD_BRANCH_BYTES {
-                    self.upload_branches(group, std::mem::take(&mut entries)).await?;
-                    bytes = 0;
-                }
-                bytes += body.len();
-                entries.push(entry);
-            }
-            self.upload_branches(group, entries).await?;
-        }
-        Ok(())
-    }
-
-    async fn upload_branches(&self, group: &GroupId, entries: Vec<pb::BranchEntry>) -> Result<(), Error> {
-        if entries.is_empty() {
-            return Ok(());
-        }
-        let bring = |entries| {
-            let request = UploadBranchEntriesRequest { group_id: group.to_bytes(), entries };
-            self.transport().upload_branch_entries(request)
-        };
-        match bring(entries.clone()).await {
-            Ok(_) => return Ok(()),
-            Err(error) if error.is_temporary() || entries.len() == 1 => return self.not_brought(&error),
-            Err(_) => {}
-        }
-        // One that the gateway cannot place must not be in the way of the others.
-        for entry in entries {
-            if let Err(error) = bring(vec![entry]).await {
-                self.not_brought(&error)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// It is brought again with the next connection.
-    fn not_brought(&self, error: &CallError) -> Result<(), Error> {
-        tracing::debug!(%error, "the gateway does not take branch entries now");
-        Ok(())
     }
 
     pub(super) async fn subscribe(&self, group: &GroupId) -> Result<CallStream<SubscribeResponse>, Error> {
@@ -236,44 +212,48 @@ impl Client {
 
     /// How to follow a group from where this client is.
     fn subscription(&self, group: &GroupId) -> Result<SubscribeRequest, Error> {
-        let undecided = self.with(group, |work| work.undecided())?;
+        let record = self.record(group)?;
+        let branch_cursor =
+            record.fork.as_ref().and_then(|fork| fork.delivered.as_ref()).map(|last| BranchCursor {
+                gateway_id: last.gateway.to_vec().into(),
+                entry_id: EntryId(last.entry).to_bytes(),
+            });
         // Those need not come again.
-        let known = undecided.into_iter().take(KNOWN_BRANCH_ENTRIES);
+        let most = if branch_cursor.is_some() { KNOWN_BESIDE_CURSOR } else { KNOWN_BRANCH_ENTRIES };
+        let known = self.with_store(|store| branch_entries::newest_undecided(store.db(), group, most))?;
         Ok(SubscribeRequest {
             group_id: group.to_bytes(),
-            cursor: Some(wire::cursor(&self.record(group)?)),
-            known_branch_entries: known.map(|(id, _)| id.to_bytes()).collect(),
-            ..Default::default()
+            cursor: Some(wire::cursor(&record)),
+            known_branch_entries: known.iter().map(|entry| entry.id.to_bytes()).collect(),
+            branch_cursor,
         })
     }
 
-    /// Takes in the branches that the gateway knows.
-    async fn look_at_branches(&self, group: &GroupId) -> Result<(), Error> {
+    /// Takes in the branches that the gateway knows. Returns how it serves the group, if it has said everything.
+    pub(super) async fn look_at_branches(&self, group: &GroupId) -> Result<Option<Mode>, Error> {
         if !self.follows(group) {
-            return Ok(());
+            return Ok(None);
         }
+        let mut progress = Progress::new(&self.record(group)?);
         let mut stream = match self.subscribe(group).await {
             Ok(stream) => stream,
-            Err(Error::Call(error)) if error.is_temporary() => return Ok(()),
+            Err(Error::Call(error)) if error.is_temporary() => return Ok(None),
             Err(error) => return Err(error),
         };
-        let mut caught_up = false;
-        let deadline = Instant::now() + CALL_TIMEOUT;
         // After everything that happened before, what is there already is taken along.
-        while let Some(first) = if caught_up {
+        while let Some(first) = if progress.caught_up {
             stream.next().now_or_never()
         } else {
-            timeout_at(deadline, stream.next()).await.ok()
+            timeout(CALL_TIMEOUT, stream.next()).await.ok()
         }
         .flatten()
         {
-            match self.take_batch(group, first, &mut stream).await {
-                Ok(now) => caught_up |= now,
-                Err(Error::Call(error)) if error.is_temporary() => return Ok(()),
-                Err(error) => return Err(error),
+            match self.take_batch(group, first, &mut stream, &mut progress).await {
+                Err(Error::Call(error)) if error.is_temporary() => return Ok(None),
+                taken => taken?,
             }
         }
-        Ok(())
+        Ok(progress.caught_up.then_some(progress.mode))
     }
 
     /// Follows a group until this client is no longer in it, or the gateway ends the stream.
@@ -284,9 +264,10 @@ impl Client {
         backoff: &mut Backoff,
     ) -> Result<(), Error> {
         self.bring_branches(group).await?;
+        let mut progress = Progress::new(&self.record(group)?);
         let mut stream = self.hear(handle, self.subscription(group)?).await?;
         while let Some(first) = stream.next().await {
-            self.take_batch(group, first, &mut stream).await?;
+            self.take_batch(group, first, &mut stream, &mut progress).await?;
             backoff.reset();
             if !self.follows(group) {
                 return Ok(());
@@ -295,13 +276,14 @@ impl Client {
         Ok(())
     }
 
-    /// Takes in what has arrived. Returns whether everything that happened before was delivered.
+    /// Takes in what has arrived.
     async fn take_batch(
         &self,
         group: &GroupId,
         first: Result<SubscribeResponse, CallError>,
         stream: &mut CallStream<SubscribeResponse>,
-    ) -> Result<bool, Error> {
+        progress: &mut Progress,
+    ) -> Result<(), Error> {
         let (mut next, mut caught_up, mut count) = (Some(first), false, 0);
         let (mut entries, mut on_branches) = (Vec::new(), Vec::new());
         let mut failed = None;
@@ -309,14 +291,17 @@ impl Client {
             match item.map(|response| response.event) {
                 Ok(Some(Told::Entry(entry))) => {
                     // Their order among one another matters: the log may say what became of a branch entry.
-                    self.deliver_branches(group, std::mem::take(&mut on_branches))?;
+                    self.deliver_branches(group, std::mem::take(&mut on_branches), progress)?;
                     entries.push(entry);
                 }
                 Ok(Some(Told::BranchEntry(event))) => {
                     self.deliver(group, std::mem::take(&mut entries)).await?;
                     on_branches.push(event);
                 }
-                Ok(Some(Told::ModeChange(change))) => self.tell_mode(group, change.mode()),
+                Ok(Some(Told::ModeChange(change))) => {
+                    progress.mode = change.mode();
+                    self.tell_mode(group, change.mode());
+                }
                 Ok(Some(Told::CaughtUp(_))) => caught_up = true,
                 // The error that follows says the same.
                 Ok(Some(Told::Pruned(_)) | None) => {}
@@ -328,7 +313,8 @@ impl Client {
             }
         }
         self.deliver(group, entries).await?;
-        self.deliver_branches(group, on_branches)?;
-        failed.map_or(Ok(caught_up), |error| Err(error.into()))
+        self.deliver_branches(group, on_branches, progress)?;
+        progress.caught_up |= caught_up;
+        failed.map_or(Ok(()), |error| Err(error.into()))
     }
 }

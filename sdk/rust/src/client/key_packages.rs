@@ -43,13 +43,14 @@ impl Client {
     /// none of them is old, or of another phone that this client had before.
     pub async fn publish_key_packages(&self) -> Result<KeyPackageCount, Error> {
         let wanted = self.options().one_time_key_packages;
+        // First, so that no keys are made and stored, again and again, while the directory cannot be reached.
+        let status = self.retry(|| self.transport().key_package_status()).await?;
         if self.has_old_key_packages()? {
             let now = self.now_ms();
             let count = self.upload(wanted, true, true).await?;
             self.with_store(|store| store.set_key_packages_ms(Some(now)))?;
             return Ok(count);
         }
-        let status = self.retry(|| self.transport().key_package_status()).await?;
         let one_time = wanted.saturating_sub(status.one_time_left);
         if one_time == 0 && status.has_last_resort {
             return Ok(KeyPackageCount { one_time: status.one_time_left, last_resort: true });

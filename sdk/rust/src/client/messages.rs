@@ -5,17 +5,18 @@ use group_log::GroupId;
 
 use super::{
     Change, Client,
-    commits::{is_elsewhere, wants_public_handshakes},
+    commits::{is_elsewhere, is_full, wants_public_handshakes},
     counters::Tally,
+    gaps::is_gap,
     gone::Gone,
 };
 use crate::{
     branches,
     error::Error,
     group,
+    limits::GAP_ATTEMPTS,
     store::{OutboxItem, Status, outbox::Special},
     transport::CallError,
-    wire,
     work::Next,
 };
 
@@ -180,7 +181,7 @@ impl Client {
 
     async fn drain_from_here(&self, group: &GroupId, until: Option<u64>) -> Result<(), Error> {
         let (mut backoff, most) = (self.backoff(), self.options().max_commit_attempts);
-        let (mut attempts, mut caught_up, mut can_ask) = (0, false, true);
+        let (mut attempts, mut gaps, mut caught_up, mut can_ask) = (0, 0, false, true);
         if self.record(group)?.leaving {
             self.finish_pending_commit(group).await?;
         }
@@ -208,16 +209,32 @@ impl Client {
                 self.catch_up_or_resync(group).await?;
                 continue;
             }
-            let request = wire::submit_item(&item);
-            match self.retry_unless(|| self.transport().submit(request.clone()), is_ahead).await {
+            let request = self.submission(group, &item, gaps)?;
+            let gives_up = |error: &CallError| is_ahead(error) || is_gap(error) || is_full(error);
+            match self.retry_unless(|| self.transport().submit(request.clone()), gives_up).await {
                 Ok(Outcome::RemoveFirst(_)) if attempts >= most => return Err(Error::RemovalsFirst),
                 Ok(Outcome::RemoveFirst(first)) => {
                     attempts += 1;
                     self.catch_up(group, 0).await?;
                     self.with_branches(group, |work| branches::owe(work, &first.owed_leaf_indices))?;
                     self.repair(group).await?;
+                    if self.record(group)?.stands_in() != Some(item.state_id()) {
+                        // The member that was removed has the keys of the state that it was made in.
+                        self.with(group, |work| work.make_again(&item, None))?;
+                    }
                 }
-                Ok(outcome) => self.with(group, |work| work.answered(&item, &outcome, self.id()))?,
+                Ok(outcome) => {
+                    self.with(group, |work| work.answered(&item, &outcome, self.id()))?;
+                    (attempts, gaps) = (0, 0);
+                }
+                Err(error) if is_gap(&error) && gaps < GAP_ATTEMPTS => {
+                    gaps += 1;
+                    if gaps > 1 {
+                        // The gateway may be only a moment behind.
+                        self.pause(&mut backoff, None).await;
+                    }
+                    Box::pin(self.close_gap(group, &item, gaps)).await?;
+                }
                 Err(error) if is_elsewhere(&error) && attempts < most => {
                     attempts += 1;
                     self.catch_up_or_resync(group).await?;

@@ -9,6 +9,7 @@ mod deletion;
 mod devices;
 mod dimls;
 mod follow;
+mod gaps;
 mod gone;
 mod inbox;
 mod invite;
@@ -23,6 +24,7 @@ mod run;
 mod sync;
 mod transient;
 mod upkeep;
+mod upload;
 mod verification;
 mod voids;
 mod wakeups;
@@ -60,12 +62,14 @@ pub use self::{
 };
 use self::{counters::Tally, gone::Gone};
 use crate::{
+    MessageId,
     branches::BranchWork,
     error::Error,
-    event::{Event, EventKind},
+    event::{Event, EventKind, Reordered},
     identity::Identity,
     limits::{
-        BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, ONE_TIME_KEY_PACKAGES, TRANSIENT_QUEUE,
+        BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, ONE_TIME_KEY_PACKAGES, REORDERED_QUEUE,
+        TRANSIENT_QUEUE,
     },
     open::OpenGroups,
     runtime,
@@ -127,6 +131,7 @@ struct Inner {
     clock: SharedClock,
     events: broadcast::Sender<Event>,
     transients: broadcast::Sender<Transient>,
+    reorderings: broadcast::Sender<Reordered>,
     /// Counts operations that may have stored notices.
     notices: watch::Sender<u64>,
     /// The refusal by which this client has learnt that it is revoked.
@@ -189,6 +194,7 @@ impl Client {
             clock,
             events: broadcast::channel(EVENT_QUEUE).0,
             transients: broadcast::channel(TRANSIENT_QUEUE).0,
+            reorderings: broadcast::channel(REORDERED_QUEUE).0,
             notices: watch::Sender::new(0),
             revocation: watch::Sender::new(None),
             gone: Mutex::default(),
@@ -210,6 +216,12 @@ impl Client {
     /// Everything that happens from now on. A receiver that lags behind misses events, never messages: those stay in the store.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.inner.events.subscribe()
+    }
+
+    /// Changes of order from now on: one for each transaction that made any, after its [events](Client::events). A receiver that lags behind
+    /// should read all visible pages again.
+    pub fn reorderings(&self) -> broadcast::Receiver<Reordered> {
+        self.inner.reorderings.subscribe()
     }
 
     /// What this client has counted.
@@ -238,7 +250,8 @@ impl Client {
         Ok(self.with_store(|store| store.messages(group, after_seq, max))?)
     }
 
-    /// The newest `max` messages before the one with the number `before_seq`, or of all, oldest first: for scrolling back.
+    /// The last `max` messages before the one with the number `before_seq`, or of all, oldest first: for scrolling back. They are in the
+    /// order of the log, which is the same at all members. Provisional messages come last, and may [move](Client::reorderings).
     pub fn page(
         &self,
         group: &GroupId,
@@ -246,6 +259,16 @@ impl Client {
         max: usize,
     ) -> Result<Vec<StoredMessage>, Error> {
         Ok(self.with_store(|store| store.page(group, before_seq.unwrap_or(u64::MAX), max))?)
+    }
+
+    /// The id of the message with this number, which is the same at all members. A message that an older version stored may have none.
+    pub fn message_id(&self, group: &GroupId, seq: u64) -> Result<Option<MessageId>, Error> {
+        Ok(self.with_store(|store| store.message_id(group, seq))?)
+    }
+
+    /// The message with this id, if it is stored.
+    pub fn find_message(&self, group: &GroupId, id: &MessageId) -> Result<Option<StoredMessage>, Error> {
+        Ok(self.with_store(|store| store.find_message(group, id))?)
     }
 
     /// When the log accepted the message with this number, in milliseconds since 1970, by the service's word. Nothing until this client has
@@ -259,7 +282,7 @@ impl Client {
         Ok(self.with_store(|store| store.forget_messages(group, up_to_seq))?)
     }
 
-    /// Deletes the decrypted messages of a group but the newest `kept`. Returns how many.
+    /// Deletes the decrypted messages of a group but the newest `kept`. Own messages that may have to be sent again stay. Returns how many.
     pub fn keep_messages(&self, group: &GroupId, kept: u64) -> Result<usize, Error> {
         Ok(self.with_store(|store| store.keep_messages(group, kept))?)
     }
@@ -425,9 +448,13 @@ impl Client {
     }
 
     /// Whoever waits for a change looks at the group when there is one, which is none itself.
-    fn publish_saved(&self, group: &GroupId, (events, changed): Saved) {
+    fn publish_saved(&self, group: &GroupId, Saved { events, changed, is_reordered }: Saved) {
         if changed || !events.is_empty() {
             self.publish(group, events);
+        }
+        if is_reordered {
+            // Nobody has to listen.
+            let _ = self.inner.reorderings.send(Reordered { group: group.clone() });
         }
     }
 

@@ -44,11 +44,24 @@ impl Client {
     /// Applies everything that was accepted before the call. A member that cannot go on from there comes back by itself.
     pub(super) async fn catch_up_or_resync(&self, group: &GroupId) -> Result<(), Error> {
         if self.reads_on(self.refresh(group).await, group)? {
-            return Ok(());
+            return Box::pin(self.move_to_new_leaf(group)).await;
         }
         let locks = self.locks(group);
         let _guard = locks.commit.lock().await;
         self.catch_up_or_resync_locked(group).await
+    }
+
+    /// A commit may have removed this client only to give it a new leaf. Then it goes on by the Welcome.
+    async fn move_to_new_leaf(&self, group: &GroupId) -> Result<(), Error> {
+        let record = self.record(group)?;
+        if !record.has_new_leaf || !matches!(record.status, Status::Left(LeftReason::Removed { .. })) {
+            return Ok(());
+        }
+        let locks = self.locks(group);
+        let _guard = locks.commit.lock().await;
+        self.is_let_in_again(group).await?;
+        self.with_record(group, |record| record.has_new_leaf = false)?;
+        self.catch_up(group, 0).await
     }
 
     /// [`catch_up_or_resync`](Client::catch_up_or_resync) with the commit lock held.

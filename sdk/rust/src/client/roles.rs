@@ -34,7 +34,7 @@ impl Client {
 
     /// What all members call a group, if this client has been told.
     pub fn shared_name(&self, group: &GroupId) -> Result<Option<String>, Error> {
-        Ok(self.record(group)?.name.map(|name| name.text))
+        self.with(group, |work| Ok(work.shown_name().map(|name| name.text)))
     }
 
     /// Gives a group a name that all members share, and no server reads. Where there are roles this takes [`Right::SetPolicy`].

@@ -6,7 +6,7 @@ use concordat_proto::gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response
 use futures::{StreamExt, TryStreamExt, future::ready};
 use group_log::{ChainError, GroupId};
 use service_kit::backoff::Backoff;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::task::TaskTracker;
 use tonic::Code;
 
@@ -16,7 +16,7 @@ use crate::{
     event::{Event, EventKind},
     limits::PROPOSAL_COMMIT_DELAY,
     runtime::{Task, sleep},
-    store::Status,
+    store::{OutboxItem, Status, outbox},
     transport::{CallError, CallStream},
 };
 
@@ -84,66 +84,96 @@ impl Client {
         self.record(group).is_ok_and(|record| record.takes_part() && !record.has_lost_its_place())
     }
 
+    /// Watching the inbox and publishing KeyPackages fail independently of each other.
     async fn run_inbox(&self) {
+        let used = Notify::new();
+        tokio::join!(self.watch_inbox(&used), self.keep_key_packages(&used));
+    }
+
+    /// Publishes KeyPackages at the start, when they are old, and whenever some may have been `used`. Never returns.
+    async fn keep_key_packages(&self, used: &Notify) {
         let mut backoff = self.backoff();
         loop {
-            match self.receive_welcomes(&mut backoff).await {
-                Err(Error::Call(error)) if error.is_revoked() => {
-                    self.inner.revocation.send_if_modified(|known| known.replace(error).is_none());
+            let published = async {
+                self.publish_key_packages().await?;
+                tokio::select! {
+                    () = used.notified() => Ok(()),
+                    old = self.key_packages_are_old() => old,
                 }
-                Err(error) => tracing::debug!(%error, "the inbox is not watched now; trying again"),
-                Ok(()) => {}
+            };
+            match published.await {
+                Ok(()) => backoff.reset(),
+                Err(error) => {
+                    self.note_failure(error, "KeyPackages are not published now");
+                    self.pause(&mut backoff, None).await;
+                }
+            }
+        }
+    }
+
+    /// Never returns.
+    async fn watch_inbox(&self, used: &Notify) {
+        let mut backoff = self.backoff();
+        loop {
+            let watched = tokio::select! {
+                ended = self.receive(&mut backoff, used) => ended,
+                () = self.keep_up_with_own_devices() => Ok(()),
+            };
+            if let Err(error) = watched {
+                self.note_failure(error, "the inbox is not watched now");
             }
             Tally::count(&self.tally().reconnects);
             self.pause(&mut backoff, None).await;
+            // The service may have been restored, or set up anew.
+            used.notify_one();
         }
     }
 
-    async fn receive_welcomes(&self, backoff: &mut Backoff) -> Result<(), Error> {
-        self.publish_key_packages().await?;
-        tokio::select! {
-            ended = self.receive(backoff) => ended,
-            () = self.keep_up_with_own_devices() => Ok(()),
+    fn note_failure(&self, error: Error, what: &str) {
+        match error {
+            Error::Call(error) if error.is_revoked() => {
+                self.inner.revocation.send_if_modified(|known| known.replace(error).is_none());
+            }
+            error => tracing::debug!(%error, "{what}; trying again"),
         }
     }
 
-    async fn receive(&self, backoff: &mut Backoff) -> Result<(), Error> {
+    async fn receive(&self, backoff: &mut Backoff, used: &Notify) -> Result<(), Error> {
         let watch = async {
             let inbox = self.retry(|| self.transport().watch_inbox(WatchInboxRequest::default())).await?;
-            self.take_from(inbox.try_filter_map(|item| ready(Ok(item.event))).boxed(), backoff).await
+            self.take_from(inbox.try_filter_map(|item| ready(Ok(item.event))).boxed(), backoff, used).await
         };
         match watch.await {
             // A gateway that has only Welcomes to tell.
             Err(Error::Call(error)) if error.code == Code::Unimplemented => {
-                self.take_from(self.watch_welcomes().await?.map_ok(Heard::Welcome).boxed(), backoff).await
+                self.take_from(self.watch_welcomes().await?.map_ok(Heard::Welcome).boxed(), backoff, used)
+                    .await
             }
             ended => ended,
         }
     }
 
-    async fn take_from(&self, mut inbox: CallStream<Heard>, backoff: &mut Backoff) -> Result<(), Error> {
+    async fn take_from(
+        &self,
+        mut inbox: CallStream<Heard>,
+        backoff: &mut Backoff,
+        used: &Notify,
+    ) -> Result<(), Error> {
         self.doubt_gone(None);
-        loop {
-            tokio::select! {
-                heard = inbox.next() => match heard.transpose()? {
-                    None => return Ok(()),
-                    Some(Heard::Welcome(welcome)) => {
-                        self.take_in(welcome).await?;
-                        backoff.reset();
-                    }
-                    Some(Heard::Transient(transient)) => {
-                        self.hear_transient(&transient);
-                        continue;
-                    }
-                    Some(Heard::MemberGone(group)) => {
-                        GroupId::new(group).iter().for_each(|group| self.hear_of_gone(group));
-                        continue;
-                    }
-                },
-                old = self.key_packages_are_old() => old?,
+        while let Some(heard) = inbox.try_next().await? {
+            match heard {
+                Heard::Welcome(welcome) => {
+                    self.take_in(welcome).await?;
+                    backoff.reset();
+                    used.notify_one();
+                }
+                Heard::Transient(transient) => self.hear_transient(&transient),
+                Heard::MemberGone(group) => {
+                    GroupId::new(group).iter().for_each(|group| self.hear_of_gone(group))
+                }
             }
-            self.publish_key_packages().await?;
         }
+        Ok(())
     }
 
     /// Follows one group until this client is no longer in it, and does what it owes beside.
@@ -255,6 +285,11 @@ impl Client {
         }
         self.close_if_deserted(group).await?;
         if self.with_store(|store| store.outbox_len(group))? > 0 {
+            if self.with_store(|store| outbox::read(store.db(), group))?.iter().all(OutboxItem::is_name) {
+                // Other members may be about to tell the same name; whoever drew the shortest pause does.
+                sleep(Duration::from_millis(self.rng().below(PROPOSAL_COMMIT_DELAY.as_millis() as u64)))
+                    .await;
+            }
             self.flush(group).await?;
         }
         if self.options().commit_proposals && self.owes_commit(group)? {

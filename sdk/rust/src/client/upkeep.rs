@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use concordat_proto::gateway::v1::Mode;
 use group_log::GroupId;
 use openmls::{prelude::MlsGroup, treesync::LeafNodeSource};
 
@@ -62,7 +63,7 @@ impl Client {
     }
 
     /// Renews this client's keys in a group if they are old, or if it has joined a large group a while ago and has not committed yet. A
-    /// running client does this by itself.
+    /// running client does this by itself. In a DeMLS group it is put off while the gateway has no quorum.
     pub async fn renew_old_keys(&self, group: &GroupId) -> Result<(), Error> {
         self.renew_keys(group).await.map(drop)
     }
@@ -89,6 +90,10 @@ impl Client {
             }
         };
         if now - since >= self.keys().longest_ms(&public) || first_update == Some(Duration::ZERO) {
+            // A commit on a branch would most likely lose, and be made again.
+            if record.may_branch() && self.look_at_branches(group).await? != Some(Mode::Ordered) {
+                return Ok(None);
+            }
             return self.update(group).await.map(|_| None);
         }
         Ok(first_update)

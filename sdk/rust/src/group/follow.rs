@@ -1,9 +1,11 @@
 //! Following the log: what to do with the next entry in the state that is held. Entries are applied strictly in order, each once.
 
+use bytes::Bytes;
 use group_log::{
     ClientId, Commit, Content, Policy, Turns,
     flags::Flags,
     fork::{Item, LogEntry},
+    hash::entry_id,
 };
 use openmls::prelude::tls_codec::Deserialize;
 use openmls::{
@@ -17,6 +19,7 @@ use crate::{
     changes::check_sender,
     error::Error,
     event::EventKind,
+    name::{Judgement, SharedName, may_name},
     store::{LeftReason, PendingKind, Place, Position, Resolution, Status, StoredMessage},
     work::{authenticator, lost},
 };
@@ -138,12 +141,16 @@ fn committed(
     let after = Roster::of(mls);
     if !mls.is_active() {
         work.tell_new_keys(&before, &after);
+        work.record.has_new_leaf = after.ids().contains(me.as_bytes());
         let reason = if work.record.leaving { LeftReason::Left } else { LeftReason::Removed { by: author } };
         work.forget_state(Status::Left(reason.clone()));
         work.events.push(EventKind::Left { reason });
         return Ok(true);
     }
     work.tell_members(&before, &after);
+    if after.since(&before).next().is_some() {
+        work.record.newest_member_epoch = at.epoch;
+    }
     note_former_leaves(work, me);
     tell_epoch(work, entry, at, author);
     if let Some(successor) = successor {
@@ -213,12 +220,13 @@ fn parse(message: &[u8]) -> Result<ProtocolMessage, String> {
         .map_err(|e| e.to_string())
 }
 
-fn proposed(work: &mut GroupWork, entry: &LogEntry, message: &[u8], me: &ClientId) -> Result<(), Error> {
+fn proposed(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) -> Result<(), Error> {
     if work.record.status != Status::Active {
         return Ok(());
     }
     if let Some(id) = work.own_item(message) {
-        send::sent(work, id, entry.seq, me.as_bytes());
+        let proposal = entry_id(&entry.state_id, &Content::Proposal { message: message.clone() });
+        send::sent(work, id, proposal, entry.seq, me.as_bytes());
     } else {
         let Some(mls) = work.mls.as_mut() else { return Ok(()) };
         // A proposal that cannot be processed can be in no valid commit either.
@@ -243,30 +251,27 @@ fn proposed(work: &mut GroupWork, entry: &LogEntry, message: &[u8], me: &ClientI
     Ok(())
 }
 
-fn said(work: &mut GroupWork, entry: &LogEntry, message: &[u8], me: &ClientId) {
+fn said(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) {
     // What was sent before this client joined is not for it.
     if work.record.status != Status::Active || entry.epoch < work.record.joined_epoch {
         return;
     }
-    if let Some(id) = work.own_item(message) {
-        return send::sent(work, id, entry.seq, me.as_bytes());
+    let id = entry_id(&entry.state_id, &Content::Application { message: message.clone() });
+    let is_name = Flags::of(message).has(Flags::NAME);
+    // This client may be the only one with the right to tell its name to those who came in meanwhile.
+    work.record.owes_name |=
+        is_name && entry.author.as_ref() == Some(me) && entry.epoch < work.record.newest_member_epoch;
+    if let Some(item) = work.own_item(message) {
+        return send::sent(work, item, id, entry.seq, me.as_bytes());
     }
     match decrypt(work, message, entry.author.as_ref(), me) {
-        Ok(Some((sender, body))) if Flags::of(message).has(Flags::NAME) => {
-            let roles = work.mls.as_ref().and_then(roles::of);
-            work.hear_name(&sender, &body, roles.as_ref(), me);
-        }
+        Ok(Some((sender, body))) if is_name => named(work, entry.epoch, &sender, &body, me),
         Ok(Some((sender, body))) => {
             let (seq, epoch) = (work.record.message_number(entry.seq), entry.epoch);
             let place = Place::Canonical { seq: entry.seq };
-            work.messages.push(StoredMessage {
-                seq,
-                place,
-                epoch,
-                sender: sender.clone(),
-                item: None,
-                body: body.clone(),
-            });
+            let kept =
+                StoredMessage { seq, place, epoch, sender: sender.clone(), item: None, body: body.clone() };
+            send::keep(work, &id, kept);
             work.events.push(EventKind::MessageReceived { seq, place, epoch, sender, body });
         }
         // Known ones are in the outbox, or were answered.
@@ -278,6 +283,28 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &[u8], me: &ClientId) {
             reason,
         }),
     }
+}
+
+/// Judges a name that was given in `epoch` by the members and roles of the current one.
+fn named(work: &mut GroupWork, epoch: u64, sender: &[u8], body: &[u8], me: &ClientId) {
+    let (Some(mls), Some(name)) = (&work.mls, SharedName::decode(body)) else { return };
+    let (roles, is_past) = (roles::of(mls), epoch < work.record.epoch);
+    let judgement = Judgement {
+        holds: may_name(roles.as_ref(), sender) && (!is_past || Roster::of(mls).ids().contains(sender)),
+        is_missed: epoch < work.record.newest_member_epoch,
+        may_retell: may_name(roles.as_ref(), me.as_bytes()),
+    };
+    // The roles of a past epoch are gone. A sender who has just lost the right holds its own name, and has to be corrected.
+    let is_other = work.record.name.as_ref().is_some_and(|held| held.text != name.text);
+    if !(judgement.holds || is_past && is_other) {
+        return work.hear_passed_name(sender, name, me);
+    }
+    if judgement.holds && !judgement.is_missed {
+        work.drop_retelling(&name);
+    }
+    let before = work.shown_name();
+    work.decide_name(name, &judgement);
+    work.notify_name(before, sender);
 }
 
 /// Who said what.

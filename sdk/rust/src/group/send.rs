@@ -1,14 +1,16 @@
 //! Application messages and proposals: what waits to be in the log.
 
+use group_log::EntryId;
 use openmls::prelude::Sender;
 use openmls_traits::OpenMlsProvider;
 
 use super::{commit::encode, work::GroupWork};
 use crate::{
+    MessageId,
     error::Error,
     event::EventKind,
     identity::Identity,
-    store::{OutboxItem, OutboxKind, Place, StoredMessage},
+    store::{NewMessage, OutboxItem, OutboxKind, Place, Rank, StoredMessage},
     work::lost,
 };
 
@@ -47,20 +49,20 @@ pub(crate) fn encrypt(work: &mut GroupWork, id: u64, me: &Identity) -> Result<()
     Ok(())
 }
 
-/// The outbox item `id` is in the log as entry `seq`.
-pub(crate) fn sent(work: &mut GroupWork, id: u64, seq: u64, me: &[u8]) {
+/// The outbox item `id` is in the log as `entry`, with the number `seq`.
+pub(crate) fn sent(work: &mut GroupWork, id: u64, entry: EntryId, seq: u64, me: &[u8]) {
     work.record.sent_up_to = work.record.sent_up_to.max(seq);
     if let Some(item) = work.take_item(id).filter(OutboxItem::is_said) {
         let (place, epoch, body) = (Place::Canonical { seq }, item.epoch, item.body.clone());
         let seq = work.record.message_number(seq);
-        work.messages.push(StoredMessage {
-            seq,
-            place,
-            epoch,
-            sender: me.to_vec(),
-            item: Some(id),
-            body: body.clone(),
-        });
+        let sender = me.to_vec();
+        keep(work, &entry, StoredMessage { seq, place, epoch, sender, item: Some(id), body: body.clone() });
         work.events.push(EventKind::MessageSent { seq, place, epoch, body });
     }
+}
+
+/// Adds the message in `entry` to the history.
+pub(super) fn keep(work: &mut GroupWork, entry: &EntryId, message: StoredMessage) {
+    let (id, rank) = (MessageId::new(&message.sender, entry), Rank::at(message.seq, 0));
+    work.messages.push(NewMessage { message, id, rank, first_entry: None, accepted_ms: None });
 }

@@ -90,14 +90,11 @@ impl GroupWork {
     /// sent.
     pub(crate) fn begin(
         group: GroupId,
-        mut record: GroupRecord,
+        record: GroupRecord,
         provider: Provider,
         mls: MlsGroup,
         old: Option<GroupWork>,
     ) -> Self {
-        if let Some(old) = &old {
-            record.number_after(&old.record);
-        }
         let base = Base::begin(group, record, old.as_deref());
         GroupWork { base, provider, mls: Some(mls), secrets: None, old: old.and_then(|work| work.old) }
     }
@@ -118,7 +115,7 @@ impl GroupWork {
         // A commit that could not be merged may have left half of itself in memory.
         let open = mls.zip(stored).filter(|_| record.status == Status::Active);
         let open = open.map(|(mls, stored)| OpenState { stored, provider, mls });
-        Ok(((base.into_events(db)?, changed), open))
+        Ok((base.into_saved(db, changed)?, open))
     }
 
     /// The state as it is now, to work on without changing it.

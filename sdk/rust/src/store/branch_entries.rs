@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use concordat_proto::log::v1 as pb;
 use group_log::{EntryId, GroupId, StateId};
+use prost::Message;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
@@ -63,7 +66,9 @@ fn node(row: &Row<'_>) -> rusqlite::Result<Result<KnownEntry, StoreError>> {
 
 /// Every commit that is known.
 pub(crate) fn commits(db: &Connection, group: &GroupId) -> Result<BTreeMap<StateId, KnownEntry>, StoreError> {
-    let sql = format!("SELECT {COLUMNS} FROM branch_entries WHERE group_id = ?1 AND is_commit");
+    let sql = format!(
+        "SELECT {COLUMNS} FROM branch_entries INDEXED BY known_commits WHERE group_id = ?1 AND is_commit"
+    );
     let mut query = db.prepare_cached(&sql)?;
     let rows = query.query_map([group.as_bytes()], node)?;
     rows.map(|row| row?.map(|node| (node.id.as_state(), node))).collect()
@@ -100,32 +105,97 @@ pub(crate) fn put(db: &Connection, group: &GroupId, node: &KnownEntry) -> Result
     Ok(())
 }
 
-/// Keeps what an entry carries, or forgets it once the log has it.
-pub(crate) fn set_body(
+/// Keeps what an entry carries. Its first arrival number stays.
+pub(crate) fn keep_body(
     db: &Connection,
     group: &GroupId,
     id: &EntryId,
-    body: Option<&[u8]>,
+    body: &[u8],
+    arrival: u64,
 ) -> Result<(), StoreError> {
-    let mut update =
-        db.prepare_cached("UPDATE branch_entries SET body = ?3 WHERE group_id = ?1 AND id = ?2")?;
-    update.execute(params![group.as_bytes(), id.as_bytes(), body])?;
+    let mut update = db.prepare_cached(
+        "UPDATE branch_entries SET body = ?3, arrival = coalesce(arrival, ?4) WHERE group_id = ?1 AND id = ?2",
+    )?;
+    update.execute(params![group.as_bytes(), id.as_bytes(), body, signed(arrival)?])?;
     Ok(())
 }
 
-/// Entries that were taken in from branches and that the log does not have yet, with what they carry, by epoch.
-pub(crate) fn undecided(db: &Connection, group: &GroupId) -> Result<Vec<(EntryId, Vec<u8>)>, StoreError> {
-    let mut query = db.prepare_cached(
-        "SELECT id, body FROM branch_entries
-         WHERE group_id = ?1 AND processed AND seq IS NULL AND body IS NOT NULL ORDER BY epoch, is_commit DESC, id",
+/// Forgets what an entry carries, once the log has it.
+pub(crate) fn forget_body(db: &Connection, group: &GroupId, id: &EntryId) -> Result<(), StoreError> {
+    let mut update = db.prepare_cached(
+        "UPDATE branch_entries SET body = NULL, arrival = NULL WHERE group_id = ?1 AND id = ?2 AND body IS NOT NULL",
     )?;
-    let rows = query.query_map([group.as_bytes()], |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get(1)?)))?;
-    rows.map(|row| {
-        let (id, body) = row?;
-        let id = EntryId::from_slice(&id).map_err(|e| StoreError::damaged("id of a branch entry", e))?;
-        Ok((id, body))
-    })
-    .collect()
+    update.execute(params![group.as_bytes(), id.as_bytes()])?;
+    Ok(())
+}
+
+/// What an entry carries, if that is kept.
+pub(crate) fn body(
+    db: &Connection,
+    group: &GroupId,
+    id: &EntryId,
+) -> Result<Option<pb::BranchEntry>, StoreError> {
+    let mut query = db.prepare_cached("SELECT body FROM branch_entries WHERE group_id = ?1 AND id = ?2")?;
+    let body =
+        query.query_row(params![group.as_bytes(), id.as_bytes()], |row| row.get::<_, Option<Vec<u8>>>(0));
+    let decoded = body.optional()?.flatten().map(|body| pb::BranchEntry::decode(Bytes::from(body)));
+    decoded.transpose().map_err(|e| StoreError::damaged("a branch entry", format!("{id}: {e}")))
+}
+
+/// An entry that was read on a branch, and that the log does not have yet.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Undecided {
+    pub(crate) id: EntryId,
+    pub(crate) arrival: u64,
+    /// As [`KnownEntry::epoch`].
+    pub(crate) epoch: u64,
+    pub(crate) is_commit: bool,
+}
+
+/// The first `max` undecided entries that arrived after the number `after`, in order.
+pub(crate) fn undecided(
+    db: &Connection,
+    group: &GroupId,
+    after: u64,
+    max: usize,
+) -> Result<Vec<Undecided>, StoreError> {
+    select_undecided(db, group, after, max, "ASC")
+}
+
+/// The last `max` undecided entries, newest first.
+pub(crate) fn newest_undecided(
+    db: &Connection,
+    group: &GroupId,
+    max: usize,
+) -> Result<Vec<Undecided>, StoreError> {
+    select_undecided(db, group, 0, max, "DESC")
+}
+
+/// The undecided message or proposal that arrived last.
+pub(crate) fn newest_message(db: &Connection, group: &GroupId) -> Result<Option<EntryId>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT id FROM branch_entries INDEXED BY undecided_entries
+         WHERE group_id = ?1 AND seq IS NULL AND arrival > 0 AND NOT is_commit ORDER BY arrival DESC LIMIT 1",
+    )?;
+    Ok(query.query_row([group.as_bytes()], |row| row.get(0)).optional()?.map(EntryId))
+}
+
+fn select_undecided(
+    db: &Connection,
+    group: &GroupId,
+    after: u64,
+    max: usize,
+    direction: &'static str,
+) -> Result<Vec<Undecided>, StoreError> {
+    let mut query = db.prepare_cached(&format!(
+        "SELECT id, arrival, epoch, is_commit FROM branch_entries INDEXED BY undecided_entries
+         WHERE group_id = ?1 AND seq IS NULL AND arrival > ?2 ORDER BY arrival {direction} LIMIT ?3",
+    ))?;
+    let rows = query.query_map(params![group.as_bytes(), signed(after)?, signed(max as u64)?], |row| {
+        let (Uint(arrival), Uint(epoch)) = (row.get(1)?, row.get(2)?);
+        Ok(Undecided { id: EntryId(row.get(0)?), arrival, epoch, is_commit: row.get(3)? })
+    })?;
+    Ok(rows.collect::<Result<_, _>>()?)
 }
 
 /// Forgets everything that the log decided up to entry `seq`, except for the state `head`.
@@ -136,7 +206,7 @@ pub(crate) fn forget_decided(
     head: &StateId,
 ) -> Result<(), StoreError> {
     db.execute(
-        "DELETE FROM branch_entries WHERE group_id = ?1 AND seq <= ?2 AND id <> ?3",
+        "DELETE FROM branch_entries INDEXED BY decided_entries WHERE group_id = ?1 AND seq <= ?2 AND id <> ?3",
         params![group.as_bytes(), signed(seq)?, head.as_bytes()],
     )?;
     Ok(())

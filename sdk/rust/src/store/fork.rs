@@ -24,6 +24,46 @@ pub struct ForkRecord {
     removals: Vec<Removal>,
     /// Number of the next message.
     pub(crate) next_message: u64,
+    /// Arrival number of the newest undecided entry.
+    #[serde(default)]
+    pub(crate) arrivals: u64,
+    /// The last branch entry that a subscription has delivered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) delivered: Option<Delivered>,
+    /// Which undecided entries a gateway is known to have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) uploaded: Option<Uploaded>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_sent: Option<LastSent>,
+}
+
+/// Where a gateway resumes delivering its branches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Delivered {
+    #[serde(with = "hexed")]
+    pub(crate) gateway: [u8; 16],
+    #[serde(with = "hexed")]
+    pub(crate) entry: [u8; 32],
+}
+
+/// A gateway has all undecided entries up to an arrival number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Uploaded {
+    #[serde(with = "hexed")]
+    pub(crate) gateway: [u8; 16],
+    pub(crate) arrival: u64,
+}
+
+/// This client's messages in the state that it last sent in. Readers need all of them before the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastSent {
+    #[serde(with = "hexed")]
+    state: [u8; 32],
+    /// The newest one.
+    #[serde(with = "hexed")]
+    pub(crate) entry: [u8; 32],
+    /// Number of the log's entry with the newest decided one; 0 if there is none.
+    pub(crate) seq: u64,
 }
 
 /// A removal that a commit made.
@@ -83,14 +123,32 @@ impl Again {
 }
 
 impl ForkRecord {
-    /// Of a client that begins with a group, or begins anew: `next_message` is the number of its next message.
-    pub(crate) fn new(next_message: u64) -> Self {
-        ForkRecord { next_message, ..ForkRecord::default() }
+    /// Of a client that begins with a group, or begins anew. The numbers of `old` are not used again.
+    pub(crate) fn new(old: Option<&ForkRecord>) -> Self {
+        let (next_message, arrivals) = old.map_or((1, 0), |old| (old.next_message, old.arrivals));
+        ForkRecord { next_message, arrivals, ..ForkRecord::default() }
     }
 
     /// The state that this client acts in.
     pub fn current(&self) -> Option<StateId> {
         StateId::from_slice(&self.current).ok()
+    }
+
+    pub(crate) fn last_sent_in(&self, state: &StateId) -> Option<LastSent> {
+        self.last_sent.filter(|last| last.state == state.0)
+    }
+
+    /// A gateway has accepted an own message.
+    pub(crate) fn note_sent(&mut self, state: StateId, entry: EntryId) {
+        let seq = self.last_sent_in(&state).map_or(0, |last| last.seq);
+        self.last_sent = Some(LastSent { state: state.0, entry: entry.0, seq });
+    }
+
+    /// The log has an own message as entry `seq`.
+    pub(crate) fn note_recorded(&mut self, state: StateId, seq: u64) {
+        if let Some(last) = self.last_sent.as_mut().filter(|last| last.state == state.0) {
+            last.seq = last.seq.max(seq);
+        }
     }
 
     pub(crate) fn note_removal(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>) {

@@ -7,7 +7,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
     NamespaceId, Store, StoreError, epoch_secrets, epoch_secrets::EpochSecrets, messages,
-    messages::StoredMessage, namespace, outbox, outbox::OutboxItem, records, records::GroupRecord,
+    messages::NewMessage, namespace, outbox, outbox::OutboxItem, records, records::GroupRecord,
 };
 use crate::provider::Values;
 
@@ -39,7 +39,7 @@ pub(crate) struct GroupUpdate<'a> {
     /// The outbox from now on.
     pub(crate) outbox: &'a [OutboxItem],
     /// Messages that were decrypted.
-    pub(crate) messages: &'a [StoredMessage],
+    pub(crate) messages: &'a [NewMessage],
 }
 
 impl GroupUpdate<'_> {
@@ -86,8 +86,16 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     let mut query = db.prepare("SELECT id FROM namespaces WHERE group_id = ?1")?;
     let ids: Vec<i64> = query.query_map([group.as_bytes()], |row| row.get(0))?.collect::<Result<_, _>>()?;
     ids.into_iter().try_for_each(|id| namespace::delete(db, NamespaceId(id)))?;
-    for table in ["groups", "outbox", "messages", "demls_records", "branch_entries", "group_names", "notices"]
-    {
+    for table in [
+        "groups",
+        "outbox",
+        "messages",
+        "demls_records",
+        "branch_entries",
+        "late_messages",
+        "group_names",
+        "notices",
+    ] {
         db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.as_bytes()])?;
     }
     super::known_keys::forget_group(db, group)

@@ -1,13 +1,16 @@
 //! Decrypted application messages.
 
 use group_log::{EntryId, GroupId};
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
-    Store, StoreError,
+    Rank, Store, StoreError,
     uint::{Uint, signed},
 };
-use crate::limits::MAX_STORED_MESSAGES;
+use crate::{
+    MessageId,
+    limits::{MAX_STORED_MESSAGES, TRIM_INTERVAL},
+};
 
 /// An application message of a group, in the clear.
 #[derive(Clone, PartialEq, Eq)]
@@ -24,6 +27,17 @@ pub struct StoredMessage {
     pub item: Option<u64>,
     /// What was said.
     pub body: Vec<u8>,
+}
+
+/// A message to be stored.
+pub(crate) struct NewMessage {
+    pub(crate) message: StoredMessage,
+    pub(crate) id: MessageId,
+    pub(crate) rank: Rank,
+    /// For an own message that may have to be sent again: the entry that it was first encrypted as.
+    pub(crate) first_entry: Option<EntryId>,
+    /// Only if the entry that dates it was applied earlier.
+    pub(crate) accepted_ms: Option<u64>,
 }
 
 /// Where an entry is.
@@ -50,7 +64,7 @@ pub enum Place {
 
 impl Place {
     /// As three columns.
-    fn columns(&self) -> (u8, Option<u64>, Option<&[u8]>) {
+    pub(super) fn columns(&self) -> (u8, Option<u64>, Option<&[u8]>) {
         match self {
             Place::Canonical { seq } => (0, Some(*seq), None),
             Place::Branch { entry } => (1, None, Some(entry.as_bytes())),
@@ -88,19 +102,30 @@ impl Store {
         after_seq: u64,
         max: usize,
     ) -> Result<Vec<StoredMessage>, StoreError> {
-        self.select_messages("seq > ?2 ORDER BY seq", group, after_seq, max)
+        let (after, max) =
+            (i64::try_from(after_seq).unwrap_or(i64::MAX), i64::try_from(max).unwrap_or(i64::MAX));
+        self.select_messages(
+            "WHERE group_id = ?1 AND seq > ?2 ORDER BY seq LIMIT ?3",
+            params![group.as_bytes(), after, max],
+        )
     }
 
-    /// The newest `max` messages of a group before the one with the number `before_seq`, in order.
-    pub(crate) fn page(
+    /// The id of the message with this number, if it has one.
+    pub(crate) fn message_id(&self, group: &GroupId, seq: u64) -> Result<Option<MessageId>, StoreError> {
+        let mut query =
+            self.db().prepare_cached("SELECT message_id FROM messages WHERE group_id = ?1 AND seq = ?2")?;
+        let id = query.query_row(params![group.as_bytes(), signed(seq)?], |row| row.get::<_, Option<_>>(0));
+        Ok(id.optional()?.flatten().map(MessageId))
+    }
+
+    /// The message with this id.
+    pub(crate) fn find_message(
         &self,
         group: &GroupId,
-        before_seq: u64,
-        max: usize,
-    ) -> Result<Vec<StoredMessage>, StoreError> {
-        let mut page = self.select_messages("seq < ?2 ORDER BY seq DESC", group, before_seq, max)?;
-        page.reverse();
-        Ok(page)
+        id: &MessageId,
+    ) -> Result<Option<StoredMessage>, StoreError> {
+        let which = "INDEXED BY messages_by_id WHERE group_id = ?1 AND message_id = ?2 LIMIT 1";
+        Ok(self.select_messages(which, params![group.as_bytes(), id.0])?.pop())
     }
 
     /// When the log accepted the message with this number, if that is known.
@@ -112,19 +137,15 @@ impl Store {
         Ok(at.optional()?.flatten().map(u64::from))
     }
 
-    fn select_messages(
+    pub(super) fn select_messages(
         &self,
         which: &'static str,
-        group: &GroupId,
-        seq: u64,
-        max: usize,
+        params: impl Params,
     ) -> Result<Vec<StoredMessage>, StoreError> {
         let mut query = self.db().prepare_cached(&format!(
-            "SELECT seq, epoch, sender, item, body, place, log_seq, entry_id FROM messages WHERE group_id = ?1 AND {which} LIMIT ?3",
+            "SELECT seq, epoch, sender, item, body, place, log_seq, entry_id FROM messages {which}",
         ))?;
-        let max = i64::try_from(max).unwrap_or(i64::MAX);
-        let seq = i64::try_from(seq).unwrap_or(i64::MAX);
-        let rows = query.query_map(params![group.as_bytes(), seq, max], |row| {
+        let rows = query.query_map(params, |row| {
             let (Uint(seq), kind, log_seq, entry) =
                 (row.get(0)?, row.get(5)?, row.get::<_, Option<Uint>>(6)?, row.get(7)?);
             let (Uint(epoch), sender, item, body) =
@@ -147,7 +168,7 @@ impl Store {
             .optional()?)
     }
 
-    /// Deletes the messages of a group but the newest `kept`. Returns how many.
+    /// Deletes the messages of a group but the newest `kept`, and own ones that may have to be sent again. Returns how many.
     pub(crate) fn keep_messages(&mut self, group: &GroupId, kept: u64) -> Result<usize, StoreError> {
         self.transaction(|tx| keep_newest(tx, group, kept))
     }
@@ -165,21 +186,6 @@ impl Store {
     }
 }
 
-/// What became of a message that was read on a branch. Keeps its id, by which it is found again.
-pub(crate) fn settle(
-    db: &Connection,
-    group: &GroupId,
-    entry: &EntryId,
-    seq: u64,
-    dead: bool,
-) -> Result<(), StoreError> {
-    let mut update = db.prepare_cached(
-        "UPDATE messages SET place = ?3, log_seq = ?4 WHERE group_id = ?1 AND entry_id = ?2 AND place = 1",
-    )?;
-    update.execute(params![group.as_bytes(), entry.as_bytes(), if dead { 2 } else { 0 }, signed(seq)?])?;
-    Ok(())
-}
-
 /// Gives the messages that the entry `seq` carries or decides about the time at which it was accepted.
 pub(crate) fn date(db: &Connection, group: &GroupId, seq: u64, accepted_ms: u64) -> Result<(), StoreError> {
     let mut update = db.prepare_cached(
@@ -189,31 +195,46 @@ pub(crate) fn date(db: &Connection, group: &GroupId, seq: u64, accepted_ms: u64)
     Ok(())
 }
 
-/// What this client said in an entry on a branch.
-pub(crate) fn own_body(
+/// Marks an own message as one to be sent again.
+pub(crate) fn mark_for_resend(db: &Connection, group: &GroupId, id: &MessageId) -> Result<(), StoreError> {
+    let mut update = db.prepare_cached(
+        "UPDATE messages INDEXED BY messages_by_id SET resend = 1 WHERE group_id = ?1 AND message_id = ?2 AND first_entry IS NOT NULL",
+    )?;
+    update.execute(params![group.as_bytes(), id.0])?;
+    Ok(())
+}
+
+/// Unmarks the oldest message that is to be sent again. Returns its first entry and its body.
+pub(crate) fn take_resend(
     db: &Connection,
     group: &GroupId,
-    entry: &EntryId,
-) -> Result<Option<Vec<u8>>, StoreError> {
+) -> Result<Option<(EntryId, Vec<u8>)>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT body FROM messages WHERE group_id = ?1 AND entry_id = ?2 AND item IS NOT NULL",
+        "SELECT seq, first_entry, body FROM messages INDEXED BY messages_to_resend WHERE group_id = ?1 AND resend ORDER BY seq LIMIT 1",
     )?;
-    Ok(query.query_row(params![group.as_bytes(), entry.as_bytes()], |row| row.get(0)).optional()?)
+    let oldest =
+        query.query_row([group.as_bytes()], |row| Ok((row.get::<_, i64>(0)?, row.get(1)?, row.get(2)?)));
+    let Some((seq, first, body)) = oldest.optional()? else { return Ok(None) };
+    let mut update = db.prepare_cached("UPDATE messages SET resend = 0 WHERE group_id = ?1 AND seq = ?2")?;
+    update.execute(params![group.as_bytes(), seq])?;
+    Ok(Some((EntryId(first), body)))
 }
 
 /// Adds messages, and deletes the oldest beyond the bound.
-pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[StoredMessage]) -> Result<(), StoreError> {
-    if messages.is_empty() {
-        return Ok(());
-    }
+pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[NewMessage]) -> Result<(), StoreError> {
+    let Some(newest) = messages.iter().map(|new| new.message.seq).max() else { return Ok(()) };
+    let mut query = db.prepare_cached("SELECT max(seq) FROM messages WHERE group_id = ?1")?;
+    let before =
+        query.query_row([group.as_bytes()], |row| row.get::<_, Option<Uint>>(0))?.map_or(0, u64::from);
     let mut insert = db.prepare_cached(
-        "INSERT OR IGNORE INTO messages (group_id, seq, epoch, sender, item, body, place, log_seq, entry_id)
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)",
+        "INSERT OR IGNORE INTO messages
+             (group_id, seq, epoch, sender, item, body, place, log_seq, entry_id, message_id, position, first_entry, accepted_ms)
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
     )?;
-    for m in messages {
+    for NewMessage { message: m, id, rank, first_entry, accepted_ms } in messages {
         let (place, seq, entry) = m.place.columns();
         let (item, seq) = (m.item.map(signed).transpose()?, seq.map(signed).transpose()?);
-        let sent = params![
+        insert.execute(params![
             group.as_bytes(),
             signed(m.seq)?,
             signed(m.epoch)?,
@@ -222,15 +243,21 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[StoredMessage]
             m.body,
             place,
             seq,
-            entry
-        ];
-        insert.execute(sent)?;
+            entry,
+            id.0,
+            rank.0,
+            first_entry.map(|first| first.0),
+            accepted_ms.map(signed).transpose()?,
+        ])?;
     }
-    keep_newest(db, group, MAX_STORED_MESSAGES).map(drop)
+    if newest / TRIM_INTERVAL > before / TRIM_INTERVAL {
+        keep_newest(db, group, MAX_STORED_MESSAGES)?;
+    }
+    Ok(())
 }
 
 fn keep_newest(db: &Connection, group: &GroupId, kept: u64) -> Result<usize, StoreError> {
-    // Counting would read them all, for every message.
+    // Counting would read them all.
     let mut span = db.prepare_cached(
         "SELECT (SELECT max(seq) FROM messages WHERE group_id = ?1) - (SELECT min(seq) FROM messages WHERE group_id = ?1)",
     )?;
@@ -239,8 +266,23 @@ fn keep_newest(db: &Connection, group: &GroupId, kept: u64) -> Result<usize, Sto
         return Ok(0);
     }
     let mut delete = db.prepare_cached(
-        "DELETE FROM messages WHERE group_id = ?1 AND seq <=
+        "DELETE FROM messages WHERE group_id = ?1 AND NOT resend AND NOT (place = 1 AND item IS NOT NULL) AND seq <=
             (SELECT seq FROM messages WHERE group_id = ?1 ORDER BY seq DESC LIMIT 1 OFFSET ?2)",
     )?;
     Ok(delete.execute(params![group.as_bytes(), signed(kept)?])?)
+}
+
+/// Gives ids to the messages of a file older than version 8, as far as their entries are known. Undecided ones need them to be settled.
+pub(super) fn add_missing_ids(db: &Connection) -> Result<(), StoreError> {
+    let mut query =
+        db.prepare("SELECT group_id, seq, sender, entry_id FROM messages WHERE length(entry_id) = 32")?;
+    let rows = query.query_map([], |row| {
+        let id = MessageId::new(&row.get::<_, Vec<u8>>(2)?, &EntryId(row.get(3)?));
+        Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, i64>(1)?, id))
+    })?;
+    let mut update = db.prepare("UPDATE messages SET message_id = ?3 WHERE group_id = ?1 AND seq = ?2")?;
+    for (group, seq, id) in rows.collect::<Result<Vec<_>, _>>()? {
+        update.execute(params![group, seq, id.0])?;
+    }
+    Ok(())
 }

@@ -16,8 +16,10 @@ mod error;
 mod fork;
 pub(crate) mod groups;
 pub(crate) mod hexed;
+pub(crate) mod history;
 mod identity;
 pub(crate) mod known_keys;
+pub(crate) mod late;
 pub(crate) mod messages;
 pub(crate) mod namespace;
 pub(crate) mod notices;
@@ -46,7 +48,10 @@ pub use self::{
 };
 pub(crate) use self::{
     deferred::Departed,
+    fork::{Delivered, Uploaded},
     groups::GroupUpdate,
+    history::Rank,
+    messages::NewMessage,
     records::{Position, Resync},
 };
 use crate::limits::STATE_FILE_WAIT;
@@ -83,6 +88,8 @@ impl Store {
 
     fn prepare(mut db: Connection, wait: Duration) -> Result<Store, StoreError> {
         db.busy_timeout(wait)?;
+        // Reading one message of a DeMLS group uses more statements than the default of 16.
+        db.set_prepared_statement_cache_capacity(64);
         // Exclusive from the first access on, so that two processes never work on one state.
         db.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
         db.pragma_update(None, "journal_mode", "TRUNCATE")?;

@@ -59,6 +59,14 @@ pub enum Notice {
         /// The name.
         name: String,
     },
+    /// A name that was given on a branch does not hold: when the log recorded it, its author had lost the right to rename the group.
+    NameReverted {
+        /// Who had given it.
+        #[serde(with = "hexed")]
+        by: Vec<u8>,
+        /// The name that the group has again, if it had one.
+        name: Option<String>,
+    },
     /// The service has accepted a commit that the roles forbid, which an honest gateway does not. It is in force all the same.
     Overstepped {
         /// Who committed.
@@ -98,6 +106,13 @@ impl fmt::Display for Notice {
             Notice::NewDevice { member } => write!(f, "{} is a new device of a member", text::name(member)),
             Notice::RolesChanged => f.write_str("the group's roles have changed"),
             Notice::Renamed { by, name } => write!(f, "{} calls the group {name:?}", text::name(by)),
+            Notice::NameReverted { by, name } => {
+                write!(f, "{} may no longer rename the group, which ", text::name(by))?;
+                match name {
+                    Some(name) => write!(f, "is called {name:?} again"),
+                    None => f.write_str("has no name again"),
+                }
+            }
             Notice::Overstepped { by, reason } => write!(
                 f,
                 "the gateway let {} break the group's roles ({reason}): look at who is in the group",

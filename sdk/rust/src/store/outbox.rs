@@ -1,6 +1,6 @@
 //! What a client wants in a group's log and has not seen there yet.
 
-use group_log::{GroupId, StateId, flags::Flags};
+use group_log::{Content, EntryId, GroupId, StateId, flags::Flags, hash::entry_id};
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
@@ -26,7 +26,13 @@ pub struct OutboxItem {
     state_id: [u8; 32],
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) special: Option<Special>,
+    /// In a DeMLS group: the entry that it was first encrypted as. Later encryptions name it, so that readers show only one of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hexed")]
+    first_entry: Vec<u8>,
 }
+
+/// The number of the item that repeats a message of the history. There is one at a time, in front of all others.
+const RESEND: u64 = 0;
 
 /// How an application message differs from others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,12 +54,53 @@ pub enum OutboxKind {
 
 impl OutboxItem {
     pub(crate) fn new(id: u64, kind: OutboxKind, body: Vec<u8>) -> Self {
-        OutboxItem { id, kind, body, message: Vec::new(), epoch: 0, state_id: [0; 32], special: None }
+        let (message, first_entry) = (Vec::new(), Vec::new());
+        OutboxItem { id, kind, body, message, epoch: 0, state_id: [0; 32], special: None, first_entry }
     }
 
-    /// Whether it is a message of the user's.
+    /// Repeats a message that is in the history already.
+    pub(crate) fn resend(first: EntryId, body: Vec<u8>) -> Self {
+        let mut item = OutboxItem::new(RESEND, OutboxKind::Message, body);
+        item.first_entry = first.0.to_vec();
+        item
+    }
+
+    pub(crate) fn is_resend(&self) -> bool {
+        self.id == RESEND
+    }
+
+    pub(crate) fn is_name(&self) -> bool {
+        self.special == Some(Special::Name)
+    }
+
+    /// Whether it is a new message of the user's.
     pub(crate) fn is_said(&self) -> bool {
-        self.is_message() && self.special != Some(Special::Name)
+        self.is_message() && !self.is_name() && !self.is_resend()
+    }
+
+    /// What it is in the log, as it was last made.
+    pub(crate) fn content(&self) -> Content {
+        let message = self.message.clone().into();
+        match self.kind {
+            OutboxKind::Message => Content::Application { message },
+            OutboxKind::Leave => Content::Proposal { message },
+        }
+    }
+
+    pub(crate) fn entry_id(&self) -> EntryId {
+        entry_id(&self.state_id(), &self.content())
+    }
+
+    pub(crate) fn first_entry(&self) -> Option<EntryId> {
+        EntryId::from_slice(&self.first_entry).ok()
+    }
+
+    /// Makes the current encryption the first one, unless there was another. Names are left out: repeating one is harmless, and older
+    /// clients would not find its flag.
+    pub(crate) fn note_first_entry(&mut self) {
+        if self.is_said() && self.first_entry.is_empty() {
+            self.first_entry = self.entry_id().0.to_vec();
+        }
     }
 
     pub(crate) fn authenticated_data(&self) -> Vec<u8> {
@@ -62,7 +109,7 @@ impl OutboxItem {
             Some(Special::Quiet) => Flags::QUIET,
             Some(Special::Name) => Flags::QUIET.with(Flags::NAME),
         };
-        flags.encode()
+        self.first_entry().map_or_else(|| flags.encode(), |first| flags.encode_resend(&first))
     }
 
     /// Whether it is an application message.

@@ -7,7 +7,7 @@ use super::{ForkRecord, hexed};
 use crate::{
     error::Error,
     group::{Intent, MemberId, MemberKey, RoleChange, Roster},
-    name::SharedName,
+    name::{ProvisionalName, SharedName},
 };
 
 /// A group of this client.
@@ -62,6 +62,9 @@ pub struct GroupRecord {
     /// The newest entry that voided a commit, as far as this client has heard.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) after_void: u64,
+    /// The commit that removed this client has a new leaf under its name, as after a restore: a Welcome may wait.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_new_leaf: bool,
     /// This client came in by an external commit: leaves of its former keys are to be removed.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) replaces_leaves: bool,
@@ -95,9 +98,15 @@ pub struct GroupRecord {
     /// Who has signed that Welcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inviter: Option<MemberId>,
-    /// What all members call the group.
+    /// What all members call the group, as far as the log has decided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<SharedName>,
+    /// Names that the log has not recorded yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) provisional_names: Vec<ProvisionalName>,
+    /// In a group that cannot fork: the first epoch of the member who was added last.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) newest_member_epoch: u64,
     /// Somebody has come in who has to be told the name by this client.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) owes_name: bool,
@@ -349,6 +358,7 @@ impl GroupRecord {
             number_offset: 0,
             outdated: false,
             after_void: 0,
+            has_new_leaf: false,
             replaces_leaves: false,
             keys_since_ms: None,
             first_update_ms: None,
@@ -361,6 +371,8 @@ impl GroupRecord {
             unconfirmed: false,
             inviter: None,
             name: None,
+            provisional_names: Vec::new(),
+            newest_member_epoch: 0,
             owes_name: false,
             role_changes: Vec::new(),
             gone: Vec::new(),
@@ -449,13 +461,17 @@ impl GroupRecord {
 
     /// The number of the message in an entry, among this client's messages of the group.
     pub(crate) fn message_number(&self, seq: u64) -> u64 {
-        seq + self.number_offset
+        seq.saturating_add(self.number_offset)
     }
 
     /// Goes on with numbers after those that were given under `old`.
     pub(crate) fn number_after(&mut self, old: &GroupRecord) {
-        let last = old.message_number(old.seq.max(old.sent_up_to));
-        self.number_offset = last.saturating_sub(self.seq);
+        self.number_offset = old.last_number().saturating_sub(self.seq);
+    }
+
+    /// The highest number that an entry has been given.
+    pub(crate) fn last_number(&self) -> u64 {
+        self.message_number(self.seq.max(self.sent_up_to))
     }
 
     /// Why this client cannot go on, if a commit or an old copy of its state is the reason.

@@ -8,7 +8,7 @@ use super::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 7] = [
+const VERSIONS: [&str; 8] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -141,6 +141,45 @@ const VERSIONS: [&str; 7] = [
     "
     -- A group's record may have deferred removals, which an older program would drop.
 ",
+    "
+    -- The id that all members share, and the place in the history (store::history). Older messages come first, by their numbers.
+    ALTER TABLE messages ADD COLUMN message_id BLOB;
+    ALTER TABLE messages ADD COLUMN position INTEGER NOT NULL DEFAULT 0;
+    -- For an own message in a DeMLS group: the entry that it was first encrypted as, and whether it has to be sent again.
+    ALTER TABLE messages ADD COLUMN first_entry BLOB;
+    ALTER TABLE messages ADD COLUMN resend INTEGER NOT NULL DEFAULT 0;
+    UPDATE messages SET position = 9223372036854775807 WHERE place = 1;
+    UPDATE messages SET first_entry = entry_id WHERE item IS NOT NULL AND entry_id IS NOT NULL;
+    CREATE INDEX messages_by_id ON messages (group_id, message_id) WHERE message_id IS NOT NULL;
+    CREATE INDEX messages_by_position ON messages (group_id, position, seq);
+    CREATE INDEX messages_to_resend ON messages (group_id, seq) WHERE resend;
+    -- Messages that `Late` marks have named (store::late).
+    CREATE TABLE late_messages (
+        group_id BLOB NOT NULL,
+        number INTEGER NOT NULL,
+        message_id BLOB NOT NULL,
+        entry_id BLOB NOT NULL,
+        log_seq INTEGER NOT NULL,
+        position INTEGER NOT NULL,
+        accepted_ms INTEGER,
+        is_read INTEGER NOT NULL,
+        PRIMARY KEY (group_id, number),
+        UNIQUE (group_id, message_id)
+    ) WITHOUT ROWID;
+    -- The order in which undecided entries arrived. For older ones the numbers of their messages tell it.
+    ALTER TABLE branch_entries ADD COLUMN arrival INTEGER;
+    UPDATE branch_entries SET arrival = ordered.arrival FROM (
+        SELECT e.group_id, e.id, row_number() OVER (PARTITION BY e.group_id ORDER BY e.epoch, e.is_commit DESC, m.seq, e.id) AS arrival
+        FROM branch_entries e LEFT JOIN messages m ON m.group_id = e.group_id AND m.entry_id = e.id
+        WHERE e.seq IS NULL AND e.body IS NOT NULL
+    ) AS ordered WHERE branch_entries.group_id = ordered.group_id AND branch_entries.id = ordered.id;
+    UPDATE groups SET record = CAST(json_set(CAST(record AS TEXT), '$.fork.arrivals',
+        (SELECT max(arrival) FROM branch_entries WHERE branch_entries.group_id = groups.group_id)) AS BLOB)
+    WHERE group_id IN (SELECT group_id FROM branch_entries WHERE arrival IS NOT NULL);
+    CREATE INDEX known_commits ON branch_entries (group_id) WHERE is_commit;
+    CREATE INDEX undecided_entries ON branch_entries (group_id, arrival) WHERE seq IS NULL AND arrival IS NOT NULL;
+    CREATE INDEX decided_entries ON branch_entries (group_id, seq) WHERE seq IS NOT NULL;
+",
 ];
 
 /// Brings the file to the newest version.
@@ -158,6 +197,9 @@ pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
     }
     for script in VERSIONS.iter().skip(version.max(0) as usize) {
         tx.execute_batch(script)?;
+    }
+    if version < 8 {
+        super::messages::add_missing_ids(&tx)?;
     }
     if version != known {
         tx.pragma_update(None, "application_id", APPLICATION_ID)?;

@@ -1,11 +1,11 @@
 //! What the file promises: whole transactions, states side by side, one process, and that deleted means gone.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{cell::Cell, fs, path::Path, sync::Arc, time::Duration};
 
-use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId};
+use group_log::{ChainHash, EntryId, GroupId, GroupKind, Policy, StateId};
 
 use super::*;
-use crate::{Identity, provider::Values, work::Work};
+use crate::{Identity, MessageId, provider::Values, work::Work};
 
 fn group() -> GroupId {
     GroupId::new("a group").unwrap()
@@ -194,6 +194,105 @@ fn a_file_of_version_7_keeps_a_deferred_removal() {
     assert_eq!(removed, [&b"mal"[..], b"mal;device=*"]);
 }
 
+/// Both samples are of a member of a DeMLS group that has sent six messages at a gateway without a quorum.
+#[test]
+fn files_of_versions_7_and_8_keep_undecided_messages_in_their_order_and_with_ids() {
+    for sample in
+        [&include_bytes!("samples/version-7-branch.state")[..], include_bytes!("samples/version-8.state")]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("state");
+        fs::write(&path, sample).unwrap();
+        let store = Store::open(&path).unwrap();
+        let (db, group) = (store.db(), store.group_ids().unwrap().remove(0));
+        let page = store.page(&group, u64::MAX, 7).unwrap();
+        let texts: Vec<_> = page.iter().map(|message| str::from_utf8(&message.body).unwrap()).collect();
+        assert_eq!(texts, ["ahoy", "at-sea-1", "at-sea-2", "at-sea-3", "at-sea-4", "at-sea-5", "at-sea-6"]);
+        let undecided = branch_entries::undecided(db, &group, 0, 10).unwrap();
+        assert_eq!(undecided.len(), 6);
+        assert!(store.group_record(&group).unwrap().unwrap().fork.unwrap().arrivals >= undecided[5].arrival);
+        for (message, entry) in page[1..].iter().zip(&undecided) {
+            let id = MessageId::new(b"ann", &entry.id);
+            assert_eq!(store.find_message(&group, &id).unwrap().as_ref(), Some(message));
+            assert_eq!(history::find(db, &group, &id).unwrap(), Some((Rank::UNDECIDED, message.seq)));
+            messages::mark_for_resend(db, &group, &id).unwrap();
+            assert_eq!(messages::take_resend(db, &group).unwrap(), Some((entry.id, message.body.clone())));
+        }
+    }
+}
+
+thread_local!(static STEPS: Cell<u64> = const { Cell::new(0) });
+
+/// Counts the steps of SQLite's virtual machine in [`STEPS`] from now on. Unlike time, they do not depend on load.
+#[allow(unsafe_code)]
+fn count_steps(db: &rusqlite::Connection) {
+    extern "C" fn step(_: *mut std::ffi::c_void) -> std::ffi::c_int {
+        STEPS.set(STEPS.get() + 1);
+        0
+    }
+    // SAFETY: the handle is that of an open connection, and the callback uses no pointer.
+    unsafe { rusqlite::ffi::sqlite3_progress_handler(db.handle(), 1, Some(step), std::ptr::null_mut()) }
+}
+
+#[test]
+fn no_step_in_the_life_of_a_provisional_message_grows_with_their_number() {
+    let steps_beside = |others: u64| {
+        let mut store = Store::in_memory().unwrap();
+        let entry = |n: u64| EntryId(MessageId::new(&n.to_be_bytes(), &EntryId([0; 32])).0);
+        let say = |db: &rusqlite::Connection, seq: u64| {
+            let (id, place) = (entry(seq), Place::Branch { entry: entry(seq) });
+            let known = branch_entries::KnownEntry {
+                id,
+                parent: state(1),
+                epoch: 1,
+                is_commit: false,
+                is_own: true,
+                processed: true,
+                verdict: None,
+                intent: Vec::new(),
+            };
+            branch_entries::put(db, &group(), &known)?;
+            branch_entries::keep_body(db, &group(), &id, b"", seq)?;
+            let message = StoredMessage {
+                seq,
+                place,
+                epoch: 1,
+                sender: b"ann".into(),
+                item: Some(seq),
+                body: Vec::new(),
+            };
+            let new = NewMessage {
+                message,
+                id: MessageId(id.0),
+                rank: Rank::UNDECIDED,
+                first_entry: Some(id),
+                accepted_ms: None,
+            };
+            messages::write(db, &group(), &[new])
+        };
+        store.transaction(|db| (1..=others).try_for_each(|seq| say(db, seq))).unwrap();
+        let (db, group, middle) = (store.db(), &group(), others / 2);
+        count_steps(db);
+        say(db, others + 1).unwrap();
+        history::next(db, group, (Rank::UNDECIDED, others + 1)).unwrap();
+        store.sent_message(group, others + 1).unwrap();
+        store.page(group, middle, 10).unwrap();
+        branch_entries::commits(db, group).unwrap();
+        branch_entries::undecided(db, group, middle, 10).unwrap();
+        branch_entries::newest_undecided(db, group, 10).unwrap();
+        let (id, place) = (MessageId(entry(middle).0), Place::Canonical { seq: 7 });
+        assert!(history::settle(db, group, &id, place, Rank::at(7, 0), true).unwrap());
+        messages::date(db, group, 7, 1).unwrap();
+        messages::mark_for_resend(db, group, &id).unwrap();
+        messages::take_resend(db, group).unwrap().unwrap();
+        branch_entries::forget_decided(db, group, 7, &state(1)).unwrap();
+        STEPS.take()
+    };
+    let few = steps_beside(100);
+    assert!(few > 0);
+    assert_eq!(steps_beside(2000), few);
+}
+
 #[test]
 fn files_of_versions_4_to_7_go_on_and_keep_no_secret_that_a_message_has_used() {
     for sample in [
@@ -261,5 +360,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 7, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 8, got: 99 })));
 }

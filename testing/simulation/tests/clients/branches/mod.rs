@@ -2,6 +2,7 @@
 
 mod deletion;
 mod following;
+mod history;
 mod idle;
 mod people;
 mod repairs;

@@ -10,6 +10,7 @@ use concordat_proto::{
 };
 use group_log::{
     ClientId, Commit, Content, EntryId, GroupId, StateId,
+    flags::{self, Flags},
     fork::{Item, LogEntry, Mark},
     hash,
 };
@@ -119,7 +120,7 @@ impl History {
 /// What the log says of a submission.
 enum Verdict {
     Kept(Place),
-    Late,
+    Late(Place),
     Missing,
 }
 
@@ -133,7 +134,9 @@ fn verdict(log: &[LogEntry], id: EntryId, submitted: &Submitted) -> Verdict {
         Item::Mark(Mark::Side { ids, .. }) if ids.contains(&id) => {
             Some(Verdict::Kept(Place::Side { entry: id, seq: *seq }))
         }
-        Item::Mark(Mark::Late { ids }) if ids.contains(&id) => Some(Verdict::Late),
+        Item::Mark(Mark::Late { ids }) if ids.contains(&id) => {
+            Some(Verdict::Late(Place::Side { entry: id, seq: *seq }))
+        }
         _ => None,
     });
     found.unwrap_or(Verdict::Missing)
@@ -190,6 +193,15 @@ impl Service {
         );
         assert!(active.values().zip(active.values().skip(1)).all(|(a, b)| a.0 == b.0));
 
+        // A message that was sent several times stands where one of its copies is.
+        let first_entry =
+            |id: &EntryId, of: &Submitted| flags::first_entry(&of.request.message).unwrap_or(*id);
+        let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (id, submitted) in &history.submitted {
+            if let Verdict::Kept(place) | Verdict::Late(place) = verdict(&log, *id, submitted) {
+                copies.entry(first_entry(id, submitted)).or_default().push(place);
+            }
+        }
         for (id, submitted) in &history.submitted {
             let before = history.members.get(&submitted.parent).into_iter().flatten();
             let mut remaining = before.filter(|(name, since)| present.get(*name) == Some(since));
@@ -204,9 +216,13 @@ impl Service {
                     };
                     assert!(!promised, "{kind:?} of {:?} was accepted, and is nowhere", submitted.author);
                 }
+                (Verdict::Kept(_), ContentType::Application)
+                    if Flags::of(&submitted.request.message).has(Flags::NAME) => {}
                 (Verdict::Kept(place), ContentType::Application) => {
+                    let places = &copies[&first_entry(id, submitted)];
                     for (name, _) in remaining {
-                        let read = active[name].1.iter().filter(|message| message.place == place).count();
+                        let read =
+                            active[name].1.iter().filter(|message| places.contains(&message.place)).count();
                         assert_eq!(read, 1, "{} has read {place:?} so many times", name.escape_ascii());
                     }
                 }

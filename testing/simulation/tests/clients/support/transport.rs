@@ -1,13 +1,19 @@
 //! The real transport, with faults: it loses requests and answers, disturbs streams, and lets its client crash in a call.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{self as pb, listen_response, submit_response::Outcome, subscribe_response},
     log::v1::{Accepted, Head, InboxCursor, PendingWelcome, Reason, content::Content},
 };
-use futures::{FutureExt, StreamExt, TryFutureExt, future::pending, stream};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::pending, stream};
 use mls_client::{
     CallError, ClientId, GrpcTransport, Randomness, Security, Transport,
     transport::{Call, CallStream},
@@ -25,6 +31,8 @@ pub(crate) struct Faults {
     pub(crate) percent: u64,
     /// Submissions and branch entries do not reach the gateway.
     pub(crate) lose_submissions: bool,
+    /// Branch entries and KeyPackages do not reach the gateway.
+    pub(crate) lose_uploads: bool,
     /// The answer to the next call is lost.
     pub(crate) lose_answer: bool,
     /// The gateway lies in each `Side` entry that it is asked for: the removal of this leaf is owed.
@@ -49,6 +57,8 @@ pub(crate) struct FaultyTransport {
     gateways: Vec<GrpcTransport>,
     /// The gateway that the client is connected to.
     pub(crate) site: Mutex<usize>,
+    /// How many branch entries were offered to gateways, or delivered by `Subscribe`.
+    pub(crate) branch_entries: Arc<AtomicUsize>,
     rng: Randomness,
     faults: Mutex<Faults>,
     crashed: Notify,
@@ -66,6 +76,7 @@ impl FaultyTransport {
             client,
             history: Arc::clone(&service.history),
             site: Mutex::new(site),
+            branch_entries: Arc::default(),
             rng: service.rng.fork(),
             faults: Mutex::default(),
             crashed: Notify::new(),
@@ -133,7 +144,11 @@ impl FaultyTransport {
     }
 
     fn upload<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
-        if self.faults().lose_submissions { async { Err(lost()) }.boxed() } else { self.call(call) }
+        if self.faults().lose_submissions { async { Err(lost()) }.boxed() } else { self.publish(call) }
+    }
+
+    fn publish<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
+        if self.faults().lose_uploads { async { Err(lost()) }.boxed() } else { self.call(call) }
     }
 
     /// A call that older gateways do not know.
@@ -189,13 +204,12 @@ impl Transport for FaultyTransport {
     pass_on! {
         call create_group(pb::CreateGroupRequest) -> Accepted;
         call read_branch_entries(pb::ReadBranchEntriesRequest) -> pb::ReadBranchEntriesResponse;
-        call offer_branch_entries(pb::OfferBranchEntriesRequest) -> pb::OfferBranchEntriesResponse;
         upload upload_branch_entries(pb::UploadBranchEntriesRequest) -> pb::UploadBranchEntriesResponse;
         call get_head(pb::GetHeadRequest) -> Head;
         call report_commit(pb::ReportCommitRequest) -> pb::ReportCommitResponse;
         call close_group(pb::CloseGroupRequest) -> Accepted;
         call set_policy(pb::SetPolicyRequest) -> Accepted;
-        call upload_key_packages(pb::UploadKeyPackagesRequest) -> pb::UploadKeyPackagesResponse;
+        publish upload_key_packages(pb::UploadKeyPackagesRequest) -> pb::UploadKeyPackagesResponse;
         call claim_key_package(pb::ClaimKeyPackageRequest) -> pb::ClaimKeyPackageResponse;
         call ack_welcomes(pb::AckWelcomesRequest) -> u32;
         call send_transient(pb::SendTransientRequest) -> pb::SendTransientResponse;
@@ -205,6 +219,14 @@ impl Transport for FaultyTransport {
 
     fn submit(&self, request: pb::SubmitRequest) -> Call<'_, Outcome> {
         self.submission(&request, self.gateway().submit(request.clone()))
+    }
+
+    fn offer_branch_entries(
+        &self,
+        request: pb::OfferBranchEntriesRequest,
+    ) -> Call<'_, pb::OfferBranchEntriesResponse> {
+        self.branch_entries.fetch_add(request.entry_ids.len(), Relaxed);
+        self.call(self.gateway().offer_branch_entries(request))
     }
 
     fn submit_commit(&self, request: pb::SubmitRequest) -> Call<'_, Outcome> {
@@ -238,7 +260,17 @@ impl Transport for FaultyTransport {
     }
 
     fn subscribe(&self, request: pb::SubscribeRequest) -> Call<'_, CallStream<pb::SubscribeResponse>> {
-        let events = self.call(self.gateway().subscribe(request));
+        let delivered = Arc::clone(&self.branch_entries);
+        let count = move |told: &pb::SubscribeResponse| {
+            delivered.fetch_add(
+                matches!(told.event, Some(subscribe_response::Event::BranchEntry(_))).into(),
+                Relaxed,
+            );
+        };
+        let events = self
+            .call(self.gateway().subscribe(request))
+            .map_ok(|events| events.inspect_ok(count).boxed())
+            .boxed();
         self.disturbed(events, |told| matches!(told.event, Some(subscribe_response::Event::Entry(_))))
     }
 
