@@ -56,7 +56,9 @@ class People(unittest.IsolatedAsyncioTestCase):
         said = (await laptop.hear("one")).message
         self.assertEqual((said.person, said.device, said.is_own), ("ann", "phone", True))
         self.assertAlmostEqual(said.accepted_ms / 1000, time.time(), delta=TIMEOUT)
-        self.assertFalse((await bob.hear("one")).message.is_own)
+        heard = (await bob.hear("one")).message
+        self.assertFalse(heard.is_own)
+        self.assertEqual((heard.message_id, len(heard.message_id)), (said.message_id, 64))
         queued = await bobs.queue(b"two")
         await bob.hear("two")
         self.assertEqual((await bobs.waiting(), await bobs.cancel(queued)), ([], False))
@@ -108,3 +110,4 @@ class People(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([message.text for message in await group.page()], ["meet me at the old mill"])
         await cem.client.stop()
         self.assertIsNone(await cem.client.next_transient())
+        self.assertIsNone(await cem.client.next_reordered())

@@ -1,6 +1,6 @@
 //! One device of a person, with its groups.
 
-use std::{env, path::Path, sync::Arc};
+use std::{collections::BTreeSet, env, path::Path, sync::Arc};
 
 use mls_client::{GroupId, GroupKind, NewGroup, dimls::DgroupId};
 use tokio::sync::{Mutex, broadcast::error::RecvError};
@@ -10,7 +10,7 @@ use crate::{
     error::ConcordatError,
     event::{self, Event},
     group::{Group, Id, MemberKey},
-    open::{Core, Receivers, Transients, client_id, client_ids, name_of, own_id, work},
+    open::{Core, Receivers, Reorderings, Transients, client_id, client_ids, name_of, own_id, work},
     people::{Device, Invitation, TransientMessage, split},
 };
 
@@ -23,6 +23,8 @@ pub struct Client {
     core: Arc<Core>,
     receivers: Mutex<Receivers>,
     transients: Mutex<Transients>,
+    /// With the groups that have changed and were not returned yet.
+    reorderings: Mutex<(Reorderings, BTreeSet<GroupId>)>,
 }
 
 impl Client {
@@ -59,12 +61,13 @@ impl Client {
         work(async move {
             let (ca, token) = (ca.map(Into::into), token.as_deref());
             let key = state_key.as_ref().map(|key| key.as_slice());
-            let (core, receivers, transients) =
+            let (core, receivers, transients, reorderings) =
                 Core::open(id, Path::new(&state), key, &gateway, ca, token).await?;
             Ok(Arc::new(Client {
                 core,
                 receivers: Mutex::new(receivers),
                 transients: Mutex::new(transients),
+                reorderings: Mutex::new((reorderings, BTreeSet::new())),
             }))
         })
         .await
@@ -220,6 +223,21 @@ impl Client {
                 Err(RecvError::Closed) => return None,
             }
         }
+    }
+
+    /// Waits until the history of a DeMLS group has changed other than at its end, and returns that group: load its visible messages again
+    /// with `page`. Returns no group once this client is stopped.
+    pub async fn next_reordered(&self) -> Option<Arc<Group>> {
+        let (reorderings, changed) = &mut *self.reorderings.lock().await;
+        while changed.is_empty() || !reorderings.is_empty() {
+            match self.core.stopped.run_until_cancelled(reorderings.recv()).await? {
+                Ok(moved) => changed.extend([moved.group]),
+                // Any group may have been among them.
+                Err(RecvError::Lagged(_)) => changed.extend(self.core.group_ids()),
+                Err(RecvError::Closed) => return None,
+            }
+        }
+        changed.pop_first().map(|group| Group::new(&self.core, Id::Ordered(group)))
     }
 
     /// Waits for what happens next, and returns nothing once this client is stopped. Whoever stops waiting misses nothing.

@@ -118,6 +118,7 @@ impl From<mls_client::Notice> for Notice {
         let (new_device, new_name) = match &notice {
             mls_client::Notice::NewDevice { member } => (Some(name_of(member)), None),
             mls_client::Notice::Renamed { name, .. } => (None, Some(name.clone())),
+            mls_client::Notice::NameReverted { name, .. } => (None, name.clone()),
             _ => (None, None),
         };
         Notice { text: notice.to_string(), new_key_of, new_device, new_name }
@@ -132,6 +133,7 @@ pub(crate) fn ordered(core: &Arc<Core>, event: mls_client::Event) -> Option<Even
         stored(
             StoredMessage { seq, place, epoch, sender, item: None, body },
             core.accepted_ms(&event.group, seq),
+            core.message_id(&event.group, seq),
             me,
         )
     };

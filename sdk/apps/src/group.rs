@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mls_client::{
-    ClientId, GroupId, GroupView, Place, Rights, Status, StoredMessage,
+    ClientId, GroupId, GroupView, MessageId, Place, Rights, Status, StoredMessage,
     dimls::{DgroupId, DgroupMessage, View},
 };
 
@@ -88,6 +88,9 @@ pub struct ChatMessage {
     /// In `messages` and `page`, the id under which this client's own message has waited.
     #[uniffi(default = None)]
     pub waiting_id: Option<u64>,
+    /// In hex, and the same at all members. Absent in DiMLS groups, and for some messages that an older version stored.
+    #[uniffi(default = None)]
+    pub message_id: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -276,7 +279,8 @@ impl Group {
             .await
     }
 
-    /// The newest `most` messages before the one with the number `before`, oldest first. Without `before`, the newest of all.
+    /// The last `most` messages before the one with the number `before`, or of all, oldest first. They are in the order of the log, which is
+    /// the same at all members. Provisional ones come last.
     #[uniffi::method(default(before = None, most = 50))]
     pub async fn page(&self, before: Option<u64>, most: u32) -> Result<Vec<ChatMessage>, ConcordatError> {
         let id = self.logged()?;
@@ -441,7 +445,8 @@ fn dated(
 ) -> Result<Vec<ChatMessage>, ConcordatError> {
     let date = |message: StoredMessage| {
         let accepted_ms = client.accepted_ms(group, message.seq)?;
-        Ok(stored(message, accepted_ms, client.id()))
+        let id = client.message_id(group, message.seq)?;
+        Ok(stored(message, accepted_ms, id, client.id()))
     };
     said.into_iter().map(date).collect()
 }
@@ -451,13 +456,19 @@ fn is_own(sender: &[u8], me: &ClientId) -> bool {
     ClientId::new(sender.to_vec()).is_ok_and(|sender| sender.person() == me.person())
 }
 
-pub(crate) fn stored(message: StoredMessage, accepted_ms: Option<u64>, me: &ClientId) -> ChatMessage {
+pub(crate) fn stored(
+    message: StoredMessage,
+    accepted_ms: Option<u64>,
+    id: Option<MessageId>,
+    me: &ClientId,
+) -> ChatMessage {
     let (person, device) = split(&message.sender);
     ChatMessage {
         person,
         device,
         accepted_ms,
         waiting_id: message.item,
+        message_id: id.map(|id| id.to_string()),
         number: message.seq,
         epoch: message.epoch,
         is_own: is_own(&message.sender, me),
@@ -475,6 +486,7 @@ pub(crate) fn received(message: DgroupMessage, me: &ClientId) -> ChatMessage {
         device,
         accepted_ms: None,
         waiting_id: None,
+        message_id: None,
         number: message.number,
         epoch: message.epoch,
         sender: name_of(message.sender.as_bytes()),

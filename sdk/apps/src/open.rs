@@ -94,6 +94,9 @@ pub(crate) struct Receivers {
 /// Hears the transient messages.
 pub(crate) type Transients = broadcast::Receiver<mls_client::Transient>;
 
+/// Hears the changes of order.
+pub(crate) type Reorderings = broadcast::Receiver<mls_client::Reordered>;
+
 /// An open client. What works with it has a copy, and the state file is free when the last one is gone.
 #[derive(Clone)]
 pub(crate) struct Open {
@@ -128,7 +131,7 @@ impl Core {
         gateway: &str,
         ca: Option<PathBuf>,
         token: Option<&str>,
-    ) -> Result<(Arc<Self>, Receivers, Transients), ConcordatError> {
+    ) -> Result<(Arc<Self>, Receivers, Transients, Reorderings), ConcordatError> {
         let (store, is_new) = tokio::task::block_in_place(|| open_store(&id, state, state_key))?;
         let token = token.map(|token| write_token(beside(state), token)).transpose()?;
         let security = Security { ca, certificate: None, token: token.clone() };
@@ -150,7 +153,7 @@ impl Core {
             notice_count: client.notice_count(),
             revocation: client.revocation(),
         };
-        let transients = client.transients();
+        let (transients, reorderings) = (client.transients(), client.reorderings());
         let running = client.start();
         let core = Core {
             id,
@@ -161,7 +164,7 @@ impl Core {
             ended: CancellationToken::new(),
         };
         tokio::spawn(UNDER_WAY.track_future(core.end(running)));
-        Ok((Arc::new(core), receivers, transients))
+        Ok((Arc::new(core), receivers, transients, reorderings))
     }
 
     /// Waits until this client is stopped, then ends everything that is under way in it.
@@ -210,6 +213,22 @@ impl Core {
     pub(crate) fn accepted_ms(&self, group: &mls_client::GroupId, number: u64) -> Option<u64> {
         let open = lock(&self.open).clone()?;
         open.client.accepted_ms(group, number).ok()?
+    }
+
+    /// The groups that have a log.
+    pub(crate) fn group_ids(&self) -> Vec<mls_client::GroupId> {
+        let open = lock(&self.open).clone();
+        open.and_then(|open| open.client.group_ids().ok()).unwrap_or_default()
+    }
+
+    /// The id of a message, if it has one.
+    pub(crate) fn message_id(
+        &self,
+        group: &mls_client::GroupId,
+        number: u64,
+    ) -> Option<mls_client::MessageId> {
+        let open = lock(&self.open).clone()?;
+        open.client.message_id(group, number).ok()?
     }
 
     /// Shows this token from now on.

@@ -21,6 +21,8 @@ export interface ChatMessage {
   readonly acceptedAt?: number | undefined
   /** Of a message of this client: the id under which it waited. */
   readonly id?: number | undefined
+  /** In hex, and the same at all members. `undefined` in a DiMLS group, on ts-mls, and for some messages that an older version stored. */
+  readonly messageId?: string | undefined
   readonly data: Uint8Array
   /** The data as UTF-8. */
   readonly text: string
@@ -50,7 +52,10 @@ export interface Events {
   newDevice: { readonly group: Group; readonly member: string; readonly person: string; readonly device: string | undefined }
   /** `group.roles` has them. */
   rolesChanged: { readonly group: Group }
-  /** The client `by` has given the group this name. */
+  /**
+   * The client `by` has given the group this name. If the log rejects a name that `by` gave without a quorum, this fires again with the former
+   * name, which is empty if there was none.
+   */
   renamed: { readonly group: Group; readonly by: string; readonly name: string }
   /** A commit that the roles forbid got into the log: the service has not enforced them. To be shown to the user. */
   overstepped: { readonly group: Group; readonly by: string; readonly reason: string }
@@ -72,6 +77,8 @@ export interface Events {
   }
   /** The log has decided about a provisional message. */
   settled: { readonly group: Group; readonly seq: number }
+  /** The history of a DeMLS group has changed other than at its end. Load the visible messages again with `group.page()`. */
+  reordered: { readonly group: Group }
   /** The branch that this client stood on has lost. Its messages stay, and its changes are made again. */
   wentBack: { readonly group: Group; readonly from: string; readonly to: string | undefined }
   /** A DeMLS group goes on without a quorum, or has one again. */

@@ -116,7 +116,7 @@ export interface Group {
   cancel(id: number): Promise<boolean>
   /** Sends something that reaches only the members who listen now, such as "is typing". It is encrypted, not stored, and may be lost. */
   sendTransient(data: string | Uint8Array): Promise<void>
-  /** The newest messages before one, oldest first. */
+  /** The last messages before one, oldest first, in the order of the log: it is the same at all members. Provisional ones come last. */
   page(page?: Page): Promise<ChatMessage[]>
   /** Asks the other members to remove this person, with all devices, which the first of them to notice does. The last member closes the group. */
   leave(): Promise<void>

@@ -122,6 +122,9 @@ for (const kind of ["mls", "demls"] as const) {
       (await group.page({ limit: 1 })).map(({ id, acceptedAt }) => [id, typeof acceptedAt]),
       [[ids[2], "number"]],
     )
+    const messageIds = (await group.page({ limit: 2 })).map(({ messageId }) => messageId)
+    assert.deepEqual(messageIds, [sent[0]?.messageId, sent[1]?.messageId])
+    assert.match(messageIds.join(), /^[0-9a-f]{64},[0-9a-f]{64}$/)
   })
 }
 

@@ -271,6 +271,7 @@ pub(crate) struct Message {
     pub(crate) sender: String,
     pub(crate) is_own: bool,
     pub(crate) id: Option<f64>,
+    pub(crate) message_id: Option<String>,
     pub(crate) accepted_at: Option<f64>,
     pub(crate) data: Bytes,
     pub(crate) is_provisional: bool,
@@ -287,6 +288,7 @@ pub(crate) enum Event {
     Settled {
         seq: f64,
     },
+    Reordered,
     Joined,
     Invited {
         inviter: String,

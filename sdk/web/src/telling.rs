@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mls_client::{
-    EventKind, GroupId, GroupKind, LeftReason, Mode, Notice, Place, Status, StoredMessage, Transient,
+    EventKind, GroupId, GroupKind, LeftReason, Mode, Notice, Place, Reordered, Status, StoredMessage,
+    Transient,
     dimls::{self, DgroupId, DgroupMessage, groups::Heard},
     text::name,
 };
@@ -28,6 +29,7 @@ pub(crate) struct Teller {
     dimls: Receiver<(DgroupId, Heard)>,
     own_dimls_commits: Receiver<DgroupId>,
     transients: Receiver<Transient>,
+    reorderings: Receiver<Reordered>,
     notices: watch::Receiver<u64>,
     /// Who has come and who has gone, for the next commit that is told.
     members: BTreeMap<GroupId, (Vec<String>, Vec<String>)>,
@@ -48,6 +50,7 @@ impl Teller {
             dimls,
             own_dimls_commits: open.dgroups.own_commits(),
             transients,
+            reorderings: open.client.reorderings(),
             notices,
             members: BTreeMap::new(),
             untrimmed: BTreeMap::new(),
@@ -88,6 +91,9 @@ impl Teller {
             }
         }
         events.extend(settled(open));
+        let reordered: BTreeSet<_> =
+            drain(&mut self.reorderings).into_iter().map(|moved| moved.group).collect();
+        events.extend(reordered.into_iter().map(|group| (Id::Ordered(group), Event::Reordered)));
         loop {
             match self.transients.try_recv() {
                 Ok(Transient { group, sender, body, .. }) => {
@@ -278,6 +284,9 @@ fn notices(open: &Open) -> Vec<(Id, Event)> {
             Notice::NewDevice { member } => Event::NewDevice { member: name(&member) },
             Notice::RolesChanged => Event::RolesChanged,
             Notice::Renamed { by, name: to } => Event::Renamed { by: name(&by), to },
+            Notice::NameReverted { by, name: to } => {
+                Event::Renamed { by: name(&by), to: to.unwrap_or_default() }
+            }
             Notice::Overstepped { by, reason } => Event::Overstepped { by: name(&by), reason },
             Notice::RemovedAsGone { by, member } => {
                 Event::RemovedAsGone { by: name(&by), member: name(&member) }
@@ -322,6 +331,7 @@ pub(crate) fn message(open: &Open, group: &GroupId, stored: StoredMessage) -> Me
         epoch: stored.epoch as f64,
         is_own: open.is_own(&stored.sender),
         id: stored.item.map(|item| item as f64),
+        message_id: open.client.message_id(group, stored.seq).ok().flatten().map(|id| id.to_string()),
         accepted_at: open.client.accepted_ms(group, stored.seq).ok().flatten().map(|ms| ms as f64),
         sender: name(&stored.sender),
         data: stored.body.into(),
@@ -336,6 +346,7 @@ pub(crate) fn dimls_message(open: &Open, said: DgroupMessage) -> Message {
         sender: name(said.sender.as_bytes()),
         is_own: open.is_own(said.sender.as_bytes()),
         id: None,
+        message_id: None,
         accepted_at: None,
         data: said.body.into(),
         is_provisional: false,
