@@ -220,6 +220,11 @@ impl Service {
         self.wait_for("/readyz").await
     }
 
+    /// Waits until a gateway passes the chart's probe, which does not ask for a way to the cluster.
+    pub async fn wait_serving(&self) -> Result<(), ServiceError> {
+        self.wait_for("/readyz?exclude=leaders").await
+    }
+
     /// Whether `/readyz` says yes now.
     pub async fn is_ready(&self) -> bool {
         matches!(http::get(&self.admin_address(), "/readyz").await, Ok((200, _)))

@@ -32,6 +32,8 @@ pub const SATELLITE: Quality = Quality {
 pub struct ShipOptions {
     pub nodes: u64,
     pub gateways_aboard: usize,
+    /// Whether they run with `--away-days`, or as ordinary gateways.
+    pub has_lease: bool,
     /// Whether the line has the small buffers that a [`SATELLITE`] needs. A line that stays fast is cheaper without them.
     pub is_narrow: bool,
     /// Where data and logs go, and stay. Without it: a temporary folder.
@@ -40,7 +42,7 @@ pub struct ShipOptions {
 
 impl Default for ShipOptions {
     fn default() -> Self {
-        Self { nodes: 3, gateways_aboard: 1, is_narrow: true, dir: None }
+        Self { nodes: 3, gateways_aboard: 1, has_lease: true, is_narrow: true, dir: None }
     }
 }
 
@@ -131,7 +133,7 @@ impl Ship {
             remote_site: Some(ABOARD.to_owned()),
             ..ClusterOptions::default()
         })?;
-        for gateway in &cluster.gateways()[1..] {
+        for gateway in cluster.gateways()[1..].iter().filter(|_| options.has_lease) {
             gateway.service().add_args(["--away-days".to_owned(), AWAY_DAYS.to_string()]);
         }
         Ok(Self { cluster, line })

@@ -280,15 +280,20 @@ impl Conversation {
     }
 }
 
-/// The whole history of `group` at `client`.
+/// The whole history of `group` at `client`, in the order in which an app shows it.
 pub fn history(client: &Client, group: &GroupId) -> Result<Vec<Shown>, Error> {
-    let (mut history, mut after) = (Vec::new(), 0);
+    let (mut history, mut before) = (Vec::new(), None);
     loop {
-        let page = client.messages(group, after, PAGE)?;
-        let Some(last) = page.last() else { return Ok(history) };
-        after = last.seq;
-        history.extend(page.into_iter().map(Shown::from));
+        let page = client.page(group, before, PAGE)?;
+        let Some(oldest) = page.first() else { break };
+        before = Some(oldest.seq);
+        for message in page.into_iter().rev() {
+            let id = client.message_id(group, message.seq)?.map(|id| id.0.to_vec());
+            history.push(Shown { id, ..message.into() });
+        }
     }
+    history.reverse();
+    Ok(history)
 }
 
 fn name(id: &[u8]) -> String {
