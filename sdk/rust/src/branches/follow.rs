@@ -65,7 +65,8 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             work.owe(&followed.owed_leaves)?;
         }
         Item::Mark(Mark::Late { ids }) => {
-            put_aside(work, entry, ids, Recorded { is_late: true, ..recorded }, me)?
+            put_aside(work, entry, ids, Recorded { is_late: true, ..recorded }, me)?;
+            work.note_late_removals(ids)?;
         }
         Item::Mark(Mark::Stable { position }) => work.settle_up_to(*position)?,
     }
@@ -205,6 +206,7 @@ fn stand_at_head(
         work.finish_resync(seq, &Roster::of(opened.mls()));
     }
     work.keep_owing(&opened);
+    work.forget_late_removals(opened.mls());
     work.events.push(EventKind::EpochChanged { seq, epoch: at.epoch, state_id: at.state, authenticator, by });
     if !ahead {
         work.propose_again();

@@ -9,6 +9,7 @@ mod create;
 mod follow;
 mod history;
 mod join;
+mod late_removals;
 mod names;
 mod process;
 mod repair;
@@ -23,6 +24,7 @@ pub(crate) use self::{
     create::create,
     follow::{Followed, apply},
     join::{join_external, join_welcome},
+    late_removals::{LateRemovals, late_removals},
     repair::{Duty, duty, owe},
     send::{answered, encrypt},
     work::{BranchWork, OpenStates},

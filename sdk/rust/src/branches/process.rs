@@ -159,6 +159,10 @@ impl BranchWork<'_> {
                 self.fork.note_removal(made.id, &by, member);
             }
         }
+        for add in staged.commit().add_proposals() {
+            let added = client_id_of(add.add_proposal().key_package().leaf_node().credential());
+            self.fork.note_addition(added);
+        }
     }
 
     /// Takes in an application message or a proposal. Returns false if it may be readable later.

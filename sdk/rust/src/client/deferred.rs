@@ -6,6 +6,7 @@ use group_log::{GroupId, person::person_of};
 
 use super::{Change, Client};
 use crate::{
+    branches::{self, LateRemovals},
     error::Error,
     group::{Intent, Invitee, MemberId},
     limits::MAX_INTENT_MEMBERS,
@@ -72,6 +73,33 @@ impl Client {
 
     /// What the user has written after a removal is not for the removed member, however late the removal is made.
     pub(super) async fn remove_before_sending(&self, group: &GroupId) -> Result<(), Error> {
+        self.make_own_removals(group).await?;
+        self.make_late_removals(group).await
+    }
+
+    async fn make_late_removals(&self, group: &GroupId) -> Result<(), Error> {
+        let due = || {
+            let has_any = self.record(group)?.fork.is_some_and(|fork| !fork.late_removals.is_empty());
+            match has_any && self.with_store(|store| store.outbox_len(group))? > 0 {
+                true => self.with_branches(group, |work| branches::late_removals(work, self.id().as_bytes())),
+                false => Ok(LateRemovals::None),
+            }
+        };
+        if due()? == LateRemovals::None {
+            return Ok(());
+        }
+        // Another member may have made them meanwhile.
+        self.catch_up_or_resync(group).await?;
+        let locks = self.locks(group);
+        let _guard = locks.commit.lock().await;
+        self.pursue_pending(group).await?;
+        if let LateRemovals::Make(members) = due()? {
+            self.remove_as_far_as_permitted(group, &members).await?;
+        }
+        if due()? == LateRemovals::None { Ok(()) } else { Err(Error::RemovalsFirst) }
+    }
+
+    async fn make_own_removals(&self, group: &GroupId) -> Result<(), Error> {
         let record = self.record(group)?;
         if record.status != Status::Active
             || !record.has_removals_to_make()

@@ -22,6 +22,9 @@ pub struct ForkRecord {
     pub again: Again,
     /// Removals that branch commits made, as this client read them itself. Forgotten with the commit.
     removals: Vec<Removal>,
+    /// Those that the log has recorded as `Late`, until they are made again. At most one for each pair of members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) late_removals: Vec<Removal>,
     /// Number of the next message.
     pub(crate) next_message: u64,
     /// Arrival number of the newest undecided entry.
@@ -68,11 +71,14 @@ pub(crate) struct LastSent {
 
 /// A removal that a commit made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Removal {
+pub(crate) struct Removal {
     #[serde(with = "hexed")]
     commit: [u8; 32],
-    by: MemberId,
-    member: MemberId,
+    pub(crate) by: MemberId,
+    pub(crate) member: MemberId,
+    /// That commit or a later one has added the member again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_undone: bool,
 }
 
 /// A member that has to be removed.
@@ -153,7 +159,24 @@ impl ForkRecord {
 
     pub(crate) fn note_removal(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>) {
         let (by, member) = (MemberId(by.to_vec()), MemberId(member));
-        self.removals.push(Removal { commit: commit.0, by, member });
+        self.removals.push(Removal { commit: commit.0, by, member, is_undone: false });
+    }
+
+    pub(crate) fn note_addition(&mut self, member: &[u8]) {
+        self.removals.iter_mut().for_each(|removal| removal.is_undone |= removal.member.0 == member);
+    }
+
+    /// Keeps the removals that these commits made beyond the commits themselves.
+    pub(crate) fn keep_late_removals(&mut self, commits: &[EntryId]) {
+        for removal in self.removals.iter().filter(|r| !r.is_undone && commits.contains(&EntryId(r.commit))) {
+            if !self
+                .late_removals
+                .iter()
+                .any(|late| (&late.by, &late.member) == (&removal.by, &removal.member))
+            {
+                self.late_removals.push(removal.clone());
+            }
+        }
     }
 
     /// Whether one of these commits removed the member, as far as they were read.

@@ -132,6 +132,41 @@ fn late_messages_are_shown_once_and_where_the_log_has_recorded_them() {
 }
 
 #[test]
+fn late_messages_are_not_sent_again_to_a_member_who_was_removed_before_they_were_written() {
+    for has_roles in [false, true] {
+        at_three_sites(async |service| {
+            let (members, group) = story(service, &["ann", "rex", "cy", "dan"]).await;
+            let ([ann, rex, cy, dan], group) = (&members[..], &group) else { unreachable!() };
+            if has_roles {
+                ann.set_role(group, cy.id(), Role::Admin).await.unwrap();
+                heal_and_check(service, group, &members).await;
+            }
+            service.split(&[0, 0, 1], Some(0)).await;
+            cy.remove(group, &[rex.id().clone()]).await.unwrap();
+            dan.sync(group).await.unwrap();
+            dan.send(group, "behind his back").await.unwrap();
+            evict_site(service, group, ann).await;
+
+            // Cy's client, which would make the removal again, stays closed.
+            dan.move_to(0);
+            dan.sync(group).await.unwrap();
+            until("the branch is late", || service.marks(group).1 > 0).await;
+            dan.sync(group).await.unwrap();
+            let flushed = dan.flush(group).await;
+            assert_eq!(matches!(flushed, Err(mls_client::Error::RemovalsFirst)), has_roles, "{flushed:?}");
+
+            cy.move_to(0);
+            for member in [cy, dan, ann] {
+                finish(member, group).await;
+            }
+            let _ = rex.sync(group).await;
+            assert_eq!(texts(ann, group), ["behind his back"]);
+            assert_eq!(texts(rex, group), [""; 0]);
+        });
+    }
+}
+
+#[test]
 fn a_message_that_is_encrypted_again_after_a_lost_answer_is_shown_once() {
     at_three_sites(async |service| {
         let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;

@@ -1,0 +1,74 @@
+//! Removals that the log has recorded as `Late`. The cluster does not enforce those, so a member that has read one sends nothing until it is
+//! made again: its messages from that branch were not written for the removed member.
+
+use group_log::EntryId;
+use openmls::prelude::MlsGroup;
+
+use super::work::BranchWork;
+use crate::{
+    error::Error,
+    group::{Intent, MemberId, Roster, roles},
+    store::Status,
+};
+
+/// What stands between this client and its next message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LateRemovals {
+    /// Nothing.
+    None,
+    /// It removes these members first.
+    Make(Vec<MemberId>),
+    /// The roles do not let it remove them, so it waits for a member who may.
+    Wait,
+}
+
+/// What this client has to do about late removals before it sends.
+pub(crate) fn late_removals(work: &mut BranchWork<'_>, me: &[u8]) -> Result<LateRemovals, Error> {
+    if work.record.status != Status::Active || work.record.leaving {
+        return Ok(LateRemovals::None);
+    }
+    let opened = work.open(&work.active()?)?;
+    let due: Vec<_> = work
+        .fork
+        .late_removals
+        .iter()
+        .filter(|late| work.is_due(opened.mls(), &late.by, &late.member))
+        .collect();
+    let remove: Vec<_> = due.iter().map(|late| late.member.clone()).filter(|member| member.0 != me).collect();
+    let intent = Intent { remove, ..Intent::default() };
+    Ok(match roles::check(opened.mls(), &work.record, &intent, me) {
+        _ if intent.remove.is_empty() => LateRemovals::None,
+        Ok(()) => LateRemovals::Make(intent.remove),
+        Err(_) => LateRemovals::Wait,
+    })
+}
+
+impl BranchWork<'_> {
+    /// A `Late` mark names these entries.
+    pub(super) fn note_late_removals(&mut self, ids: &[EntryId]) -> Result<(), Error> {
+        self.fork.keep_late_removals(ids);
+        let head = self.record.state_id();
+        if !self.fork.late_removals.is_empty() && self.states.contains(&head) {
+            let opened = self.open(&head)?;
+            self.forget_late_removals(opened.mls());
+        }
+        Ok(())
+    }
+
+    /// Forgets those that are not due at the new `head`, so that a member who is invited again later stays.
+    pub(super) fn forget_late_removals(&mut self, head: &MlsGroup) {
+        let mut late = std::mem::take(&mut self.fork.late_removals);
+        late.retain(|late| self.is_due(head, &late.by, &late.member));
+        self.fork.late_removals = late;
+    }
+
+    /// As with owed removals, one counts only while its author is a member and could make it.
+    fn is_due(&self, state: &MlsGroup, by: &MemberId, member: &MemberId) -> bool {
+        let (roster, intent) =
+            (Roster::of(state), Intent { remove: vec![member.clone()], ..Intent::default() });
+        let members = roster.ids();
+        members.contains(&by.0[..])
+            && members.contains(&member.0[..])
+            && roles::check(state, &self.record, &intent, &by.0).is_ok()
+    }
+}
