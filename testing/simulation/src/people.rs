@@ -11,7 +11,14 @@ use mls_client::{
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use service_kit::net::SharedNetwork;
-use testbed::{check::Views, seed, wait::until};
+use testbed::{
+    check::{
+        Views,
+        conversation::{Conversation, Order, history},
+    },
+    seed,
+    wait::until,
+};
 use tokio::{task::JoinSet, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -22,15 +29,13 @@ pub(crate) const REST_MS: u64 = 1_500;
 const RENEWS_ONE_IN: u32 = 4;
 /// After the end of all trouble they agree within this time.
 pub(crate) const SETTLED_WITHIN: Duration = Duration::from_secs(120);
-/// More messages than there are in a run.
-const MESSAGES_MAX: usize = 10_000;
 
 /// What somebody has said.
-#[derive(Default)]
 struct Said {
-    all: BTreeSet<String>,
-    /// The part of it that was answered for.
-    sent: BTreeSet<String>,
+    name: &'static str,
+    text: String,
+    /// It was accepted.
+    is_sent: bool,
 }
 
 /// A group of people who talk.
@@ -38,7 +43,7 @@ pub struct People {
     group: GroupId,
     clients: Vec<Client>,
     running: Vec<Running>,
-    talks: JoinSet<Said>,
+    talks: JoinSet<Vec<Said>>,
     stop: CancellationToken,
 }
 
@@ -78,44 +83,30 @@ impl People {
     /// Nobody says anything new. Gives how many messages everybody has read.
     pub async fn part(mut self) -> anyhow::Result<usize> {
         self.stop.cancel();
-        let mut said = Said::default();
+        let mut said = Vec::new();
         while let Some(more) = self.talks.join_next().await {
-            let Said { all, sent } = more?;
-            said.all.extend(all);
-            said.sent.extend(sent);
+            said.extend(more?);
         }
-        let agreed = until("all members to agree", SETTLED_WITHIN, || self.agree().then_some(())).await;
-        if let Err(error) = agreed {
-            let views: Vec<_> = self.clients.iter().map(|client| client.group(&self.group)).collect();
-            let read: Vec<_> = self.clients.iter().map(|client| self.read(client)).collect();
-            return Err(anyhow::anyhow!("{error}: they have read {read:?} and are in {views:?}"));
+        let views = || Views::of(&self.clients, &self.group);
+        let agree = || Some(views()).filter(|views| views.0.len() == NAMES.len() && views.have_converged());
+        let agreed = until("all members to agree", SETTLED_WITHIN, agree).await;
+        let members = agreed.map_err(|error| anyhow::anyhow!("{error}: {}", views()))?.members();
+        // A message that got no answer is read by everybody or by nobody.
+        let mut read = BTreeSet::new();
+        for client in &self.clients {
+            read.extend(history(client, &self.group)?.into_iter().map(|shown| shown.body));
         }
-        let texts = self.read(&self.clients[0]);
-        let read: BTreeSet<String> = texts.iter().cloned().collect();
-        anyhow::ensure!(read.len() == texts.len(), "everybody has read something twice: {texts:?}");
-        let lost: Vec<_> = said.sent.difference(&read).collect();
-        anyhow::ensure!(lost.is_empty(), "nobody has read {lost:?}");
-        anyhow::ensure!(read.is_subset(&said.all), "somebody has read what nobody has said");
+        let mut conversation = Conversation::default();
+        for Said { name, text, is_sent } in said {
+            let is_due = is_sent || read.contains(text.as_bytes());
+            conversation.say(name.as_bytes(), text, if is_due { members.clone() } else { BTreeSet::new() });
+        }
+        let verdict = conversation.check_clients(&self.clients, &self.group, Order::Causal);
+        anyhow::ensure!(verdict.holds(), "{verdict}");
         for running in self.running {
             running.stop().await;
         }
         Ok(read.len())
-    }
-
-    /// What a client has read, sorted.
-    fn read(&self, client: &Client) -> Vec<String> {
-        let messages = client.messages(&self.group, 0, MESSAGES_MAX).unwrap_or_default();
-        let texts = messages.iter().map(|message| String::from_utf8_lossy(&message.body).into_owned());
-        let mut texts: Vec<_> = texts.collect();
-        texts.sort();
-        texts
-    }
-
-    fn agree(&self) -> bool {
-        let views = Views::of(&self.clients, &self.group);
-        views.0.len() == NAMES.len()
-            && views.have_converged()
-            && self.clients.iter().all(|client| self.read(client) == self.read(&self.clients[0]))
     }
 }
 
@@ -125,8 +116,8 @@ async fn talk(
     group: GroupId,
     mut rng: ChaCha8Rng,
     stop: CancellationToken,
-) -> Said {
-    let mut said = Said::default();
+) -> Vec<Said> {
+    let mut said = Vec::new();
     let talking = async {
         while client.group(&group).map_or(true, |view| view.status != Status::Active) {
             sleep(Duration::from_millis(100)).await;
@@ -139,10 +130,11 @@ async fn talk(
                 }
                 continue;
             }
-            let text = format!("{name} {}", said.all.len());
-            said.all.insert(text.clone());
-            match client.send(&group, text.clone()).await {
-                Ok(_) => _ = said.sent.insert(text),
+            let number = said.len();
+            let text = format!("{name} {number}");
+            said.push(Said { name, text: text.clone(), is_sent: false });
+            match client.send(&group, text).await {
+                Ok(_) => said[number].is_sent = true,
                 Err(error) => tracing::info!(%error, "not sent yet"),
             }
         }

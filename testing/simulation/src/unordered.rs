@@ -1,16 +1,12 @@
 //! People in a DiMLS group, which needs neither an order nor a quorum: each is at a gateway of its own, and says something now and then while
 //! things go wrong. In the end everybody has read everything that the others have said, exactly once.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use mls_client::{
     ClientId, DEFAULT_CIPHERSUITE, Identity, Security, Store,
     dimls::{
-        Policy, Session, Setup,
+        DgroupMessage, Policy, Session, Setup,
         follow::{Shared, follow},
         remote::Remote,
     },
@@ -18,7 +14,11 @@ use mls_client::{
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use service_kit::{clock::SystemClock, net::SharedNetwork};
-use testbed::{seed, wait::until};
+use testbed::{
+    check::conversation::{Conversation, Order, Shown},
+    seed,
+    wait::until,
+};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -36,7 +36,7 @@ type Member = Arc<Shared<Store>>;
 pub struct Unordered {
     members: BTreeMap<ClientId, Member>,
     following: Vec<AbortOnDropHandle<()>>,
-    talks: JoinSet<anyhow::Result<Vec<String>>>,
+    talks: JoinSet<anyhow::Result<(String, Vec<String>)>>,
     stop: CancellationToken,
 }
 
@@ -82,44 +82,38 @@ impl Unordered {
     /// Nobody says anything new. Gives how many messages there were.
     pub async fn part(mut self) -> anyhow::Result<usize> {
         self.stop.cancel();
-        let mut said = Vec::new();
+        let mut conversation = Conversation::default();
         while let Some(more) = self.talks.join_next().await {
-            said.extend(more??);
+            let (name, texts) = more??;
+            let others = NAMES.iter().filter(|other| **other != name).map(|other| other.as_bytes().to_vec());
+            for text in texts {
+                conversation.say(name.as_bytes(), text, others.clone().collect());
+            }
         }
-        let everybody = || self.members.iter().map(|(id, member)| (id, read(member)));
-        let of_others = |id: &ClientId| {
-            let own = format!("{} ", String::from_utf8_lossy(id.as_bytes()));
-            said.iter().filter(|text| !text.starts_with(&own)).cloned().collect::<BTreeSet<_>>()
+        let check = || {
+            let histories = self.members.iter().map(|(id, member)| (id.as_bytes().to_vec(), read(member)));
+            conversation.check(&histories.collect(), Order::Causal)
         };
-        let agreed = until("everybody to have read everything", SETTLED_WITHIN, || {
-            let has_all = |(id, read): (&ClientId, Vec<String>)| {
-                read.into_iter().collect::<BTreeSet<_>>().is_superset(&of_others(id))
-            };
-            everybody().all(has_all).then_some(())
-        });
-        if let Err(error) = agreed.await {
-            let views: Vec<_> = self.members.values().map(|m| m.with(|session| session.view())).collect();
-            anyhow::bail!(
-                "{error}: of {said:?} they have read {:?}; {views:?}",
-                everybody().collect::<Vec<_>>()
-            );
-        }
-        for (id, read) in everybody() {
-            let wanted = of_others(id).len();
-            anyhow::ensure!(
-                read.len() == wanted,
-                "{id:?} has read {read:?}, which is not {wanted} messages once"
-            );
-        }
+        let has_all = || Some(check()).filter(|verdict| verdict.missing() == 0);
+        let verdict = until("everybody to have read everything", SETTLED_WITHIN, has_all)
+            .await
+            .unwrap_or_else(|_| check());
+        let views: Vec<_> = self.members.values().map(|m| m.with(|session| session.view())).collect();
+        anyhow::ensure!(verdict.holds(), "{verdict}; {views:?}");
         drop(self.following);
-        Ok(said.len())
+        Ok(conversation.said.len())
     }
 }
 
 /// What somebody has read of others.
-fn read(member: &Member) -> Vec<String> {
+fn read(member: &Member) -> Vec<Shown> {
     let messages = member.with(|session| session.messages(0, usize::MAX)).unwrap_or_default();
-    messages.into_iter().map(|message| String::from_utf8_lossy(&message.body).into_owned()).collect()
+    let shown = |message: DgroupMessage| Shown {
+        sender: message.sender.as_bytes().to_vec(),
+        body: message.body,
+        id: None,
+    };
+    messages.into_iter().map(shown).collect()
 }
 
 async fn talk(
@@ -127,7 +121,7 @@ async fn talk(
     member: Member,
     mut rng: ChaCha8Rng,
     stop: CancellationToken,
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<(String, Vec<String>)> {
     let mut said = Vec::new();
     while !stop.is_cancelled() {
         let text = format!("{name} {}", said.len());
@@ -135,5 +129,5 @@ async fn talk(
         said.push(text);
         let _ = timeout(Duration::from_millis(rng.random_range(0..REST_MS)), stop.cancelled()).await;
     }
-    Ok(said)
+    Ok((name, said))
 }

@@ -1,11 +1,12 @@
 //! Random interleavings of several clients' operations over a network that loses requests and answers, with clients that crash in the
 //! middle of a call and start again from their state file. `CONCORDAT_SEED` is the first seed, `CONCORDAT_SEEDS` how many; 1 replays one run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use group_log::{Content, fork::Item};
 use mls_client::{Client, Error, EventKind, GroupId, NewGroup, Options, Randomness, Status};
+use testbed::check::conversation::{Conversation, Order};
 
 use crate::support::{Member, QUIET, Service, assert_agreement, id, seed, simulate_seeds};
 
@@ -166,25 +167,22 @@ async fn check(slots: &[Slot], group: &GroupId, service: &Service) {
     let names: Vec<_> = members.iter().map(|slot| slot.name.as_bytes().to_vec()).collect();
     assert_eq!(agreed.members, names);
 
-    let sent: Vec<_> = service
-        .log(group)
-        .into_iter()
-        .filter(|entry| matches!(entry.item, Item::Content(Content::Application { .. })))
-        .map(|entry| (entry.seq, entry.epoch))
-        .collect();
-    for slot in members {
-        let view = &views[slot.name];
-        let messages = slot.client.messages(group, 0, usize::MAX).unwrap();
-        let due = sent.iter().filter(|(_, epoch)| *epoch >= view.joined_epoch);
-        for (seq, epoch) in due {
-            assert!(messages.iter().any(|m| m.seq == *seq), "{} lacks {seq} of {epoch}", slot.name);
+    // The log says which messages there are, and any client that has one says what is in it.
+    let stored = slots.iter().flat_map(|slot| slot.client.messages(group, 0, usize::MAX).unwrap_or_default());
+    let stored: BTreeMap<_, _> = stored.map(|message| (message.seq, message)).collect();
+    let mut conversation = Conversation::default();
+    for entry in service.log(group) {
+        if matches!(entry.item, Item::Content(Content::Application { .. })) {
+            let entitled = members.iter().filter(|slot| entry.epoch >= views[slot.name].joined_epoch);
+            let entitled: BTreeSet<_> = entitled.map(|slot| slot.name.as_bytes().to_vec()).collect();
+            match stored.get(&entry.seq) {
+                Some(message) => _ = conversation.say(&message.sender, message.body.clone(), entitled),
+                None => assert!(entitled.is_empty(), "nobody has read entry {}", entry.seq),
+            }
         }
-        let mut bodies: Vec<_> = messages.into_iter().map(|m| m.body).collect();
-        let all = bodies.len();
-        bodies.sort();
-        bodies.dedup();
-        assert_eq!(bodies.len(), all, "{} got a message twice", slot.name);
     }
+    let verdict = conversation.check_clients(clients, group, Order::Causal);
+    assert!(verdict.holds(), "{verdict}");
 }
 
 #[test]
