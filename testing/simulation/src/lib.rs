@@ -2,8 +2,8 @@
 //!
 //! [`machine`] gives them threads that take turns, clocks and disks, [`wire`] a network. [`world`] starts and ends them, [`plan`] draws what
 //! goes wrong, [`cases`] has trouble that is written out, and [`rules`] watches what must always hold. [`people`] talk over real clients,
-//! [`dishonest`] cheats, [`policies`] takes turns, and [`story`] is a run from its beginning to the check of everything that clients were told. Nothing in a node, a
-//! gateway or a client knows that it is simulated.
+//! [`dishonest`] cheats, [`policies`] takes turns, and [`story`] is a run from its beginning to the check of everything that clients were told. A [`voyage`] is a run
+//! with sites on thin lines. Nothing in a node, a gateway or a client knows that it is simulated.
 
 #![cfg(target_os = "linux")]
 
@@ -16,5 +16,6 @@ pub mod policies;
 pub mod rules;
 pub mod story;
 pub mod unordered;
+pub mod voyage;
 pub mod wire;
 pub mod world;

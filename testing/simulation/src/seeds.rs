@@ -17,6 +17,7 @@ use simulation::{
     cases::Case,
     machine::{self, Syncs},
     story::{self, Story},
+    voyage::Kind,
 };
 
 /// A run ends itself long before.
@@ -63,6 +64,9 @@ pub(crate) struct Args {
     /// Let this happen in the place of faults that are drawn.
     #[arg(long, conflicts_with = "without")]
     case: Option<Case>,
+    /// Run voyages of this kind: sites on thin lines that are cut for days.
+    #[arg(long, conflicts_with_all = ["case", "lying_disks"])]
+    voyage: Option<Kind>,
 }
 
 impl Args {
@@ -70,7 +74,9 @@ impl Args {
     fn of_run(&self) -> Vec<String> {
         let case = self.case.and_then(|case| case.to_possible_value());
         let case = case.map(|case| format!("--case={}", case.get_name()));
-        case.into_iter().chain(self.lying_disks.then(|| "--lying-disks".into())).collect()
+        let voyage = self.voyage.and_then(|kind| kind.to_possible_value());
+        let voyage = voyage.map(|kind| format!("--voyage={}", kind.get_name()));
+        case.into_iter().chain(voyage).chain(self.lying_disks.then(|| "--lying-disks".into())).collect()
     }
 }
 
@@ -81,7 +87,13 @@ pub(crate) fn run(args: Args) -> ExitCode {
         None => many(&args),
         Some(seed) if args.here => {
             let syncs = if args.lying_disks { Syncs::Lie } else { Syncs::Sound };
-            here(Story { seed, without: args.without.into_iter().collect(), syncs, case: args.case })
+            here(Story {
+                seed,
+                without: args.without.into_iter().collect(),
+                syncs,
+                case: args.case,
+                voyage: args.voyage,
+            })
         }
         Some(seed) => match attempt(&args, seed, &args.without.iter().copied().collect()) {
             Ok(told) => {
@@ -243,7 +255,7 @@ fn attempt(args: &Args, seed: u64, without: &BTreeSet<usize>) -> Result<String, 
 fn shrunk(args: &Args, seed: u64, mut why: String) -> String {
     println!("seed {seed} fails: looking for the faults that it needs");
     let mut without = BTreeSet::new();
-    for number in 0..story::faults(seed) {
+    for number in 0..story::faults(seed, args.voyage) {
         without.insert(number);
         match attempt(args, seed, &without) {
             Ok(_) => _ = without.remove(&number),

@@ -23,8 +23,9 @@ use crate::{
     policies::Policies,
     rules::{Rules, is_stable, watch},
     unordered::Unordered,
+    voyage::{self, Kind},
     wire::{LOCAL, Way, Wire},
-    world::{Common, End, World},
+    world::{Common, End, Sites, World},
 };
 
 /// How long things go wrong.
@@ -49,6 +50,8 @@ pub struct Story {
     pub syncs: Syncs,
     /// What happens in the place of faults that are drawn.
     pub case: Option<Case>,
+    /// Or the kind of voyage that it is.
+    pub voyage: Option<Kind>,
 }
 
 /// What a run consists of, beside its load.
@@ -97,8 +100,8 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Tells a story to its end, once in a process and with its disks in the current folder. Panics when something is wrong.
-pub fn run(story: Story) -> anyhow::Result<Outcome> {
+/// Tells a story to its end, once in a process and with its disks in the current folder, and sums it up. Panics when something is wrong.
+pub fn run(story: Story) -> anyhow::Result<String> {
     // It measures the processor's own clock against the system's, which has to go for that. Where the first thread has its memory depends on
     // the variables of the process: so another one does it.
     thread::spawn(service_kit::metrics::recorder).join().map_err(|_| anyhow::anyhow!("no metrics"))??;
@@ -106,21 +109,26 @@ pub fn run(story: Story) -> anyhow::Result<Outcome> {
     let clients = Host::boot(false);
     let told = thread::Builder::new().name("clients".into()).spawn(move || {
         clients.enter();
-        Builder::new_current_thread().enable_all().build()?.block_on(tell(story))
+        Builder::new_current_thread().enable_all().build()?.block_on(async {
+            Ok(match story.voyage {
+                Some(kind) => Box::pin(voyage::run(story.seed, kind, &story.without)).await?.to_string(),
+                None => tell(story).await?.to_string(),
+            })
+        })
     })?;
     told.join().map_err(|_| anyhow::anyhow!("the story was not told to its end"))?
 }
 
 /// How many faults the story of a seed has.
-pub fn faults(seed: u64) -> usize {
-    plan::count(&mut of_plan(seed))
+pub fn faults(seed: u64, voyage: Option<Kind>) -> usize {
+    voyage.map_or_else(|| plan::count(&mut of_plan(seed)), |kind| voyage::faults(seed, kind))
 }
 
 fn of_plan(seed: u64) -> ChaCha8Rng {
     seed::rng(seed, 3)
 }
 
-async fn tell(Story { seed, without, syncs, case }: Story) -> anyhow::Result<Outcome> {
+async fn tell(Story { seed, without, syncs, case, .. }: Story) -> anyhow::Result<Outcome> {
     let mut rng = seed::rng(seed, 1);
     let (timing, way) = profile(if case.is_some() { 1 } else { rng.random_range(0..6) });
     // Those who are close to one another speak so often that more of them would take minutes.
@@ -134,6 +142,7 @@ async fn tell(Story { seed, without, syncs, case }: Story) -> anyhow::Result<Out
         sync_takes: Duration::from_micros(rng.random_range(50..5_000)),
         syncs,
         shortens_logs: case.is_some() || rng.random_ratio(1, POLICIES_ONE_IN),
+        sites: Sites::default(),
         has_older_nodes: !matches!(case, Some(Case::DishonestMember | Case::DishonestDemlsMember)),
     };
     let wire = Wire::begin(seed::rng(seed, 2), way)?;

@@ -4,6 +4,8 @@
 //! when it is mended, as TCP would send it again. Each direction has its own way. A connection to a host that has lost its power is silent
 //! until that host is back, which knows nothing of it.
 
+mod line;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io,
@@ -30,6 +32,8 @@ use tokio::{
     time::timeout,
 };
 
+use self::line::{Direction, Line, SEGMENT_BYTES};
+pub use self::line::{LineId, Quality, Traffic};
 use crate::machine;
 
 /// Bytes of one direction of a connection whose receipt the sender does not know of.
@@ -88,6 +92,7 @@ struct State {
     links: BTreeMap<(u32, u32), Way>,
     usual: Way,
     cut: BTreeSet<(Party, Party)>,
+    lines: Vec<Line>,
     /// In which second one party dialed another one last, and how often.
     knocks: BTreeMap<(Party, Party), (u64, u32)>,
     standing: BTreeMap<Party, Standing>,
@@ -120,6 +125,8 @@ struct Pipe {
     to: Party,
     /// The reader's process.
     life: u64,
+    /// Waits for its turn on a thin line.
+    unsent: VecDeque<Packet>,
     under_way: VecDeque<Packet>,
     arrived: VecDeque<Packet>,
     last_arrival: Duration,
@@ -141,7 +148,18 @@ enum Packet {
     End,
 }
 
+impl Packet {
+    fn len(&self) -> usize {
+        match self {
+            Self::Data(bytes) => bytes.len(),
+            Self::End => 0,
+        }
+    }
+}
+
 enum Event {
+    /// A thin line is free for the next segment.
+    Transmitted(Direction),
     /// The next packet of a pipe.
     Arrival(u64),
     /// The reader of a pipe learns that its connection is gone.
@@ -170,6 +188,7 @@ impl Wire {
             links: BTreeMap::new(),
             usual,
             cut: BTreeSet::new(),
+            lines: Vec::new(),
             knocks: BTreeMap::new(),
             standing: BTreeMap::new(),
             listeners: BTreeMap::new(),
@@ -220,13 +239,7 @@ impl Wire {
     pub fn mend(&self, from: Party, to: Party) {
         self.change(|state| {
             state.cut.remove(&(from, to));
-            state.send_again(|pipe| pipe.from == from && pipe.to == to);
-            for pipe in state.pipes.values_mut().filter(|pipe| pipe.from == to && pipe.to == from) {
-                pipe.unacknowledged -= std::mem::take(&mut pipe.untold);
-                if let Some(writer) = pipe.writer.take() {
-                    writer.wake();
-                }
-            }
+            state.resume(from, to);
         });
     }
 
@@ -312,8 +325,8 @@ impl State {
 
     /// When something arrives that is sent now.
     fn arrival(&mut self, from: Party, to: Party) -> Duration {
-        let way =
-            self.ways.get(&(from, to)).copied().unwrap_or_else(|| self.link(site_of(from), site_of(to)));
+        let way = self.ways.get(&(from, to)).copied().or_else(|| Some(self.way_of(self.line(from, to)?)));
+        let way = way.unwrap_or_else(|| self.link(site_of(from), site_of(to)));
         machine::now() + way.delay + way.jitter.mul_f64(self.rng.random())
     }
 
@@ -326,10 +339,35 @@ impl State {
     }
 
     fn gets_there(&self, from: Party, to: Party) -> bool {
-        !self.cut.contains(&(from, to)) && self.standing.get(&to) != Some(&Standing::Silent)
+        !self.cut.contains(&(from, to))
+            && self.standing.get(&to) != Some(&Standing::Silent)
+            && self.line(from, to).is_none_or(|line| self.is_up(line))
+    }
+
+    /// The pairs of parties that have a connection, among those that `which` selects.
+    fn pairs(&self, which: impl Fn(Party, Party) -> bool) -> BTreeSet<(Party, Party)> {
+        self.pipes.values().map(|pipe| (pipe.from, pipe.to)).filter(|(from, to)| which(*from, *to)).collect()
+    }
+
+    /// The way from one party to another is open again, for data and for acknowledgements.
+    fn resume(&mut self, from: Party, to: Party) {
+        self.send_again(|pipe| pipe.from == from && pipe.to == to);
+        for pipe in self.pipes.values_mut().filter(|pipe| pipe.from == to && pipe.to == from) {
+            pipe.unacknowledged -= std::mem::take(&mut pipe.untold);
+            if let Some(writer) = pipe.writer.take() {
+                writer.wake();
+            }
+        }
     }
 
     fn send(&mut self, id: u64, packet: Packet) {
+        match self.pipes.get(&id).and_then(|pipe| self.line(pipe.from, pipe.to)) {
+            Some(line) => self.enqueue(line, id, packet),
+            None => self.launch(id, packet),
+        }
+    }
+
+    fn launch(&mut self, id: u64, packet: Packet) {
         let Some(pipe) = self.pipes.get(&id) else { return };
         let (from, to, last) = (pipe.from, pipe.to, pipe.last_arrival);
         let due = self.arrival(from, to).max(last);
@@ -363,12 +401,14 @@ impl State {
     fn break_pipe(&mut self, id: u64) {
         if let Some(pipe) = self.pipes.get_mut(&id) {
             pipe.broken = true;
+            pipe.unsent.clear();
             [pipe.reader.take(), pipe.writer.take()].into_iter().flatten().for_each(Waker::wake);
         }
     }
 
     fn happen(&mut self, wire: &Wire, event: Event) {
         match event {
+            Event::Transmitted(line) => self.transmitted(line),
             Event::Arrival(id) => self.arrive(id),
             Event::Reset(id) => {
                 let Some(pipe) = self.pipes.get(&id) else { return };
@@ -468,6 +508,7 @@ impl Pipe {
             from,
             to,
             life,
+            unsent: VecDeque::new(),
             under_way: VecDeque::new(),
             arrived: VecDeque::new(),
             last_arrival: Duration::ZERO,
@@ -591,6 +632,8 @@ impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let (wire, writes, is_shut) = (self.wire.clone(), self.writes, self.is_shut);
         wire.change(|state| {
+            let is_thin =
+                state.pipes.get(&writes).is_some_and(|pipe| state.line(pipe.from, pipe.to).is_some());
             let Some(pipe) = state.pipes.get_mut(&writes).filter(|pipe| !pipe.broken && !is_shut) else {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             };
@@ -599,7 +642,7 @@ impl AsyncWrite for Socket {
                 pipe.writer = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            let length = bytes.len().min(room).min(PACKET_BYTES);
+            let length = bytes.len().min(room).min(if is_thin { SEGMENT_BYTES } else { PACKET_BYTES });
             pipe.unacknowledged += length;
             state.send(writes, Packet::Data(Bytes::copy_from_slice(&bytes[..length])));
             Poll::Ready(Ok(length))

@@ -19,7 +19,7 @@ use mls_gateway::{
     server::{DemlsParts, Gateway, Parts},
 };
 use ordering_service::{
-    config::{Compaction, Config, Profile, RetentionConfig},
+    config::{Compaction, Config, Profile, RetentionConfig, Waits},
     node::Node,
     server::{Seams, Server},
     storage::space::FreeSpace,
@@ -95,6 +95,28 @@ pub struct Common {
     pub shortens_logs: bool,
     /// Some nodes know only an older feature level until they are restarted.
     pub has_older_nodes: bool,
+    /// Gateways that stand at sites, and the bounds that go with them.
+    pub sites: Sites,
+}
+
+/// Gateways that may be away for long. Without any, all bounds are the defaults.
+#[derive(Debug, Clone, Default)]
+pub struct Sites {
+    /// The numbers of each site's gateways. They have relays only with one another.
+    pub gateways: Vec<Vec<u64>>,
+    /// Their lease.
+    pub away: Duration,
+    /// What they keep.
+    pub keeping: mls_gateway::demls::RetentionConfig,
+    /// How long nodes wait for them.
+    pub waits: Waits,
+}
+
+impl Sites {
+    /// The site of a gateway, if it stands at one.
+    pub fn of(&self, gateway: u64) -> Option<usize> {
+        self.gateways.iter().position(|site| site.contains(&gateway))
+    }
 }
 
 /// Called in every process after each of its steps, with the node if it is one.
@@ -185,6 +207,7 @@ impl World {
                 keep_entries: 1 << rng.random_range(1..7),
             },
             keeping,
+            waits: self.common.sites.waits.clone(),
             block_cache_bytes: 8 << 20,
             segment_bytes: 1 << rng.random_range(12..20),
             ..Config::local(id, process.dir.clone())
@@ -222,7 +245,9 @@ impl World {
         let party = gateway_party(number);
         let (process, network) = self.process(&mut self.gateways.lock(), number, party, "gateway");
         let ordering = self.nodes.lock().keys().map(|id| address_of(*id)).collect();
-        let others = (1..=self.common.gateways).filter(|other| *other != number);
+        let sites = self.common.sites.clone();
+        let others = (1..=self.common.gateways)
+            .filter(|other| *other != number && sites.of(*other) == sites.of(number));
         let peers: Vec<String> = others.map(|other| gateway_address(other, RELAY_PORT)).collect();
         let (stop, dir, times) =
             (process.stop.clone(), process.dir.join("db"), Times::of(self.common.timing));
@@ -238,7 +263,12 @@ impl World {
             parts.site = site(party);
             parts.members_only = true;
             parts.dimls = Some(streams);
-            parts.demls = Some(DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) });
+            let mut demls = DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) };
+            if sites.of(number).is_some() {
+                parts.away = Some(sites.away);
+                demls.keeping = sites.keeping;
+            }
+            parts.demls = Some(demls);
             let gateway = match Gateway::start(parts) {
                 Ok(gateway) => gateway,
                 Err(error) => panic!("gateway {number} does not start: {error}"),
@@ -355,6 +385,16 @@ impl World {
             .filter(|process| process.is_up)
             .filter_map(|process| process.store.get()?.upgrade())
             .collect()
+    }
+
+    /// What one gateway keeps of groups with branches, if it runs.
+    pub fn store(&self, number: u64) -> Option<Arc<Store>> {
+        self.gateways.lock().get(&number).filter(|process| process.is_up)?.store.get()?.upgrade()
+    }
+
+    /// The host of a gateway that runs.
+    pub fn gateway_host(&self, number: u64) -> Option<Host> {
+        self.gateways.lock().get(&number).filter(|process| process.is_up).map(|process| process.host)
     }
 
     /// Whether all nodes run, and none is about to end.
@@ -649,7 +689,8 @@ fn node_party(id: u64) -> Party {
     Party::try_from(id).unwrap_or(Party::MAX)
 }
 
-fn gateway_party(number: u64) -> Party {
+/// Who a gateway is on the wire.
+pub fn gateway_party(number: u64) -> Party {
     GATEWAYS + Party::try_from(number).unwrap_or(0)
 }
 

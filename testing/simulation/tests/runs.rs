@@ -89,6 +89,42 @@ fn a_dishonest_member_that_is_removed_on_a_branch_stays_removed() {
     holds("dishonest-demls-member");
 }
 
+/// A voyage of this kind keeps every invariant. `make new-seeds` draws many more.
+fn arrives(kind: &str, seed: &str) {
+    let output = run(&["--voyage", kind, "--from", seed, "--seeds", "1", "--first"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[test]
+fn what_a_site_accepts_on_a_voyage_is_read_once_and_in_one_order() {
+    arrives("ordinary", "1");
+}
+
+#[test]
+fn a_site_goes_on_with_a_group_that_was_quiet_for_days() {
+    arrives("quiet", "1");
+}
+
+#[test]
+fn the_largest_message_crosses_a_line_that_flaps() {
+    arrives("largest", "1");
+}
+
+#[test]
+fn messages_of_a_site_whose_lease_ran_out_are_sent_again_and_shown_once() {
+    arrives("lease", "1");
+}
+
+#[test]
+fn messages_of_a_site_that_held_back_too_many_epochs_are_sent_again_and_shown_once() {
+    arrives("epochs", "1");
+}
+
+#[test]
+fn a_full_backlog_refuses_messages_and_loses_none_that_it_accepted() {
+    arrives("backlog", "1");
+}
+
 /// Among the faults of this seed, one kills a node in the very moment in which another one has started it.
 #[test]
 fn a_node_that_is_killed_as_it_starts_does_not_live_on() {

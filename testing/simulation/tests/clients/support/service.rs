@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use simulation::{
     machine::Syncs,
     wire::{LOCAL, Wire},
-    world::{Common, End, World},
+    world::{Common, End, Sites, World},
 };
 
 use super::{FaultyTransport, history::History, id, until};
@@ -63,6 +63,7 @@ impl Service {
             syncs: Syncs::Sound,
             shortens_logs: true,
             has_older_nodes: false,
+            sites: Sites::default(),
         };
         let wire = Wire::begin(testbed::seed::rng(seed, 2), LOCAL).unwrap();
         let world = World::new(wire, "servers".into(), common, Arc::new(|_| {}));
