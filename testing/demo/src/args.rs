@@ -5,11 +5,12 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 
 /// Act one runs real MLS groups through a cluster of three nodes and two gateways and kills the leader half-way. Act two splits the network
-/// between three sites and heals it. Both run with TLS, tokens and access control, and prove that nothing was lost.
+/// between three sites and heals it. Act three cuts a ship off and brings its backlog ashore over a satellite line. All run with TLS,
+/// tokens and access control, and prove that nothing was lost.
 #[derive(Debug, Parser)]
 #[command(version)]
 pub(crate) struct Args {
-    /// One act alone; both by default.
+    /// One act alone; all by default.
     #[arg(long)]
     pub(crate) act: Option<Act>,
     /// Smaller groups and less time.
@@ -33,6 +34,8 @@ pub(crate) enum Act {
     One,
     /// The network splits and heals.
     Two,
+    /// A ship is cut off, and returns over a satellite line.
+    Three,
 }
 
 impl Args {
@@ -44,6 +47,11 @@ impl Args {
     /// Groups of each kind in act two.
     pub(crate) fn groups_per_kind(&self) -> usize {
         if self.quick { 2 } else { 4 }
+    }
+
+    /// Messages on each side of the cut in act three. Even the quick number is more than the 64 keys that a reader keeps for late messages.
+    pub(crate) fn messages_per_side(&self) -> usize {
+        if self.quick { 120 } else { 1200 }
     }
 
     /// Members of each group at the beginning.

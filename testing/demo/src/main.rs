@@ -1,6 +1,6 @@
-//! `make demo`, in two acts: real MLS groups, through two gateways into a cluster of three nodes, while the leader is killed and comes
-//! back; and groups of both kinds at three sites, while the network between them splits and heals. Each ends with the proof that nothing
-//! was lost; the exit status is 0 only if that is so.
+//! `make demo`, in three acts: real MLS groups, through two gateways into a cluster of three nodes, while the leader is killed and comes
+//! back; groups of both kinds at three sites, while the network between them splits and heals; and a ship that is cut off and returns over
+//! a satellite line. Each ends with the proof that nothing was lost; the exit status is 0 only if that is so.
 
 mod activity;
 mod args;
@@ -13,6 +13,7 @@ mod proof;
 mod report;
 mod roster;
 mod scenario;
+mod voyage;
 mod world;
 
 use std::process::ExitCode;
@@ -38,5 +39,6 @@ async fn main() -> ExitCode {
 async fn play(args: &Args) -> anyhow::Result<bool> {
     let first = !args.plays(Act::One) || scenario::run(args).await?;
     let second = !args.plays(Act::Two) || netsplit::run(args).await?;
-    Ok(first && second)
+    let third = !args.plays(Act::Three) || voyage::run(args).await?;
+    Ok(first && second && third)
 }

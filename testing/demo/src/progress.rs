@@ -11,6 +11,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 /// Between two plain lines.
 const PLAIN_INTERVAL: Duration = Duration::from_secs(3);
 
+const BAR_WIDTH: u64 = 30;
+
 /// Shows progress on stderr.
 pub(crate) struct Progress {
     bar: ProgressBar,
@@ -51,6 +53,13 @@ impl Progress {
             *last = Instant::now();
             eprintln!("[{:>5.1} s] ... {text}", self.begun.elapsed().as_secs_f64());
         }
+    }
+
+    /// [`now`](Self::now) with a bar that is filled to `done` of `all`.
+    pub(crate) fn bar(&self, done: u64, all: u64, text: &str) {
+        let filled = (done.min(all) * BAR_WIDTH / all.max(1)) as usize;
+        let (full, empty) = ("#".repeat(filled), "-".repeat(BAR_WIDTH as usize - filled));
+        self.now(format!("[{full}{empty}] {done}/{all} {text}"));
     }
 
     pub(crate) fn finish(&self) {
