@@ -18,6 +18,7 @@ mod metrics;
 mod operator;
 mod placement;
 mod references;
+mod released_reader;
 mod rolling_restart;
 mod rotation;
 mod secrecy;
