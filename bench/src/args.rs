@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
-use crate::{advise, peers, scale, systems, topology};
+use crate::{advise, peers, scale, systems, topology, voyage};
 
 /// Measures Concordat on this machine: real processes, real sockets, real disks.
 #[derive(Debug, Parser)]
@@ -34,6 +34,9 @@ pub(crate) enum Command {
     /// What an order costs as sites move apart: designs side by side on emulated topologies.
     #[command(after_help = topology::HELP)]
     Topology(topology::Options),
+    /// A site that was cut off: its backlog on a satellite line, beside a NATS leaf node, and what it costs when idle.
+    #[command(after_help = voyage::HELP)]
+    Voyage(voyage::Options),
     /// Which way of ordering to choose on a topology, from what `bench topology` has measured.
     Advise(advise::Options),
     /// One process of the floor that `bench peers` measures.
@@ -96,7 +99,7 @@ pub(crate) fn peer(name: &str, given: Option<&Path>) -> anyhow::Result<PathBuf> 
         .find(|path| path.is_file());
     found.with_context(|| {
         format!(
-            "there is no {name}, neither {} nor in PATH: run bench/peers/fetch.sh, or leave it out with --systems",
+            "there is no {name}, neither {} nor in PATH: run bench/peers/fetch.sh, or leave it out with --systems or --rows",
             fetched.display()
         )
     })

@@ -16,6 +16,7 @@ mod report;
 mod scale;
 mod systems;
 mod topology;
+mod voyage;
 
 use std::process::ExitCode;
 
@@ -33,6 +34,7 @@ async fn main() -> ExitCode {
         Command::Peers(options) => peers::run(options).await,
         Command::Scale(options) => scale::run(options).await,
         Command::Topology(options) => topology::run(options).await,
+        Command::Voyage(options) => voyage::run(options).await,
         Command::Advise(options) => advise::run(&options),
         Command::FloorNode(options) => systems::run_floor_node(options).await,
     };

@@ -15,13 +15,21 @@ pub(crate) type Line = (String, Vec<(f64, f64)>);
 
 /// Curves over a size on a logarithmic axis: a name and the points of each. One curve needs no legend.
 pub(crate) fn lines(lines: &[Line]) -> Result<String, Error> {
-    plot(lines, false)
+    plot(lines, false, false)
 }
 
 /// [`lines`] as an SVG file of its own. With `from_zero` the values are on a linear axis, however far apart they are.
 pub(crate) fn figure(title: &str, sizes: &str, lines: &[Line], from_zero: bool) -> Result<String, Error> {
+    framed(title, sizes, plot(lines, false, from_zero)?)
+}
+
+/// A [`figure`] of curves over time: both axes are linear.
+pub(crate) fn timeline(title: &str, times: &str, lines: &[Line]) -> Result<String, Error> {
+    framed(title, times, plot(lines, true, true)?)
+}
+
+fn framed(title: &str, sizes: &str, plot: String) -> Result<String, Error> {
     let (width, height) = (LEFT + WIDTH + LEGEND, HEIGHT + 90.0);
-    let plot = plot(lines, from_zero)?;
     let Some((_, marks)) = plot.strip_suffix("</svg>").and_then(|plot| plot.split_once('>')) else {
         return Ok(plot);
     };
@@ -46,11 +54,15 @@ pub(crate) fn figure(title: &str, sizes: &str, lines: &[Line], from_zero: bool) 
     Ok(svg)
 }
 
-fn plot(lines: &[Line], from_zero: bool) -> Result<String, Error> {
+fn plot(lines: &[Line], over_time: bool, from_zero: bool) -> Result<String, Error> {
     let points = || lines.iter().flat_map(|(_, points)| points.iter().copied());
-    let values = points().map(|(_, y)| y);
+    let (sizes, values) = (points().map(|(x, _)| x), points().map(|(_, y)| y));
     let (Some(x), Some(y)) = (
-        Scale::logarithmic(points().map(|(x, _)| x), LEFT, LEFT + WIDTH),
+        if over_time {
+            Scale::linear(sizes, LEFT, LEFT + WIDTH)
+        } else {
+            Scale::logarithmic(sizes, LEFT, LEFT + WIDTH)
+        },
         if from_zero { Scale::linear(values, HEIGHT, 10.0) } else { Scale::fitting(values, HEIGHT, 10.0) },
     ) else {
         return Ok(NOTHING.into());

@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use crate::report::Report;
 
 pub(crate) use self::{
-    lines::{Line, figure, lines},
+    lines::{Line, figure, lines, timeline},
     marks::{Mark, bars, dots},
 };
 
