@@ -195,6 +195,7 @@ fn stand_at_head(
     if let Some(from) = before.filter(|from| !ahead && !work.descends(&at.state, from)) {
         // The branch that this client stood on is not the one that the log has gone on with.
         work.fork.again.update = true;
+        work.note_removals_left_behind(&from);
         work.events.push(EventKind::WentBack { from, to: Some(at.state) });
     }
     if joining || work.record.status == Status::Waiting {

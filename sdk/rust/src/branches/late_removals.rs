@@ -1,7 +1,7 @@
 //! Removals that the log has recorded as `Late`. The cluster does not enforce those, so a member that has read one sends nothing until it is
 //! made again: its messages from that branch were not written for the removed member.
 
-use group_log::EntryId;
+use group_log::{EntryId, StateId};
 use openmls::prelude::MlsGroup;
 
 use super::work::BranchWork;
@@ -53,6 +53,13 @@ impl BranchWork<'_> {
             self.forget_late_removals(opened.mls());
         }
         Ok(())
+    }
+
+    /// This client has left the branch that ends in `from`. The log does not have it yet, and may record it as late.
+    pub(super) fn note_removals_left_behind(&mut self, from: &StateId) {
+        let is_undecided = |state: &StateId| self.nodes.get(state).is_some_and(|node| node.verdict.is_none());
+        let commits: Vec<EntryId> = self.line(from).filter(is_undecided).map(Into::into).collect();
+        self.fork.keep_late_removals(&commits);
     }
 
     /// Forgets those that are not due at the new `head`, so that a member who is invited again later stays.

@@ -22,7 +22,7 @@ pub struct ForkRecord {
     pub again: Again,
     /// Removals that branch commits made, as this client read them itself. Forgotten with the commit.
     removals: Vec<Removal>,
-    /// Those that the log has recorded as `Late`, until they are made again. At most one for each pair of members.
+    /// Those that the log has recorded as `Late`, or may, until they are made again. At most one for each pair of members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) late_removals: Vec<Removal>,
     /// Number of the next message.
