@@ -117,7 +117,7 @@ fn messages_of_a_site_whose_lease_ran_out_are_sent_again_and_shown_once() {
 
 #[test]
 fn messages_of_a_site_that_held_back_too_many_epochs_are_sent_again_and_shown_once() {
-    arrives("epochs", "1");
+    arrives("epochs", "2");
 }
 
 #[test]
