@@ -31,7 +31,7 @@ use crate::{
 /// What any request may take beside ten times its length.
 const ALLOWANCE: usize = 2 * MIB;
 /// [`ALLOWANCE`] for requests that name groups to follow, of which each has a state of its own.
-const LISTEN_ALLOWANCE: usize = 6 * MIB;
+const LISTEN_ALLOWANCE: usize = 9 * MIB;
 /// What HTTP/2 lets a client send ahead on one stream.
 const STREAM_WINDOW: usize = MIB;
 
