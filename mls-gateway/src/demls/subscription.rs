@@ -44,7 +44,7 @@ pub(crate) struct Subscription {
     next_arrival: u64,
     modes: watch::Receiver<Mode>,
     told_mode: Mode,
-    /// The end of the log when the group was found to be ordered again, until the subscriber is told so.
+    /// The end of the log when the group was found to be ordered again, until the subscriber gets that mode.
     ordered_at: Option<u64>,
     live: watch::Receiver<bool>,
     changes: watch::Receiver<()>,

@@ -69,7 +69,7 @@ pub(crate) fn answered(
             return Err(Error::Protocol("an answer that only commits get".into()));
         }
     };
-    // Whoever follows the group may have seen the entry first, and queued the next resend under the same number.
+    // The task that follows the group may have seen the entry first, and queued the next resend under the same number.
     let is_queued =
         work.outbox.iter().any(|own| own.id == item.id && own.first_entry() == item.first_entry());
     let is_known = work.node(&id)?.is_some_and(|node| node.processed);

@@ -286,7 +286,7 @@ impl Client {
         self.close_if_deserted(group).await?;
         if self.with_store(|store| store.outbox_len(group))? > 0 {
             if self.with_store(|store| outbox::read(store.db(), group))?.iter().all(OutboxItem::is_name) {
-                // Other members may be about to tell the same name; whoever drew the shortest pause does.
+                // Other members may be about to tell the same name; the one with the shortest pause does.
                 sleep(Duration::from_millis(self.rng().below(PROPOSAL_COMMIT_DELAY.as_millis() as u64)))
                     .await;
             }

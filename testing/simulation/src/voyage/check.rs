@@ -43,7 +43,7 @@ pub(super) struct Record {
     conversation: Conversation,
     /// In the order of the conversation.
     messages: Vec<Message>,
-    /// Who has begun to remove whom, by the one who is to go.
+    /// Removals that have begun, by the member to be removed.
     pub removers: BTreeMap<usize, usize>,
     /// Members whose removal was accepted.
     pub removed: BTreeSet<usize>,
@@ -243,7 +243,7 @@ impl Voyage {
         (!unread.is_empty()).then(|| format!("{} has not read {unread:?}", NAMES[ANN]))
     }
 
-    /// Nothing if the running members are in one state, have nothing left to do, and keep no other state.
+    /// `None` if the running members are in one state, have nothing left to do, and keep no other state.
     pub(super) fn unsettled(&self) -> Option<String> {
         let clients = self.clients();
         let views = Views::of(&clients, &self.group);
