@@ -16,10 +16,14 @@ pub(super) async fn write(
 ) -> Result<(), GatewayError> {
     let omitted = entries.iter().map(omitted_message).collect::<Result<Vec<_>, _>>()?;
     let mut writer = Writer { group, line, ready: Vec::new(), fetched: BTreeMap::new() };
-    for (index, mut entry) in entries.into_iter().enumerate() {
+    'entries: for (index, mut entry) in entries.into_iter().enumerate() {
+        if entry.seq <= group.log_seq()? {
+            continue;
+        }
         match (entry.omitted.take(), omitted[index]) {
             (_, Some(id)) => {
-                let message = writer.body(id, omitted[index..].iter().flatten().copied()).await?;
+                let upcoming = omitted[index..].iter().flatten().copied();
+                let Some(message) = writer.body(entry.seq, id, upcoming).await? else { continue };
                 (entry.state_id, entry.content) = (message.parent.to_bytes(), Some(message.content.into()));
             }
             (Some(_), None) => {
@@ -30,7 +34,10 @@ pub(super) async fn write(
         }
         let (names, mut bodies) = (named(&entry)?, Vec::new());
         for (index, id) in names.iter().enumerate() {
-            bodies.push(writer.body(*id, names[index..].iter().copied()).await?.into());
+            let Some(body) = writer.body(entry.seq, *id, names[index..].iter().copied()).await? else {
+                continue 'entries;
+            };
+            bodies.push(body.into());
         }
         writer.ready.push(StoredEntry { entry, bodies });
     }
@@ -64,16 +71,18 @@ impl Writer<'_> {
         Ok(self.group.rows.queued(id)?.filter(|entry| entry.content.kind() == EntryKind::Application))
     }
 
-    /// The entry with this id: from the disk, or from the node together with the next of the `upcoming` ones.
+    /// The entry with this id: from the disk, or from the node together with the next of the `upcoming` ones. `None` if the copy has
+    /// its log entry `seq` by now: a neighbour was faster, which takes the body out of the queue.
     async fn body(
         &mut self,
+        seq: u64,
         id: EntryId,
         upcoming: impl Iterator<Item = EntryId>,
-    ) -> Result<BranchEntry, GatewayError> {
+    ) -> Result<Option<BranchEntry>, GatewayError> {
         if let Some(entry) =
             self.fetched.remove(&id).map_or_else(|| self.own_message(&id), |entry| Ok(Some(entry)))?
         {
-            return Ok(entry);
+            return Ok(Some(entry));
         }
         self.flush().await?;
         let mut lacking = Vec::new();
@@ -82,12 +91,16 @@ impl Writer<'_> {
                 lacking.push(next);
             }
         }
+        if seq <= self.group.log_seq()? {
+            return Ok(None);
+        }
         for entry in self.line.branch_entries(&self.group.id, &lacking).await? {
             let entry = BranchEntry::try_from(entry).map_err(GatewayError::bad_wire)?;
             self.fetched.insert(entry.id(), entry);
         }
         self.fetched
             .remove(&id)
+            .map(Some)
             .ok_or_else(|| GatewayError::Unreachable("entries of a branch are missing".into()))
     }
 }
