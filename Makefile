@@ -90,8 +90,8 @@ references: programs ## Write docs/api-reference.md and docs/settings.md again, 
 	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --test processes references::
 
 .PHONY: nightly
-nightly: ## Everything that is too slow for every change: new seeds, planted bugs, feature sets, the mesh, all packages, Kubernetes, installation, fuzzing, a rolling upgrade; hours
-	$(MAKE) --keep-going new-seeds bugs features demo-mesh packages kubernetes install-check fuzz upgrade-check
+nightly: ## Everything that is too slow for every change: new seeds, planted bugs, feature sets, lints of WebAssembly, the mesh, all packages, Kubernetes, installation, fuzzing, a rolling upgrade; hours
+	$(MAKE) --keep-going new-seeds bugs features lint-web demo-mesh packages kubernetes install-check fuzz upgrade-check
 
 .PHONY: new-seeds
 new-seeds: ## All tests, the search of the fork rules and an hour of simulation with voyages, from one new seed

@@ -19,8 +19,12 @@ fi
 if [[ -n ${WITHOUT_NIGHTLY_TESTS:-} ]]; then
   mapfile -t nightly < <(awk '/^[^#]/ { print "--skip=" $1 }' "$scripts/../.config/nightly-tests.txt")
   set -- "$@" "${nightly[@]}"
-  # One timing of each simulated case. Set for that program alone: real nodes would warn of a misspelt CONCORDAT_TIMING.
-  [[ ${program##*/} != runs-* ]] || export CONCORDAT_TIMINGS=${CONCORDAT_TIMINGS:-1}
+  # Fewer random runs. Each variable is set for its program alone: real nodes warn of unknown settings.
+  case ${program##*/} in
+    runs-*) export CONCORDAT_TIMINGS=${CONCORDAT_TIMINGS:-1} ;;
+    clients-*) export CONCORDAT_SEEDS=${CONCORDAT_SEEDS:-1} ;;
+    forks-*) export CONCORDAT_WALKS=${CONCORDAT_WALKS:-250} ;;
+  esac
 fi
 
 tests=$("$program" "$@" --list | sed -n 's/: test$//p')

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # All tests of the packages for apps: makes and installs them as docs/clients.md says, and puts members on all of them into one group; then those of
 # the package for TypeScript alone. Needs the project's programs: cargo build --workspace --bins
-# With --page, only what docs/clients.md says. With --quick, all but the longest tests in Chromium.
+# With --page, only what docs/clients.md says. With --quick, all but the longest tests in Chromium. --no-scenarios, as the first argument,
+# leaves out the scenarios in four languages.
 # Installs what else is missing, as root on Debian; elsewhere it says what that is.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/test"
@@ -22,7 +23,11 @@ export SCRATCH PROFILE=${PROFILE:-dev} TMPDIR=$SCRATCH PYTHONDONTWRITEBYTECODE=1
 export MAVEN_OPTS="-Dmaven.repo.local=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/maven -Dkotlin.compiler.daemon=false"
 # Maven would wait half an hour for a repository that has fallen silent.
 MAVEN_OPTS+=" -Dmaven.wagon.rto=60000 -Daether.connector.requestTimeout=60000"
+# In a run this short, the optimizing JIT compiler and a parallel collector cost more than they save.
+MAVEN_OPTS+=" -XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
+scenarios=(test_scenarios)
+[ "${1:-}" != --no-scenarios ] || { scenarios=() && shift; }
 python3 -m unittest -v test_page
 [ "${1:-}" != --page ] || exit 0
-"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_groups test_people test_scenarios
+"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_groups test_people "${scenarios[@]}"
 ../typescript/test.sh "$@"
