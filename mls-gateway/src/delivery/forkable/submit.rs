@@ -83,8 +83,13 @@ impl Forkable {
                 && group.may_fork().await;
             let outcome = match mode {
                 _ if is_stored => self.store_and_forward(delivery, &prepared, &mut queued, started).await?,
-                _ if group.is_site() && quorum => self.order(delivery, &prepared, &mut queued).await?,
+                // The line has just returned. Until the mode follows, `order` would give up at once, again and again.
+                Mode::Forked if group.is_site() && quorum => None,
+                Mode::Forked if group.is_site() && in_doubt.is_some() => {
+                    return Err(GatewayError::OutcomeUnknown);
+                }
                 Mode::Forked if group.is_site() => return Err(GatewayError::NoQuorum),
+                _ if group.is_site() && quorum => self.order(delivery, &prepared, &mut queued).await?,
                 Mode::Forked => {
                     let outcome = self.branch(delivery, &prepared).await?;
                     queued = None;
