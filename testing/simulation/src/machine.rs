@@ -50,6 +50,8 @@ unsafe extern "C" {
     safe fn machine_note(what: u64);
     safe fn machine_seen() -> u64;
     safe fn machine_memory() -> u64;
+    safe fn machine_allocations(host: i32) -> u64;
+    safe fn machine_here() -> i32;
     safe fn machine_exit(status: i32);
     safe fn machine_fix_addresses() -> i32;
     safe fn machine_lose_unsynced(file: u64, copy: i32, luck: u64);
@@ -101,6 +103,16 @@ impl Host {
     /// A new host. What is written there can be lost if it `has_disk`.
     pub fn boot(has_disk: bool) -> Self {
         Self(machine_boot(has_disk.into()))
+    }
+
+    /// The host of the calling thread. The simulation has begun.
+    pub fn here() -> Self {
+        Self(machine_here())
+    }
+
+    /// How often its threads have allocated memory: a measure of their work.
+    pub fn allocations(self) -> u64 {
+        machine_allocations(self.0)
     }
 
     /// The calling thread is on this host from now on, and so are all that it starts.

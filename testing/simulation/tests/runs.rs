@@ -125,6 +125,36 @@ fn a_full_backlog_refuses_messages_and_loses_none_that_it_accepted() {
     arrives("backlog", "1");
 }
 
+#[test]
+fn a_backlog_crosses_the_line_once_and_takes_work_in_proportion_to_its_length() {
+    arrives("drain", "1");
+}
+
+#[test]
+fn no_message_overtakes_those_that_a_neighbour_has_missed() {
+    arrives("neighbours", "3");
+}
+
+#[test]
+fn a_site_accepts_no_message_on_a_branch_while_a_removal_is_owed() {
+    arrives("owed", "1");
+}
+
+#[test]
+fn a_false_claim_to_resend_suppresses_no_message() {
+    arrives("forged", "1");
+}
+
+#[test]
+fn an_external_commit_at_a_site_waits_for_the_line() {
+    arrives("rejoin", "1");
+}
+
+#[test]
+fn a_client_at_its_bound_of_states_still_reads_what_a_site_brings() {
+    arrives("states", "1");
+}
+
 /// Among the faults of this seed, one kills a node in the very moment in which another one has started it.
 #[test]
 fn a_node_that_is_killed_as_it_starts_does_not_live_on() {

@@ -35,6 +35,8 @@ struct host {
   enum { SOUND, FAILS, LIES, LIES_ONCE } syncs;
   /* What is left on it: enough, a reserve that the system does not count as free, nothing. */
   enum { ROOM, RESERVE, FULL } room;
+  /* Calls of malloc so far. */
+  uint64_t allocations;
 };
 
 /* The host whose thread this is. None for threads that are not simulated. */

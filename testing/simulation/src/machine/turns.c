@@ -574,6 +574,16 @@ uint64_t machine_memory(void) {
   return memory.uordblks + memory.hblkhd;
 }
 
+/* Unlike processor time, the number of allocations follows from the seed. Rust, SQLite and RocksDB all come here. */
+extern void *__libc_malloc(size_t bytes);
+void *malloc(size_t bytes) {
+  if (self) hosts[self->host].allocations++;
+  return __libc_malloc(bytes);
+}
+
+uint64_t machine_allocations(int32_t host) { return hosts[host].allocations; }
+int32_t machine_here(void) { return self->host; }
+
 void machine_exit(int32_t status) {
   if (trace) fclose(trace);
   _exit(status);

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::{
     Kind, Voyage,
+    costs::MESSAGE_BYTES,
     crew::ACCEPTED_WITHIN,
     plan::{ANN, NAMES, REX, SHORE},
 };
@@ -28,21 +29,12 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(90);
 const ROUND_TRIPS: u32 = 60;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What MLS and the entry add to the body of a message, and what its id and its answer take.
-const MESSAGE_BYTES: usize = 350;
-const ID_BYTES: usize = 150;
-/// A commit with its GroupInfo, and the attempts of others that lose against it.
-const COMMIT_BYTES: usize = 12_000;
-/// What a gateway needs to connect, and for each second of a connection.
-const CONNECT_BYTES: usize = 4_000;
-const IDLE_BYTES: usize = 100;
-
 /// What has happened so far.
 #[derive(Default)]
 pub(super) struct Record {
-    conversation: Conversation,
+    pub conversation: Conversation,
     /// In the order of the conversation.
-    messages: Vec<Message>,
+    pub messages: Vec<Message>,
     /// Removals that have begun, by the member to be removed.
     pub removers: BTreeMap<usize, usize>,
     /// Members whose removal was accepted.
@@ -51,12 +43,14 @@ pub(super) struct Record {
     seen_removed: BTreeSet<(usize, usize)>,
     /// Members that have changed sides.
     pub moved: BTreeSet<usize>,
+    /// Members that have rejoined by an external commit, and skipped what was sent meanwhile.
+    pub rejoined: BTreeSet<usize>,
     /// A name of the group was accepted.
     pub is_named: bool,
     /// Until when each gateway may be out of its clients' reach.
     disturbed: BTreeMap<u64, Duration>,
     /// Each time that a site's connections may have been broken: the site, and what was on its line just before and may be repeated.
-    interruptions: Vec<(usize, Traffic)>,
+    pub interruptions: Vec<(usize, Traffic)>,
     /// What each line had carried at the departure.
     pub in_port: Vec<Traffic>,
     /// Messages that a site did not accept in time, without an excuse.
@@ -65,12 +59,14 @@ pub(super) struct Record {
     pub was_full: bool,
 }
 
-struct Message {
+pub(super) struct Message {
     sender: usize,
-    site: Option<usize>,
+    pub site: Option<usize>,
     is_accepted: bool,
     /// Members whose removal the sender or its gateway knew of when it was sent.
     hidden_from: Vec<usize>,
+    /// [`Voyage::work`] just before it was sent.
+    pub work: Vec<u64>,
 }
 
 impl Record {
@@ -81,6 +77,10 @@ impl Record {
 
     pub(super) fn accept(&mut self, number: usize) {
         self.messages[number].is_accepted = true;
+    }
+
+    pub(super) fn is_last_accepted(&self) -> bool {
+        self.messages.last().is_some_and(|message| message.is_accepted)
     }
 }
 
@@ -122,7 +122,8 @@ impl Voyage {
         body.resize(bytes.max(body.len()), b'.');
         record.conversation.say(NAMES[sender].as_bytes(), body.clone(), BTreeSet::new());
         record.conversation.said[number].answers = question.and_then(|question| number_of(&question.body));
-        record.messages.push(Message { sender, site: self.site_of(sender), is_accepted: false, hidden_from });
+        let (site, work) = (self.site_of(sender), self.work());
+        record.messages.push(Message { sender, site, is_accepted: false, hidden_from, work });
         (number, body)
     }
 
@@ -174,7 +175,7 @@ impl Voyage {
     }
 
     /// Whether a gateway's copy of the log says that a removal is owed.
-    fn is_owed_at(&self, gateway: u64) -> bool {
+    pub(super) fn is_owed_at(&self, gateway: u64) -> bool {
         let fork =
             self.world.store(gateway).and_then(|store| GroupRows::new(store, self.group.clone()).fork().ok());
         fork.is_some_and(|fork| !fork.owed.is_empty())
@@ -272,26 +273,21 @@ impl Voyage {
         })
     }
 
-    /// What each line has carried since the departure.
-    pub(super) fn traffic(&self) -> Vec<Traffic> {
-        let since = |(line, before): (&super::Line, &Traffic)| self.world.wire().traffic(line.id) - *before;
-        let in_port = self.record.lock().in_port.clone();
-        self.lines.iter().zip(&in_port).map(since).collect()
-    }
-
     /// Checks every invariant. Returns how many messages were sent, and the last epoch.
     pub(super) fn check(&self) -> anyhow::Result<(usize, u64)> {
         let clients = self.clients();
         let views = Views::of(&clients, &self.group);
         let epoch = views.first().context("the group has no members")?.epoch;
-        let results = [
-            self.check_conversation(&clients, &views.members()),
-            self.check_removals(&clients, &views.members()),
-            self.check_name(&clients, &views.members()),
-            self.check_log(),
-            self.check_waits(),
-            self.check_traffic(epoch),
-        ];
+        let mut results =
+            vec![self.check_log(), self.check_waits(), self.check_traffic(epoch), self.check_work()];
+        // That drill ends with one client.
+        if self.plan.kind != Kind::States {
+            results.extend([
+                self.check_conversation(&clients, &views.members()),
+                self.check_removals(&clients, &views.members()),
+                self.check_name(&clients, &views.members()),
+            ]);
+        }
         let faults: Vec<_> = results
             .iter()
             .filter_map(|result| result.as_ref().err())
@@ -305,6 +301,8 @@ impl Voyage {
     fn check_conversation(&self, clients: &[Client], members: &BTreeSet<Vec<u8>>) -> anyhow::Result<()> {
         let shown = numbers(&history(&clients[ANN], &self.group)?);
         let record = &mut *self.record.lock();
+        let mut readers = members.clone();
+        readers.retain(|name| !record.rejoined.iter().any(|member| NAMES[*member].as_bytes() == name));
         for (number, (said, message)) in record.conversation.said.iter_mut().zip(&record.messages).enumerate()
         {
             // What got no answer stays in its sender's outbox. After an eviction only the sender can bring a message back.
@@ -313,7 +311,7 @@ impl Voyage {
                 false => message.is_accepted && !self.plan.kind.evicts(),
             };
             if is_due || shown.contains(&number) {
-                said.entitled = members.clone();
+                said.entitled = readers.clone();
             }
         }
         let verdict = record.conversation.check_clients(clients, &self.group, Order::Causal);
@@ -357,15 +355,19 @@ impl Voyage {
         Ok(())
     }
 
-    /// Entries are late if and only if the sites were evicted.
-    fn check_log(&self) -> anyhow::Result<()> {
+    pub(super) fn log(&self) -> anyhow::Result<Vec<LogEntry>> {
         let entries = self.shard().context("no node leads")?.entries(
             self.group.as_bytes(),
             0,
             usize::MAX,
             usize::MAX,
         )?;
-        let log = entries.into_iter().map(LogEntry::try_from).collect::<Result<Vec<_>, _>>()?;
+        Ok(entries.into_iter().map(LogEntry::try_from).collect::<Result<_, _>>()?)
+    }
+
+    /// Entries are late if and only if the sites were evicted.
+    fn check_log(&self) -> anyhow::Result<()> {
+        let log = self.log()?;
         match (
             log.iter().find(|entry| matches!(entry.item, Item::Mark(Mark::Late { .. }))),
             self.plan.kind.evicts(),
@@ -386,39 +388,6 @@ impl Voyage {
             "a full backlog was refused: {}",
             record.was_full
         );
-        Ok(())
-    }
-
-    /// A message crosses a line once: out of its site, and into every gateway of another one.
-    fn check_traffic(&self, commits: u64) -> anyhow::Result<()> {
-        let traffic = self.traffic();
-        let record = self.record.lock();
-        for (site, (plan, carried)) in self.plan.sites.iter().zip(traffic).enumerate() {
-            let (mut own, mut foreign) = (0, 0);
-            for (said, message) in record.conversation.said.iter().zip(&record.messages) {
-                *(if message.site == Some(site) { &mut own } else { &mut foreign }) +=
-                    said.body.len() + MESSAGE_BYTES;
-            }
-            // A member that changes sides brings along what it has read. After an eviction messages are sent again.
-            if !record.moved.is_empty() || self.plan.kind.evicts() {
-                (own, foreign) = (2 * own + foreign, 2 * foreign + own);
-            }
-            let gateways = plan.gateways.len();
-            let mut allowed = Traffic { outbound: own * 5 / 4, inbound: gateways * foreign * 5 / 4 };
-            let idle = gateways * self.calendar.now().as_secs() as usize * IDLE_BYTES;
-            allowed.outbound += idle + commits as usize * COMMIT_BYTES;
-            allowed.inbound +=
-                idle + gateways * (commits as usize * COMMIT_BYTES + record.messages.len() * ID_BYTES);
-            for (_, repeated) in record.interruptions.iter().filter(|(at, _)| *at == site) {
-                allowed.outbound += gateways * CONNECT_BYTES + repeated.outbound;
-                allowed.inbound += gateways * CONNECT_BYTES + repeated.inbound;
-            }
-            tracing::info!(site, own, foreign, ?carried, ?allowed, "traffic");
-            ensure!(
-                carried.outbound <= allowed.outbound && carried.inbound <= allowed.inbound,
-                "the line of site {site} has carried {carried:?}, and {allowed:?} are enough"
-            );
-        }
         Ok(())
     }
 }

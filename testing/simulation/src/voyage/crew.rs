@@ -15,7 +15,7 @@ use tokio::{task::JoinHandle, time::sleep};
 
 use super::{
     Kind, Voyage,
-    plan::{ANN, AT_SEA, Act, NAMES},
+    plan::{ANN, AT_SEA, Act, BULK_BYTES, BULK_MESSAGES, DAN, NAMES},
 };
 
 /// Between two messages of a member, at most.
@@ -67,6 +67,7 @@ impl Member {
             Act::Burst(count) => {
                 state.urgent.extend((0..count).map(|_| state.rng.random_range(0..BODY_BYTES)))
             }
+            Act::SendBulk => state.urgent.extend([BULK_BYTES; BULK_MESSAGES]),
             Act::SendLargest => state.urgent.push_back(MAX_BODY_BYTES),
             Act::Update(count) => state.chores.extend((0..count).map(|_| Act::Update(1))),
             Act::Remove(_) | Act::Rename => state.chores.push_back(act),
@@ -103,6 +104,19 @@ impl Voyage {
         if process.is_some() {
             return Ok(());
         }
+        let client = self.connect(index)?;
+        member.state.lock().client = Some(client.clone());
+        let (running, voyage) = (client.start(), Arc::clone(self));
+        let work = async move {
+            tokio::join!(voyage.talk(index, &client), voyage.do_chores(index, &client));
+        };
+        *process = Some((running, tokio::spawn(work)));
+        Ok(())
+    }
+
+    /// A member's client that does nothing in the background. No other client of the member may exist.
+    pub(super) fn connect(&self, index: usize) -> anyhow::Result<Client> {
+        let member = &self.members[index];
         let (id, mut store) = (ClientId::new(NAMES[index])?, Store::open(Path::new(NAMES[index]))?);
         if Identity::load(&store)?.is_none() {
             Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
@@ -116,15 +130,12 @@ impl Voyage {
             // A patient client would try again until there is room, and never return the refusal.
             options.patience = ACCEPTED_WITHIN / 5;
         }
+        if self.plan.kind == Kind::Owed && index == DAN {
+            // His gateway refuses his message until the line is back, and every attempt takes processor time.
+            options.max_commit_attempts = 4;
+        }
         let randomness = Randomness::from_seed(member.state.lock().rng.random());
-        let client = Client::new(store, Arc::new(transport), options, randomness)?;
-        member.state.lock().client = Some(client.clone());
-        let (running, voyage) = (client.start(), Arc::clone(self));
-        let work = async move {
-            tokio::join!(voyage.talk(index, &client), voyage.do_chores(index, &client));
-        };
-        *process = Some((running, tokio::spawn(work)));
-        Ok(())
+        Ok(Client::new(store, Arc::new(transport), options, randomness)?)
     }
 
     /// Ends a client in whatever call it is. It keeps only what it has stored.
@@ -169,7 +180,7 @@ impl Voyage {
 
     async fn talk(&self, index: usize, client: &Client) {
         let (state, mut due) = (&self.members[index].state, Duration::ZERO);
-        while self.calendar.now() < AT_SEA {
+        while self.calendar.now() < AT_SEA && !self.plan.kind.is_drill() {
             let urgent = state.lock().urgent.pop_front();
             if urgent.is_none() && self.calendar.now() <= due {
                 sleep(LOOK_EVERY).await;
@@ -182,7 +193,7 @@ impl Voyage {
     }
 
     /// Sends a message that answers the last one that the member has read.
-    async fn say(&self, index: usize, client: &Client, bytes: usize) {
+    pub(super) async fn say(&self, index: usize, client: &Client, bytes: usize) {
         let question = client.page(&self.group, None, 1).ok().and_then(|mut page| page.pop());
         let (number, body) = self.note_message(index, client, question.as_ref(), bytes);
         let begun = self.calendar.now();
@@ -232,7 +243,7 @@ impl Voyage {
         }
     }
 
-    async fn remove(&self, index: usize, client: &Client, other: usize) -> Result<(), Error> {
+    pub(super) async fn remove(&self, index: usize, client: &Client, other: usize) -> Result<(), Error> {
         let id = ClientId::new(NAMES[other]).expect("a short name is a client id");
         self.record.lock().removers.insert(other, index);
         client.remove(&self.group, &[id]).await?;

@@ -1,10 +1,13 @@
 //! Voyages: sites whose thin lines are cut for days and flap when they return, while real clients talk on both sides.
 //!
-//! [`plan`] draws what happens, [`crew`] plays the members, and [`check`] holds the invariants.
+//! [`plan`] draws what happens, [`crew`] plays the members, [`drills`] has the scripted voyages, and [`check`] and [`costs`] hold
+//! the invariants.
 
 mod calendar;
 mod check;
+mod costs;
 mod crew;
+mod drills;
 mod plan;
 
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, time::Duration};
@@ -103,10 +106,18 @@ pub async fn run(seed: u64, kind: Kind, without: &BTreeSet<usize>) -> anyhow::Re
     let world = Arc::clone(&voyage.world);
     let _watching = AbortOnDropHandle::new(tokio::spawn(async move { watch(&world).await }));
     voyage.gather().await?;
-    voyage.sail(&incidents).await?;
+    let resting = voyage.depart().await;
+    if voyage.plan.kind.is_drill() {
+        voyage.drill().await?;
+    } else {
+        voyage.sail(resting, &incidents).await?;
+    }
     let _flapping = (voyage.plan.kind == Kind::Largest)
         .then(|| AbortOnDropHandle::new(tokio::spawn(Arc::clone(&voyage).flap())));
-    voyage.arrive().await?;
+    // Each further member would take as long to read a thousand commits as all the rest of the run.
+    if voyage.plan.kind != Kind::States {
+        voyage.arrive().await?;
+    }
 
     let (messages, epoch) = voyage.check()?;
     let (kind, traffic, took) = (voyage.plan.kind, voyage.traffic(), voyage.calendar.now());
@@ -126,7 +137,8 @@ fn sites(plan: &Plan) -> Sites {
             sites.keeping.branch_commits = plan::BRANCH_COMMITS;
         }
         Kind::Backlog => sites.keeping.branch_bytes = plan::BACKLOG_BYTES,
-        Kind::Any | Kind::Ordinary | Kind::Quiet | Kind::Largest | Kind::Lease => {}
+        Kind::States => sites.waits.evict_epochs = 2 * drills::TOO_MANY_COMMITS as u64,
+        _ => {}
     }
     sites
 }
@@ -168,14 +180,19 @@ impl Voyage {
         })
     }
 
-    /// Members talk while the incidents happen. At the end all lines are up and all servers run.
-    async fn sail(self: &Arc<Self>, incidents: &[Planned]) -> anyhow::Result<()> {
+    /// Time and traffic count from here. Returns the members whose clients have to be started again.
+    async fn depart(&self) -> Vec<usize> {
         join_all(SLEEPERS.map(|member| self.close(member))).await;
         let resting = if self.plan.kind == Kind::Quiet { self.rest_in_port().await } else { Vec::new() };
         self.calendar.begin();
         self.record.lock().in_port =
             self.lines.iter().map(|line| self.world.wire().traffic(line.id)).collect();
         tracing::info!("the voyage begins");
+        resting
+    }
+
+    /// Members talk while the incidents happen. At the end all lines are up and all servers run.
+    async fn sail(self: &Arc<Self>, resting: Vec<usize>, incidents: &[Planned]) -> anyhow::Result<()> {
         let talk = async {
             // After the cuts that are planned for the departure.
             self.calendar.sleep(Duration::from_millis(1)).await;
@@ -265,6 +282,12 @@ impl Voyage {
     }
 
     async fn outage(&self, site: usize, how: Outage, lasts: Duration) {
+        self.cut(site, how);
+        self.calendar.sleep(lasts).await;
+        self.mend(site, how);
+    }
+
+    fn cut(&self, site: usize, how: Outage) {
         let (Line { id, outages }, wire) = (&self.lines[site], self.world.wire());
         self.note_interruption([site]);
         *outages.lock() += 1;
@@ -272,7 +295,10 @@ impl Voyage {
         if how == Outage::Reset {
             wire.reset_line(*id);
         }
-        self.calendar.sleep(lasts).await;
+    }
+
+    fn mend(&self, site: usize, how: Outage) {
+        let (Line { id, outages }, wire) = (&self.lines[site], self.world.wire());
         if how == Outage::Forgotten {
             wire.reset_line(*id);
         }

@@ -20,17 +20,20 @@ pub(super) const SHORT_LEASE_DAYS: u64 = 1;
 pub(super) const EVICT_EPOCHS: u64 = 8;
 pub(super) const BRANCH_COMMITS: usize = 2;
 pub(super) const BACKLOG_BYTES: usize = 40_000;
+/// The backlog of the kind `drain`. It outweighs the fixed amounts in the budget of the line.
+pub(super) const BULK_MESSAGES: usize = 200;
+pub(super) const BULK_BYTES: usize = 2_000;
 
 /// Members by their index. The first three begin ashore.
 pub(super) const NAMES: [&str; 8] = ["ann", "rex", "fay", "cy", "dan", "eve", "sue", "gus"];
 pub(super) const ANN: usize = 0;
 /// May be removed by a member aboard.
 pub(super) const REX: usize = 1;
-const CY: usize = 3;
+pub(super) const CY: usize = 3;
 /// At the second gateway of the first site, if there is one.
-const DAN: usize = 4;
+pub(super) const DAN: usize = 4;
 /// At the second site, if there is one.
-const EVE: usize = 5;
+pub(super) const EVE: usize = 5;
 /// May be removed by a member ashore.
 pub(super) const SUE: usize = 6;
 /// Their clients are closed from the departure until all others have agreed.
@@ -41,7 +44,7 @@ const REGULARS: [usize; 4] = [ANN, CY, DAN, EVE];
 /// What a voyage puts to the test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
-    /// One of the others, as the seed says.
+    /// One of the next six, as the seed says.
     Any,
     /// Sites stay within their lease and all bounds.
     Ordinary,
@@ -55,11 +58,28 @@ pub enum Kind {
     Epochs,
     /// The backlog of a site reaches its bound.
     Backlog,
+    /// Two gateways drain a large backlog over a line that stays up. Nothing else goes wrong, so bytes and work have narrow bounds.
+    Drain,
+    /// Drill: the two gateways of a site lose one another, and meet again in the middle of a burst.
+    Neighbours,
+    /// Drill: a member that has not read that a removal is owed sends a message.
+    Owed,
+    /// Drill: a member claims to resend a message of another one that is still at sea.
+    Forged,
+    /// Drill: the line fails while a member aboard submits an external commit.
+    Rejoin,
+    /// Drill: the group makes more commits ashore than a client keeps states, and the site is not evicted.
+    States,
 }
 
 impl Kind {
     pub(super) fn evicts(self) -> bool {
         matches!(self, Self::Lease | Self::Epochs)
+    }
+
+    /// Members do only what a script says. The seed draws nothing but timing and keys.
+    pub(super) fn is_drill(self) -> bool {
+        matches!(self, Self::Neighbours | Self::Owed | Self::Forged | Self::Rejoin | Self::States)
     }
 }
 
@@ -85,6 +105,8 @@ impl Outage {
 pub(super) enum Act {
     /// Sends so many messages without a pause.
     Burst(usize),
+    /// The same with [`BULK_MESSAGES`] of [`BULK_BYTES`].
+    SendBulk,
     SendLargest,
     /// Makes so many commits.
     Update(u64),
@@ -156,6 +178,9 @@ impl Plan {
         let rare = [Kind::Quiet, Kind::Largest, Kind::Lease, Kind::Epochs, Kind::Backlog];
         let drawn = rare.get(rng.random_range(0..2 * rare.len())).copied().unwrap_or(Kind::Ordinary);
         let kind = if kind == Kind::Any { drawn } else { kind };
+        if kind == Kind::Drain || kind.is_drill() {
+            return Self::directed(seed, kind);
+        }
 
         let first = if rng.random() { vec![2] } else { vec![2, 3] };
         let (dan, second) =
@@ -173,6 +198,36 @@ impl Plan {
         plan.draw_frame(rng);
         plan.draw_incidents(rng);
         plan
+    }
+
+    /// A plan without drawn incidents.
+    fn directed(seed: u64, kind: Kind) -> Self {
+        let (gateways, dan, eve) = match kind {
+            Kind::Drain | Kind::Neighbours => (vec![vec![2, 3]], 3, SHORE),
+            Kind::Owed => (vec![vec![2], vec![3]], 2, 3),
+            _ => (vec![vec![2]], 2, SHORE),
+        };
+        let kbits = if kind == Kind::States { 2048 } else { 128 };
+        let line = Quality { round_trip: Duration::from_millis(600), kbits };
+        let mut frame = Vec::new();
+        if kind == Kind::Drain {
+            let mut add = |at, incident| frame.push(Planned { at: Duration::from_secs(at), incident });
+            add(1, Incident::Outage(0, Outage::Reset, Duration::from_secs(40)));
+            add(8, Incident::Act(CY, Act::SendBulk));
+            // With this commit the log names the backlog in marks. Without it, each message is an entry of the log.
+            if seed.is_multiple_of(2) {
+                add(20, Incident::Act(ANN, Act::Update(1)));
+            }
+        }
+        Self {
+            kind,
+            nodes: 1,
+            sites: gateways.into_iter().map(|gateways| Site { gateways, line }).collect(),
+            berths: [SHORE, SHORE, SHORE, 2, dan, eve, 2, dan],
+            authors_leave: false,
+            frame,
+            incidents: Vec::new(),
+        }
     }
 
     pub(super) fn gateways(&self) -> u64 {
@@ -200,7 +255,7 @@ impl Plan {
                 add(seconds(rng, 25..35), Incident::Days(SHORT_LEASE_DAYS + 1, 24 * SHORT_LEASE_DAYS + 7));
             }
             Kind::Epochs => add(seconds(rng, 20..50), Incident::Act(ANN, Act::Update(EVICT_EPOCHS + 4))),
-            Kind::Any | Kind::Ordinary | Kind::Quiet | Kind::Backlog => {}
+            _ => {}
         }
     }
 
