@@ -73,7 +73,7 @@ programs: ready ## Build all programs, for tests and demos: they are in target/d
 
 .PHONY: test-programs
 test-programs: programs
-	$(CARGO) test --locked --workspace --no-run
+	$(CARGO) test --locked --workspace --tests --no-run
 
 .PHONY: test
 test: programs ## Run the Rust tests, those on real processes included, and check the chart; SLOW=1 adds the slowest, CONCORDAT_SEED=7 repeats a run

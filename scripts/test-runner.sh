@@ -7,6 +7,9 @@ program=$1
 shift
 # A doc test is a plain program.
 [[ $program != */rust_out ]] || exec "$program" "$@"
+# .ci/run runs these in a step of their own.
+name=${program##*/}
+[[ " ${WITHOUT_PROGRAMS:-} " != *" ${name%-*} "* ]] || exit 0
 
 if [[ ${program##*/} == processes-* ]]; then
   # Each of these tests runs a whole cluster of processes under load. With more at once, the clusters do little but elect leaders.
@@ -22,7 +25,6 @@ if [[ -n ${WITHOUT_NIGHTLY_TESTS:-} ]]; then
   # Fewer random runs. Each variable is set for its program alone: real nodes warn of unknown settings.
   case ${program##*/} in
     runs-*) export CONCORDAT_TIMINGS=${CONCORDAT_TIMINGS:-1} ;;
-    clients-*) export CONCORDAT_SEEDS=${CONCORDAT_SEEDS:-1} ;;
     forks-*) export CONCORDAT_WALKS=${CONCORDAT_WALKS:-250} ;;
   esac
 fi

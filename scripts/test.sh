@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `make test`: the Rust tests, doc tests included. Arguments go to `cargo test`; without any, the chart is checked as well, and the tests in
-# .config/nightly-tests.txt are left out unless SLOW is set. WITHOUT_CHART is for .ci/run, which checks the chart in a step of its own.
+# .config/nightly-tests.txt are left out unless SLOW is set.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source scripts/run.sh
@@ -16,5 +16,5 @@ packages=(--workspace)
 [[ " $* " != *" -p "* ]] || packages=()
 failed=0
 ${CARGO:-cargo} test --locked --no-fail-fast --config "target.'cfg(all())'.runner = ['$PWD/scripts/test-runner.sh']" "${packages[@]}" "$@" || failed=1
-(($# > 0)) || [[ -n ${WITHOUT_CHART:-} ]] || scripts/attempt.sh chart 10 helm/test.sh || failed=1
+(($# > 0)) || scripts/attempt.sh chart 10 helm/test.sh || failed=1
 exit "$failed"
