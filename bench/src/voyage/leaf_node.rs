@@ -1,12 +1,13 @@
-//! The same backlog with NATS: a stream at a leaf node aboard, and its mirror at a hub ashore. Without TLS, and with more
-//! time for the handshake; otherwise at the defaults.
+//! The same backlog with NATS: a stream at a leaf node aboard, and its mirror at a hub ashore. Without TLS, with more
+//! time for the handshake, and with a window that fits the line; otherwise at the defaults.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
 use anyhow::Context;
 use async_nats::jetstream::{
     self,
-    stream::{Config, External, Source},
+    consumer::{AckPolicy, push},
+    stream::{Config, External, Source, Stream, StreamConsumerSource},
 };
 use links::Cut;
 use rand::RngCore;
@@ -34,11 +35,15 @@ pub(super) async fn crossing(plan: &Plan, progress: &Progress) -> anyhow::Result
     let remotes = format!("remotes: [{{ url: \"nats-leaf://{remote}\", first_info_timeout: \"20s\" }}]");
     let (_leaf, aboard) = server(binary, scratch.path(), "ship", &remotes, &mut ports).await?;
 
-    aboard
+    let stream = aboard
         .create_stream(Config { name: STREAM.into(), subjects: vec![STREAM.into()], ..Config::default() })
         .await?;
     let external = Some(External { api_prefix: "$JS.ship.API".into(), delivery_prefix: None });
-    let mirror = Some(Source { name: STREAM.into(), external, ..Source::default() });
+    let consumer = match plan.nats_window {
+        0 => None,
+        window => Some(durable_consumer(&stream, window).await?),
+    };
+    let mirror = Some(Source { name: STREAM.into(), external, consumer, ..Source::default() });
     let mut mirror =
         ashore.create_stream(Config { name: "mirror".into(), mirror, ..Config::default() }).await?;
     let mut mirrored = async || anyhow::Ok(mirror.info().await?.state.messages);
@@ -58,6 +63,24 @@ pub(super) async fn crossing(plan: &Plan, progress: &Progress) -> anyhow::Result
     }
     let ashore = async || Ok(mirrored().await? - 1);
     cross("NATS leaf node and mirror", &line, plan.backlog, MESSAGE_BYTES, ashore, progress).await
+}
+
+/// The consumer that a mirror makes for itself has a window of 2 MB, a minute of this line, which cannot be configured. A durable one
+/// (NATS 2.14) sends `window` messages ahead of the mirror's acknowledgement.
+async fn durable_consumer(stream: &Stream, window: u16) -> anyhow::Result<StreamConsumerSource> {
+    let source = StreamConsumerSource::new("mirror", "m");
+    let config = push::Config {
+        durable_name: Some(source.name.clone()),
+        deliver_subject: source.deliver_subject.clone(),
+        ack_policy: AckPolicy::FlowControl,
+        max_ack_pending: window.into(),
+        flow_control: true,
+        // The only value that the server takes with this policy.
+        idle_heartbeat: Duration::from_secs(1),
+        ..push::Config::default()
+    };
+    stream.create_consumer(config).await?;
+    Ok(source)
 }
 
 /// Starts a server with a JetStream domain of its own, and connects to it.

@@ -49,6 +49,9 @@ pub(crate) struct Options {
     /// The nats-server binary. By default the one of bench/peers/fetch.sh, or of PATH.
     #[arg(long, value_name = "FILE")]
     nats_server: Option<PathBuf>,
+    /// Messages that NATS may have on the line unacknowledged. With 0 the mirror makes its own consumer, as it does by default.
+    #[arg(long, value_name = "MESSAGES", default_value_t = 256)]
+    nats_window: u16,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
@@ -80,6 +83,7 @@ struct Plan {
     seed: u64,
     data: PathBuf,
     nats_server: Option<PathBuf>,
+    nats_window: u16,
 }
 
 impl Plan {
@@ -201,6 +205,7 @@ impl Options {
             seed: self.common.seed.unwrap_or_else(rand::random),
             data: args::data(self.common.data_dir.as_deref())?,
             nats_server: nats.transpose()?,
+            nats_window: self.nats_window,
         })
     }
 }
