@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         // Few submissions have one, and each is moved several times.
         .boxed(".concordat.ordering.v1.GroupSubmission.roster")
         .boxed(".concordat.ordering.v1.GroupSubmission.attachments")
+        .boxed(".concordat.log.v1.CommitFacts.membership")
         .boxed(".concordat.log.v1.Entry.attachments")
         .boxed(".concordat.log.v1.Entry.omitted")
         .codec_path("crate::codec::SizedCodec")

@@ -170,6 +170,12 @@ pub struct Mesh {
     /// The claim of a token that is the client's id.
     #[arg(long, env = "CONCORDAT_TOKEN_CLIENT_CLAIM", value_name = "NAME", default_value = CLIENT_CLAIM)]
     pub token_client_claim: String,
+    /// The claim of a token with the time of the sign-in, in seconds since 1970. Without it `auth_time`, else `iat`.
+    #[arg(long, env = "CONCORDAT_TOKEN_SIGN_IN_CLAIM", value_name = "NAME")]
+    pub token_sign_in_claim: Option<String>,
+    /// Take ID tokens as well as access tokens. Google and Dex issue no others that can be verified.
+    #[arg(long, env = "CONCORDAT_TOKEN_ALLOW_ID_TOKENS")]
+    pub token_allow_id_tokens: bool,
     /// The OpenID Connect provider whose tokens are taken, as its tokens name it in `iss`. Its keys are found and followed.
     #[arg(long, env = "CONCORDAT_OIDC_ISSUER", value_name = "URL")]
     pub oidc_issuer: Option<String>,
@@ -202,6 +208,8 @@ impl Mesh {
             token_issuer: self.token_issuer,
             token_audience: self.token_audience,
             token_client_claim: self.token_client_claim,
+            token_sign_in_claim: self.token_sign_in_claim,
+            token_allow_id_tokens: self.token_allow_id_tokens,
             oidc_issuer: self.oidc_issuer,
             oidc_ca: self.oidc_ca,
             data_dir: Some(self.data_dir.clone()),

@@ -62,6 +62,9 @@ pub enum GatewayError {
     MayNotFork,
     #[error("no ordering node could answer ({0}); try again")]
     Unreachable(String),
+    /// The membership rules lack something, and never allow on a guess.
+    #[error("the gateway cannot judge this now, because {0}; nothing has changed; try again")]
+    CannotJudge(&'static str),
     #[error("the outcome is not known; submit the same bytes again to learn it")]
     OutcomeUnknown,
     #[error("{what} is at its limit: {limit}; try again later")]
@@ -122,7 +125,7 @@ impl GatewayError {
             Self::Denied(_) => Reason::PermissionDenied,
             Self::PushServiceNotAllowed => Reason::PushServiceNotAllowed,
             Self::Quota { .. } => Reason::Quota,
-            Self::NoQuorum | Self::Unreachable(_) | Self::Stopping => Reason::NoQuorum,
+            Self::NoQuorum | Self::Unreachable(_) | Self::CannotJudge(_) | Self::Stopping => Reason::NoQuorum,
             Self::MayNotFork => Reason::MayNotFork,
             Self::OutcomeUnknown => Reason::OutcomeUnknown,
             Self::Overloaded { .. } => Reason::Overloaded,
@@ -150,9 +153,11 @@ impl GatewayError {
 
     fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::NoQuorum | Self::MayNotFork | Self::Unreachable(_) | Self::Stopping => {
-                Some(NO_QUORUM_RETRY_AFTER)
-            }
+            Self::NoQuorum
+            | Self::MayNotFork
+            | Self::Unreachable(_)
+            | Self::CannotJudge(_)
+            | Self::Stopping => Some(NO_QUORUM_RETRY_AFTER),
             Self::OutcomeUnknown => Some(OUTCOME_UNKNOWN_RETRY_AFTER),
             Self::Reconciling => Some(RECONCILING_RETRY_AFTER),
             // Another member's turn: the node that refused knows how long it may last.

@@ -10,8 +10,20 @@ pub(crate) const RESTRICTIONS_AT_START: Duration = Duration::from_secs(1);
 pub(crate) const SIGNALS_QUEUED: usize = 1024;
 /// Signals that are passed on at the same time.
 pub(crate) const SIGNALS_AT_ONCE: usize = 64;
-/// Signals that wait for one client.
+/// Transient messages that wait for one client.
 pub(crate) const SIGNALS_PER_CLIENT: usize = 16;
+/// Groups in which one client is yet to be told that a member is gone.
+pub(crate) const GONE_PER_CLIENT: usize = 1024;
+/// What is remembered about the due leaves of all groups, in bytes.
+pub(crate) const DUE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// How long that is remembered although nothing changes.
+pub(crate) const DUE_LIFETIME: Duration = Duration::from_secs(60);
+/// Rounds of questions to the directory for one decision. An answer can lead to another question.
+pub(crate) const DIRECTORY_ROUNDS_MAX: usize = 5;
+/// Attempts to read a roster and a ratchet tree of the same epoch.
+pub(crate) const STATE_READ_ATTEMPTS: usize = 8;
+/// A longer proposal is not offered to external joiners as a SelfRemove, in bytes.
+pub(crate) const SELF_REMOVE_BYTES_MAX: u32 = 2048;
 /// Between two looks whether bytes of deleted groups have to leave the disk.
 pub(crate) const SCRUB_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -204,6 +216,8 @@ pub(crate) const KINDS_MAX: usize = 100_000;
 pub(crate) const BRANCH_BYTES_PER_GROUP_MAX: usize = 256 * 1024 * 1024;
 /// Public states of one group that are kept at the same time: the head, and the ends of a few branches.
 pub(crate) const STATES_PER_GROUP_MAX: usize = 4;
+/// The public states and member lists of all DeMLS groups together, in bytes.
+pub(crate) const DEMLS_STATES_BYTES_MAX: usize = 192 * 1024 * 1024;
 /// States of one group whose members are remembered.
 pub(crate) const MEMBERS_PER_GROUP_MAX: usize = 32;
 /// Commits that are gone through from the nearest GroupInfo to a state.
@@ -423,8 +437,10 @@ pub(crate) const ALONE_REMEMBERED: usize = 65_536;
 
 // --- Who may do what ---
 
-/// A token, in bytes.
-pub(crate) const TOKEN_BYTES_MAX: usize = 8 * 1024;
+/// A token, in bytes. One of Microsoft Entra ID with 200 groups has 13 KiB, and all headers of a call must fit into 16 KiB.
+pub(crate) const TOKEN_BYTES_MAX: usize = 15 * 1024;
+/// A sign-in that is at most this much too early may only be dated back by its provider, in seconds.
+pub(crate) const SIGN_IN_WAIT_SECONDS_MAX: u64 = 15 * 60;
 /// A token that begins to be valid so soon is valid now, in seconds: clocks of identity providers are not this one.
 pub(crate) const TOKEN_CLOCK_SKEW_SECONDS: u64 = 60;
 /// Keys that tokens are checked with.
@@ -434,8 +450,10 @@ pub(crate) const TOKENS_REMEMBERED: usize = 65_536;
 
 /// Groups whose members are remembered.
 pub(crate) const ROSTERS_MAX: usize = 65_536;
-/// Members of all remembered groups together.
-pub(crate) const ROSTER_MEMBERS_MAX: usize = 2_000_000;
+/// All remembered rosters together, in bytes.
+pub(crate) const ROSTERS_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// The most that a member or a stamp takes in a cache, with the longest client id, in bytes.
+pub(crate) const MEMBER_BYTES: usize = 256;
 /// Former members of groups, and how far they may read.
 pub(crate) const REMOVALS_REMEMBERED: usize = 16_384;
 /// Entries that are read to find the members of a group that shows no ratchet tree.

@@ -48,6 +48,10 @@ pub struct ClientArgs {
     pub token_audience: String,
     /// The claim that names the client.
     pub token_client_claim: String,
+    /// The claim with the time of the sign-in, in place of `auth_time` and `iat`.
+    pub token_sign_in_claim: Option<String>,
+    /// ID tokens are taken, too.
+    pub token_allow_id_tokens: bool,
     /// The OpenID Connect provider whose tokens are taken.
     pub oidc_issuer: Option<String>,
     /// CAs (PEM) of that provider, if not those that the system trusts.
@@ -69,6 +73,8 @@ impl Default for ClientArgs {
             token_issuer: None,
             token_audience: TOKEN_AUDIENCE.into(),
             token_client_claim: CLIENT_CLAIM.into(),
+            token_sign_in_claim: None,
+            token_allow_id_tokens: false,
             oidc_issuer: None,
             oidc_ca: None,
             data_dir: None,
@@ -122,7 +128,9 @@ impl ClientArgs {
 
     fn tokens(&self, network: &SharedNetwork, tls: &TlsArgs) -> anyhow::Result<Option<TokenKeys>> {
         let every = tls.reload_interval();
-        let mut tokens = TokenKeys::new(&self.token_audience, &self.token_client_claim);
+        let mut tokens = TokenKeys::new(&self.token_audience, &self.token_client_claim)
+            .with_sign_in_claim(self.token_sign_in_claim.clone().filter(|claim| !claim.is_empty()))
+            .with_id_tokens(self.token_allow_id_tokens);
         if let Some(path) = &self.token_keys {
             tokens = tokens.with_file(path, self.token_issuer.clone(), every)?;
         }

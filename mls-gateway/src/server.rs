@@ -22,7 +22,7 @@ use tonic_web::GrpcWebLayer;
 use tower_http::cors::CorsLayer;
 
 use crate::{
-    access::{Access, Rosters},
+    access::{Access, Directory, Rosters},
     admission::{Admission, paced},
     api::Api,
     cluster::{Cluster, Identity},
@@ -239,6 +239,11 @@ impl Gateway {
             None => None,
         };
         let mesh = streams.clone().map(|store| Exchange { store, drain: drain.clone() });
+        let directory = Arc::new(Directory {
+            restrictions: Arc::clone(&restrictions),
+            reader: Arc::clone(&cluster.reader),
+            clock: Arc::clone(&parts.clock),
+        });
         let demls = match (parts.demls, store) {
             (Some(demls), Some(store)) => {
                 let (bound, cluster_id) = watch::channel(store.cluster());
@@ -252,6 +257,7 @@ impl Gateway {
                     demls.keeping,
                     parts.away,
                     clock(),
+                    parts.members_only.then(|| Arc::clone(&directory)),
                 )?;
                 tasks.push(looking);
                 tasks.push(spawn(bind(store, cluster.binding.cluster_id(), bound, drain.clone())));
@@ -281,6 +287,8 @@ impl Gateway {
             access: if parts.members_only { Access::MembersOnly } else { Access::Everybody },
             meter,
             restrictions,
+            directory,
+            due: Default::default(),
             signals: Default::default(),
             residents: Default::default(),
             wakeups: parts.wakeups.as_ref().map(Wakeups::new),

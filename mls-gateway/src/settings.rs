@@ -94,6 +94,12 @@ service_kit::settings! {
         /// The claim of a token that is the client's id [default: sub].
         #[arg(long, env = "CONCORDAT_TOKEN_CLIENT_CLAIM", value_name = "NAME")]
         pub token_client_claim: Option<String>,
+        /// The claim of a token with the time of the sign-in, in seconds since 1970. Without it `auth_time`, else `iat`.
+        #[arg(long, env = "CONCORDAT_TOKEN_SIGN_IN_CLAIM", value_name = "NAME")]
+        pub token_sign_in_claim: Option<String>,
+        /// Take ID tokens as well as access tokens. Google and Dex issue no others that can be verified.
+        #[arg(long, env = "CONCORDAT_TOKEN_ALLOW_ID_TOKENS", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        pub token_allow_id_tokens: Option<bool>,
         /// The audience (aud) that clients' tokens must be for [default: concordat].
         #[arg(long, env = "CONCORDAT_TOKEN_AUDIENCE", value_name = "NAME")]
         pub token_audience: Option<String>,
@@ -298,6 +304,8 @@ impl Settings {
             token_issuer: self.token_issuer,
             token_audience: self.token_audience.unwrap_or_else(|| TOKEN_AUDIENCE.into()),
             token_client_claim: self.token_client_claim.unwrap_or_else(|| CLIENT_CLAIM.into()),
+            token_sign_in_claim: self.token_sign_in_claim,
+            token_allow_id_tokens: self.token_allow_id_tokens.unwrap_or_default(),
             oidc_issuer: self.oidc_issuer,
             oidc_ca: self.oidc_ca,
             data_dir: self.data_dir.clone(),

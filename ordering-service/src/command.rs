@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concordat_proto::ordering::v1::command::Command;
 
 use crate::{
-    feature_level::{DELETIONS, KEY_PACKAGE_LIFETIMES, PEOPLE, ROSTERS, VOIDS, WAKEUPS},
+    feature_level::{DELETIONS, KEY_PACKAGE_LIFETIMES, MEMBERSHIP, PEOPLE, ROSTERS, VOIDS, WAKEUPS},
     types::{DIRECTORY, ShardId},
 };
 
@@ -79,6 +79,12 @@ impl<'a> Spec<'a> {
             C::ChangeAccount(c) => ("change_account", Directory, PEOPLE, client(&c.client_id)),
             C::Depart(_) => ("depart", Directory, PEOPLE, Node),
             C::ForgetDevice(_) => ("forget_device", Any, PEOPLE, Node),
+            C::ForgetDevices(_) => ("forget_devices", Any, MEMBERSHIP, Node),
+            C::WriteRecord(c) => {
+                let device = c.device.as_ref().map_or(&[][..], |device| from_ref(&device.client_id));
+                ("write_record", Directory, MEMBERSHIP, Clients(device, &[]))
+            }
+            C::AnswerGroup(c) => ("answer_group", Data, MEMBERSHIP, client(&c.client_id)),
             C::UseRules(_) => ("use_rules", Any, 0, Node),
         };
         Spec { name, shard, since, principal }

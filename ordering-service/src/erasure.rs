@@ -2,7 +2,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use concordat_proto::ordering::v1::{Command, ForgetDevice, command, outcome::Outcome as Answer};
+use concordat_proto::ordering::v1::{
+    Command, ForgetDevice, ForgetDevices, command, outcome::Outcome as Answer,
+};
 use service_kit::clock::ticker;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -10,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     consensus::propose,
     error::ApiError,
-    feature_level::{self, PEOPLE},
+    feature_level::{self, MEMBERSHIP},
     limits,
     node::{Node, blocking},
     raft::shard::SharedShard,
@@ -41,29 +43,39 @@ pub(crate) async fn forget_departed(node: Arc<Node>, stop: CancellationToken) {
 async fn forget_in(node: &Arc<Node>, shard: &SharedShard) -> Result<(), ApiError> {
     loop {
         let (of_node, of_shard) = (node.clone(), shard.clone());
-        let Some(next) = blocking(move || next_step(&of_node, &of_shard)).await? else { return Ok(()) };
-        if !feature_level::is_active(shard, PEOPLE) {
+        let mut devices = blocking(move || next_step(&of_node, &of_shard)).await?;
+        if devices.is_empty() {
+            return Ok(());
+        }
+        if !feature_level::is_active(shard, node.rules) {
             feature_level::raise(node, shard).await;
         }
-        let command = Command { command: Some(command::Command::ForgetDevice(next)) };
-        let Some(Answer::AccountChanged(_)) = propose(node, shard, command).await else { return Ok(()) };
+        // By the directory's level, because only the newer command spares the successor of a replaced device.
+        let command = match feature_level::is_active(node.shards()?.directory(), MEMBERSHIP) {
+            true => command::Command::ForgetDevices(ForgetDevices { devices }),
+            false => command::Command::ForgetDevice(devices.swap_remove(0)),
+        };
+        let Some(Answer::AccountChanged(_)) = propose(node, shard, Command { command: Some(command) }).await
+        else {
+            return Ok(());
+        };
     }
 }
 
 /// Every node has every shard, so each leader reads from its own replicas how far the others are.
-fn next_step(node: &Node, shard: &SharedShard) -> Result<Option<ForgetDevice>, ApiError> {
+fn next_step(node: &Node, shard: &SharedShard) -> Result<Vec<ForgetDevice>, ApiError> {
     let shards = node.shards()?;
     let directory = shards.directory().reader();
     if shard.id() != DIRECTORY {
-        return Ok(directory.next_departure(shard.reader().last_departure()?)?);
+        return Ok(directory.departures(shard.reader().last_departure()?)?);
     }
-    let Some(ForgetDevice { number, .. }) = directory.next_departure(0)? else { return Ok(None) };
+    let mut through = u64::MAX;
     for data in shards.iter().skip(1) {
-        if data.reader().last_departure()? < number {
-            return Ok(None);
-        }
+        through = through.min(data.reader().last_departure()?);
     }
-    Ok(Some(ForgetDevice { number, ..ForgetDevice::default() }))
+    let numbers =
+        directory.departures(0)?.into_iter().map(|device| device.number).filter(|number| *number <= through);
+    Ok(numbers.map(|number| ForgetDevice { number, ..ForgetDevice::default() }).collect())
 }
 
 /// Rewrites the files of each shard in which something was erased, until `stop`: neither the Raft log nor RocksDB does that by itself on a

@@ -29,6 +29,8 @@ const PARTS: usize = 16;
 pub enum Topic {
     Group,
     Inbox,
+    /// Of a person. It goes with an inbox, and is not counted by itself.
+    Account,
 }
 
 /// Everything that is followed on a node.
@@ -44,6 +46,7 @@ pub struct Hub {
 struct Part {
     groups: HashMap<Bytes, Vec<Subscriber>>,
     inboxes: HashMap<Bytes, Vec<Subscriber>>,
+    accounts: HashMap<Bytes, Vec<Subscriber>>,
 }
 
 #[derive(Clone)]
@@ -124,7 +127,7 @@ impl Hub {
     pub fn follow(&self, topic: Topic, key: Bytes, dirty: &Arc<DirtySet>, id: u64) {
         let subscriber = Subscriber { dirty: dirty.clone(), id };
         self.part(&key).lock().table(topic).entry(key).or_default().push(subscriber);
-        self.count.fetch_add(1, Ordering::Relaxed);
+        self.count.fetch_add((topic != Topic::Account).into(), Ordering::Relaxed);
     }
 
     /// Ends what [`Hub::follow`] began.
@@ -139,7 +142,7 @@ impl Hub {
         if subscribers.is_empty() {
             table.remove(key);
         }
-        self.count.fetch_sub(1, Ordering::Relaxed);
+        self.count.fetch_sub((topic != Topic::Account).into(), Ordering::Relaxed);
     }
 
     /// Somebody follows `key` through this node now.
@@ -164,8 +167,9 @@ impl Hub {
         let mut part = self.part(&signal.group_id).lock();
         for Subscriber { dirty, .. } in part.table(Topic::Group).get(&signal.group_id).into_iter().flatten() {
             let mut signals = dirty.signals.lock();
-            // A stream may follow a group twice.
-            if signals.len() < limits::SIGNALS_QUEUED && signals.back() != Some(signal) {
+            // Transient messages never take all the room. A stream may follow a group twice.
+            let room = limits::SIGNALS_QUEUED * if signal.departure > 0 { 2 } else { 1 };
+            if signals.len() < room && signals.back() != Some(signal) {
                 signals.push_back(signal.clone());
                 dirty.signalled.notify_one();
             }
@@ -215,6 +219,7 @@ impl ApplyObserver for Hub {
             match advanced {
                 Advanced::Group { group_id, .. } => self.changed(Topic::Group, group_id),
                 Advanced::Inbox { client_id, .. } => self.changed(Topic::Inbox, client_id),
+                Advanced::Account { person } => self.changed(Topic::Account, person),
                 Advanced::Restrictions => self.restrictions.send_replace(()),
                 Advanced::MemberGone { group_id, departure } => {
                     self.signal(&Signal {
@@ -237,6 +242,7 @@ impl Part {
         match topic {
             Topic::Group => &mut self.groups,
             Topic::Inbox => &mut self.inboxes,
+            Topic::Account => &mut self.accounts,
         }
     }
 }

@@ -21,6 +21,7 @@ mod validate;
 mod view;
 
 pub mod account;
+pub mod account_records;
 pub mod deletion;
 pub mod dimls;
 pub mod flags;
@@ -29,6 +30,8 @@ pub mod group_info;
 pub mod hash;
 pub mod key_package;
 pub mod limits;
+pub mod membership;
+pub mod participant;
 pub mod person;
 pub mod roles;
 pub mod roster;

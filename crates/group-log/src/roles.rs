@@ -1,5 +1,5 @@
 //! Roles: who may do what in a group. They stand in an extension of the GroupContext, so every state has its own, on every branch, and
-//! all members agree on them. Gateways and clients hold each handshake against the roles of the state that it was made in.
+//! all members agree on them. [`membership`] holds each handshake against the roles of the state that it was made in.
 //!
 //! Roles are given to people, and their notions are those of MIMI's room policy: one role each, and one that is "banned".
 
@@ -14,7 +14,12 @@ use crate::{
     account::{list, read_id},
     codec::{DecodeError, Reader, Writer},
     ids::ClientId,
+    membership::{
+        self, Decision, Denial, Effect, Event, Evidence, Extensions, Leaf, NewLeaf, NoAccounts, Origin,
+        Proposal, Proposer, Route, State,
+    },
     person::person_of,
+    roster::Sender,
 };
 
 /// The type of the extension, from the range for private use.
@@ -204,7 +209,7 @@ pub enum Act {
     Unknown,
 }
 
-/// A commit or a proposal, as far as roles concern it.
+/// A commit or a proposal by the names of its clients. [`membership::Handshake`] tells leaves apart, and has all rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Handshake {
     /// Of the state that it was made in.
@@ -229,7 +234,7 @@ pub enum Denied {
     Banned,
     /// Not the first member.
     #[error(
-        "the first roles are given by the group's first member, who is its creator unless that has left: ask that one"
+        "the first roles are given by the group's longest-standing member, who is its creator unless that has left: ask that one"
     )]
     NotFirstMember,
     /// The admins do not fit the members.
@@ -261,61 +266,64 @@ impl Handshake {
         self.members.iter().filter(stays).chain(added).cloned().collect()
     }
 
-    /// Holds it against the roles. Anybody may remove a client for which `may_go` holds: it was revoked, or its removal is owed.
+    /// Holds it against the roles, by [`membership::decide`]. Anybody may remove a client for which `may_go` holds. This knows names only:
+    /// it takes the leftmost member for the most senior one.
     pub fn judge(&self, may_go: impl Fn(&[u8]) -> bool) -> Result<(), Denied> {
-        if self.acts.iter().any(|(_, act)| *act == Act::Unknown) {
-            return Err(Denied::Unverifiable);
-        }
-        let set = self.acts.iter().find_map(|(by, act)| match act {
-            Act::SetExtensions { roles, .. } => Some((by, roles.as_ref())),
-            _ => None,
-        });
-        let Some(roles) = &self.roles else {
-            let Some((by, Some(first))) = set else { return Ok(()) };
-            if self.members.first().is_none_or(|member| person_of(member) != person_of(by)) {
-                return Err(Denied::NotFirstMember);
-            }
-            return check_state(first, &self.members_after());
+        let id = |client: &Bytes| ClientId::new(client.clone()).ok();
+        let leaf = |client| Leaf {
+            is_owed: may_go(client),
+            ..Leaf::new(id(&Bytes::copy_from_slice(client)), Bytes::new())
         };
-        let added: BTreeSet<_> = self
-            .acts
-            .iter()
-            .filter_map(|(_, act)| if let Act::Add(client) = act { Some(client) } else { None })
-            .collect();
+        let leaves = (0..).zip(self.members.iter().map(|client| leaf(&client[..]))).collect();
+        let mut unremoved: Vec<_> = (0..).zip(&self.members).collect();
+        let index_of =
+            |client: &Bytes| (0..).zip(&self.members).find(|(_, id)| *id == client).map(|(at, _)| at);
+        let (mut joiner, mut proposals) = (None, Vec::new());
         for (by, act) in &self.acts {
-            match act {
-                Act::Add(client) | Act::Remove(client) if person_of(client) == person_of(by) => {}
-                // It gets a new leaf in the same commit.
-                Act::Remove(client) if !client.is_empty() && added.contains(client) => {
-                    roles.check(by, Right::Add)?
+            let act = match act {
+                Act::Add(client) => membership::Act::Add(NewLeaf::new(id(client), Bytes::new())),
+                Act::Remove(client) => {
+                    let at = unremoved.iter().position(|(_, id)| *id == client);
+                    membership::Act::Remove(at.map_or(u32::MAX, |at| unremoved.remove(at).0))
                 }
-                Act::Remove(client) if may_go(client) => {}
-                Act::Remove(client) if roles.role(client) == Role::Admin => {
-                    roles.check(by, Right::GiveRoles)?
+                Act::Join => {
+                    joiner = id(by);
+                    continue;
                 }
-                Act::Remove(_) => roles.check(by, Right::Remove)?,
-                Act::Join if self.members.iter().any(|member| person_of(member) == person_of(by)) => {}
-                Act::Join if roles.role(by) == Role::Banned => return Err(Denied::Banned),
-                Act::Add(_) | Act::Join => roles.check(by, Right::Add)?,
-                Act::SetExtensions { changes_others: true, .. } => roles.check(by, Right::SetPolicy)?,
-                Act::ReInit => roles.check(by, Right::Close)?,
-                Act::SetExtensions { .. } | Act::Unknown => {}
-            }
+                Act::SetExtensions { roles: Some(_), .. }
+                    if self.roles.is_none()
+                        && self.members.first().is_none_or(|first| person_of(first) != person_of(by)) =>
+                {
+                    return Err(Denied::NotFirstMember);
+                }
+                Act::SetExtensions { roles, changes_others } => membership::Act::SetExtensions(Extensions {
+                    roles: roles.clone(),
+                    requires_roles: true,
+                    changes_others: *changes_others,
+                }),
+                Act::ReInit => membership::Act::ReInit,
+                Act::Unknown => return Err(Denied::Unverifiable),
+            };
+            proposals.push(Proposal { by: index_of(by).map_or(Proposer::Signer, Proposer::Leaf), act });
         }
-        if self.acts.is_empty() {
-            return Ok(());
-        }
-        let members = self.members_after();
-        let next = match set {
-            Some((_, None)) => return Err(Denied::Admins),
-            Some((_, Some(next))) if self.is_commit && *next == roles.among(&members) => next,
-            Some((by, Some(next))) => roles.check(by, Right::GiveRoles).map(|()| next)?,
-            None => roles,
+        let signer = self.acts.iter().find_map(|(by, _)| Some((id(by)?, Origin::Leaf(index_of(by)?))));
+        let joiner =
+            joiner.map(|client| (client.clone(), Origin::Newcomer(NewLeaf::new(Some(client), Bytes::new()))));
+        let Some((author, origin)) = joiner.or(signer) else {
+            // No member has proposed any of it.
+            return if self.acts.is_empty() || self.roles.is_none() {
+                Ok(())
+            } else {
+                Err(Denied::Unverifiable)
+            };
         };
-        match check_state(next, &members) {
-            // Its committer names the heir.
-            Err(Denied::Admins) if !self.is_commit => Ok(()),
-            checked => checked,
+        let evidence = Evidence::Verified(Effect { origin, proposals });
+        let handshake =
+            membership::Handshake::new(author, Route::Audited, self.is_commit, Sender::Member, evidence);
+        let state = State::with_leaves(0, leaves, self.roles.clone());
+        match membership::decide(&state, &NoAccounts, &Event::Handshake(handshake)) {
+            Decision::Deny(Denial::Roles(denied)) => Err(denied),
+            _ => Ok(()),
         }
     }
 }

@@ -153,6 +153,13 @@ pub enum Denied {
     Full,
 }
 
+impl RosterChange {
+    /// The change that turns one set of members into another.
+    pub fn between(before: &BTreeSet<ClientId>, after: &BTreeSet<ClientId>) -> RosterChange {
+        RosterChange { added: after - before, removed: before - after, ..RosterChange::default() }
+    }
+}
+
 impl Roster {
     /// Whether it says who is a member in this epoch.
     pub fn describes(&self, epoch: u64) -> bool {

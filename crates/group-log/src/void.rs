@@ -4,9 +4,9 @@
 //! member can process. Members [report] it. When more than half of those who count have done so, and nobody has shown that it can be used,
 //! the log gets an entry that voids the commit and everything after it. The epoch is open again, with the state before the commit.
 //!
-//! - **Who counts** was a member before the commit and is one after it: not its author, not whom it removes, not whom it welcomes. The log
+//! - **Each person counts once** who was a member before the commit and is one after it: not its author, not whom it removes or welcomes. The log
 //!   sees no ratchet tree, so the gateway says who counts and how many there are, as it says who an author is. The largest number counts.
-//! - **Shown to be usable** is a commit once anybody has written in an epoch after it, but its author and those that were welcomed since:
+//! - **Shown to be usable** is a commit once anybody has written in an epoch after it, but its author's devices and those welcomed since:
 //!   they need not have processed it. Then nothing is voided any more, and who cannot follow comes back by an external commit.
 //! - **Nothing in the log changes.** The commit stays where it is, and the void is an entry of its own. Members that could not process the
 //!   commit still hold the state that the group is in again. All others, its author first, come back by an external commit.
@@ -84,6 +84,16 @@ pub trait VoidView: View {
 
     /// Whom the commit with this number welcomed.
     fn welcomed(&self, commit: u64) -> Result<Vec<ClientId>, Self::Error>;
+
+    /// Whether people count, and not devices. Older nodes count devices.
+    fn counts_people(&self) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
+    /// Whether this client's person came into the group with the entry `seq` or later. Asked only if people count.
+    fn came_since(&self, _client: &ClientId, _seq: u64) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
 }
 
 /// What became of a report.
@@ -211,7 +221,10 @@ pub fn report<V: VoidView>(
         Found::Not(objection) => return refused(objection),
     };
     let mut reports = view.reports(report.commit)?.unwrap_or_default();
-    let is_new = !reports.by.contains(&report.member);
+    let by_person = view.counts_people()?;
+    let is_same =
+        |other: &ClientId| *other == report.member || (by_person && other.person() == report.member.person());
+    let is_new = !reports.by.iter().any(is_same);
     if is_new {
         reports.members = reports.members.max(report.members);
         reports.by.push(report.member.clone());
@@ -289,10 +302,15 @@ fn in_use<V: VoidView>(
     // What these write shows nothing.
     let mut party: BTreeSet<ClientId> = commit.author.iter().cloned().collect();
     party.extend(view.welcomed(seq)?);
+    let (first, by_person) = (seq, view.counts_people()?);
+    let is_its_person =
+        |client: &ClientId| commit.author.as_ref().is_some_and(|author| author.person() == client.person());
     for seq in seq + 1..=head.seq {
         let later = record(view, seq)?;
         let Some(author) = later.author.filter(|_| later.epoch > commit.epoch) else { continue };
-        if !party.contains(&author) {
+        if !(party.contains(&author)
+            || by_person && (is_its_person(&author) || view.came_since(&author, first)?))
+        {
             return Ok(Some(Objection::InUse { seq }));
         }
         if later.kind == EntryKind::Commit {

@@ -1,14 +1,14 @@
-//! Who may do what in a group. The rules are pure (`rules`, `handshake`, `policy`), and `rosters` knows the members of `mls` groups.
+//! Who may do what in a group. `group_log::membership` decides, with what `rosters` knows of `mls` groups and `directory` of accounts.
 
-mod handshake;
+mod directory;
 mod policy;
 mod rosters;
 mod rules;
 
-pub(crate) use handshake::{Handshake, Violation, judge, judge_create};
+pub(crate) use directory::{Directory, Reach};
 pub(crate) use policy::authorize_policy;
 pub(crate) use rosters::{Freshness, Roster, Rosters, Version};
-pub(crate) use rules::{Act, Denial, Doors, Permission, Standing, Tenure, authorize, has_person};
+pub(crate) use rules::{Standing, Tenure, has_person, recipients, sets_roles};
 
 /// For whom groups are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

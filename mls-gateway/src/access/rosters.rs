@@ -13,20 +13,21 @@ use concordat_proto::{
 };
 use group_log::{
     ClientId, GroupId,
-    roster::{Handshakes, RosterChange},
+    membership::{Delta, Doors, Stamps, State, Tree},
+    roster::Handshakes,
 };
 use lru::LruCache;
 use parking_lot::Mutex;
 use service_kit::cache::growing_cache;
 
-use super::{Doors, Standing, Tenure};
+use super::{Standing, Tenure};
 use crate::{
     cluster::Reader,
     error::GatewayError,
     fanout::Fanout,
-    limits::{REMOVALS_REMEMBERED, ROSTER_MEMBERS_MAX, ROSTERS_MAX},
+    limits::{MEMBER_BYTES, REMOVALS_REMEMBERED, ROSTERS_BYTES_MAX, ROSTERS_MAX},
     metrics,
-    validation::{Cache, Validator},
+    validation::{Cache, Seen, Validator},
 };
 
 /// A place in a group's history that only grows, although a void takes the epoch back.
@@ -70,6 +71,35 @@ pub(crate) struct Roster {
     pub doors: Doors,
     /// The entry that last changed the cluster's roster. Nothing if this one is derived from the log.
     pub changed_seq: Option<u64>,
+    /// The cluster keeps the next two.
+    pub keeps_stamps: bool,
+    pub stamps: Arc<Stamps>,
+    pub held_bans: Arc<BTreeSet<ClientId>>,
+}
+
+impl Roster {
+    /// Its epoch as the membership rules see it.
+    pub(crate) fn state(&self, tree: Seen) -> State {
+        let mut state = State::with_members(self.version.epoch, Arc::clone(&self.members));
+        (state.handshakes, state.doors, state.held_bans) =
+            (self.handshakes, self.doors, (*self.held_bans).clone());
+        match tree {
+            Seen::Tree(mut view) => {
+                for (index, leaf) in &mut view.leaves {
+                    leaf.stamp = self.stamps.of(*index, leaf.client.as_ref());
+                }
+                (state.tree, state.roles) = (Tree::Known(view.leaves), view.roles);
+            }
+            // Any other group may publish trees that cannot be verified.
+            Seen::Lost if self.handshakes == Handshakes::Verified => state.tree = Tree::Lost,
+            Seen::Lost | Seen::Hidden => {}
+        }
+        state
+    }
+
+    fn bytes(&self) -> usize {
+        MEMBER_BYTES * (self.members.len() + self.stamps.0.len() + self.held_bans.len())
+    }
 }
 
 pub(crate) struct Rosters {
@@ -85,8 +115,8 @@ pub(crate) struct Rosters {
 
 struct Cached {
     rosters: LruCache<GroupId, Roster>,
-    /// Members of all of them together.
-    members: usize,
+    /// Of all of them together.
+    bytes: usize,
 }
 
 impl Rosters {
@@ -97,7 +127,7 @@ impl Rosters {
             reader,
             validator,
             fanout,
-            cached: Mutex::new(Cached { rosters: growing_cache(rosters), members: 0 }),
+            cached: Mutex::new(Cached { rosters: growing_cache(rosters), bytes: 0 }),
             reading: Cache::new(ROSTERS_MAX, usize::MAX),
             removals: Mutex::new(growing_cache(removals)),
         }
@@ -141,16 +171,24 @@ impl Rosters {
         Ok(self.read(group_id, None, false).await?.0)
     }
 
+    /// The roster with everything that was accepted before the call.
+    pub(crate) async fn confirmed(&self, group_id: &GroupId) -> Result<Roster, GatewayError> {
+        Ok(self.read(group_id, None, true).await?.0)
+    }
+
     /// The cluster has accepted a commit that was made on `before`, and with it this change.
     pub(crate) fn committed(
         &self,
         group_id: &GroupId,
         before: Roster,
-        change: RosterChange,
+        Delta { roster: change, change: leaves, .. }: Delta,
         accepted: &Accepted,
     ) {
         // Whether the cluster has begun to keep the roster is learnt by reading it.
-        let Some(changed_seq) = before.changed_seq else { return self.forget(group_id) };
+        let has_stamps = leaves.has_stamps && !leaves.is_empty();
+        let Some(changed_seq) = before.changed_seq.filter(|_| before.keeps_stamps || !has_stamps) else {
+            return self.forget(group_id);
+        };
         let mut roster = Roster {
             version: Version { epoch: accepted.epoch, ..before.version },
             seq: accepted.seq,
@@ -160,6 +198,16 @@ impl Rosters {
         };
         if roster.handshakes == Handshakes::Undecided {
             roster.handshakes = change.handshakes;
+        }
+        if roster.handshakes == Handshakes::Opaque {
+            roster.stamps = Arc::default();
+        }
+        if has_stamps {
+            Arc::make_mut(&mut roster.stamps).apply(&leaves);
+            roster.changed_seq = Some(accepted.seq);
+        }
+        if leaves.sets_roles {
+            roster.held_bans = Arc::default();
         }
         if !change.added.is_empty() || !change.removed.is_empty() {
             let stay = roster.members.difference(&change.removed).cloned();
@@ -173,7 +221,7 @@ impl Rosters {
     pub(crate) fn forget(&self, group_id: &GroupId) {
         let mut cached = self.cached.lock();
         if let Some(old) = cached.rosters.pop(group_id) {
-            cached.members -= old.members.len();
+            cached.bytes -= old.bytes();
         }
     }
 
@@ -230,7 +278,7 @@ impl Rosters {
         let (roster, standing) = self.read(group_id, Some(client), true).await?;
         let standing = match standing {
             _ if roster.members.contains(client) => Standing::Member,
-            pb::Standing { until: 0, has_joined: false, .. } => Standing::Stranger,
+            pb::Standing { until: 0, has_joined: false, person_has_joined: false, .. } => Standing::Stranger,
             pb::Standing { since, until, .. } => {
                 self.removals.lock().put((group_id.clone(), client.clone()), Tenure { since, until });
                 Standing::Former(Tenure { since, until })
@@ -256,7 +304,7 @@ impl Rosters {
         linearizable: bool,
     ) -> Result<(Roster, pb::Standing), GatewayError> {
         let cached = self.cached(group_id);
-        let known = cached.as_ref().and_then(|roster| Some((roster.changed_seq?, &roster.members)));
+        let known = cached.as_ref().and_then(|roster| Some((roster.changed_seq?, roster)));
         let query = pb::RosterQuery {
             with_members: true,
             known_changed_seq: known.map_or(0, |(seq, _)| seq),
@@ -297,12 +345,11 @@ impl Rosters {
             seq: shown.seq,
             members: Arc::new(shown.members),
             handshakes,
-            doors: Doors {
-                group_info_is_secret: !commits.may_have_removed,
-                takes_join_requests: false,
-                has_its_person: false,
-            },
+            doors: Doors { group_info_is_secret: !commits.may_have_removed, ..Doors::default() },
             changed_seq: None,
+            keeps_stamps: false,
+            stamps: Arc::default(),
+            held_bans: Arc::default(),
         })
     }
 
@@ -316,13 +363,13 @@ impl Rosters {
         {
             return;
         }
-        cached.members += roster.members.len();
+        cached.bytes += roster.bytes();
         if let Some((_, old)) = cached.rosters.push(group_id.clone(), roster) {
-            cached.members -= old.members.len();
+            cached.bytes -= old.bytes();
         }
-        while cached.members > ROSTER_MEMBERS_MAX {
+        while cached.bytes > ROSTERS_BYTES_MAX {
             let Some((_, oldest)) = cached.rosters.pop_lru() else { break };
-            cached.members -= oldest.members.len();
+            cached.bytes -= oldest.bytes();
         }
         metrics::rosters(cached.rosters.len());
     }
@@ -332,18 +379,26 @@ impl Rosters {
 fn replicated(
     head: &Head,
     roster: pb::Roster,
-    known: Option<(u64, &Arc<BTreeSet<ClientId>>)>,
+    known: Option<(u64, &Roster)>,
 ) -> Result<Roster, GatewayError> {
-    let members = match known {
-        Some((changed_seq, members)) if changed_seq == roster.changed_seq && changed_seq > 0 => {
-            Arc::clone(members)
+    let (members, stamps, held_bans) = match known {
+        Some((changed_seq, known)) if changed_seq == roster.changed_seq && changed_seq > 0 => {
+            (Arc::clone(&known.members), Arc::clone(&known.stamps), Arc::clone(&known.held_bans))
         }
         _ => {
             // Copies, so that the answer is not kept.
-            let id = |member: &pb::RosterMember| {
-                convert::client_id("members", Bytes::copy_from_slice(&member.client_id))
+            let id = |id: &Bytes| {
+                convert::client_id("members", Bytes::copy_from_slice(id)).map_err(GatewayError::bad_wire)
             };
-            Arc::new(roster.members.iter().map(id).collect::<Result<_, _>>().map_err(GatewayError::bad_wire)?)
+            // Nobody keeps them up to date behind private handshakes.
+            let stamps = if roster.handshakes() == pb::Handshakes::Opaque { &[][..] } else { &roster.stamps };
+            (
+                Arc::new(
+                    roster.members.iter().map(|member| id(&member.client_id)).collect::<Result<_, _>>()?,
+                ),
+                Arc::new(convert::stamps_in(stamps).map_err(GatewayError::bad_wire)?),
+                Arc::new(roster.held_bans.iter().map(id).collect::<Result<_, _>>()?),
+            )
         }
     };
     Ok(Roster {
@@ -355,8 +410,11 @@ fn replicated(
         doors: Doors {
             group_info_is_secret: !roster.follows_removal,
             takes_join_requests: roster.join_requests > 0,
-            has_its_person: false,
+            was_member: false,
         },
         changed_seq: Some(roster.changed_seq),
+        keeps_stamps: roster.keeps_stamps,
+        stamps,
+        held_bans,
     })
 }

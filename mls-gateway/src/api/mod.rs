@@ -43,7 +43,7 @@ impl Api {
         crate::admission::principal(request).cloned()
     }
 
-    /// Which client calls, which is about to get a leaf: its person has to see it among its devices.
+    /// Which client calls, which is about to get a leaf or rows of its own: its person has to see it among its devices.
     async fn registered<T: Sync>(&self, request: &Request<T>) -> Result<ClientId, GatewayError> {
         let who = self.principal(request)?;
         self.register(&who).await.map(|()| who.client)
@@ -304,7 +304,7 @@ impl Gateway for Api {
     ) -> Result<Response<Self::WatchWelcomesStream>, Status> {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
-        let welcomes = self.watch(who.client.clone(), request.into_inner().cursor)?;
+        let welcomes = self.watch(who.client.clone(), request.into_inner().cursor, None)?;
         Ok(Response::new(while_proven(&who, Self::holding(welcomes, held))))
     }
 
@@ -320,7 +320,8 @@ impl Gateway for Api {
         &self,
         request: Request<pb::RegisterWakeupRequest>,
     ) -> Result<Response<pb::RegisterWakeupResponse>, Status> {
-        let client = self.client(&request)?;
+        // Or deleting the account would not find the wake-up.
+        let client = self.registered(&request).await?;
         Ok(Response::new(self.register_wakeup_of(client, request.into_inner()).await?))
     }
 

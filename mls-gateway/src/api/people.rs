@@ -7,10 +7,11 @@ use concordat_proto::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use group_log::ClientId;
+use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use super::{Answers, Api};
-use crate::{error::GatewayError, identity::while_proven};
+use crate::{error::GatewayError, identity::while_proven, limits::DIRECTORY_SHARD};
 
 /// A device of the same person.
 fn own_device(caller: &ClientId, id: bytes::Bytes) -> Result<ClientId, GatewayError> {
@@ -87,8 +88,48 @@ impl People for Api {
         &self,
         request: Request<pb::ListGoneMembersRequest>,
     ) -> Result<Response<pb::ListGoneMembersResponse>, Status> {
-        let client_ids = self.gone_members(&self.client(&request)?, &request.get_ref().group_id).await?;
-        Ok(Response::new(pb::ListGoneMembersResponse { client_ids }))
+        Ok(Response::new(self.gone_members(&self.client(&request)?, request.into_inner()).await?))
+    }
+
+    async fn list_own_groups(
+        &self,
+        request: Request<pb::ListOwnGroupsRequest>,
+    ) -> Result<Response<pb::ListOwnGroupsResponse>, Status> {
+        Ok(Response::new(self.own_groups(&self.client(&request)?, request.into_inner().page_token).await?))
+    }
+
+    async fn answer_group(
+        &self,
+        request: Request<pb::AnswerGroupRequest>,
+    ) -> Result<Response<pb::AnswerGroupResponse>, Status> {
+        self.delivery.answer_group(&self.client(&request)?, request.into_inner()).await?;
+        Ok(Response::new(pb::AnswerGroupResponse {}))
+    }
+
+    async fn read_records(
+        &self,
+        request: Request<pb::ReadRecordsRequest>,
+    ) -> Result<Response<pb::ReadRecordsResponse>, Status> {
+        let records = self.records(&self.client(&request)?, request.into_inner().key_prefix).await?;
+        Ok(Response::new(pb::ReadRecordsResponse { records }))
+    }
+
+    async fn write_record(
+        &self,
+        request: Request<pb::WriteRecordRequest>,
+    ) -> Result<Response<pb::WriteRecordResponse>, Status> {
+        let version = self.delivery.write_record(&self.principal(&request)?, request.into_inner()).await?;
+        Ok(Response::new(pb::WriteRecordResponse { version }))
+    }
+
+    async fn renew_device(
+        &self,
+        request: Request<pb::RenewDeviceRequest>,
+    ) -> Result<Response<pb::RenewDeviceResponse>, Status> {
+        let who = self.principal(&request)?;
+        self.check_mode(DIRECTORY_SHARD)?;
+        self.change_account(&who, None).await?;
+        Ok(Response::new(pb::RenewDeviceResponse {}))
     }
 
     async fn send_transient(
@@ -107,12 +148,22 @@ impl People for Api {
     ) -> Result<Response<Self::WatchInboxStream>, Status> {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
+        let pb::WatchInboxRequest { cursor, with_account } = request.into_inner();
+        let (account, versions) = with_account.then(|| watch::channel(0)).unzip();
+        let response = |event| pb::WatchInboxResponse { event, account_version: 0 };
         let welcomes = self
-            .watch(who.client.clone(), request.into_inner().cursor)?
-            .map_ok(|found| found.welcome.map(Event::Welcome));
-        let signals = self.delivery.signals_for(who.client.clone()).map(|event| Ok(Some(event)));
+            .watch(who.client.clone(), cursor, account)?
+            .map_ok(move |found| response(found.welcome.map(Event::Welcome)));
+        let signals =
+            self.delivery.signals_for(who.client.clone()).map(move |event| Ok(response(Some(event))));
+        let versions = stream::unfold(versions, |versions| async move {
+            let mut versions = versions?;
+            versions.changed().await.ok()?;
+            let account_version = *versions.borrow_and_update();
+            Some((Ok(pb::WatchInboxResponse { event: None, account_version }), Some(versions)))
+        });
         // Welcomes end with an error, and the call with that.
-        let events = stream::select(welcomes, signals).map_ok(|event| pb::WatchInboxResponse { event });
+        let events = stream::select(welcomes, stream::select(signals, versions));
         Ok(Response::new(while_proven(&who, Self::holding(Box::pin(events), held))))
     }
 }

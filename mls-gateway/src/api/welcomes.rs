@@ -10,7 +10,7 @@ use concordat_proto::{
 use futures::{StreamExt, channel::mpsc, stream};
 use group_log::{ClientId, GroupId};
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::{sync::watch, time::sleep};
 use tonic::Status;
 
 use super::{Answers, Api, subscribe::Who};
@@ -31,6 +31,8 @@ pub(super) struct Inbox {
     /// Those that wait are read first, so that it is known when there are no more.
     is_behind: bool,
     live: Option<(FollowGuard, mpsc::Receiver<Vec<PendingWelcome>>)>,
+    /// Where the version of the account goes, if that is wanted.
+    account: Option<watch::Sender<u64>>,
     _counted: Counted,
 }
 
@@ -38,7 +40,7 @@ impl Inbox {
     /// Begins after `cursor`.
     pub(super) fn open(who: Arc<Who>, cursor: InboxCursor) -> Result<Self, GatewayError> {
         let places = places(cursor)?;
-        Ok(Self { who, places, is_behind: true, live: None, _counted: Counted::new() })
+        Ok(Self { who, places, is_behind: true, live: None, account: None, _counted: Counted::new() })
     }
 
     /// The next Welcomes. Waits until there are some; once, it says that there were no more, by none.
@@ -60,7 +62,11 @@ impl Inbox {
             let (following, arriving) = self.live.get_or_insert_with(|| {
                 let (batches, arriving) = mpsc::channel(INBOX_BATCHES_MAX);
                 let (client_id, places) = (self.who.client.clone(), self.places.clone());
-                let sink = Arc::new(Sink { client_id, open: Mutex::new((places, batches)) });
+                let sink = Arc::new(Sink {
+                    client_id,
+                    account: self.account.clone(),
+                    open: Mutex::new((places, batches)),
+                });
                 (self.who.api.cluster.upstream.inbox(sink), arriving)
             });
             match arriving.next().await {
@@ -121,12 +127,13 @@ impl Api {
         &self,
         client: ClientId,
         cursor: Option<InboxCursor>,
+        account: Option<watch::Sender<u64>>,
     ) -> Result<Answers<WatchWelcomesResponse>, GatewayError> {
         if let Some(wakeups) = &self.wakeups {
             wakeups.came(&client);
         }
         let who = Arc::new(Who { api: self.clone(), client });
-        let inbox = Inbox::open(who, cursor.unwrap_or_default())?;
+        let inbox = Inbox { account, ..Inbox::open(who, cursor.unwrap_or_default())? };
         let watcher = Watcher { inbox, found: Vec::new().into_iter(), is_over: false };
         Ok(Box::pin(stream::unfold(Box::new(watcher), Watcher::next)))
     }
@@ -207,6 +214,7 @@ fn cursor(places: &Places) -> InboxCursor {
 /// Takes in what arrives for a client.
 struct Sink {
     client_id: ClientId,
+    account: Option<watch::Sender<u64>>,
     /// How far it was sent, and where to. Most inboxes are idle: this queue takes no room before there is something in it.
     open: Mutex<(Places, mpsc::Sender<Vec<PendingWelcome>>)>,
 }
@@ -218,6 +226,10 @@ impl InboxSink for Sink {
 
     fn cursor(&self) -> InboxCursor {
         cursor(&self.open.lock().0)
+    }
+
+    fn account_version(&self) -> Option<&watch::Sender<u64>> {
+        self.account.as_ref()
     }
 
     fn welcomes(&self, welcomes: Vec<PendingWelcome>) -> bool {

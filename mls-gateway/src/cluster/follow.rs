@@ -20,7 +20,7 @@ use concordat_proto::{
 use group_log::ClientId;
 use service_kit::clock::ticker;
 use tokio::{
-    sync::{broadcast, mpsc},
+    sync::{broadcast, mpsc, watch},
     time::{Instant, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -65,6 +65,10 @@ pub trait InboxSink: Send + Sync + 'static {
     fn cursor(&self) -> InboxCursor;
     /// The next Welcomes. False if nobody is interested any more.
     fn welcomes(&self, welcomes: Vec<PendingWelcome>) -> bool;
+    /// Where the version of its person's account goes, if that is wanted.
+    fn account_version(&self) -> Option<&watch::Sender<u64>> {
+        None
+    }
 }
 
 #[derive(Clone)]
@@ -342,6 +346,7 @@ impl Task {
                 id: asked,
                 client_id: sink.client_id().to_bytes(),
                 cursor: Some(sink.cursor()),
+                with_account: sink.account_version().is_some(),
             }),
             None => return,
         };
@@ -360,6 +365,9 @@ impl Task {
         // Answers may still come for what is followed no longer.
         let id = *self.asked.get(&response.id)?;
         let followed = self.followed.get(&id)?;
+        if let (Followed::Inbox(sink), version @ 1..) = (followed, response.account_version) {
+            sink.account_version()?.send_if_modified(|known| std::mem::replace(known, version) != version);
+        }
         let onward = match (followed, response.response?) {
             (Followed::Group(group), response) => group.take(response),
             (Followed::Inbox(sink), Response::Welcomes(welcomes)) => match sink.welcomes(welcomes.welcomes) {

@@ -3,12 +3,14 @@
 use std::{
     collections::BTreeSet,
     future::Future,
+    iter::repeat_n,
     sync::Arc,
     sync::atomic::{AtomicBool, Ordering},
 };
 
 use bytes::Bytes;
 use concordat_proto::{
+    convert::refused,
     log::v1::{Attachments, BranchEntry, CanonicalCursor, Head, InboxCursor, PendingWelcome, Reason, Wakeup},
     ordering::v1 as pb,
 };
@@ -22,8 +24,8 @@ use crate::{
     attachments::Basis,
     error::{GatewayError, final_answer},
     limits::{
-        BRANCH_IDS_MAX, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, RETRY_PAUSE_MAX, SITE_POLL_INTERVAL,
-        SITE_SILENCE_MAX,
+        BRANCH_IDS_MAX, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, RETRY_PAUSE_MAX, SELF_REMOVE_BYTES_MAX,
+        SITE_POLL_INTERVAL, SITE_SILENCE_MAX,
     },
 };
 
@@ -60,7 +62,15 @@ pub(crate) trait LogReader: Send + Sync + 'static {
         with_group_info: bool,
     ) -> BoxFuture<'a, Result<HeadAnswer, GatewayError>>;
 
-    /// The entries after `after`, at most `max`, possibly fewer. A node that has none of them may lag behind the one that told of them, so
+    /// Like [`entries`](Self::entries), but long proposals may come without their bytes, too.
+    fn short_proposals<'a>(
+        &'a self,
+        group_id: &'a GroupId,
+        after: u64,
+        max: u32,
+    ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>>;
+
+    /// The entries after `after`, at most `max`, possibly fewer. Application messages may come without their bytes. A node that has none of them may lag behind the one that told of them, so
     /// then the quorum is asked.
     fn entries<'a>(
         &'a self,
@@ -108,25 +118,39 @@ impl Reader {
         max_entries: u32,
         linearizable: bool,
     ) -> Result<pb::ReadEntriesResponse, GatewayError> {
-        let mut page = self.page_with_attachments(group_id, cursor, max_entries, linearizable).await?;
+        let mut page = self.read_entries(entries_after(group_id, cursor, max_entries, linearizable)).await?;
         page.entries.iter_mut().for_each(|entry| entry.attachments = None);
         Ok(page)
     }
 
-    async fn page_with_attachments(
+    async fn read_entries(
+        &self,
+        request: pb::ReadEntriesRequest,
+    ) -> Result<pb::ReadEntriesResponse, GatewayError> {
+        self.ask(request, |mut client, request| async move { client.read_entries(request).await }).await
+    }
+
+    /// Handshakes after the entry `after`. A node that has none of them may lag, so then the quorum is asked.
+    async fn handshakes(
         &self,
         group_id: &GroupId,
-        cursor: CanonicalCursor,
-        max_entries: u32,
+        (after, max): (u64, u32),
         linearizable: bool,
-    ) -> Result<pb::ReadEntriesResponse, GatewayError> {
-        let request = pb::ReadEntriesRequest {
-            group_id: group_id.to_bytes(),
-            cursor: Some(cursor),
-            max_entries,
-            linearizable,
+        max_proposal_bytes: u32,
+    ) -> Result<Vec<concordat_proto::log::v1::Entry>, GatewayError> {
+        let read = |linearizable| {
+            let request = entries_after(group_id, CanonicalCursor::new(after, None), max, linearizable);
+            self.read_entries(pb::ReadEntriesRequest { handshakes_only: true, max_proposal_bytes, ..request })
         };
-        self.ask(request, |mut client, request| async move { client.read_entries(request).await }).await
+        let mut page = read(linearizable).await;
+        let lags = match &page {
+            Ok(page) => page.entries.is_empty(),
+            Err(error) => matches!(error.reason(), Reason::CursorAhead | Reason::GroupNotFound),
+        };
+        if lags && !linearizable {
+            page = read(true).await;
+        }
+        Ok(page?.entries)
     }
 
     /// Payloads of branch entries that the log names, all of them, in any order.
@@ -180,7 +204,7 @@ impl Reader {
 
     /// The shard that a group lives in, if it exists.
     pub async fn locate(&self, group_id: &GroupId, linearizable: bool) -> Result<Option<u32>, GatewayError> {
-        let request = pb::LocateRequest { group_id: group_id.to_bytes(), linearizable };
+        let request = pb::LocateRequest { group_id: group_id.to_bytes(), linearizable, ..Default::default() };
         let answer =
             self.ask(request, |mut client, request| async move { client.locate(request).await }).await?;
         Ok(answer.found.then_some(answer.shard))
@@ -244,12 +268,27 @@ impl Reader {
         self.get_head(request).await
     }
 
-    /// Whether each client that has uploaded KeyPackages has shown its key in one. A no is linearizable.
-    pub async fn keys_were_shown(
+    /// What the directory knows about each of these keys. A verdict against one is linearizable.
+    pub(crate) async fn key_verdicts(
         &self,
         keys: Vec<pb::SignatureKey>,
-        adder: &ClientId,
-    ) -> Result<bool, GatewayError> {
+    ) -> Result<Vec<pb::KeyVerdict>, GatewayError> {
+        let verdicts = self.read_verdicts(&keys, false).await?;
+        let is_fine = |(key, verdict): (&pb::SignatureKey, &pb::KeyVerdict)| {
+            !verdict.is_blocked && (key.key.is_empty() || verdict.is_uploaded || verdict.has_no_account)
+        };
+        if keys.iter().zip(&verdicts).all(is_fine) {
+            Ok(verdicts)
+        } else {
+            self.read_verdicts(&keys, true).await
+        }
+    }
+
+    async fn read_verdicts(
+        &self,
+        keys: &[pb::SignatureKey],
+        linearizable: bool,
+    ) -> Result<Vec<pb::KeyVerdict>, GatewayError> {
         let call = |mut client: NodeClient, request| async move {
             match client.check_signature_keys(request).await {
                 // Until the nodes are upgraded, leaves are added as they were before.
@@ -257,14 +296,63 @@ impl Reader {
                 answer => answer,
             }
         };
-        for linearizable in [false, true] {
-            let request =
-                pb::CheckSignatureKeysRequest { keys: keys.clone(), linearizable, adder: adder.to_bytes() };
-            if self.ask(request, call).await?.not_shown_by.is_empty() {
-                return Ok(true);
+        let mut verdicts = Vec::with_capacity(keys.len());
+        while let Some(rest) = keys.get(verdicts.len()..).filter(|rest| !rest.is_empty()) {
+            let (keys, adder) = (rest.to_vec(), rest[0].adder.clone());
+            let answer = self
+                .ask(pb::CheckSignatureKeysRequest { keys, linearizable, adder, with_verdicts: true }, call)
+                .await?;
+            if answer.verdicts.len() == rest.len() {
+                verdicts.extend(answer.verdicts);
+                continue;
             }
+            // An older node names only the first client that fails. About blocks alone it cannot be asked.
+            let shown = rest.iter().take_while(|key| key.client_id != answer.not_shown_by).count();
+            let without_key = rest.iter().skip(shown + 1).take_while(|key| key.key.is_empty()).count();
+            verdicts.extend(repeat_n(pb::KeyVerdict { is_uploaded: true, ..Default::default() }, shown));
+            verdicts.extend(repeat_n(pb::KeyVerdict::default(), (1 + without_key).min(rest.len() - shown)));
         }
-        Ok(false)
+        Ok(verdicts)
+    }
+
+    /// How many groups a client's person has in a shard; `None` if this group has its place already.
+    pub(crate) async fn created_groups(
+        &self,
+        group_id: &GroupId,
+        (creator, creator_shard): (&ClientId, u32),
+        linearizable: bool,
+    ) -> Result<Option<u64>, GatewayError> {
+        let (group_id, creator) = (group_id.to_bytes(), creator.to_bytes());
+        let request = pb::LocateRequest { group_id, linearizable, creator, creator_shard };
+        let answer =
+            self.ask(request, |mut client, request| async move { client.locate(request).await }).await?;
+        Ok((!answer.found).then_some(answer.created_groups))
+    }
+
+    /// The groups of a client's person after `after`.
+    pub(crate) async fn own_groups(
+        &self,
+        client: &ClientId,
+        after: Option<pb::ClientGroup>,
+    ) -> Result<pb::ListOwnGroupsResponse, GatewayError> {
+        let request =
+            pb::ListGroupsRequest { client_id: client.to_bytes(), after, max_groups: 0, linearizable: true };
+        let call = |mut client: NodeClient, request| async move {
+            unknown_if_old(client.list_own_groups(request).await)
+        };
+        self.ask(request, call).await
+    }
+
+    /// The account records of a client's person.
+    pub(crate) async fn records(
+        &self,
+        client: &ClientId,
+        key_prefix: Bytes,
+    ) -> Result<pb::ReadRecordsResponse, GatewayError> {
+        let call = |mut client: NodeClient, request| async move {
+            unknown_if_old(client.read_records(request).await)
+        };
+        self.ask(pb::ReadRecordsRequest { client_id: client.to_bytes(), key_prefix }, call).await
     }
 
     /// The devices of people, as `reader` may know them. Older nodes know none.
@@ -301,7 +389,12 @@ impl Reader {
                 let mut client = node.client.clone();
                 if let Ok(Ok(page)) = timeout(
                     limit,
-                    client.read_restrictions(pb::ReadRestrictionsRequest { after, waits, wait_ms }),
+                    client.read_restrictions(pb::ReadRestrictionsRequest {
+                        after,
+                        waits,
+                        wait_ms,
+                        with_generations: true,
+                    }),
                 )
                 .await
                 {
@@ -409,20 +502,34 @@ impl LogReader for Reader {
         max: u32,
         linearizable: bool,
     ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>> {
-        Box::pin(async move {
-            let read = |linearizable| {
-                let cursor = CanonicalCursor { seq: after, chain_hash: Bytes::new() };
-                self.page_with_attachments(group_id, cursor, max, linearizable)
-            };
-            let mut page = read(linearizable).await;
-            let lags = match &page {
-                Ok(page) => page.entries.is_empty(),
-                Err(error) => matches!(error.reason(), Reason::CursorAhead | Reason::GroupNotFound),
-            };
-            if lags && !linearizable {
-                page = read(true).await;
-            }
-            Ok(page?.entries)
-        })
+        Box::pin(self.handshakes(group_id, (after, max), linearizable, 0))
     }
+
+    fn short_proposals<'a>(
+        &'a self,
+        group_id: &'a GroupId,
+        after: u64,
+        max: u32,
+    ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>> {
+        Box::pin(self.handshakes(group_id, (after, max), false, SELF_REMOVE_BYTES_MAX))
+    }
+}
+
+fn entries_after(
+    group_id: &GroupId,
+    cursor: CanonicalCursor,
+    max_entries: u32,
+    linearizable: bool,
+) -> pb::ReadEntriesRequest {
+    let (group_id, cursor) = (group_id.to_bytes(), Some(cursor));
+    pb::ReadEntriesRequest { group_id, cursor, max_entries, linearizable, ..Default::default() }
+}
+
+/// Makes the answer of a node that does not know a call a final one.
+fn unknown_if_old<T>(answer: Result<T, Status>) -> Result<T, Status> {
+    let message = "some servers of the cluster are older than this call: update them";
+    answer.map_err(|status| match status.code() {
+        Code::Unimplemented => GatewayError::Refused(refused(Reason::UnknownCommand, message, [])).into(),
+        _ => status,
+    })
 }

@@ -4,11 +4,11 @@ use concordat_proto::{
     gateway::v1::{DeleteGroupRequest, DeleteGroupResponse},
     ordering::v1::{Command, DeleteGroup, command},
 };
-use group_log::{ClientId, GroupId, roles::Right};
+use group_log::{ClientId, GroupId, membership::Denial, roles::Right};
 
 use super::{Delivery, Group, group_id};
 use crate::{
-    access::{Access, Denial, Freshness},
+    access::{Access, Freshness},
     cluster::Final,
     error::GatewayError,
 };

@@ -7,7 +7,8 @@ use concordat_proto::{
     log::v1::{GroupKind, Head},
 };
 use group_log::{
-    ChainHash, ClientId, GroupId,
+    ChainHash, ClientId, GroupId, StateId,
+    membership::{Denial, Event, State},
     roles::{Right, Role},
 };
 use service_kit::traces::{self, Stage};
@@ -19,9 +20,10 @@ use super::{
     submission::{Queued, Submission, wrong_form},
 };
 use crate::{
-    access::{Access, Freshness, Standing, Violation, has_person},
+    access::{Access, Freshness, Reach, Standing, has_person},
     cluster::HeadAnswer,
     error::GatewayError,
+    limits::DIRECTORY_SHARD,
     metrics,
 };
 
@@ -158,13 +160,38 @@ impl Group {
         freshness: Freshness,
     ) -> Result<(), GatewayError> {
         match self.require_member(delivery, client, freshness).await {
-            // The refusal has brought the members up to date.
-            Err(GatewayError::Denied(_))
-                if has_person(&*self.members(delivery, Freshness::ANY).await?, client) =>
-            {
-                Ok(())
+            Err(GatewayError::Denied(why)) => {
+                // The refusal has brought the members up to date.
+                let members = self.members(delivery, Freshness::ANY).await?;
+                let may_join = has_person(&members, client)
+                    && self.due(delivery, None).await?.may_join(&members, client);
+                if may_join { Ok(()) } else { Err(GatewayError::Denied(why)) }
             }
             required => required,
+        }
+    }
+
+    /// Whether the only leaves under a member's name are those of a deleted account.
+    async fn is_namesake(&self, delivery: &Delivery, client: &ClientId) -> Result<bool, GatewayError> {
+        Ok(delivery.directory.was_erased(client)
+            && Box::pin(self.due(delivery, self.state_of(client).await?))
+                .await?
+                .denies(client, |standing| standing.may_read))
+    }
+
+    /// In a forkable group, the newest state that a member may be in.
+    pub(super) async fn state_of(&self, member: &ClientId) -> Result<Option<StateId>, GatewayError> {
+        match self {
+            Self::Ordered(_) => Ok(None),
+            Self::Forkable(group) => Ok(group.copy.end_with(member).await?),
+        }
+    }
+
+    /// The newest state as the membership rules see it.
+    pub(super) async fn state(&self, delivery: &Delivery) -> Result<State, GatewayError> {
+        match self {
+            Self::Ordered(group) => group.state(delivery).await,
+            Self::Forkable(group) => group.state(delivery).await,
         }
     }
 
@@ -180,21 +207,20 @@ impl Group {
         })
     }
 
-    /// Fails if the group has roles, and they do not give a member this right. Returns whether it is an admin; nothing without roles.
+    /// Fails unless a member has a live leaf and, in a group with roles, this right. Returns whether it is an admin; `None` without roles.
     pub(super) async fn require_right(
         &self,
         delivery: &Delivery,
         client: &ClientId,
         right: Right,
     ) -> Result<Option<bool>, GatewayError> {
-        let roles = match self {
-            _ if delivery.access == Access::Everybody => None,
-            Self::Ordered(group) => delivery.validator.roles(&group.id).await?,
-            Self::Forkable(group) => group.roles(delivery).await?,
-        };
-        let Some(roles) = roles else { return Ok(None) };
-        roles.check(client.as_bytes(), right).map_err(Violation::Roles)?;
-        Ok(Some(roles.role(client.as_bytes()) == Role::Admin))
+        if delivery.access == Access::Everybody {
+            return Ok(None);
+        }
+        let (state, reach) =
+            (self.state(delivery).await?, Reach::when(delivery.detour(DIRECTORY_SHARD).is_none()));
+        delivery.directory.decide(reach, &state, &Event::Call { author: client.clone(), right }).await??;
+        Ok(state.roles.map(|roles| roles.role(client.as_bytes()) == Role::Admin))
     }
 
     /// Fails unless a client may read what follows the entry `after`, up to the next entry that changes the members: as a member, or as one
@@ -207,7 +233,7 @@ impl Group {
         freshness: Freshness,
     ) -> Result<(), GatewayError> {
         let standing = match self {
-            _ if delivery.access == Access::Everybody => Standing::Member,
+            _ if delivery.access == Access::Everybody => return Ok(()),
             Self::Ordered(group) if delivery.rosters.formerly_read(&group.id, client, after) => {
                 return Ok(());
             }
@@ -215,9 +241,12 @@ impl Group {
             Self::Forkable(group) => Box::pin(group.standing(delivery, client, after)).await?,
         };
         match standing {
+            Standing::Member if self.is_namesake(delivery, client).await? => {
+                Err(Denial::FormerAccount.into())
+            }
             Standing::Member => Ok(()),
             Standing::Former(tenure) if tenure.covers_next(after) => Ok(()),
-            standing => Err(standing.denial().into()),
+            standing => Err(standing.refusal(Denial::Stranger)),
         }
     }
 

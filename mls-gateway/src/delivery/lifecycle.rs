@@ -18,22 +18,22 @@ use concordat_proto::{
 };
 use group_log::{
     ClientId, GroupId,
-    deletion::Denied,
+    deletion::{self, Denied},
     hash::create_state_id,
     limits::{MAX_COMMIT_BYTES, MAX_JOIN_REQUESTS, MAX_PAST_EPOCHS, MAX_RETAIN_HOURS, MAX_SEQ},
-    roles::{Right, check_state},
-    roster::{Handshakes, RosterChange},
+    membership::{Create, Delta, Event, State},
+    roles::Right,
 };
 use tokio::time::timeout;
 
-use super::{Delivery, Group, forkable::Forkable, group_id, submission};
+use super::{Delivery, Group, forkable::Forkable, group_id, ordered::Ordered, submission};
 use crate::{
-    access::{Access, Freshness, Standing, Version, Violation, authorize_policy, judge_create},
+    access::{self, Access, Freshness, Reach, Standing, Version, authorize_policy},
     cluster::{Final, LogReader, choose_shard},
     demls::first_facts,
     error::GatewayError,
     limits::{DIRECTORY_SHARD, READ_DEADLINE, REGISTRATION_TIMEOUT, SHARDS_MAX},
-    mls::{self, ParseError, Problem, PublicState},
+    mls::{self, ParseError, Problem},
 };
 
 impl Delivery {
@@ -105,34 +105,40 @@ impl Delivery {
             );
         }
         let registry = is_demls.then(|| self.demls.as_ref().ok_or(GatewayError::NoStorage)).transpose()?;
-        let claim = info.members.clone();
-        let state = self.validator.check_create(info).await?;
-        let mut change = None;
-        if self.access == Access::MembersOnly {
+        let mut first = Create::new(author.clone(), epoch, info.members.clone());
+        let state = self.validator.check_group_info(info.clone()).await?;
+        match &state {
+            Some(state) => (first.leaves, first.extensions) = (Some(state.leaves()), state.extensions()),
             // Without a verified tree nobody could be told from a stranger in a DeMLS group.
-            let claim = if is_demls && state.is_none() { Some(BTreeSet::new()) } else { claim };
-            let leaves = state.as_ref().map(PublicState::leaves).unwrap_or_default().into_values();
-            let mut judged = judge_create(&author, claim, leaves.collect(), &recipients)?;
-            self.check_keys(&judged.foreign_leaves, &author).await?;
-            if let Some(state) = &state
-                && let Some(roles) = state.roles()
-            {
-                check_state(&roles, &state.members().iter().map(ClientId::to_bytes).collect::<Vec<_>>())
-                    .map_err(Violation::Roles)?;
-                judged.change.handshakes = Handshakes::Verified;
-            }
-            change = Some(judged.change);
+            None if is_demls => first.claim = Some(BTreeSet::new()),
+            None => {}
         }
-        let GroupAssigned { shard, predecessor } = self.assign(&group_id, Bytes::new()).await?;
-        if let Some(change) = &mut change
-            && !predecessor.is_empty()
-        {
-            self.inherit(&predecessor, &author, change).await?;
+        first.published = info.published(first.extensions.roles.is_some(), is_demls);
+        first.recipients = access::recipients(&recipients)?;
+        let mut delta = self.judge_create(&State::default(), &first).await?;
+        // Before the id is assigned for good, so that a client over its quota leaves nothing behind.
+        let slot = registry
+            .map(|registry| Forkable::slot(self, registry, &group_id, &author))
+            .transpose()?
+            .flatten();
+        let shard = self.choose_shard(&group_id).await?;
+        self.check_quota(&group_id, &author, shard).await?;
+        let GroupAssigned { shard, predecessor } = self.assign(&group_id, shard, Bytes::new()).await?;
+        if delta.is_some() && !predecessor.is_empty() {
+            delta = self.judge_create(&self.predecessor(&predecessor, &author).await?, &first).await?;
         }
         self.cluster.locator.learn(group_id.clone(), shard);
+        let membership = delta.as_ref().and_then(|delta| convert::change_out(&delta.change));
         let facts = state.as_ref().filter(|_| is_demls).and_then(|state| {
-            convert::facts_out(&first_facts(state, &create_state_id(&group_id, epoch, &request.group_info)))
+            let facts = convert::facts_out(&first_facts(
+                state,
+                &create_state_id(&group_id, epoch, &request.group_info),
+            ))?;
+            Some(log::CommitFacts { membership: membership.clone().map(Box::new), ..facts })
         });
+        let roster = delta
+            .filter(|_| !is_demls)
+            .map(|delta| Box::new(pb::RosterChange { membership, ..(&delta.roster).into() }));
         let create =
             log::Create { kind: request.kind, policy: request.policy, group_info: request.group_info };
         let submission = GroupSubmission {
@@ -140,7 +146,7 @@ impl Delivery {
             welcome,
             recipients,
             group_quota: self.meter.groups_per_creator,
-            roster: change.filter(|_| !is_demls).map(|change| Box::new((&change).into())),
+            roster,
             ..self.of_member(&group_id, author.clone(), epoch, Content::Create(create))
         };
         self.check_mode(shard)?;
@@ -149,8 +155,6 @@ impl Delivery {
             self.validator.created(&group_id, state, &accepted).await;
             return Ok(accepted);
         };
-        // Before the group exists, so that a client over its quota creates nothing.
-        let slot = Forkable::slot(self, registry, &group_id, &author)?;
         let accepted = self.append(shard, submission, &group_id).await?;
         registry.created(&group_id);
         let group = registry.used(&group_id, slot).await?;
@@ -162,31 +166,44 @@ impl Delivery {
         Ok(accepted)
     }
 
-    /// The id that a ReInit has named is for the members of that group, and their commits stay as public as they were.
-    async fn inherit(
-        &self,
-        predecessor: &[u8],
-        author: &ClientId,
-        change: &mut RosterChange,
-    ) -> Result<(), GatewayError> {
-        let (standing, roster) =
-            match self.rosters.standing(&group_id(predecessor)?, author, Freshness::Current).await {
-                Err(error) if error.is_deleted() => {
-                    return Err(taken(
-                        "the group id was reserved by a group that is deleted: choose another id",
-                    ));
-                }
-                standing => standing?,
-            };
-        if standing != Standing::Member {
-            return Err(taken(
-                "the group id is reserved for the members of another group: choose another id",
-            ));
+    /// Decides about a group's first state; `None` without access control.
+    async fn judge_create(&self, predecessor: &State, first: &Create) -> Result<Option<Delta>, GatewayError> {
+        if self.access == Access::Everybody {
+            return Ok(None);
         }
-        if roster.handshakes == Handshakes::Verified {
-            change.handshakes = Handshakes::Verified;
+        // A creator alone needs no directory, which a detour does not let this gateway read.
+        let is_alone =
+            first.recipients.is_empty() && first.claim.as_ref().is_none_or(|members| members.len() <= 1);
+        let reach = Reach::when(!is_alone || self.detour(DIRECTORY_SHARD).is_none());
+        Ok(Some(self.directory.decide(reach, predecessor, &Event::Create(first.clone())).await??))
+    }
+
+    /// The group's shard counts again when it applies the create. Only a no is confirmed here.
+    async fn check_quota(&self, id: &GroupId, author: &ClientId, shard: u32) -> Result<(), GatewayError> {
+        let limit = self.meter.groups_per_creator;
+        let may_create = async |linearizable| {
+            let created = self.cluster.reader.created_groups(id, (author, shard), linearizable).await?;
+            Ok::<_, GatewayError>(created.map_or(Ok(()), |created| deletion::may_create(created, limit)))
+        };
+        if limit == 0 || self.detour(DIRECTORY_SHARD).is_some() || may_create(false).await?.is_ok() {
+            return Ok(());
         }
-        Ok(())
+        may_create(true).await?.map_err(|denied| GatewayError::Refused(denied.into()))
+    }
+
+    /// The last state of the group whose ReInit has named an id. That id is for its members.
+    async fn predecessor(&self, id: &[u8], author: &ClientId) -> Result<State, GatewayError> {
+        let id = group_id(id)?;
+        match self.rosters.standing(&id, author, Freshness::Current).await {
+            Err(error) if error.is_deleted() => {
+                Err(taken("the group id was reserved by a group that is deleted: choose another id"))
+            }
+            Err(error) => Err(error),
+            Ok((Standing::Member, _)) => Ordered { id }.state(self).await,
+            Ok(_) => {
+                Err(taken("the group id is reserved for the members of another group: choose another id"))
+            }
+        }
     }
 
     /// Sees to it that the group which a ReInit proposal names can be created: once `predecessor` has ended it is too late to choose
@@ -194,7 +211,8 @@ impl Delivery {
     pub(super) async fn reserve(&self, successor: &[u8], predecessor: &GroupId) -> Result<(), GatewayError> {
         let id = convert::group_id("the group id of the ReInit proposal", Bytes::copy_from_slice(successor))
             .map_err(GatewayError::bad_wire)?;
-        let reserved_for = self.assign(&id, predecessor.to_bytes()).await?.predecessor;
+        let reserved_for =
+            self.assign(&id, self.choose_shard(&id).await?, predecessor.to_bytes()).await?.predecessor;
         match self.cluster.reader.head(&id, true, false).await {
             Err(GatewayError::GroupNotFound)
                 if reserved_for.is_empty() || reserved_for == predecessor.as_bytes() =>
@@ -328,13 +346,20 @@ impl Delivery {
         GroupSubmission { sender: sender.into(), ..submission::command(group_id, author, epoch, content) }
     }
 
-    /// Settles which shard a new group lives in, by preference one that is led from this gateway's site. The first assignment of an id wins,
-    /// so everybody gets the same answer.
-    async fn assign(&self, group_id: &GroupId, predecessor: Bytes) -> Result<GroupAssigned, GatewayError> {
+    /// A shard for a new group, by preference one that is led from this gateway's site.
+    async fn choose_shard(&self, group_id: &GroupId) -> Result<u32, GatewayError> {
         let board = &self.cluster.board;
         let led = self.data_shards().await?.into_iter().map(|shard| (shard, board.leader_site(shard)));
-        let shard =
-            choose_shard(group_id, &led.collect(), &self.cluster.site).ok_or(GatewayError::NoQuorum)?;
+        choose_shard(group_id, &led.collect(), &self.cluster.site).ok_or(GatewayError::NoQuorum)
+    }
+
+    /// Settles which shard a new group lives in. The first assignment of an id wins, so everybody gets the same answer.
+    async fn assign(
+        &self,
+        group_id: &GroupId,
+        shard: u32,
+        predecessor: Bytes,
+    ) -> Result<GroupAssigned, GatewayError> {
         let assign = AssignGroup { group_id: group_id.to_bytes(), shard, predecessor };
         let command = Command { command: Some(command::Command::AssignGroup(assign)) };
         match self.bring(DIRECTORY_SHARD, &command).await? {

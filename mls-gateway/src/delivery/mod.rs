@@ -3,6 +3,7 @@
 //! A group is opened once, as ordered or forkable ([`Group`]). Everything else is written against that, for both kinds.
 
 mod deletion;
+mod due;
 mod forkable;
 mod group;
 mod lifecycle;
@@ -18,8 +19,8 @@ mod subscription;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concordat_proto::{convert, ordering::v1::SignatureKey};
-use group_log::{ClientId, GroupId};
+use concordat_proto::convert;
+use group_log::GroupId;
 use service_kit::{clock::SharedClock, rng::Randomness, shutdown::Drain};
 
 use self::group::Group;
@@ -28,14 +29,12 @@ pub(crate) use self::{
     subscription::Subscription,
 };
 use crate::{
-    access::{Access, Rosters, Violation},
+    access::{Access, Directory, Rosters},
     cluster::Cluster,
     demls::Registry,
     error::GatewayError,
     fanout::Fanout,
     identity::Restrictions,
-    limits::KEYS_CHECKED_AT_ONCE,
-    mls::Leaf,
     quota::Meter,
     validation::Validator,
     wakeups::Wakeups,
@@ -52,6 +51,8 @@ pub(crate) struct Delivery {
     pub(crate) access: Access,
     pub(crate) meter: Arc<Meter>,
     pub(crate) restrictions: Arc<Restrictions>,
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) due: due::DueCache,
     pub(crate) signals: signals::Signals,
     pub(crate) residents: forkable::Residents,
     /// Wakes devices, if the operator has allowed a push service.
@@ -59,25 +60,6 @@ pub(crate) struct Delivery {
     pub(crate) clock: SharedClock,
     pub(crate) rng: Randomness,
     pub(crate) drain: Drain,
-}
-
-impl Delivery {
-    /// Fails if one of these leaves is in the name of a client that has published KeyPackages, and none with its signature key, or of a
-    /// person who has blocked the adder.
-    async fn check_keys(&self, leaves: &[Leaf], adder: &ClientId) -> Result<(), GatewayError> {
-        for leaves in leaves.chunks(KEYS_CHECKED_AT_ONCE) {
-            let key = |leaf: &Leaf| {
-                Some(SignatureKey {
-                    client_id: leaf.client.as_ref()?.to_bytes(),
-                    key: leaf.signature_key.clone(),
-                })
-            };
-            if !self.cluster.reader.keys_were_shown(leaves.iter().filter_map(key).collect(), adder).await? {
-                return Err(Violation::KeyNotShown.into());
-            }
-        }
-        Ok(())
-    }
 }
 
 /// A copy, so that a cache which keeps the id does not keep the whole request.

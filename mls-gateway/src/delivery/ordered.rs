@@ -3,41 +3,50 @@
 use std::{future::poll_fn, pin::pin};
 
 use concordat_proto::{
-    convert::NEEDS_TREE,
+    convert::{NEEDS_TREE, change_out},
     gateway::v1::{ReadEntriesResponse, submit_response::Outcome},
     log::v1::{CanonicalCursor, GroupKind, Head},
     ordering::v1::{self as pb, GroupSubmission},
 };
 use group_log::{
     ChainHash, ClientId, GroupId,
-    roster::{Handshakes, RosterChange, Sender},
+    membership::{self, Delta, Denial, Event, Evidence, Route, State},
+    roles::Denied,
+    roster::{Handshakes, Sender},
 };
 
 use super::{Delivery, Group, Queued, Submission, submission::wrong_form};
 use crate::{
-    access::{
-        self, Access, Act, Denial, Doors, Freshness, Permission, Roster, Standing, Version, authorize,
-        has_person, judge,
-    },
+    access::{Access, Freshness, Reach, Roster, Standing, Version, recipients, sets_roles},
     attachments::{attach, inline},
     cluster::{Final, HeadAnswer, LogReader},
     error::GatewayError,
     fanout::verify_page,
-    limits::JOIN_REQUEST_BYTES_MAX,
-    mls::{Evidence, MessageIn, MessageKind, ParseError, Problem},
-    validation::{Handshake, Ticket, Validated},
+    limits::{JOIN_REQUEST_BYTES_MAX, STATE_READ_ATTEMPTS},
+    mls::{MessageIn, MessageKind, ParseError, Problem},
+    validation::{Handshake, Seen, Ticket, Validated},
 };
 
 pub(super) struct Ordered {
     pub id: GroupId,
 }
 
+/// On which condition a submission goes on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Permission {
+    Full,
+    /// The handshake has to be verified against the group's tree.
+    IfVerified,
+    /// Nothing can come of it any more. Its outcome is told if the client may read that.
+    IfReadable,
+}
+
 /// What is remembered of a handshake until the cluster has decided about it.
 #[derive(Default)]
 struct Pending {
     ticket: Option<Ticket>,
-    /// The roster that a commit was made on, and what it changes.
-    change: Option<(Roster, RosterChange)>,
+    /// The roster that it was judged by, and what it changes.
+    change: Option<(Roster, Delta)>,
     /// A lean commit as it was submitted.
     lean: Option<GroupSubmission>,
 }
@@ -97,23 +106,34 @@ impl Ordered {
         if kind == MessageKind::Proposal && found.1.version.epoch < epoch {
             found = delivery.rosters.standing(&self.id, &submission.author, made_in).await?;
         }
-        let (standing, roster) = found;
-        let act = match kind {
-            MessageKind::Commit => Act::Commit { sender, is_past: epoch < roster.version.epoch },
-            MessageKind::Proposal => Act::Propose(sender),
-            MessageKind::Application => Act::Send,
+        let (standing, mut roster) = found;
+        roster.doors.was_member = standing != Standing::Stranger;
+        let permission = match (standing, kind) {
+            (Standing::Member, _) => Permission::Full,
+            (_, MessageKind::Application) => return Err(standing.refusal(Denial::Stranger)),
+            // After a lost reply: the commit may have lost to the one that removed its author.
+            (_, MessageKind::Commit) if epoch < roster.version.epoch => Permission::IfReadable,
+            _ => {
+                let request = Event::Request { author: submission.author.clone(), sender };
+                let decided =
+                    delivery.directory.decide(Reach::Offline, &roster.state(Seen::Hidden), &request).await?;
+                decided.map(|_| Permission::IfVerified).map_err(|denial| standing.refusal(denial))?
+            }
         };
-        let doors = Doors {
-            has_its_person: standing != Standing::Member && has_person(&roster.members, &submission.author),
-            ..roster.doors
-        };
-        let permission = authorize(act, standing, doors)?;
         if roster.kind != GroupKind::Mls {
             return Err(wrong_form(false));
         }
         if sender == Sender::NewMemberProposal && submission.bytes > JOIN_REQUEST_BYTES_MAX {
             let problem = Problem::TooLarge { limit: JOIN_REQUEST_BYTES_MAX, got: submission.bytes };
             return Err(ParseError::new("a request to join", problem).into());
+        }
+        if kind == MessageKind::Application {
+            let due = Group::Ordered(Ordered { id: self.id.clone() }).due(delivery, None).await?;
+            if due.denies(&submission.author, |standing| standing.may_send) {
+                return Err(Denial::Stranger.into());
+            }
+            submission.command.has_due_leaves =
+                submission.command.refuse_if_due && due.holds_back(&submission.author);
         }
         // A member's resync is the cluster's to refuse, if it has been removed meanwhile.
         let is_resync = standing == Standing::Member && sender == Sender::NewMemberCommit;
@@ -139,7 +159,7 @@ impl Ordered {
                 .as_ref()
                 .map_or(submission.command.after_void, |roster| roster.version.void_seq),
         };
-        let Validated { evidence, ticket } = delivery.validator.check(handshake).await?;
+        let Validated { evidence, ticket, tree } = delivery.validator.check(handshake).await?;
         if permission == Permission::IfVerified && ticket.is_none() {
             return Err(Denial::Stranger.into());
         }
@@ -147,13 +167,16 @@ impl Ordered {
             info.require_whole()?;
         }
         let mut change = None;
-        if let (Some(roster), Some(evidence)) = (roster, &evidence) {
-            change =
-                self.judge(delivery, submission, &roster, evidence).await?.map(|change| (*roster, change));
+        if let (Some(roster), Some(evidence)) = (roster, evidence) {
+            change = self.judge(delivery, submission, *roster, (evidence, tree)).await?;
         }
-        if let Some((roster, change)) = &change {
-            let void_seq = roster.version.void_seq;
-            submission.command.roster = Some(Box::new(pb::RosterChange { void_seq, ..change.into() }));
+        if let Some((roster, delta)) = &change {
+            submission.command.roster = Some(Box::new(pb::RosterChange {
+                void_seq: roster.version.void_seq,
+                membership: change_out(&delta.change),
+                judged_seq: roster.changed_seq.unwrap_or_default(),
+                ..(&delta.roster).into()
+            }));
         }
         submission.command.members_only |= ticket.as_ref().is_some_and(Ticket::changes_members_only);
         if let Some(successor) = ticket.as_ref().and_then(Ticket::successor) {
@@ -173,14 +196,14 @@ impl Ordered {
         Ok(Box::new(Pending { ticket, change, lean }))
     }
 
-    /// What a commit of the roster's epoch changes. A handshake of an earlier epoch is only told what became of it.
+    /// What a handshake of the roster's epoch changes, and the roster that says so. One of an earlier epoch is only told its outcome.
     async fn judge(
         &self,
         delivery: &Delivery,
         submission: &Submission,
-        roster: &Roster,
-        evidence: &Evidence,
-    ) -> Result<Option<RosterChange>, GatewayError> {
+        mut roster: Roster,
+        (evidence, tree): (Evidence, Seen),
+    ) -> Result<Option<(Roster, Delta)>, GatewayError> {
         let MessageIn { epoch, kind, sender, .. } = submission.message;
         if epoch > roster.version.epoch {
             return Err(GatewayError::EpochAhead { head_epoch: roster.version.epoch, got: epoch });
@@ -188,27 +211,60 @@ impl Ordered {
         if epoch < roster.version.epoch {
             return Ok(None);
         }
-        let judged = judge(&access::Handshake {
-            members: &roster.members,
-            handshakes: roster.handshakes,
-            author: &submission.author,
-            kind,
+        let info = submission.group_info.as_deref();
+        // The next commits are judged by this tree, so it must be one that can be loaded.
+        if let (Evidence::Unchecked { claim: Some(_), .. }, Handshakes::Verified, Some(info), Seen::Hidden) =
+            (&evidence, roster.handshakes, info, &tree)
+        {
+            let after =
+                delivery.validator.check_group_info(info.clone()).await?.ok_or(Denial::Unexplained)?;
+            after.roles().map_or(Ok(()), |_| Err(Denial::Roles(Denied::Unverifiable)))?;
+        }
+        let has_roles = sets_roles(&evidence) || matches!(&tree, Seen::Tree(view) if view.roles.is_some());
+        let is_commit = kind == MessageKind::Commit;
+        let mut handshake = membership::Handshake::new(
+            submission.author.clone(),
+            Route::Submitted,
+            is_commit,
             sender,
             evidence,
-            recipients: submission.handshake().map_or(&[], |(_, recipients)| recipients),
-            has_tree: submission.lacks_tree()
-                || submission.group_info.as_ref().is_some_and(|info| info.members.is_some()),
-            may_go: &|client| delivery.restrictions.is_gone(client),
-        })?;
-        delivery.check_keys(&judged.foreign_leaves, &submission.author).await?;
-        let mut change = judged.change;
-        if roster.changed_seq.is_none() {
-            change.start = Some((*roster.members).clone());
-            if roster.handshakes != Handshakes::Undecided {
-                change.handshakes = roster.handshakes;
+        );
+        handshake.recipients = recipients(submission.handshake().map_or(&[], |(_, recipients)| recipients))?;
+        handshake.published = info.map(|info| info.published(has_roles, false)).unwrap_or_default();
+        let event = Event::Handshake(handshake);
+        let mut decided = delivery.directory.decide(Reach::Ask, &roster.state(tree.clone()), &event).await?;
+        if matches!(
+            decided,
+            Err(Denial::Roles(Denied::Lacks(_) | Denied::NotFirstMember) | Denial::SecondLeaf)
+        ) {
+            // A member may have left through another gateway within this epoch.
+            let mut newest = delivery.rosters.confirmed(&self.id).await?;
+            if newest.version == roster.version && newest.changed_seq != roster.changed_seq {
+                newest.doors.was_member = roster.doors.was_member;
+                roster = newest;
+                decided = delivery.directory.decide(Reach::Ask, &roster.state(tree), &event).await?;
             }
         }
-        Ok((kind == MessageKind::Commit).then_some(change))
+        let mut delta = decided?;
+        if roster.changed_seq.is_none() {
+            delta.roster.start = Some((*roster.members).clone());
+            if roster.handshakes != Handshakes::Undecided {
+                delta.roster.handshakes = roster.handshakes;
+            }
+        }
+        Ok((is_commit || !delta.change.is_empty()).then_some((roster, delta)))
+    }
+
+    /// The newest state as the membership rules see it.
+    pub(super) async fn state(&self, delivery: &Delivery) -> Result<State, GatewayError> {
+        for _ in 0..STATE_READ_ATTEMPTS {
+            let tree = delivery.validator.tree(&self.id).await?;
+            let roster = delivery.rosters.confirmed(&self.id).await?;
+            if !matches!(&tree, Seen::Tree(view) if view.epoch != roster.version.epoch) {
+                return Ok(roster.state(tree));
+            }
+        }
+        Err(GatewayError::CannotJudge("commits follow one another too fast"))
     }
 
     /// Brings the caches up to date with a handshake that was accepted, if need be after submitting it again as a checkpoint.
@@ -229,8 +285,13 @@ impl Ordered {
         }
         let outcome = outcome?;
         let Outcome::Accepted(accepted) = &outcome else { return Ok(outcome) };
-        if let Some((roster, change)) = pending.change {
-            delivery.rosters.committed(&self.id, roster, change, accepted);
+        match pending.change {
+            Some((roster, delta)) if accepted.epoch > roster.version.epoch => {
+                delivery.rosters.committed(&self.id, roster, delta, accepted);
+            }
+            // A member has proposed to leave.
+            Some(_) => delivery.rosters.forget(&self.id),
+            None => {}
         }
         if let Some(ticket) = pending.ticket {
             let attachments = pending.lean.and_then(|command| command.attachments);

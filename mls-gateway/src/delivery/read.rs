@@ -141,12 +141,7 @@ impl Delivery {
                 return Err(GatewayError::bad_field("max_groups", format!("0 to {LISTED_GROUPS_MAX}"), got));
             }
         };
-        let after = match request.page_token {
-            token if token.is_empty() => None,
-            token => Some(ClientGroup::decode(token).map_err(|error| {
-                GatewayError::bad_field("page_token", "next_page_token of the answer before", error)
-            })?),
-        };
+        let after = page_after(request.page_token)?;
         // A device takes this for all of its groups, so a node that lags must not answer from what it has. Without a quorum nothing better
         // can be had.
         let has_quorum = || self.cluster.modes.unavailable().is_empty();
@@ -198,10 +193,16 @@ impl Delivery {
                     self.validator.members(&group, linearizable, None).await?.members.contains(client)
                 }
                 // Deriving the roster of each group of a list would cost too much, and the list opens no door.
-                HeadAnswer { group_info, .. } => mls::group_info(&group_info)
+                HeadAnswer { group_info, .. } => mls::stored_group_info(&group_info)
                     .is_ok_and(|info| info.members.is_none_or(|members| members.contains(client))),
             },
         };
         Ok(is_member.then_some(ListedGroup { group_id: id, kind: answer.head.unwrap_or_default().kind }))
     }
+}
+
+/// Where a list of groups goes on.
+pub(super) fn page_after(token: Bytes) -> Result<Option<ClientGroup>, GatewayError> {
+    let bad = |error| GatewayError::bad_field("page_token", "next_page_token of the answer before", error);
+    (!token.is_empty()).then(|| ClientGroup::decode(token).map_err(bad)).transpose()
 }

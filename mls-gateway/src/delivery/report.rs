@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use concordat_proto::{
     convert::refused,
     gateway::v1::{ReportCommitRequest, ReportCommitResponse},
     log::v1::{Reason, content::Content},
     ordering::v1::{Command, CommitReported, Handshakes, ReportCommit, RosterQuery, command},
 };
-use group_log::{ClientId, GroupId, GroupKind, limits::MAX_VOIDED_ENTRIES, void::Objection};
+use group_log::{
+    ClientId, GroupId, GroupKind, limits::MAX_VOIDED_ENTRIES, person::person_of, void::Objection,
+};
 
 use super::{Delivery, Group, group_id};
 use crate::{
@@ -34,17 +37,20 @@ impl Delivery {
             return Err(GatewayError::Refused((&Objection::WrongKind { got: GroupKind::Demls }).into()));
         }
         let _under_way = self.meter.group(&group_id, 0)?;
-        let counting = self.counting(&group_id, commit_seq).await?;
+        let (mut counting, by_person) = self.counting(&group_id, commit_seq).await?;
+        let due = group.due(self, None).await?;
+        counting.retain(|client| !due.denies(client, |standing| standing.may_vote));
         if !counting.contains(&member) {
             return Err(GatewayError::denied(
-                "only who was a member before the commit and is one after it can report it, and not its author: come back by an external commit",
+                "a commit is reported by those who were members before it and still are, but for its author's devices: come back by an external commit",
             ));
         }
+        let voters = if by_person { counting.iter().map(ClientId::person).collect() } else { counting };
         let report = ReportCommit {
             group_id: group_id.to_bytes(),
             client_id: member.to_bytes(),
             commit_seq,
-            members: u32::try_from(counting.len()).unwrap_or(u32::MAX),
+            members: u32::try_from(voters.len()).unwrap_or(u32::MAX),
         };
         let command = Command { command: Some(command::Command::ReportCommit(report)) };
         match self.bring(shard, &command).await? {
@@ -63,41 +69,30 @@ impl Delivery {
         }
     }
 
-    /// Who was a member before a commit and is one now, but for its author.
+    /// The clients that were members before a commit and still are, but for its author's devices; and whether the cluster counts people.
     async fn counting(
         &self,
         group_id: &GroupId,
         commit_seq: u64,
-    ) -> Result<BTreeSet<ClientId>, GatewayError> {
+    ) -> Result<(BTreeSet<ClientId>, bool), GatewayError> {
         let expected = "the number of a commit that the client could not process";
         let not_one = || GatewayError::bad_field("commit_seq", expected, commit_seq);
-        let mut after = commit_seq.checked_sub(1).ok_or_else(not_one)?;
-        let (mut author, mut welcomed) = (None, BTreeSet::new());
-        // Beyond that the cluster refuses.
-        while after < commit_seq.saturating_add(MAX_VOIDED_ENTRIES) {
-            let page = match self.cluster.reader.entries(group_id, after, CATCH_UP_PAGE, true).await {
-                Err(error) if error.reason() == Reason::CursorAhead => return Err(not_one()),
-                page => page?,
-            };
-            for entry in &page {
-                match content(entry) {
-                    Some(Content::Commit(commit)) => {
-                        welcomed
-                            .extend(commit.recipients.iter().map(|recipient| recipient.client_id.clone()));
-                        if entry.seq == commit_seq {
-                            author = Some(entry.author.clone());
-                        }
-                    }
-                    _ if entry.seq == commit_seq => return Err(not_one()),
-                    _ => {}
-                }
-            }
-            let Some(last) = page.last() else { break };
-            after = last.seq;
-        }
-        let author = author.ok_or_else(not_one)?;
+        let commit = match self
+            .cluster
+            .reader
+            .entries(group_id, commit_seq.checked_sub(1).ok_or_else(not_one)?, 1, true)
+            .await
+        {
+            Err(error) if error.reason() == Reason::CursorAhead => None,
+            page => page?.pop(),
+        };
+        let author = commit
+            .filter(|entry| matches!(content(entry), Some(Content::Commit(_))))
+            .ok_or_else(not_one)?
+            .author;
         let query = RosterQuery { with_members: true, ..RosterQuery::default() };
         let roster = self.cluster.reader.roster(group_id, query, true).await?.roster;
+        let by_person = roster.as_ref().is_none_or(|roster| roster.keeps_stamps);
         let roster = roster.filter(|roster| roster.started_seq <= commit_seq);
         let mut members = BTreeSet::new();
         if roster.as_ref().is_none_or(|roster| roster.handshakes() != Handshakes::Verified) {
@@ -107,14 +102,40 @@ impl Delivery {
                 return Err(GatewayError::Refused(refused(Reason::NotVoidable, message, [])));
             }
             members = shown.members;
-            members.retain(|member| !welcomed.contains(member.as_bytes()));
         }
-        // Whom the commit names as recipients is its author's word; since when somebody is on the roster is not.
-        if let Some(roster) = roster {
-            let before = roster.members.into_iter().filter(|member| member.since < commit_seq);
-            members = before.filter_map(|member| ClientId::new(member.client_id).ok()).collect();
+        match roster {
+            // Whom the commit names as recipients is its author's word; since when somebody is on the roster is not.
+            Some(roster) => {
+                let before = roster.members.into_iter().filter(|member| member.since < commit_seq);
+                members = before.filter_map(|member| ClientId::new(member.client_id).ok()).collect();
+            }
+            None => {
+                let welcomed = self.welcomed_since(group_id, commit_seq).await?;
+                members.retain(|member| !welcomed.contains(member.as_bytes()));
+            }
         }
-        members.retain(|member| member.as_bytes() != author);
-        Ok(members)
+        members.retain(|member| person_of(member.as_bytes()) != person_of(&author));
+        Ok((members, by_person))
+    }
+
+    /// Whom this commit and those after it have welcomed.
+    async fn welcomed_since(
+        &self,
+        group_id: &GroupId,
+        commit_seq: u64,
+    ) -> Result<BTreeSet<Bytes>, GatewayError> {
+        let (mut after, mut welcomed) = (commit_seq.saturating_sub(1), BTreeSet::new());
+        // Beyond that the cluster refuses.
+        while after < commit_seq.saturating_add(MAX_VOIDED_ENTRIES) {
+            let page = self.cluster.reader.entries(group_id, after, CATCH_UP_PAGE, true).await?;
+            for entry in &page {
+                if let Some(Content::Commit(commit)) = content(entry) {
+                    welcomed.extend(commit.recipients.iter().map(|to| Bytes::copy_from_slice(&to.client_id)));
+                }
+            }
+            let Some(last) = page.last() else { break };
+            after = last.seq;
+        }
+        Ok(welcomed)
     }
 }

@@ -1,29 +1,37 @@
 //! What is told to those who listen now, and kept for nobody: transient messages, and that a member is gone.
 
-use std::{collections::HashMap, num::NonZeroUsize, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap, VecDeque},
+    num::NonZeroUsize,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use concordat_proto::{
+    convert::encrypted_for_due,
     gateway::v1::{SendTransientRequest, Transient, watch_inbox_response::Event},
     ordering::v1::Signal,
 };
 use futures::{Stream, StreamExt, stream};
-use group_log::{ClientId, GroupId, limits::MAX_TRANSIENT_BYTES};
+use group_log::{ClientId, GroupId, limits::MAX_TRANSIENT_BYTES, membership::Denial};
 use lru::LruCache;
 use parking_lot::Mutex;
 use service_kit::cache::growing_cache;
-use tokio::{sync::broadcast, time::timeout};
+use tokio::{
+    sync::{Notify, broadcast},
+    time::timeout,
+};
 
 use super::{Delivery, group_id};
 use crate::{
-    access::Freshness,
+    access::{Access, Freshness},
     error::GatewayError,
-    limits::{READ_DEADLINE, SIGNALS_AT_ONCE, SIGNALS_PER_CLIENT, SIGNALS_QUEUED},
+    limits::{GONE_PER_CLIENT, READ_DEADLINE, SIGNALS_AT_ONCE, SIGNALS_PER_CLIENT, SIGNALS_QUEUED},
 };
 
 /// The clients that watch their inbox here.
 pub(crate) struct Signals {
-    listeners: Mutex<HashMap<ClientId, broadcast::Sender<Event>>>,
+    listeners: Mutex<HashMap<ClientId, Vec<Arc<Mailbox>>>>,
     /// Of transient messages that were sent here, and come back from a node.
     own: Mutex<LruCache<Bytes, ()>>,
 }
@@ -35,27 +43,56 @@ impl Default for Signals {
     }
 }
 
+/// What waits for one stream. News of gone members has room of its own, so that transient messages cannot push it out.
+#[derive(Default)]
+struct Mailbox {
+    waiting: Mutex<(BTreeSet<Bytes>, VecDeque<Event>)>,
+    news: Notify,
+}
+
+impl Mailbox {
+    fn put(&self, event: Event) {
+        let (gone, transient) = &mut *self.waiting.lock();
+        match event {
+            Event::MemberGone(group) if gone.len() < GONE_PER_CLIENT => drop(gone.insert(group)),
+            Event::MemberGone(_) => {}
+            event => {
+                transient.drain(..transient.len().saturating_sub(SIGNALS_PER_CLIENT - 1));
+                transient.push_back(event);
+            }
+        }
+        self.news.notify_one();
+    }
+
+    fn take(&self) -> Option<Event> {
+        let (gone, transient) = &mut *self.waiting.lock();
+        gone.pop_first().map(Event::MemberGone).or_else(|| transient.pop_front())
+    }
+}
+
 struct Listener {
     delivery: Arc<Delivery>,
     client: ClientId,
+    mailbox: Arc<Mailbox>,
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
         let mut listeners = self.delivery.signals.listeners.lock();
-        if listeners.get(&self.client).is_some_and(|to| to.receiver_count() == 0) {
+        let Some(mailboxes) = listeners.get_mut(&self.client) else { return };
+        mailboxes.retain(|mailbox| !Arc::ptr_eq(mailbox, &self.mailbox));
+        if mailboxes.is_empty() {
             listeners.remove(&self.client);
         }
     }
 }
 
-/// Whoever is slow misses some.
-fn lossy<T: Clone + Send>(from: broadcast::Receiver<T>, held: impl Send) -> impl Stream<Item = T> + Send {
-    // The receiver is dropped first.
-    stream::unfold((from, held), |mut state| async move {
+/// A reader that is slow misses some.
+fn lossy(from: broadcast::Receiver<Signal>) -> impl Stream<Item = Signal> + Send {
+    stream::unfold(from, |mut from| async move {
         loop {
-            match state.0.recv().await {
-                Ok(item) => return Some((item, state)),
+            match from.recv().await {
+                Ok(item) => return Some((item, from)),
                 Err(broadcast::error::RecvError::Lagged(_)) => {}
                 Err(broadcast::error::RecvError::Closed) => return None,
             }
@@ -69,14 +106,16 @@ impl Delivery {
         self: &Arc<Self>,
         client: ClientId,
     ) -> impl Stream<Item = Event> + Send + use<> {
-        let from = self
-            .signals
-            .listeners
-            .lock()
-            .entry(client.clone())
-            .or_insert_with(|| broadcast::Sender::new(SIGNALS_PER_CLIENT))
-            .subscribe();
-        lossy(from, Listener { delivery: Arc::clone(self), client })
+        let mailbox = Arc::<Mailbox>::default();
+        self.signals.listeners.lock().entry(client.clone()).or_default().push(Arc::clone(&mailbox));
+        stream::unfold(Listener { delivery: Arc::clone(self), client, mailbox }, |listener| async move {
+            loop {
+                match listener.mailbox.take() {
+                    Some(event) => return Some((event, listener)),
+                    None => listener.mailbox.news.notified().await,
+                }
+            }
+        })
     }
 
     pub(crate) async fn send_transient(
@@ -89,7 +128,15 @@ impl Delivery {
             return Err(GatewayError::bad_field("message", format!("1 to {MAX_TRANSIENT_BYTES} bytes"), got));
         }
         self.meter.submission(&author)?;
-        self.open(id.clone(), &author).await?.require_member(self, &author, Freshness::Current).await?;
+        let group = self.open(id.clone(), &author).await?;
+        group.require_member(self, &author, Freshness::Current).await?;
+        let due = group.due(self, group.state_of(&author).await?).await?;
+        if self.access == Access::MembersOnly && due.denies(&author, |standing| standing.may_send) {
+            return Err(Denial::Stranger.into());
+        }
+        if request.refuse_if_due && due.holds_back(&author) {
+            return Err(GatewayError::Refused(encrypted_for_due()));
+        }
         let _under_way = self.meter.group(&id, got)?;
         let signal = Signal {
             group_id: id.to_bytes(),
@@ -117,7 +164,7 @@ impl Delivery {
                 tracing::debug!(%error, "a signal is dropped");
             }
         };
-        lossy(self.cluster.upstream.signals(), ()).for_each_concurrent(SIGNALS_AT_ONCE, pass_on).await;
+        lossy(self.cluster.upstream.signals()).for_each_concurrent(SIGNALS_AT_ONCE, pass_on).await;
     }
 
     async fn tell(
@@ -139,9 +186,9 @@ impl Delivery {
             .iter()
             .filter(|member| member.as_bytes() != author)
             .filter_map(|member| listeners.get(member))
+            .flatten()
         {
-            // Its stream may have ended just now.
-            let _ = to.send(event.clone());
+            to.put(event.clone());
         }
         Ok(())
     }

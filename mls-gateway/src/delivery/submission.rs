@@ -42,6 +42,7 @@ impl Submission {
             after_void,
             after_entry_id,
             after_seq,
+            refuse_if_due,
         } = request;
         let after_entry = (!after_entry_id.is_empty())
             .then(|| concordat_proto::convert::entry_id("after_entry_id", &after_entry_id));
@@ -101,6 +102,7 @@ impl Submission {
         let command = GroupSubmission {
             parent_state_id,
             after_void,
+            refuse_if_due: refuse_if_due && message.kind == MessageKind::Application,
             // A public commit speaks for itself once it is validated.
             members_only: members_only && message.kind == MessageKind::Commit && message.public.is_none(),
             ..command(&message.group_id, author.clone(), message.epoch, content)

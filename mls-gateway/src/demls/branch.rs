@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use group_log::{
-    Content, EntryId, EntryKind, StateId, View,
+    Content, EntryId, EntryKind, GroupId, StateId, View,
     fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded, SiteRefusal, SiteRules},
 };
 
 use super::{
     group::{Core, Group, GroupError},
-    states::{Handshake, LookError, Looked},
+    states::{Handshake, LookError, Looked, States},
     store::{Queued, StoreError},
 };
 use crate::{
@@ -44,29 +44,24 @@ impl Group {
     /// Reads an entry as if nobody had said anything about it: what it is, and what it does to the membership. A GroupInfo gets its
     /// ratchet tree back: on a branch each commit is whole, so that any member can bring it to another gateway.
     pub async fn look(self: &Arc<Self>, mut entry: BranchEntry) -> Result<(BranchEntry, Looked), GroupError> {
-        let group = Arc::clone(self);
-        let look = move || {
-            let looked = group.look_now(&entry)?;
+        let id = self.id.clone();
+        self.with_states(move |states| {
+            let looked = Self::look_now(&id, states, &entry)?;
             entry.facts = looked.facts.clone();
             if let (Content::Commit(commit), Some(infos)) = (&mut entry.content, &looked.group_infos) {
                 commit.group_info = infos.whole.clone();
             }
             Ok((entry, looked))
-        };
-        match tokio::task::spawn_blocking(look).await {
-            Ok(result) => result,
-            Err(error) => Err(StoreError::Database(error.to_string()).into()),
-        }
+        })
+        .await
     }
 
     /// The whole GroupInfo of a state, if one came with the entry that leads to it.
     pub(crate) async fn group_info(&self, state: StateId) -> Result<Option<Bytes>, StoreError> {
-        let states = Arc::clone(&self.states);
-        let found = tokio::task::spawn_blocking(move || states.lock().group_info(&state)).await;
-        found.unwrap_or_else(|error| Err(StoreError::Database(error.to_string())))
+        self.with_states(move |states| states.group_info(&state)).await
     }
 
-    fn look_now(&self, entry: &BranchEntry) -> Result<Looked, GroupError> {
+    fn look_now(id: &GroupId, states: &mut States, entry: &BranchEntry) -> Result<Looked, GroupError> {
         let (bytes, expected, info, welcome) = match &entry.content {
             Content::Commit(c) => (&c.message, MessageKind::Commit, &c.group_info[..], &c.welcome[..]),
             Content::Proposal { message } => (message, MessageKind::Proposal, &[][..], &[][..]),
@@ -78,7 +73,7 @@ impl Group {
         };
         let parsed = |error: ParseError| GroupError::from(LookError::from(error));
         let message = mls::message(bytes).map_err(parsed)?;
-        if message.group_id != self.id {
+        if message.group_id != *id {
             return Err(parsed(ParseError::mismatch("entry", "group id", "the group's", "another one")));
         }
         if message.kind != expected {
@@ -100,7 +95,7 @@ impl Group {
             group_info: info.as_ref(),
             welcome: welcome.as_deref(),
         };
-        Ok(self.states.lock().look(&handshake)?)
+        Ok(states.look(&handshake)?)
     }
 
     /// Accepts an entry on a branch, durably. `looked` is what [`Group::look`] gave for it.

@@ -13,6 +13,7 @@ use group_log::{
     fork::{BranchEntry, Command, Mode, Report, ReportPart},
     limits::MAX_REPORT_BYTES,
 };
+use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
@@ -23,18 +24,28 @@ use super::{
     store::{Seat, StoreError},
 };
 use crate::{
+    access::{Directory, Reach},
     cluster::{Final, Uplink},
     error::GatewayError,
-    limits::{PART_BYTES_MIN, PART_TIME, REPORT_PAUSE},
+    limits::{COMMAND_BYTES_MAX, PART_BYTES_MIN, PART_TIME, REPORT_PAUSE},
     metrics,
 };
 
+/// The most that tags and lengths grow by when an entry gets one more field, in bytes.
+const FRAMING_BYTES: usize = 32;
+
 /// Runs for as long as the group is held.
-pub(super) async fn drain(group: Arc<Group>, paths: Arc<Paths>, status: Arc<Status>) {
+pub(super) async fn drain(
+    group: Arc<Group>,
+    paths: Arc<Paths>,
+    status: Arc<Status>,
+    directory: Option<Arc<Directory>>,
+) {
     let lane = |is_for_handshakes| Lane {
         group: &group,
         paths: &paths,
         status: &status,
+        directory: directory.as_deref(),
         is_for_handshakes,
         waiting: None,
     };
@@ -46,7 +57,8 @@ pub(super) async fn drain(group: Arc<Group>, paths: Arc<Paths>, status: Arc<Stat
 }
 
 struct Lane<'a> {
-    group: &'a Group,
+    group: &'a Arc<Group>,
+    directory: Option<&'a Directory>,
     paths: &'a Paths,
     status: &'a Status,
     is_for_handshakes: bool,
@@ -130,8 +142,9 @@ impl Lane<'_> {
             }
         }
         let Some(next) = next else { return self.report_nothing().await };
-        let (bytes, turn) = (part.bytes(), self.uplink().map(|uplink| uplink.outbound.out_of_turn()));
-        self.send(&self.command(part.into_entries(), is_all)).await?;
+        let (bytes, command) = (part.bytes(), self.judged_command(part.into_entries(), is_all).await?);
+        let turn = self.uplink().map(|uplink| uplink.outbound.out_of_turn());
+        self.send(&command).await?;
         if let Some(turn) = turn {
             turn.answered(bytes);
         }
@@ -182,7 +195,7 @@ impl Lane<'_> {
             }
         };
         let bytes = part.bytes();
-        let command = self.command(part.into_entries(), is_all);
+        let command = self.judged_command(part.into_entries(), is_all).await?;
         match turn {
             Some(turn) if bytes == 0 => turn.unused(),
             None if bytes == 0 => {}
@@ -243,6 +256,32 @@ impl Lane<'_> {
         let is_waiting = now < since + wait;
         self.waiting = Some((if is_waiting { front } else { u64::MAX }, since));
         is_waiting.then_some(since + wait)
+    }
+
+    /// A report whose handshakes say what they change about the membership.
+    async fn judged_command(
+        &self,
+        entries: Vec<BranchEntry>,
+        complete: bool,
+    ) -> Result<wire::Command, GatewayError> {
+        let (reach, mut changes) = (Reach::when(self.paths.is_direct(self.group.shard)), Vec::new());
+        if let Some(directory) = self.directory {
+            for entry in &entries {
+                changes.push(self.group.change_of((directory, reach), entry).await?);
+            }
+        }
+        let mut command = self.command(entries, complete);
+        let mut room = COMMAND_BYTES_MAX.saturating_sub(command.encoded_len());
+        if let Some(command::Command::ReportBranches(report)) = &mut command.command {
+            for (entry, change) in report.entries.iter_mut().zip(changes) {
+                // An accepted entry must reach the log. Without its change, its leaves are judged by their keys.
+                let bytes = change.as_ref().map_or(usize::MAX, |change| change.encoded_len() + FRAMING_BYTES);
+                if let Some(left) = room.checked_sub(bytes) {
+                    (room, entry.facts.get_or_insert_default().membership) = (left, change);
+                }
+            }
+        }
+        Ok(command)
     }
 
     fn command(&self, entries: Vec<BranchEntry>, complete: bool) -> wire::Command {

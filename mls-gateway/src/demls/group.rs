@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use concordat_proto::log::v1::CommitFacts;
 use group_log::{
     Content, EntryId, EntryKind, GroupId, Head, StateId, View,
     fork::{
@@ -21,6 +22,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
 use super::{
     backlog::Backlog,
+    budget::Budget,
     leaving::Usage,
     relay::PeerState,
     states::{LookError, States},
@@ -75,6 +77,7 @@ pub struct Group {
     /// Wakes those who look after the group.
     pub wake: Notify,
     pub(super) states: Arc<Mutex<States>>,
+    pub(super) budget: Arc<Budget>,
     pub(super) core: AsyncMutex<Core>,
     /// Changes whenever the log, the branches or the promise do.
     pub(super) changed: watch::Sender<()>,
@@ -132,6 +135,8 @@ pub(super) struct Core {
     pub promised_at: u64,
     /// No canonical commit that leads beyond this epoch has removed anybody.
     pub last_removal_epoch: u64,
+    /// Number of the newest entry since the start that is no application message.
+    pub handshake_seq: u64,
     /// A site has heard that it was evicted. It goes on accepting, and registers again.
     pub is_evicted: bool,
     pub promise: Promise,
@@ -204,6 +209,7 @@ impl Group {
         keeping: RetentionConfig,
         away: Option<Duration>,
         clock: SharedClock,
+        budget: Arc<Budget>,
     ) -> Result<Self, StoreError> {
         let (mut states, head) = (States::new(rows.clone()), rows.head()?);
         let mut core = Core {
@@ -213,6 +219,7 @@ impl Group {
             promised_at: 0,
             // Not stored, so any commit so far may have been one.
             last_removal_epoch: head.map_or(0, |head| head.epoch),
+            handshake_seq: 0,
             is_evicted: false,
             promise,
             acknowledged: 0,
@@ -248,6 +255,7 @@ impl Group {
             keeps_every_tree: AtomicBool::new(false),
             wake: Notify::new(),
             states: Arc::new(Mutex::new(states)),
+            budget,
             core: AsyncMutex::new(core),
             changed: watch::Sender::new(()),
             mode: watch::Sender::new(Mode::Suspect),
@@ -353,7 +361,9 @@ impl Group {
         for stored in entries.iter().filter(|stored| stored.entry.seq > known) {
             let (entry, dequeued) = self.rows.append(stored)?;
             core.backlog.remove(&self.rows, &dequeued, entry.seq)?;
-            has_states |= entry.item.kind() != EntryKind::Application;
+            if entry.item.kind() != EntryKind::Application {
+                (has_states, core.handshake_seq) = (true, entry.seq);
+            }
             match &entry.item {
                 Item::Mark(Mark::Stable { .. }) => stable_moved = true,
                 Item::Content(Content::Proposal { message }) => {
@@ -374,17 +384,20 @@ impl Group {
         Ok(stable_moved && self.prune_log(core)?)
     }
 
-    /// Takes in entries that retention has deleted.
-    pub(super) async fn append_pruned(&self, entries: &[PrunedEntry]) -> Result<(), StoreError> {
+    /// Takes in entries that retention has deleted, each with its facts as they came.
+    pub(super) async fn append_pruned(
+        &self,
+        entries: &[(PrunedEntry, Option<CommitFacts>)],
+    ) -> Result<(), StoreError> {
         let mut core = self.core.lock().await;
         if core.gone {
             return Ok(());
         }
         let known = self.log_seq()?;
-        for pruned in entries.iter().filter(|pruned| pruned.entry.seq > known) {
-            let dequeued = self.rows.append_pruned(pruned, core.oldest)?;
+        for (pruned, facts) in entries.iter().filter(|(pruned, _)| pruned.entry.seq > known) {
+            let dequeued = self.rows.append_pruned(pruned, facts.as_ref(), core.oldest)?;
             core.backlog.remove(&self.rows, &dequeued, pruned.entry.seq)?;
-            core.oldest = pruned.entry.seq + 1;
+            (core.oldest, core.handshake_seq) = (pruned.entry.seq + 1, pruned.entry.seq);
             if !pruned.entry.facts.removes.is_empty() {
                 core.last_removal_epoch = pruned.entry.epoch + 1;
             }

@@ -14,7 +14,7 @@ use group_log::{
 
 use super::{
     group::{Core, Group},
-    states::Members,
+    states::{Members, States},
     store::StoreError,
 };
 use crate::{limits::LEAF_INDEX_MAX, mls::Membership};
@@ -25,19 +25,35 @@ impl Group {
         if let Some(known) = self.states.lock().known_members(state) {
             return Ok(Some(known));
         }
-        let (group, state) = (Arc::clone(self), *state);
-        let looked = tokio::task::spawn_blocking(move || group.states.lock().members(&state)).await;
-        looked.unwrap_or_else(|error| Err(StoreError::Database(error.to_string())))
+        let state = *state;
+        self.with_states(move |states| states.members(&state)).await
     }
 
-    /// The roles of a state, if it has any.
-    pub(crate) async fn roles(
-        self: &Arc<Self>,
-        state: &StateId,
-    ) -> Result<Option<group_log::roles::Roles>, StoreError> {
-        let (group, state) = (Arc::clone(self), *state);
-        let looked = tokio::task::spawn_blocking(move || group.states.lock().roles(&state)).await;
-        looked.unwrap_or_else(|error| Err(StoreError::Database(error.to_string())))
+    /// Works with the public states, which may have to be rebuilt, on a thread that may block.
+    pub(super) async fn with_states<T: Send + 'static, E: From<StoreError> + Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut States) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, E> {
+        let (id, states, budget) = (self.id.clone(), Arc::clone(&self.states), Arc::clone(&self.budget));
+        let done = tokio::task::spawn_blocking(move || {
+            let mut locked = states.lock();
+            let (result, bytes) = (work(&mut locked), locked.bytes());
+            drop(locked);
+            budget.account(&id, &states, bytes);
+            result
+        });
+        done.await.unwrap_or_else(|error| Err(StoreError::Database(error.to_string()).into()))
+    }
+
+    /// One of the states that the group can go on from and that a client is in. Those of branches come first.
+    pub(crate) async fn end_with(self: &Arc<Self>, client: &ClientId) -> Result<Option<StateId>, StoreError> {
+        let ends = self.ends(&*self.core.lock().await)?;
+        for end in ends {
+            if self.is_in(client, &[end]).await? {
+                return Ok(Some(end));
+            }
+        }
+        Ok(None)
     }
 
     async fn is_in(self: &Arc<Self>, client: &ClientId, states: &[StateId]) -> Result<bool, StoreError> {
@@ -51,8 +67,7 @@ impl Group {
 
     /// A client is in one of the states that the group can go on from here.
     pub async fn is_member(self: &Arc<Self>, client: &ClientId) -> Result<bool, StoreError> {
-        let ends = self.ends(&*self.core.lock().await)?;
-        self.is_in(client, &ends).await
+        Ok(self.end_with(client).await?.is_some())
     }
 
     /// Everybody who is in one of the states that the group can go on from here.
@@ -196,6 +211,11 @@ impl Leaves {
             }
         }
         wanted.is_empty().then_some(self)
+    }
+
+    /// The membership at an index.
+    pub(crate) fn get(&self, index: u32) -> Option<LeafId> {
+        self.0.get(&index).copied()
     }
 
     /// Every membership.

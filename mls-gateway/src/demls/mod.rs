@@ -6,6 +6,7 @@
 
 mod backlog;
 mod branch;
+mod budget;
 mod drain;
 mod group;
 mod leaving;
@@ -19,6 +20,7 @@ mod relay;
 mod reporting;
 mod retention;
 mod sequence;
+mod stamps;
 mod states;
 mod status;
 mod store;

@@ -16,6 +16,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
+    budget::Budget,
     drain,
     group::{Group, RetentionConfig},
     leaving,
@@ -28,6 +29,7 @@ use super::{
     times::Times,
 };
 use crate::{
+    access::Directory,
     cluster::{FollowGuard, FollowedGroup, LogReader},
     error::GatewayError,
     limits::{DEMLS_GROUPS_INVITED_MAX, DEMLS_GROUPS_MAX, KINDS_MAX},
@@ -45,6 +47,9 @@ pub struct Registry {
     away: Option<Duration>,
     clock: SharedClock,
     status: Arc<Status>,
+    /// Absent without access control: then nobody judges, and no stamps are kept.
+    directory: Option<Arc<Directory>>,
+    budget: Arc<Budget>,
     groups: Mutex<HashMap<GroupId, Served>>,
     kinds: Mutex<LruCache<GroupId, pb::GroupKind>>,
     /// Groups that are not simply ordered, or have something that the log lacks.
@@ -65,13 +70,14 @@ struct Served {
 
 impl Registry {
     /// Takes up every group of the storage: whoever was promised something is still served. Blocks while it reads.
-    pub fn start(
+    pub(crate) fn start(
         store: Arc<Store>,
         paths: Arc<Paths>,
         times: Times,
         keeping: RetentionConfig,
         away: Option<Duration>,
         clock: SharedClock,
+        directory: Option<Arc<Directory>>,
     ) -> Result<Arc<Self>, StoreError> {
         let most = const { NonZeroUsize::new(KINDS_MAX).expect("the bound is not zero") };
         let registry = Arc::new_cyclic(|this| Self {
@@ -82,6 +88,8 @@ impl Registry {
             away,
             clock,
             status: Status::new(away),
+            directory,
+            budget: Arc::default(),
             groups: Mutex::default(),
             kinds: Mutex::new(growing_cache(most)),
             unsettled: Mutex::default(),
@@ -290,6 +298,7 @@ impl Registry {
             self.keeping,
             self.away,
             Arc::clone(&self.clock),
+            Arc::clone(&self.budget),
         )?);
         let sink = Sink::new(&group)?;
         let (followed, following) = self.paths.cluster.upstream.group(Arc::clone(&sink) as _);
@@ -304,7 +313,12 @@ impl Registry {
                 self.this.clone(),
             )),
             tokio::spawn(keeping),
-            tokio::spawn(drain::drain(Arc::clone(&group), paths(), Arc::clone(&self.status))),
+            tokio::spawn(drain::drain(
+                Arc::clone(&group),
+                paths(),
+                Arc::clone(&self.status),
+                self.directory.clone(),
+            )),
             tokio::spawn(reporting::attend(
                 Arc::clone(&group),
                 paths(),

@@ -1,6 +1,6 @@
 //! Retention in a gateway's copy of a log: it deletes what the cluster has deleted, and passes over what was deleted before it came.
 
-use concordat_proto::{convert, ordering::v1 as pb};
+use concordat_proto::{convert, log::v1::CommitFacts, ordering::v1 as pb};
 use group_log::fork::{ForkView, PrunedEntry, Recorded};
 use tokio::time::{sleep, timeout};
 
@@ -23,16 +23,18 @@ pub(super) async fn pass_pruned(group: &Group, paths: &Paths) -> Result<bool, Ga
     }
 }
 
-fn pruned_entry(wire: pb::PrunedEntry) -> Result<PrunedEntry, GatewayError> {
+fn pruned_entry(wire: pb::PrunedEntry) -> Result<(PrunedEntry, Option<CommitFacts>), GatewayError> {
+    let facts = wire.entry.as_ref().and_then(|entry| entry.facts.clone());
     let dead = wire.recorded.iter().map(|recorded| match Recorded::decode(recorded) {
         Ok(Recorded::Dead(dead)) => Ok(dead),
         _ => Err(GatewayError::Protocol("a mark names an entry that has not lost")),
     });
-    Ok(PrunedEntry::new(
+    let pruned = PrunedEntry::new(
         convert::log_entry(wire.entry.unwrap_or_default(), Vec::new()).map_err(GatewayError::bad_wire)?,
         convert::entry_id("id", &wire.id).map_err(GatewayError::bad_wire)?,
         dead.collect::<Result<_, _>>()?,
-    ))
+    );
+    Ok((pruned, facts))
 }
 
 /// Deletes from the copy what the cluster deletes. Never returns.

@@ -12,7 +12,7 @@ use group_log::{
     ClientId, Content, EntryId, EntryKind, Record, StateId, View,
     fork::{BranchEntry, CommitFacts, ForkView, Recorded},
     group_info::{lacks_tree, with_tree},
-    roles::Roles,
+    membership::{Evidence, Published},
     roster::{Handshakes, Sender},
 };
 use lru::LruCache;
@@ -22,11 +22,15 @@ use super::{
     store::{GroupRows, StoreError},
 };
 use crate::{
+    access::sets_roles,
     attachments::Basis,
-    limits::{MEMBERS_PER_GROUP_MAX, PROPOSAL_SEARCH_ENTRIES_MAX, REPLAY_COMMITS_MAX, STATES_PER_GROUP_MAX},
+    limits::{
+        MEMBER_BYTES, MEMBERS_PER_GROUP_MAX, PROPOSAL_SEARCH_ENTRIES_MAX, REPLAY_COMMITS_MAX,
+        STATES_PER_GROUP_MAX,
+    },
     mls::{
-        self, Checked, CommitInvalid, Evidence, GroupInfoIn, GroupInfos, MessageIn, MessageKind, Outline,
-        ParseError, Problem, PublicState,
+        Checked, CommitInvalid, GroupInfoIn, GroupInfos, MessageIn, MessageKind, Outline, ParseError,
+        Problem, PublicState, Step, TreeView, without_state,
     },
     wire,
 };
@@ -42,10 +46,10 @@ pub struct Looked {
     pub sender: Sender,
     /// What is known of a handshake; nothing for an application message.
     pub evidence: Option<Evidence>,
-    /// Whether commits are verified in the state that it was made in. Looked up only for a handshake that is not verified itself, or gives the first roles.
+    /// Whether commits are verified in the state that it was made in. Looked up only for a handshake that is not verified itself, or sets roles.
     pub handshakes: Handshakes,
-    /// It comes with a GroupInfo that has the ratchet tree.
-    pub has_tree: bool,
+    /// What its GroupInfo offers.
+    pub published: Published,
     /// For a lean commit: its GroupInfo, and the basis of the state that it was made in.
     pub group_infos: Option<GroupInfos>,
     pub basis: Option<Basis>,
@@ -131,10 +135,23 @@ impl States {
         Ok(Some(members))
     }
 
-    /// The roles of a state, if it has any.
-    pub(crate) fn roles(&mut self, at: &StateId) -> Result<Option<Roles>, StoreError> {
+    /// What the membership rules need of a state, if its tree can be seen. With `only`, no other leaf than that one.
+    pub(crate) fn view(&mut self, at: &StateId, only: Option<u32>) -> Result<Option<TreeView>, StoreError> {
         self.keep_state(at)?;
-        Ok(self.kept.get(at).and_then(PublicState::roles))
+        Ok(self.kept.get(at).map(|state| state.view(only)))
+    }
+
+    /// The memory that it holds of what can be rebuilt, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let members: usize = self.members.iter().map(|(_, members)| members.len()).sum();
+        MEMBER_BYTES * (1 + members)
+            + self.kept.iter().map(|(_, state)| state.estimated_bytes()).sum::<usize>()
+    }
+
+    /// Drops what can be rebuilt.
+    pub(super) fn clear(&mut self) {
+        self.kept.clear();
+        self.members.clear();
     }
 
     /// The whole GroupInfo of a state, if one came with the entry that leads to it.
@@ -158,7 +175,7 @@ impl States {
             sender,
             evidence: None,
             handshakes: Handshakes::Undecided,
-            has_tree: handshake.group_info.is_some_and(|info| info.members.is_some()),
+            published: Published::default(),
             group_infos: None,
             basis: None,
         };
@@ -166,8 +183,13 @@ impl States {
             return Ok(looked);
         }
         let (evidence, checked) = self.examine(handshake)?;
-        if matches!(&evidence, Evidence::Verified(effect) if effect.gives_first_roles()) {
+        if sets_roles(&evidence) {
             looked.handshakes = self.handshakes(&handshake.parent)?;
+        }
+        if let Some(info) = handshake.group_info {
+            let has_roles = sets_roles(&evidence)
+                || self.kept.peek(&handshake.parent).is_some_and(|state| state.roles().is_some());
+            looked.published = info.published(has_roles, true);
         }
         looked.evidence = Some(evidence);
         let after = handshake.id.as_state();
@@ -184,7 +206,7 @@ impl States {
             }
             Some(Checked::Commit(staged)) => {
                 if let Some(infos) = &staged.group_infos {
-                    (looked.has_tree, looked.group_infos) = (true, Some(infos.clone()));
+                    looked.group_infos = Some(infos.clone());
                     looked.basis = self.source(&handshake.parent)?.and_then(|source| source.basis);
                 }
                 if let Some(before) = self.rows.leaves(&handshake.parent)?
@@ -200,7 +222,7 @@ impl States {
     /// Verifies a handshake as far as that can be done.
     fn examine(&mut self, handshake: &Handshake<'_>) -> Result<(Evidence, Option<Checked>), LookError> {
         let Handshake { message, bytes, group_info, welcome, .. } = *handshake;
-        let without_state = || Ok((Evidence::without_state(bytes, group_info), None));
+        let without_state = || Ok((without_state(bytes, group_info), None));
         if message.public.is_none() && Outline::of(bytes).is_none() {
             return without_state();
         }
@@ -292,29 +314,25 @@ impl States {
 
     /// Goes back to the nearest state that is kept or whose GroupInfo shows the tree, and forward from there.
     fn make(&mut self, wanted: &StateId) -> Result<Option<(PublicState, bool)>, StoreError> {
+        // The steps of each epoch, the newest epoch first.
         let (mut at, mut way) = (*wanted, Vec::new());
-        let (mut state, is_new) = loop {
+        let (state, is_new) = loop {
             let Some(source) = self.source(&at)? else { return Ok(None) };
             if let Some(kept) = self.kept.pop(&at) {
                 break (kept, false);
             }
-            if let Some(mut built) = self.build(&source) {
-                self.add_proposals(&mut built, &at, source.seq)?;
-                break (built, way.is_empty());
+            let proposals = self.proposals(&at, source.seq)?;
+            if let Some(built) = PublicState::load(&source.group_info) {
+                way.push(proposals);
+                break (built, at == *wanted);
             }
-            let Some((commit, parent)) = source.commit else { return Ok(None) };
-            if way.len() >= REPLAY_COMMITS_MAX {
+            let Some((commit, parent)) = source.commit.filter(|_| way.len() < REPLAY_COMMITS_MAX) else {
                 return Ok(None);
-            }
-            way.push((commit, at, source.seq));
+            };
+            way.push([vec![Step::Commit(commit)], proposals].concat());
             at = parent;
         };
-        for (commit, reached, seq) in way.into_iter().rev() {
-            let Some(next) = state.after_commit(&commit) else { return Ok(None) };
-            state = next;
-            self.add_proposals(&mut state, &reached, seq)?;
-        }
-        Ok(Some((state, is_new)))
+        Ok(state.replay(way.into_iter().rev().flatten()).map(|state| (state, is_new)))
     }
 
     /// The entry that the states from this one on are built from, if they can be seen: what comes before it is not needed for them.
@@ -322,19 +340,13 @@ impl States {
         let mut at = *state;
         for _ in 0..=REPLAY_COMMITS_MAX {
             let Some(source) = self.source(&at)? else { return Ok(None) };
-            if self.build(&source).is_some() {
+            if PublicState::load(&source.group_info).is_some() {
                 return Ok(source.seq);
             }
             let Some((_, parent)) = source.commit else { return Ok(None) };
             at = parent;
         }
         Ok(None)
-    }
-
-    fn build(&self, source: &Source) -> Option<PublicState> {
-        let info = mls::group_info(&source.group_info).ok()?;
-        // Whoever accepted the entry has held its GroupInfo against the commit.
-        PublicState::build(info).ok().flatten()
     }
 
     fn source(&self, state: &StateId) -> Result<Option<Source>, StoreError> {
@@ -375,38 +387,26 @@ impl States {
         }))
     }
 
-    /// Adds the proposals that were made in a state: a commit may refer to them.
-    fn add_proposals(
-        &self,
-        state: &mut PublicState,
-        at: &StateId,
-        seq: Option<u64>,
-    ) -> Result<(), StoreError> {
-        if let Some(seq) = seq {
-            let ends = self.rows.commit_ending(state.epoch())?.map(|commit| commit.seq);
-            let newest = self.rows.head()?.map_or(0, |head| head.seq);
-            let end = ends.unwrap_or(newest);
-            if end.saturating_sub(seq) > PROPOSAL_SEARCH_ENTRIES_MAX {
-                state.hidden_proposals = true;
-            }
+    /// The proposals that were made in a state: a commit may refer to them. `seq` is the entry that leads to it, if that is canonical.
+    fn proposals(&self, at: &StateId, seq: Option<u64>) -> Result<Vec<Step>, StoreError> {
+        let mut steps = Vec::new();
+        if let Some((seq, begun)) = seq.zip(seq.map(|seq| self.rows.record(seq)).transpose()?.flatten()) {
+            let ends = self.rows.commit_ending(begun.epoch_after)?.map(|commit| commit.seq);
+            let end = ends.unwrap_or(self.rows.head()?.map_or(0, |head| head.seq));
+            steps.extend((end.saturating_sub(seq) > PROPOSAL_SEARCH_ENTRIES_MAX).then_some(Step::Unread));
             for number in (seq + 1..=end).take(PROPOSAL_SEARCH_ENTRIES_MAX as usize) {
                 let Some(record) = self.rows.record(number)? else { break };
-                if record.kind != EntryKind::Proposal || record.state_id != *at {
-                    continue;
-                }
-                let content = self.rows.entry(number)?.and_then(|stored| stored.entry.content);
-                if let Some(Ok(Content::Proposal { message })) = content.map(Content::try_from) {
-                    state.take_in_proposal(&message);
+                if record.kind == EntryKind::Proposal && record.state_id == *at {
+                    steps.extend(self.rows.entry(number)?.and_then(|stored| Step::of(&stored.entry)));
                 }
             }
         }
         for id in self.proposals.get(at).into_iter().flatten() {
             if let Some(Content::Proposal { message }) = self.branch.get(id).map(|entry| &entry.content) {
-                state.take_in_proposal(message);
+                steps.push(Step::Proposal(message.clone()));
             }
         }
-        state.has_all_proposals = true;
-        Ok(())
+        Ok(steps)
     }
 }
 

@@ -8,11 +8,14 @@ use std::{
     },
 };
 
-use concordat_proto::convert::shut_out;
+use concordat_proto::{
+    convert::{refused, shut_out},
+    log::v1::{Reason, Refused},
+};
 use futures::{FutureExt, future::BoxFuture};
 use group_log::{
     ClientId,
-    account::{Digest, Presented, Restriction, digest},
+    account::{Denied, Digest, Presented, Restriction, digest},
     person::person_of,
 };
 use http::HeaderMap;
@@ -21,7 +24,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{Authenticator, Caller, Principal};
-use crate::error::GatewayError;
+use crate::{error::GatewayError, limits::SIGN_IN_WAIT_SECONDS_MAX};
 
 /// The metadata key in which a caller names its device and shows that device's secret.
 pub const DEVICE_KEY: &str = "concordat-device";
@@ -68,7 +71,8 @@ impl Restrictions {
         let _ = self.advanced.subscribe().wait_for(|()| self.last() >= number).await;
     }
 
-    fn of<T>(&self, client: &[u8], look: impl FnOnce(&Restriction) -> T) -> Option<T> {
+    /// Looks at the restriction of this client's person, if there is one.
+    pub(crate) fn of<T>(&self, client: &[u8], look: impl FnOnce(&Restriction) -> T) -> Option<T> {
         let by_person = self.by_person.read();
         if by_person.is_empty() { None } else { by_person.get(&digest(person_of(client))).map(look) }
     }
@@ -76,11 +80,6 @@ impl Restrictions {
     /// Whether a device of this client's person was ever revoked.
     pub(crate) fn applies_to(&self, client: &ClientId) -> bool {
         self.of(client.as_bytes(), |_| ()).is_some()
-    }
-
-    /// Whether a client was revoked or erased.
-    pub(crate) fn is_gone(&self, client: &[u8]) -> bool {
-        self.of(client, |restriction| restriction.is_gone(client)).unwrap_or(false)
     }
 }
 
@@ -105,10 +104,13 @@ impl Principal {
     }
 
     fn check_device(&self) -> Result<(), GatewayError> {
-        let admits = |restriction: &Restriction| restriction.admits(&self.presented());
+        let admits = |restriction: &Restriction| match restriction.admits(&self.presented()) {
+            Err(Denied::OldSignIn) => Err(too_early(self.signed_in_at, restriction.revoked_at())),
+            verdict => verdict.map_err(shut_out),
+        };
         let verdict =
             self.device.as_ref().and_then(|device| device.restrictions.of(self.client.as_bytes(), admits));
-        verdict.unwrap_or(Ok(())).map_err(|denied| GatewayError::Refused(shut_out(denied)))
+        verdict.unwrap_or(Ok(())).map_err(GatewayError::Refused)
     }
 
     /// Completes when this device is shut out.
@@ -125,6 +127,27 @@ impl Principal {
             let _ = changes.changed().await;
         }
     }
+}
+
+/// The refusal of a sign-in that is not later than a revocation. Signing in again is not always enough, so it says what is.
+fn too_early(signed_in_at: u64, revoked_at: u64) -> Refused {
+    let wait = revoked_at.saturating_sub(signed_in_at) + 1;
+    let fresh_login = "asking the identity provider for a fresh login (`max_age=0` or `prompt=login`)";
+    let (advice, fact) = match signed_in_at {
+        0 => (
+            "; this token has no time of sign-in, so ask the operator to have the identity provider set one"
+                .to_owned(),
+            None,
+        ),
+        _ if wait > SIGN_IN_WAIT_SECONDS_MAX => (format!(", {fresh_login}"), None),
+        _ => (
+            format!(
+                ", {fresh_login}. If you just did, the provider dates its tokens back: wait {wait} seconds, then sign in again"
+            ),
+            Some(("wait_seconds", wait.to_string())),
+        ),
+    };
+    refused(Reason::Unauthenticated, format_args!("{}{advice}", Denied::OldSignIn), fact)
 }
 
 /// Makes a device of the person whom another authenticator finds.

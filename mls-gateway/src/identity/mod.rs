@@ -17,6 +17,7 @@ mod key_file;
 mod keys;
 mod oidc;
 mod proof;
+mod purpose;
 mod refresh;
 mod tokens;
 

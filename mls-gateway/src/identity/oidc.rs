@@ -67,7 +67,15 @@ pub fn is_secure_url(url: &str) -> bool {
 
 /// Providers differ in whether they end their issuer with a slash, and so do people who copy it.
 pub(super) fn is_same_issuer(one: &str, other: &str) -> bool {
-    one.trim_end_matches('/') == other.trim_end_matches('/')
+    canonical(one) == canonical(other)
+}
+
+fn canonical(issuer: &str) -> &str {
+    match issuer.trim_end_matches('/') {
+        // Google documents both forms.
+        "accounts.google.com" => "https://accounts.google.com",
+        issuer => issuer,
+    }
 }
 
 /// Asks the task that follows a provider to fetch now.

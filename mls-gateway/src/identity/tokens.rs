@@ -18,6 +18,7 @@ use super::{
     key_file::{self, TokenKeysError},
     keys::KeyRing,
     oidc::{Demand, OidcProvider, is_same_issuer},
+    purpose::Purpose,
 };
 use crate::limits::{TOKEN_BYTES_MAX, TOKEN_CLOCK_SKEW_SECONDS, TOKENS_REMEMBERED};
 
@@ -28,6 +29,9 @@ pub const CLIENT_CLAIM: &str = "sub";
 pub struct TokenKeys {
     audience: String,
     client_claim: String,
+    /// In place of `auth_time` and `iat`.
+    sign_in_claim: Option<String>,
+    takes_id_tokens: bool,
     rings: Vec<Arc<KeyRing>>,
     /// Present if there is an identity provider.
     demand: Option<Arc<Demand>>,
@@ -42,7 +46,7 @@ pub(super) struct Token {
     pub(super) client: ClientId,
     pub(super) expires_at: u64,
     not_before: u64,
-    /// `auth_time`, else `iat`, else 0.
+    /// 0 if the token does not say it.
     pub(super) signed_in_at: u64,
     pub(super) key_withdrawn: CancellationToken,
 }
@@ -68,6 +72,7 @@ struct Header {
     alg: String,
     kid: Option<String>,
     crit: Option<Value>,
+    typ: Option<Value>,
 }
 
 impl TokenKeys {
@@ -77,11 +82,25 @@ impl TokenKeys {
         Self {
             audience: audience.to_owned(),
             client_claim: client_claim.to_owned(),
+            sign_in_claim: None,
+            takes_id_tokens: false,
             rings: Vec::new(),
             demand: None,
             known: Mutex::new(growing_cache(bound)),
             tasks: Vec::new(),
         }
+    }
+
+    /// Reads the time of the sign-in from this claim alone.
+    #[must_use]
+    pub fn with_sign_in_claim(self, claim: Option<String>) -> Self {
+        Self { sign_in_claim: claim, ..self }
+    }
+
+    /// Takes ID tokens, too.
+    #[must_use]
+    pub fn with_id_tokens(self, takes_id_tokens: bool) -> Self {
+        Self { takes_id_tokens, ..self }
     }
 
     /// Adds the keys of a JWKS or PEM file, and looks every `every` whether it has changed. `iss` of their tokens must be `issuer`, if there
@@ -172,6 +191,23 @@ impl TokenKeys {
                 && let Some(key_withdrawn) = ring.verify(algorithm, header.kid.as_deref(), signed, signature)
             {
                 let claims = decode(claims).ok_or_else(|| invalid("its claims are no JSON object"))?;
+                match Purpose::of(header.typ.as_ref().and_then(Value::as_str), &claims) {
+                    Purpose::Access => {}
+                    Purpose::Identity if self.takes_id_tokens => {}
+                    Purpose::Identity => {
+                        return Err(invalid(
+                            "it is an ID token; send an access token, or ask the operator for --token-allow-id-tokens",
+                        ));
+                    }
+                    Purpose::Bound => {
+                        return Err(invalid(
+                            "it is bound to a key (cnf), which this gateway cannot check; send a bearer token",
+                        ));
+                    }
+                    Purpose::Other => {
+                        return Err(invalid("it is a logout, refresh or event token; send an access token"));
+                    }
+                }
                 result = self.read(&claims, ring.issuer.as_deref(), key_withdrawn);
             }
         }
@@ -214,8 +250,10 @@ impl TokenKeys {
                 .map_err(|error| invalid(format!("{claim}: {error}")))?,
             expires_at: seconds("exp", need("exp")?)?,
             not_before: get("nbf").map_or(Ok(0), |nbf| seconds("nbf", nbf))?,
-            signed_in_at: get("auth_time")
-                .or(get("iat"))
+            signed_in_at: self
+                .sign_in_claim
+                .as_deref()
+                .map_or(get("auth_time").or(get("iat")), get)
                 .and_then(Value::as_f64)
                 .map_or(0, |seconds| seconds as u64),
             key_withdrawn,

@@ -363,8 +363,26 @@ impl GroupInfoIn {
 
 /// Reads a GroupInfo.
 pub fn group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
+    let (message, footprint, rest) =
+        decode_first("group_info", bytes, MAX_COMMIT_BYTES, &[4], WIRE_FORMATS[4])?;
+    read_group_info(bytes, message, &footprint, rest)
+}
+
+/// Reads a GroupInfo from a log. Lean commits can grow a tree beyond what one request may hold, and a gateway has held that tree in
+/// memory when it accepted them. If the limits of a request applied here, a member could make every gateway lose the group's state.
+pub(crate) fn stored_group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
+    let mut rest: &[u8] = bytes;
+    let message = MlsMessage::mls_decode(&mut rest).map_err(|error| undecodable("group_info", error))?;
+    read_group_info(bytes, message, &Footprint::new(bytes.len()), rest)
+}
+
+fn read_group_info(
+    bytes: &Bytes,
+    message: MlsMessage,
+    footprint: &Footprint,
+    rest: &[u8],
+) -> Result<GroupInfoIn, ParseError> {
     const WHAT: &str = "group_info";
-    let (message, footprint, rest) = decode_first(WHAT, bytes, MAX_COMMIT_BYTES, &[4], WIRE_FORMATS[4])?;
     let tree_apart = group_log::group_info::split(bytes).1;
     if tree_apart != Some(rest) {
         ends(WHAT, bytes, rest)?;

@@ -12,12 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use concordat_proto::log::v1::{Entry, Reason, content::Content};
+use concordat_proto::log::v1::Reason;
 use group_log::{
     ClientId,
     group_info::with_tree,
     limits::MAX_COMMIT_BYTES,
-    roles::{self, Act, Roles},
+    membership::{self, Act, Effect, Evidence, Extensions, Leaf, Origin, Proposer},
+    roles::Roles,
 };
 use mls_rs::{
     MlsMessage,
@@ -30,7 +31,6 @@ use mls_rs::{
         CommitEffect, CommitMessageDescription, ExportedTree, ProposalMessageDescription, ProposalSender,
         Sender, proposal::Proposal,
     },
-    identity::SigningIdentity,
     mls_rs_codec::MlsSize,
     mls_rules::{ProposalInfo, ProposalSource},
 };
@@ -38,14 +38,14 @@ use mls_rs_crypto_rustcrypto::RustCryptoProvider;
 
 use super::{
     credential::{Credentials, client_in},
-    evidence::{Add, Effect, Evidence, Leaf, Proposed, compare, leaves_by_client},
+    effect::{self, TreeView, leaf, new_leaf, roles_in},
+    evidence::{Proposed, compare},
     footprint::state_bytes,
     key_package::reference_of,
     outline::Outline,
     parse::{GroupInfoIn, MessageKind, ParseError, Problem, message},
-    roles::{Acts, id_of, roles_in},
 };
-use crate::{limits::PATH_BYTES_PER_MEMBER, wire::content};
+use crate::limits::PATH_BYTES_PER_MEMBER;
 
 /// What a proposal of the epoch counts for in the cache beside twice its length, in bytes.
 const PROPOSAL_BYTES: usize = 1024;
@@ -218,82 +218,65 @@ impl PublicState {
         roles_in(&self.group.group_context().extensions)
     }
 
-    /// Nothing if the group has no roles, and gets none.
-    fn under_roles(&self, checked: &Checked) -> Option<(roles::Handshake, Vec<Bytes>)> {
-        let (proposals, sender): (Vec<_>, _) = match checked {
-            Checked::Commit(staged) => {
-                let proposer = |sender| if let Sender::Member(leaf) = sender { Some(leaf) } else { None };
-                (
-                    staged.proposals().iter().map(|of| (&of.proposal, proposer(of.sender))).collect(),
-                    leaf_at(&staged.next, staged.commit.committer),
-                )
-            }
-            Checked::Proposal(of) => match of.sender {
-                ProposalSender::Member(leaf) => {
-                    (vec![(&of.proposal, Some(leaf))], leaf_at(&self.group, leaf))
-                }
-                // Judged when a member commits it.
-                _ => return None,
-            },
-        };
-        let sets_roles = |(proposal, _): &(&Proposal, _)| matches!(proposal, Proposal::GroupContextExtensions(new) if roles_in(new).is_some());
-        if self.roles().is_none() && !proposals.iter().any(sets_roles) {
-            return None;
-        }
-        let staged = if let Checked::Commit(staged) = checked { Some(staged) } else { None };
-        let ends = staged.is_some_and(|staged| staged.successor().is_some());
-        // A key update must not cost as much as the group is large.
-        let members =
-            (ends || !proposals.is_empty()).then(|| self.group.roster().members_iter()).into_iter().flatten();
-        let mut acts = Acts {
-            extensions: &self.group.group_context().extensions,
-            leaves: members.map(|member| (member.index, id_of(&member.signing_identity))).collect(),
-            sender: sender.client.map(|client| client.to_bytes()).unwrap_or_default(),
-            acts: Vec::new(),
-        };
-        proposals.into_iter().for_each(|(proposal, proposer)| acts.push(proposal, proposer));
-        if ends {
-            acts.acts.push((acts.sender.clone(), Act::ReInit));
-        }
-        let removes = staged.map(|staged| staged.membership().removes).unwrap_or_default();
-        let removed =
-            removes.iter().map(|index| acts.leaves.get(index).cloned().unwrap_or_default()).collect();
-        Some((acts.finish(staged.is_some()), removed))
+    /// What the membership rules need. With `only`, no other leaf than that one.
+    pub(crate) fn view(&self, only: Option<u32>) -> TreeView {
+        let leaves =
+            only.map_or_else(|| self.leaves(), |index| [(index, leaf_at(&self.group, index))].into());
+        TreeView { epoch: self.epoch(), leaves, roles: self.roles() }
+    }
+
+    /// Its extensions, as those of a new group.
+    pub(crate) fn extensions(&self) -> Extensions {
+        let all = &self.group.group_context().extensions;
+        effect::extensions(all, all)
     }
 
     /// What a handshake does that was checked here.
     pub(crate) fn effect(&self, checked: &Checked) -> Effect {
-        let (roles, removed) = self
-            .under_roles(checked)
-            .map(|(roles, removed)| (Some(Box::new(roles)), removed))
-            .unwrap_or_default();
-        match checked {
-            Checked::Commit(staged) => {
-                let proposals = staged.proposals().iter();
-                let adds = proposals.filter_map(|of| {
-                    add_of(&of.proposal, matches!(of.source, ProposalSource::ByReference(_)))
-                });
-                let membership = staged.membership();
-                let leaves = (membership.adds > 0 || !membership.removes.is_empty())
-                    .then(|| leaves_by_client(staged.next.roster().member_identities_iter().map(leaf)));
-                Effect {
-                    sender: Some(leaf_at(&staged.next, staged.commit.committer)),
-                    adds: adds.collect(),
-                    leaves,
-                    roles,
-                    removed,
+        let old = &self.group.group_context().extensions;
+        let staged = match checked {
+            Checked::Commit(staged) => staged,
+            Checked::Proposal(of) => {
+                let proposer = if let ProposalSender::Member(leaf) = of.sender { Some(leaf) } else { None };
+                let act = effect::act(&of.proposal, proposer, old);
+                let origin = match (proposer, &of.sender, &act) {
+                    (Some(index), ..) => Origin::Leaf(index),
+                    (_, ProposalSender::NewMember, Some(Act::Add(new))) => Origin::Newcomer(new.clone()),
+                    _ => Origin::External,
+                };
+                let proposals = act.map(|act| membership::Proposal { by: Proposer::Signer, act });
+                return Effect { origin, proposals: proposals.into_iter().collect() };
+            }
+        };
+        let proposal = |of: &ProposalInfo<Proposal>| {
+            let proposer = if let Sender::Member(leaf) = of.sender { Some(leaf) } else { None };
+            let by = match of.source {
+                ProposalSource::ByReference(_) => proposer.map_or(Proposer::Outsider, Proposer::Leaf),
+                _ => Proposer::Signer,
+            };
+            Some(membership::Proposal { by, act: effect::act(&of.proposal, proposer, old)? })
+        };
+        let mut proposals: Vec<_> = staged.proposals().iter().filter_map(proposal).collect();
+        proposals.extend(
+            staged.successor().map(|_| membership::Proposal { by: Proposer::Signer, act: Act::ReInit }),
+        );
+        if proposals.iter().any(|of| matches!(of.act, Act::Add(_))) {
+            // No two leaves have the same signature key.
+            let members = staged.next.roster().members_iter();
+            let places: BTreeMap<Vec<u8>, u32> =
+                members.map(|of| (of.signing_identity.signature_key.to_vec(), of.index)).collect();
+            for of in &mut proposals {
+                if let Act::Add(new) = &mut of.act {
+                    new.index = places.get(&new.key[..]).copied();
                 }
             }
-            Checked::Proposal(proposal) => {
-                let add = add_of(&proposal.proposal, false);
-                let sender = match proposal.sender {
-                    ProposalSender::Member(index) => Some(leaf_at(&self.group, index)),
-                    ProposalSender::NewMember => add.as_ref().map(|add| add.leaf.clone()),
-                    _ => None,
-                };
-                Effect { sender, adds: add.into_iter().collect(), leaves: None, roles, removed }
-            }
         }
+        let index = staged.commit.committer;
+        let origin = match staged.commit.is_external {
+            true => Origin::Newcomer(new_leaf(leaf_at(&staged.next, index), Some(index))),
+            false => Origin::Leaf(index),
+        };
+        Effect { origin, proposals }
     }
 
     /// What can be told of a handshake that was made in this state and cannot be verified.
@@ -301,17 +284,21 @@ impl PublicState {
         let claim = || info.and_then(|info| info.members.clone());
         let Some(outline) = Outline::of(message) else { return Evidence::Private(claim()) };
         let after = info.and_then(|info| Self::build(info.clone()).ok().flatten());
-        if self.roles().is_some() || after.as_ref().is_some_and(|after| after.roles().is_some()) {
-            return Evidence::Plausible(Effect::unverifiable());
-        }
+        let own = |acts: Vec<Act>| Effect {
+            origin: outline.sender.map_or(Origin::External, Origin::Leaf),
+            proposals: acts
+                .into_iter()
+                .map(|act| membership::Proposal { by: Proposer::Signer, act })
+                .collect(),
+        };
         let effect = match kind {
+            _ if self.roles().is_some() || after.as_ref().is_some_and(|after| after.roles().is_some()) => {
+                Some(own(vec![Act::Unknown]))
+            }
             MessageKind::Commit => {
                 after.and_then(|after| compare(&self.leaves(), after.leaves(), &outline, &self.proposed))
             }
-            _ => Some(Effect {
-                sender: outline.sender.map(|index| leaf_at(&self.group, index)),
-                ..Effect::default()
-            }),
+            _ => Some(own(outline.removes.iter().copied().map(Act::Remove).collect())),
         };
         effect.map_or_else(|| Evidence::Unexplained(claim()), Evidence::Plausible)
     }
@@ -356,8 +343,8 @@ impl PublicState {
     /// Takes in an accepted proposal.
     pub fn add_proposal(&mut self, proposal: ProposalMessageDescription) {
         match &proposal.proposal {
-            Proposal::Add(add) => _ = self.proposed.leaves.insert(leaf(add.signing_identity())),
-            Proposal::Update(update) => _ = self.proposed.leaves.insert(leaf(update.signing_identity())),
+            Proposal::Add(add) => self.proposed.add(leaf(add.signing_identity())),
+            Proposal::Update(update) => self.proposed.add(leaf(update.signing_identity())),
             Proposal::Remove(remove) => _ = self.proposed.removals.insert(remove.to_remove()),
             _ => {}
         }
@@ -400,19 +387,6 @@ impl PublicState {
         let public = message(bytes).ok()?.public?;
         let Ok(Received::Commit(commit)) = self.group.process_incoming_message(*public) else { return None };
         self.begin_epoch(&commit.into());
-        Some(self)
-    }
-
-    /// The state after these accepted handshakes, unless it cannot be seen from outside.
-    pub fn replay<'e>(mut self, entries: impl IntoIterator<Item = &'e Entry>) -> Option<Self> {
-        self.has_all_proposals = true;
-        for entry in entries {
-            match content(entry)? {
-                Content::Proposal(proposal) => self.take_in_proposal(&proposal.message),
-                Content::Commit(commit) => self = self.after_commit(&commit.message)?,
-                _ => {}
-            }
-        }
         Some(self)
     }
 }
@@ -482,7 +456,10 @@ impl Staged {
             with_tree(without_tree, &tree).ok_or_else(|| invalid(WHAT, "it has no place for a tree"))?;
         // Or no commit could be a checkpoint any more, not even one that removes members.
         let room = MAX_COMMIT_BYTES.saturating_sub(whole.len()) / PATH_BYTES_PER_MEMBER;
-        if self.membership().adds > 0 && self.next.roster().member_identities_iter().count() > room {
+        let Membership { adds, removes, .. } = self.membership();
+        if (adds > 0 && self.next.roster().member_identities_iter().count() > room)
+            || (room == 0 && removes.is_empty())
+        {
             let problem =
                 Problem::TooMany { parts: "members beside a ratchet tree of this size", limit: room };
             return Err(ParseError::new("the group", problem));
@@ -521,24 +498,10 @@ fn bytes_of(group: &ExternalGroup<Config>) -> usize {
     state_bytes(tree.nodes().len(), members, tree.byte_size() + group.group_context().mls_encoded_len())
 }
 
-fn leaf(identity: &SigningIdentity) -> Leaf {
-    let client = client_in(identity).and_then(|id| ClientId::new(id).ok());
-    Leaf { client, signature_key: Bytes::copy_from_slice(&identity.signature_key) }
-}
-
 /// The leaf with this index. One that is blank belongs to nobody.
 fn leaf_at(group: &ExternalGroup<Config>, index: u32) -> Leaf {
     let member = group.roster().member_with_index(index);
-    member.map_or(Leaf { client: None, signature_key: Bytes::new() }, |member| leaf(&member.signing_identity))
-}
-
-fn add_of(proposal: &Proposal, was_proposed: bool) -> Option<Add> {
-    let Proposal::Add(add) = proposal else { return None };
-    Some(Add {
-        leaf: leaf(add.signing_identity()),
-        reference: reference_of(add.key_package()).ok(),
-        was_proposed,
-    })
+    member.map_or(Leaf::new(None, Bytes::new()), |member| leaf(&member.signing_identity))
 }
 
 fn invalid(what: &'static str, error: impl ToString) -> ParseError {

@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use concordat_proto::log::v1::{self as pb, content::Content};
-use group_log::{GroupId, group_info::lacks_tree};
+use group_log::{
+    GroupId,
+    group_info::{lacks_tree, tree},
+};
 
 use super::{Known, Position, Validator};
 use crate::{
@@ -15,7 +18,7 @@ use crate::{
         BLOCKING_VALIDATION_BYTES, CATCH_UP_ENTRIES_MAX, CATCH_UP_PAGE, LOOK_BACK_BYTES_MAX,
         LOOK_BACK_ENTRIES_MAX,
     },
-    mls::{self, GroupInfoIn, ParseError, PublicState, is_self_remove},
+    mls::{self, GroupInfoIn, ParseError, PublicState, Step, is_self_remove},
     wire::{content, group_info, payload_bytes},
 };
 
@@ -91,7 +94,7 @@ impl Validator {
         let Some(position) = known.position.as_mut().filter(|p| p.state.is_none()) else { return Ok(()) };
         if let Some((epoch, bytes)) = info
             && epoch == position.epoch
-            && let Ok(info) = mls::group_info(&bytes)
+            && let Ok(info) = mls::stored_group_info(&bytes)
         {
             position.state = self.build(info).await?.unwrap_or(None);
             position.fresh = true;
@@ -117,6 +120,7 @@ impl Validator {
                 known.generation += 1;
                 position.epoch = entry.epoch + 1;
                 position.fresh = false;
+                position.has_tree = group_info(entry).is_some_and(|info| tree(info).is_some());
                 (position.basis, position.unread_commit) = (Basis::after(entry), None);
                 position.state = position.state.take().and_then(|state| state.after_commit(&commit.message));
                 if let Some(info) = group_info(entry) {
@@ -138,8 +142,10 @@ impl Validator {
         known.generation += 1;
         known.position = None;
         let (seq, epoch) = (answer.head.seq, answer.head.epoch);
-        let info = mls::group_info(&answer.group_info).ok().filter(|info| info.members.is_some());
+        let info = mls::stored_group_info(&answer.group_info).ok().filter(|info| info.members.is_some());
         let mut basis = answer.basis();
+        let has_tree = answer.group_info_epoch == epoch
+            && (answer.attachments.is_some() || tree(&answer.group_info).is_some());
         let mut state = match (info.filter(|_| answer.group_info_epoch == epoch), &basis) {
             (Some(info), _) => {
                 basis = (answer.group_info_seq > 0).then(|| Basis::checkpoint(answer.group_info_seq));
@@ -152,7 +158,7 @@ impl Validator {
         if !fresh {
             (state, basis) = (self.replay(group_id, seq, linearizable).await?, None);
         }
-        known.position = Some(Position { seq, epoch, state, fresh, basis, unread_commit: None });
+        known.position = Some(Position { seq, epoch, state, has_tree, fresh, basis, unread_commit: None });
         Ok(())
     }
 
@@ -164,7 +170,7 @@ impl Validator {
         linearizable: bool,
     ) -> Result<Option<PublicState>, GatewayError> {
         let with_tree = |entry: &pb::Entry| {
-            mls::group_info(group_info(entry)?).ok().filter(|info| info.members.is_some())
+            mls::stored_group_info(group_info(entry)?).ok().filter(|info| info.members.is_some())
         };
         let has_tree = |entry: &pb::Entry| with_tree(entry).is_some();
         let found = self.look_back(group_id, last, LOOK_BACK_ENTRIES_MAX, linearizable, has_tree).await?;
@@ -172,7 +178,11 @@ impl Validator {
         else {
             return Ok(None);
         };
-        Ok(self.build(info).await?.unwrap_or(None).and_then(|state| state.replay(&handshakes)))
+        Ok(self
+            .build(info)
+            .await?
+            .unwrap_or(None)
+            .and_then(|state| state.replay(handshakes.iter().filter_map(Step::of))))
     }
 
     /// Adds the proposals of the current epoch that were accepted before the state was built.
@@ -182,20 +192,13 @@ impl Validator {
         group_id: &GroupId,
     ) -> Result<(), GatewayError> {
         let Some(position) = known.position.as_mut() else { return Ok(()) };
-        let Some(state) = position.state.as_mut().filter(|s| !s.has_all_proposals) else { return Ok(()) };
-        if let Some((_, entries)) =
-            self.look_back(group_id, position.seq, LOOK_BACK_ENTRIES_MAX, true, is_commit).await?
-        {
-            for entry in &entries {
-                if let Some(Content::Proposal(proposal)) = content(entry) {
-                    state.take_in_proposal(&proposal.message);
-                }
-            }
-            state.has_all_proposals = true;
-        } else {
-            // Too far back to look: what a commit refers to may be there.
-            state.hidden_proposals = true;
+        if position.state.as_ref().is_none_or(|state| state.has_all_proposals) {
+            return Ok(());
         }
+        let found = self.look_back(group_id, position.seq, LOOK_BACK_ENTRIES_MAX, true, is_commit).await?;
+        let steps =
+            found.map_or(vec![Step::Unread], |(_, later)| later.iter().filter_map(Step::of).collect());
+        position.state = position.state.take().and_then(|state| state.replay(steps));
         Ok(())
     }
 
@@ -205,15 +208,28 @@ impl Validator {
         group_id: &GroupId,
         head: &pb::Head,
     ) -> Result<Vec<Bytes>, GatewayError> {
-        let waiting = self.look_back(group_id, head.seq, CATCH_UP_PAGE.into(), true, is_commit).await?;
-        let proposals =
-            waiting.into_iter().flat_map(|(_, later)| later).filter_map(|entry| match content(&entry) {
-                Some(Content::Proposal(proposal)) if is_self_remove(&proposal.message) => {
-                    Some(proposal.message.clone())
+        let mut proposals = Vec::new();
+        let (mut end, mut step) = (head.seq, 4);
+        // One short page after the other, back to the commit that began the epoch.
+        while end > 0 && head.seq - end < CATCH_UP_PAGE.into() {
+            let start = end.saturating_sub(step);
+            let page = self.log.short_proposals(group_id, start, (end - start) as u32).await?;
+            for entry in page.iter().rev().filter(|entry| entry.seq <= end) {
+                match content(entry) {
+                    Some(Content::Proposal(of))
+                        if entry.epoch == head.epoch && is_self_remove(&of.message) =>
+                    {
+                        proposals.insert(0, of.message.clone());
+                    }
+                    Some(Content::Create(_) | Content::Commit(_) | Content::Voided(_)) => {
+                        return Ok(proposals);
+                    }
+                    _ => {}
                 }
-                _ => None,
-            });
-        Ok(proposals.collect())
+            }
+            (end, step) = (start, step * 4);
+        }
+        Ok(proposals)
     }
 
     /// Going back from the entry `last`: the first commit that `is_wanted`, or else the create, and the handshakes after it. Nothing if

@@ -149,7 +149,7 @@ fn members_in(info: &Bytes) -> Result<Option<BTreeSet<ClientId>>, GatewayError> 
     if info.is_empty() {
         return Ok(None);
     }
-    mls::group_info(info).map(|info| info.members).map_err(|error| {
+    mls::stored_group_info(info).map(|info| info.members).map_err(|error| {
         GatewayError::denied(format!(
             "who is in the group cannot be told from its newest GroupInfo ({error}): ask a member to commit with another"
         ))

@@ -18,7 +18,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::log::v1 as pb;
-use group_log::{GroupId, roles::Roles};
+use group_log::{GroupId, membership::Evidence};
 use tokio::time::timeout;
 
 pub(crate) use self::cache::Cache;
@@ -28,7 +28,10 @@ use crate::{
     error::GatewayError,
     limits::{MERGE_TIMEOUT, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX, REBUILT_TREES_BYTES_MAX},
     metrics::{self, Validation},
-    mls::{Checked, Evidence, GroupInfoIn, GroupInfos, MessageIn, Outline, PublicState},
+    mls::{
+        Checked, GroupInfoIn, GroupInfos, MessageIn, Outline, PublicState, TreeView, only_concerns,
+        without_state,
+    },
 };
 
 /// A handshake to validate, and what came with it.
@@ -51,6 +54,19 @@ pub(crate) struct Validated {
     pub evidence: Option<Evidence>,
     /// If it was verified.
     pub ticket: Option<Ticket>,
+    /// The state that it was made in.
+    pub tree: Seen,
+}
+
+/// What is seen of a group's ratchet tree.
+#[derive(Clone, Default)]
+pub(crate) enum Seen {
+    Tree(TreeView),
+    /// The last commit came without one.
+    #[default]
+    Hidden,
+    /// The last commit came with one, and no state could be built from it.
+    Lost,
 }
 
 /// What was verified, to be handed back when the cluster has accepted it. Dropped otherwise.
@@ -112,6 +128,8 @@ struct Position {
     epoch: u64,
     /// Absent if the state cannot be followed from the outside.
     state: Option<PublicState>,
+    /// The entry that began the epoch came with a ratchet tree, or is lean. Matters only while there is no state.
+    has_tree: bool,
     /// The state was built from the GroupInfo of this epoch, or from its basis, and has followed no commit since.
     fresh: bool,
     /// Where its ratchet tree can be rebuilt from.
@@ -119,6 +137,16 @@ struct Position {
     /// The commit that led here, while `basis` is still to be read from its entry. That this gateway has submitted it with a tree says
     /// nothing: the same commit may have been accepted before, without one.
     unread_commit: Option<u64>,
+}
+
+impl Position {
+    fn seen(&self, only: Option<u32>) -> Seen {
+        match &self.state {
+            Some(state) => Seen::Tree(state.view(only)),
+            None if self.has_tree => Seen::Lost,
+            None => Seen::Hidden,
+        }
+    }
 }
 
 /// What has been done already for a handshake that does not validate.
@@ -191,21 +219,29 @@ impl Validator {
             let state = match &position.state {
                 Some(state) if state.has_ended => return Ok((Validated::default(), Validation::Unchecked)),
                 Some(state) => state,
-                None => return Ok(unverified(None, handshake)),
+                None if position.has_tree && effort != Effort::Rebuilt => {
+                    self.rebuild(known, group_id, true).await?;
+                    self.complete_proposals(known, group_id).await?;
+                    effort = Effort::Rebuilt;
+                    continue;
+                }
+                None => return Ok(unverified(Some(position), handshake)),
             };
             let checked = public.as_deref().map(|message| {
                 state.verify::<GatewayError>(*kind, message.clone(), handshake.group_info, handshake.welcome)
             });
             let error = match checked.transpose() {
                 Ok(Some(checked)) => {
-                    let evidence = Some(Evidence::Verified(state.effect(&checked)));
+                    let effect = state.effect(&checked);
+                    let (tree, evidence) =
+                        (position.seen(only_concerns(&effect)), Some(Evidence::Verified(effect)));
                     let (epoch, generation) = (*epoch, known.generation);
                     let mut ticket =
                         Ticket { group_id: group_id.clone(), epoch, generation, checked, basis: None };
                     if ticket.lean().is_some() {
                         ticket.basis = self.basis(known, group_id).await?;
                     }
-                    return Ok((Validated { evidence, ticket: Some(ticket) }, Validation::Passed));
+                    return Ok((Validated { evidence, ticket: Some(ticket), tree }, Validation::Passed));
                 }
                 Ok(None) => None,
                 Err(GatewayError::CommitInvalid(error)) if error.lacks_proposal && state.hidden_proposals => {
@@ -219,7 +255,7 @@ impl Validator {
                     self.complete_proposals(known, group_id).await?;
                     Effort::CaughtUp
                 }
-                (_, None) => return Ok(unverified(Some(state), handshake)),
+                (_, None) => return Ok(unverified(Some(position), handshake)),
                 (Effort::CaughtUp, Some(_)) if !position.fresh => {
                     metrics::validation_rebuild();
                     let followed = known.position.take();
@@ -272,17 +308,23 @@ impl Validator {
         }
     }
 
-    /// The roles of a group as it is now, if it has any.
-    pub(crate) async fn roles(&self, group_id: &GroupId) -> Result<Option<Roles>, GatewayError> {
+    /// The tree of a group as it is now.
+    pub(crate) async fn tree(&self, group_id: &GroupId) -> Result<Seen, GatewayError> {
         let slot = self.cache.slot(group_id);
         let mut known = slot.lock().await;
         self.catch_up(&mut known, group_id, true).await?;
+        if known.position.as_ref().is_some_and(|position| position.state.is_none() && position.has_tree) {
+            self.rebuild(&mut known, group_id, true).await?;
+        }
         self.settle(group_id, &known);
-        Ok(known.position.as_ref().and_then(|position| position.state.as_ref()?.roles()))
+        Ok(known.position.as_ref().map(|position| position.seen(None)).unwrap_or_default())
     }
 
-    /// Validates the GroupInfo that a group begins with, if it shows a ratchet tree. The state is for [`Validator::created`].
-    pub(crate) async fn check_create(&self, info: GroupInfoIn) -> Result<Option<PublicState>, GatewayError> {
+    /// Validates a GroupInfo by itself, if it shows a ratchet tree. The state is for [`Validator::created`].
+    pub(crate) async fn check_group_info(
+        &self,
+        info: GroupInfoIn,
+    ) -> Result<Option<PublicState>, GatewayError> {
         Ok(self.build(info).await??)
     }
 
@@ -300,18 +342,26 @@ impl Validator {
         // The same create again, long after: what is known is newer.
         if known.position.is_none() && accepted.epoch == state.epoch() {
             let (seq, epoch, basis) = (accepted.seq, accepted.epoch, Some(Basis::checkpoint(accepted.seq)));
-            known.position =
-                Some(Position { seq, epoch, state: Some(state), fresh: true, basis, unread_commit: None });
+            known.position = Some(Position {
+                seq,
+                epoch,
+                state: Some(state),
+                has_tree: true,
+                fresh: true,
+                basis,
+                unread_commit: None,
+            });
             known.generation += 1;
             self.settle(group_id, &known);
         }
     }
 }
 
-fn unverified(state: Option<&PublicState>, handshake: &Handshake<'_>) -> (Validated, Validation) {
-    let evidence = match state {
+fn unverified(position: Option<&Position>, handshake: &Handshake<'_>) -> (Validated, Validation) {
+    let evidence = match position.and_then(|position| position.state.as_ref()) {
         Some(state) => state.examine(handshake.message.kind, handshake.bytes, handshake.group_info),
-        None => Evidence::without_state(handshake.bytes, handshake.group_info),
+        None => without_state(handshake.bytes, handshake.group_info),
     };
-    (Validated { evidence: Some(evidence), ticket: None }, Validation::Unchecked)
+    let tree = position.map(|position| position.seen(None)).unwrap_or_default();
+    (Validated { evidence: Some(evidence), ticket: None, tree }, Validation::Unchecked)
 }

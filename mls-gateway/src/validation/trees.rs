@@ -14,7 +14,7 @@ use crate::{
     cluster::HeadAnswer,
     error::GatewayError,
     limits::{BASIS_READS_AT_ONCE, CHECKPOINT_COMMITS_MAX, REBUILT_TREES_PER_GROUP_MAX},
-    mls::{self, PublicState},
+    mls::{PublicState, Step},
     wire,
 };
 
@@ -116,8 +116,8 @@ impl Validator {
         let rebuild = move || {
             let entries: Vec<Entry> = entries.into_iter().collect::<Option<_>>()?;
             let (checkpoint, commits) = entries.split_first()?;
-            let info = mls::group_info(wire::group_info(checkpoint)?).ok()?;
-            let mut state = PublicState::build(info).ok()??.replay(commits)?;
+            let mut state = PublicState::load(wire::group_info(checkpoint)?)?
+                .replay(commits.iter().filter_map(Step::of))?;
             state.has_all_proposals = false;
             Some(state)
         };

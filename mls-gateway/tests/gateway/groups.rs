@@ -12,8 +12,8 @@ use concordat_proto::{
 use tonic::{Code, transport::Endpoint};
 
 use crate::support::{
-    Events, accepted, assert_refused, client, create_request, gateway, member::Member, pair,
-    real::RealCluster, soon, submit, superseded, until,
+    Events, RealCluster, accepted, assert_refused, client, create_request, gateway, member::Member, pair,
+    soon, submit, superseded, until,
 };
 
 const GROUP: &[u8] = b"group";
@@ -143,7 +143,8 @@ async fn without_a_majority_nothing_is_ordered_and_what_was_is_still_read() {
 async fn leader(address: &str, group: &'static [u8]) -> String {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     let mut node = OrderingClient::new(endpoint.connect().await.unwrap());
-    let locate = LocateRequest { group_id: Bytes::from_static(group), linearizable: true };
+    let locate =
+        LocateRequest { group_id: Bytes::from_static(group), linearizable: true, ..Default::default() };
     let shard = node.locate(locate).await.unwrap().into_inner().shard;
     let mut states = node.watch_quorum(WatchQuorumRequest::default()).await.unwrap().into_inner();
     loop {

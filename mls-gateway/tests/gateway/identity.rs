@@ -14,7 +14,7 @@ use ordering_service::dev::{DevCluster, scratch};
 use service_kit::{net::tcp_network, rng::Randomness};
 use tonic::{Code, Request};
 
-use crate::support::{client, create_request, http_get, member::Member, parts, soon, until};
+use crate::support::{GatewayBuilder, client, create_request, http_get, member::Member, soon, until};
 
 /// A cluster of one node.
 async fn cluster() -> DevCluster {
@@ -28,11 +28,12 @@ fn id(cluster: &DevCluster) -> String {
 async fn start(clusters: &[&DevCluster], data_dir: &Path, cluster_id: Option<String>) -> Gateway {
     until("the storage is closed", async || Store::open(data_dir, &Randomness::from_os()).is_ok()).await;
     let ordering: Vec<_> = clusters.iter().flat_map(|cluster| cluster.api_addresses()).collect();
-    let mut parts = parts(&ordering).await;
+    let mut gateway = GatewayBuilder::new(&ordering).await;
+    let parts = &mut gateway.parts;
     parts.admin = Some(tcp_network().listen("127.0.0.1:0".into()).await.unwrap());
     parts.demls = Some(DemlsParts::new(data_dir.to_owned()));
     parts.cluster_id = cluster_id;
-    Gateway::start(parts).unwrap()
+    gateway.spawn()
 }
 
 async fn until_not_ready(gateway: &Gateway, reason: &str) {
@@ -51,7 +52,11 @@ async fn create(gateway: &Gateway, group: &[u8]) {
 /// Asks the cluster's node directly, in the name of the cluster `meant`.
 async fn has_group(cluster: &DevCluster, meant: &str, group: &[u8]) -> Result<bool, Code> {
     let mut node = OrderingClient::connect(format!("http://{}", cluster.api_addresses()[0])).await.unwrap();
-    let mut request = Request::new(LocateRequest { group_id: group.to_vec().into(), linearizable: true });
+    let mut request = Request::new(LocateRequest {
+        group_id: group.to_vec().into(),
+        linearizable: true,
+        ..Default::default()
+    });
     request.metadata_mut().insert("concordat-cluster", meant.parse().unwrap());
     node.locate(request).await.map(|answer| answer.into_inner().found).map_err(|status| status.code())
 }

@@ -12,7 +12,7 @@ use mls_gateway::mls::key_package;
 use service_kit::clock::SystemClock;
 use tonic::Code;
 
-use crate::support::{assert_refused, client, gateway, member::Member, real::RealCluster, until};
+use crate::support::{RealCluster, assert_refused, client, gateway, member::Member, until};
 
 fn claim(client_id: &'static [u8], claim_id: &'static [u8]) -> ClaimKeyPackageRequest {
     ClaimKeyPackageRequest {

@@ -22,8 +22,8 @@ use tonic::{Code, Status, Streaming};
 
 use crate::{
     support::{
-        Client, TIMEOUT, accepted, assert_refused, channel_to, client, create_request, credentials::by,
-        fake::FakeCluster, gateway, member::Member, pair, real::RealCluster, soon, submit, until,
+        Client, RealCluster, TIMEOUT, accepted, assert_refused, channel_to, client, create_request,
+        credentials::by, fake::FakeCluster, gateway, member::Member, pair, soon, submit, until,
     },
     welcomes::invite,
 };

@@ -13,11 +13,9 @@ use concordat_proto::{
 use tonic::{Code, Status};
 
 use crate::support::{
-    Client, Events, accepted, assert_refused, client, create_request, gateway, gateway_with,
+    Client, Events, RealCluster, accepted, assert_refused, client, create_request, gateway, gateway_with,
     member::{Member, tampered},
-    outcome,
-    real::RealCluster,
-    soon, submit, until,
+    outcome, soon, submit, until,
 };
 
 const GROUP: &[u8] = b"group";

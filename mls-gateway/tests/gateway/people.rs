@@ -5,130 +5,27 @@ use std::{fs, path::Path, time::Duration};
 use bytes::Bytes;
 use concordat_proto::{
     convert::REVOKED,
-    gateway::v1::{
-        self as pb, gateway_client::GatewayClient, people_client::PeopleClient, watch_inbox_response::Event,
-    },
+    gateway::v1::{self as pb, watch_inbox_response::Event},
     log::v1::GroupKind,
     ordering::v1::{self as ordering, admin_client::AdminClient},
 };
-use group_log::{account::MAX_DEVICES, person::split};
-use mls_gateway::{
-    demls::Store,
-    identity::DEVICE_KEY,
-    server::{DemlsParts, Gateway},
-};
+use group_log::account::MAX_DEVICES;
+use mls_gateway::{demls::Store, server::DemlsParts};
 use ordering_service::{
     dev::{DevCluster, scratch},
     server::Seams,
 };
 use service_kit::rng::Randomness;
-use tonic::{
-    Code, Request, Status, Streaming,
-    metadata::AsciiMetadataValue,
-    service::{Interceptor, interceptor::InterceptedService},
-    transport::Channel,
-};
+use tonic::{Code, Status, Streaming};
 
 use crate::support::{
-    accepted, assert_refused, channel, create_request, credentials::bearer, gateway, gateway_with,
-    member::Member, outcome, real::RealCluster, soon, until,
+    RealCluster, accepted, assert_refused, create_request,
+    credentials::bearer,
+    device::{Device, GROUP},
+    gateway, gateway_with,
+    member::Member,
+    outcome, soon, until,
 };
-
-const GROUP: Bytes = Bytes::from_static(b"group");
-
-/// What a device shows with each call.
-#[derive(Clone)]
-struct Device {
-    id: &'static str,
-    token: AsciiMetadataValue,
-    secret: String,
-}
-
-impl Interceptor for Device {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().insert("authorization", self.token.clone());
-        if let (_, Some(name)) = split(self.id.as_bytes()) {
-            request.metadata_mut().insert(DEVICE_KEY, format!("{name}:{}", self.secret).parse().unwrap());
-        }
-        Ok(request)
-    }
-}
-
-impl Device {
-    /// Its person signs in now.
-    fn new(id: &'static str) -> Self {
-        let person = str::from_utf8(split(id.as_bytes()).0).unwrap();
-        Self { id, token: bearer(person), secret: format!("{id:x>64}") }
-    }
-
-    fn calls(&self, gateway: &Gateway) -> GatewayClient<InterceptedService<Channel, Self>> {
-        GatewayClient::with_interceptor(channel(gateway), self.clone())
-    }
-
-    fn people(&self, gateway: &Gateway) -> PeopleClient<InterceptedService<Channel, Self>> {
-        PeopleClient::with_interceptor(channel(gateway), self.clone())
-    }
-
-    async fn upload(&self, gateway: &Gateway, key_packages: Vec<Bytes>) -> Result<(), Status> {
-        let request = pb::UploadKeyPackagesRequest { key_packages, replace: false };
-        once_known(async || self.calls(gateway).upload_key_packages(request.clone()).await).await.map(drop)
-    }
-
-    /// Publishes a KeyPackage of last resort, which lists it among its person's devices.
-    async fn register(&self, gateway: &Gateway) -> Member {
-        let member = Member::new(self.id);
-        self.upload(gateway, vec![member.key_package(true)]).await.unwrap();
-        member
-    }
-
-    async fn listed(&self, gateway: &Gateway) -> Result<Vec<Bytes>, Status> {
-        let account = self.people(gateway).get_account(pb::GetAccountRequest {}).await?.into_inner();
-        Ok(account.devices.into_iter().map(|device| device.client_id).collect())
-    }
-
-    async fn claim(&self, gateway: &Gateway, owner: &'static str) -> Result<Bytes, Status> {
-        let request = pb::ClaimKeyPackageRequest { client_id: owner.into(), claim_id: Bytes::new() };
-        let claimed = self.calls(gateway).claim_key_package(request).await?.into_inner();
-        Ok(claimed.key_package.unwrap().key_package)
-    }
-
-    async fn revoke(&self, gateway: &Gateway, other: &Device) {
-        let request = pb::RevokeDeviceRequest { client_id: other.id.into() };
-        self.people(gateway).revoke_device(request).await.unwrap();
-    }
-
-    async fn block(&self, gateway: &Gateway, person: &'static str, is_blocked: bool) {
-        let request = pb::SetBlockedRequest { person: person.into(), is_blocked };
-        self.people(gateway).set_blocked(request).await.unwrap();
-    }
-
-    async fn watch(&self, gateway: &Gateway) -> Streaming<pb::WatchInboxResponse> {
-        self.people(gateway).watch_inbox(pb::WatchInboxRequest::default()).await.unwrap().into_inner()
-    }
-
-    /// A subscription that has delivered everything so far.
-    async fn follow(&self, gateway: &Gateway) -> Streaming<pb::SubscribeResponse> {
-        let request = pb::SubscribeRequest { group_id: GROUP, ..Default::default() };
-        let mut events = self.calls(gateway).subscribe(request).await.unwrap().into_inner();
-        loop {
-            let event = soon("an event", events.message()).await.unwrap().unwrap().event;
-            if let Some(pb::subscribe_response::Event::CaughtUp(_)) = event {
-                return events;
-            }
-        }
-    }
-}
-
-/// Nodes that have just met do not know yet what the others know.
-async fn once_known<T>(call: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
-    let mut answer = None;
-    until(
-        "the newer rules",
-        async || !matches!(answer.insert(call().await), Err(status) if status.code() == Code::Unimplemented),
-    )
-    .await;
-    answer.unwrap()
-}
 
 async fn end_of<T>(mut events: Streaming<T>) -> Status {
     loop {
@@ -190,12 +87,15 @@ async fn a_revoked_device_is_shut_out_at_every_gateway_and_its_groups_are_told()
     let claim = bob.claim(&west, phone.id).await.unwrap_err();
     assert_refused(&claim, Code::ResourceExhausted, "KEY_PACKAGES_EXHAUSTED");
     assert_eq!(signal(&mut bobs).await, Event::MemberGone(GROUP));
-    let gone = bob.people(&west).list_gone_members(pb::ListGoneMembersRequest { group_id: GROUP }).await;
+    let gone = bob
+        .people(&west)
+        .list_gone_members(pb::ListGoneMembersRequest { group_id: GROUP, ..Default::default() })
+        .await;
     assert_eq!(gone.unwrap().into_inner().client_ids, [phone.id]);
 
     // The other device's stream goes on, and hears what is sent at another gateway.
     let _follows = laptop.follow(&east).await;
-    let typing = pb::SendTransientRequest { group_id: GROUP, message: "typing".into() };
+    let typing = pb::SendTransientRequest { group_id: GROUP, message: "typing".into(), ..Default::default() };
     bob.people(&west).send_transient(typing).await.unwrap();
     let heard = loop {
         if let Event::Transient(transient) = signal(&mut laptops).await {

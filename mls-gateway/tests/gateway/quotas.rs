@@ -16,8 +16,8 @@ use service_kit::{clock::ManualClock, status::decode};
 use tonic::{Code, Status};
 
 use crate::support::{
-    Client, accepted, assert_refused, client, create_request, fake::FakeCluster, gateway, gateway_with,
-    member::Member, pair, real::RealCluster, soon, submit, until,
+    Client, RealCluster, accepted, assert_refused, client, create_request, fake::FakeCluster, gateway,
+    gateway_with, member::Member, pair, soon, submit, until,
 };
 
 /// Of one length, so that where one does not fit no other does.

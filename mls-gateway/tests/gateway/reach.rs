@@ -6,7 +6,7 @@ use mls_gateway::limits::SUBMIT_DEADLINE;
 use service_kit::cut::CutNetwork;
 
 use crate::support::{
-    accepted, client, create_request, gateway_with, member::Member, real::RealCluster, submit, until,
+    RealCluster, accepted, client, create_request, gateway_with, member::Member, submit, until,
 };
 
 const GROUP: &[u8] = b"group";

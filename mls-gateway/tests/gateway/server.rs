@@ -6,7 +6,7 @@ use futures::future::join_all;
 use group_log::ChainHash;
 use mls_gateway::{
     quota::Rate,
-    server::{Gateway, Parts, StartError},
+    server::{Gateway, StartError},
 };
 use service_kit::{net::tcp_network, status::reason};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,15 +20,15 @@ use tonic_reflection::pb::v1::{
 };
 
 use crate::support::{
-    Events, accepted, assert_refused, channel, client, create_request, fake::FakeCluster, gateway_with,
-    member::Member, parts, soon, submit,
+    Events, GatewayBuilder, accepted, assert_refused, channel, client, create_request, fake::FakeCluster,
+    gateway_with, member::Member, soon, submit,
 };
 
 const GROUP: &[u8] = b"group";
 
 async fn gateway_with_admin(ordering: Vec<String>) -> Gateway {
     let admin = Some(tcp_network().listen("127.0.0.1:0".into()).await.unwrap());
-    Gateway::start(Parts { admin, ..parts(&ordering).await }).unwrap()
+    GatewayBuilder::new(&ordering).await.with(|parts| parts.admin = admin).spawn()
 }
 
 async fn get(gateway: &Gateway, path: &str) -> String {
@@ -160,7 +160,7 @@ async fn a_burst_of_small_requests_on_a_new_connection_is_answered() {
 
 #[tokio::test]
 async fn a_gateway_without_ordering_nodes_does_not_start() {
-    let error = Gateway::start(parts(&[]).await).err();
+    let error = Gateway::start(GatewayBuilder::new(&[]).await.parts).err();
     assert!(matches!(error, Some(StartError::NoOrderingNode)));
 }
 

@@ -22,8 +22,8 @@ use mls_rs_crypto_rustcrypto::RustCryptoProvider;
 use tonic::Code;
 
 use crate::support::{
-    Client, Events, accepted, assert_refused, client, create_request, gateway, member::Member, outcome,
-    real::RealCluster, soon, submit, superseded,
+    Client, Events, RealCluster, accepted, assert_refused, client, create_request, gateway, member::Member,
+    outcome, soon, submit, superseded,
 };
 
 const GROUP: &[u8] = b"the first";

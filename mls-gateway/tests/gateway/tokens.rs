@@ -63,7 +63,7 @@ impl Signer {
         self.token_with(json!({ "alg": self.1 }), claims)
     }
 
-    fn token_with(&self, header: Value, claims: Value) -> String {
+    pub fn token_with(&self, header: Value, claims: Value) -> String {
         let mut all = json!({ "sub": "ann", "aud": ["account", "concordat"], "exp": NOW + 60 });
         all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
         let signed = [header, all].map(|part| BASE64.encode(part.to_string())).join(".");

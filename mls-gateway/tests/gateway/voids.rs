@@ -10,11 +10,9 @@ use concordat_proto::{
 use tonic::{Code, Status};
 
 use crate::support::{
-    Client, Events, accepted, assert_refused, client, create_request, gateway,
+    Client, Events, RealCluster, accepted, assert_refused, client, create_request, gateway,
     member::{Member, tampered},
-    outcome,
-    real::RealCluster,
-    submit,
+    outcome, submit,
 };
 
 const GROUP: &[u8] = b"group";

@@ -18,8 +18,8 @@ use prost::Message;
 use tonic::{Code, Streaming, transport::Endpoint};
 
 use crate::support::{
-    Client, accepted, assert_refused, client, create_request, gateway, gateway_with, member::Member,
-    push::PushService, real::RealCluster, soon, submit, until,
+    Client, RealCluster, accepted, assert_refused, client, create_request, gateway, gateway_with,
+    member::Member, push::PushService, soon, submit, until,
 };
 
 const GROUP: &[u8] = b"the group of ann, bob and carol";

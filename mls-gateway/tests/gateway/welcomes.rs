@@ -8,8 +8,8 @@ use concordat_proto::{
 use tonic::Code;
 
 use crate::support::{
-    Client, accepted, assert_refused, client, create_request, gateway, member::Member, real::RealCluster,
-    soon, submit,
+    Client, RealCluster, accepted, assert_refused, client, create_request, gateway, member::Member, soon,
+    submit,
 };
 
 pub async fn invite(calls: &mut Client, group: &[u8], guest: &Member) {

@@ -6,10 +6,11 @@ use concordat_proto::{
     convert,
     log::v1::{Device, Refused},
     ordering::v1::{
-        ReadAccountsRequest, ReadAccountsResponse, ReadRestrictionsRequest, ReadRestrictionsResponse, Signal,
+        ReadAccountsRequest, ReadAccountsResponse, ReadRecordsRequest, ReadRecordsResponse,
+        ReadRestrictionsRequest, ReadRestrictionsResponse, Signal,
     },
 };
-use group_log::{ClientId, limits::MAX_TRANSIENT_BYTES};
+use group_log::{ClientId, account_records::MAX_KEY_BYTES, limits::MAX_TRANSIENT_BYTES};
 use tokio::time::timeout;
 
 use super::{find::check_group_id, read::directory};
@@ -54,6 +55,21 @@ pub(super) async fn read(
     .await
 }
 
+/// The records of a person's account.
+pub(super) async fn records(
+    node: &Arc<Node>,
+    request: ReadRecordsRequest,
+) -> Result<ReadRecordsResponse, ApiError> {
+    let client = convert::client_id("client_id", request.client_id).map_err(|error| Refused::from(&error))?;
+    if request.key_prefix.len() > MAX_KEY_BYTES {
+        return Err(too_large("key_prefix", MAX_KEY_BYTES, request.key_prefix.len()).into());
+    }
+    let directory = directory(node, true).await?;
+    let read =
+        move || Ok(directory.reader().account_records(client.person().as_bytes(), &request.key_prefix)?);
+    Ok(ReadRecordsResponse { records: blocking(read).await? })
+}
+
 /// The next restrictions.
 pub(super) async fn restrictions(
     node: &Arc<Node>,
@@ -62,7 +78,13 @@ pub(super) async fn restrictions(
     let (mut changes, directory) = (node.hub.restrictions(), directory(node, false).await?);
     let read = || {
         let directory = directory.clone();
-        blocking(move || Ok(directory.reader().restrictions(request.after, limits::RESTRICTIONS_AT_ONCE)?))
+        blocking(move || {
+            Ok(directory.reader().restrictions(
+                request.after,
+                limits::RESTRICTIONS_AT_ONCE,
+                request.with_generations,
+            )?)
+        })
     };
     let page = read().await?;
     let wait = Duration::from_millis(request.wait_ms.into())

@@ -11,13 +11,14 @@ use concordat_proto::{
     ordering::v1::{
         CheckSignatureKeysRequest, CheckSignatureKeysResponse, FindSleepersRequest, FindSleepersResponse,
         GetHeadRequest, GetHeadResponse, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
-        GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, LocateRequest,
-        LocateResponse, QuorumState, ReadAccountsRequest, ReadAccountsResponse, ReadBranchEntriesRequest,
-        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest,
-        ReadInboxResponse, ReadPieceRequest, ReadPieceResponse, ReadPrunedEntriesRequest,
-        ReadPrunedEntriesResponse, ReadRestrictionsRequest, ReadRestrictionsResponse, SendSignalRequest,
-        SendSignalResponse, StagePieceRequest, StagePieceResponse, SubmitRequest, SubscribeRequest,
-        SubscribeResponse, WatchQuorumRequest, ordering_server::Ordering,
+        GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, ListOwnGroupsResponse,
+        LocateRequest, LocateResponse, QuorumState, ReadAccountsRequest, ReadAccountsResponse,
+        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
+        ReadInboxRequest, ReadInboxResponse, ReadPieceRequest, ReadPieceResponse, ReadPrunedEntriesRequest,
+        ReadPrunedEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, ReadRestrictionsRequest,
+        ReadRestrictionsResponse, SendSignalRequest, SendSignalResponse, StagePieceRequest,
+        StagePieceResponse, SubmitRequest, SubscribeRequest, SubscribeResponse, WatchQuorumRequest,
+        ordering_server::Ordering,
     },
 };
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
@@ -122,6 +123,22 @@ impl Ordering for OrderingApi {
     ) -> Result<Response<ListGroupsResponse>, Status> {
         self.scope(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
         Ok(Response::new(read::groups(&self.node, request.into_inner()).await?))
+    }
+
+    async fn list_own_groups(
+        &self,
+        request: Request<ListGroupsRequest>,
+    ) -> Result<Response<ListOwnGroupsResponse>, Status> {
+        self.scope(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
+        Ok(Response::new(read::own_groups(&self.node, request.into_inner()).await?))
+    }
+
+    async fn read_records(
+        &self,
+        request: Request<ReadRecordsRequest>,
+    ) -> Result<Response<ReadRecordsResponse>, Status> {
+        self.scope(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
+        Ok(Response::new(accounts::records(&self.node, request.into_inner()).await?))
     }
 
     async fn get_key_package_status(

@@ -9,12 +9,18 @@ use concordat_proto::{
     ordering::v1::{
         CheckSignatureKeysRequest, CheckSignatureKeysResponse, ClientGroup, GetHeadRequest, GetHeadResponse,
         GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, ListGroupsRequest, ListGroupsResponse,
-        LocateRequest, LocateResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse,
-        ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, ReadPieceRequest,
-        ReadPieceResponse, ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, SignatureKey,
+        ListOwnGroupsResponse, LocateRequest, LocateResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest,
+        ReadInboxResponse, ReadPieceRequest, ReadPieceResponse, ReadPrunedEntriesRequest,
+        ReadPrunedEntriesResponse, SignatureKey,
     },
 };
-use group_log::{Head, fork::BranchEntry, limits::MAX_WELCOME_RECIPIENTS};
+use group_log::{
+    ClientId, Head,
+    fork::BranchEntry,
+    limits::{MAX_CLIENT_ID_BYTES, MAX_WELCOME_RECIPIENTS},
+    person::person_of,
+};
 use prost::Message;
 
 use super::find::{self, check_client_id, check_group_id};
@@ -24,6 +30,7 @@ use crate::{
     feature_level, limits,
     node::{Node, blocking},
     raft::shard::SharedShard,
+    storage::{ShardReader, StorageError},
     types::ShardId,
 };
 
@@ -41,7 +48,13 @@ pub(crate) async fn entries(
     blocking(move || {
         let head = shard.reader().head(&group_id)?.ok_or_else(find::not_found)?;
         find::check_cursor(shard.reader(), &group_id, &head, seq, chain)??;
-        let entries = shard.reader().entries(&group_id, seq, max, limits::ENTRIES_BYTES)?;
+        let entries = match (request.handshakes_only, request.max_proposal_bytes as usize) {
+            (false, _) => shard.reader().entries(&group_id, seq, max, limits::ENTRIES_BYTES)?,
+            (true, longest) => {
+                let longest = if longest == 0 { usize::MAX } else { longest };
+                shard.reader().handshakes(&group_id, seq, max, limits::ENTRIES_BYTES, longest)?
+            }
+        };
         Ok(ReadEntriesResponse { entries, head: Some(shard.reader().log_head(&group_id, &head)?) })
     })
     .await
@@ -118,6 +131,7 @@ pub(crate) async fn pruned_entries(
 /// A group's head.
 pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<GetHeadResponse, ApiError> {
     let (shard, _) = group(node, &request.group_id, request.linearizable).await?;
+    let directory = directory(node, false).await?;
     blocking(move || {
         // A GroupInfo that is newer than the head says so by its epoch.
         let head = shard.reader().head(&request.group_id)?.ok_or_else(find::not_found)?;
@@ -130,8 +144,17 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             Some(query) => shard.reader().roster(&request.group_id, &head, query)?,
             None => Some(Default::default()),
         };
-        let members =
+        let mut members =
             members.ok_or(ApiError::Overloaded { what: "changes of a roster that is read", limit: 1 })?;
+        let asked = request.roster.and_then(|query| ClientId::new(query.client_id).ok());
+        if let Some((standing, person)) = members.standing.as_mut().zip(asked.map(|client| client.person())) {
+            standing.person_has_joined = standing.has_joined || {
+                let account = directory.reader().account(&person)?;
+                let devices: Vec<_> =
+                    account.devices().iter().map(|device| device.client.as_bytes()).collect();
+                shard.reader().has_joined(&request.group_id, person.as_bytes(), &devices)?
+            };
+        }
         Ok(GetHeadResponse {
             head: Some(head),
             roster: members.roster,
@@ -152,8 +175,21 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
 pub(crate) async fn locate(node: &Arc<Node>, request: LocateRequest) -> Result<LocateResponse, ApiError> {
     check_group_id(&request.group_id)?;
     let directory = directory(node, request.linearizable).await?;
-    let shard = blocking(move || Ok(directory.reader().locate(&request.group_id)?)).await?;
-    Ok(LocateResponse { found: shard.is_some(), shard: shard.unwrap_or_default() })
+    let counted = node.readable()?.iter().find(|shard| shard.id() == request.creator_shard).cloned();
+    let counted = counted.filter(|_| (1..=MAX_CLIENT_ID_BYTES).contains(&request.creator.len()));
+    if let Some(shard) = counted.as_ref().filter(|_| request.linearizable) {
+        linearize(node, shard).await?;
+    }
+    blocking(move || {
+        let shard = directory.reader().locate(&request.group_id)?;
+        let created = counted.map(|shard| shard.reader().created_groups(&request.creator)).transpose()?;
+        Ok(LocateResponse {
+            found: shard.is_some(),
+            shard: shard.unwrap_or_default(),
+            created_groups: created.unwrap_or_default(),
+        })
+    })
+    .await
 }
 
 /// One page of a client's Welcomes, from all data shards.
@@ -183,12 +219,43 @@ pub(crate) async fn groups(
     node: &Arc<Node>,
     request: ListGroupsRequest,
 ) -> Result<ListGroupsResponse, ApiError> {
-    check_client_id(&request.client_id)?;
-    let max = match usize::try_from(request.max_groups).unwrap_or(usize::MAX) {
+    let page = by_shard(node, request, ShardReader::joined).await?;
+    Ok(ListGroupsResponse {
+        groups: page.into_iter().map(|(shard, group_id)| ClientGroup { shard, group_id }).collect(),
+    })
+}
+
+/// One page of the groups of a client's person, shard by shard.
+pub(crate) async fn own_groups(
+    node: &Arc<Node>,
+    request: ListGroupsRequest,
+) -> Result<ListOwnGroupsResponse, ApiError> {
+    let max = page_size(&request);
+    let page = by_shard(node, request, |reader, client, after, max| {
+        reader.own_groups(person_of(client), after, max)
+    })
+    .await?;
+    let last = page
+        .get(max - 1)
+        .map(|(shard, group)| ClientGroup { shard: *shard, group_id: group.group_id.clone() });
+    Ok(ListOwnGroupsResponse { groups: page.into_iter().map(|(_, group)| group).collect(), last })
+}
+
+fn page_size(request: &ListGroupsRequest) -> usize {
+    match usize::try_from(request.max_groups).unwrap_or(usize::MAX) {
         0 => limits::LISTED_GROUPS,
         n => n.min(limits::LISTED_GROUPS),
-    };
-    let after = request.after.unwrap_or_default();
+    }
+}
+
+/// Fills a page from the data shards. `list` is given the client, the group to go on after, and the room that is left.
+async fn by_shard<T: Send + 'static>(
+    node: &Arc<Node>,
+    request: ListGroupsRequest,
+    list: impl Fn(&ShardReader, &[u8], Option<&[u8]>, usize) -> Result<Vec<T>, StorageError> + Send + 'static,
+) -> Result<Vec<(ShardId, T)>, ApiError> {
+    check_client_id(&request.client_id)?;
+    let (max, after) = (page_size(&request), request.after.unwrap_or_default());
     let shards = node.readable()?.iter().skip(1).filter(|shard| shard.id() >= after.shard);
     let shards: Vec<SharedShard> = shards.cloned().collect();
     if request.linearizable {
@@ -197,16 +264,16 @@ pub(crate) async fn groups(
         }
     }
     blocking(move || {
-        let mut groups = Vec::new();
+        let mut page = Vec::new();
         for shard in shards {
             let from = (shard.id() == after.shard).then_some(&after.group_id[..]);
-            let found = shard.reader().joined(&request.client_id, from, max - groups.len())?;
-            groups.extend(found.into_iter().map(|group_id| ClientGroup { shard: shard.id(), group_id }));
-            if groups.len() == max {
+            let found = list(shard.reader(), &request.client_id, from, max - page.len())?;
+            page.extend(found.into_iter().map(|group| (shard.id(), group)));
+            if page.len() == max {
                 break;
             }
         }
-        Ok(ListGroupsResponse { groups })
+        Ok(page)
     })
     .await
 }
@@ -239,7 +306,7 @@ pub(crate) async fn key_package_status(
     })
 }
 
-/// Finds a client that has not shown the signature key which is claimed for it.
+/// Holds the signature keys of new leaves against the KeyPackages of their clients.
 pub(crate) async fn signature_keys(
     node: &Arc<Node>,
     request: CheckSignatureKeysRequest,
@@ -249,13 +316,19 @@ pub(crate) async fn signature_keys(
     }
     let directory = directory(node, request.linearizable).await?;
     blocking(move || {
-        for SignatureKey { client_id, key } in request.keys {
-            check_client_id(&client_id)?;
-            if !directory.reader().has_shown_key(&client_id, &key, &request.adder)? {
-                return Ok(CheckSignatureKeysResponse { not_shown_by: client_id });
+        let mut answer = CheckSignatureKeysResponse::default();
+        for SignatureKey { client_id, key, adder } in request.keys {
+            let client = convert::client_id("client_id", client_id).map_err(|error| Refused::from(&error))?;
+            let adder = if adder.is_empty() { &request.adder } else { &adder };
+            let verdict = directory.reader().key_verdict(&client, &key, adder)?;
+            if request.with_verdicts {
+                answer.verdicts.push(verdict);
+            } else if !verdict.is_uploaded && !verdict.has_no_account {
+                answer.not_shown_by = client.to_bytes();
+                break;
             }
         }
-        Ok(CheckSignatureKeysResponse::default())
+        Ok(answer)
     })
     .await
 }

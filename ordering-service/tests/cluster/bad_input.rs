@@ -102,6 +102,7 @@ async fn reads_and_subscriptions() {
             cursor,
             max_entries: u32::MAX,
             linearizable: true,
+            ..Default::default()
         };
         check(client.read_entries(request).await.unwrap_err(), expected);
         let request =
@@ -115,10 +116,16 @@ async fn reads_and_subscriptions() {
         (1, Bytes::from_static(b"x"), "MALFORMED"),
     ] {
         let cursor = Some(CanonicalCursor { seq, chain_hash });
-        let request = ReadEntriesRequest { group_id: id("g"), cursor, max_entries: 1, linearizable: false };
+        let request = ReadEntriesRequest {
+            group_id: id("g"),
+            cursor,
+            max_entries: 1,
+            linearizable: false,
+            ..Default::default()
+        };
         check(client.read_entries(request).await.unwrap_err(), expected);
     }
-    let request = LocateRequest { group_id: Bytes::new(), linearizable: false };
+    let request = LocateRequest { group_id: Bytes::new(), linearizable: false, ..Default::default() };
     check(client.locate(request).await.unwrap_err(), "MALFORMED");
     let request = GetKeyPackageStatusRequest { client_id: long.clone(), ..Default::default() };
     check(client.get_key_package_status(request).await.unwrap_err(), "TOO_LARGE");

@@ -68,10 +68,15 @@ async fn the_directory_answers_on_every_node() {
     assert!(matches!(outcome, Outcome::KeyPackagesUploaded(_)), "{outcome:?}");
     for node in 1..=3 {
         let mut client = cluster.ordering(node).await;
-        let found =
-            client.locate(LocateRequest { group_id: id("placed"), linearizable: true }).await.unwrap();
+        let found = client
+            .locate(LocateRequest { group_id: id("placed"), linearizable: true, ..Default::default() })
+            .await
+            .unwrap();
         assert_eq!((found.get_ref().found, found.get_ref().shard), (true, SHARD));
-        let none = client.locate(LocateRequest { group_id: id("lost"), linearizable: true }).await.unwrap();
+        let none = client
+            .locate(LocateRequest { group_id: id("lost"), linearizable: true, ..Default::default() })
+            .await
+            .unwrap();
         assert!(!none.get_ref().found);
         let request =
             GetKeyPackageStatusRequest { client_id: id("bob"), linearizable: true, ..Default::default() };

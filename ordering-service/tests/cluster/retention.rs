@@ -80,7 +80,13 @@ async fn left(cluster: &Cluster, node: u64, name: &str) -> Vec<concordat_proto::
     let shards = cluster.node(node).node().shards.get().unwrap();
     let pruned = shards.get(SHARD).unwrap().reader().pruned(name.as_bytes()).unwrap();
     let cursor = Some(CanonicalCursor { seq: pruned.seq, chain_hash: pruned.chain.to_bytes() });
-    let request = ReadEntriesRequest { group_id: id(name), cursor, max_entries: 0, linearizable: true };
+    let request = ReadEntriesRequest {
+        group_id: id(name),
+        cursor,
+        max_entries: 0,
+        linearizable: true,
+        ..Default::default()
+    };
     let page = read_once_caught_up(cluster, node, request).await;
     let mut chain = pruned.chain;
     for entry in &page.entries {
@@ -107,8 +113,13 @@ async fn every_node_gives_up_the_same_and_tells_its_readers() {
         assert!(matches!(told(&cluster, node, "short", 0).await, Response::Entries(_)));
 
         let cursor = Some(CanonicalCursor { seq: 7, chain_hash: Bytes::new() });
-        let request =
-            ReadEntriesRequest { group_id: id("long"), cursor, max_entries: 0, linearizable: false };
+        let request = ReadEntriesRequest {
+            group_id: id("long"),
+            cursor,
+            max_entries: 0,
+            linearizable: false,
+            ..Default::default()
+        };
         let refused = cluster.ordering(node).await.read_entries(request).await.unwrap_err();
         let facts = StatusFacts::of(&refused);
         assert_eq!((refused.code(), facts.reason.as_deref()), (Code::OutOfRange, Some("PRUNED")));

@@ -127,7 +127,7 @@ async fn a_welcome_reaches_the_inbox_of_its_client_on_every_node() {
     let mut followers = Vec::new();
     for node in 1..=3 {
         let subscriber = Subscriber::open(cluster.ordering(node).await).await;
-        let follow = FollowInbox { id: 8, client_id: id("bob"), cursor: None };
+        let follow = FollowInbox { id: 8, client_id: id("bob"), cursor: None, ..Default::default() };
         subscriber.out.send(SubscribeRequest { request: Some(Request::FollowInbox(follow)) }).await.unwrap();
         followers.push(subscriber);
     }

@@ -189,8 +189,13 @@ impl Cluster {
         let mut client = self.ordering(node_id).await;
         while (all.len() as u64) < count {
             let cursor = Some(CanonicalCursor { seq: all.len() as u64, chain_hash: Bytes::new() });
-            let request =
-                ReadEntriesRequest { group_id: id(name), cursor, max_entries: 0, linearizable: false };
+            let request = ReadEntriesRequest {
+                group_id: id(name),
+                cursor,
+                max_entries: 0,
+                linearizable: false,
+                ..Default::default()
+            };
             all.extend(client.read_entries(request).await.unwrap().into_inner().entries);
         }
         all.truncate(count as usize);

@@ -141,6 +141,9 @@ impl TryFrom<Kind> for GroupCommand {
             | Kind::ChangeAccount(_)
             | Kind::Depart(_)
             | Kind::ForgetDevice(_)
+            | Kind::ForgetDevices(_)
+            | Kind::WriteRecord(_)
+            | Kind::AnswerGroup(_)
             | Kind::UseRules(_) => {
                 let (expected, got) = ("a command for one group", "another command".into());
                 return Err(WireError { field: "command", expected, got });

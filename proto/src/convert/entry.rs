@@ -25,6 +25,8 @@ impl From<Submission> for GroupSubmission {
             sender: 0,
             roster: None,
             group_quota: 0,
+            refuse_if_due: false,
+            has_due_leaves: false,
             attachments: None,
         }
     }

@@ -8,6 +8,7 @@ mod command;
 mod content;
 mod cursor;
 mod entry;
+mod membership;
 mod refusal;
 mod roster;
 mod void;
@@ -15,6 +16,7 @@ mod void;
 pub use branch::{entry_id, facts_in, facts_out, gateway_id, in_order, leaf_id, leaf_ids, leaves, log_entry};
 pub use command::{DEPARTURES, GroupCommand, RECONCILING_RETRY_MS};
 pub use content::recipients;
+pub use membership::{DUE, change_in, change_out, encrypted_for_due, stamp_out, stamps_in};
 pub use refusal::{DELETED_FACT, NEEDS_TREE, REVOKED, refused, shut_out};
 pub use void::{AFTER_VOID, report};
 

@@ -67,7 +67,7 @@ impl From<&RosterChange> for wire::RosterChange {
             added: ids(&change.added),
             removed: ids(&change.removed),
             handshakes: wire::Handshakes::from(change.handshakes).into(),
-            void_seq: 0,
+            ..wire::RosterChange::default()
         }
     }
 }

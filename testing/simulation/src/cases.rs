@@ -121,7 +121,11 @@ async fn delayed_answers(world: &World) -> anyhow::Result<()> {
 
     let mut asked = at_old.wire(&deposed[0].address);
     let (read, ()) = tokio::join!(
-        asked.locate(LocateRequest { group_id: accepted.to_bytes(), linearizable: true }),
+        asked.locate(LocateRequest {
+            group_id: accepted.to_bytes(),
+            linearizable: true,
+            ..Default::default()
+        }),
         async {
             for other in others {
                 sleep(ROUND_TRIP).await;

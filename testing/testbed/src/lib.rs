@@ -1,6 +1,7 @@
 //! A real Concordat cluster on loopback: real processes, real sockets, real disks, for tests, the demo and benchmarks.
 //!
 //! - [`Cluster`] starts ordering nodes and gateways, bootstraps them, and kills, freezes, restarts and adds them.
+//! - [`in_process`] runs nodes and gateways inside a test, secured by default.
 //! - [`ship`] is a cluster ashore and a site behind a satellite line.
 //! - [`ordering`] talks straight to the cluster; [`load`] keeps it busy and records everything that clients were told.
 //! - [`check`] holds a [`history::History`] against the final logs: linearizability of every group's log, in O(n log n).
@@ -15,6 +16,7 @@ pub mod cluster;
 pub mod disk_faults;
 pub mod history;
 mod http;
+pub mod in_process;
 pub mod junk;
 pub mod limits;
 pub mod load;

@@ -3,31 +3,37 @@
 use std::collections::BTreeSet;
 
 use concordat_proto::{
-    convert::refused,
+    convert::{encrypted_for_due, refused},
     gateway::v1::BranchEvent,
-    log::v1::{Policy, Reason, WelcomeRecipient},
+    log::v1::{Policy, Reason},
     ordering::v1::RosterQuery,
 };
 use group_log::{
-    ClientId, Content, View,
+    ClientId, StateId, View,
     fork::{BranchEntry, ForkView, Recorded},
-    roles::{Denied, Roles},
+    membership::{Change, Denial, Doors, Evidence, Route, State},
+    roles::Denied,
     roster::Sender,
 };
 use tokio::time::timeout;
 
 use super::Forkable;
 use crate::{
-    access::{
-        Access, Act, Denial, Doors, Handshake, Standing, Tenure, Violation, authorize, authorize_policy,
-        has_person, judge,
-    },
-    delivery::Delivery,
+    access::{Access, Reach, Standing, Tenure, authorize_policy},
+    delivery::{Delivery, Group, due::Position},
     demls::Looked,
     error::GatewayError,
     limits::{DIRECTORY_SHARD, PARENT_TIMEOUT},
-    mls::{Evidence, Leaf, MessageKind},
+    mls::MessageKind,
 };
+
+/// A submission that keeps the rules.
+#[derive(Default)]
+pub(super) struct Authorized {
+    pub change: Change,
+    /// The directory was not reached, and has a say in it: these are the doors to judge it with again.
+    pub unchecked: Option<Doors>,
+}
 
 impl Forkable {
     /// What a client is to the group that has read up to the entry `after`. Of a former member it is only told whether it was in the
@@ -104,31 +110,85 @@ impl Forkable {
         )?)
     }
 
-    /// The roles at the head of the log.
-    pub(in crate::delivery) async fn roles(
-        &self,
-        delivery: &Delivery,
-    ) -> Result<Option<Roles>, GatewayError> {
+    /// The head of the log as the membership rules see it.
+    pub(in crate::delivery) async fn state(&self, delivery: &Delivery) -> Result<State, GatewayError> {
         let head = self.read_head(delivery, delivery.detour(self.copy.shard).is_none()).await?;
-        Ok(self.copy.roles(&head.state_id).await?)
+        Ok(self.copy.membership(&head.state_id, None).await?)
     }
 
-    /// Whether the author of an entry may submit it now. Returns the leaves whose keys could not be held against the directory.
+    /// What the due leaves of a state depend on. By default that is the head of the copy.
+    pub(in crate::delivery) async fn position(&self, at: Option<StateId>) -> Result<Position, GatewayError> {
+        let handshake_seq = self.copy.handshake_seq().await;
+        let state = at.or(self.copy.head()?.map(|head| head.state_id));
+        let state = state.ok_or_else(|| GatewayError::Unreachable("the log was not read yet".into()))?;
+        Ok(Position::Forkable { state, handshake_seq })
+    }
+
+    fn reach(&self) -> Reach {
+        Reach::when(self.registry.paths().is_direct(DIRECTORY_SHARD))
+    }
+
+    /// Messages never wait for the line of a site.
+    pub(in crate::delivery) fn reach_without_waiting(&self) -> Reach {
+        if self.copy.is_site() { Reach::Offline } else { self.reach() }
+    }
+
+    /// Fails unless a client is in a state, which the copy may be just about to learn.
+    pub(in crate::delivery) async fn require_in(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        state: &StateId,
+    ) -> Result<(), GatewayError> {
+        if !self.copy.wait_for_state(state, PARENT_TIMEOUT).await? {
+            return Err(GatewayError::CannotJudge("that state of the group is not known here yet"));
+        }
+        let is_in = self.copy.members(state).await?.is_some_and(|members| members.contains(client));
+        if is_in || delivery.access == Access::Everybody { Ok(()) } else { Err(Denial::Stranger.into()) }
+    }
+
+    /// Whether the author of an entry may submit it now.
     pub(super) async fn authorize_submission(
         &self,
         delivery: &Delivery,
-        entry: &BranchEntry,
-        looked: &Looked,
-    ) -> Result<Vec<Leaf>, GatewayError> {
+        (entry, looked): (&BranchEntry, &Looked),
+        refuse_if_due: bool,
+    ) -> Result<Authorized, GatewayError> {
         if delivery.access == Access::Everybody {
-            return Ok(Vec::new());
+            return Ok(Authorized::default());
         }
+        let mut doors = Doors { was_member: true, ..Doors::default() };
         if !self.copy.is_member_after(&entry.author, &entry.parent).await? {
-            self.authorize_newcomer(delivery, entry, looked).await?;
+            doors = self.doors_for_newcomer(delivery, entry, looked).await?;
         } else if looked.sender != Sender::NewMemberCommit {
             self.require_in_parent(entry).await?;
         }
-        self.judge(delivery, entry, looked).await
+        if looked.kind == MessageKind::Application {
+            return self.check_due(delivery, entry, refuse_if_due).await.map(|()| Authorized::default());
+        }
+        let reach = self.reach();
+        let change = self.judge(delivery, (entry, looked), (Route::Submitted, reach), doors).await?;
+        let is_unchecked =
+            reach == Reach::Offline && change.entered.values().any(|of| of.stamp.generation.is_none());
+        Ok(Authorized { change, unchecked: is_unchecked.then_some(doors) })
+    }
+
+    async fn check_due(
+        &self,
+        delivery: &Delivery,
+        entry: &BranchEntry,
+        refuse_if_due: bool,
+    ) -> Result<(), GatewayError> {
+        let due = Group::Forkable(self.clone()).due(delivery, Some(entry.parent)).await?;
+        let is_out = due.denies(&entry.author, |standing| standing.may_send);
+        // The fork rules answer while a removal is owed. A message that was accepted before is accepted again.
+        let waits = refuse_if_due && due.holds_back(&entry.author) && self.copy.rows.fork()?.owed.is_empty();
+        match (is_out, waits) {
+            (false, false) => Ok(()),
+            _ if self.copy.has(&entry.id())? => Ok(()),
+            (true, _) => Err(Denial::Stranger.into()),
+            (false, true) => Err(GatewayError::Refused(encrypted_for_due())),
+        }
     }
 
     /// Whether an entry that a member brings can be what it is said to be. Its author may have been removed since.
@@ -142,7 +202,8 @@ impl Forkable {
             return Ok(());
         }
         self.require_in_parent(entry).await?;
-        self.judge(delivery, entry, looked).await.map(drop)
+        let doors = Doors { was_member: true, ..Doors::default() };
+        self.judge(delivery, (entry, looked), (Route::Uploaded, self.reach()), doors).await.map(drop)
     }
 
     fn has_left_behind(&self, entry: &BranchEntry) -> Result<bool, GatewayError> {
@@ -158,13 +219,13 @@ impl Forkable {
         }
     }
 
-    /// Who is no member comes in by an external commit to the head of the log only. Whether it ever was a member, the cluster knows.
-    async fn authorize_newcomer(
+    /// A client without a leaf comes in by an external commit to the head of the log only. The cluster knows whether its person was in before.
+    async fn doors_for_newcomer(
         &self,
         delivery: &Delivery,
         entry: &BranchEntry,
         looked: &Looked,
-    ) -> Result<(), GatewayError> {
+    ) -> Result<Doors, GatewayError> {
         let is_verified = matches!(looked.evidence, Some(Evidence::Verified(_)));
         if looked.sender != Sender::NewMemberCommit
             || !is_verified
@@ -176,61 +237,31 @@ impl Forkable {
         let answer = delivery.cluster.reader.roster(&self.copy.id, query, true).await?;
         let head =
             answer.head.filter(|head| head.state_id == entry.parent.to_bytes()).ok_or(Denial::Stranger)?;
-        let standing = match answer.standing {
-            Some(standing) if !standing.has_joined => Standing::Stranger,
-            _ => Standing::Former(Tenure::default()),
-        };
+        let was_member =
+            answer.standing.is_none_or(|standing| standing.has_joined || standing.person_has_joined);
         let commits = delivery.validator.last_commits(&self.copy.id, head.seq, true).await?;
-        let has_its_person = has_person(&self.copy.everybody().await?, &entry.author);
-        let doors = Doors {
-            group_info_is_secret: !commits.may_have_removed,
-            takes_join_requests: false,
-            has_its_person,
-        };
-        authorize(Act::Commit { sender: looked.sender, is_past: false }, standing, doors)?;
-        Ok(())
+        Ok(Doors { group_info_is_secret: !commits.may_have_removed, takes_join_requests: false, was_member })
     }
 
-    async fn judge(
+    /// What a handshake changes, if it keeps the rules.
+    pub(super) async fn judge(
         &self,
         delivery: &Delivery,
-        entry: &BranchEntry,
-        looked: &Looked,
-    ) -> Result<Vec<Leaf>, GatewayError> {
-        let Some(evidence) = &looked.evidence else { return Ok(Vec::new()) };
-        let recipients: Vec<WelcomeRecipient> = match &entry.content {
-            Content::Commit(commit) => commit.recipients.iter().cloned().map(Into::into).collect(),
-            _ => Vec::new(),
-        };
-        // What the log has was judged then, when other removals were owed.
-        let is_recorded = self.copy.rows.recorded(&entry.id())?.is_some();
-        let owed = self.copy.rows.fork()?.owed;
-        let removed = if let Evidence::Verified(effect) = evidence { &effect.removed[..] } else { &[] };
-        let is_owed = |client: &[u8]| {
-            entry.facts.removes.iter().zip(removed).any(|(leaf, id)| id == client && owed.contains(leaf))
-        };
-        let judged = judge(&Handshake {
-            members: &self.copy.members(&entry.parent).await?.unwrap_or_default(),
-            handshakes: looked.handshakes,
-            author: &entry.author,
-            kind: looked.kind,
-            sender: looked.sender,
-            evidence,
-            recipients: &recipients,
-            has_tree: looked.has_tree,
-            may_go: &|client| is_recorded || is_owed(client) || delivery.restrictions.is_gone(client),
-        });
-        let judged = match judged {
-            // All members race for a removal that is owed, and it is owed no more when one has won.
-            Err(Violation::Roles(Denied::Lacks(_))) if self.has_left_behind(entry)? => {
-                return Err(GatewayError::Refused(refused(
-                    Reason::WrongState,
-                    "the log has gone on from this state: follow it",
-                    [],
-                )));
-            }
-            judged => judged?,
-        };
+        (entry, looked): (&BranchEntry, &Looked),
+        (route, reach): (Route, Reach),
+        doors: Doors,
+    ) -> Result<Change, GatewayError> {
+        // It was judged when it was accepted, and other leaves were due then.
+        let route = if self.copy.has(&entry.id())? { Route::Recorded } else { route };
+        let change =
+            match self.copy.judge((&delivery.directory, reach), (entry, looked), route, doors).await? {
+                // All members race for the removal of a due leaf, which is no longer known as due when one has won.
+                Err(Denial::Roles(Denied::Lacks(_))) if self.has_left_behind(entry)? => {
+                    let message = "the log has gone on from this state: follow it";
+                    return Err(GatewayError::Refused(refused(Reason::WrongState, message, [])));
+                }
+                judged => judged?,
+            };
         // A resync removes its own old leaf, which the fork rules would take for the removal that they wait for.
         if looked.sender == Sender::NewMemberCommit
             && self.copy.is_being_removed(&entry.author, &entry.facts.removes).await?
@@ -238,14 +269,9 @@ impl Forkable {
             return Err(Denial::Stranger.into());
         }
         // No commit is voided here: a resync from its GroupInfo is the only way past one that nobody can process.
-        if looked.kind == MessageKind::Commit && !looked.has_tree {
-            return Err(Violation::NoTree.into());
+        if looked.kind == MessageKind::Commit && !looked.published.has_tree {
+            return Err(Denial::NoTree.into());
         }
-        // In a partition the directory cannot be asked, and members go on adding with the KeyPackages that they have.
-        if !self.registry.paths().is_direct(DIRECTORY_SHARD) {
-            return Ok(judged.foreign_leaves);
-        }
-        delivery.check_keys(&judged.foreign_leaves, &entry.author).await?;
-        Ok(Vec::new())
+        Ok(change)
     }
 }

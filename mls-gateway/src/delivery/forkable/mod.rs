@@ -25,6 +25,7 @@ use crate::{
     quota::Held,
 };
 
+#[derive(Clone)]
 pub(super) struct Forkable {
     registry: Arc<Registry>,
     pub copy: Arc<demls::Group>,

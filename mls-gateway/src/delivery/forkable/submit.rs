@@ -9,26 +9,27 @@ use std::{
 use concordat_proto::{
     convert::{self, NEEDS_TREE},
     gateway::v1::{AcceptedProvisional, submit_response::Outcome},
-    log::v1::{Reason, RemoveFirst},
+    log::v1::{CommitFacts, Reason, RemoveFirst},
     ordering::v1::{Command, GroupSubmission, command},
 };
 use futures::FutureExt;
 use group_log::{
     Accepted, Content, EntryKind, StateId, View,
     fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded},
+    membership::{Change, Doors, Route},
     roster::Sender,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Forkable;
+use super::{Forkable, authorize::Authorized};
 use crate::{
+    access::Reach,
     attachments::{attach, inline},
     cluster::Final,
     delivery::{Delivery, Queued, Submission},
     demls::{Group, GroupError, Looked, Sequenced, Watching, owed_indices, sequence, sequence_elsewhere},
     error::GatewayError,
     limits::{MODE_TIMEOUT, PARENT_TIMEOUT, RETRY_PAUSE_MAX, SITE_COMMIT_TIMEOUT, SUBMIT_DEADLINE},
-    mls::Leaf,
 };
 
 /// A submission that was held against the state that it was made in.
@@ -37,8 +38,8 @@ struct Prepared {
     _waits: Watching,
     entry: BranchEntry,
     looked: Looked,
-    /// Leaves that it adds, if the directory was not reached then.
-    unchecked: Vec<Leaf>,
+    /// See [`Authorized::unchecked`].
+    unchecked: Option<Doors>,
     submission: GroupSubmission,
     /// It is not accepted on a branch unless the log here reaches this entry.
     after_seq: u64,
@@ -207,7 +208,9 @@ impl Forkable {
         }
         let entry = BranchEntry { parent, author, content, facts: group_log::fork::CommitFacts::default() };
         let (entry, looked) = group.look(entry).await?;
-        let unchecked = self.authorize_submission(delivery, &entry, &looked).await?;
+        let refuse_if_due = std::mem::take(&mut submission.refuse_if_due);
+        let Authorized { change, unchecked } =
+            self.authorize_submission(delivery, (&entry, &looked), refuse_if_due).await?;
         if let Some(after) = after_entry
             && !group.has(&after)?
             && !group.has(&entry.id())?
@@ -217,7 +220,7 @@ impl Forkable {
                 "the sender has read a message that this gateway lacks: upload it first",
             ));
         }
-        submission.facts = convert::facts_out(&entry.facts);
+        submission.facts = facts(&entry, &change);
         if let Some(infos) = &looked.group_infos {
             delivery.meter.tree(&entry.author, infos)?;
             match self.takes_attachments(delivery).await {
@@ -254,7 +257,6 @@ impl Forkable {
     ) -> Result<Option<Answered>, GatewayError> {
         let group = &self.copy;
         let news = delivery.news_in(&prepared.submission);
-        let command = Command { command: Some(command::Command::Group(prepared.submission.clone())) };
         let mut modes = group.modes();
         let paths = self.registry.paths();
         // Members may have brought messages from elsewhere, which this one must not overtake.
@@ -269,9 +271,16 @@ impl Forkable {
         }
         let ordering = async {
             // The directory is also missed for a moment after a start or an election. Only another gateway's way leads past it.
-            if paths.is_direct(group.shard) || !paths.reaches_quorum(group.shard) {
-                delivery.check_keys(&prepared.unchecked, &prepared.entry.author).await?;
+            let (Prepared { entry, looked, unchecked, .. }, mut submission) =
+                (prepared, prepared.submission.clone());
+            if let Some(doors) = unchecked
+                && (paths.is_direct(group.shard) || !paths.reaches_quorum(group.shard))
+            {
+                let judged =
+                    Box::pin(self.judge(delivery, (entry, looked), (Route::Submitted, Reach::Ask), *doors));
+                submission.facts = facts(entry, &judged.await?);
             }
+            let command = Command { command: Some(command::Command::Group(submission)) };
             paths.submit(group.shard, &command).await
         };
         tokio::pin!(ordering);
@@ -423,6 +432,11 @@ enum Answered {
     /// Retention applies: the commit has to be a checkpoint.
     NeedsTree,
     Unknown,
+}
+
+fn facts(entry: &BranchEntry, change: &Change) -> Option<CommitFacts> {
+    let (facts, membership) = (convert::facts_out(&entry.facts), convert::change_out(change).map(Box::new));
+    (facts.is_some() || membership.is_some()).then(|| CommitFacts { membership, ..facts.unwrap_or_default() })
 }
 
 fn gap(lacks: &str, message: &str) -> GatewayError {

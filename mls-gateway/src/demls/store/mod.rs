@@ -5,6 +5,7 @@
 
 mod erasure;
 mod queue;
+mod stamps;
 mod synced;
 mod view;
 
@@ -29,10 +30,10 @@ use synced::SyncedMark;
 pub use view::GroupRows;
 pub(crate) use view::StoredEntry;
 
-/// The format of what is stored. 3: branches are a queue.
-const FORMAT: u32 = 3;
-/// The format before, which is migrated. Any other is refused.
-const FORMAT_WITHOUT_QUEUE: u32 = 2;
+/// The format of what is stored. 3: branches are a queue. 4: leaves have stamps, and restrictions have generations.
+const FORMAT: u32 = 4;
+/// The oldest format that is migrated.
+const OLDEST_FORMAT: u32 = 2;
 const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 const MAX_WAL_BYTES: u64 = 64 * 1024 * 1024;
 const MAX_OPEN_FILES: i32 = 256;
@@ -87,7 +88,9 @@ impl Store {
         };
         let (write_failure, is_nearly_full) = (watch::Sender::new(None), AtomicBool::new(false));
         let store = Self { db, id, cluster: Mutex::new(cluster), synced, write_failure, is_nearly_full };
-        if format == FORMAT_WITHOUT_QUEUE {
+        if format < FORMAT {
+            // An older program has copied the restrictions without their generations, so all are read again.
+            store.written(store.db.delete([erasure::RESTRICTION]))?;
             // The marker comes first: an older program must not open the half of it that is done, and see no branches.
             store.put(MARKER, &encode_marker(id, store.cluster().as_deref()))?;
         }
@@ -380,9 +383,11 @@ const SENT: u8 = b's';
 const LEAVES: u8 = b'l';
 /// The leaves of a state on a branch, by its id.
 const BRANCH_LEAVES: u8 = b'L';
+/// The stamps of the leaves at the head.
+const STAMPS: u8 = b't';
 
 /// Every kind of row that belongs to a group.
-const OF_A_GROUP: [u8; 14] = [
+const OF_A_GROUP: [u8; 15] = [
     GROUP,
     HEAD,
     FORK,
@@ -397,6 +402,7 @@ const OF_A_GROUP: [u8; 14] = [
     SENT,
     LEAVES,
     BRANCH_LEAVES,
+    STAMPS,
 ];
 
 /// The beginning of every key of a kind in a group.
@@ -507,7 +513,7 @@ fn decode_marker(row: &[u8]) -> Result<(u32, GatewayId, Option<String>), StoreEr
     let cut_off = || StoreError::damaged("the marker", "it is cut off");
     let (format, rest) = row.split_first_chunk::<4>().ok_or_else(cut_off)?;
     let got = u32::from_be_bytes(*format);
-    if got != FORMAT && got != FORMAT_WITHOUT_QUEUE {
+    if !(OLDEST_FORMAT..=FORMAT).contains(&got) {
         return Err(StoreError::Format { expected: FORMAT, got });
     }
     let (id, cluster) = rest.split_first_chunk::<16>().ok_or_else(cut_off)?;

@@ -143,7 +143,7 @@ fn from_sample(name: &str) -> TempDir {
 #[test]
 fn every_released_format_opens_with_its_backlog() {
     use group_log::EntryKind::{Application, Commit};
-    for name in ["store-2.hex", "store-3.hex"] {
+    for name in ["store-2.hex", "store-3.hex", "store-4.hex"] {
         let dir = from_sample(name);
         let read = || {
             let store = Arc::new(open(&dir).unwrap());
@@ -158,4 +158,21 @@ fn every_released_format_opens_with_its_backlog() {
         assert!(queue.iter().all(|queued| queued.id == queued.entry.id()));
         assert_eq!(read(), queue, "{name} is migrated once");
     }
+}
+
+#[test]
+fn stamps_of_format_4_open_and_older_formats_have_none() {
+    let marks = |name| {
+        let dir = from_sample(name);
+        let store = Arc::new(open(&dir).unwrap());
+        let rows = GroupRows::new(Arc::clone(&store), store.groups().unwrap().remove(0));
+        rows.stamps()
+            .unwrap()
+            .0
+            .into_values()
+            .map(|of| (of.stamp.generation, of.stamp.mark))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(marks("store-3.hex"), []);
+    assert_eq!(marks("store-4.hex"), [(Some(0), None), (Some(2), Some(group_log::membership::Mark::Left))]);
 }

@@ -87,6 +87,7 @@ impl GroupRows {
         let row = FetchLogResponse { entries: vec![wire], bodies, more: false };
         batch.put(self.numbered(ENTRY, entry.seq), row.encode_to_vec());
         self.put_leaves(&mut batch, &change, &entry)?;
+        self.put_stamps(&mut batch, (&entry, &change), stored.entry.facts.as_ref(), &stored.bodies)?;
         let dequeued = self.dequeue(&mut batch, change.recorded.keys())?;
         self.store.write(batch)?;
         Ok((entry, dequeued))
@@ -96,12 +97,14 @@ impl GroupRows {
     pub(crate) fn append_pruned(
         &self,
         pruned: &PrunedEntry,
+        facts: Option<&pb::CommitFacts>,
         oldest: u64,
     ) -> Result<Vec<Dequeued>, StoreError> {
         let change = follow_pruned(self, pruned)??;
         let mut batch = WriteBatch::default();
         self.put_change(&mut batch, &change);
         self.put_leaves(&mut batch, &change, &pruned.entry)?;
+        self.put_stamps(&mut batch, (&pruned.entry, &change), facts, &[])?;
         if oldest < pruned.entry.seq {
             batch.delete_range(self.numbered(ENTRY, oldest), self.numbered(ENTRY, pruned.entry.seq));
         }
@@ -244,7 +247,7 @@ impl GroupRows {
         }
     }
 
-    fn leaves_at_epoch(&self, epoch: u64) -> Result<Option<Leaves>, StoreError> {
+    pub(super) fn leaves_at_epoch(&self, epoch: u64) -> Result<Option<Leaves>, StoreError> {
         self.leaves_row(&self.numbered(LEAVES, epoch))
     }
 

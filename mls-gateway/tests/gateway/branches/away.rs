@@ -12,8 +12,7 @@ use tonic::Code;
 
 use super::site::{GROUP, Site, add, after, branch_entry, create, in_front_of, made_in, provisional, times};
 use crate::support::{
-    Client, Events, accepted, assert_refused, http_get, member::Member, outcome, real::RealCluster, submit,
-    until,
+    Client, Events, RealCluster, accepted, assert_refused, http_get, member::Member, outcome, submit, until,
 };
 
 const LEASE: Duration = Duration::from_secs(45 * 86_400);

@@ -13,7 +13,7 @@ use ordering_service::{
 use super::site::{
     FORKED_WITHIN, GROUP, add, after, branch_entry, create, in_front_of, made_in, provisional, told_mode,
 };
-use crate::support::{Events, accepted, member::Member, real::RealCluster, soon, submit, until};
+use crate::support::{Events, RealCluster, accepted, member::Member, soon, submit, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_real_cluster_loses_its_quorum_and_takes_the_branch_over_when_it_is_back() {

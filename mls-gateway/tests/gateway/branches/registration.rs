@@ -12,7 +12,7 @@ use super::site::{
     times,
 };
 use crate::support::{
-    assert_refused, fake::FakeCluster, member::Member, outcome, real::RealCluster, soon, submit, until,
+    RealCluster, assert_refused, fake::FakeCluster, member::Member, outcome, soon, submit, until,
 };
 
 #[tokio::test]

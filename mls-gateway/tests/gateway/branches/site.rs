@@ -18,10 +18,10 @@ use service_kit::{cut::CutNetwork, net::tcp_network, rng::Randomness};
 use tempfile::TempDir;
 
 use crate::support::{
-    Client, Events, client, create_request,
+    Client, Events, GatewayBuilder, client, create_request,
     fake::{DATA_SHARD, FakeCluster},
     member::Member,
-    outcome, parts, soon, submit, until,
+    outcome, soon, submit, until,
 };
 
 pub const GROUP: &[u8] = b"group";
@@ -96,7 +96,8 @@ impl Site {
             Some(relay) => relay,
             None => tcp_network().listen(self.relay_address.clone()).await.unwrap(),
         };
-        let mut parts = parts(&self.ordering).await;
+        let mut gateway = GatewayBuilder::new(&self.ordering).await;
+        let parts = &mut gateway.parts;
         parts.network = self.network.shared();
         parts.admin = Some(tcp_network().listen("127.0.0.1:0".into()).await.unwrap());
         parts.away = self.away;
@@ -107,7 +108,7 @@ impl Site {
             keeping: self.keeping,
             ..DemlsParts::new(self.dir.clone())
         });
-        self.gateway = Some(Gateway::start(parts).unwrap());
+        self.gateway = Some(gateway.spawn());
     }
 
     /// From now on it listens to the relay at this address, too.

@@ -18,7 +18,7 @@ use service_kit::{
     tls::{Role, TlsArgs},
 };
 
-use crate::support::{parts, until};
+use crate::support::{GatewayBuilder, until};
 
 const DOMAIN: &str = "test.concordat";
 
@@ -88,7 +88,8 @@ async fn relaying(dir: &Path, name: &str) -> Relaying {
 /// The nodes are reached in plaintext here: it is about the links only.
 async fn start(dir: &Path, nodes: &[String], relaying: Relaying, peers: Vec<String>) -> Gateway {
     let Relaying { secured, incoming, address, .. } = relaying;
-    let mut parts = parts(nodes).await;
+    let mut gateway = GatewayBuilder::new(nodes).await;
+    let parts = &mut gateway.parts;
     parts.demls = Some(DemlsParts {
         relay: Some(incoming),
         peers,
@@ -96,7 +97,7 @@ async fn start(dir: &Path, nodes: &[String], relaying: Relaying, peers: Vec<Stri
         gatekeeper: secured.gatekeeper,
         ..DemlsParts::new(dir.join(address.replace(':', "-")))
     });
-    Gateway::start(parts).unwrap()
+    gateway.spawn()
 }
 
 fn links(gateway: &Gateway) -> usize {

@@ -21,7 +21,7 @@ async fn a_handshake_that_the_roles_forbid_is_refused() {
     let world = World::start().await;
     for kind in KINDS {
         let (mut room, [mut ann, mut bob, cat]) = Room::of(&world, kind, ["ann", "bob", "cat"]).await;
-        denied(room.submit("bob", &bob.give_roles(&admins_only(&["bob"]))).await, "first member");
+        denied(room.submit("bob", &bob.give_roles(&admins_only(&["bob"]))).await, "longest-standing member");
         bob.abandon();
         let mut roles = admins_only(&["ann"]);
         let first = ann.give_roles(&roles);

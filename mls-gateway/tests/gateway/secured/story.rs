@@ -157,11 +157,15 @@ pub fn upload_key_packages(story: &Story) -> Bytes {
 }
 
 pub fn list_gone_members(story: &Story) -> Bytes {
-    bytes(ListGoneMembersRequest { group_id: story.group_id.clone() })
+    bytes(ListGoneMembersRequest { group_id: story.group_id.clone(), ..Default::default() })
 }
 
 pub fn send_transient(story: &Story) -> Bytes {
-    bytes(SendTransientRequest { group_id: story.group_id.clone(), message: "typing".into() })
+    bytes(SendTransientRequest {
+        group_id: story.group_id.clone(),
+        message: "typing".into(),
+        ..Default::default()
+    })
 }
 
 pub fn list_groups_of_device(_: &Story) -> Bytes {

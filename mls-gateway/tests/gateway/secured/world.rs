@@ -11,7 +11,7 @@ use concordat_certs::{Authority, Issued, Lifetime, TokenSigner};
 use mls_gateway::{
     dimls::{Bounds, DimlsParts, MeshGateway, MeshParts},
     secured::{ClientArgs, Secured},
-    server::{DemlsParts, Gateway, Parts},
+    server::{DemlsParts, Gateway},
 };
 use ordering_service::{
     config::Config,
@@ -24,6 +24,7 @@ use service_kit::{
     rng::Randomness,
     tls::{Credentials, Files, Role, TlsArgs, TlsNetwork, public_client_network},
 };
+use testbed::in_process::GatewayBuilder;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{
@@ -101,24 +102,18 @@ impl World {
         let clients = ClientArgs { token_keys: Some(dir.join("tokens.pem")), ..ClientArgs::default() };
         let secured =
             Secured::new(tcp_network(), &args("gateway", Role::Gateway("one".into())), &clients).unwrap();
-        let incoming = secured.clients.listen("127.0.0.1:0".into()).await.unwrap();
         let relaying = secured.gateways.listen("127.0.0.1:0".into()).await.unwrap();
         let relay = relaying.local_addr().to_string();
-        let mut parts = Parts::new(cluster.api_addresses(), incoming, secured.nodes, Randomness::from_os());
-        parts.authenticator = secured.authenticator;
-        parts.members_only = true;
-        parts.demls = Some(DemlsParts {
+        let demls = DemlsParts {
             relay: Some(relaying),
-            network: Some(secured.gateways),
-            gatekeeper: secured.gatekeeper,
+            network: Some(secured.gateways.clone()),
+            gatekeeper: secured.gatekeeper.clone(),
             ..DemlsParts::new(dir.join("gateway-data"))
-        });
-        parts.dimls = Some(streams(&dir, "gateway-data"));
-        let gateway = Gateway::start(parts).unwrap();
-        // Only so far can a gateway get whose nodes have let it in.
-        tokio::time::timeout(std::time::Duration::from_secs(60), gateway.ready())
-            .await
-            .expect("the gateway is ready");
+        };
+        let mut gateway = GatewayBuilder::secured(&cluster.api_addresses(), secured).await;
+        (gateway.parts.demls, gateway.parts.dimls) = (Some(demls), Some(streams(&dir, "gateway-data")));
+        // A gateway is only ready once the nodes have let it in.
+        let gateway = gateway.start().await;
         let gateway_args = args("gateway", Role::Gateway("two".into()));
         let mesh = mesh(&dir, &gateway_args, &clients).await;
         Self { authority, stranger, tokens, hosts, dir, cluster, gateway, relay, mesh }

@@ -1,5 +1,5 @@
 //! A cluster in memory that keeps the real rules and misbehaves on order: it loses replies, denies that it leads, forges entries, lags.
-//! It stands behind the real wire, so that everything above it is real. It keeps no rosters, so gateways read the members from its logs.
+//! It stands behind the real wire, so that everything above it is real.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -19,7 +19,7 @@ use concordat_proto::{
     },
 };
 use futures::Stream;
-use group_log::{Cursor, Decision, MemoryLog, Submission};
+use group_log::{ClientId, Cursor, Decision, MemoryLog, Submission};
 use prost::Message;
 use service_kit::{net::tcp_network, status::StatusBuilder};
 use tokio::sync::{mpsc, watch};
@@ -27,13 +27,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Response, Status, Streaming, transport::Server};
 
-use super::forks::Forks;
+use super::{forks::Forks, rosters::GroupRoster};
 
 pub const DATA_SHARD: u32 = 1;
 
 #[derive(Default)]
 pub struct State {
     pub logs: BTreeMap<Bytes, MemoryLog>,
+    pub rosters: BTreeMap<Bytes, GroupRoster>,
+    /// As before feature level 5: gateways read the members from the logs.
+    pub keeps_no_rosters: bool,
     /// DeMLS groups.
     pub forks: Forks,
     /// The node that leads every shard, from 0.
@@ -64,6 +67,31 @@ pub struct State {
 }
 
 impl State {
+    fn submit(&mut self, mut wire: pb::GroupSubmission) -> outcome::Outcome {
+        let (sender, change) = (wire.sender().known().filter(|_| !self.keeps_no_rosters), wire.roster.take());
+        let submission = Submission::try_from(wire).unwrap();
+        let group_id = submission.group_id.to_bytes();
+        let log = self.logs.entry(group_id.clone()).or_default();
+        let (decision, entry) = group_log::apply(&*log, &submission, group_log::Offer::default()).unwrap();
+        if let Some((sender, entry)) = sender.zip(entry) {
+            let (roster, claim) = (
+                self.rosters.entry(group_id).or_default(),
+                (&submission, sender, change.map(|change| *change)),
+            );
+            if let Err(refused) = roster.admit(claim, log.current(), &entry.head) {
+                return outcome::Outcome::Refused(refused);
+            }
+        }
+        log.apply(&submission);
+        match decision {
+            Decision::Accepted(accepted) => outcome::Outcome::Accepted(accepted.into()),
+            Decision::Superseded { winner_seq } => {
+                outcome::Outcome::Superseded(log::Superseded::by(log.entry(winner_seq).unwrap()).unwrap())
+            }
+            Decision::Refused(refusal) => outcome::Outcome::Refused((&refusal).into()),
+        }
+    }
+
     fn seen(&self, linearizable: bool) -> Result<&BTreeMap<Bytes, MemoryLog>, Status> {
         match &self.stale {
             Some(_) if linearizable && self.no_quorum => {
@@ -167,18 +195,7 @@ impl Shared {
             command::Command::AssignGroup(_) => {
                 outcome::Outcome::GroupAssigned(pb::GroupAssigned { shard: DATA_SHARD, ..Default::default() })
             }
-            command::Command::Group(submission) => {
-                let submission = Submission::try_from(submission).unwrap();
-                let log = state.logs.entry(submission.group_id.to_bytes()).or_default();
-                match log.apply(&submission) {
-                    Decision::Accepted(accepted) => outcome::Outcome::Accepted(accepted.into()),
-                    Decision::Superseded { winner_seq } => {
-                        let winner = log.entry(winner_seq).unwrap();
-                        outcome::Outcome::Superseded(log::Superseded::by(winner).unwrap())
-                    }
-                    Decision::Refused(refusal) => outcome::Outcome::Refused((&refusal).into()),
-                }
-            }
+            command::Command::Group(submission) => state.submit(submission),
             _ => outcome::Outcome::Refused(refused(log::Reason::UnknownCommand, "not faked", [])),
         };
         drop(state);
@@ -278,7 +295,8 @@ impl Ordering for FakeNode {
                         responses.push(subscribe_response::Response::CaughtUp(head));
                     }
                     for response in responses {
-                        let response = pb::SubscribeResponse { id: *id, response: Some(response) };
+                        let response =
+                            pb::SubscribeResponse { id: *id, response: Some(response), ..Default::default() };
                         if answers.send(Ok(response)).await.is_err() {
                             return;
                         }
@@ -375,9 +393,13 @@ impl Ordering for FakeNode {
             group_log::Content::Commit(commit) => commit.group_info,
             _ => Bytes::new(),
         };
+        let roster = state.rosters.get(&request.group_id).filter(|_| request.roster.is_some());
+        let client = request.roster.and_then(|query| ClientId::new(query.client_id).ok());
         Ok(Response::new(pb::GetHeadResponse {
             head: Some(head),
             shard: DATA_SHARD,
+            roster: roster.and_then(|roster| roster.for_wire(current)),
+            standing: roster.zip(client).map(|(roster, client)| roster.standing(&client)),
             group_info,
             group_info_epoch,
             ..Default::default()
@@ -391,7 +413,7 @@ impl Ordering for FakeNode {
         let (state, group_id) = (self.shared.state(), request.into_inner().group_id);
         let found = state.logs.contains_key(&group_id) || state.forks.groups.contains_key(&group_id);
         drop(state);
-        Ok(Response::new(pb::LocateResponse { found, shard: DATA_SHARD }))
+        Ok(Response::new(pb::LocateResponse { found, shard: DATA_SHARD, ..Default::default() }))
     }
 
     async fn read_inbox(
@@ -422,9 +444,11 @@ impl Ordering for FakeNode {
 
     async fn check_signature_keys(
         &self,
-        _: Request<pb::CheckSignatureKeysRequest>,
+        request: Request<pb::CheckSignatureKeysRequest>,
     ) -> Result<Response<pb::CheckSignatureKeysResponse>, Status> {
-        Ok(Response::new(pb::CheckSignatureKeysResponse::default()))
+        let verdict = pb::KeyVerdict { has_no_account: true, ..Default::default() };
+        let verdicts = vec![verdict; request.get_ref().keys.len()];
+        Ok(Response::new(pb::CheckSignatureKeysResponse { verdicts, ..Default::default() }))
     }
 
     async fn get_wakeups(
@@ -450,6 +474,20 @@ impl Ordering for FakeNode {
         _: Request<pb::ReadAccountsRequest>,
     ) -> Result<Response<pb::ReadAccountsResponse>, Status> {
         Ok(Response::new(pb::ReadAccountsResponse::default()))
+    }
+
+    async fn list_own_groups(
+        &self,
+        _: Request<pb::ListGroupsRequest>,
+    ) -> Result<Response<pb::ListOwnGroupsResponse>, Status> {
+        Ok(Response::new(Default::default()))
+    }
+
+    async fn read_records(
+        &self,
+        _: Request<pb::ReadRecordsRequest>,
+    ) -> Result<Response<pb::ReadRecordsResponse>, Status> {
+        Ok(Response::new(Default::default()))
     }
 
     async fn read_restrictions(

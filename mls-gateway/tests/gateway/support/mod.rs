@@ -1,14 +1,11 @@
 //! What the tests stand on: real OpenMLS members, gateways over real sockets, a real cluster, and a fake one that misbehaves on order.
-//!
-//! Gateways meet their clients as in production: with TLS, tokens and access control. Nodes and other gateways are reached in plaintext,
-//! which the tests in `secured` do not.
 
-pub mod credentials;
+pub mod device;
 pub mod fake;
 pub mod forks;
 pub mod member;
 pub mod push;
-pub mod real;
+pub mod rosters;
 
 use std::{future::Future, net::SocketAddr, time::Duration};
 
@@ -23,9 +20,9 @@ use concordat_proto::{
 use mls_gateway::server::{Gateway, Parts};
 use service_kit::{
     net::{Connector, tcp_network},
-    rng::Randomness,
     status::StatusFacts,
 };
+pub use testbed::in_process::{GatewayBuilder, RealCluster, credentials};
 use tonic::{
     Code, Request, Status, Streaming,
     metadata::AsciiMetadataValue,
@@ -51,17 +48,6 @@ pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     .await;
 }
 
-/// What a gateway in front of these ordering nodes is made from.
-pub async fn parts(ordering: &[String]) -> Parts {
-    let secured = credentials::secured();
-    let incoming = secured.clients.listen("127.0.0.1:0".into()).await.unwrap();
-    Parts {
-        authenticator: secured.authenticator,
-        members_only: true,
-        ..Parts::new(ordering.to_vec(), incoming, tcp_network(), Randomness::from_os())
-    }
-}
-
 /// A gateway in front of these ordering nodes.
 pub async fn gateway(ordering: &[String]) -> Gateway {
     gateway_with(ordering, |_| {}).await
@@ -69,11 +55,7 @@ pub async fn gateway(ordering: &[String]) -> Gateway {
 
 /// A gateway in front of these ordering nodes, with parts that `change` has changed.
 pub async fn gateway_with(ordering: &[String], change: impl FnOnce(&mut Parts)) -> Gateway {
-    let mut parts = parts(ordering).await;
-    change(&mut parts);
-    let gateway = Gateway::start(parts).unwrap();
-    soon("the gateway", gateway.ready()).await;
-    gateway
+    GatewayBuilder::new(ordering).await.with(change).start().await
 }
 
 #[derive(Clone)]

@@ -7,7 +7,7 @@ use concordat_proto::{
     log::v1::{CanonicalCursor, Entry, InboxCursor, PendingWelcome, Pruned, Reason, Refused, ShardPosition},
     ordering::v1::{Ended, Entries, FollowGroup, FollowInbox, Welcomes, ended, subscribe_response::Response},
 };
-use group_log::ChainHash;
+use group_log::{ChainHash, person::person_of};
 
 use crate::{
     api::{
@@ -26,13 +26,17 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Follow {
     /// The group's or client's id.
-    pub(crate) key: Bytes,
+    key: Bytes,
     place: Cursor,
     /// A quorum has confirmed how far the log goes since following began.
     pub(crate) confirmed: bool,
     page_bytes: usize,
     /// Larger entries are sent without their content.
     max_entry_bytes: Option<usize>,
+    /// With an inbox: the person whose account is followed, too.
+    person: Option<Bytes>,
+    /// The version of that account that was read last; 0 before the first.
+    pub(crate) account_version: u64,
 }
 
 #[derive(Clone)]
@@ -91,6 +95,8 @@ impl Follow {
             confirmed: false,
             page_bytes: given(request.max_page_bytes).unwrap_or(limits::ENTRIES_BYTES),
             max_entry_bytes: given(request.max_entry_bytes),
+            person: None,
+            account_version: 0,
         })
     }
 
@@ -100,6 +106,8 @@ impl Follow {
         let positions = read::positions(request.cursor)?;
         let key = Bytes::copy_from_slice(&request.client_id);
         Ok(Self {
+            person: request.with_account.then(|| key.slice(..person_of(&key).len())),
+            account_version: 0,
             key,
             place: Cursor::Inbox { positions },
             confirmed: false,
@@ -108,7 +116,14 @@ impl Follow {
         })
     }
 
-    pub(crate) fn topic(&self) -> Topic {
+    /// What has to mark it when it changes.
+    pub(crate) fn topics(&self) -> impl Iterator<Item = (Topic, &Bytes)> {
+        [(self.topic(), &self.key)]
+            .into_iter()
+            .chain(self.person.iter().map(|person| (Topic::Account, person)))
+    }
+
+    fn topic(&self) -> Topic {
         match self.place {
             Cursor::Inbox { .. } => Topic::Inbox,
             Cursor::Start { .. } | Cursor::Group { .. } => Topic::Group,
@@ -195,6 +210,10 @@ impl Follow {
     }
 
     fn read_inbox(mut self, node: &Arc<Node>) -> Result<Page, ApiError> {
+        if let Some(person) = &self.person {
+            let mut versions = node.readable()?.iter().map(|shard| shard.reader().account_version(person));
+            self.account_version = versions.try_fold(1_u64, |sum, of| of.map(|of| sum.saturating_add(of)))?;
+        }
         let data: Vec<SharedShard> = node.readable()?.iter().skip(1).cloned().collect();
         let Cursor::Inbox { positions } = &mut self.place else {
             return Err(ApiError::Precondition("not an inbox".into()));

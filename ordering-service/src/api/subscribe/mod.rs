@@ -166,7 +166,7 @@ impl Subscriber {
             Err(error) => return send(&self.out, id, Page::end(error).responses).await,
         };
         // Registered before the first read, so that no change is missed in between.
-        self.node.hub.follow(follow.topic(), follow.key.clone(), &self.dirty, id);
+        follow.topics().for_each(|(topic, key)| self.node.hub.follow(topic, key.clone(), &self.dirty, id));
         self.follows.insert(id, follow);
         self.dirty.mark(id);
         Ok(())
@@ -190,7 +190,7 @@ impl Subscriber {
 
     fn unfollow(&mut self, id: u64) {
         if let Some(follow) = self.follows.remove(&id) {
-            self.node.hub.unfollow(follow.topic(), &follow.key, &self.dirty, id);
+            follow.topics().for_each(|(topic, key)| self.node.hub.unfollow(topic, key, &self.dirty, id));
         }
     }
 
@@ -209,6 +209,7 @@ impl Subscriber {
         let pages = blocking(move || Ok(read_pages(&node, &dirty, work))).await?;
         for (id, page) in pages {
             self.node.metrics.entries_sent.increment(page.entries);
+            let before = self.account_version(id);
             match page.next {
                 Next::Wait(follow) => drop(self.follows.insert(id, follow)),
                 Next::More(follow) => {
@@ -219,8 +220,17 @@ impl Subscriber {
                 Next::End => self.unfollow(id),
             }
             send(&self.out, id, page.responses).await?;
+            let account_version = self.account_version(id);
+            if account_version != before && account_version > 0 {
+                // A reader that is gone is noticed by the loop.
+                let _ = self.out.send(Ok(SubscribeResponse { id, response: None, account_version })).await;
+            }
         }
         Ok(())
+    }
+
+    fn account_version(&self, id: u64) -> u64 {
+        self.follows.get(&id).map_or(0, |follow| follow.account_version)
     }
 
     fn confirm(&mut self, id: u64) {
@@ -261,14 +271,14 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         for (id, follow) in &self.follows {
-            self.node.hub.unfollow(follow.topic(), &follow.key, &self.dirty, *id);
+            follow.topics().for_each(|(topic, key)| self.node.hub.unfollow(topic, key, &self.dirty, *id));
         }
     }
 }
 
 async fn send(out: &Out, id: u64, responses: Vec<Response>) -> Result<(), Status> {
     for response in responses {
-        let response = SubscribeResponse { id, response: Some(response) };
+        let response = SubscribeResponse { id, response: Some(response), account_version: 0 };
         // A reader that is gone is noticed by the loop.
         if out.send(Ok(response)).await.is_err() {
             return Ok(());

@@ -3,6 +3,8 @@
 //! Revocations and departures are numbered by one counter. Gateways read restrictions by it, and data shards forget departed devices in
 //! its order ([`departures`](super::departures)).
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use concordat_proto::{
     convert::{self, WireError, refused},
@@ -14,11 +16,12 @@ use concordat_proto::{
 };
 use group_log::{
     ClientId,
-    account::{Account, Denied, Presented, digest},
+    account::{Account, Denied, Presented, Restriction, digest},
     person::person_of,
 };
 
 use super::{
+    account_records,
     apply::Origin,
     batch::Batch,
     departures,
@@ -26,7 +29,11 @@ use super::{
     reader::{ShardReader, get_as},
     shard::Rows,
 };
-use crate::{error::malformed, feature_level::PEOPLE, storage::error::StorageError};
+use crate::{
+    error::malformed,
+    feature_level::{MEMBERSHIP, PEOPLE},
+    storage::error::StorageError,
+};
 
 /// An account while a command changes it.
 struct Opened {
@@ -36,6 +43,13 @@ struct Opened {
     number: u64,
     restriction: Option<Vec<u8>>,
     departed: Vec<ClientId>,
+    /// What its devices see of it: its devices, and whom it has blocked.
+    shown: (BTreeSet<ClientId>, BTreeSet<ClientId>),
+    is_erased: bool,
+}
+
+fn shown(account: &Account) -> (BTreeSet<ClientId>, BTreeSet<ClientId>) {
+    (account.devices().iter().map(|device| device.client.clone()).collect(), account.blocked().clone())
 }
 
 /// A change that a device makes to its own account. That registers the device, too.
@@ -74,7 +88,7 @@ pub(super) fn change(
             Ok(())
         });
     let reason = match changed {
-        Ok(()) => return opened.store(batch),
+        Ok(()) => return opened.store(batch, origin),
         // The same command again, after a lost answer.
         Err(_) if is_erased && matches!(change, Some(Change::Erase(_))) => {
             return Ok(Outcome::AccountChanged(AccountChanged { number: opened.number }));
@@ -102,7 +116,7 @@ pub(super) fn depart(
     } else {
         opened.revoke(client, now);
     }
-    opened.store(batch)
+    opened.store(batch, origin)
 }
 
 /// Whether the person whose device `client` is has blocked that of `other`.
@@ -135,8 +149,12 @@ impl Opened {
         if batch.get(&RowKey::KeyPackages { client: person.as_bytes() })?.is_some() {
             account.include_unnamed(&person);
         }
+        if batch.rules()? >= MEMBERSHIP {
+            account.start_generations();
+        }
         let restriction = account.restriction(person.as_bytes()).map(|restriction| restriction.encode());
-        Ok(Opened { person, account, number, restriction, departed: Vec::new() })
+        let shown = shown(&account);
+        Ok(Opened { person, account, number, restriction, departed: Vec::new(), shown, is_erased: false })
     }
 
     fn revoke(&mut self, client: ClientId, now: u64) {
@@ -147,13 +165,22 @@ impl Opened {
 
     fn erase(&mut self, now: u64) {
         self.departed.extend(self.account.erase(&self.person, now));
+        self.is_erased = true;
     }
 
-    fn store(mut self, batch: &mut Batch<'_>) -> Result<Outcome, StorageError> {
+    fn store(mut self, batch: &mut Batch<'_>, origin: Origin) -> Result<Outcome, StorageError> {
+        let is_level = batch.rules()? >= MEMBERSHIP;
+        let erased_ms = (is_level && self.is_erased).then_some(origin.at_ms);
+        if erased_ms.is_some() {
+            account_records::erase(batch, self.person.as_bytes())?;
+            batch.account_changed(self.person.as_bytes(), None);
+        } else if is_level && (!self.departed.is_empty() || self.shown != shown(&self.account)) {
+            batch.account_changed(self.person.as_bytes(), Some(origin.index));
+        }
         let mut last = batch.get_number(&RowKey::LastDeparture, "the last departure")?.unwrap_or_default();
         for client in &self.departed {
             last += 1;
-            departures::begin(batch, last, client)?;
+            departures::begin(batch, last, client, erased_ms)?;
         }
         if let Some(restriction) =
             self.account.restriction(self.person.as_bytes()).map(|restriction| restriction.encode())
@@ -197,6 +224,7 @@ impl ShardReader {
         &self,
         after: u64,
         max: usize,
+        with_generations: bool,
     ) -> Result<ReadRestrictionsResponse, StorageError> {
         self.read(|rows| {
             let mut page = ReadRestrictionsResponse { last: after, ..Default::default() };
@@ -204,7 +232,14 @@ impl ShardReader {
                 [after.saturating_add(1), u64::MAX].map(|number| RowKey::Restriction { number }.encode());
             rows.scan(&start, end, max, |key, value| {
                 page.last = trailing_number(key).map_err(|error| rows.bad_row("a restriction", error))?;
-                page.restrictions.push(Bytes::copy_from_slice(value));
+                page.restrictions.push(match with_generations {
+                    true => Bytes::copy_from_slice(value),
+                    false => {
+                        let whole = Restriction::decode(value)
+                            .map_err(|error| rows.bad_row("a restriction", error))?;
+                        whole.without_generations().encode().into()
+                    }
+                });
                 Ok(true)
             })?;
             page.has_more = page.restrictions.len() == max;

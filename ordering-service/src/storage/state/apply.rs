@@ -5,18 +5,20 @@ use std::{collections::BTreeMap, sync::Arc};
 use concordat_proto::{
     convert,
     log::v1::Reason,
-    ordering::v1::{Outcome, RulesUsed, UseRules, command::Command as Kind, outcome::Outcome as Answer},
+    ordering::v1::{
+        ForgetDevice, Outcome, RulesUsed, UseRules, command::Command as Kind, outcome::Outcome as Answer,
+    },
 };
 use group_log::hash::Expected;
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
 use super::{
-    accounts,
+    account_records, accounts,
     batch::Batch,
     branches, deletion, departures, directory, expected, forks, groups, inbox, key_packages,
     keys::RowKey,
-    prune, roster,
+    participants, prune, roster,
     shard::{Position, ShardState},
     voids, wakeups,
 };
@@ -172,7 +174,17 @@ fn command(
         }
         Kind::ChangeAccount(command) => (accounts::change(batch, command, origin)?, false),
         Kind::Depart(command) => (accounts::depart(batch, command, origin)?, false),
-        Kind::ForgetDevice(command) => (departures::forget(batch, command)?, false),
+        Kind::ForgetDevice(ForgetDevice { number, client_id, .. }) => (
+            departures::forget(
+                batch,
+                vec![ForgetDevice { number, client_id, ..Default::default() }],
+                origin,
+            )?,
+            false,
+        ),
+        Kind::ForgetDevices(command) => (departures::forget(batch, command.devices, origin)?, false),
+        Kind::WriteRecord(command) => (account_records::write(batch, command, origin)?, false),
+        Kind::AnswerGroup(command) => (participants::answer(batch, command, origin)?, false),
         Kind::UseRules(newer) => (use_rules(batch, newer)?, false),
     };
     Ok((name, answer, referenced))

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt};
-use group_log::Head;
+use group_log::{Head, account::digest};
 
 use super::{
     changes::{Change, Changes},
@@ -236,6 +236,16 @@ impl<'a> Batch<'a> {
     /// An account's restriction has changed.
     pub(crate) fn restricted(&mut self) {
         self.news.push(Advanced::Restrictions);
+    }
+
+    /// Something of a person's has changed with the log entry `index`. `None` if its account is erased.
+    pub(crate) fn account_changed(&mut self, person: &[u8], index: Option<u64>) {
+        let key = RowKey::AccountVersion { person: &digest(person) };
+        match index {
+            Some(index) => self.put_number(&key, index),
+            None => self.delete(&key),
+        }
+        self.news.push(Advanced::Account { person: Bytes::copy_from_slice(person) });
     }
 
     /// A client that came into a group is gone.

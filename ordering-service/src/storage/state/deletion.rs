@@ -171,6 +171,11 @@ impl ShardReader {
         self.read(|rows| is_deleted(rows, group))
     }
 
+    /// How many groups of a client's person exist in this shard.
+    pub(crate) fn created_groups(&self, client: &[u8]) -> Result<u64, StorageError> {
+        created(&Batch::new(&self.state)?, client)
+    }
+
     /// Deleted groups of which rows are left, at most `max`.
     pub(crate) fn groups_to_erase(&self, max: usize) -> Result<Vec<Bytes>, StorageError> {
         self.read(|rows| {

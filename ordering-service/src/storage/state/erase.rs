@@ -32,10 +32,15 @@ pub(super) fn step(batch: &mut Batch<'_>, group: &Bytes, origin: Origin) -> Resu
             match referring {
                 Some(Referring::Record) => release_record(batch, group, &key, origin)?,
                 Some(Referring::Reported) => release_report(batch, group, &key, origin)?,
-                Some(Referring::Tenure) => {
+                Some(Referring::Client) => {
                     let client = trailing_name(&key, 2 + group.len());
                     let client = client.map_err(|error| batch.rows.bad_row("a tenure", error))?;
                     batch.delete(&RowKey::Joined { client: &client, group });
+                    let participant = RowKey::Participant { person: &client, group };
+                    if batch.get(&participant)?.is_some() {
+                        batch.delete(&participant);
+                        batch.account_changed(&client, Some(origin.index));
+                    }
                 }
                 None => {}
             }

@@ -1,8 +1,10 @@
 //! Groups with branches: the fork rules decide, this stores what they say.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use concordat_proto::{
-    convert::{GroupCommand, facts_in},
+    convert::{GroupCommand, change_in, facts_in},
     log::v1::{self as log, Refused},
     ordering::v1::{command, outcome::Outcome},
 };
@@ -12,6 +14,7 @@ use group_log::{
         Answer, Appended, BranchEntry, Candidate, Command, ForkChange, ForkState, ForkView, LeafId, Payload,
         Recorded, Report, apply,
     },
+    membership,
 };
 use prost::Message;
 
@@ -23,10 +26,20 @@ use super::{
     groups::{self, GroupView},
     keys::RowKey,
     leases::LeaseChange,
+    participants,
     payload::{MarkTime, Payloads},
     place::{PayloadRef, ReportedAt},
 };
-use crate::{feature_level::SITES, storage::error::StorageError};
+use crate::{
+    feature_level::{MEMBERSHIP, SITES},
+    storage::error::StorageError,
+};
+
+/// What comes with a submission beside what the fork rules read.
+struct Submitted<'a> {
+    attached: &'a Attached,
+    membership: membership::Change,
+}
 
 /// Decides about a submission to a DeMLS group. True if the state now refers to the log entry.
 pub(super) fn submit(
@@ -36,12 +49,13 @@ pub(super) fn submit(
     attached: &Attached,
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
+    let membership = change_of(facts);
     let facts = match facts_in(facts) {
         Ok(facts) => facts,
         Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
     };
     let group = submission.group_id.to_bytes();
-    run(batch, &group, &Command::Submit { submission, facts }, attached, origin)
+    run(batch, &group, &Command::Submit { submission, facts }, Submitted { attached, membership }, origin)
 }
 
 /// Decides about a command on a group's branches or gateways. True if the state now refers to the log entry.
@@ -55,7 +69,8 @@ pub(super) fn command(
         Ok(GroupCommand { group_id, command }) => (group_id.to_bytes(), command),
         Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
     };
-    let (mut outcome, referenced) = run(batch, &group, &command, &Attached::default(), origin)?;
+    let nothing = Submitted { attached: &Attached::default(), membership: Default::default() };
+    let (mut outcome, referenced) = run(batch, &group, &command, nothing, origin)?;
     if let Command::Report(Report { gateway, .. }) | Command::Register { gateway, .. } = &command {
         let is_registered = fork_state(batch, &group)?.gateways.contains_key(gateway);
         if let Some(lease) = lease.filter(|_| is_registered) {
@@ -72,13 +87,13 @@ fn run(
     batch: &mut Batch<'_>,
     group: &Bytes,
     command: &Command,
-    attached: &Attached,
+    submitted: Submitted<'_>,
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
     let view = ForkedGroup::new(batch, group)?;
     let (answer, change) = apply(&view, command).map_err(|error| groups::damaged(batch, error))?;
     let referenced = match change {
-        Some(change) => store(batch, group, change, attached, origin)?,
+        Some(change) => store(batch, group, change, submitted, origin)?,
         None => false,
     };
     branches::seen(batch, command, &answer, origin)?;
@@ -96,7 +111,7 @@ fn store(
     batch: &mut Batch<'_>,
     group: &Bytes,
     change: ForkChange,
-    attached: &Attached,
+    Submitted { attached, membership }: Submitted<'_>,
     origin: Origin,
 ) -> Result<bool, StorageError> {
     let ForkChange { appended, fork, recorded, candidates_cleared, candidates, kept, members } = change;
@@ -114,7 +129,15 @@ fn store(
         let head_epoch = last.change.head.epoch;
         branches::note_unstable(batch, group, &kinds, head_epoch, fork.as_ref());
     }
+    let mut reported = reported_changes(batch, group, &appended)?;
     for Appended { mut change, payload } in appended {
+        if batch.rules()? >= MEMBERSHIP {
+            let own = reported.remove(&change.seq);
+            let submitted = matches!(payload, Payload::Submission).then_some(&membership);
+            if let Some(of) = own.as_ref().or(submitted) {
+                participants::depart(batch, group, of, origin)?;
+            }
+        }
         let place = match payload {
             Payload::Submission => {
                 referenced = true;
@@ -156,6 +179,29 @@ fn store(
         batch.put(&RowKey::Fork { group }, fork.encode());
     }
     Ok(referenced)
+}
+
+/// What the reported handshakes among these entries do to the participants, by the number of the entry.
+fn reported_changes(
+    batch: &Batch<'_>,
+    group: &[u8],
+    appended: &[Appended],
+) -> Result<BTreeMap<u64, membership::Change>, StorageError> {
+    let (payloads, mut changes) = (Payloads::new(&batch.rows), BTreeMap::new());
+    for Appended { change, payload } in
+        appended.iter().filter(|of| of.change.record.kind != EntryKind::Application)
+    {
+        if let Payload::Reported(id) = payload {
+            let entry = payloads.reported(need_reported(batch, group, id)?)?;
+            changes.insert(change.seq, change_of(entry.facts.as_ref()));
+        }
+    }
+    Ok(changes)
+}
+
+/// Older nodes accept an entry whatever this field holds, so a malformed one only counts as empty.
+fn change_of(facts: Option<&log::CommitFacts>) -> membership::Change {
+    change_in(facts.and_then(|facts| facts.membership.as_deref())).unwrap_or_default()
 }
 
 fn all_candidates(group: &[u8]) -> (RowKey<'_>, RowKey<'_>) {

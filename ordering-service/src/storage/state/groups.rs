@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use concordat_proto::{
+    convert,
     log::v1::{self as log, Refused},
     ordering::v1::{GroupSubmission, outcome::Outcome},
 };
@@ -16,15 +17,19 @@ use super::{
     batch::Batch,
     deletion, epochs, expected, forks, heads, inbox,
     keys::RowKey,
+    participants,
     payload::Payloads,
     place::PayloadRef,
     prune,
-    roster::{self, GroupRoster, RosterClaim},
+    roster::{GroupRoster, RosterClaim},
     rows::{RecordRow, WelcomeRow},
     shard::{Known, Past},
-    voids,
+    stamps, voids,
 };
-use crate::{feature_level::ENDS_AND_BEGINS, storage::error::StorageError};
+use crate::{
+    feature_level::{ENDS_AND_BEGINS, MEMBERSHIP},
+    storage::error::StorageError,
+};
 
 /// Since these rules it is kept which groups a client came into (`concordat.ordering.v1.UseRules`).
 const BY_CLIENT: u32 = 1;
@@ -38,6 +43,7 @@ pub(super) fn submit(
     let (facts, after_void) = (submission.facts.take(), submission.after_void);
     let (ends_group, claim) = (submission.ends_group, RosterClaim::take(batch, &mut submission)?);
     let group_quota = submission.group_quota;
+    let has_due_leaves = submission.refuse_if_due.then_some(submission.has_due_leaves);
     let attached = Attached::take(batch, &mut submission)?;
     let mut offer = Offer { at_ms: origin.at_ms, members_only: submission.members_only };
     let submission = match Submission::try_from(submission) {
@@ -84,16 +90,18 @@ pub(super) fn submit(
     let referenced = change.is_some();
     let change = change.map(|change| attached.onto(if ends_group { change.ending_group() } else { change }));
     if let Some(change) = change {
+        if let (Some(has_due_leaves), Some(head), EntryKind::Application) =
+            (has_due_leaves, &head, change.record.kind)
+            && batch.rules()? >= MEMBERSHIP
+            && (has_due_leaves || stamps::is_before_removal(batch, &group, head, submission.epoch)?)
+        {
+            return Ok((Outcome::Refused(convert::encrypted_for_due()), false));
+        }
         if let Some(claim) = claim {
-            let void_seq = reopened.map_or(0, |reopened| reopened.seq);
-            match (GroupRoster { batch, group: &group }).admit(
-                &submission,
-                claim,
-                head.as_ref(),
-                &change,
-                void_seq,
-            )? {
-                Ok(update) => roster::store(batch, &group, update),
+            let (view, void_seq) =
+                (GroupRoster { batch, group: &group }, reopened.map_or(0, |reopened| reopened.seq));
+            match view.admit(&submission, claim, head.as_ref(), &change, void_seq)? {
+                Ok(admitted) => admitted.store(batch, &group, &change, origin)?,
                 Err(refused) => return Ok((Outcome::Refused(refused), false)),
             }
         }
@@ -165,7 +173,14 @@ pub(super) fn store(
         deletion::count(batch, group, creator)?;
     }
     // Whoever creates a group, is welcomed, or commits is in it or comes in.
-    if matches!(record.kind, EntryKind::Create | EntryKind::Commit)
+    let brings_in = matches!(record.kind, EntryKind::Create | EntryKind::Commit);
+    if let Some(author) = record.author.as_ref().filter(|_| brings_in)
+        && batch.rules()? >= MEMBERSHIP
+    {
+        for client in [author].into_iter().chain(welcomes.iter().map(|note| &note.client_id)) {
+            participants::enter(batch, group, client, author, seq, origin)?;
+        }
+    } else if brings_in
         && (past.joined != record.author || !welcomes.is_empty())
         && batch.rules()? >= BY_CLIENT
     {

@@ -29,10 +29,15 @@
 //! | 22 | client, group | nothing: the client came into the group |
 //! | 23 | client, position | who sent the Welcome |
 //! | 24 | group, client | since which entry the client is a member |
+//! | 25 | group, leaf index | the stamp of a leaf of an MLS group |
+//! | 26 | group | people who were banned by a commit that was voided |
+//! | 27 | group, client or person | nothing: there may be a row 22 or 2d for it |
 //! | 28 | group | the client against whose quota it counts |
 //! | 29 | client | how many of its groups exist |
 //! | 2a | group | nothing: the tombstone of a deleted group |
 //! | 2b | group | the key of the next row of this deleted group to erase |
+//! | 2c | group | the last epoch that began with the removal of a leaf |
+//! | 2d | person, group | the person's stay in the group |
 //! | 30 | group | the shard it lives in |
 //! | 31 | group | the group whose ReInit names it |
 //! | 40 | client | counts and numbers of its KeyPackages |
@@ -46,6 +51,9 @@
 //! | 4a | number | a departed device that data shards have yet to forget |
 //! | 4b | | the last such number that was given, or that this data shard is through with |
 //! | 4c | | how often rows were deleted that have to leave the disk |
+//! | 4d | digest of a person | the log index of the last change in this shard that its devices have to know |
+//! | 4e | digest of a person, key | the version and the value of an account record |
+//! | 4f | digest of a person | how many records it has, and their bytes |
 //! | 50 | group | the collection that is open |
 //! | 51 | gateway, group | nothing: the gateway is registered for the group |
 //! | 52 | gateway | when it was last seen |
@@ -53,6 +61,8 @@
 //! | 54 | | when a leader last noted which gateways are there |
 //! | 55 | group | nothing: something in the log of this DeMLS group is not stable yet |
 //! | 56 | | the rules that hold, if they are not the first ones |
+//! | 57 | gateway | the lease of a site |
+//! | 58 | number | when the account of this departed device was erased |
 
 use bytes::Bytes;
 
@@ -84,10 +94,15 @@ const INBOX: u8 = 0x21;
 const JOINED: u8 = 0x22;
 const INVITER: u8 = 0x23;
 const SEAT: u8 = 0x24;
+const STAMP: u8 = 0x25;
+const HELD_BANS: u8 = 0x26;
+const PARTY: u8 = 0x27;
 const CREATOR: u8 = 0x28;
 const CREATED: u8 = 0x29;
 const TOMBSTONE: u8 = 0x2a;
 const ERASING: u8 = 0x2b;
+const REMOVAL_EPOCH: u8 = 0x2c;
+const PARTICIPANT: u8 = 0x2d;
 const SHARD_OF: u8 = 0x30;
 const PREDECESSOR: u8 = 0x31;
 const KEY_PACKAGES: u8 = 0x40;
@@ -103,6 +118,9 @@ const RESTRICTION: u8 = 0x49;
 const DEPARTURE: u8 = 0x4a;
 const LAST_DEPARTURE: u8 = 0x4b;
 const ERASURES: u8 = 0x4c;
+const ACCOUNT_VERSION: u8 = 0x4d;
+const ACCOUNT_RECORD: u8 = 0x4e;
+const RECORD_USAGE: u8 = 0x4f;
 const OPEN: u8 = 0x50;
 const GROUP_OF: u8 = 0x51;
 const GATEWAY: u8 = 0x52;
@@ -111,6 +129,7 @@ const NOTED: u8 = 0x54;
 const UNSTABLE: u8 = 0x55;
 const RULES: u8 = 0x56;
 const LEASE: u8 = 0x57;
+const ERASED: u8 = 0x58;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RowKey<'a> {
@@ -284,6 +303,37 @@ pub(crate) enum RowKey<'a> {
         group: &'a [u8],
     },
     Rules,
+    Stamp {
+        group: &'a [u8],
+        index: u32,
+    },
+    HeldBans {
+        group: &'a [u8],
+    },
+    RemovalEpoch {
+        group: &'a [u8],
+    },
+    Party {
+        group: &'a [u8],
+        client: &'a [u8],
+    },
+    Participant {
+        person: &'a [u8],
+        group: &'a [u8],
+    },
+    AccountVersion {
+        person: &'a [u8; 16],
+    },
+    AccountRecord {
+        person: &'a [u8; 16],
+        key: &'a [u8],
+    },
+    RecordUsage {
+        person: &'a [u8; 16],
+    },
+    Erased {
+        number: u64,
+    },
 }
 
 impl RowKey<'_> {
@@ -352,15 +402,42 @@ impl RowKey<'_> {
             RowKey::Noted => key(NOTED),
             RowKey::Unstable { group } => key(UNSTABLE).name(group),
             RowKey::Rules => key(RULES),
+            RowKey::Stamp { group, index } => key(STAMP).name(group).int(index.into()),
+            RowKey::HeldBans { group } => key(HELD_BANS).name(group),
+            RowKey::RemovalEpoch { group } => key(REMOVAL_EPOCH).name(group),
+            RowKey::Party { group, client } => key(PARTY).name(group).name(client),
+            RowKey::Participant { person, group } => key(PARTICIPANT).name(person).name(group),
+            RowKey::AccountVersion { person } => key(ACCOUNT_VERSION).bytes(person),
+            RowKey::AccountRecord { person, key: name } => key(ACCOUNT_RECORD).bytes(person).bytes(name),
+            RowKey::RecordUsage { person } => key(RECORD_USAGE).bytes(person),
+            RowKey::Erased { number } => key(ERASED).int(number),
         };
     }
 }
 
 /// The kinds of rows whose keys begin with a group and that are erased after its deletion, in the order of keys. Records come before the
 /// reports that they refer to.
-const OF_A_GROUP: [u8; 16] = [
-    RECORD, COMMIT, RECENT, FORK, RECORDED, CANDIDATE, MEMBER, REPORTED, MARK, TURN, PRUNED, REPORTS,
-    REOPENED, ROSTER, TENURE, SEAT,
+const OF_A_GROUP: [u8; 20] = [
+    RECORD,
+    COMMIT,
+    RECENT,
+    FORK,
+    RECORDED,
+    CANDIDATE,
+    MEMBER,
+    REPORTED,
+    MARK,
+    TURN,
+    PRUNED,
+    REPORTS,
+    REOPENED,
+    ROSTER,
+    TENURE,
+    SEAT,
+    STAMP,
+    HELD_BANS,
+    PARTY,
+    REMOVAL_EPOCH,
 ];
 
 /// Rows of a group that refer to rows under other keys.
@@ -368,7 +445,8 @@ const OF_A_GROUP: [u8; 16] = [
 pub(crate) enum Referring {
     Record,
     Reported,
-    Tenure,
+    /// The key ends with a client or a person.
+    Client,
 }
 
 /// The ranges of keys (first, and after the last) that a deleted group leaves behind, in order.
@@ -381,7 +459,7 @@ pub(crate) fn ranges_of(group: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>,
         let referring = match tag {
             RECORD => Some(Referring::Record),
             REPORTED => Some(Referring::Reported),
-            TENURE => Some(Referring::Tenure),
+            TENURE | PARTY => Some(Referring::Client),
             _ => None,
         };
         (first, end, referring)
@@ -435,7 +513,8 @@ pub(crate) fn row_kind(key: &[u8]) -> Result<RowKind, DecodeError> {
             | KEY_PACKAGE | KEY_PACKAGE_REF | CLAIM | CLAIM_ORDER | LAST_RESORT | WAKEUPS | WAKEUP_DUE
             | OPEN | GROUP_OF | GATEWAY | OWED | NOTED | UNSTABLE | RULES | ROSTER | TENURE | SEAT
             | INVITER | PREDECESSOR | CREATOR | CREATED | TOMBSTONE | ERASING | ACCOUNT | RESTRICTION
-            | DEPARTURE | LAST_DEPARTURE | ERASURES | LEASE),
+            | DEPARTURE | LAST_DEPARTURE | ERASURES | LEASE | STAMP | HELD_BANS | PARTY | REMOVAL_EPOCH
+            | PARTICIPANT | ACCOUNT_VERSION | ACCOUNT_RECORD | RECORD_USAGE | ERASED),
         ) => Ok(RowKind::Plain),
         Some(&got) => Err(DecodeError::Value { what: "row tag", got: got.into() }),
         None => Err(DecodeError::Short { what: "row tag", needed: 1, left: 0 }),

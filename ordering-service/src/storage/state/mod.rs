@@ -1,6 +1,7 @@
 //! The state machine of a shard: heads and references of groups, inboxes, and in the directory shard the places of groups and
 //! their members' KeyPackages.
 
+mod account_records;
 mod accounts;
 pub(crate) mod apply;
 mod attachments;
@@ -21,6 +22,7 @@ mod key_packages;
 pub(crate) mod keys;
 mod leases;
 pub(crate) mod machine;
+mod participants;
 mod payload;
 pub(crate) mod place;
 mod prune;
@@ -30,6 +32,7 @@ mod roster;
 pub(crate) mod rows;
 pub(crate) mod shard;
 mod shown_keys;
+mod stamps;
 #[cfg(test)]
 mod tests;
 mod voids;

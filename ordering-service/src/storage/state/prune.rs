@@ -19,6 +19,7 @@ use super::{
     groups::{self, GroupView},
     heads, inbox,
     keys::{RowKey, trailing_name, trailing_number},
+    participants,
     payload::Payloads,
     place::{PayloadRef, ReportedAt},
     prune_forks,
@@ -108,6 +109,7 @@ pub(super) fn withdraw_welcomes(
     index: u64,
 ) -> Result<(), StorageError> {
     let (_, recipients) = Payloads::new(&batch.rows).welcome(group, seq, PayloadRef::Submission { index })?;
+    participants::keep_findable(batch, group, &recipients)?;
     for recipient in recipients {
         inbox::withdraw(batch, &recipient.client_id, index)?;
     }

@@ -21,6 +21,7 @@ use super::{
     forks::ForkedGroup,
     groups, heads,
     keys::RowKey,
+    participants,
     payload::Payloads,
     place::{PayloadRef, ReportedAt},
     prune::{pruned, pruned_of, withdraw_welcomes},
@@ -28,7 +29,10 @@ use super::{
     rows::RecordRow,
     shard::Rows,
 };
-use crate::{feature_level::DEMLS_RETENTION, storage::error::StorageError};
+use crate::{
+    feature_level::{DEMLS_RETENTION, MEMBERSHIP},
+    storage::error::StorageError,
+};
 
 /// One command ends with the mark that brings the entries named in it beyond this. Part of the replicated rules.
 const NAMED_AT_ONCE: usize = 2048;
@@ -90,11 +94,17 @@ pub(super) fn give_up(
 
 /// Keeps an entry without its MLS messages: its policy, and what it does to the membership.
 fn keep_outline(batch: &mut Batch<'_>, group: &Bytes, seq: u64, row: &RecordRow) -> Result<(), StorageError> {
-    let log::Entry { mut content, facts, .. } = Payloads::new(&batch.rows).payload(group, seq, row.place)?;
+    let log::Entry { mut content, mut facts, .. } =
+        Payloads::new(&batch.rows).payload(group, seq, row.place)?;
+    if batch.rules()? < MEMBERSHIP {
+        // Older nodes drop the field that they do not know, and all must store the same bytes.
+        facts.iter_mut().for_each(|facts| facts.membership = None);
+    }
     match content.as_mut().and_then(|content| content.content.as_mut()) {
         Some(Content::Create(create)) => create.group_info.clear(),
         Some(Content::Commit(commit)) => {
             let recipients = std::mem::take(commit).recipients;
+            participants::keep_findable(batch, group, &recipients)?;
             match row.place {
                 PayloadRef::Submission { index } => withdraw_welcomes(batch, group, seq, index)?,
                 _ => recipients

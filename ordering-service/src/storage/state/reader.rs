@@ -150,6 +150,44 @@ impl ShardReader {
         })
     }
 
+    /// [`entries`](Self::entries) for a reader that follows the group's public state. Application messages, and proposals that are longer
+    /// than `max_proposal_bytes`, come without their bytes.
+    pub(crate) fn handshakes(
+        &self,
+        group: &[u8],
+        after_seq: u64,
+        max_entries: usize,
+        max_bytes: usize,
+        max_proposal_bytes: usize,
+    ) -> Result<Vec<log::Entry>, StorageError> {
+        let page = |rows: &Rows<'_>| {
+            let (payloads, mut entries, mut bytes) = (Payloads::new(rows), Vec::new(), 0);
+            for (seq, row) in self.records(rows, group, after_seq, max_entries.min(PAGE_ENTRIES))? {
+                let mut entry =
+                    if row.record.kind == EntryKind::Application && row.place != PayloadRef::Pruned {
+                        let content =
+                            Some(log::Content { content: Some(Content::Application(Default::default())) });
+                        groups::with_record(log::Entry { content, ..log::Entry::default() }, seq, row.record)
+                    } else {
+                        groups::entry(&payloads, group, seq, row)?
+                    };
+                if let Some(Content::Proposal(proposal)) =
+                    entry.content.as_mut().and_then(|of| of.content.as_mut())
+                    && proposal.message.len() > max_proposal_bytes
+                {
+                    proposal.message = Bytes::new();
+                }
+                bytes += entry.encoded_len();
+                if bytes > max_bytes && !entries.is_empty() {
+                    break;
+                }
+                entries.push(entry);
+            }
+            Ok(entries)
+        };
+        self.read(|rows| self.unless_pruned(rows, group, after_seq, page(rows)))
+    }
+
     fn page(
         &self,
         rows: &Rows<'_>,

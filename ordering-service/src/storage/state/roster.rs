@@ -10,20 +10,27 @@ use concordat_proto::{
 };
 use group_log::{
     Change, ClientId, EntryKind, Head, Submission,
+    membership::{self, Departure},
     roster::{Denied, EpochStart, Removal, Roster, RosterChange, RosterView, Sender, Tenure, Update},
 };
 
 use super::{
+    apply::Origin,
     batch::Batch,
     groups,
     keys::{RowKey, trailing_name},
+    participants,
     payload::Payloads,
     place::PayloadRef,
     reader::{ShardReader, get_as},
     rows::{RecordRow, decode_number},
     shard::Rows,
+    stamps,
 };
-use crate::{feature_level::ROSTERS, storage::error::StorageError};
+use crate::{
+    feature_level::{MEMBERSHIP, ROSTERS},
+    storage::error::StorageError,
+};
 
 /// In the order of keys, after every client id.
 pub(super) const LAST_CLIENT: [u8; 129] = [0xff; 129];
@@ -52,6 +59,45 @@ impl RosterClaim {
     }
 }
 
+/// What an entry changes about the members.
+#[derive(Default)]
+pub(super) struct Admitted {
+    update: Option<Update>,
+    change: membership::Change,
+    /// The roster was behind, so no stamp is known to fit the tree.
+    restarts: bool,
+}
+
+impl Admitted {
+    pub(super) fn store(
+        self,
+        batch: &mut Batch<'_>,
+        group: &[u8],
+        entry: &Change,
+        origin: Origin,
+    ) -> Result<(), StorageError> {
+        let Admitted { mut update, change, restarts } = self;
+        if let Some(update) = &mut update
+            && batch.rules()? >= MEMBERSHIP
+        {
+            let mut is_changed = change.has_stamps;
+            if restarts || !change.has_stamps && !(update.tenures.is_empty() && entry.welcomes.is_empty()) {
+                let welcomed: BTreeSet<_> = entry.welcomes.iter().map(|note| &note.client_id).collect();
+                let is_stale =
+                    |id: &ClientId| restarts || update.tenures.contains_key(id) || welcomed.contains(id);
+                is_changed |= stamps::forget(batch, group, is_stale)?;
+            }
+            stamps::apply(batch, group, &change, entry.head.epoch);
+            participants::depart(batch, group, &change, origin)?;
+            if is_changed {
+                update.roster.changed_seq = entry.seq;
+            }
+        }
+        store(batch, group, update);
+        Ok(())
+    }
+}
+
 /// The roster of one group.
 pub(super) struct GroupRoster<'a, 'b> {
     pub batch: &'a Batch<'b>,
@@ -77,31 +123,52 @@ impl GroupRoster<'_, '_> {
         before: Option<&Head>,
         entry: &Change,
         void_seq: u64,
-    ) -> Result<Result<Option<Update>, Refused>, StorageError> {
+    ) -> Result<Result<Admitted, Refused>, StorageError> {
         let stored = self.stored()?.unwrap_or_default();
         let mut roster = stored;
-        if before.is_some_and(|head| roster.describes(head.epoch)) {
+        let is_current = before.is_some_and(|head| roster.describes(head.epoch));
+        if is_current {
             match roster.admit(claim.sender, &self.tenure(&submission.author)?) {
                 Ok(counted) => roster = counted,
                 Err(denied) => return Ok(Err(denied.into())),
             }
         }
-        if !matches!(entry.record.kind, EntryKind::Commit | EntryKind::Create) {
-            return Ok(Ok((roster != stored).then(|| Update { roster, tenures: Default::default() })));
+        let is_level = self.batch.rules()? >= MEMBERSHIP;
+        let begins_epoch = matches!(entry.record.kind, EntryKind::Commit | EntryKind::Create);
+        let leaves =
+            is_level && is_current && entry.record.kind == EntryKind::Proposal && claim.change.is_some();
+        let counted = Update { roster, tenures: Default::default() };
+        if !begins_epoch && !leaves {
+            return Ok(Ok(Admitted { update: (roster != stored).then_some(counted), ..Admitted::default() }));
         }
-        let Some(change) = claim.change.filter(|change| change.void_seq == void_seq) else {
+        // A member may have left since the gateway read the roster.
+        let is_fresh = |judged: u64| !is_level || !is_current || judged == 0 || judged == roster.changed_seq;
+        let Some(wire) = claim.change.filter(|wire| wire.void_seq == void_seq && is_fresh(wire.judged_seq))
+        else {
             return Ok(Err(unchecked()));
         };
-        let change = match RosterChange::try_from(*change) {
-            Ok(change) => change,
+        let change = convert::change_in(wire.membership.as_ref().filter(|_| is_level));
+        let (change, members) = match change.and_then(|change| Ok((change, RosterChange::try_from(*wire)?))) {
+            Ok(both) => both,
             Err(error) => return Ok(Err(Refused::from(&error))),
         };
+        if leaves {
+            return Ok(Ok(Admitted { update: Some(counted), change, restarts: false }));
+        }
         let at = EpochStart { seq: entry.seq, epoch: entry.head.epoch, void_seq };
-        Ok(match roster.commit(self, &change, at)? {
-            Ok(Some(update)) => Ok(Some(update)),
+        Ok(match roster.commit(self, &members, at)? {
+            Ok(Some(update)) => {
+                Ok(Admitted { update: Some(update), change, restarts: before.is_some() && !is_current })
+            }
             Ok(None) => Err(unchecked()),
             Err(denied) => Err(denied.into()),
         })
+    }
+
+    /// Whether the roster says that a client was removed.
+    pub(super) fn was_removed(&self, client: &Bytes) -> Result<bool, StorageError> {
+        let tenure = ClientId::new(client.clone()).ok().map(|client| self.tenure(&client)).transpose()?;
+        Ok(tenure.is_some_and(|tenure| tenure.until().is_some()))
     }
 
     /// Whether it is the turn of a client that is no member any more. Nobody waits for that one.
@@ -118,29 +185,47 @@ impl GroupRoster<'_, '_> {
     pub(super) fn removal_after(&self, seq: u64) -> Result<Option<Removal>, StorageError> {
         Ok(self.stored()?.and_then(|roster| roster.removal_after(seq)))
     }
+}
 
-    /// What the entry changes that voids the commit `commit`.
-    pub(super) fn void(&self, commit: u64, entry: &Change) -> Result<Option<Update>, StorageError> {
-        let Some(roster) = self.stored()? else { return Ok(None) };
-        let (payloads, mut changed) = (Payloads::new(&self.batch.rows), BTreeSet::new());
-        for seq in commit..entry.seq {
-            if let Some(row) = groups::record_row(self.batch, self.group, seq)?
-                && row.record.kind == EntryKind::Commit
-                && let PayloadRef::Submission { index } = row.place
-                && let Some(change) = payloads.roster_change(index)?
-            {
-                changed.extend(
-                    change.added.into_iter().chain(change.removed).filter_map(|id| ClientId::new(id).ok()),
-                );
-            }
+/// Takes back what the commit `commit` and those after it have done to the members. `entry` is the one that voids them.
+pub(super) fn void(
+    batch: &mut Batch<'_>,
+    group: &[u8],
+    commit: u64,
+    entry: &Change,
+    origin: Origin,
+) -> Result<(), StorageError> {
+    let view = GroupRoster { batch, group };
+    let Some(roster) = view.stored()? else { return Ok(()) };
+    let (payloads, mut changed, mut changes) = (Payloads::new(&batch.rows), BTreeSet::new(), Vec::new());
+    for seq in commit..entry.seq {
+        if let Some(row) = groups::record_row(batch, group, seq)?
+            && matches!(row.record.kind, EntryKind::Commit | EntryKind::Proposal)
+            && let PayloadRef::Submission { index } = row.place
+            && let Some(change) = payloads.roster_change(index)?
+        {
+            changes.extend(convert::change_in(change.membership.as_ref()).ok());
+            changed.extend(
+                change.added.into_iter().chain(change.removed).filter_map(|id| ClientId::new(id).ok()),
+            );
         }
-        roster.void(
-            self,
-            commit,
-            &changed,
-            EpochStart { seq: entry.seq, epoch: entry.head.epoch, void_seq: entry.seq },
-        )
     }
+    let at = EpochStart { seq: entry.seq, epoch: entry.head.epoch, void_seq: entry.seq };
+    let Some(mut update) = roster.void(&view, commit, &changed, at)? else { return Ok(()) };
+    if batch.rules()? >= MEMBERSHIP {
+        stamps::undo(batch, group, &changes)?;
+        update.roster.changed_seq = entry.seq;
+        for client in &changed {
+            participants::update(batch, group, client.person().as_bytes(), origin, |stay| {
+                match stay.since_seq >= commit {
+                    true => stay.depart(Departure::Removed),
+                    false => stay,
+                }
+            })?;
+        }
+    }
+    store(batch, group, Some(update));
+    Ok(())
 }
 
 impl RosterView for GroupRoster<'_, '_> {
@@ -165,7 +250,7 @@ impl RosterView for GroupRoster<'_, '_> {
     }
 }
 
-pub(super) fn store(batch: &mut Batch<'_>, group: &[u8], update: Option<Update>) {
+fn store(batch: &mut Batch<'_>, group: &[u8], update: Option<Update>) {
     let Some(Update { roster, tenures }) = update else { return };
     batch.put(&RowKey::Roster { group }, roster.encode());
     for (client, tenure) in &tenures {
@@ -257,8 +342,9 @@ fn for_wire(
     else {
         return Ok(None);
     };
-    let mut members = Vec::new();
+    let (mut members, mut stamps, mut held_bans) = (Vec::new(), Vec::new(), Vec::new());
     if query.with_members && (query.known_changed_seq == 0 || query.known_changed_seq != roster.changed_seq) {
+        (stamps, held_bans) = stamps::for_wire(rows, group)?;
         let (first, last) =
             (RowKey::Seat { group, client: &[] }, RowKey::Seat { group, client: &LAST_CLIENT });
         rows.scan(&first.encode(), last.encode(), usize::MAX, |key, value| {
@@ -281,6 +367,10 @@ fn for_wire(
         handshakes: pb::Handshakes::from(roster.handshakes).into(),
         follows_removal: roster.removal.is_some_and(|removal| removal.epoch == epoch),
         join_requests: roster.join_requests_allowed,
+        keeps_stamps: get_as(rows, &RowKey::Rules, decode_number)?
+            .is_some_and(|level| level >= MEMBERSHIP.into()),
+        stamps,
+        held_bans,
     }))
 }
 
@@ -289,5 +379,11 @@ fn standing(rows: &Rows<'_>, group: &[u8], client: &[u8]) -> Result<pb::Standing
     let has_joined = tenure.is_some() || rows.get(&RowKey::Joined { client, group }.encode())?.is_some();
     let tenure = tenure.unwrap_or_default();
     let (since, until) = (tenure.since().unwrap_or(0), tenure.until().unwrap_or(0));
-    Ok(pb::Standing { is_member: tenure.is_member(), since, until, has_joined })
+    Ok(pb::Standing {
+        is_member: tenure.is_member(),
+        since,
+        until,
+        has_joined,
+        person_has_joined: has_joined,
+    })
 }

@@ -467,6 +467,10 @@ pub enum Advanced {
         /// Position of its newest Welcome.
         position: u64,
     },
+    /// Its groups, devices, blocks or records have changed.
+    Account {
+        person: Bytes,
+    },
     Restrictions,
     MemberGone {
         group_id: Bytes,

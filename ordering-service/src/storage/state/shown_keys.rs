@@ -1,7 +1,8 @@
 //! Which signature keys a client has shown: those of the KeyPackages that it has uploaded, as far as they are stored or were claimed lately.
 
 use bytes::Bytes;
-use group_log::{key_package::signature_key, person::person_of};
+use concordat_proto::ordering::v1::KeyVerdict;
+use group_log::{ClientId, key_package::signature_key, person::person_of};
 
 use super::{
     accounts,
@@ -13,23 +14,30 @@ use super::{
 use crate::storage::error::StorageError;
 
 impl ShardReader {
-    /// Whether a leaf under a client's name may have this key. Of a person without an account who never uploaded a KeyPackage nothing is
-    /// known, and any will do. For the directory shard.
-    pub(crate) fn has_shown_key(
+    /// What the directory knows about a leaf with this key under a client's name. For the directory shard.
+    pub(crate) fn key_verdict(
         &self,
-        client: &[u8],
+        client: &ClientId,
         key: &[u8],
         adder: &[u8],
-    ) -> Result<bool, StorageError> {
+    ) -> Result<KeyVerdict, StorageError> {
         let has_key = |package: &Bytes| signature_key(package).is_ok_and(|shown| shown == key);
         self.read(|rows| {
-            let account = accounts::stored(rows, client)?;
+            let account = accounts::stored(rows, client.as_bytes())?;
             if account.as_ref().is_some_and(|account| account.blocks(adder)) {
-                return Ok(false);
+                return Ok(KeyVerdict { is_blocked: true, ..KeyVerdict::default() });
             }
+            let generation = account.as_ref().map_or(0, |account| account.generation(client));
+            let (verdict, client) = (KeyVerdict { generation, ..KeyVerdict::default() }, client.as_bytes());
             let Some(row) = get_as(rows, &RowKey::KeyPackages { client }, KeyPackagesRow::decode)? else {
-                return Ok(account.is_none() && person_of(client) == client);
+                return Ok(KeyVerdict {
+                    has_no_account: account.is_none() && person_of(client) == client,
+                    ..verdict
+                });
             };
+            if key.is_empty() {
+                return Ok(verdict);
+            }
             let last_resorts = get_as(rows, &RowKey::LastResort { client }, decode_key_packages)?;
             let mut found = last_resorts.iter().flatten().any(|package| has_key(&package.key_package));
             // In this order, a KeyPackage that is claimed meanwhile is not missed.
@@ -47,7 +55,10 @@ impl ShardReader {
                     Ok(!found)
                 })?;
             }
-            Ok(found)
+            // A device that is replaced during this read must not lend its generation to the other one's key.
+            let after = accounts::stored(rows, client)?.zip(ClientId::new(client.to_vec()).ok());
+            let is_same = after.map_or(0, |(account, client)| account.generation(&client)) == generation;
+            Ok(KeyVerdict { is_uploaded: found && is_same, ..verdict })
         })
     }
 }

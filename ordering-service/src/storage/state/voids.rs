@@ -17,6 +17,7 @@ use super::{
     batch::Batch,
     groups::{self, GroupView},
     keys::RowKey,
+    participants,
     payload::Payloads,
     place::PayloadRef,
     prune::withdraw_welcomes,
@@ -24,7 +25,7 @@ use super::{
     roster::{self, GroupRoster},
     shard::Past,
 };
-use crate::storage::error::StorageError;
+use crate::{feature_level::MEMBERSHIP, storage::error::StorageError};
 
 /// Takes in that a member cannot process a commit.
 pub(super) fn report(
@@ -56,8 +57,7 @@ pub(super) fn report(
 
 fn go_back(batch: &mut Batch<'_>, group: &Bytes, void: Void, origin: Origin) -> Result<(), StorageError> {
     let Void { change, voided, reopened } = void;
-    let update = GroupRoster { batch, group }.void(voided.commit, &change)?;
-    roster::store(batch, group, update);
+    roster::void(batch, group, voided.commit, &change, origin)?;
     // Nobody is welcomed to a state that is not the group's.
     for seq in voided.commit..change.seq {
         if let Some(row) = groups::record_row(batch, group, seq)?
@@ -94,6 +94,15 @@ impl VoidView for GroupView<'_, '_> {
 
     fn reopened(&self) -> Result<Option<Reopened>, StorageError> {
         reopened(self.batch, self.group)
+    }
+
+    fn counts_people(&self) -> Result<bool, StorageError> {
+        Ok(self.batch.rules()? >= MEMBERSHIP)
+    }
+
+    fn came_since(&self, client: &ClientId, seq: u64) -> Result<bool, StorageError> {
+        let stay = participants::stored(self.batch, self.group, client.person().as_bytes())?;
+        Ok(stay.is_some_and(|stay| stay.since_seq >= seq))
     }
 
     fn has_group_info(&self, seq: u64) -> Result<bool, StorageError> {

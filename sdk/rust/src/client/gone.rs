@@ -73,7 +73,7 @@ impl Client {
         if record.status != Status::Active || record.leaving {
             return Ok(true);
         }
-        let request = ListGoneMembersRequest { group_id: group.to_bytes() };
+        let request = ListGoneMembersRequest { group_id: group.to_bytes(), ..Default::default() };
         let ask = || self.transport().list_gone_members(request.clone());
         let listed = match record.may_branch() {
             // It is asked again when the quorum is back.

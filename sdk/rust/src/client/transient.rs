@@ -50,7 +50,11 @@ impl Client {
         let salt = self.rng().bytes::<SALT_BYTES>();
         let message = self.look(group, |mls| seal(&*self.inner.crypto, mls, self.me(), salt, body))??;
         self.transport()
-            .send_transient(SendTransientRequest { group_id: group.to_bytes(), message: message.into() })
+            .send_transient(SendTransientRequest {
+                group_id: group.to_bytes(),
+                message: message.into(),
+                ..Default::default()
+            })
             .await?;
         Ok(())
     }

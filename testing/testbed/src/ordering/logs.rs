@@ -63,6 +63,7 @@ impl OrderingClient {
                 cursor: cursor.clone(),
                 max_entries: READ_PAGE_ENTRIES,
                 linearizable: true,
+                ..Default::default()
             };
             let page = match self.page(address, request).await {
                 Ok(page) => page,

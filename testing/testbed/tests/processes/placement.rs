@@ -189,7 +189,8 @@ async fn preferred_sites_lead_without_any_load_and_get_the_groups_of_their_gatew
             // A gateway knows the leaders' sites soon after they are there.
             eventually(format!("a group from {} in shard {shard}", gateway.site()), TIMEOUT, async || {
                 let group = client.create_group(NewGroup::default()).await.ok()?;
-                let request = LocateRequest { group_id: group.to_bytes(), linearizable: true };
+                let request =
+                    LocateRequest { group_id: group.to_bytes(), linearizable: true, ..Default::default() };
                 let located = nodes.wire(&server).locate(request).await.ok()?.into_inner();
                 (located.shard == shard).then_some(())
             })

@@ -3,14 +3,21 @@
 //! A token names a person, so a thief could show it under any device's name. Once a device was revoked, a caller is therefore let in only
 //! as a listed device with that device's key, or with a sign-in that came after the revocation.
 
+mod generations;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 
 use ring::digest::{Context, SHA256};
 
+use self::generations::Generations;
+pub use self::generations::REPLACEMENT_GRACE_SECONDS;
 use crate::{
     codec::{DecodeError, Reader, Writer},
     ids::ClientId,
     limits::MAX_CLIENT_ID_BYTES,
+    membership::Life,
     person::person_of,
 };
 
@@ -21,7 +28,8 @@ pub const MAX_BLOCKED: usize = 1000;
 /// Revoked devices that are remembered. Older ones are kept out by the time of their sign-in alone.
 pub const MAX_REVOKED: usize = 64;
 
-const VERSION: u8 = 1;
+const VERSION_WITHOUT_GENERATIONS: u8 = 1;
+const VERSION: u8 = 2;
 
 /// Stands for an id where the id itself must not be kept.
 pub type Digest = [u8; 16];
@@ -100,6 +108,8 @@ pub struct Account {
     blocked: BTreeSet<ClientId>,
     /// Absent until a device is revoked.
     revocations: Option<Revocations>,
+    /// Absent until [`Account::start_generations`].
+    generations: Option<Generations>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -117,9 +127,32 @@ pub struct Restriction {
     /// Id and key of each.
     devices: Vec<(Digest, Digest)>,
     revocations: Revocations,
+    generations: Option<Generations>,
 }
 
 impl Account {
+    /// From now on devices have generations, and one that registers under a listed name with another secret replaces the listed one.
+    /// Older nodes know neither, so this waits for their upgrade.
+    pub fn start_generations(&mut self) {
+        let has_revoked = self.revocations.is_some();
+        self.generations
+            .get_or_insert_with(|| Generations::first(has_revoked, has_revoked && self.devices.is_empty()));
+    }
+
+    /// The generation of the device under this name, or the one that it would get.
+    pub fn generation(&self, client: &ClientId) -> u64 {
+        match &self.generations {
+            Some(generations) if self.lists(client) => generations.of(&digest(client.as_bytes())),
+            Some(generations) => generations.counter(),
+            None => 0,
+        }
+    }
+
+    /// Whether a device under this name is listed.
+    pub fn lists(&self, client: &ClientId) -> bool {
+        self.devices.iter().any(|device| device.client == *client)
+    }
+
     /// Its devices.
     pub fn devices(&self) -> &[Device] {
         &self.devices
@@ -140,22 +173,34 @@ impl Account {
         let mut devices: Vec<_> =
             self.devices.iter().map(|device| (digest(device.client.as_bytes()), device.key)).collect();
         devices.sort_unstable();
-        Some(Restriction { person: digest(person), devices, revocations: self.revocations.clone()? })
+        let (revocations, generations) = (self.revocations.clone()?, self.generations.clone());
+        Some(Restriction { person: digest(person), devices, revocations, generations })
     }
 
     /// Lists the unnamed device, which has published KeyPackages without registering. After a revocation it has to register like others.
     pub fn include_unnamed(&mut self, person: &ClientId) {
-        if self.revocations.is_none() && self.devices.iter().all(|device| device.client != *person) {
+        if self.revocations.is_none() && !self.lists(person) {
             self.devices.push(Device { client: person.clone(), seen_at: 0, key: digest(person.as_bytes()) });
         }
     }
 
-    /// Lists a device, or renews it. Returns the devices that give way to it.
+    /// Lists a device, or renews it. Returns the devices that give way to it, its own id among them if it replaces one.
     pub fn register(&mut self, device: &Presented, now: u64) -> Result<Vec<ClientId>, Denied> {
         if let Some(restriction) = self.restriction(person_of(device.client.as_bytes())) {
             restriction.admits(device)?;
         }
-        self.devices.retain(|listed| listed.client != device.client);
+        let old = self.devices.iter().position(|listed| listed.client == device.client);
+        let old = old.map(|index| self.devices.remove(index).key);
+        let (id, mut retired) = (digest(device.client.as_bytes()), Vec::new());
+        match (&mut self.generations, old) {
+            (Some(generations), None) => generations.add(id),
+            (Some(generations), Some(old)) if old != device.key => {
+                generations.replace(id, now);
+                self.revocations.get_or_insert_default().add(old, 0);
+                retired.push(device.client.clone());
+            }
+            _ => {}
+        }
         self.devices.push(Device { client: device.client.clone(), seen_at: now, key: device.key });
         let oldest = self.devices.iter().take(self.devices.len().saturating_sub(MAX_DEVICES));
         let oldest: Vec<_> = oldest.map(|device| device.client.clone()).collect();
@@ -163,7 +208,8 @@ impl Account {
             // Nothing was stolen, so earlier sign-ins stay good.
             self.revoke(client, 0);
         }
-        Ok(oldest)
+        retired.extend(oldest);
+        Ok(retired)
     }
 
     /// Shuts a device out. False if it is not listed.
@@ -171,10 +217,10 @@ impl Account {
         let Some(index) = self.devices.iter().position(|device| device.client == *client) else {
             return false;
         };
-        let (device, revocations) = (self.devices.remove(index), self.revocations.get_or_insert_default());
-        revocations.at = revocations.at.max(now);
-        revocations.keys.push(device.key);
-        revocations.keys.drain(..revocations.keys.len().saturating_sub(MAX_REVOKED));
+        self.revocations.get_or_insert_default().add(self.devices.remove(index).key, now);
+        if let Some(generations) = &mut self.generations {
+            generations.retire(&digest(client.as_bytes()));
+        }
         true
     }
 
@@ -189,7 +235,9 @@ impl Account {
         let mut revocations = self.revocations.take().unwrap_or_default();
         revocations.keys.retain(|key| *key != digest(person.as_bytes()));
         revocations.at = revocations.at.max(now);
-        *self = Account { revocations: Some(revocations), ..Account::default() };
+        let mut generations = self.generations.take();
+        generations.iter_mut().for_each(Generations::erase);
+        *self = Account { revocations: Some(revocations), generations, ..Account::default() };
         devices.push(person.clone());
         devices
     }
@@ -210,7 +258,7 @@ impl Account {
 
     /// For storage.
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(VERSION).int(self.devices.len() as u64);
+        let mut writer = begin(self.generations.as_ref()).int(self.devices.len() as u64);
         for Device { client, seen_at, key } in &self.devices {
             writer = writer.bytes(client.as_bytes()).int(*seen_at).array(key);
         }
@@ -224,7 +272,7 @@ impl Account {
 
     /// Reads [`Account::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new("account", VERSION, bytes)?;
+        let (mut reader, generations) = open("account", bytes)?;
         let devices = list(&mut reader, "devices", MAX_DEVICES + 1, |reader| {
             Ok(Device {
                 client: read_id(reader)?,
@@ -236,7 +284,7 @@ impl Account {
         let revocations =
             (reader.byte("revocations")? != 0).then(|| Revocations::read(&mut reader)).transpose()?;
         reader.finish("account")?;
-        Ok(Account { devices, blocked, revocations })
+        Ok(Account { devices, blocked, revocations, generations })
     }
 }
 
@@ -248,10 +296,45 @@ impl Restriction {
         }
         let is_listed = self.devices.iter().any(|(_, key)| *key == device.key);
         let is_new_sign_in = self.revocations.at == 0 || device.signed_in_at > self.revocations.at;
-        if is_listed || is_new_sign_in { Ok(()) } else { Err(Denied::OldSignIn) }
+        // The unnamed device has no secret by which it could be told that it is the one that was erased.
+        let is_erased = device.client.device().is_none()
+            && self.devices.is_empty()
+            && self.generations.as_ref().is_some_and(Generations::was_erased);
+        match is_listed || is_new_sign_in {
+            true => Ok(()),
+            false if is_erased => Err(Denied::Revoked),
+            false => Err(Denied::OldSignIn),
+        }
     }
 
-    /// Whether a device of this person has no place in groups any more.
+    /// A device that is not listed needs a sign-in after this time, in seconds since 1970.
+    pub fn revoked_at(&self) -> u64 {
+        self.revocations.at
+    }
+
+    /// What has become of this generation of a device at the time `now`, in seconds since 1970. Without generations its name decides.
+    pub fn life(&self, client: &[u8], generation: u64, now: u64) -> Life {
+        let is_listed = !self.is_gone(client);
+        match &self.generations {
+            Some(generations) => generations.life(&digest(client), is_listed, generation, now),
+            None if is_listed => Life::Current,
+            None => Life::Retired,
+        }
+    }
+
+    /// The generation of the device that is listed under this name.
+    pub fn generation(&self, client: &[u8]) -> Option<u64> {
+        let of = |generations: &Generations| generations.of(&digest(client));
+        (!self.is_gone(client)).then(|| self.generations.as_ref().map_or(0, of))
+    }
+
+    /// For gateways that are older than generations, and would skip what they cannot decode.
+    #[must_use]
+    pub fn without_generations(self) -> Restriction {
+        Restriction { generations: None, ..self }
+    }
+
+    /// Whether no device is listed under this name.
     pub fn is_gone(&self, client: &[u8]) -> bool {
         let id = digest(client);
         self.devices.iter().all(|(listed, _)| *listed != id)
@@ -259,7 +342,7 @@ impl Restriction {
 
     /// For storage, and for gateways.
     pub fn encode(&self) -> Vec<u8> {
-        let writer = Writer::new(VERSION).array(&self.person).int(self.devices.len() as u64);
+        let writer = begin(self.generations.as_ref()).array(&self.person).int(self.devices.len() as u64);
         self.revocations
             .write(self.devices.iter().fold(writer, |writer, (id, key)| writer.array(id).array(key)))
             .finish()
@@ -267,18 +350,40 @@ impl Restriction {
 
     /// Reads [`Restriction::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new("restriction", VERSION, bytes)?;
+        let (mut reader, generations) = open("restriction", bytes)?;
         let person = reader.array("person")?;
         let devices = list(&mut reader, "devices", MAX_DEVICES + 1, |reader| {
             Ok((reader.array("id")?, reader.array("key")?))
         })?;
         let revocations = Revocations::read(&mut reader)?;
         reader.finish("restriction")?;
-        Ok(Restriction { person, devices, revocations })
+        Ok(Restriction { person, devices, revocations, generations })
     }
 }
 
+/// Version 2 is version 1 with the generations in front.
+fn begin(generations: Option<&Generations>) -> Writer {
+    match generations {
+        Some(generations) => generations.write(Writer::new(VERSION)),
+        None => Writer::new(VERSION_WITHOUT_GENERATIONS),
+    }
+}
+
+fn open<'a>(what: &'static str, bytes: &'a [u8]) -> Result<(Reader<'a>, Option<Generations>), DecodeError> {
+    if bytes.first() == Some(&VERSION_WITHOUT_GENERATIONS) {
+        return Ok((Reader::new(what, VERSION_WITHOUT_GENERATIONS, bytes)?, None));
+    }
+    let mut reader = Reader::new(what, VERSION, bytes)?;
+    Generations::read(&mut reader).map(|generations| (reader, Some(generations)))
+}
+
 impl Revocations {
+    fn add(&mut self, key: Digest, now: u64) {
+        self.at = self.at.max(now);
+        self.keys.push(key);
+        self.keys.drain(..self.keys.len().saturating_sub(MAX_REVOKED));
+    }
+
     fn write(&self, writer: Writer) -> Writer {
         self.keys.iter().fold(writer.int(self.at).int(self.keys.len() as u64), Writer::array)
     }
@@ -306,74 +411,4 @@ pub(crate) fn read_id(reader: &mut Reader<'_>) -> Result<ClientId, DecodeError> 
         expected: "not empty",
         got: 0,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn ann() -> ClientId {
-        ClientId::new("ann").unwrap()
-    }
-
-    fn device(name: &str, secret: u8, signed_in_at: u64) -> Presented {
-        Presented::new(
-            if name.is_empty() { ann() } else { ann().with_device(name).unwrap() },
-            &[secret],
-            signed_in_at,
-        )
-    }
-
-    fn stored(account: &Account) -> Restriction {
-        let restriction = Account::decode(&account.encode()).unwrap().restriction(b"ann").unwrap();
-        Restriction::decode(&restriction.encode()).unwrap()
-    }
-
-    #[test]
-    fn a_thief_with_the_token_gets_in_under_no_name() {
-        let (mut account, phone, laptop) =
-            (Account::default(), device("phone", 1, 10), device("laptop", 2, 10));
-        account.register(&phone, 11).unwrap();
-        account.register(&laptop, 12).unwrap();
-        assert_eq!(account.restriction(b"ann"), None);
-        assert!(account.revoke(&phone.client, 20) && !account.revoke(&phone.client, 30));
-        let restriction = stored(&account);
-        assert_eq!(restriction.admits(&laptop), Ok(()));
-        assert_eq!(restriction.admits(&device("phone", 1, 99)), Err(Denied::Revoked), "with a renewed token");
-        for name in ["phone", "laptop", "new", ""] {
-            assert_eq!(restriction.admits(&device(name, 9, 20)), Err(Denied::OldSignIn), "{name}");
-            assert_eq!(account.clone().register(&device(name, 9, 20), 40), Err(Denied::OldSignIn));
-            assert_eq!(restriction.admits(&device(name, 9, 21)), Ok(()));
-        }
-        assert!(
-            restriction.is_gone(phone.client.as_bytes()) && !restriction.is_gone(laptop.client.as_bytes())
-        );
-    }
-
-    #[test]
-    fn at_the_limit_the_device_that_was_silent_longest_gives_way() {
-        let (mut account, numbered) = (Account::default(), |n: usize| device(&n.to_string(), 1, 0));
-        for n in (0..MAX_DEVICES).chain([0]) {
-            assert_eq!(account.register(&numbered(n), 5), Ok(vec![]));
-        }
-        assert_eq!(account.register(&numbered(98), 6), Ok(vec![numbered(1).client]));
-        assert_eq!(account.register(&numbered(99), 7), Ok(vec![numbered(2).client]), "without a new sign-in");
-        assert_eq!(stored(&account).admits(&numbered(1)), Err(Denied::Revoked));
-    }
-
-    #[test]
-    fn an_erased_account_keeps_no_name_and_a_new_sign_in_begins_another() {
-        let (mut account, phone) = (Account::default(), device("phone", 1, 10));
-        account.register(&phone, 11).unwrap();
-        account.include_unnamed(&ann());
-        account.set_blocked(&ann(), &ClientId::new("stalker;device=x").unwrap(), true).unwrap();
-        assert!(
-            account.blocks(b"stalker;device=y") && account.blocks(b"stalker") && !account.blocks(b"stalk")
-        );
-        assert_eq!(account.erase(&ann(), 20), [phone.client, ann()]);
-        assert!(account.devices().is_empty() && account.blocked().is_empty());
-        assert_eq!(stored(&account).admits(&device("phone", 1, 21)), Err(Denied::Revoked));
-        assert_eq!(stored(&account).admits(&device("", 0, 20)), Err(Denied::OldSignIn));
-        assert_eq!(account.register(&device("", 0, 21), 22), Ok(vec![]));
-    }
 }

@@ -22,7 +22,7 @@ impl RealCluster {
     pub async fn start() -> Self {
         let permit = ROOM.acquire().await.unwrap();
         let disk = scratch().unwrap();
-        let cluster = super::soon("the cluster", DevCluster::start(&disk, 3, 2)).await.unwrap();
+        let cluster = super::started("the cluster", DevCluster::start(&disk, 3, 2)).await.unwrap();
         Self { cluster, disk, permit }
     }
 

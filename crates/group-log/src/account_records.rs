@@ -1,0 +1,87 @@
+//! Account records: a small map that a person's devices share at the service, written by compare-and-swap.
+//!
+//! The service does not look inside. Clients seal what it must not read or forge.
+
+/// The longest key, in bytes. The shortest is 1.
+pub const MAX_KEY_BYTES: usize = 64;
+/// The longest value, in bytes.
+pub const MAX_VALUE_BYTES: usize = 64 * 1024;
+/// Records of one account.
+pub const MAX_RECORDS: u32 = 1024;
+/// Keys and values of one account together, in bytes.
+pub const MAX_BYTES: u32 = 1024 * 1024;
+
+/// What the records of one account take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// How many there are.
+    pub records: u32,
+    /// Their keys and values, in bytes.
+    pub bytes: u32,
+}
+
+/// Why a record is not written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Denied {
+    /// The key or the value is out of bounds.
+    #[error(
+        "a record has a key of 1 to {MAX_KEY_BYTES} bytes and a value of at most {MAX_VALUE_BYTES}: send less"
+    )]
+    TooLarge,
+    /// The account is out of room.
+    #[error("an account has at most {MAX_RECORDS} records of {MAX_BYTES} bytes together: delete some")]
+    Full,
+    /// Another device has written it.
+    #[error("the record has changed, and now has version {version}: read it, merge, and write again")]
+    Conflict {
+        /// The stored version; 0 if the record is gone.
+        version: u64,
+    },
+}
+
+/// Decides about a write, where an empty `value` deletes. `stored` is the record's version and value. Returns the usage afterwards, or
+/// `None` if the record already has this value, as after a lost answer.
+pub fn write(
+    usage: Usage,
+    key: &[u8],
+    stored: Option<(u64, &[u8])>,
+    expected_version: u64,
+    value: &[u8],
+) -> Result<Option<Usage>, Denied> {
+    if !(1..=MAX_KEY_BYTES).contains(&key.len()) || value.len() > MAX_VALUE_BYTES {
+        return Err(Denied::TooLarge);
+    }
+    let (version, old) = stored.unwrap_or_default();
+    if old == value {
+        return Ok(None);
+    }
+    if version != expected_version {
+        return Err(Denied::Conflict { version });
+    }
+    let size = |value: &[u8]| if value.is_empty() { 0 } else { (key.len() + value.len()) as u32 };
+    let after = Usage {
+        records: (usage.records + u32::from(!value.is_empty())).saturating_sub(u32::from(!old.is_empty())),
+        bytes: (usage.bytes + size(value)).saturating_sub(size(old)),
+    };
+    if after.records > MAX_RECORDS || after.bytes > MAX_BYTES { Err(Denied::Full) } else { Ok(Some(after)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_needs_the_current_version_and_room_and_can_be_repeated() {
+        let one = Usage { records: 1, bytes: 4 };
+        assert_eq!(write(Usage::default(), b"k", None, 0, b"abc"), Ok(Some(one)));
+        assert_eq!(write(one, b"k", Some((7, b"abc")), 0, b"abc"), Ok(None));
+        assert_eq!(write(one, b"k", Some((7, b"abc")), 0, b"x"), Err(Denied::Conflict { version: 7 }));
+        assert_eq!(write(one, b"k", Some((7, b"abc")), 7, b""), Ok(Some(Usage::default())));
+        for full in [Usage { records: MAX_RECORDS, ..one }, Usage { bytes: MAX_BYTES, ..one }] {
+            assert_eq!(write(full, b"new", None, 0, b"x"), Err(Denied::Full));
+            assert!(write(full, b"k", Some((7, b"abc")), 7, b"x").is_ok());
+        }
+        assert_eq!(write(one, b"", None, 0, b"x"), Err(Denied::TooLarge));
+    }
+}

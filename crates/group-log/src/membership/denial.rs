@@ -1,0 +1,104 @@
+//! The rules that an event can break.
+
+use super::Due;
+use crate::roles;
+
+/// Why an event is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Denial {
+    /// The author has no leaf, and no way in.
+    #[error("this client is not a member of the group: a member has to add it")]
+    Stranger,
+    /// A removed member has seen the GroupInfo.
+    #[error(
+        "the last commit removed a member, who has seen this GroupInfo too, so it lets nobody in: ask a member to add this client, or for \
+         the GroupInfo after its next commit"
+    )]
+    GroupInfoWasSeen,
+    /// The group is closed to requests.
+    #[error(
+        "this group takes no requests to join: ask a member to add this client, or to allow them (SetJoinRequests)"
+    )]
+    NoJoinRequests,
+    /// The signer is not the submitter.
+    #[error(
+        "a handshake is submitted by its author only: the identity in the sender's leaf must be the client's id"
+    )]
+    NotOwn,
+    /// Nothing proves who has made an uploaded handshake.
+    #[error(
+        "the author of an uploaded handshake must be proven by its signature: upload only handshakes that the gateway can verify"
+    )]
+    UnprovenAuthor,
+    /// The creator has no leaf.
+    #[error(
+        "whoever creates a group has to be in it, and the call comes from somebody else: show the certificate or token of this client"
+    )]
+    CreatorOutside,
+    /// A private handshake in a verified group.
+    #[error("this group's handshakes are public: send commits and proposals as PublicMessages")]
+    Private,
+    /// A tree that the handshake does not explain.
+    #[error(
+        "this commit cannot be verified, so it must come with a GroupInfo whose ratchet tree lacks only the leaves that its Remove and \
+         SelfRemove proposals name: include the tree, and put removals before proposals of other types"
+    )]
+    Unexplained,
+    /// Nobody could resync, and gateways could lose the state.
+    #[error(
+        "a commit of a DeMLS group, or of one with roles, comes with a GroupInfo that has the ratchet tree: include one"
+    )]
+    NoTree,
+    /// Nobody could resync.
+    #[error(
+        "in a group with roles every GroupInfo needs a valid `external_pub` extension, so that members can resync: include one"
+    )]
+    NoExternalPub,
+    /// Members on OpenMLS could not process it.
+    #[error(
+        "the extension of the roles (0xf0c3) must be a required capability: list it in `required_capabilities`"
+    )]
+    RolesNotRequired,
+    /// A device would have too many leaves.
+    #[error("a client has one leaf: remove its old leaf in the commit that adds a new one")]
+    SecondLeaf,
+    /// The Welcome goes to others than the added.
+    #[error(
+        "a Welcome goes to those whom the commit adds: name each recipient as the credential of its KeyPackage does"
+    )]
+    Recipient,
+    /// Also the answer to a blocked person, who must not learn of the block.
+    #[error(
+        "a leaf is added under the name of a client that has not shown its signature key: claim a KeyPackage of that client, and add that"
+    )]
+    KeyNotShown,
+    /// A due leaf acts.
+    #[error("{}", describe(*.0))]
+    Due(Due),
+    /// An Add would undo a removal in the same commit.
+    #[error(
+        "this commit includes an Add proposal by or for a person whom it removes: commit again without that proposal"
+    )]
+    AddsRemoved,
+    /// A new account would inherit from a deleted one.
+    #[error(
+        "a deleted account of this name still has leaves in the group: a member has to remove them (ListGoneMembers), and then add the new one"
+    )]
+    FormerAccount,
+    /// The roles forbid it.
+    #[error(transparent)]
+    Roles(#[from] roles::Denied),
+}
+
+fn describe(due: Due) -> &'static str {
+    match due {
+        Due::Retired | Due::Superseded => {
+            "this is signed by a leaf whose device was revoked or has a newer leaf: leave its proposals out, or join again by an external commit"
+        }
+        Due::Left => "this is signed by a leaf that has left the group: a member has to add its client again",
+        Due::Erased | Due::Removed | Due::Unproven | Due::Owed => {
+            "this is signed by a leaf that is being removed from the group: a member has to add its client again"
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! The inputs of a decision: a state of a group, and what is known about accounts.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+use crate::{ids::ClientId, roles::Roles, roster::Handshakes};
+
+/// When a participant came into the group. An earlier stay is more senior.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stay {
+    /// The first epoch that it was in.
+    pub epoch: u64,
+    /// Orders those who came in the same epoch.
+    pub order: u32,
+}
+
+/// Why a leaf is due, as far as the group's own history says so. A mark is permanent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Mark {
+    /// Its device has a newer leaf. Voiding the commit that brought that one takes this mark back.
+    Superseded = 1,
+    /// It has proposed its own removal, or the last live leaf of its person has.
+    Left = 2,
+    /// It was removed by a commit that was voided or has lost, or its person was.
+    Removed = 3,
+    /// It was added while the directory was not reached, and has failed the check afterwards.
+    Unproven = 4,
+}
+
+impl Mark {
+    /// The mark with this number.
+    pub fn from_index(index: u32) -> Option<Mark> {
+        [Mark::Superseded, Mark::Left, Mark::Removed, Mark::Unproven]
+            .into_iter()
+            .find(|mark| *mark as u32 == index)
+    }
+}
+
+/// What the service keeps about a leaf. It survives key updates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stamp {
+    /// The generation of its device when it entered. `None` if the directory was not asked then: its key decides.
+    pub generation: Option<u64>,
+    /// Of its participant.
+    pub stay: Stay,
+    /// Set once it is due.
+    pub mark: Option<Mark>,
+}
+
+impl Stamp {
+    /// Adds a mark. A leaf that is out stays out for its first reason.
+    pub(super) fn mark_as(&mut self, mark: Option<Mark>) {
+        self.mark = self.mark.filter(|old| *old != Mark::Superseded).or(mark).or(self.mark);
+    }
+}
+
+/// Why a leaf is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Due {
+    /// Its device was revoked, signed out, evicted or replaced.
+    Retired,
+    /// Its account was deleted.
+    Erased,
+    /// See [`Mark::Superseded`].
+    Superseded,
+    /// See [`Mark::Left`].
+    Left,
+    /// See [`Mark::Removed`].
+    Removed,
+    /// See [`Mark::Unproven`].
+    Unproven,
+    /// A branch that lost has removed it ([`fork`](crate::fork)).
+    Owed,
+}
+
+/// A leaf of the ratchet tree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Leaf {
+    /// `None` if its credential names no client.
+    pub client: Option<ClientId>,
+    /// Its signature key.
+    pub key: Bytes,
+    /// `None` for a leaf that is older than stamps, and at clients.
+    pub stamp: Option<Stamp>,
+    /// Its removal is owed.
+    pub is_owed: bool,
+    /// For clients, which see neither stamps nor accounts: the service has listed it as due.
+    pub is_listed_as_due: bool,
+}
+
+impl Leaf {
+    /// A leaf without a stamp.
+    pub fn new(client: Option<ClientId>, key: Bytes) -> Self {
+        Leaf { client, key, stamp: None, is_owed: false, is_listed_as_due: false }
+    }
+}
+
+/// What is known of the ratchet tree.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Tree {
+    /// Its leaves by index. For a handshake without proposals, the sender's leaf is enough.
+    Known(BTreeMap<u32, Leaf>),
+    /// The group does not publish it, so members are judged by name.
+    #[default]
+    Hidden,
+    /// The group publishes it, and it cannot be rebuilt now.
+    Lost,
+}
+
+/// The ways in for a person who is no participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Doors {
+    /// Only members were shown the GroupInfo of this epoch. Not so after a removal: it comes with the commit that removes.
+    pub group_info_is_secret: bool,
+    /// Members take requests to be added.
+    pub takes_join_requests: bool,
+    /// The author's person was in the group before, with any device.
+    pub was_member: bool,
+}
+
+impl Default for Doors {
+    fn default() -> Self {
+        Doors { group_info_is_secret: true, takes_join_requests: false, was_member: false }
+    }
+}
+
+/// One state of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct State {
+    /// Its epoch.
+    pub epoch: u64,
+    /// The clients that have a leaf.
+    pub members: Arc<BTreeSet<ClientId>>,
+    /// Its leaves.
+    pub tree: Tree,
+    /// Those in its GroupContext.
+    pub roles: Option<Roles>,
+    /// People who were banned by a commit that was voided. They stay out until the roles are next set.
+    pub held_bans: BTreeSet<ClientId>,
+    /// Whether its handshakes are verified.
+    pub handshakes: Handshakes,
+    /// Its ways in.
+    pub doors: Doors,
+}
+
+impl State {
+    /// A state with these leaves and roles.
+    pub fn with_leaves(epoch: u64, leaves: BTreeMap<u32, Leaf>, roles: Option<Roles>) -> Self {
+        let members = Arc::new(leaves.values().filter_map(|leaf| leaf.client.clone()).collect());
+        State { epoch, members, tree: Tree::Known(leaves), roles, ..State::default() }
+    }
+
+    /// A state whose tree is hidden.
+    pub fn with_members(epoch: u64, members: Arc<BTreeSet<ClientId>>) -> Self {
+        State { epoch, members, ..State::default() }
+    }
+}
+
+/// What has become of one generation of a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Life {
+    /// It is in use, or was replaced so recently that its successor may not have joined yet.
+    Current,
+    /// It was revoked, signed out, evicted or replaced.
+    Retired,
+    /// Its account was deleted.
+    Erased,
+}
+
+/// A question to the directory: may `adder` give `client` a leaf with this key?
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct KeyQuery {
+    /// Whose leaf.
+    pub client: ClientId,
+    /// Empty to ask about blocks only.
+    pub key: Bytes,
+    /// Who adds it.
+    pub adder: ClientId,
+}
+
+/// Whether a signature key belongs to a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The current device has uploaded a KeyPackage with it.
+    Uploaded,
+    /// The person has no account and has never uploaded a KeyPackage, so nothing is known.
+    NoAccount,
+    /// The current device has not uploaded it.
+    Absent,
+}
+
+/// The directory's answer to a [`KeyQuery`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyCheck {
+    /// The caller can ask, and has not yet.
+    NotAsked,
+    /// The caller cannot ask.
+    Unreachable,
+    /// The client's person has blocked the adder's.
+    Blocked,
+    /// The directory knows this.
+    Answered {
+        /// About the key.
+        proof: Proof,
+        /// Of the current device under that name.
+        generation: u64,
+    },
+}
+
+/// What is known about accounts.
+pub trait Accounts {
+    /// What has become of this generation of a device.
+    fn life(&self, client: &ClientId, generation: u64) -> Life;
+
+    /// The generation of the current device under this name; `None` if there is none.
+    fn generation(&self, client: &ClientId) -> Option<u64>;
+
+    /// What the directory has said.
+    fn check(&self, query: &KeyQuery) -> KeyCheck;
+}
+
+/// For clients, which know nothing about the accounts of others.
+#[derive(Clone, Copy, Debug)]
+pub struct NoAccounts;
+
+impl Accounts for NoAccounts {
+    fn life(&self, _: &ClientId, _: u64) -> Life {
+        Life::Current
+    }
+
+    fn generation(&self, _: &ClientId) -> Option<u64> {
+        Some(0)
+    }
+
+    fn check(&self, _: &KeyQuery) -> KeyCheck {
+        KeyCheck::Unreachable
+    }
+}

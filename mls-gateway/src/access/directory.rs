@@ -1,0 +1,148 @@
+//! What the membership rules are told about accounts: the local copy of the restrictions, and the directory's answers about keys.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use concordat_proto::ordering::v1::{KeyVerdict, SignatureKey};
+use group_log::{
+    ClientId,
+    membership::{
+        self, Accounts, Decision, Delta, Denial, Event, KeyCheck, KeyQuery, Life, Missing, Proof, State,
+    },
+};
+use service_kit::clock::SharedClock;
+
+use crate::{
+    cluster::Reader,
+    error::GatewayError,
+    identity::Restrictions,
+    limits::{DIRECTORY_ROUNDS_MAX, KEYS_CHECKED_AT_ONCE},
+};
+
+/// Whether the directory is asked about keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    Ask,
+    /// In a partition, or where nothing may wait for a site's line.
+    Offline,
+}
+
+impl Reach {
+    pub(crate) fn when(is_reached: bool) -> Self {
+        if is_reached { Self::Ask } else { Self::Offline }
+    }
+}
+
+pub(crate) struct Directory {
+    pub restrictions: Arc<Restrictions>,
+    pub reader: Arc<Reader>,
+    pub clock: SharedClock,
+}
+
+/// What is known for one decision.
+struct Known<'a> {
+    restrictions: &'a Restrictions,
+    now: u64,
+    answers: &'a BTreeMap<KeyQuery, KeyCheck>,
+    otherwise: KeyCheck,
+}
+
+impl Accounts for Known<'_> {
+    fn life(&self, client: &ClientId, generation: u64) -> Life {
+        let client = client.as_bytes();
+        self.restrictions
+            .of(client, |account| account.life(client, generation, self.now))
+            .unwrap_or(Life::Current)
+    }
+
+    fn generation(&self, client: &ClientId) -> Option<u64> {
+        let client = client.as_bytes();
+        self.restrictions.of(client, |account| account.generation(client)).unwrap_or(Some(0))
+    }
+
+    fn check(&self, query: &KeyQuery) -> KeyCheck {
+        self.answers.get(query).copied().unwrap_or(self.otherwise)
+    }
+}
+
+impl Directory {
+    /// Runs a rule without asking the directory. It fails if it would need that.
+    pub(crate) fn locally<T>(&self, rule: impl FnOnce(&dyn Accounts) -> T) -> T {
+        rule(&self.known(&BTreeMap::new(), Reach::Ask))
+    }
+
+    /// Runs a rule, and again with the directory's answers if it asks for some.
+    pub(crate) async fn run<T>(
+        &self,
+        reach: Reach,
+        rule: impl Fn(&dyn Accounts) -> Result<T, Missing>,
+    ) -> Result<T, GatewayError> {
+        let mut answers = BTreeMap::new();
+        for _ in 0..DIRECTORY_ROUNDS_MAX {
+            let queries = match rule(&self.known(&answers, reach)) {
+                Ok(result) => return Ok(result),
+                Err(Missing::Keys(queries)) => queries,
+                Err(Missing::Tree) => {
+                    return Err(GatewayError::CannotJudge("the group's ratchet tree cannot be rebuilt"));
+                }
+                Err(_) => break,
+            };
+            answers.extend(self.ask(queries).await?);
+        }
+        Err(GatewayError::CannotJudge("the directory of devices is not reached"))
+    }
+
+    /// Decides about an event. What cannot be judged is an error that says to try again.
+    pub(crate) async fn decide(
+        &self,
+        reach: Reach,
+        state: &State,
+        event: &Event,
+    ) -> Result<Result<Delta, Denial>, GatewayError> {
+        self.run(reach, |accounts| match membership::decide(state, accounts, event) {
+            Decision::Allow(delta) => Ok(Ok(*delta)),
+            Decision::Deny(denial) => Ok(Err(denial)),
+            Decision::Unknown(missing) => Err(missing),
+        })
+        .await
+    }
+
+    /// Whether an account under this client's name was ever deleted.
+    pub(crate) fn was_erased(&self, client: &ClientId) -> bool {
+        // No time matters for that.
+        self.restrictions.of(client.as_bytes(), |account| account.life(client.as_bytes(), 0, 0))
+            == Some(Life::Erased)
+    }
+
+    fn known<'a>(&'a self, answers: &'a BTreeMap<KeyQuery, KeyCheck>, reach: Reach) -> Known<'a> {
+        let otherwise = if reach == Reach::Ask { KeyCheck::NotAsked } else { KeyCheck::Unreachable };
+        Known { restrictions: &self.restrictions, now: self.clock.now_ms() / 1000, answers, otherwise }
+    }
+
+    async fn ask(&self, queries: BTreeSet<KeyQuery>) -> Result<Vec<(KeyQuery, KeyCheck)>, GatewayError> {
+        let (queries, mut checks): (Vec<_>, _) = (queries.into_iter().collect(), Vec::new());
+        for part in queries.chunks(KEYS_CHECKED_AT_ONCE) {
+            let key = |query: &KeyQuery| SignatureKey {
+                client_id: query.client.to_bytes(),
+                key: query.key.clone(),
+                adder: query.adder.to_bytes(),
+            };
+            checks.extend(
+                self.reader.key_verdicts(part.iter().map(key).collect()).await?.into_iter().map(check),
+            );
+        }
+        Ok(queries.into_iter().zip(checks).collect())
+    }
+}
+
+fn check(verdict: KeyVerdict) -> KeyCheck {
+    let proof = match verdict {
+        KeyVerdict { is_blocked: true, .. } => return KeyCheck::Blocked,
+        KeyVerdict { is_uploaded: true, .. } => Proof::Uploaded,
+        KeyVerdict { has_no_account: true, .. } => Proof::NoAccount,
+        _ => Proof::Absent,
+    };
+    KeyCheck::Answered { proof, generation: verdict.generation }
+}

@@ -1,0 +1,114 @@
+//! The states of a DeMLS group as the membership rules see them (`group_log::membership`).
+//!
+//! Entries of the log carry what they change about stamps, and each gateway keeps the stamps at the head of its copy. In any other
+//! state a leaf has the stamp that the same leaf has at the head.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use concordat_proto::{convert, log::v1 as pb};
+use group_log::{
+    ClientId, Content, EntryKind, StateId, View,
+    fork::{BranchEntry, ForkView},
+    membership::{
+        Change, Denial, Doors, Event, Evidence, Handshake, Recipient, Route, Stamp, State, Stay, Tree,
+    },
+};
+
+use super::{Looked, group::Group, store::StoreError};
+use crate::{
+    access::{Directory, Reach},
+    error::GatewayError,
+    mls::{MessageKind, TreeView, only_concerns},
+};
+
+impl Group {
+    /// A state with its stamps and the removals that are owed. With `only`, it has no other leaf than that one.
+    pub(crate) async fn membership(
+        self: &Arc<Self>,
+        at: &StateId,
+        only: Option<u32>,
+    ) -> Result<State, StoreError> {
+        let members = self.members(at).await?.unwrap_or_default();
+        let parent = *at;
+        let Some(TreeView { epoch, mut leaves, roles }) =
+            self.with_states(move |states| states.view(&parent, only)).await?
+        else {
+            return Ok(State::with_members(0, members));
+        };
+        let (head, stamps, owed) = {
+            // The three change together.
+            let _core = self.core.lock().await;
+            (self.rows.head()?.map(|head| head.state_id), self.rows.stamps()?, self.rows.fork()?.owed)
+        };
+        let here = self.rows.leaves(at)?;
+        let at_head =
+            head.filter(|head| head != at).map(|head| self.rows.leaves(&head)).transpose()?.flatten();
+        let stays: BTreeMap<ClientId, Stay> = match at_head {
+            Some(_) => stamps.0.values().map(|of| (of.client.person(), of.stamp.stay)).collect(),
+            None => BTreeMap::new(),
+        };
+        for (index, leaf) in &mut leaves {
+            let id = here.as_ref().and_then(|here| here.get(*index));
+            leaf.is_owed = id.is_some_and(|id| owed.contains(&id));
+            leaf.stamp = match &at_head {
+                // It came on a branch, or is gone at the head: its key decides whose it is, and it is no senior to anybody.
+                Some(at_head) if id.is_some() && id != at_head.get(*index) => {
+                    let known = leaf.client.as_ref().and_then(|client| stays.get(&client.person()));
+                    let stay = known.copied().unwrap_or(Stay { epoch, order: *index });
+                    Some(Stamp { generation: None, stay, mark: None })
+                }
+                _ => stamps.of(*index, leaf.client.as_ref()),
+            };
+        }
+        let mut state = State::with_members(epoch, members);
+        (state.tree, state.roles) = (Tree::Known(leaves), roles);
+        Ok(state)
+    }
+
+    /// Changes whenever the stamps or the owed removals may have.
+    pub(crate) async fn handshake_seq(&self) -> u64 {
+        self.core.lock().await.handshake_seq
+    }
+
+    /// Decides about a handshake in the state that it was made in.
+    pub(crate) async fn judge(
+        self: &Arc<Self>,
+        (directory, reach): (&Directory, Reach),
+        (entry, looked): (&BranchEntry, &Looked),
+        route: Route,
+        doors: Doors,
+    ) -> Result<Result<Change, Denial>, GatewayError> {
+        let Some(evidence) = looked.evidence.clone() else { return Ok(Ok(Change::default())) };
+        let only = if let Evidence::Verified(effect) = &evidence { only_concerns(effect) } else { None };
+        let mut state = self.membership(&entry.parent, only).await?;
+        (state.handshakes, state.doors) = (looked.handshakes, doors);
+        let is_commit = looked.kind == MessageKind::Commit;
+        let mut handshake = Handshake::new(entry.author.clone(), route, is_commit, looked.sender, evidence);
+        if let Content::Commit(commit) = &entry.content {
+            let recipient = |to: &group_log::WelcomeRecipient| Recipient {
+                client: to.client_id.clone(),
+                reference: to.key_package_ref.to_bytes(),
+            };
+            handshake.recipients = commit.recipients.iter().map(recipient).collect();
+        }
+        handshake.published = looked.published;
+        Ok(directory.decide(reach, &state, &Event::Handshake(handshake)).await?.map(|delta| delta.change))
+    }
+
+    /// What an entry of a branch changes, as it is reported. This is when leaves are checked that were added without the directory.
+    pub(super) async fn change_of(
+        self: &Arc<Self>,
+        directory: (&Directory, Reach),
+        entry: &BranchEntry,
+    ) -> Result<Option<Box<pb::MembershipChange>>, GatewayError> {
+        let only_renews_keys =
+            entry.facts.author.is_some() && entry.facts.adds.is_empty() && entry.facts.removes.is_empty();
+        if entry.content.kind() == EntryKind::Application || only_renews_keys {
+            return Ok(None);
+        }
+        // It was accepted, so it is reported also if its state is gone by now.
+        let Ok((entry, looked)) = self.look(entry.clone()).await else { return Ok(None) };
+        let change = self.judge(directory, (&entry, &looked), Route::Recorded, Doors::default()).await?;
+        Ok(change.ok().as_ref().and_then(convert::change_out).map(Box::new))
+    }
+}

@@ -1,0 +1,87 @@
+//! The stamps at the head of a group's copied log.
+
+use concordat_proto::{convert::change_in, log::v1 as pb};
+use group_log::{
+    EntryKind,
+    fork::{BranchEntry, ForkChange, ForkView, LogEntry, Recorded},
+    membership::{Change, Stamps},
+};
+use rocksdb::WriteBatch;
+
+use super::{GroupRows, STAMPS, StoreError, prefix};
+
+/// Nodes accept an entry whatever this field holds, so a malformed one only counts as empty.
+fn change_of(facts: Option<&pb::CommitFacts>) -> Change {
+    change_in(facts.and_then(|facts| facts.membership.as_deref())).unwrap_or_default()
+}
+
+impl GroupRows {
+    pub(crate) fn stamps(&self) -> Result<Stamps, StoreError> {
+        let row = self.store.get(&prefix(STAMPS, &self.group))?;
+        Ok(row.map(|row| Stamps::decode(&row)).transpose()?.unwrap_or_default())
+    }
+
+    /// Applies what the next entry changes. `facts` are its own as they came, and `bodies` the entries that it names.
+    pub(super) fn put_stamps(
+        &self,
+        batch: &mut WriteBatch,
+        (entry, forks): (&LogEntry, &ForkChange),
+        facts: Option<&pb::CommitFacts>,
+        bodies: &[pb::BranchEntry],
+    ) -> Result<(), StoreError> {
+        let (kind, change) = (entry.item.kind(), change_of(facts));
+        let stamps = match kind {
+            EntryKind::Create | EntryKind::Commit | EntryKind::Proposal if change.has_stamps => {
+                let mut stamps = self.stamps()?;
+                stamps.apply(&change);
+                stamps
+            }
+            // An older gateway has judged it, or nobody could.
+            EntryKind::Commit if entry.facts.is_empty() => Stamps::default(),
+            EntryKind::Commit if !entry.facts.removes.is_empty() => {
+                let Some(leaves) = self.leaves_at_epoch(entry.epoch)? else {
+                    batch.delete(prefix(STAMPS, &self.group));
+                    return Ok(());
+                };
+                let mut stamps = self.stamps()?;
+                leaves.indices(&entry.facts.removes).into_iter().for_each(|index| stamps.put(index, None));
+                stamps
+            }
+            EntryKind::Side => match self.after_side(forks, entry.bodies.iter().zip(bodies))? {
+                Some(stamps) => stamps,
+                None => return Ok(()),
+            },
+            _ => return Ok(()),
+        };
+        batch.put(prefix(STAMPS, &self.group), stamps.encode());
+        Ok(())
+    }
+
+    /// The fork rules owe the leaves that a lost commit has removed. This makes the other leaves of those people due, too.
+    fn after_side<'b>(
+        &self,
+        forks: &ForkChange,
+        bodies: impl Iterator<Item = (&'b BranchEntry, &'b pb::BranchEntry)>,
+    ) -> Result<Option<Stamps>, StoreError> {
+        let mut stamps = None;
+        for (body, wire) in bodies.filter(|(body, _)| !body.facts.removes.is_empty()) {
+            let (Some(author), Some(Recorded::Dead(dead))) =
+                (body.facts.author, forks.recorded.get(&body.id()))
+            else {
+                continue;
+            };
+            let is_owed = |leaf| forks.fork.as_ref().is_some_and(|fork| fork.owed.contains(leaf));
+            let mut is_left_out = false;
+            for leaf in &body.facts.removes {
+                is_left_out |= self.is_member(leaf)? && !is_owed(leaf);
+            }
+            // As in the fork rules, a removed member's branch removes nobody, and the last member stays.
+            if self.is_member(&author)? && !is_left_out {
+                let mut changed = stamps.take().map_or_else(|| self.stamps(), Ok)?;
+                changed.owe(&change_of(wire.facts.as_ref()), dead.anchor_epoch);
+                stamps = Some(changed);
+            }
+        }
+        Ok(stamps)
+    }
+}

@@ -1,0 +1,107 @@
+//! Stamps and participants.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use group_log::{
+    ClientId,
+    membership::{Change, Departure, Mark, Stamp, Stamped, Stamps, Stay},
+};
+
+use super::{WireError, client_id, refused};
+use crate::log::v1::{self as log, Reason};
+
+/// The fact in the refusal of a message that was encrypted for a leaf which is due.
+pub const DUE: &str = "due";
+
+/// The refusal of such a message.
+pub fn encrypted_for_due() -> log::Refused {
+    let message = "this message was encrypted for a member that is removed or has to be, and is in no log: sync, remove what \
+                   ListGoneMembers names, and encrypt it again";
+    refused(Reason::WrongState, message, [(DUE, "true".to_owned())])
+}
+
+/// A stamp for the wire.
+pub fn stamp_out(leaf_index: u32, stamped: Option<&Stamped>) -> log::LeafStamp {
+    let Some(Stamped { client, stamp }) = stamped else {
+        return log::LeafStamp { leaf_index, ..log::LeafStamp::default() };
+    };
+    log::LeafStamp {
+        leaf_index,
+        client_id: client.to_bytes(),
+        generation: stamp.generation,
+        stay_epoch: stamp.stay.epoch,
+        stay_order: stamp.stay.order,
+        mark: stamp.mark.map_or(0, |mark| mark as u32),
+    }
+}
+
+/// A copy of the id, so that a stamp does not keep the message that it came in.
+fn stamp_in(wire: &log::LeafStamp) -> Result<Stamped, WireError> {
+    let stay = Stay { epoch: wire.stay_epoch, order: wire.stay_order };
+    // A mark of a later version makes the leaf due here, too.
+    let mark = (wire.mark > 0).then(|| Mark::from_index(wire.mark).unwrap_or(Mark::Removed));
+    let client = client_id("stamp.client_id", Bytes::copy_from_slice(&wire.client_id))?;
+    Ok(Stamped { client, stamp: Stamp { generation: wire.generation, stay, mark } })
+}
+
+/// Stamps from the wire.
+pub fn stamps_in(wire: &[log::LeafStamp]) -> Result<Stamps, WireError> {
+    wire.iter().map(|of| Ok((of.leaf_index, stamp_in(of)?))).collect::<Result<_, _>>().map(Stamps)
+}
+
+/// A change for the wire; `None` if it is empty.
+pub fn change_out(change: &Change) -> Option<log::MembershipChange> {
+    let stamps = |of: &BTreeMap<u32, Stamped>| of.iter().map(|(at, of)| stamp_out(*at, Some(of))).collect();
+    let departed = |wanted: Departure| {
+        change
+            .departed
+            .iter()
+            .filter(|(_, why)| **why == wanted)
+            .map(|(person, _)| person.to_bytes())
+            .collect()
+    };
+    (!change.is_empty()).then(|| log::MembershipChange {
+        has_stamps: change.has_stamps,
+        marked: stamps(&change.marked),
+        removed: change.removed.iter().map(|(at, of)| stamp_out(*at, of.as_ref())).collect(),
+        entered: stamps(&change.entered),
+        left: departed(Departure::Left),
+        expelled: departed(Departure::Removed),
+        lost: departed(Departure::Lost),
+        banned: change.banned.iter().map(ClientId::to_bytes).collect(),
+        sets_roles: change.sets_roles,
+    })
+}
+
+/// A change from the wire. An absent one changes nothing, and has no stamps.
+pub fn change_in(wire: Option<&log::MembershipChange>) -> Result<Change, WireError> {
+    let mut change = Change::default();
+    let Some(wire) = wire else { return Ok(change) };
+    let person = |id: &Bytes| client_id("membership", Bytes::copy_from_slice(id));
+    (change.has_stamps, change.sets_roles) = (wire.has_stamps, wire.sets_roles);
+    (change.marked, change.entered) = (stamps_in(&wire.marked)?.0, stamps_in(&wire.entered)?.0);
+    for of in &wire.removed {
+        change.removed.insert(of.leaf_index, (!of.client_id.is_empty()).then(|| stamp_in(of)).transpose()?);
+    }
+    for (people, why) in
+        [(&wire.left, Departure::Left), (&wire.expelled, Departure::Removed), (&wire.lost, Departure::Lost)]
+    {
+        for id in people {
+            change.departed.insert(person(id)?, why);
+        }
+    }
+    change.banned = wire.banned.iter().map(person).collect::<Result<_, _>>()?;
+    Ok(change)
+}
+
+impl From<Option<Departure>> for log::Participation {
+    fn from(departure: Option<Departure>) -> Self {
+        match departure {
+            None => Self::Member,
+            Some(Departure::Left) => Self::Left,
+            Some(Departure::Lost) => Self::Lost,
+            Some(_) => Self::Removed,
+        }
+    }
+}
