@@ -141,9 +141,10 @@ deb: ready ## Make the Debian package with all programs and the units for system
 	$(CARGO) deb --profile $(PROFILE) --no-build --package ordering-service $(ARGS)
 
 .PHONY: search
-search: ready ## Search the fork rules for about half an hour instead of a minute: 2 million worlds, 100000 random walks of each kind; WORLDS=, WALKS=, SEED=
+search: ready ## Search the fork rules (2 million worlds, 100000 random walks of each kind) and the membership rules (4 moves); about an hour; WORLDS=, WALKS=, SEED=, DEPTH=
 	CONCORDAT_WORLDS=$(or $(WORLDS),2000000) CONCORDAT_WALKS=$(or $(WALKS),100000) $(if $(SEED),CONCORDAT_SEED=$(SEED)) \
 		$(CARGO) test --locked -p group-log --test forks search -- --nocapture
+	CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) $(CARGO) test --locked -p group-log --test membership search -- --nocapture
 
 .PHONY: chart
 chart: ready ## Check the Helm chart, its alerts and dashboards, and the Dockerfile; installs the tools for it

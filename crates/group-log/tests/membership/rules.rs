@@ -1,0 +1,120 @@
+//! Rules about evidence, names and recipients, which the search does not vary.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use bytes::Bytes;
+use group_log::{
+    ClientId,
+    membership::{
+        Act, Decision, Denial, Effect, Event, Evidence, Handshake, Leaf, Missing, NewLeaf, NoAccounts,
+        Origin, Proposal, Proposer, Recipient, Route, State, Tree, decide,
+    },
+    roles::Right,
+    roster::{Handshakes, Sender},
+};
+
+use crate::world::id;
+
+/// Each letter is a client. `?` is a credential that names none.
+fn client(letter: char) -> Option<ClientId> {
+    (letter != '?').then(|| id(&letter.to_string()))
+}
+
+fn clients(letters: &str) -> BTreeSet<ClientId> {
+    letters.chars().filter_map(client).collect()
+}
+
+fn verified_group() -> State {
+    let leaves = (0..).zip("abc?".chars().map(|letter| Leaf::new(client(letter), Bytes::new())));
+    let mut state = State::with_leaves(1, leaves.collect(), None);
+    state.handshakes = Handshakes::Verified;
+    state
+}
+
+fn treeless_group(handshakes: Handshakes) -> State {
+    let mut state = State::with_members(1, Arc::new(clients("abc")));
+    state.handshakes = handshakes;
+    state
+}
+
+/// A commit of the leaf `signer`. The KeyPackageRef of its n-th Add is `[n]`.
+fn verified(signer: u32, removes: &[u32], adds: &str) -> Evidence {
+    let add = |(n, letter)| {
+        let mut leaf = NewLeaf::new(client(letter), Bytes::new());
+        leaf.reference = Some(vec![n].into());
+        Act::Add(leaf)
+    };
+    let acts = removes.iter().map(|index| Act::Remove(*index)).chain((0u8..).zip(adds.chars()).map(add));
+    let proposals = acts.map(|act| Proposal { by: Proposer::Signer, act }).collect();
+    Evidence::Verified(Effect { origin: Origin::Leaf(signer), proposals })
+}
+
+/// Whom a commit that `a` submits, with a Welcome to `to`, adds to the roster and removes from it.
+fn commit(state: &State, evidence: Evidence, to: &str) -> Result<[BTreeSet<ClientId>; 2], Denial> {
+    let mut handshake = Handshake::new(id("a"), Route::Submitted, true, Sender::Member, evidence);
+    let recipient = |(n, letter)| Recipient { client: client(letter).unwrap(), reference: vec![n].into() };
+    handshake.recipients = (0u8..).zip(to.chars()).map(recipient).collect();
+    match decide(state, &NoAccounts, &Event::Handshake(handshake)) {
+        Decision::Allow(delta) => Ok([delta.roster.added, delta.roster.removed]),
+        Decision::Deny(denial) => Err(denial),
+        Decision::Unknown(missing) => panic!("{missing:?} is missing"),
+    }
+}
+
+#[test]
+fn a_verified_commit_changes_the_roster_as_it_changes_the_tree() {
+    let judge = |evidence, to| commit(&verified_group(), evidence, to);
+    assert_eq!(judge(verified(0, &[1], "d"), "d"), Ok(["d", "b"].map(clients)));
+    assert_eq!(
+        judge(verified(0, &[1], "b"), "b"),
+        Ok(["", ""].map(clients)),
+        "a new leaf of the same client"
+    );
+    assert_eq!(judge(verified(0, &[], "?"), "d"), Ok(["", ""].map(clients)));
+}
+
+#[test]
+fn nobody_gets_a_leaf_or_a_welcome_in_another_name() {
+    let judge = |evidence, to| commit(&verified_group(), evidence, to);
+    assert_eq!(judge(verified(1, &[], ""), ""), Err(Denial::NotOwn));
+    assert_eq!(judge(verified(3, &[], ""), ""), Err(Denial::NotOwn));
+    assert_eq!(judge(verified(0, &[], "b"), "b"), Err(Denial::SecondLeaf));
+    assert_eq!(judge(verified(0, &[], "dd"), "dd"), Err(Denial::SecondLeaf));
+    assert_eq!(judge(verified(0, &[], "de"), "ed"), Err(Denial::Recipient));
+    assert_eq!(judge(verified(0, &[], "?"), "b"), Err(Denial::Recipient));
+}
+
+#[test]
+fn a_verified_group_takes_no_removal_on_the_committers_word() {
+    let judge = |evidence| commit(&treeless_group(Handshakes::Verified), evidence, "");
+    let unchecked = |tree: Option<&str>, removes_at_most| Evidence::Unchecked {
+        claim: tree.map(clients),
+        removes_at_most,
+    };
+    assert_eq!(judge(Evidence::Private(Some(clients("abc")))), Err(Denial::Private));
+    assert_eq!(judge(Evidence::Unexplained(Some(clients("abc")))), Err(Denial::Unexplained));
+    assert_eq!(judge(unchecked(Some("a"), 1)), Err(Denial::Unexplained));
+    assert_eq!(judge(unchecked(None, 1)), Err(Denial::Unexplained));
+    assert_eq!(judge(unchecked(Some("ab"), 1)), Ok(["", "c"].map(clients)));
+}
+
+#[test]
+fn an_opaque_group_follows_the_published_tree_and_only_grows_without_one() {
+    let judge = |tree: Option<&str>, to| {
+        commit(&treeless_group(Handshakes::Opaque), Evidence::Private(tree.map(clients)), to)
+    };
+    assert_eq!(judge(Some("ad"), "d"), Ok(["d", "bc"].map(clients)));
+    assert_eq!(judge(Some("ad"), "e"), Err(Denial::Recipient));
+    assert_eq!(judge(None, "bd"), Ok(["d", ""].map(clients)));
+}
+
+#[test]
+fn a_lost_tree_leaves_commits_and_calls_undecided() {
+    let mut state = treeless_group(Handshakes::Verified);
+    state.tree = Tree::Lost;
+    let evidence = Evidence::Unchecked { claim: Some(clients("abc")), removes_at_most: 0 };
+    let commit = Event::Handshake(Handshake::new(id("a"), Route::Submitted, true, Sender::Member, evidence));
+    for event in [commit, Event::Call { author: id("a"), right: Right::Close }] {
+        assert_eq!(decide(&state, &NoAccounts, &event), Decision::Unknown(Missing::Tree));
+    }
+}
