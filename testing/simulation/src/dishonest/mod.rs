@@ -2,6 +2,7 @@
 //! a `demls` group on a branch, and tries to write, to read and to come back. Before her attempts the seed kills the gateway or the leader,
 //! so that neither can rely on what it had in memory.
 
+mod roles;
 mod tampering;
 
 use std::{collections::BTreeSet, fmt::Debug, sync::Arc, time::Duration};
@@ -61,7 +62,8 @@ pub async fn play(world: &World, kind: GroupKind) -> anyhow::Result<()> {
     let newest = if kind == GroupKind::Demls { play.before_stable(newest).await? } else { newest };
     let bob = Device::new(world, "bob", Some(newest))?;
     bob.client.rejoin(&play.group).await.context("a member cannot resync")?;
-    play.members_are(&["ann", "bob"]).await
+    play.members_are(&["ann", "bob"]).await?;
+    roles::play(world, kind).await.context("in a group with roles")
 }
 
 /// Ann's group, with Bob and Mallory in it. Carol has published KeyPackages.

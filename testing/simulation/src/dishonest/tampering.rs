@@ -10,7 +10,7 @@ use concordat_proto::{
 };
 use futures::{FutureExt, TryFutureExt, future::ready};
 use mls_client::{
-    GrpcTransport, Transport,
+    DeviceProof, GrpcTransport, Transport,
     transport::{Call, CallError, CallStream},
 };
 use parking_lot::Mutex;
@@ -113,7 +113,14 @@ impl Transport for Tampering {
         self.gateway.key_package_status()
     }
 
+    fn set_device(&self, proof: Option<DeviceProof>) {
+        self.gateway.set_device(proof);
+    }
+
     passed_on! {
+        report_commit(pb::ReportCommitRequest) -> pb::ReportCommitResponse;
+        revoke_device(pb::RevokeDeviceRequest) -> pb::RevokeDeviceResponse;
+        list_gone_members(pb::ListGoneMembersRequest) -> pb::ListGoneMembersResponse;
         create_group(pb::CreateGroupRequest) -> Accepted;
         subscribe(pb::SubscribeRequest) -> CallStream<pb::SubscribeResponse>;
         read_entries(pb::ReadEntriesRequest) -> pb::ReadEntriesResponse;
