@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, env, path::Path, sync::Arc};
 
-use mls_client::{GroupId, GroupKind, NewGroup, dimls::DgroupId};
+use mls_client::{GroupId, GroupKind, GroupSetup, NewGroup, WaitingState, dimls::DgroupId};
 use tokio::sync::{Mutex, broadcast::error::RecvError};
 use zeroize::Zeroizing;
 
@@ -11,7 +11,7 @@ use crate::{
     event::{self, Event},
     group::{Group, Id, MemberKey},
     open::{Core, Receivers, Reorderings, Transients, client_id, client_ids, name_of, own_id, work},
-    people::{Device, Invitation, TransientMessage, split},
+    people::{Device, Invitation, Preset, TransientMessage, WaitingChange, split},
 };
 
 /// The gateway of `mls-gateway dev`.
@@ -28,9 +28,10 @@ pub struct Client {
 }
 
 impl Client {
-    async fn create_ordered(&self, kind: GroupKind) -> Result<Arc<Group>, ConcordatError> {
+    async fn create_ordered(&self, kind: GroupKind, setup: GroupSetup) -> Result<Arc<Group>, ConcordatError> {
         let new = NewGroup { kind, ..NewGroup::default() };
-        let id = self.core.run(async move |open| Ok(open.client.create_group(new).await?)).await?;
+        let id =
+            self.core.run(async move |open| Ok(open.client.create_group_with(new, setup).await?)).await?;
         Ok(Group::new(&self.core, Id::Ordered(id)))
     }
 }
@@ -90,12 +91,47 @@ impl Client {
 
     /// Begins an MLS group with this client as its only member.
     pub async fn create(&self) -> Result<Arc<Group>, ConcordatError> {
-        self.create_ordered(GroupKind::Mls).await
+        self.create_ordered(GroupKind::Mls, GroupSetup::new()).await
     }
 
     /// Begins a DeMLS group: it goes on in every part of a partitioned network, and comes together again.
     pub async fn create_demls(&self) -> Result<Arc<Group>, ConcordatError> {
-        self.create_ordered(GroupKind::Demls).await
+        self.create_ordered(GroupKind::Demls, GroupSetup::new()).await
+    }
+
+    /// Begins an MLS or DeMLS group with its members, name and roles: all of it, or nothing. If the gateway cannot be reached, all of it is
+    /// stored and done later.
+    #[uniffi::method(default(name = None, preset = None, is_demls = false))]
+    pub async fn create_with(
+        &self,
+        members: Vec<String>,
+        name: Option<String>,
+        preset: Option<Preset>,
+        is_demls: bool,
+    ) -> Result<Arc<Group>, ConcordatError> {
+        let setup = GroupSetup::new().invite(client_ids(&members)?);
+        let setup = name.into_iter().fold(setup, GroupSetup::name);
+        let setup = preset.map(Into::into).into_iter().fold(setup, GroupSetup::member_rights);
+        self.create_ordered(if is_demls { GroupKind::Demls } else { GroupKind::Mls }, setup).await
+    }
+
+    /// The changes that are stored and not done yet, because the gateway could not be reached. One that fails later is a `Problem` event.
+    pub async fn waiting_changes(&self) -> Result<Vec<WaitingChange>, ConcordatError> {
+        let waiting = self.core.run(async move |open| Ok(open.client.waiting_changes()?)).await?;
+        let describe = |change: mls_client::WaitingChange| WaitingChange {
+            group: change.group.map(|group| Group::new(&self.core, Id::Ordered(group))),
+            id: change.id,
+            kind: change.kind.as_str().into(),
+            subject: change.subject,
+            is_submitted: change.state != WaitingState::Queued,
+        };
+        Ok(waiting.into_iter().map(describe).collect())
+    }
+
+    /// Takes back a waiting change, with all others of its call that are not submitted yet. Returns whether there were any.
+    pub async fn cancel_change(&self, change: WaitingChange) -> Result<bool, ConcordatError> {
+        let group = change.group.map(|group| group.logged()).transpose()?;
+        self.core.run(async move |open| Ok(open.client.cancel_change(group.as_ref(), change.id)?)).await
     }
 
     /// Begins a DiMLS group with these clients: it needs no order and no quorum, and keeps its members. They come in with `join_dimls`, and read
@@ -202,7 +238,7 @@ impl Client {
     /// Deletes this person's account: all its devices are shut out and removed from their groups, and the service forgets what it holds for
     /// them. Then `stop`, and delete the state file.
     pub async fn delete_account(&self) -> Result<(), ConcordatError> {
-        self.core.run(async move |open| Ok(open.client.delete_account().await?)).await
+        self.core.run(async move |open| Ok(open.dgroups.delete_account().await?)).await
     }
 
     /// Waits for the next transient message, and returns nothing once this client is stopped. An app that is slow misses the oldest.
@@ -245,9 +281,9 @@ impl Client {
         let mut receivers = self.receivers.lock().await;
         let Receivers { ordered, unordered, notices, notice_count, revocation } = &mut *receivers;
         loop {
-            if let Some((group, notice)) = notices.pop_front() {
-                let group = Some(Group::new(&self.core, Id::Ordered(group)));
-                return Some(Event::Problem { group, text: notice.to_string() });
+            if let Some((group, text)) = notices.pop_front() {
+                let group = group.map(|group| Group::new(&self.core, Id::Ordered(group)));
+                return Some(Event::Problem { group, text });
             }
             let event = tokio::select! {
                 heard = ordered.recv() => heard.map(|heard| {

@@ -80,7 +80,7 @@ pub enum Event {
         /// The number of the last.
         last: u64,
     },
-    /// Something that a person may want to know of, such as each of a group's `notices`. The client goes on.
+    /// Something that a person may want to know of, such as each of a group's `notices`, or a stored change that has failed. The client goes on.
     Problem {
         /// The group, if it is about one.
         group: Option<Arc<Group>>,

@@ -122,7 +122,7 @@ impl Group {
     }
 
     /// The id of a group that has a log.
-    fn logged(&self) -> Result<GroupId, ConcordatError> {
+    pub(crate) fn logged(&self) -> Result<GroupId, ConcordatError> {
         self.ordered().map_err(|_| ConcordatError::Invalid("only MLS and DeMLS groups can do this".into()))
     }
 

@@ -16,7 +16,9 @@ pub use self::{
     event::{Event, Notice},
     group::{ChatMessage, Group, GroupKind, GroupState, MemberKey},
     open::shut_down,
-    people::{Device, Invitation, Preset, Right, Role, Roles, TransientMessage, WaitingMessage},
+    people::{
+        Device, Invitation, Preset, Right, Role, Roles, TransientMessage, WaitingChange, WaitingMessage,
+    },
 };
 
 uniffi::setup_scaffolding!("concordat");

@@ -84,8 +84,8 @@ pub(crate) fn work<T: Send + 'static>(
 pub(crate) struct Receivers {
     pub(crate) ordered: broadcast::Receiver<mls_client::Event>,
     pub(crate) unordered: broadcast::Receiver<(DgroupId, Heard)>,
-    /// Taken from the state, and not told yet.
-    pub(crate) notices: VecDeque<(mls_client::GroupId, mls_client::Notice)>,
+    /// Notices and failed changes that were taken from the state and not returned yet, as text.
+    pub(crate) notices: VecDeque<(Option<mls_client::GroupId>, String)>,
     /// Changes when notices were stored. Some come without an event.
     pub(crate) notice_count: watch::Receiver<u64>,
     pub(crate) revocation: watch::Receiver<Option<CallError>>,
@@ -146,11 +146,14 @@ impl Core {
             return Err(error.into());
         }
         let dgroups = Dgroups::open(&client, Remote::new(gateway, &id, &security)?)?;
+        // Changes may have failed while no app was listening.
+        let mut notice_count = client.notice_count();
+        notice_count.mark_changed();
         let receivers = Receivers {
             ordered: client.events(),
             unordered: dgroups.events(),
             notices: VecDeque::new(),
-            notice_count: client.notice_count(),
+            notice_count,
             revocation: client.revocation(),
         };
         let (transients, reorderings) = (client.transients(), client.reorderings());
@@ -202,11 +205,14 @@ impl Core {
         .await
     }
 
-    /// The notices that were not told yet. Not async: whoever stops waiting for an event must not lose them.
-    pub(crate) fn take_new_notices(&self) -> Vec<(mls_client::GroupId, mls_client::Notice)> {
-        let open = lock(&self.open).clone();
-        // Where the state cannot be written they stay new, and are told after a later event.
-        open.and_then(|open| open.client.take_new_notices().ok()).unwrap_or_default()
+    /// The new notices and failed changes. Not async: a caller that stops waiting for an event must not lose them.
+    pub(crate) fn take_new_notices(&self) -> Vec<(Option<mls_client::GroupId>, String)> {
+        let Some(Open { client, .. }) = lock(&self.open).clone() else { return Vec::new() };
+        // If the state cannot be written they stay new, and are returned after a later event.
+        let notices = client.take_new_notices().unwrap_or_default().into_iter();
+        let failures = client.take_failed_changes().unwrap_or_default().into_iter();
+        let notices = notices.map(|(group, notice)| (Some(group), notice.to_string()));
+        notices.chain(failures.map(|failed| (failed.change.group.clone(), failed.to_string()))).collect()
     }
 
     /// When the log accepted a message, if that is known.

@@ -87,6 +87,21 @@ pub struct WaitingMessage {
     pub is_submitted: bool,
 }
 
+/// A change that is stored and not done yet.
+#[derive(uniffi::Record)]
+pub struct WaitingChange {
+    /// Its group. Absent if it changes the account.
+    pub group: Option<Arc<Group>>,
+    /// Identifies the call within its group. A call that names several people has one change for each.
+    pub id: u64,
+    /// `create`, `invite`, `remove`, `ban`, `role`, `rights`, `update`, `rename`, `leave`, `block`, `unblock` or `revoke`.
+    pub kind: String,
+    /// The person or device, the group's new name, or empty.
+    pub subject: String,
+    /// A gateway may have it, so it cannot be cancelled.
+    pub is_submitted: bool,
+}
+
 /// A message that is stored nowhere, such as "is typing".
 #[derive(uniffi::Record)]
 pub struct TransientMessage {

@@ -9,8 +9,12 @@ use crate::{
     error::Error,
     event::EventKind,
     group::Roster,
+    intents::{Action, Cause, Departed, Origin},
     limits::MAX_FORMER_MEMBERS,
-    store::{Departed, Notice, Resync, known_keys},
+    store::{
+        Notice, Resync,
+        known_keys::{self, Seen},
+    },
     work::{Base, Work},
 };
 
@@ -20,7 +24,7 @@ impl Base {
         self.notices.push(notice);
     }
 
-    /// Tells the difference between the members of two states. Nothing that was deferred applies to those who have gone.
+    /// Tells the difference between the members of two states.
     pub(crate) fn tell_members(&mut self, before: &Roster, after: &Roster) {
         let (old, new) = (before.ids(), after.ids());
         self.events.extend(new.difference(&old).map(|id| EventKind::MemberAdded { member: id.to_vec() }));
@@ -29,10 +33,6 @@ impl Base {
         let devices = new.difference(&old).filter(|id| people.contains(person_of(id)));
         self.notices.extend(devices.map(|id| Notice::NewDevice { member: id.to_vec() }));
         self.tell_new_keys(before, after);
-        if let Some(departed) = Departed::between(&old, &new) {
-            self.record.withdraw_invitations(&departed);
-            self.record.forget_removals_made(after);
-        }
         self.new_leaves.extend(after.since(before).cloned());
         let former = &mut self.record.former_members;
         former.retain(|key| !new.contains(key.member.as_slice()));
@@ -52,10 +52,27 @@ impl Base {
     pub(crate) fn finish_resync(&mut self, seq: u64, members: &Roster) {
         let Some(Resync { seq: read, members: known }) = self.record.resync.take() else { return };
         self.tell_members(&known, members);
+        if let Some(departed) = Departed::between(&known.ids(), &members.ids()) {
+            self.intents.depart(&departed, Cause::Resync, true);
+        }
         if read + 1 < seq {
             let (first, last) = (read + 1, seq - 1);
             self.events.push(EventKind::EntriesMissed { first, last });
             self.notify(Notice::EntriesMissed { first, last });
+        }
+    }
+
+    /// This client has joined by an external commit. A lost phone may still read with another leaf under its name.
+    pub(crate) fn remove_former_leaves(&mut self, members: &Roster, me: &ClientId) {
+        if members.keys().filter(|key| key.member == me.as_bytes()).count() > 1 {
+            self.push_intents(Origin::Resync, false, vec![Action::RemoveFormerLeaves]);
+        }
+    }
+
+    /// A member has sent or committed in `epoch`. The devices of one person prove nothing for one another.
+    pub(crate) fn confirm_epoch(&mut self, epoch: u64, by: &[u8], me: &ClientId) {
+        if person_of(by) != person_of(me.as_bytes()) {
+            self.intents.confirm_epoch(epoch, by);
         }
     }
 
@@ -75,7 +92,7 @@ impl Base {
             |notice: &Notice| matches!(notice, Notice::NewDevice { member } if is_own(member));
         let is_own_message =
             |event: &EventKind| matches!(event, EventKind::MessageReceived { sender, .. } if is_own(sender));
-        self.record.owes_name |= self.notices[notices..].iter().any(is_own_device);
+        self.owes_name |= self.notices[notices..].iter().any(is_own_device);
         self.record.unconfirmed &= !self.events[events..].iter().any(is_own_message);
     }
 
@@ -102,7 +119,13 @@ impl Work<'_> {
             self.record.has_known_keys = true;
         }
         for key in keys {
-            let is_news = known_keys::remember(db, &self.group, &key.member, &key.signature_key)?;
+            let seen = known_keys::remember(db, &self.group, &key.member, &key.signature_key)?;
+            let is_new_device = self.notices.contains(&Notice::NewDevice { member: key.member.clone() });
+            let is_news = match seen {
+                Seen::Nothing => false,
+                Seen::UnderKnownName => true,
+                Seen::OfVerifiedPerson => !is_new_device,
+            };
             let notice = Notice::KeyChanged { member: key.member, signature_key: key.signature_key };
             if is_news && !self.notices.contains(&notice) {
                 self.notify(notice);

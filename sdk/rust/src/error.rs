@@ -161,6 +161,30 @@ impl Error {
         Error::Mls { what, reason: reason.to_string() }
     }
 
+    /// Whether a change that has failed with this error stays stored. A new token or more room on the disk may be needed first.
+    pub(crate) fn may_succeed_later(&self) -> bool {
+        matches!(self, Error::Call(call) if !call.is_final())
+            || self.is_temporary()
+            || self.is_storage()
+            || self.is_out_of_place()
+    }
+
+    /// A copy for one more caller. Errors that cannot be cloned keep only their text.
+    pub(crate) fn duplicate(&self) -> Error {
+        match self {
+            Error::Call(error) => Error::Call(error.clone()),
+            Error::Mls { what, reason } => Error::Mls { what, reason: reason.clone() },
+            Error::Protocol(text) => Error::Protocol(text.clone()),
+            Error::NotMember(text) => Error::NotMember(text.clone()),
+            Error::Leaving => Error::Leaving,
+            Error::CannotRemoveSelf => Error::CannotRemoveSelf,
+            Error::ForeignKeyPackage => Error::ForeignKeyPackage,
+            &Error::IntentTooLarge { limit, got } => Error::IntentTooLarge { limit, got },
+            Error::Demls(error) => Error::mls("changing a DeMLS group", error),
+            other => Error::Invalid(other.to_string()),
+        }
+    }
+
     /// Whether the same operation may succeed later without anybody doing anything else.
     pub fn is_temporary(&self) -> bool {
         match self {

@@ -115,8 +115,24 @@ impl fmt::Debug for DeviceProof {
     }
 }
 
-/// For how long a KeyPackage can be used, unless a policy says otherwise.
-pub(crate) const KEY_PACKAGE_LIFETIME: Duration = Duration::from_secs(83 * 86_400);
+/// The lifetime of a KeyPackage, unless a policy says otherwise.
+pub(crate) const KEY_PACKAGE_LIFETIME: Duration = Duration::from_secs(2 * READING_MARGIN.as_secs());
+
+/// OpenMLS checks an Add's lifetime against the clock of each member that reads it. So this much of it has to be left when the Add is made:
+/// the longest that a site may be away by default.
+const READING_MARGIN: Duration = Duration::from_secs(90 * 86_400);
+
+/// For how much of its lifetime a KeyPackage is used. A short one, as older clients and other libraries make them, has no room for the margin.
+pub(crate) fn usable_part(lifetime: Duration) -> Duration {
+    if lifetime >= KEY_PACKAGE_LIFETIME { lifetime - READING_MARGIN } else { lifetime }
+}
+
+/// Whether a KeyPackage is too near its end to be added now.
+pub(crate) fn is_too_old(lifetime: &Lifetime, now_ms: u64) -> bool {
+    let length = Duration::from_secs(lifetime.not_after().saturating_sub(lifetime.not_before()));
+    usable_part(length) < length
+        && now_ms / 1000 > lifetime.not_before().saturating_add(usable_part(length).as_secs())
+}
 
 /// How far the clocks of others may be behind.
 pub(crate) const CLOCK_MARGIN: Duration = Duration::from_secs(86_400);

@@ -4,7 +4,8 @@
 //! log promises:
 //! - nothing is sent before it is stored, so a crash or a lost answer never leaves it outside its group;
 //! - entries are applied strictly in order and checked against the log's hash chain;
-//! - a change that lost its epoch is built again on the winner, until the log has it or it has nothing left to do.
+//! - a change is stored before anything else happens, and then is either done or [reported as failed](Client::take_failed_changes),
+//!   whatever restarts, lost commits and resyncs come in between.
 //!
 //! # Many clients in one process
 //! ```no_run
@@ -59,8 +60,10 @@ pub mod text;
 pub mod transport;
 
 mod changes;
+mod draft;
 mod group;
 mod identity;
+mod intents;
 mod message_id;
 mod name;
 mod open;
@@ -70,8 +73,9 @@ mod work;
 
 pub use ::demls;
 pub use client::{
-    Change, Client, Committed, Counters, Device, Invitation, Invited, KeyPackageCount, KeyPolicy, MemberKey,
-    NewGroup, NotInvited, Options, Running, Sent, Transient, WaitingMessage, WaitingState,
+    Change, ChangeKind, Client, Committed, Counters, Device, FailedChange, GroupSetup, Invitation, Invited,
+    KeyPackageCount, KeyPolicy, MemberKey, NewGroup, NotInvited, Options, Running, Sent, Transient,
+    WaitingChange, WaitingMessage, WaitingState,
 };
 pub use concordat_proto::log::v1::PushSubscription;
 pub use error::Error;

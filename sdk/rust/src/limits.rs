@@ -18,8 +18,20 @@ pub const REPORT_PAUSE: Duration = Duration::from_millis(250);
 /// Members that one commit may add, remove or both.
 pub const MAX_INTENT_MEMBERS: usize = 256;
 
-/// Invitations to one group that are stored while the gateway cannot be reached. Removals are bounded by the group's size.
+/// Intents that wait in one group, or in the account. An invitation or removal counts once for each name.
+pub const MAX_INTENTS: usize = 4 * MAX_DEFERRED_INVITATIONS;
+
+/// Invitations that one call stores at a time.
 pub const MAX_DEFERRED_INVITATIONS: usize = 4 * MAX_INTENT_MEMBERS;
+
+/// Failed changes that are kept until the app takes them; the oldest beyond are deleted.
+pub const MAX_FAILED_CHANGES: u32 = 1000;
+
+/// Steps that one attempt may take, such as reading the log and claiming KeyPackages.
+pub(crate) const STEPS_PER_ATTEMPT: u32 = 16;
+
+/// For so many epochs after its external commit, a device takes the group's name from a member without the right to rename.
+pub(crate) const NAME_WINDOW_EPOCHS: u64 = 8;
 
 /// From so many members on a group is large: a commit's path costs more than 3 kB while the parent nodes of the tree are blank.
 pub const LARGE_GROUP_MEMBERS: usize = 32;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     error::Error,
     group::MemberId,
-    limits::{MAX_NAME_BYTES, MAX_PROVISIONAL_NAMES},
+    limits::{MAX_NAME_BYTES, MAX_PROVISIONAL_NAMES, NAME_WINDOW_EPOCHS},
     store::{Notice, OutboxItem, OutboxKind, Status, hexed, outbox::Special},
     work::Base,
 };
@@ -98,21 +98,19 @@ impl Base {
     }
 
     /// Gives the group another name, and puts that into the outbox.
-    pub(crate) fn rename(&mut self, text: &str, now_ms: u64) -> Result<(), Error> {
-        self.check_room()?;
+    pub(crate) fn rename(&mut self, text: &str, now_ms: u64) {
         let next = self.shown_name().map_or(0, |held| held.version.saturating_add(1));
         let name = SharedName { version: next.max(now_ms.min(LAST_TIME)), text: text.into() };
         self.queue_name(&name);
         if !self.record.may_branch() {
             self.record.name = Some(name);
         }
-        Ok(())
     }
 
     /// Puts the name into the outbox if somebody has to be told. Provisional names of others are not passed on: they would become valid
     /// under this client's right.
     pub(crate) fn tell_name(&mut self) {
-        let is_owed = std::mem::take(&mut self.record.owes_name) && self.record.status == Status::Active;
+        let is_owed = std::mem::take(&mut self.owes_name) && self.record.status == Status::Active;
         if is_owed
             && !self.record.leaving
             && let Some(name) = self.highest_name(|name| name.sender.0.is_empty())
@@ -128,15 +126,34 @@ impl Base {
 
     /// Another member has told everybody in this client's state a name, so this client need not tell the same.
     pub(crate) fn drop_retelling(&mut self, told: &SharedName) {
-        self.record.owes_name &= self.highest_name(|name| name.sender.0.is_empty()).as_ref() != Some(told);
+        self.owes_name &= self.highest_name(|name| name.sender.0.is_empty()).as_ref() != Some(told);
         self.outbox.retain(|item| !item.message.is_empty() || SharedName::of(item).as_ref() != Some(told));
     }
 
-    /// A member without the right passes the name on to whom it has brought in. That holds until somebody with the right speaks.
-    pub(crate) fn hear_passed_name(&mut self, sender: &[u8], name: SharedName, me: &ClientId) {
-        let has_brought = self.record.inviter.as_ref().is_some_and(|inviter| inviter.0 == sender)
+    /// A member without the right has repeated the name in `epoch`. That counts only for a device that has just come in, and only until a
+    /// member with the right speaks. `may_retell`: this client is such a member.
+    pub(crate) fn hear_passed_name(
+        &mut self,
+        sender: &[u8],
+        name: SharedName,
+        epoch: u64,
+        may_retell: bool,
+        me: &ClientId,
+    ) {
+        if !may_retell {
+            self.drop_retelling(&name);
+        }
+        let record = &self.record;
+        let has_brought = record.inviter.as_ref().is_some_and(|inviter| inviter.0 == sender)
             || person_of(sender) == person_of(me.as_bytes());
-        if has_brought && self.record.name.is_none() {
+        let has_resynced =
+            record.awaits_name && epoch < record.joined_epoch.saturating_add(NAME_WINDOW_EPOCHS);
+        let counts = match &record.name {
+            None => has_brought || has_resynced,
+            Some(held) => has_resynced && name.version > held.version && name.text != held.text,
+        };
+        if counts {
+            self.record.awaits_name = false;
             let before = self.shown_name();
             self.record.name = Some(SharedName { version: 0, ..name });
             self.notify_name(before, sender);
@@ -174,6 +191,7 @@ impl Base {
 
     /// The log has recorded a name. Retelling ends, because a name that is told at the head by a member with the right causes no other.
     pub(crate) fn decide_name(&mut self, name: SharedName, judgement: &Judgement) {
+        self.record.awaits_name &= !judgement.holds;
         let valid = &mut self.record.name;
         let retells = if judgement.holds {
             if name.replaces(valid.as_ref()) {
@@ -191,7 +209,7 @@ impl Base {
         } else {
             false
         };
-        self.record.owes_name |= retells && judgement.may_retell;
+        self.owes_name |= retells && judgement.may_retell;
     }
 
     /// The text that is shown now, if it differs from that of `before`.

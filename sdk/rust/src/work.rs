@@ -19,16 +19,19 @@ use rusqlite::Connection;
 
 use crate::{
     branches::{self, BranchWork, Followed},
+    client::Committed,
     error::Error,
     event::{Event, EventKind},
-    group::{self, External, ExternalJoinReason, GroupWork, Intent, Invitation, Roster, members},
+    group::{self, Draft, External, ExternalJoinReason, GroupWork, Invitation, Roster, members},
     identity::{Identity, client_id_of},
-    limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
+    intents::{Action, Ended, Origin, Queue, State, StoredIntent},
+    limits::{MAX_BODY_BYTES, MAX_INTENTS, MAX_OUTBOX_MESSAGES},
     open::Open,
     provider::{Provider, Values},
     store::{
-        GroupRecord, IDENTITY, LeftReason, NewMessage, Notice, OutboxItem, OutboxKind, Position, Resolution,
-        Resync, Status, StoreError, groups, messages, namespace, notices, outbox::Special,
+        GroupRecord, IDENTITY, LeftReason, NewMessage, Notice, OutboxItem, OutboxKind, Pending, PendingKind,
+        Position, Resolution, Resolved, Resync, Status, StoreError, groups, intents, messages, namespace,
+        notices, outbox::Special,
     },
     wire,
 };
@@ -42,19 +45,15 @@ pub(crate) enum Work<'a> {
     Branching(BranchWork<'a>),
 }
 
-/// What to do for the first item of the outbox.
-pub(crate) enum Next {
-    Done,
-    /// Proposals have to be committed first (RFC 9420 section 12.4).
-    Commit,
-    Submit(OutboxItem),
-}
-
 /// What an operation may look at and change in a group of any kind.
 pub(crate) struct Base {
     pub(crate) group: GroupId,
     pub(crate) record: GroupRecord,
     pub(crate) outbox: Vec<OutboxItem>,
+    pub(crate) intents: Queue,
+    stored_intents: Vec<StoredIntent>,
+    /// This operation has let somebody in who has to be sent the name.
+    pub(crate) owes_name: bool,
     /// Messages decrypted by this operation that are not written yet.
     pub(crate) messages: Vec<NewMessage>,
     /// This operation has changed the history other than at its end.
@@ -73,6 +72,9 @@ pub(crate) struct Saved {
     /// It has changed something that others may wait for.
     pub(crate) changed: bool,
     pub(crate) is_reordered: bool,
+    pub(crate) ended: Vec<Ended>,
+    /// It has stored failures of the user's intents.
+    pub(crate) has_failures: bool,
 }
 
 impl<'a> Work<'a> {
@@ -86,12 +88,14 @@ impl<'a> Work<'a> {
         let Some(record) = groups::read_record(db, group)? else { return Ok(None) };
         let branching =
             |record, open| BranchWork::resume(db, crypto, group, record, open).map(Work::Branching);
-        Ok(match open {
+        let mut work = match open {
             Some(Open::Single(open)) => Some(Work::Single(GroupWork::resume(group, record, *open))),
             Some(Open::Branching(open)) => Some(branching(record, Some(*open))?),
             None if record.may_branch() => Some(branching(record, None)?),
             None => GroupWork::load(db, crypto, group)?.map(Work::Single),
-        })
+        };
+        work.as_mut().map(|work| work.load_intents(db)).transpose()?;
+        Ok(work)
     }
 
     /// Makes the first state of a group, and returns it; it is pending until the log has its create entry.
@@ -123,6 +127,7 @@ impl<'a> Work<'a> {
         reason: ExternalJoinReason,
     ) -> Result<(StateId, Self), Error> {
         let (known, policy) = Work::last_known(db, crypto, &external.group)?;
+        let is_new_stay = is_new_stay(db, &external.group)?;
         let published = external.read()?;
         if reason != ExternalJoinReason::Unvouched
             && known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published))
@@ -139,8 +144,11 @@ impl<'a> Work<'a> {
             let (state, work) = group::join_external(provider, me, external, published, old, private)?;
             (state, Work::Single(work))
         };
+        work.load_intents(db)?;
+        work.intents.resync();
         work.record.resync = known;
-        work.record.unconfirmed |= reason == ExternalJoinReason::Invited && policy.is_none();
+        work.record.join_reason = Some(reason);
+        work.record.unconfirmed |= reason == ExternalJoinReason::Invited && is_new_stay;
         work.tell_longer_retention(policy.unwrap_or_default());
         Ok((state, work))
     }
@@ -154,6 +162,7 @@ impl<'a> Work<'a> {
         private: bool,
     ) -> Result<(bool, Self), Error> {
         let (known, old_policy) = Work::last_known(db, crypto, &invitation.group)?;
+        let is_new_stay = is_new_stay(db, &invitation.group)?;
         let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
         let provider = Provider::new(Arc::clone(crypto), before.clone());
         let (after, mut work) = if invitation.kind == GroupKind::Demls {
@@ -165,6 +174,9 @@ impl<'a> Work<'a> {
             let (after, work) = group::join_welcome(provider, invitation, old, policy, private)?;
             (after, Work::Single(work))
         };
+        work.load_intents(db)?;
+        work.intents.resync();
+        work.record.leaving = false;
         if let Some(known) = known {
             // Anybody can make a Welcome from a published KeyPackage, and this one replaces a state that was held.
             let vouched = work.look(|mls| known.members.vouches_for_state(mls).then(|| Roster::of(mls)))?;
@@ -178,7 +190,7 @@ impl<'a> Work<'a> {
         let is_by_own_device = own
             .zip(work.record.inviter.as_ref())
             .is_some_and(|(own, by)| person_of(&own) == person_of(&by.0));
-        work.record.unconfirmed |= old_policy.is_none() && !is_by_own_device;
+        work.record.unconfirmed |= is_new_stay && !is_by_own_device;
         work.tell_longer_retention(old_policy.unwrap_or_default());
         namespace::write(db, IDENTITY, &before, &after)?;
         Ok((before != after, work))
@@ -264,17 +276,17 @@ impl<'a> Work<'a> {
         self.apply(&Followed { entry, owed_leaves: Vec::new(), accepted_ms: 0 }, me).map(|()| true)
     }
 
-    /// Builds a commit that does what is left of `intent` in the state that this client acts in. Returns the state that it leads to, or
+    /// Builds a commit that does what is left of `draft` in the state that this client acts in. Returns the state that it leads to, or
     /// nothing if there is nothing left to do.
     pub(crate) fn build_commit(
         &mut self,
-        intent: &Intent,
+        draft: &Draft,
         me: &Identity,
         now_ms: u64,
     ) -> Result<Option<StateId>, Error> {
         let built = match self {
-            Work::Single(work) => group::build_commit(work, intent, me),
-            Work::Branching(work) => branches::build_commit(work, intent, me),
+            Work::Single(work) => group::build_commit(work, draft, me),
+            Work::Branching(work) => branches::build_commit(work, draft, me),
         };
         let keeps_keys = match self {
             Work::Single(work) => work
@@ -286,7 +298,6 @@ impl<'a> Work<'a> {
         };
         let keys_since_ms = self.record.keys_since_ms.filter(|_| keeps_keys);
         self.record.date_pending(keys_since_ms.unwrap_or(now_ms));
-        self.record.forget_deferred(intent);
         built
     }
 
@@ -296,7 +307,7 @@ impl<'a> Work<'a> {
         if self.record.pending_to(state).is_none() {
             return Ok(());
         }
-        self.record.resolve(Resolution::SetAside);
+        self.resolve(Resolution::SetAside);
         match self {
             Work::Single(work) => work.drop_pending_commit(),
             Work::Branching(_) => Ok(()),
@@ -323,37 +334,29 @@ impl<'a> Work<'a> {
         Ok(has_other && self.record.proposals_refused_in.replace(epoch) != Some(epoch))
     }
 
-    /// The pending commit that leads to `state` was refused for good. Returns false if it is pending no more.
-    pub(crate) fn abandon(&mut self, state: StateId) -> Result<bool, Error> {
-        let Some(intent) = self.record.pending_to(state).map(|pending| pending.intent.clone()) else {
-            return Ok(false);
-        };
-        self.record.role_changes.clear();
+    /// The pending commit that leads to `state` was refused for good. Returns whether an intent has failed with `error`.
+    pub(crate) fn abandon(&mut self, state: StateId, error: Error) -> Result<bool, Error> {
+        let is_create =
+            self.record.pending_to(state).is_some_and(|pending| pending.kind == PendingKind::Create);
+        let keys = self.intents.in_commit(state);
+        self.intents.refuse(&keys, error);
+        let is_reported = is_create || !keys.is_empty();
         match self.record.status {
             Status::Joining => self.forget_state(Status::Left(LeftReason::NeverJoined))?,
             _ => self.set_aside(state)?,
         }
-        self.record.forget_deferred(&intent);
-        Ok(true)
+        Ok(is_reported)
     }
 
-    /// What to do for the first item of the outbox, unless it comes after the one with the number `until`.
-    pub(crate) fn next_item(&mut self, until: Option<u64>, me: &Identity) -> Result<Next, Error> {
-        let Some(item) = self.outbox.first().filter(|item| until.is_none_or(|until| item.id <= until)) else {
-            return Ok(Next::Done);
-        };
-        let (id, is_message, is_made) = (item.id, item.is_message(), !item.message.is_empty());
-        let proposals_wait = self.look(MlsGroup::has_pending_proposals)?;
-        if !is_made {
-            if is_message && proposals_wait {
-                return if self.record.leaving { Err(Error::Leaving) } else { Ok(Next::Commit) };
-            }
+    /// The head of the outbox, encrypted in the state that this client acts in unless it is encrypted already.
+    pub(crate) fn encrypt_first_item(&mut self, me: &Identity) -> Result<Option<OutboxItem>, Error> {
+        if let Some(id) = self.outbox.first().filter(|item| item.message.is_empty()).map(|item| item.id) {
             match self {
                 Work::Single(work) => group::encrypt(work, id, me)?,
                 Work::Branching(work) => branches::encrypt(work, id, me)?,
             }
         }
-        Ok(self.outbox.first().cloned().map_or(Next::Done, Next::Submit))
+        Ok(self.outbox.first().cloned())
     }
 
     /// A gateway answered what became of an item of the outbox.
@@ -433,6 +436,9 @@ impl Base {
             group,
             record,
             outbox,
+            intents: Queue::default(),
+            stored_intents: Vec::new(),
+            owes_name: false,
             messages: Vec::new(),
             is_reordered: false,
             events: Vec::new(),
@@ -447,12 +453,6 @@ impl Base {
         let mut outbox = Vec::new();
         if let Some(old) = old {
             record.next_item = old.record.next_item;
-            record.awaited.clone_from(&old.record.awaited);
-            record.deferred_invitations.clone_from(&old.record.deferred_invitations);
-            record.deferred_removals.clone_from(&old.record.deferred_removals);
-            if let Some(intent) = old.record.pending_intent() {
-                record.defer_removals(intent);
-            }
             record.former_members.clone_from(&old.record.former_members);
             record.unconfirmed = old.record.unconfirmed;
             record.inviter.clone_from(&old.record.inviter);
@@ -466,7 +466,69 @@ impl Base {
         base
     }
 
-    /// What waits was made for a state that is no longer held; and whoever comes back does not want to leave.
+    fn load_intents(&mut self, db: &Connection) -> Result<(), Error> {
+        self.stored_intents = intents::read(db, Some(&self.group))?;
+        self.intents = Queue::new(self.stored_intents.clone());
+        Ok(())
+    }
+
+    /// Stores intents as a new call, and returns its id.
+    pub(crate) fn push_intents(&mut self, origin: Origin, is_whole: bool, actions: Vec<Action>) -> u64 {
+        let id = self.record.next_item;
+        self.record.next_item += 1;
+        self.intents.push(id, origin, is_whole, actions);
+        id
+    }
+
+    /// Whether the user may store so many more intents. A member that has lost its place may: it gets them done after its resync.
+    pub(crate) fn check_room_for_intents(&self, count: usize) -> Result<(), Error> {
+        if !matches!(self.record.status, Status::Active | Status::Stuck { .. } | Status::Joining)
+            && !self.record.moves_to_new_leaf()
+        {
+            self.check_active()?;
+        }
+        match self.intents.rows().len() + count {
+            got if got > MAX_INTENTS => Err(Error::IntentTooLarge { limit: MAX_INTENTS, got }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the user has asked to leave.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.intents.has(&Action::Leave)
+    }
+
+    /// Resolves the pending commit, if there is one, and with it its intents.
+    pub(crate) fn resolve(&mut self, resolution: Resolution) -> Option<Pending> {
+        let pending = self.record.pending.take()?;
+        let state = pending.state_id();
+        let keys = self.intents.in_commit(state);
+        let rows = self.intents.rows().iter().filter(|row| row.state == State::InCommit(state.0));
+        let attempts = rows.map(|row| row.attempts).max().unwrap_or(1);
+        match resolution {
+            Resolution::Merged { seq, epoch } => {
+                let kept_as = (!self.record.may_branch()).then_some(State::Voidable(epoch));
+                self.intents.complete(&keys, &Committed::Accepted { seq, epoch, attempts }, kept_as);
+            }
+            Resolution::Provisional { epoch } => {
+                let kept_as = Some(State::Provisional(state.0));
+                self.intents.complete(&keys, &Committed::Provisional { epoch, attempts }, kept_as);
+            }
+            Resolution::Superseded { .. } => self.intents.lose_commit(state, false),
+            Resolution::SetAside => self.intents.lose_commit(state, true),
+        }
+        if let Resolution::Merged { .. } | Resolution::Provisional { .. } = resolution {
+            self.record.keys_since_ms = pending.made_ms;
+            self.owes_name |= !pending.recipients.is_empty();
+            if pending.kind == PendingKind::Commit && self.record.turns().is_ok_and(|turns| turns.is_some()) {
+                self.push_intents(Origin::Upkeep, false, vec![Action::RenewTurns]);
+            }
+        }
+        self.record.resolved = Some(Resolved::new(state, resolution));
+        Some(pending)
+    }
+
+    /// What waits was made for a state that is no longer held.
     fn keep_messages(&mut self) {
         self.outbox.retain(OutboxItem::is_message);
         self.outbox.iter_mut().for_each(OutboxItem::forget_message);
@@ -478,10 +540,17 @@ impl Base {
         self.record.pending = None;
         self.record.leaving = false;
         self.record.resync = None;
-        self.record.deferred_invitations.clear();
-        self.record.deferred_removals.clear();
-        self.record.role_changes.clear();
+        self.close_intents();
         self.keep_messages();
+    }
+
+    /// Ends the intents of a client that is out of the group. One that only moves to a new leaf keeps them.
+    pub(crate) fn close_intents(&mut self) {
+        if self.record.moves_to_new_leaf() {
+            self.intents.resync();
+        } else if let Err(error) = self.check_active() {
+            self.intents.close(error);
+        }
     }
 
     /// A typed error for everybody but an active member.
@@ -528,7 +597,7 @@ impl Base {
     /// Whether the outbox takes one more message.
     pub(crate) fn check_room(&self) -> Result<(), Error> {
         self.check_active()?;
-        if self.record.leaving {
+        if self.is_leaving() {
             return Err(Error::Leaving);
         }
         if self.outbox.len() >= MAX_OUTBOX_MESSAGES {
@@ -598,14 +667,23 @@ impl Base {
     }
 
     /// An item of the outbox was refused for good: it must not be in the way of the next.
-    pub(crate) fn give_up(&mut self, id: u64, reason: String) {
-        if let Some(item) = self.take_item(id).filter(|item| item.is_said() || item.is_resend()) {
-            self.events.push(EventKind::MessageRefused { body: item.body.clone(), reason });
+    pub(crate) fn give_up(&mut self, id: u64, error: Error) {
+        let Some(item) = self.take_item(id) else { return };
+        if item.is_said() || item.is_resend() {
+            self.events
+                .push(EventKind::MessageRefused { body: item.body.clone(), reason: error.to_string() });
+        } else if !item.is_message() {
+            self.record.leaving = false;
+            let leave = self.intents.keys(|intent| intent.action == Action::Leave);
+            self.intents.fail(&leave, error);
         }
     }
 
-    /// Stores the notices and the times of messages, which are written by now, and returns what there is to tell.
-    pub(crate) fn into_saved(self, db: &Connection, changed: bool) -> Result<Saved, Error> {
+    /// Stores the intents, the notices and the times of messages, which are written by now, and returns what there is to tell.
+    pub(crate) fn into_saved(mut self, db: &Connection, mut changed: bool) -> Result<Saved, Error> {
+        changed |= intents::write(db, Some(&self.group), &self.stored_intents, self.intents.rows())?;
+        let ended = self.intents.take_ended();
+        let has_failures = intents::keep_failures(db, Some(&self.group), &ended)?;
         for (seq, accepted_ms) in &self.times {
             messages::date(db, &self.group, *seq, *accepted_ms)?;
         }
@@ -614,7 +692,7 @@ impl Base {
         }
         let group = self.group;
         let events = self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect();
-        Ok(Saved { events, changed, is_reordered: self.is_reordered })
+        Ok(Saved { events, changed, is_reordered: self.is_reordered, ended, has_failures })
     }
 
     /// The group as a user sees it, with the state that this client acts in.
@@ -635,7 +713,7 @@ impl Base {
             joined_epoch: self.record.joined_epoch,
             commit_pending: self.record.pending.is_some(),
             proposals_pending: self.record.proposals_pending,
-            leaving: self.record.leaving,
+            leaving: self.is_leaving(),
             outbox: self.outbox.len(),
             provisional: false,
             retained_states: usize::from(mls.is_some()),
@@ -681,6 +759,16 @@ pub struct GroupView {
     pub retained_states: usize,
     /// Something is left to be done again after a branch has lost. Only in DeMLS groups.
     pub repairing: bool,
+}
+
+/// Whether joining begins a new stay in the group, which needs the user's consent again.
+fn is_new_stay(db: &Connection, group: &GroupId) -> Result<bool, Error> {
+    let has_ended = |record: GroupRecord| match record.status {
+        Status::Left(LeftReason::Removed { .. }) => !record.has_new_leaf,
+        Status::Left(_) | Status::Closed => true,
+        _ => false,
+    };
+    Ok(groups::read_record(db, group)?.is_none_or(has_ended))
 }
 
 /// A group's id in OpenMLS' type.

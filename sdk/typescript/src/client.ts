@@ -8,7 +8,7 @@ import { Host } from "./core/host.js"
 import type { Core, Request, Tell } from "./core/protocol.js"
 import { ConcordatError, needsCore } from "./error.js"
 import { type EventName, type Events, type Listener, Listeners, type Told } from "./events.js"
-import type { Group, MemberSignatureKey, NewGroup } from "./group.js"
+import type { Group, MemberSignatureKey, NewGroup, WaitingChange } from "./group.js"
 import type { ClientOptions } from "./options.js"
 import { clientIdOf, type Device, deviceOf, personOf } from "./people.js"
 import { seal } from "./sealed-store.js"
@@ -130,7 +130,7 @@ export class Client {
     })
   }
 
-  /** Begins a group: by default an MLS group with this client as its only member. */
+  /** Begins a group: by default an MLS group with this client as its only member. It gets its name, roles and members, or is not created. */
   async create(group: NewGroup = {}): Promise<Group> {
     if ((group.kind ?? "mls") !== "mls" || group.id || group.members || group.after || group.name !== undefined || group.rights !== undefined)
       this.#needCore("create() with options")
@@ -152,6 +152,17 @@ export class Client {
     return this.#needCore("joinOwnGroups()").joinAll("joinOwnGroups")
   }
 
+  /** The changes that are stored and not done yet, because the gateway could not be reached. One that fails later fires `changeFailed`. */
+  async waitingChanges(): Promise<WaitingChange[]> {
+    return this.#ask("waitingChanges()", { type: "waitingChanges" })
+  }
+
+  /** Takes back a waiting change, with all others of its call that are `queued`. Returns whether there were any. */
+  async cancelChange({ groupId, id }: WaitingChange): Promise<boolean> {
+    if (!Number.isSafeInteger(id) || id < 0) throw new ConcordatError("MALFORMED", `${id} is no id of a change: pass what waitingChanges() lists`)
+    return this.#ask("cancelChange()", { type: "cancelChange", group: groupId, id })
+  }
+
   /** This person's devices. */
   async devices(): Promise<Device[]> {
     return this.#ask("devices()", { type: "devices" })
@@ -159,9 +170,18 @@ export class Client {
 
   /** Shuts one of them out for good, and takes it out of its groups. Its calls fail with `DEVICE_REVOKED`. A string is a device's name. */
   async revokeDevice(device: Device | string): Promise<void> {
-    const found = typeof device === "string" ? (await this.devices()).find(({ name }) => name === device) : device
-    if (!found) throw new ConcordatError("UNKNOWN_DEVICE", `${this.person} has no device named ${device}: see devices()`)
-    await this.#ask("revokeDevice()", { type: "revokeDevice", client: String(found.id) })
+    const find = async (name: string) => {
+      try {
+        return (await this.devices()).find((device) => device.name === name)?.id
+      } catch (error) {
+        // The name cannot be checked now, and the revocation is stored all the same.
+        if (error instanceof ConcordatError && error.isTemporary) return clientIdOf({ id: this.person, device: name })
+        throw error
+      }
+    }
+    const client = typeof device === "string" ? await find(device) : String(device.id)
+    if (!client) throw new ConcordatError("UNKNOWN_DEVICE", `${this.person} has no device named ${device}: see devices()`)
+    await this.#ask("revokeDevice()", { type: "revokeDevice", client })
   }
 
   /** That person can no longer invite this one, and is not told. */

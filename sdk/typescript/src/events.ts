@@ -1,6 +1,6 @@
 // What a client tells its program. Everything was stored before it is told.
 import type { ConcordatError } from "./error.js"
-import type { Group } from "./group.js"
+import type { Group, WaitingChange } from "./group.js"
 
 export interface ChatMessage {
   /** Rises from message to message. In an MLS group it is the number in the log, unless the cluster was restored from a backup. */
@@ -95,6 +95,8 @@ export interface Events {
   missed: { readonly group: Group; readonly first: number; readonly last: number }
   /** A message in the log could not be decrypted, or its leaf names another client than the one that submitted it. The group goes on. */
   unreadable: { readonly group: Group; readonly seq: number; readonly author: string; readonly error: ConcordatError }
+  /** A stored change will never be done. It fires only if no call is waiting to fail with the reason, also after a restart. */
+  changeFailed: { readonly change: WaitingChange; readonly error: ConcordatError }
   /** Something that the client goes on trying, or that a person should know of. */
   problem: { readonly group?: Group; readonly error: ConcordatError }
 }

@@ -58,6 +58,19 @@ export interface WaitingMessage {
   readonly state: "queued" | "submitted"
 }
 
+/** A change that is stored and not done yet. */
+export interface WaitingChange {
+  /** `undefined` if it changes the account. */
+  readonly groupId: string | undefined
+  /** Identifies the call within its group. A call that names several people has one change for each. */
+  readonly id: number
+  readonly kind: "create" | "invite" | "remove" | "ban" | "role" | "rights" | "update" | "rename" | "leave" | "block" | "unblock" | "revoke"
+  /** The person or device, the group's new name, or empty. */
+  readonly subject: string
+  /** `submitted`: a gateway may have it, so it cannot be cancelled. */
+  readonly state: "queued" | "submitted"
+}
+
 /** A group that this client is in, gets into, or was in. */
 export interface Group {
   /** Its id, in hex. */

@@ -4,7 +4,7 @@ export type { Built, KeyPackageInfo, Made, MemberKey, MlsEngine, MlsGroup, MlsMe
 export { ConcordatError } from "./error.js"
 export type { ChatMessage, EventName, Events, KeyChange, Listener } from "./events.js"
 export type { Token } from "./gateway.js"
-export type { Group, GroupKind, GroupStatus, MemberSignatureKey, NewGroup, Page, SendOptions, WaitingMessage } from "./group.js"
+export type { Group, GroupKind, GroupStatus, MemberSignatureKey, NewGroup, Page, SendOptions, WaitingChange, WaitingMessage } from "./group.js"
 export type { ClientOptions } from "./options.js"
 export { type Device, deviceOf, personOf, type Right, type Rights, type Role, type Roles } from "./people.js"
 export { MemoryStore, type Store } from "./store.js"

@@ -19,7 +19,7 @@ export interface ClientOptions {
   readonly patienceMs?: number
   /** KeyPackages that are kept with the gateway, each for one invitation. Default: 20. */
   readonly keyPackages?: number
-  /** How long keys are good that others use to add this client, in milliseconds; they are renewed when a third is left. 84 days at most. */
+  /** How long keys are good that others use to add this client, in milliseconds; they are renewed when a third is left. Default and most: 180 days, of which the last 90 are left for members who read the addition late. On ts-mls 84 days. */
   readonly keyLifetimeMs?: number
   /** Decrypted messages that are kept of each group; the oldest ones go. Default: 10 000. */
   readonly keptMessages?: number

@@ -22,11 +22,11 @@ use self::{
     failure::Failure,
     protocol::{Input, Output, Reply, Step},
     requests::Open,
-    telling::Teller,
+    telling::EventMapper,
 };
 
 thread_local! {
-    static CLIENT: RefCell<Option<(Rc<Open>, Teller)>> = const { RefCell::new(None) };
+    static CLIENT: RefCell<Option<(Rc<Open>, EventMapper)>> = const { RefCell::new(None) };
     /// Of the step that is under way.
     static OUTPUTS: RefCell<Vec<Output>> = RefCell::default();
 }
@@ -57,7 +57,7 @@ fn take(input: Input) {
             // Otherwise the host would learn only that something was unreachable.
             std::panic::set_hook(Box::new(|panic| wasm_bindgen::throw_str(&panic.to_string())));
             let opened = Open::new(file, settings).map(|open| {
-                let teller = Teller::new(&open);
+                let teller = EventMapper::new(&open);
                 CLIENT.set(Some((Rc::new(open), teller)));
                 Reply::Done
             });

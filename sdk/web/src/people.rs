@@ -1,10 +1,12 @@
 //! Devices, consent and roles, as a program has them.
 
-use mls_client::{ClientId, GroupId, Right, Rights, Role, WaitingMessage, WaitingState, text::name};
+use mls_client::{
+    ClientId, GroupId, Right, Rights, Role, WaitingChange, WaitingMessage, WaitingState, text::name,
+};
 
 use crate::{
     failure::Failure,
-    protocol::{Device, Roles, Waiting},
+    protocol::{Change, Device, Roles, Waiting},
     requests::{Id, Open, malformed},
 };
 
@@ -73,7 +75,15 @@ pub(crate) fn parse_role(name: &str) -> Result<Role, Failure> {
     }
 }
 
+fn state(state: WaitingState) -> &'static str {
+    if state == WaitingState::Queued { "queued" } else { "submitted" }
+}
+
 pub(crate) fn waiting(message: WaitingMessage) -> Waiting {
-    let state = if matches!(message.state, WaitingState::Queued) { "queued" } else { "submitted" };
-    Waiting { id: message.id as f64, data: message.body.into(), state }
+    Waiting { id: message.id as f64, data: message.body.into(), state: state(message.state) }
+}
+
+pub(crate) fn change(of: WaitingChange) -> Change {
+    let group_id = of.group.map(|group| hex::encode(group.as_bytes()));
+    Change { group_id, id: of.id as f64, kind: of.kind.as_str(), subject: of.subject, state: state(of.state) }
 }

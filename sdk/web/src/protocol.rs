@@ -90,6 +90,11 @@ pub(crate) enum Request {
         is_blocked: bool,
     },
     Blocked,
+    WaitingChanges,
+    CancelChange {
+        group: Option<String>,
+        id: u64,
+    },
     InGroup {
         group: String,
         action: Action,
@@ -196,6 +201,7 @@ pub(crate) enum Reply {
     People(Vec<String>),
     Devices(Vec<Device>),
     Waiting(Vec<Waiting>),
+    Changes(Vec<Change>),
 }
 
 #[derive(Serialize)]
@@ -206,6 +212,16 @@ pub(crate) struct Device {
     pub(crate) is_this: bool,
     /// In milliseconds since 1970.
     pub(crate) seen_at: f64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Change {
+    pub(crate) group_id: Option<String>,
+    pub(crate) id: f64,
+    pub(crate) kind: &'static str,
+    pub(crate) subject: String,
+    pub(crate) state: &'static str,
 }
 
 #[derive(Serialize)]
@@ -350,6 +366,10 @@ pub(crate) enum Event {
     Unreadable {
         seq: f64,
         author: String,
+        failure: Failure,
+    },
+    ChangeFailed {
+        change: Change,
         failure: Failure,
     },
     Problem {

@@ -11,10 +11,10 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GrpcTransport, Identity, KeyPolicy,
-    NewGroup, Options, PushSubscription, Randomness, Rights, Running, Status, Store, SystemClock,
+    Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GroupSetup, GrpcTransport, Identity,
+    KeyPolicy, NewGroup, Options, PushSubscription, Randomness, Rights, Running, Status, Store, SystemClock,
     dimls::{DgroupId, groups::Dgroups, remote::Remote},
-    limits::WELCOME_WAIT,
+    limits::{MAX_DEFERRED_INVITATIONS, WELCOME_WAIT},
     text::parse_name,
 };
 
@@ -22,7 +22,7 @@ use crate::{
     calls::ThroughHost,
     failure::Failure,
     file, output,
-    people::{parse_rights, parse_role, waiting},
+    people::{change, parse_rights, parse_role, waiting},
     protocol::{Action, Key, Kind, Output, Reply, Request, Settings},
     telling::{dimls_message, message, view},
 };
@@ -57,6 +57,8 @@ pub(crate) struct Open {
     pub(crate) touched: RefCell<BTreeSet<Id>>,
     /// Messages that the program knows as provisional.
     pub(crate) provisional: RefCell<BTreeMap<GroupId, BTreeSet<u64>>>,
+    /// Groups whose creation may still fail.
+    created: RefCell<BTreeSet<GroupId>>,
     running: OnceCell<Running>,
 }
 
@@ -84,7 +86,9 @@ impl Open {
         let (host, rng) = (Arc::new(ThroughHost), Randomness::from_os());
         let transport = Arc::new(GrpcTransport::hosted(host.clone()));
         let client = Client::with_key_policy(store, transport, options, rng, keys, SystemClock::shared())?;
+        let created = client.waiting_changes()?.into_iter().filter_map(|change| change.group).collect();
         Ok(Open {
+            created: RefCell::new(created),
             dgroups: Dgroups::open(&client, Remote::hosted(host))?,
             client,
             kept_messages: settings.kept_messages,
@@ -159,7 +163,7 @@ impl Open {
             }
             Request::DeleteAccount => {
                 let groups = self.ids()?;
-                let deleted = client.delete_account().await;
+                let deleted = self.dgroups.delete_account().await;
                 file::erase();
                 let kept = self.ids()?;
                 for id in groups {
@@ -178,6 +182,13 @@ impl Open {
                 return Ok(Reply::People(
                     blocked.iter().map(|person| mls_client::text::name(person.as_bytes())).collect(),
                 ));
+            }
+            Request::WaitingChanges => {
+                return Ok(Reply::Changes(client.waiting_changes()?.into_iter().map(change).collect()));
+            }
+            Request::CancelChange { group, id } => {
+                let group = group.as_deref().map(group_id).transpose()?;
+                return Ok(Reply::Flag(client.cancel_change(group.as_ref(), id)?));
             }
             Request::InGroup { group, action } => {
                 // A view costs as much as the group is large, which a message must not.
@@ -222,25 +233,28 @@ impl Open {
         };
         let id = id.unwrap_or_else(|| hex::encode(Randomness::from_os().bytes::<16>()));
         let (id, members) = (group_id(&id)?, client_ids(members)?);
-        let created =
-            self.client.create_group(NewGroup { id: Some(id.clone()), kind, ..NewGroup::default() }).await;
+        let (first, rest) = members.split_at(members.len().min(MAX_DEFERRED_INVITATIONS));
+        let setup = name.into_iter().fold(GroupSetup::new().invite(first.to_vec()), GroupSetup::name);
+        let setup = rights.into_iter().fold(setup, GroupSetup::member_rights);
+        self.created.borrow_mut().insert(id.clone());
+        let new = NewGroup { id: Some(id.clone()), kind, ..NewGroup::default() };
+        let created = self.client.create_group_with(new, setup).await;
         // Also if the gateway has not answered yet.
         let touched = self.touch(Id::Ordered(id.clone()));
         created?;
-        let furnished = async {
-            // Before anybody is in who could give the group roles of its own.
-            if let Some(rights) = rights {
-                self.client.set_member_rights(&id, rights).await?;
-            }
-            if let Some(name) = name {
-                self.client.rename(&id, &name).await?;
-            }
-            self.client.invite_all(&id, &members).await
+        self.client.invite_all(&id, rest).await?;
+        self.created.borrow_mut().remove(&id);
+        Ok(self.touch(touched))
+    }
+
+    /// Tells the program of groups that were discarded because their creation has failed.
+    pub(crate) fn forget_discarded(&self) {
+        let mut created = self.created.borrow_mut();
+        if !created.is_empty()
+            && let Ok(known) = self.client.group_ids()
+        {
+            created.extract_if(.., |id| !known.contains(id)).for_each(|id| forgotten(&Id::Ordered(id)));
         }
-        .await;
-        let touched = self.touch(touched);
-        furnished?;
-        Ok(touched)
     }
 
     /// One group that cannot be read keeps no other from it.

@@ -16,7 +16,7 @@ use tokio::sync::{
 use crate::{
     failure::Failure,
     file, output,
-    people::roles,
+    people::{change, roles},
     protocol::{Event, KeyChange, Kind, Message, Output, View},
     requests::{Id, Open},
 };
@@ -24,7 +24,7 @@ use crate::{
 /// After so many new messages, or a tenth of those that are kept, the oldest are deleted: that rewrites a file.
 const TRIM_MESSAGES: u64 = 1000;
 
-pub(crate) struct Teller {
+pub(crate) struct EventMapper {
     ordered: Receiver<mls_client::Event>,
     dimls: Receiver<(DgroupId, Heard)>,
     own_dimls_commits: Receiver<DgroupId>,
@@ -38,13 +38,15 @@ pub(crate) struct Teller {
     invitations: BTreeSet<GroupId>,
 }
 
-impl Teller {
+impl EventMapper {
     pub(crate) fn new(open: &Open) -> Self {
         let (ordered, dimls) = (open.client.events(), open.dgroups.events());
-        let (transients, notices) = (open.client.transients(), open.client.notice_count());
+        let (transients, mut notices) = (open.client.transients(), open.client.notice_count());
+        // Changes may have failed while no program was listening.
+        notices.mark_changed();
         let waiting = open.client.invitations().unwrap_or_default().into_iter();
         let invitations = waiting.filter(|_| open.asks).map(|invitation| invitation.group).collect();
-        Teller {
+        EventMapper {
             invitations,
             ordered,
             dimls,
@@ -83,8 +85,11 @@ impl Teller {
             events.extend(dimls_event(open, heard).map(|event| (Id::Dimls(group), event)));
         }
         changed.extend(drain(&mut self.own_dimls_commits).into_iter().map(Id::Dimls));
+        let mut failures = Vec::new();
         if !changed.is_empty() || self.notices.has_changed().unwrap_or(false) {
             self.notices.mark_unchanged();
+            open.forget_discarded();
+            failures = open.client.take_failed_changes().unwrap_or_default();
             for (id, event) in notices(open) {
                 changed.insert(id.clone());
                 events.push((id, event));
@@ -117,6 +122,13 @@ impl Teller {
         changed.iter().filter_map(|id| view(open, id).ok()).for_each(|view| output(Output::View { view }));
         for (id, event) in events.into_iter().filter(|(id, _)| !open.is_shadowed(id)) {
             output(Output::Event { group: Some(id.hex()), event });
+        }
+        for failed in failures {
+            let failure = Failure::new("CHANGE_FAILED", &failed);
+            output(Output::Event {
+                group: None,
+                event: Event::ChangeFailed { change: change(failed.change), failure },
+            });
         }
     }
 

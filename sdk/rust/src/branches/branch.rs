@@ -107,7 +107,7 @@ pub(crate) fn learn(
 /// The commit that this client waits for was accepted on a branch.
 fn resolve_pending(work: &mut BranchWork<'_>, state: StateId, epoch: u64) {
     if work.record.pending.as_ref().is_some_and(|pending| pending.state_id() == state) {
-        work.accept_pending(Resolution::Provisional { epoch });
+        work.resolve(Resolution::Provisional { epoch });
     }
 }
 

@@ -6,28 +6,27 @@ use openmls::prelude::QueuedProposal;
 
 use super::{
     branch::{advance, on_branch},
-    repair::Meant,
     work::BranchWork,
 };
 use crate::{
     demls::{DemlsGroup, states::StateChange},
     error::Error,
-    group::{Intent, Plan, Refs, Roster, Waiting, encode, is_removal, is_taken},
+    group::{Draft, Plan, Refs, Roster, Waiting, encode, is_removal, is_taken},
     identity::Identity,
     store::{Pending, PendingKind, Resolution, branch_entries::KnownEntry},
     wire::commit_content,
 };
 
-/// Builds a commit that does what is left of `intent` in the state that this client stands in. Returns the state that it leads to, or
+/// Builds a commit that does what is left of `draft` in the state that this client stands in. Returns the state that it leads to, or
 /// nothing if there is nothing left to do.
 pub(crate) fn build_commit(
     work: &mut BranchWork<'_>,
-    intent: &Intent,
+    draft: &Draft,
     me: &Identity,
 ) -> Result<Option<StateId>, Error> {
     let current = work.active()?;
     let mut opened = work.open(&current)?;
-    let Some(plan) = Plan::make(work.crypto, opened.mls(), &work.record, intent, me)? else {
+    let Some(plan) = Plan::make(work.crypto, opened.mls(), &work.record, draft, me)? else {
         return Ok(None);
     };
     let epoch = opened.mls().epoch().as_u64();
@@ -57,13 +56,12 @@ pub(crate) fn build_commit(
     pending.welcome = own.welcome.as_ref().map(encode).transpose()?.unwrap_or_default();
     pending.group_info = encode(&group_info)?;
     pending.recipients = recipients;
-    pending.role_changes = plan.role_changes;
     let removes = !plan.removed.is_empty() || opened.mls().pending_proposals().any(is_removal);
     for member in plan.removed.into_values() {
         work.fork.note_removal(state.into(), me.client_id().as_bytes(), member);
     }
     if removes {
-        work.add_no_more(&Roster::of(opened.mls()), own.next.mls(), true)?;
+        work.cancel_adds(&Roster::of(opened.mls()), own.next.mls(), true);
     }
     keep(work, pending, own.message, opened, own.next)?;
     Ok(Some(state))
@@ -78,7 +76,6 @@ fn keep(
     mut next: DemlsGroup,
 ) -> Result<(), Error> {
     let (from, state) = (pending.parent(), pending.state_id());
-    let meant = Meant { intent: pending.intent.clone(), role_changes: pending.role_changes.clone() };
     work.put_node(KnownEntry {
         id: state.into(),
         parent: from,
@@ -87,7 +84,6 @@ fn keep(
         is_own: true,
         processed: false,
         verdict: None,
-        intent: meant.encode()?,
     })?;
     work.make_room(&from)?;
     let change = StateChange::new().put(from, None, parent.state()?).put(state, Some(from), next.state()?);
@@ -118,6 +114,6 @@ pub(crate) fn answered_provisionally(
         work.keep_body(&id, &encoded)?;
     }
     work.put_node(KnownEntry { processed: true, ..node })?;
-    work.accept_pending(Resolution::Provisional { epoch });
+    work.resolve(Resolution::Provisional { epoch });
     advance(work, state, &parent, me.as_bytes())
 }

@@ -20,7 +20,7 @@ use crate::{
     demls::states::StateChange,
     error::Error,
     event::EventKind,
-    group::{Roster, former_leaves},
+    group::Roster,
     name::SharedName,
     store::{
         LeftReason, PendingKind, Place, Position, Resolution, Status, Verdict, branch_entries,
@@ -87,7 +87,6 @@ pub(super) fn canonical_state(state: StateId, parent: StateId, epoch: u64, seq: 
         is_own: false,
         processed: true,
         verdict: Some(Verdict { seq, dead: false }),
-        intent: Vec::new(),
     }
 }
 
@@ -97,7 +96,7 @@ fn created(work: &mut BranchWork<'_>, entry: &LogEntry, group_info: &[u8]) -> Re
     work.put_node(canonical_state(entry.state_id, NOWHERE, entry.epoch, entry.seq))?;
     if is_own {
         let epoch = entry.epoch;
-        work.record.resolve(Resolution::Merged { seq: entry.seq, epoch });
+        work.resolve(Resolution::Merged { seq: entry.seq, epoch });
         joined(work, entry.state_id, epoch)?;
     }
     Ok(())
@@ -147,6 +146,7 @@ fn committed(
     branch_entries::forget_body(work.db, &work.group, &made.id)?;
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);
+    work.decide_intents(state);
     match taken {
         Taken::Removed => {
             let left = work.record.leaving;
@@ -155,20 +155,12 @@ fn committed(
             work.events.push(EventKind::Left { reason });
         }
         Taken::Held => {
-            stand_at_head(work, entry.seq, at, author, joining)?;
-            note_former_leaves(work, me)?;
+            work.complete_removals(head, state)?;
+            stand_at_head(work, entry.seq, at, author, joining, me)?;
         }
         Taken::NotEntitled | Taken::Unprocessable(_) => {}
     }
     Ok(true)
-}
-
-/// Whoever came in with a new key goes on removing its former leaves until there are none.
-fn note_former_leaves(work: &mut BranchWork<'_>, me: &ClientId) -> Result<(), Error> {
-    if work.record.replaces_leaves {
-        work.record.replaces_leaves = !work.look(|mls| former_leaves(mls, me.as_bytes()))?.is_empty();
-    }
-    Ok(())
 }
 
 /// The state after an own external commit is held already; that of one that was not first will never be.
@@ -186,6 +178,7 @@ fn stand_at_head(
     at: Position,
     by: Vec<u8>,
     joining: bool,
+    me: &ClientId,
 ) -> Result<(), Error> {
     let before = work.fork.current();
     let ahead = before.is_some_and(|current| work.descends(&current, &at.state));
@@ -194,7 +187,7 @@ fn stand_at_head(
     }
     if let Some(from) = before.filter(|from| !ahead && !work.descends(&at.state, from)) {
         // The branch that this client stood on is not the one that the log has gone on with.
-        work.fork.again.update = true;
+        work.renew_keys();
         work.note_removals_left_behind(&from);
         work.events.push(EventKind::WentBack { from, to: Some(at.state) });
     }
@@ -204,7 +197,9 @@ fn stand_at_head(
     let opened = work.open(&at.state)?;
     let authenticator = authenticator(opened.mls());
     if joining {
-        work.finish_resync(seq, &Roster::of(opened.mls()));
+        let members = Roster::of(opened.mls());
+        work.finish_resync(seq, &members);
+        work.remove_former_leaves(&members, me);
     }
     work.keep_owing(&opened);
     work.forget_late_removals(opened.mls());
@@ -219,9 +214,9 @@ fn stand_at_head(
 fn resolve_pending(work: &mut BranchWork<'_>, state: StateId, at: Position, seq: u64, by: &[u8]) {
     let Some(pending) = &work.record.pending else { return };
     if pending.state_id() == state {
-        work.accept_pending(Resolution::Merged { seq, epoch: at.epoch });
+        work.resolve(Resolution::Merged { seq, epoch: at.epoch });
     } else if !work.descends(&pending.parent(), &state) {
-        work.record.resolve(Resolution::Superseded { seq });
+        work.resolve(Resolution::Superseded { seq });
         work.events.push(EventKind::Superseded { seq, by: by.to_vec() });
     }
 }
@@ -308,8 +303,11 @@ fn put_aside(
         }
     }
     let commits: Vec<_> = ids.iter().filter_map(|id| work.nodes.get(&id.as_state()).cloned()).collect();
-    for node in commits.iter().filter(|node| node.is_own && !node.intent.is_empty()) {
-        work.do_again(node)?;
+    for node in commits {
+        work.repeat_lost(node.id.as_state());
+        if node.is_own {
+            work.renew_keys();
+        }
     }
     work.events.push(EventKind::PutAside { seq: entry.seq, entries: ids.len(), late: recorded.is_late });
     go_back(work, entry.seq)
@@ -378,16 +376,22 @@ fn go_back(work: &mut BranchWork<'_>, seq: u64) -> Result<(), Error> {
     if let Some(pending) = &work.record.pending
         && (work.is_dead(&pending.state_id()) || work.is_dead(&pending.parent()))
     {
-        work.record.resolve(Resolution::Superseded { seq });
+        work.resolve(Resolution::Superseded { seq });
         work.events.push(EventKind::Superseded { seq, by: Vec::new() });
     }
-    let Some(current) = work.fork.current().filter(|current| work.is_dead(current)) else { return Ok(()) };
+    match work.fork.current() {
+        Some(current) if work.is_dead(&current) => leave_branch(work, current),
+        _ => Ok(()),
+    }
+}
+
+fn leave_branch(work: &mut BranchWork<'_>, current: StateId) -> Result<(), Error> {
     let head = work.record.state_id();
     let back = work.states.contains(&head).then_some(head);
     work.stand(back)?;
     match back {
         Some(_) => {
-            work.fork.again.update = true;
+            work.renew_keys();
             work.propose_again();
         }
         None => work.record.status = Status::Waiting,
@@ -425,6 +429,10 @@ impl BranchWork<'_> {
                     .filter(|state| !self.descends(state, &head) && self.is_placed(state, position)),
             )
             .collect();
+        if let Some(current) = self.fork.current().filter(|current| gone.contains(current)) {
+            // This client was added on a branch that has lost, and the log has not said so since it joined.
+            leave_branch(self, current)?;
+        }
         let deleted = gone.len();
         self.store(gone.iter().copied().fold(StateChange::new(), StateChange::delete))?;
         branch_entries::forget_decided(self.db, &self.group, position, &head)?;
@@ -448,13 +456,11 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    /// It is known where the state comes from. Whoever was added on a branch learns that from the log, or from the branch.
+    /// Whether the state is known to come from one that the log had decided by `position`. A client that was added on a branch may know
+    /// its own commit and not yet those before it.
     fn is_placed(&self, state: &StateId, position: u64) -> bool {
-        self.line(state).all(|at| match self.nodes.get(&at) {
-            Some(node) => {
-                node.parent != NOWHERE || node.verdict.is_some_and(|verdict| verdict.seq <= position)
-            }
-            None => true,
+        self.line(state).any(|at| {
+            self.nodes.get(&at).and_then(|node| node.verdict).is_some_and(|verdict| verdict.seq <= position)
         })
     }
 

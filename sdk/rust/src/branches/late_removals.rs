@@ -8,24 +8,15 @@ use super::work::BranchWork;
 use crate::{
     error::Error,
     group::{Intent, MemberId, Roster, roles},
+    intents::Removals,
     store::Status,
 };
 
-/// What stands between this client and its next message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum LateRemovals {
-    /// Nothing.
-    None,
-    /// It removes these members first.
-    Make(Vec<MemberId>),
-    /// The roles do not let it remove them, so it waits for a member who may.
-    Wait,
-}
-
-/// What this client has to do about late removals before it sends.
-pub(crate) fn late_removals(work: &mut BranchWork<'_>, me: &[u8]) -> Result<LateRemovals, Error> {
-    if work.record.status != Status::Active || work.record.leaving {
-        return Ok(LateRemovals::None);
+/// What this client has to do about late removals before it sends, and whom they name. If the roles do not let it remove them, it waits for
+/// a member who may.
+pub(crate) fn late_removals(work: &BranchWork<'_>, me: &[u8]) -> Result<(Removals, Vec<MemberId>), Error> {
+    if work.record.status != Status::Active || work.record.leaving || work.fork.late_removals.is_empty() {
+        return Ok((Removals::None, Vec::new()));
     }
     let opened = work.open(&work.active()?)?;
     let due: Vec<_> = work
@@ -36,11 +27,12 @@ pub(crate) fn late_removals(work: &mut BranchWork<'_>, me: &[u8]) -> Result<Late
         .collect();
     let remove: Vec<_> = due.iter().map(|late| late.member.clone()).filter(|member| member.0 != me).collect();
     let intent = Intent { remove, ..Intent::default() };
-    Ok(match roles::check(opened.mls(), &work.record, &intent, me) {
-        _ if intent.remove.is_empty() => LateRemovals::None,
-        Ok(()) => LateRemovals::Make(intent.remove),
-        Err(_) => LateRemovals::Wait,
-    })
+    let removals = match roles::check(opened.mls(), &work.record, &intent, me) {
+        _ if intent.remove.is_empty() => Removals::None,
+        Ok(()) => Removals::Make,
+        Err(_) => Removals::Wait,
+    };
+    Ok((removals, intent.remove))
 }
 
 impl BranchWork<'_> {

@@ -24,8 +24,8 @@ pub(crate) use self::{
     create::create,
     follow::{Followed, apply},
     join::{join_external, join_welcome},
-    late_removals::{LateRemovals, late_removals},
-    repair::{Duty, duty, owe},
+    late_removals::late_removals,
+    repair::{owe, owed_removals},
     send::{answered, encrypt},
     work::{BranchWork, OpenStates},
 };

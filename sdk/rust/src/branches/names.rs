@@ -22,7 +22,7 @@ impl BranchWork<'_> {
     ) {
         let Some(name) = SharedName::decode(body) else { return };
         if !may_name(roles, sender) {
-            return self.hear_passed_name(sender, name, me);
+            return self.hear_passed_name(sender, name, made.epoch, may_name(roles, me.as_bytes()), me);
         }
         let before = self.shown_name();
         if self.fork.current() == Some(made.parent) {

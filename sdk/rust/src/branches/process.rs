@@ -57,7 +57,6 @@ impl Made<'_> {
             is_own: self.author == Some(me),
             processed: false,
             verdict: None,
-            intent: Vec::new(),
         }
     }
 }
@@ -91,6 +90,7 @@ impl BranchWork<'_> {
         let before = Roster::of(parent.mls());
         let own = parent.mls().own_leaf_node().map(|leaf| client_id_of(leaf.credential()).to_vec());
         let removes = staged.commit().remove_proposals().next().is_some();
+        let is_external = *staged.sender() == Sender::NewMemberCommit;
         let merged = match made.is_final() {
             true => parent.merge(self.crypto, staged),
             false => parent.merge_provisionally(self.crypto, staged),
@@ -118,8 +118,9 @@ impl BranchWork<'_> {
             stored => stored?,
         }
         self.notices.extend(notices);
+        self.owes_name |= is_external && !matches!(made.place, Place::Side { .. });
         if removes {
-            self.add_no_more(&before, merged.next.mls(), made.is_final())?;
+            self.cancel_adds(&before, merged.next.mls(), made.is_final());
         }
         Ok(if stays { Taken::Held } else { Taken::Removed })
     }

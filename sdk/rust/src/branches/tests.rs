@@ -8,7 +8,7 @@ use group_log::{
 };
 
 use crate::{
-    DEFAULT_CIPHERSUITE, Error, Identity, Intent, Store, demls::limits::MAX_STATES_PER_GROUP, wire,
+    DEFAULT_CIPHERSUITE, Error, Identity, Store, demls::limits::MAX_STATES_PER_GROUP, group::Draft, wire,
     work::Work,
 };
 
@@ -26,7 +26,7 @@ fn at_the_bound_of_states_a_client_goes_on_and_keeps_the_oldest_and_the_newest()
     let (id, mut store, crypto) =
         (ClientId::new("ann").unwrap(), Store::in_memory().unwrap(), Arc::default());
     let me = Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE).unwrap();
-    let (group, update) = (GroupId::new("group").unwrap(), Intent { update: true, ..Intent::default() });
+    let (group, update) = (GroupId::new("group").unwrap(), Draft::of_proposals(true));
     let commit = |db: &rusqlite::Transaction<'_>| {
         let (first, mut work) =
             Work::create(db, &crypto, &me, group, GroupKind::Demls, Policy::default(), false)?;

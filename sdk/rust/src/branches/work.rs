@@ -19,7 +19,7 @@ use crate::{
     error::Error,
     group::{Roster, join_config},
     store::{
-        ForkRecord, GroupRecord, OutboxItem, Rank, Status,
+        Again, ForkRecord, GroupRecord, OutboxItem, Rank, Status,
         branch_entries::{self, KnownEntry},
         groups, history, outbox,
     },
@@ -281,7 +281,6 @@ impl<'a> BranchWork<'a> {
     /// Membership is over: the secrets go.
     pub(crate) fn forget_state(&mut self, status: Status) -> Result<(), Error> {
         self.end(status);
-        self.fork.again = Default::default();
         self.fork.owed.clear();
         self.forget_states()
     }
@@ -321,7 +320,7 @@ impl<'a> BranchWork<'a> {
             state_id: current.unwrap_or(self.record.state_id()),
             provisional: current.is_some_and(|state| state != self.record.state_id()),
             retained_states: self.states.ids().count(),
-            repairing: !self.fork.owed.is_empty() || !self.fork.again.is_empty(),
+            repairing: !self.fork.owed.is_empty() || !Again::of(self.intents.rows()).is_empty(),
             ..view.unwrap_or_else(|| self.base.view(None))
         })
     }

@@ -204,19 +204,23 @@ pub(super) enum Command {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// List your messages that are not in the log yet: `queued`, or `submitted` without an answer so far.
+    /// List your messages and changes that are not in the log yet, and changes of your account: `queued`, or `submitted` without an answer so far.
     Waiting {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Take back a message that is still queued.
+    /// Take back a message or a change that is still queued.
     Cancel {
         /// Its number in `waiting`.
         number: u64,
+        /// It is a change of your account, such as a block.
+        #[arg(long, conflicts_with = "id")]
+        #[serde(default)]
+        account: bool,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Send the messages that wait.
+    /// Make the changes and send the messages that wait.
     Flush {
         #[command(flatten)]
         group: GroupArg,
@@ -295,7 +299,7 @@ pub(super) enum Command {
     },
     /// Make sure that members are who you take them for: show their keys, and mark those whose safety numbers you have compared.
     Verify {
-        /// Show the safety number that you share with this member. Without it, list all keys.
+        /// Show the safety numbers that you share with this person's devices, or with this device. Without it, list all keys.
         member: Option<String>,
         /// The number that this member is shown for you. If it is the same, the key is marked as verified, in all groups.
         number: Vec<String>,

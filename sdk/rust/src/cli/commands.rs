@@ -96,8 +96,8 @@ pub(super) async fn invite(session: &Session, names: &[String], group: &GroupArg
     let clients = client_ids(names)?;
     let group = session.logged(group.id.as_deref(), "invite into").await?;
     let bar = session.screen.progress(clients.len());
-    let invited =
-        session.client.invite_with_progress(&group, &clients, |done| bar.set_position(done as u64)).await;
+    let invite = session.client.invite_with_progress(&group, &clients, |done| bar.set_position(done as u64));
+    let invited = session.change(Some(&group), invite).await;
     bar.finish_and_clear();
     let Invited { committed, mut missing, .. } = invited?;
     let is_absent = |error: &Error| matches!(error, Error::Call(call) if call.reason == Some(Reason::KeyPackagesExhausted));
@@ -147,13 +147,19 @@ pub(super) async fn remove(session: &Session, names: &[String], group: &GroupArg
     let clients = client_ids(names)?;
     let group = session.logged(group.id.as_deref(), "remove anybody from").await?;
     session.client.await_no_more(&group, &clients)?;
-    let members: BTreeSet<_> = session.client.sync(&group).await?.members.into_iter().collect();
+    let members: BTreeSet<_> = session.client.group(&group)?.members.into_iter().collect();
+    let mut events = session.client.events();
+    let committed = session.change(Some(&group), session.client.remove(&group, &clients)).await?;
+    let removed = std::iter::from_fn(|| events.try_recv().ok()).filter_map(|event| match event.kind {
+        EventKind::MemberRemoved { member } if event.group == group => Some(member),
+        _ => None,
+    });
+    let members: BTreeSet<_> = members.into_iter().chain(removed).collect();
     let people: BTreeSet<_> = members.iter().map(|member| person_of(member)).collect();
     let is_in = |id: &[u8]| members.contains(id) || people.contains(id);
     for client in clients.iter().filter(|client| !is_in(client.as_bytes())) {
         session.screen.note(format_args!("{} is not in the group.", show::name(client.as_bytes())));
     }
-    let committed = session.client.remove(&group, &clients).await?;
     report(session, &group, &committed)
 }
 
@@ -162,6 +168,7 @@ pub(super) async fn update(session: &Session, group: &GroupArg) -> anyhow::Resul
         return dimls::update(session, &id).await;
     }
     let group = session.logged(group.id.as_deref(), "update").await?;
+    session.reach_for(&group).await?;
     let committed = session.client.update(&group).await?;
     report(session, &group, &committed)
 }
@@ -277,7 +284,7 @@ pub(super) async fn leave(session: &Session, group: &GroupArg) -> anyhow::Result
         bail!("a group of kind `dimls` is left with `dgroup delete`, which deletes its messages here, too");
     }
     let group = session.logged(group.id.as_deref(), "leave").await?;
-    session.client.leave(&group).await?;
+    session.change(Some(&group), session.client.leave(&group)).await?;
     session.screen.say(match session.client.group(&group)?.status {
         Status::Closed => "You were the only member, so the group is closed.",
         _ => "The others were asked to let you go; `watch` until one of them has committed it.",
@@ -350,7 +357,14 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
         for notice in client.notices(&view.group)? {
             screen.say(format_args!("  notice    {notice}"));
         }
+        let waiting =
+            client.waiting_changes()?.into_iter().filter(|change| change.group.as_ref() == Some(&view.group));
         let awaited = client.awaited(&view.group)?;
+        for change in
+            waiting.filter(|change| awaited.iter().all(|id| show::name(id.as_bytes()) != change.subject))
+        {
+            screen.say(format_args!("  waiting   {change}: `flush` makes it"));
+        }
         if !awaited.is_empty() {
             let names: Vec<_> = awaited.iter().map(|client| show::name(client.as_bytes())).collect();
             screen.say(format_args!("  awaited   {}: invited once they are there", names.join(", ")));

@@ -1,7 +1,7 @@
 //! What was said, what waits to be said, and other ways to say it.
 
 use anyhow::ensure;
-use mls_client::{Place, WaitingState};
+use mls_client::{Place, WaitingChange, WaitingState};
 
 use super::{args::GroupArg, session::Session, show};
 
@@ -68,24 +68,43 @@ pub(super) async fn queue(
     Ok(())
 }
 
-/// Lists the messages that are not in the log yet.
+fn state(state: WaitingState) -> &'static str {
+    if state == WaitingState::Queued { "queued" } else { "submitted" }
+}
+
+/// Lists the messages and changes that are not in the log yet, and the changes of the account.
 pub(super) async fn waiting(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
-    let group = session.with_log(group.id.as_deref(), "list waiting messages of").await?;
-    let waiting = session.client.waiting(&group)?;
-    for message in &waiting {
-        let state = if matches!(message.state, WaitingState::Queued) { "queued" } else { "submitted" };
-        let text = String::from_utf8_lossy(&message.body);
-        session.screen.say(format_args!("{:>6}  {state:<9}  {text}", message.id));
+    let (of_account, of_groups): (Vec<_>, Vec<_>) =
+        session.client.waiting_changes()?.into_iter().partition(|change| change.group.is_none());
+    for change in &of_account {
+        session.screen.say(format_args!("{:>6}  {:<9}  * account: {change}", change.id, state(change.state)));
     }
-    if waiting.is_empty() {
+    let group = match session.with_log(group.id.as_deref(), "list waiting messages of").await {
+        Err(_) if group.id.is_none() && !of_account.is_empty() => return Ok(()),
+        group => group?,
+    };
+    let line = |change: &WaitingChange| (change.id, change.state, format!("* {change}"));
+    let mut lines: Vec<_> =
+        of_groups.iter().filter(|change| change.group.as_ref() == Some(&group)).map(line).collect();
+    let messages = session.client.waiting(&group)?.into_iter();
+    lines.extend(messages.map(|of| (of.id, of.state, String::from_utf8_lossy(&of.body).into_owned())));
+    lines.sort_by_key(|(id, ..)| *id);
+    for (id, of, text) in &lines {
+        session.screen.say(format_args!("{id:>6}  {:<9}  {text}", state(*of)));
+    }
+    if lines.is_empty() {
         session.screen.say("No message waits.");
     }
     Ok(())
 }
 
-/// Takes a queued message back.
+/// Takes a queued message or change back.
 pub(super) async fn cancel(session: &Session, id: u64, group: &GroupArg) -> anyhow::Result<()> {
     let group = session.with_log(group.id.as_deref(), "cancel messages in").await?;
+    if session.client.cancel_change(Some(&group), id)? {
+        session.screen.say(format_args!("The change {id} is not made."));
+        return Ok(());
+    }
     ensure!(
         session.client.cancel(&group, id)?,
         "no message {id} is queued: one that was submitted may have been read already (see `waiting`)"
@@ -94,12 +113,31 @@ pub(super) async fn cancel(session: &Session, id: u64, group: &GroupArg) -> anyh
     Ok(())
 }
 
-/// Sends the messages that wait.
-pub(super) async fn flush(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
-    let group = session.with_log(group.id.as_deref(), "flush").await?;
-    session.reach_for(&group).await?;
-    session.client.sync(&group).await?;
-    session.client.flush(&group).await?;
-    session.screen.say("No message waits.");
+/// Takes a queued change of the account back.
+pub(super) fn cancel_in_account(session: &Session, id: u64) -> anyhow::Result<()> {
+    ensure!(
+        session.client.cancel_change(None, id)?,
+        "no change {id} of your account is queued (see `waiting`)"
+    );
+    session.screen.say(format_args!("The change {id} is not made."));
     Ok(())
+}
+
+/// Makes the changes and sends the messages that wait.
+pub(super) async fn flush(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
+    let client = &session.client;
+    let has_account_changes = client.waiting_changes()?.iter().any(|change| change.group.is_none());
+    let account = client.resume_account().await;
+    let group = match session.with_log(group.id.as_deref(), "flush").await {
+        Err(_) if group.id.is_none() && has_account_changes => return Ok(account?),
+        group => group?,
+    };
+    session.reach_for(&group).await?;
+    client.sync(&group).await?;
+    // Invitations need a quorum, which the messages of a DeMLS group do not.
+    client.flush(&group).await?;
+    client.resume(&group).await?;
+    client.flush(&group).await?;
+    session.screen.say("No message waits.");
+    Ok(account?)
 }

@@ -146,7 +146,8 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Send { text, group, quiet, .. } => commands::send(session, text, *quiet, group).await,
         Command::History { before, count, group } => messages::history(session, *before, *count, group).await,
         Command::Waiting { group } => messages::waiting(session, group).await,
-        Command::Cancel { number, group } => messages::cancel(session, *number, group).await,
+        Command::Cancel { number, account: true, .. } => messages::cancel_in_account(session, *number),
+        Command::Cancel { number, group, .. } => messages::cancel(session, *number, group).await,
         Command::Flush { group } => messages::flush(session, group).await,
         Command::Rename { name, group } => roles::rename(session, name, group).await,
         Command::Roles { preset, members_may, group } => {

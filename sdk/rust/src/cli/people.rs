@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use futures::future::try_join_all;
 use mls_client::{ClientId, GroupId};
 
 use super::{
@@ -25,8 +26,17 @@ pub(super) async fn devices(session: &Session) -> anyhow::Result<()> {
 
 /// Shuts a device out, by its name or its whole id.
 pub(super) async fn revoke(session: &Session, name: &str) -> anyhow::Result<()> {
-    session.reach().await?;
-    let listed: Vec<_> = session.client.devices().await?.into_iter().map(|device| device.id).collect();
+    let me = session.client.id();
+    let is_reached = session.reach().await.is_ok();
+    let listed: Vec<_> = match is_reached {
+        true => session.client.devices().await?.into_iter().map(|device| device.id).collect(),
+        // The name cannot be checked now. If it is wrong, the stored revocation fails with a notice.
+        false => client_ids(&[name.to_owned()])?
+            .into_iter()
+            .filter(|id| id.person() == me.person())
+            .chain(me.person().with_device(name).ok())
+            .collect(),
+    };
     // Whole ids first: a device that is named like its person must not stand in for the unnamed one.
     let by_id =
         listed.iter().find(|id| show::name(id.as_bytes()) == name || id.as_bytes() == name.as_bytes());
@@ -34,10 +44,10 @@ pub(super) async fn revoke(session: &Session, name: &str) -> anyhow::Result<()> 
     let device = device.with_context(|| format!("you have no device {name}; `devices` lists yours"))?;
     ensure!(device != session.client.id(), "that is this device; revoke it from another one");
     // Afterwards nobody tells which groups it was in.
-    if let Err(error) = join_own_groups(session).await {
+    if is_reached && let Err(error) = join_own_groups(session).await {
         session.screen.note(format_args!("* not all of its groups are joined here: {error}"));
     }
-    session.client.revoke_device(device).await?;
+    session.change(None, session.client.revoke_device(device)).await?;
     session.screen.say(format_args!(
         "{} is revoked. What it has read stays on it; end its sign-in at your identity provider, too.",
         show::name(device.as_bytes())
@@ -61,6 +71,8 @@ pub(super) async fn delete_account(session: &Session, yes: bool) -> anyhow::Resu
     let person = show::name(session.client.id().person().as_bytes());
     ensure!(yes, "nothing was deleted. All devices of {person} would lose all groups: add --yes to do it");
     session.reach().await?;
+    // They would write their groups again.
+    session.dgroups.stop().await;
     session.client.delete_account().await?;
     session.screen.say(format_args!(
         "The account of {person} is deleted. Delete the state file {} and those of your other devices.",
@@ -72,13 +84,12 @@ pub(super) async fn delete_account(session: &Session, yes: bool) -> anyhow::Resu
 /// Blocks or unblocks people, and lists who is blocked then.
 pub(super) async fn block(session: &Session, names: &[String], is_blocked: bool) -> anyhow::Result<()> {
     let people = client_ids(names)?;
+    let set = async |person| match is_blocked {
+        true => session.client.block(person).await,
+        false => session.client.unblock(person).await,
+    };
+    session.change(None, try_join_all(people.iter().map(set))).await?;
     session.reach().await?;
-    for person in &people {
-        match is_blocked {
-            true => session.client.block(person).await?,
-            false => session.client.unblock(person).await?,
-        }
-    }
     let blocked = session.client.blocked().await?;
     let blocked: Vec<_> = blocked.iter().map(ClientId::as_bytes).map(<[u8]>::to_vec).collect();
     match blocked.is_empty() {
@@ -133,8 +144,7 @@ pub(super) async fn accept(session: &Session, group: &GroupArg) -> anyhow::Resul
 /// Declines an invitation.
 pub(super) async fn decline(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
     let group = invitation(session, group).await?;
-    session.reach().await?;
-    session.client.decline(&group).await?;
+    session.change(Some(&group), session.client.decline(&group)).await?;
     session.screen.say("Declined: the others were asked to let you go, and what was said is deleted here.");
     Ok(())
 }

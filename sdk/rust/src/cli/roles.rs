@@ -16,7 +16,7 @@ pub(super) async fn roles(
     rights: &[RightArg],
     group: &GroupArg,
 ) -> anyhow::Result<()> {
-    let group = current(session, group, "give roles in").await?;
+    let group = session.with_log(group.id.as_deref(), "give roles in").await?;
     let right = |right: &RightArg| match right {
         RightArg::Add => Right::Add,
         RightArg::Remove => Right::Remove,
@@ -29,8 +29,14 @@ pub(super) async fn roles(
         Some(PresetArg::Everybody) => Some(Rights::EVERYBODY),
         None => (!rights.is_empty()).then(|| rights.iter().map(right).collect()),
     };
-    if let Some(rights) = rights {
-        session.client.set_member_rights(&group, rights).await?;
+    match rights {
+        Some(rights) => {
+            session.change(Some(&group), session.client.set_member_rights(&group, rights)).await?
+        }
+        None => {
+            session.reach_for(&group).await?;
+            session.client.sync(&group).await?;
+        }
     }
     report(session, &group)
 }
@@ -43,30 +49,22 @@ pub(super) async fn role(
     group: &GroupArg,
 ) -> anyhow::Result<()> {
     let person = client_ids(&[name.to_owned()])?.remove(0);
-    let group = current(session, group, "give roles in").await?;
+    let group = session.with_log(group.id.as_deref(), "give roles in").await?;
     let role = match role {
         RoleArg::Admin => Role::Admin,
         RoleArg::Member => Role::Member,
         RoleArg::Banned => Role::Banned,
     };
-    session.client.set_role(&group, &person, role).await?;
+    session.change(Some(&group), session.client.set_role(&group, &person, role)).await?;
     report(session, &group)
 }
 
 /// Gives a group the name that all members see.
 pub(super) async fn rename(session: &Session, name: &[String], group: &GroupArg) -> anyhow::Result<()> {
-    let (group, name) = (current(session, group, "rename").await?, name.join(" "));
-    session.client.rename(&group, &name).await?;
+    let (group, name) = (session.with_log(group.id.as_deref(), "rename").await?, name.join(" "));
+    session.change(Some(&group), session.client.rename(&group, &name)).await?;
     session.screen.say(format_args!("All members see the name {name:?}."));
     Ok(())
-}
-
-/// The group that is meant, with everything read that its log has.
-async fn current(session: &Session, group: &GroupArg, what: &str) -> anyhow::Result<GroupId> {
-    session.reach().await?;
-    let group = session.with_log(group.id.as_deref(), what).await?;
-    session.client.sync(&group).await?;
-    Ok(group)
 }
 
 fn report(session: &Session, group: &GroupId) -> anyhow::Result<()> {

@@ -148,6 +148,45 @@ impl Session {
         }
     }
 
+    /// Makes a call that stores its change first. If there is no gateway, it says so at once, and the change stays stored.
+    pub(super) async fn change<T>(
+        &self,
+        group: Option<&GroupId>,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> anyhow::Result<T> {
+        let known = self.client.waiting_changes()?;
+        let unreachable = async {
+            let reached = match group {
+                Some(group) => self.reach_for(group).await,
+                None => self.reach().await,
+            };
+            match reached {
+                Err(error) => Error::from(error),
+                Ok(()) => std::future::pending().await,
+            }
+        };
+        let error = tokio::select! {
+            // The call stores its change before it first waits.
+            biased;
+            done = call => match done {
+                Ok(done) => return Ok(done),
+                Err(error) => error,
+            },
+            error = unreachable => error,
+        };
+        let waiting = self.client.waiting_changes()?;
+        if let Some(stored) =
+            waiting.iter().find(|new| known.iter().all(|old| (&old.group, old.id) != (&new.group, new.id)))
+        {
+            let flag = if group.is_none() { "--account " } else { "" };
+            self.screen.note(format_args!(
+                "The change is stored: `flush` or `watch` makes it, and `cancel {flag}{}` takes it back.",
+                stored.id
+            ));
+        }
+        Err(error.into())
+    }
+
     pub(super) fn may_branch(&self, group: &GroupId) -> bool {
         self.client.group(group).is_ok_and(|view| view.kind == GroupKind::Demls)
     }
@@ -296,9 +335,8 @@ impl Session {
         }
     }
 
-    /// The group that is meant, if it has a log, at a gateway that is there. What is done to it, `what`, has no meaning in DiMLS groups.
+    /// The group that is meant, if it has a log. What is done to it, `what`, has no meaning in DiMLS groups.
     pub(super) async fn logged(&self, wanted: Option<&str>, what: &str) -> anyhow::Result<GroupId> {
-        self.reach().await?;
         match self.group(wanted).await? {
             Group::Logged(group) => Ok(group),
             Group::Dimls(_) => bail!(
@@ -331,10 +369,18 @@ impl Session {
         Ok(self.client.group_name(&id)?.unwrap_or_else(short))
     }
 
-    /// Shows the notices that no command has shown yet.
+    /// Shows the notices and failed changes that no command has shown yet.
     pub(super) fn show_new_notices(&self) -> anyhow::Result<()> {
         for (group, notice) in self.client.take_new_notices()? {
             self.screen.note(format_args!("* {notice} (group {})", self.called(&Group::Logged(group))?));
+        }
+        for failed in self.client.take_failed_changes()? {
+            match &failed.change.group {
+                Some(group) => self
+                    .screen
+                    .note(format_args!("* {failed} (group {})", self.called(&Group::Logged(group.clone()))?)),
+                None => self.screen.note(format_args!("* {failed}")),
+            }
         }
         Ok(())
     }

@@ -2,13 +2,15 @@
 
 use anyhow::{Context, ensure};
 
+use group_log::person::person_of;
+
 use super::{
     args::GroupArg,
     session::{Session, client_ids},
     show,
 };
 
-/// Shows the keys of a group; or those of one member with their safety numbers, and marks the one whose number is given.
+/// Shows the keys of a group; or those of one person or device with their safety numbers, and marks the one whose number is given.
 pub(super) async fn verify(
     session: &Session,
     member: Option<&str>,
@@ -26,7 +28,11 @@ pub(super) async fn verify(
     }
     let mut keys = session.client.member_keys(&group)?;
     let wanted = client_ids(member.map(str::to_owned).as_slice())?.pop();
-    keys.retain(|key| wanted.as_ref().is_none_or(|wanted| key.member == wanted.as_bytes()));
+    keys.retain(|key| {
+        wanted
+            .as_ref()
+            .is_none_or(|wanted| [&key.member[..], person_of(&key.member)].contains(&wanted.as_bytes()))
+    });
     ensure!(
         wanted.is_none() || !keys.is_empty(),
         "nobody else in the group has that name; `verify` alone lists all"

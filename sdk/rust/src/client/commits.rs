@@ -1,8 +1,6 @@
-//! Changing a group: a commit is stored before it is sent, and pursued until the log has it or it has nothing left to do.
-//!
-//! What a caller wants to change in a group.
-//!
-//! Groups whose members take turns: a commit is sent when its time has come, and not again and again until then.
+//! Changing a group by a commit: what a caller asks for, and the step that submits the pending commit.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -13,16 +11,21 @@ use concordat_proto::{
         v1::{Reason, content::Content},
     },
 };
-use futures::{FutureExt, StreamExt, future::BoxFuture};
+use futures::StreamExt;
 use group_log::{ClientId, GroupId, StateId};
 
-use super::{Client, counters::Tally, deferred::may_succeed_later, invite::Invited, messages::is_ahead};
+use super::{
+    Client,
+    counters::Tally,
+    drive::{Flow, Run},
+};
 use crate::{
     branches,
     error::Error,
     group::{Intent, Invitee},
+    intents::{Action, Goal, Invite, State, Target},
     runtime::{Instant, sleep_until, timeout_at},
-    store::{GroupRecord, Pending, PendingKind, Resolution},
+    store::{Pending, PendingKind, Resolution},
     transport::CallError,
     wire,
 };
@@ -50,6 +53,15 @@ pub enum Committed {
     NothingToDo,
 }
 
+impl Committed {
+    /// Takes in the outcome of a later commit of the same call.
+    pub(super) fn advance(&mut self, next: Committed) {
+        if next != Committed::NothingToDo {
+            *self = next;
+        }
+    }
+}
+
 impl Client {
     /// Removes members. A person's id stands for all its devices.
     ///
@@ -64,226 +76,80 @@ impl Client {
         self.commit(group, Change::new().update()).await
     }
 
-    /// Makes a change by one commit. If another commit is first, the change is built again on it.
+    /// Makes a change by one commit, or by several if its people have more devices than fit into one. If another commit is first, the change is built again on it.
     ///
-    /// If the gateway cannot answer in time the commit stays pending, and [`Client::resume`] or a running client goes on with it.
+    /// If the gateway cannot answer in time the change stays stored, and [`Client::resume`] or a running client goes on with it.
     pub async fn commit(&self, group: &GroupId, change: Change) -> Result<Committed, Error> {
-        let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
-        self.commit_or_defer(group, &change.0, true).await.map(|invited| invited.committed)
-    }
-
-    /// [`commit`](Client::commit) where a person's id stands for its unnamed device alone.
-    pub(super) async fn commit_exactly(&self, group: &GroupId, intent: Intent) -> Result<(), Error> {
-        let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
-        self.check_state_locked(group).await?;
-        self.commit_locked(group, intent, true).await.map(drop)
-    }
-
-    /// [`commit`](Client::commit), unless `whole` without those who cannot be invited. Invitations that fail for now are stored for
-    /// [`Client::resume`].
-    pub(super) async fn change(
-        &self,
-        group: &GroupId,
-        change: Change,
-        whole: bool,
-    ) -> Result<Invited, Error> {
-        let locks = self.locks(group);
-        let guard = locks.commit.lock().await;
-        let invited = self.commit_or_defer(group, &change.0, whole).await;
-        if invited.as_ref().is_err_and(Error::is_temporary) {
-            self.defer_invitations(group, change.0)?;
-        }
-        drop(guard);
-        // The new members are told the name. If that fails it waits in the outbox.
-        if invited.is_ok()
-            && self.shared_name(group)?.is_some()
-            && let Err(error) = Box::pin(self.flush(group)).await
-        {
-            tracing::debug!(%error, "new members are not told the group's name yet");
-        }
-        invited
-    }
-
-    /// Commits. Removals that fail for now are stored.
-    async fn commit_or_defer(&self, group: &GroupId, intent: &Intent, whole: bool) -> Result<Invited, Error> {
-        // Boxed, as others here: unoptimized, every caller has this future on its stack several times.
-        let invited = Box::pin(self.commit_from_here(group, intent.clone(), whole)).await;
-        if invited.as_ref().is_err_and(Error::is_temporary) {
-            self.defer_removals(group, intent)?;
-        }
-        invited
-    }
-
-    /// Commits, and comes back first if this client cannot go on from where it is.
-    async fn commit_from_here(&self, group: &GroupId, intent: Intent, whole: bool) -> Result<Invited, Error> {
-        self.cancel_invitations(group, &intent)?;
-        self.check_state_locked(group).await?;
-        match self.commit_for_people(group, intent.clone(), whole).await {
-            Err(error) if error.is_out_of_place() => {
-                self.resync_locked(group).await?;
-                self.commit_for_people(group, intent, whole).await
+        let call = self.with(group, |work| {
+            let actions = change.actions();
+            if actions.iter().filter_map(Action::removes).any(|target| target.covers(self.id().as_bytes())) {
+                return Err(Error::CannotRemoveSelf);
             }
-            committed => committed,
-        }
+            change.0.check(&work.record, self.id())?;
+            self.store_call(work, true, actions)
+        })?;
+        call.finish().await
     }
 
-    /// `whole`: if somebody cannot be invited, nothing is done.
-    pub(super) async fn commit_locked(
-        &self,
-        group: &GroupId,
-        intent: Intent,
-        whole: bool,
-    ) -> Result<Invited, Error> {
-        self.pursue_pending(group).await?;
-        self.pay_what_is_owed(group, &intent).await?;
-        let (intent, missing) = self.prepare(group, intent, whole).await?;
-        let committed = self.pursue(group, intent).await?;
-        self.renew_turns(group).await?;
-        Ok(Invited { committed, missing })
-    }
-
-    /// Goes on with a commit of this client that is pending, if one is: learns what became of it, and builds it again if it lost. Does what
-    /// is owed after a branch has lost, and makes the changes that an outage has deferred, too.
+    /// Goes on with all stored changes of a group, and with what it is owed after a branch has lost. Messages wait for
+    /// [`flush`](Client::flush).
     pub async fn resume(&self, group: &GroupId) -> Result<(), Error> {
-        let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
-        let pending = self.record(group)?.pending.filter(|pending| pending.kind == PendingKind::Commit);
-        match self.pursue_pending(group).await {
-            Err(error) if error.is_out_of_place() => {
-                self.resync_locked(group).await?;
-                if let Some(pending) = pending {
-                    self.pursue(group, pending.intent).await?;
-                }
-                self.remove_deferred_locked(group).await?;
-            }
-            pursued => pursued?,
-        }
-        self.repair_locked(group).await?;
-        self.change_roles_deferred_locked(group).await?;
-        Box::pin(self.invite_deferred_locked(group)).await?;
-        self.renew_turns(group).await
+        self.drive(group, Goal::Changes).await
     }
 
-    /// Goes on with the pending commit, and then makes the deferred removals.
-    pub(super) async fn pursue_pending(&self, group: &GroupId) -> Result<(), Error> {
-        if let Some(pending) = self.record(group)?.pending {
-            let resolution = self.settle(group, pending.state_id()).await?;
-            let has_lost = matches!(resolution, Resolution::Superseded { .. } | Resolution::SetAside);
-            if has_lost && pending.kind == PendingKind::Commit {
-                let mut intent = pending.intent;
-                if !intent.add.is_empty() {
-                    // The commit may be old, and a removal in the log withdraws an invitation.
-                    Box::pin(self.refresh(group)).await?;
-                    let wanted = self.record(group)?.deferred_invitations;
-                    intent.add.retain(|add| wanted.contains(&add.client_id));
-                }
-                if resolution == Resolution::SetAside {
-                    intent = self.renew_key_packages(group, intent).await?;
-                }
-                self.pursue(group, intent).await?;
-            }
-        }
-        self.remove_deferred_locked(group).await
-    }
-
-    /// Builds and submits until the intent is fulfilled. What the group owes comes first. After a final error nothing of it is deferred.
-    pub(super) fn pursue<'a>(
-        &'a self,
-        group: &'a GroupId,
-        intent: Intent,
-    ) -> BoxFuture<'a, Result<Committed, Error>> {
-        let pursue = async move {
-            let pursued = self.build_and_settle(group, intent.clone()).await;
-            if pursued.as_ref().is_err_and(|error| !may_succeed_later(error))
-                && self.record(group).is_ok_and(|record| record.has_deferred())
-            {
-                self.with_record(group, |record| record.forget_deferred(&intent))?;
-            }
-            pursued
-        };
-        pursue.boxed()
-    }
-
-    async fn build_and_settle(&self, group: &GroupId, mut intent: Intent) -> Result<Committed, Error> {
-        let (mut backoff, most) = (self.backoff_after_loss(), self.options().max_commit_attempts);
-        for attempts in 1..=most {
-            self.pay_what_is_owed(group, &intent).await?;
-            let built = self.with(group, |work| work.build_commit(&intent, self.me(), self.now_ms()))?;
-            let Some(state) = built else { return Ok(Committed::NothingToDo) };
-            match self.settle(group, state).await? {
-                Resolution::Merged { seq, epoch } => return Ok(Committed::Accepted { seq, epoch, attempts }),
-                Resolution::Provisional { epoch } => return Ok(Committed::Provisional { epoch, attempts }),
-                Resolution::Superseded { .. } => {}
-                Resolution::SetAside => intent = self.renew_key_packages(group, intent).await?,
-            }
-            Tally::count(&self.tally().rebased);
-            if attempts > 1 {
-                // Lost again: whoever is several commits behind must not walk through them one by one.
-                self.refresh(group).await?;
-            }
-            self.pause(&mut backoff, None).await;
-        }
-        Err(Error::Contention { attempts: most })
-    }
-
-    /// A commit that was set aside may still be decided for, and a KeyPackage is used once.
-    async fn renew_key_packages(&self, group: &GroupId, mut intent: Intent) -> Result<Intent, Error> {
-        intent.add.iter_mut().for_each(|add| add.key_package.clear());
-        self.prepare(group, intent, true).await.map(|(intent, _)| intent)
-    }
-
-    /// Submits the pending commit that leads to `state` until it is known what becomes of it. Whoever follows the log meanwhile may be first
-    /// to see that.
-    pub(super) async fn settle(&self, group: &GroupId, state: StateId) -> Result<Resolution, Error> {
-        let (mut backoff, most) = (self.backoff(), self.options().max_commit_attempts);
-        for _ in 0..most {
-            let record = self.record(group)?;
-            if let Some(resolution) = record.resolution_of(state) {
-                return Ok(resolution);
-            }
-            let Some(pending) = record.pending_to(state) else {
-                return Err(Error::Protocol("a commit was answered, but is in no log".into()));
-            };
-            self.submit_pending(group, &record, pending).await?;
-            if self.record(group)?.pending_to(state).is_some() {
-                // The gateway lacked something that it has been brought meanwhile, or lags behind.
-                self.pause(&mut backoff, None).await;
-            }
-        }
-        self.record(group)?.resolution_of(state).ok_or(Error::Contention { attempts: most })
-    }
-
-    async fn submit_pending(
-        &self,
-        group: &GroupId,
-        record: &GroupRecord,
-        pending: &Pending,
-    ) -> Result<(), Error> {
-        let (state, started) = (pending.state_id(), Instant::now());
+    /// The step that submits the pending commit once. The task that follows the log may be first to see what becomes of it.
+    pub(super) async fn submit_pending(&self, group: &GroupId, run: &mut Run) -> Result<Flow, Error> {
+        let record = self.record(group)?;
+        let Some(pending) = &record.pending else { return Ok(Flow::Next) };
+        let state = pending.state_id();
+        let started = run.submitted.filter(|(of, _)| *of == state).map_or_else(Instant::now, |(_, at)| at);
+        run.submitted = Some((state, started));
         let answer = if pending.kind == PendingKind::Create {
+            self.with(group, |work| {
+                let create = work
+                    .intents
+                    .keys(|intent| intent.action == Action::Create && intent.state == State::Queued);
+                work.intents.set_state(&create, State::InCommit(state.0));
+                Ok(())
+            })?;
             let request = CreateGroupRequest {
                 group_info: pending.group_info.clone().into(),
                 kind: pb::GroupKind::from(record.kind()).into(),
                 policy: Some(record.policy().into()),
             };
-            let create = || self.transport().create_group(request.clone());
-            let created = self.retry_unless(create, is_full).await;
-            created.map(Outcome::Accepted)
+            self.transport().create_group(request).await.map(Outcome::Accepted)
         } else {
             let request = SubmitRequest { after_void: record.after_void, ..wire::submit_pending(pending) };
-            match self.submit_when_our_turn(group, state, &request).await? {
-                Some(answer) => answer,
-                None => return Ok(()),
-            }
+            self.transport().submit_commit(request).await
         };
-        if answer.is_ok() {
-            self.tally().latency(started.elapsed());
-        }
-        let me = self.id();
         match answer {
-            Ok(Outcome::Accepted(accepted)) => {
+            Ok(outcome) => {
+                self.tally().latency(started.elapsed());
+                self.apply_outcome(group, state, outcome).await?;
+            }
+            Err(error) if error.reason == Some(Reason::NotYourTurn) => {
+                return Ok(Flow::Turn(error.retry_after.unwrap_or(self.options().first_pause), error));
+            }
+            Err(error) => {
+                if self.refused(group, pending, error).await? {
+                    return Ok(Flow::Progress);
+                }
+            }
+        }
+        let record = self.record(group)?;
+        Ok(match record.resolution_of(state) {
+            Some(Resolution::Merged { .. } | Resolution::Provisional { .. }) => Flow::Progress,
+            Some(Resolution::Superseded { .. } | Resolution::SetAside) => Flow::Lost,
+            // The gateway lacked something that it has been brought meanwhile, or lags behind.
+            None if record.pending_to(state).is_some() && !record.has_lost_its_place() => Flow::Setback(None),
+            None => Flow::Next,
+        })
+    }
+
+    async fn apply_outcome(&self, group: &GroupId, state: StateId, outcome: Outcome) -> Result<(), Error> {
+        let me = self.id();
+        match outcome {
+            Outcome::Accepted(accepted) => {
                 Tally::count(&self.tally().accepted);
                 let (seq, accepted) = (accepted.seq, accepted.try_into()?);
                 // What came in between, and not the commit itself once more.
@@ -295,35 +161,35 @@ impl Client {
                 }
                 Ok(())
             }
-            Ok(Outcome::Superseded(superseded)) => {
+            Outcome::Superseded(superseded) => {
                 match superseded.winner {
                     Some(winner) if winner.seq == self.record(group)?.seq + 1 => {
                         self.deliver(group, vec![winner]).await?;
                     }
                     Some(winner) => self.catch_up(group, winner.seq).await?,
-                    // The winner was given up since: so was what comes after this client's place.
+                    // Retention has pruned the winner, and so our next entry too.
                     None => self.catch_up(group, 0).await?,
                 }
                 self.with(group, |work| work.set_aside(state))
             }
-            Ok(Outcome::AcceptedProvisional(_)) => {
+            Outcome::AcceptedProvisional(_) => {
                 Tally::count(&self.tally().accepted);
                 self.with_branches(group, |work| branches::answered_provisionally(work, state, me))
             }
-            Ok(Outcome::OnSide(side)) => {
+            Outcome::OnSide(side) => {
                 self.catch_up(group, side.seq).await?;
                 self.with(group, |work| work.set_aside(state))
             }
-            Ok(Outcome::RemoveFirst(first)) => {
+            Outcome::RemoveFirst(first) => {
                 self.catch_up(group, 0).await?;
                 self.with_branches(group, |work| branches::owe(work, &first.owed_leaf_indices))?;
                 self.with(group, |work| work.set_aside(state))
             }
-            Err(error) => self.refused(group, pending, error).await,
         }
     }
 
-    async fn refused(&self, group: &GroupId, pending: &Pending, error: CallError) -> Result<(), Error> {
+    /// Returns whether the commit's intents have failed, so that the loop can go on with others.
+    async fn refused(&self, group: &GroupId, pending: &Pending, error: CallError) -> Result<bool, Error> {
         let state = pending.state_id();
         if error.is_deleted() {
             self.find_deleted(group)?;
@@ -337,22 +203,22 @@ impl Client {
                     // It joined after the group had gone back. The same change is made again, and names that.
                     work.record.after_void = seq;
                 }
-                work.set_aside(state)
+                work.set_aside(state).map(|()| false)
             });
         }
-        if is_elsewhere(&error) {
+        if is_state_mismatch(&error) {
             self.refresh(group).await?;
             let record = self.record(group)?;
             if record.resolution_of(state).is_some() {
-                return Ok(());
+                return Ok(false);
             }
             let stands_in = record.stands_in();
             if pending.kind == PendingKind::ExternalCommit || stands_in != Some(pending.parent()) {
-                return self.with(group, |work| work.set_aside(state));
+                return self.with(group, |work| work.set_aside(state).map(|()| false));
             }
             let may_change = match record.may_branch() {
                 false => error.reason == Some(Reason::EpochAhead),
-                // A state that the gateway has just been brought may become canonical soon.
+                // A branch state that we have just uploaded may become canonical soon.
                 true => {
                     let reason = error.reason;
                     let brought =
@@ -361,7 +227,7 @@ impl Client {
                 }
             };
             if may_change {
-                return Ok(());
+                return Ok(false);
             }
             if record.may_branch() {
                 return Err(error.into());
@@ -370,12 +236,17 @@ impl Client {
         // Whether a commit is accepted that got no answer nobody knows: it stays pending.
         if error.is_final() || (pending.kind == PendingKind::Create && is_full(&error)) {
             if pending.kind == PendingKind::Commit && self.can_be_built_otherwise(group, pending, &error)? {
-                return Ok(());
+                return Ok(false);
             }
-            if !self.with(group, |work| work.abandon(state))? {
-                return Ok(());
-            }
+            let abandoned = self.with(group, |work| match work.record.pending_to(state) {
+                Some(_) => work.abandon(state, error.clone().into()).map(Some),
+                None => Ok(None),
+            })?;
+            let Some(is_reported) = abandoned else { return Ok(false) };
             Tally::count(&self.tally().refused);
+            if is_reported {
+                return Ok(true);
+            }
         }
         Err(error.into())
     }
@@ -410,7 +281,7 @@ pub(super) fn wants_public_handshakes(error: &CallError) -> bool {
 }
 
 /// The gateway and this client know different states, or the log has moved on: both can learn from one another.
-pub(super) fn is_elsewhere(error: &CallError) -> bool {
+pub(super) fn is_state_mismatch(error: &CallError) -> bool {
     matches!(
         error.reason,
         Some(
@@ -476,39 +347,32 @@ impl Change {
     }
 }
 
-fn is_others_turn(error: &CallError) -> bool {
-    error.reason == Some(Reason::NotYourTurn)
+impl Change {
+    /// A client that is named in both lists gets a new leaf, and is not removed.
+    pub(super) fn actions(&self) -> Vec<Action> {
+        let Intent { add, remove, update, .. } = &self.0;
+        let mut seen = BTreeSet::new();
+        let invitations =
+            add.iter().filter(|add| seen.insert(&add.client_id)).map(|Invitee { client_id, key_package }| {
+                let id = client_id.clone();
+                let target = if key_package.is_empty() { Target::named(id) } else { Target::Device(id) };
+                let (replaces, key_package) = (remove.contains(client_id), key_package.clone());
+                Action::Invite(Invite { target, replaces, key_package, leaves: Vec::new() })
+            });
+        let removals =
+            remove.iter().filter(|id| !self.0.adds(id)).map(|id| Action::Remove(Target::named(id.clone())));
+        let mut actions: Vec<_> =
+            removals.chain(invitations).chain(update.then_some(Action::Update)).collect();
+        if actions.is_empty() {
+            actions.push(Action::CommitProposals);
+        }
+        actions
+    }
 }
 
 impl Client {
-    /// Submits the commit that leads to `state` until it has an answer. In another member's turn it is kept here until its own has come,
-    /// or until the log says that it will not, for as long as the client's patience lasts. Nothing if whoever follows the log has seen
-    /// meanwhile what became of it.
-    pub(super) async fn submit_when_our_turn(
-        &self,
-        group: &GroupId,
-        state: StateId,
-        request: &SubmitRequest,
-    ) -> Result<Option<Result<Outcome, CallError>>, Error> {
-        let deadline = Instant::now() + self.options().patience;
-        loop {
-            let submit = || self.transport().submit_commit(request.clone());
-            match self.retry_unless(submit, |error| is_others_turn(error) || is_ahead(error)).await {
-                Err(error) if is_others_turn(&error) && Instant::now() < deadline => {
-                    Tally::count(&self.tally().retried);
-                    let own = Instant::now() + error.retry_after.unwrap_or(self.options().first_pause);
-                    self.wait_for_turn(group, own.min(deadline)).await?;
-                }
-                answer => return Ok(Some(answer)),
-            }
-            if self.record(group)?.pending_to(state).is_none() {
-                return Ok(None);
-            }
-        }
-    }
-
-    /// Until `own`, or until a commit or another policy is in the log: then turns are other ones, and this commit may have lost.
-    async fn wait_for_turn(&self, group: &GroupId, own: Instant) -> Result<(), Error> {
+    /// Waits until `own`, or until a commit or another policy is in the log: then turns are other ones, and this commit may have lost.
+    pub(super) async fn wait_for_turn(&self, group: &GroupId, own: Instant) {
         let watch = async {
             let mut log = self.subscribe(group).await?;
             while let Some(response) = log.next().await {
@@ -527,7 +391,6 @@ impl Client {
             tracing::debug!(%error, "the log is not watched while a commit waits for its turn");
             sleep_until(own).await;
         }
-        Ok(())
     }
 }
 

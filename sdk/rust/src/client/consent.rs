@@ -1,10 +1,9 @@
 //! Invitations that wait for the user's answer, and people whom the user does not want to hear from.
 
-use concordat_proto::gateway::v1::SetBlockedRequest;
 use group_log::{ClientId, GroupId};
 
 use super::Client;
-use crate::{error::Error, store::Status};
+use crate::{error::Error, intents::Action, store::Status};
 
 /// A group that somebody has added this client to, and that its user has neither accepted nor declined.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +22,7 @@ impl Client {
         let mut waiting = Vec::new();
         for group in self.group_ids()? {
             let record = self.record(&group)?;
-            if record.unconfirmed && record.status == Status::Active && !record.leaving {
+            if record.unconfirmed && record.status == Status::Active && !self.group(&group)?.leaving {
                 waiting
                     .push(Invitation { group, inviter: record.inviter.map(|id| id.0).unwrap_or_default() });
             }
@@ -49,6 +48,8 @@ impl Client {
 
     /// Declines an invitation: [leaves](Client::leave) the group with all devices, and deletes what was said there.
     pub async fn decline(&self, group: &GroupId) -> Result<(), Error> {
+        // Before, because the caller may not wait for the end; and after, for what has arrived meanwhile.
+        self.forget_messages(group, u64::MAX)?;
         self.leave(group).await?;
         self.forget_messages(group, u64::MAX)
     }
@@ -70,8 +71,6 @@ impl Client {
     }
 
     async fn set_blocked(&self, person: &ClientId, is_blocked: bool) -> Result<(), Error> {
-        let request = SetBlockedRequest { person: person.person().to_bytes(), is_blocked };
-        self.retry(|| self.transport().set_blocked(request.clone())).await?;
-        Ok(())
+        self.call_account(Action::Block { person: (&person.person()).into(), is_blocked }).await
     }
 }

@@ -1,11 +1,16 @@
 //! Starting a group.
 
-use group_log::{GroupId, GroupKind, Policy};
+use concordat_proto::gateway::v1::DeleteGroupRequest;
+use group_log::{ClientId, GroupId, GroupKind, Policy, roles::Rights};
 
-use super::Client;
+use super::{Change, Client, drive::Flow};
 use crate::{
     error::Error,
-    store::{LeftReason, Resolution, Status, groups},
+    group::RoleChange,
+    intents::{Action, Origin},
+    limits::MAX_DEFERRED_INVITATIONS,
+    name,
+    store::{LeftReason, Status, groups},
     work::Work,
 };
 
@@ -26,11 +31,74 @@ impl Default for NewGroup {
     }
 }
 
+/// What a new group begins with.
+///
+/// ```
+/// # use mls_client::{ClientId, GroupSetup, Rights};
+/// let setup = GroupSetup::new().name("Harbour").member_rights(Rights::ADMINS_ONLY).invite([ClientId::new("bob").unwrap()]);
+/// ```
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupSetup {
+    name: Option<String>,
+    rights: Option<Rights>,
+    members: Vec<ClientId>,
+}
+
+impl GroupSetup {
+    /// No name, no roles and no other member.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The name that all members share.
+    #[must_use]
+    pub fn name(self, name: impl Into<String>) -> Self {
+        GroupSetup { name: Some(name.into()), ..self }
+    }
+
+    /// Roles, with the creator as the admin and these rights for all other members.
+    #[must_use]
+    pub fn member_rights(self, rights: Rights) -> Self {
+        GroupSetup { rights: Some(rights), ..self }
+    }
+
+    /// More people or devices to invite.
+    #[must_use]
+    pub fn invite(mut self, members: impl IntoIterator<Item = ClientId>) -> Self {
+        self.members.extend(members);
+        self
+    }
+
+    /// The roles come first, before anybody is in who could act without them.
+    fn actions(self) -> Result<Vec<Action>, Error> {
+        self.name.as_deref().map(name::check).transpose()?;
+        if self.members.len() > MAX_DEFERRED_INVITATIONS {
+            return Err(Error::IntentTooLarge { limit: MAX_DEFERRED_INVITATIONS, got: self.members.len() });
+        }
+        let mut actions = vec![Action::Create];
+        actions.extend(self.rights.map(|rights| Action::Roles(RoleChange::MemberRights(rights.0))));
+        actions.extend(self.name.map(Action::Rename));
+        if !self.members.is_empty() {
+            actions.extend(self.members.into_iter().fold(Change::new(), Change::invite).actions());
+        }
+        Ok(actions)
+    }
+}
+
 impl Client {
     /// Creates a group with this client as its only member.
     ///
     /// If the gateway cannot answer, the create stays pending, and [`Client::resume`] or a running client goes on with it.
     pub async fn create_group(&self, new: NewGroup) -> Result<GroupId, Error> {
+        self.create_group_with(new, GroupSetup::new()).await
+    }
+
+    /// Creates a group with its name, roles and members: all of it, or nothing. If a part fails for good, the group is deleted here and at
+    /// the service.
+    ///
+    /// If the gateway cannot answer, all of it stays stored, and [`Client::resume`] or a running client goes on with it.
+    pub async fn create_group_with(&self, new: NewGroup, setup: GroupSetup) -> Result<GroupId, Error> {
+        let actions = setup.actions()?;
         if new.kind == GroupKind::Dimls {
             return Err(Error::Invalid(
                 "this client makes groups of the kinds `mls` and `demls` only".into(),
@@ -42,23 +110,36 @@ impl Client {
                 GroupId::new(self.rng().bytes::<16>().to_vec()).map_err(|e| Error::Invalid(e.to_string()))?
             }
         };
-        let locks = self.locks(&id);
-        let _guard = locks.commit.lock().await;
-        let (state, saved) = self.transaction(|db| {
+        let call = self.begin(&id, |db, crypto| {
             let known = groups::read_record(db, &id)?;
             if known.is_some_and(|record| record.status != Status::Left(LeftReason::NeverJoined)) {
                 return Err(Error::GroupExists);
             }
             groups::delete(db, &id)?;
             let private = self.options().private_handshakes;
-            let (state, work) =
-                Work::create(db, &self.inner.crypto, self.me(), id.clone(), new.kind, new.policy, private)?;
-            Ok((state, work.save(db)?))
+            let (_, mut work) =
+                Work::create(db, crypto, self.me(), id.clone(), new.kind, new.policy, private)?;
+            let call = work.push_intents(Origin::Create, true, actions);
+            self.invite_own_devices(&mut work, call);
+            Ok((self.attend(Some(&id), call), work))
         })?;
-        self.publish_saved(&id, saved);
-        match self.settle(&id, state).await? {
-            Resolution::Merged { .. } => Ok(id),
-            _ => Err(Error::Protocol("the create was answered with another commit".into())),
+        call.finish().await?;
+        self.send_name(&id).await;
+        Ok(id)
+    }
+
+    /// The step that deletes a group whose creation has failed or was cancelled.
+    pub(super) async fn discard(&self, group: &GroupId) -> Result<Flow, Error> {
+        // Otherwise the service has never accepted it, and the id may be that of somebody's older group.
+        if self.record(group)?.status == Status::Active {
+            match self.transport().delete_group(DeleteGroupRequest { group_id: group.to_bytes() }).await {
+                Err(error) if error.is_temporary() => return Err(error.into()),
+                Err(error) => tracing::warn!(%error, "a group that could not be set up stays at the service"),
+                Ok(_) => {}
+            }
         }
+        self.transaction(|db| Ok(groups::delete(db, group)?))?;
+        self.inner.notices.send_modify(|count| *count += 1);
+        Ok(Flow::Done)
     }
 }

@@ -7,22 +7,18 @@ use std::{
 
 use bytes::Bytes;
 use concordat_proto::gateway::v1::{
-    DeleteAccountRequest, GetAccountRequest, GetAccountResponse, ListDevicesRequest,
-    ListGroupsOfDeviceRequest, RevokeDeviceRequest,
+    DeleteAccountRequest, GetAccountRequest, GetAccountResponse, ListGroupsOfDeviceRequest,
 };
-use group_log::{
-    ClientId, GroupId,
-    account::MAX_DEVICES,
-    person::{person_of, split},
-};
+use group_log::{ClientId, GroupId, account::MAX_DEVICES};
 
-use super::{Change, Client, Committed, Invited};
+use super::Client;
 use crate::{
+    dimls::Records,
     error::Error,
-    group::{Intent, Invitee, MemberId},
-    limits::{LISTED_PEOPLE, MAX_INTENT_MEMBERS, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
+    intents::{Action, Goal},
+    limits::{OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
     runtime::sleep,
-    store::{LeftReason, Status, groups},
+    store::{LeftReason, Status, StoreError, groups, intents},
 };
 
 /// A device of this client's person.
@@ -52,18 +48,17 @@ impl Client {
                 "only another device of one's own can be revoked: name one that `devices` lists".into(),
             ));
         }
-        let request = RevokeDeviceRequest { client_id: device.to_bytes() };
-        self.retry(|| self.transport().revoke_device(request.clone())).await?;
+        self.call_account(Action::Revoke(device.into())).await?;
         // One group that fails keeps the device in no other.
         let mut removed = Ok(());
         for group in self.group_ids()?.iter().filter(|group| self.follows(group)) {
-            removed = removed.and(self.remove_own_devices(group, |id| id == device.as_bytes()).await);
+            removed = removed.and(self.drive(group, Goal::NoRevoked).await);
         }
         removed
     }
 
     /// Deletes this person's account: all its devices are revoked, the service forgets what it holds for them, and the members of their
-    /// groups remove them. This client forgets its groups and messages; delete its state afterwards.
+    /// groups remove them. This client forgets its groups of all kinds, with their messages; delete its state afterwards.
     pub async fn delete_account(&self) -> Result<(), Error> {
         let calls = AtomicU32::new(0);
         let delete = || {
@@ -76,7 +71,12 @@ impl Client {
             deleted => drop(deleted?),
         }
         let all = self.group_ids()?;
-        self.transaction(|db| Ok(all.iter().try_for_each(|group| groups::delete(db, group))?))
+        self.transaction(|db| {
+            all.iter().try_for_each(|group| groups::delete(db, group))?;
+            Ok(intents::forget_all(db)?)
+        })?;
+        let dgroups = self.dgroups().map_err(|error| StoreError::damaged("DiMLS groups", error))?;
+        dgroups.iter().try_for_each(|dgroup| self.forget_dgroup(dgroup))
     }
 
     /// Joins the groups that this person's other devices are in, by external commits: those need not be online. Returns the new ones. A
@@ -147,83 +147,6 @@ impl Client {
                 break;
             }
             request.page_token = page.next_page_token;
-        }
-        Ok(all)
-    }
-
-    /// Removes those of this person's other devices from a group for which `goes` holds.
-    pub(super) async fn remove_own_devices(
-        &self,
-        group: &GroupId,
-        goes: impl Fn(&[u8]) -> bool,
-    ) -> Result<(), Error> {
-        let me = self.id().as_bytes();
-        let view = self.sync(group).await?;
-        let own =
-            view.members.into_iter().filter(|id| person_of(id) == person_of(me) && id != me && goes(id));
-        let remove: Vec<_> = own.map(MemberId).collect();
-        if !remove.is_empty() && !view.leaving {
-            self.commit_exactly(group, Intent { remove, ..Change::new().0 }).await?;
-        }
-        Ok(())
-    }
-
-    /// [`commit_locked`](Client::commit_locked) where a person's id stands for all its devices, which may take several commits.
-    pub(super) async fn commit_for_people(
-        &self,
-        group: &GroupId,
-        intent: Intent,
-        whole: bool,
-    ) -> Result<Invited, Error> {
-        let named: BTreeSet<_> = intent.add.iter().map(|add| add.client_id.clone()).collect();
-        let mut intent = intent.with_all_devices();
-        intent.check(&self.record(group)?, self.id())?;
-        let mut add = self.with_devices(std::mem::take(&mut intent.add)).await?;
-        if add.iter().all(|add| named.contains(&add.client_id)) {
-            return Box::pin(self.commit_locked(group, Intent { add, ..intent }, whole)).await;
-        }
-        let mut all = Invited { committed: Committed::NothingToDo, missing: Vec::new() };
-        while !add.is_empty() {
-            let room = MAX_INTENT_MEMBERS.saturating_sub(intent.len()).min(add.len());
-            let part = Intent { add: add.drain(..room).collect(), ..std::mem::take(&mut intent) };
-            all.extend(Box::pin(self.commit_locked(group, part, false)).await?);
-        }
-        // A phone in a drawer does not keep its person out. It joins by itself when it is used again.
-        let members = self.group(group)?.members;
-        let there: BTreeSet<_> = members.iter().map(|id| person_of(id)).collect();
-        all.missing.retain(|missing| !there.contains(person_of(missing.client.as_bytes())));
-        if whole && !all.missing.is_empty() {
-            return Err(all.missing.swap_remove(0).reason);
-        }
-        Ok(all)
-    }
-
-    /// The invitees, with each person's devices in its place.
-    async fn with_devices(&self, add: Vec<Invitee>) -> Result<Vec<Invitee>, Error> {
-        let is_person = |add: &Invitee| add.key_package.is_empty() && split(&add.client_id.0).1.is_none();
-        let (people, mut all): (Vec<_>, Vec<_>) = add.into_iter().partition(is_person);
-        for part in people.chunks(LISTED_PEOPLE) {
-            let request = ListDevicesRequest {
-                people: part.iter().map(|add| add.client_id.0.clone().into()).collect(),
-            };
-            let listed = match self.retry(|| self.transport().list_devices(request.clone())).await {
-                Ok(listed) => listed.client_ids,
-                Err(error) if error.is_temporary() => return Err(error.into()),
-                // A service that knows no devices.
-                Err(_) => Vec::new(),
-            };
-            for person in part {
-                // The gateway cannot slip in anybody who was not asked for.
-                let devices =
-                    listed.iter().filter(|id| person_of(id) == person.client_id.0).take(MAX_DEVICES + 1);
-                let before = all.len();
-                all.extend(
-                    devices.map(|id| Invitee { client_id: MemberId(id.to_vec()), key_package: Vec::new() }),
-                );
-                if all.len() == before {
-                    all.push(person.clone());
-                }
-            }
         }
         Ok(all)
     }

@@ -6,7 +6,7 @@ use concordat_proto::{
     convert::log_entry,
     gateway::v1::{
         BranchCursor, BranchEvent, Mode, ReadBranchEntriesRequest, SubscribeRequest, SubscribeResponse,
-        subscribe_response::Event as Told,
+        subscribe_response::Event as StreamEvent,
     },
     log::v1 as pb,
 };
@@ -148,7 +148,7 @@ impl Client {
         let mut missing: Vec<EntryId> = self.with_branches(group, |work| work.not_taken_in(&ids))?;
         let mut found = BTreeMap::new();
         let mut backoff = self.backoff();
-        let deadline = Instant::now() + self.options().patience;
+        let deadline = Instant::now() + self.patience();
         while !missing.is_empty() {
             let asked = missing.iter().take(BRANCH_IDS).map(EntryId::to_bytes).collect();
             let request = ReadBranchEntriesRequest { group_id: group.to_bytes(), entry_ids: asked };
@@ -289,22 +289,22 @@ impl Client {
         let mut failed = None;
         while let Some(item) = next.take() {
             match item.map(|response| response.event) {
-                Ok(Some(Told::Entry(entry))) => {
+                Ok(Some(StreamEvent::Entry(entry))) => {
                     // Their order among one another matters: the log may say what became of a branch entry.
                     self.deliver_branches(group, std::mem::take(&mut on_branches), progress)?;
                     entries.push(entry);
                 }
-                Ok(Some(Told::BranchEntry(event))) => {
+                Ok(Some(StreamEvent::BranchEntry(event))) => {
                     self.deliver(group, std::mem::take(&mut entries)).await?;
                     on_branches.push(event);
                 }
-                Ok(Some(Told::ModeChange(change))) => {
+                Ok(Some(StreamEvent::ModeChange(change))) => {
                     progress.mode = change.mode();
                     self.tell_mode(group, change.mode());
                 }
-                Ok(Some(Told::CaughtUp(_))) => caught_up = true,
+                Ok(Some(StreamEvent::CaughtUp(_))) => caught_up = true,
                 // The error that follows says the same.
-                Ok(Some(Told::Pruned(_)) | None) => {}
+                Ok(Some(StreamEvent::Pruned(_)) | None) => {}
                 Err(error) => failed = Some(error),
             }
             count += 1;

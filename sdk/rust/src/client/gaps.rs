@@ -6,6 +6,7 @@ use group_log::{EntryId, GroupId};
 use super::Client;
 use crate::{
     error::Error,
+    intents::{Action, Origin},
     limits::GAP_ATTEMPTS,
     store::{OutboxItem, branch_entries},
     transport::CallError,
@@ -48,13 +49,13 @@ impl Client {
             return Ok(());
         }
         // Readers here would skip the keys of this client's earlier messages, and keep only a few of them. A new epoch has new ratchets.
-        if self.record(group)?.stands_in() == Some(item.state_id()) {
-            match self.update(group).await {
-                Err(error) if error.is_temporary() => return Err(error),
-                Err(error) => tracing::warn!(%error, "a message is sent ahead of earlier ones"),
-                Ok(_) => {}
+        self.with(group, |work| {
+            if work.record.stands_in() == Some(item.state_id()) {
+                work.push_intents(Origin::Upkeep, false, vec![Action::NewRatchets]);
+                work.outbox.iter_mut().filter(|own| own.id == item.id).for_each(OutboxItem::forget_message);
+                return Ok(());
             }
-        }
-        self.with(group, |work| work.make_again(item, None)).map(drop)
+            work.make_again(item, None).map(drop)
+        })
     }
 }

@@ -23,6 +23,7 @@ use crate::{
     error::Error,
     event::{Event, EventKind},
     group::{ExternalJoinReason, Invitation},
+    intents::Goal,
     limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
     runtime::timeout,
     store::{LeftReason, Status},
@@ -110,9 +111,20 @@ impl Client {
     }
 
     async fn join_invited(&self, group: &GroupId, welcome: PendingWelcome) -> Result<bool, Error> {
-        let (locks, seq) = (self.locks(group), welcome.seq);
-        let _guard = locks.commit.lock().await;
-        match self.accept(group, welcome).await {
+        let seq = welcome.seq;
+        // Perhaps this client is resynchronizing already.
+        if self.record(group).is_ok_and(|record| record.status == Status::Joining && record.pending.is_some())
+            && let Err(error) = self.drive(group, Goal::Member).await
+            && is_outage(&error)
+        {
+            return Err(error);
+        }
+        let accepted = {
+            let shared = self.shared(group);
+            let _guard = shared.lock.lock().await;
+            self.accept(group, welcome).await
+        };
+        match accepted {
             // The commit that removed this device has added another one under its name: the Welcome is for that one.
             Err(Error::Mls { .. } | Error::Demls(_)) if self.was_removed_by(group, seq) => Ok(false),
             Err(error @ (Error::Mls { .. } | Error::Demls(_))) if !error.is_storage() => {
@@ -142,8 +154,7 @@ impl Client {
         let refusal = if provisional {
             "there is no quorum".to_owned()
         } else {
-            match timeout(FALLBACK_JOIN_TIMEOUT, self.rejoin_locked(group, ExternalJoinReason::Invited)).await
-            {
+            match timeout(FALLBACK_JOIN_TIMEOUT, self.join(group, ExternalJoinReason::Invited)).await {
                 Ok(Ok(())) => return Ok(true),
                 Ok(Err(error)) if is_outage(&error) => return Err(error),
                 Ok(Err(refusal)) => refusal.to_string(),
@@ -161,29 +172,25 @@ impl Client {
         Ok(false)
     }
 
-    /// Takes in a Welcome to a group that waits, if there is one: for whoever cannot go on, and has the turn to commit.
+    /// Takes in a Welcome to a group that waits, if there is one: for a client that cannot go on. The caller holds the group's lock.
     pub(super) async fn is_let_in_again(&self, group: &GroupId) -> Result<bool, Error> {
         let mut welcomes = self.waiting_welcomes(WELCOME_WAIT).await?;
         while let Some(welcome) = welcomes.next().await {
             let welcome = welcome?;
-            // One that cannot be used is seen to when the others are taken in.
-            if welcome.group_id == group.as_bytes() && self.accept(group, welcome).await.unwrap_or(false) {
-                return Ok(true);
+            if welcome.group_id == group.as_bytes() {
+                match self.accept(group, welcome).await {
+                    Ok(true) => return Ok(true),
+                    Err(error) if is_outage(&error) => return Err(error),
+                    // One that cannot be used is reported when the others are taken in.
+                    _ => {}
+                }
             }
         }
         Ok(false)
     }
 
-    /// Returns false if the client is in that state, or beyond it, already. The caller holds the commit lock.
+    /// Returns false if the client is in that state, or beyond it, already. The caller holds the group's lock.
     async fn accept(&self, group: &GroupId, welcome: PendingWelcome) -> Result<bool, Error> {
-        if self.record(group).is_ok_and(|record| record.pending.is_some()) {
-            // Perhaps this client is resynchronizing already.
-            if let Err(error) = self.pursue_pending(group).await
-                && is_outage(&error)
-            {
-                return Err(error);
-            }
-        }
         // One that waits for this was added on a branch, and may have read further since.
         let mut is_past = self.record(group).is_ok_and(|record| match record.status {
             Status::Waiting => false,
@@ -227,13 +234,9 @@ impl Client {
         };
         let private = self.options().private_handshakes;
         let join = |invitation| {
-            self.transaction(|db| {
-                let (used_up, work) =
-                    Work::join_welcome(db, &self.inner.crypto, invitation, policy, private)?;
-                Ok((used_up, work.save(db)?))
-            })
+            self.begin(group, |db, crypto| Work::join_welcome(db, crypto, invitation, policy, private))
         };
-        let (used_up, saved) = match join(invitation.clone()) {
+        let used_up = match join(invitation.clone()) {
             // Whether a Welcome has the ratchet tree shows only when it is decrypted.
             Err(error @ (Error::Mls { .. } | Error::Demls(_))) if !error.is_storage() => {
                 let tree = self.ratchet_tree(group, welcome.seq).await?.ok_or(error)?;
@@ -241,7 +244,6 @@ impl Client {
             }
             joined => joined?,
         };
-        self.publish_saved(group, saved);
         // If it was the one of last resort: the less often that one is used, the better.
         if !used_up && let Err(error) = self.renew_last_resort().await {
             tracing::warn!(%error, "the KeyPackage of last resort was used, and is not replaced yet");

@@ -1,6 +1,6 @@
 //! KeyPackages (RFC 9420 section 10): what lets others add this client while it is away.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -13,13 +13,14 @@ use concordat_proto::{
 use group_log::ClientId;
 use openmls::prelude::{Ciphersuite, KeyPackage, MlsMessageOut};
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
+use sha2::{Digest, Sha256};
 use tonic::Code;
 
-use super::{Client, invite::named};
+use super::{Client, prepare::named};
 use crate::{
     error::Error,
     group::MemberId,
-    identity::{FETCHES_TREES, capabilities_with, lifetime},
+    identity::{FETCHES_TREES, capabilities_with, lifetime, usable_part},
     limits::{CLAIM_CLIENTS, UPLOAD_BATCH},
     provider::Provider,
     store::IDENTITY,
@@ -72,7 +73,7 @@ impl Client {
     /// them once, so it should be used: with [`Change::invite_with`](super::Change::invite_with), now or when there is no quorum to claim one
     /// from.
     pub async fn claim_key_package(&self, client: &ClientId) -> Result<Bytes, Error> {
-        let claimed = self.claim(&[client.into()], self.me().ciphersuite(), true).await?;
+        let claimed = self.claim(&[client.into()], self.me().ciphersuite(), self.rng().bytes(), true).await?;
         claimed.into_values().next().map(Bytes::from).ok_or_else(no_key_package)
     }
 
@@ -82,13 +83,17 @@ impl Client {
         &self,
         clients: &[MemberId],
         suite: Ciphersuite,
+        claim_id: [u8; 16],
         all: bool,
     ) -> Result<BTreeMap<MemberId, Vec<u8>>, Error> {
         let mut claimed = BTreeMap::new();
         for clients in clients.chunks(CLAIM_CLIENTS) {
+            // The same clients under the same id get the same answer.
+            let hash = |hash: Sha256, client: &MemberId| hash.chain_update(&client.0).chain_update([0]);
+            let claim_id = clients.iter().fold(Sha256::new_with_prefix(claim_id), hash).finalize();
             let request = ClaimKeyPackagesRequest {
                 client_ids: clients.iter().map(|client| client.0.clone().into()).collect(),
-                claim_id: self.rng().bytes::<16>().to_vec().into(),
+                claim_id: claim_id[..16].to_vec().into(),
                 cipher_suites: vec![u16::from(suite).into()],
                 version: MLS_10,
                 all_or_none: all,
@@ -180,13 +185,14 @@ pub(super) fn no_key_package() -> Error {
 }
 
 /// Deletes the private parts of KeyPackages that nobody can have used lately. An invitation may wait for as long again as its KeyPackage
-/// was valid.
+/// could be used.
 fn forget_unusable(provider: &Provider, now: u64) -> Result<(), Error> {
     let failed = |e: &dyn std::fmt::Display| Error::mls("deleting an old KeyPackage", e);
     for bundle in provider.key_packages() {
         let lifetime = bundle.key_package().life_time();
         let length = lifetime.not_after().saturating_sub(lifetime.not_before());
-        if now > lifetime.not_after().saturating_add(length) {
+        let usable = usable_part(Duration::from_secs(length)).as_secs();
+        if now > lifetime.not_before().saturating_add(usable.saturating_mul(2)).max(lifetime.not_after()) {
             let reference = bundle.key_package().hash_ref(provider.crypto()).map_err(|e| failed(&e))?;
             provider.storage().delete_key_package(&reference).map_err(|e| failed(&e))?;
         }

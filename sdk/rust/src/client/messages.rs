@@ -1,23 +1,21 @@
 //! Sending messages, and leaving: what goes through the outbox.
 
-use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
+use concordat_proto::gateway::v1::submit_response::Outcome;
 use group_log::GroupId;
 
 use super::{
-    Change, Client,
-    commits::{is_elsewhere, is_full, wants_public_handshakes},
+    Client,
+    commits::{is_state_mismatch, wants_public_handshakes},
     counters::Tally,
+    drive::{Flow, Run},
     gaps::is_gap,
-    gone::Gone,
 };
 use crate::{
     branches,
     error::Error,
-    group,
+    intents::{Action, Goal, Log},
     limits::GAP_ATTEMPTS,
-    store::{OutboxItem, Status, outbox::Special},
-    transport::CallError,
-    work::Next,
+    store::{OutboxItem, outbox::Special},
 };
 
 /// A message that is in the log or, in a DeMLS group without a quorum, on a branch.
@@ -100,7 +98,7 @@ impl Client {
             self.catch_up_or_resync(group).await?;
         }
         let id = self.with(group, |work| work.enqueue(body, special))?;
-        self.drain(group, Some(id)).await?;
+        self.drive(group, Goal::Messages(Some(id))).await?;
         let sent = self.with_store(|store| store.sent_message(group, id))?;
         sent.map(|(seq, epoch)| Sent { seq, epoch }).ok_or_else(|| {
             Error::NotMember("the message was cancelled, or not sent before membership ended".into())
@@ -109,12 +107,14 @@ impl Client {
 
     /// Sends everything that waits in the outbox of a group.
     pub async fn flush(&self, group: &GroupId) -> Result<(), Error> {
-        self.drain(group, None).await
+        self.drive(group, Goal::Messages(None)).await
     }
 
     /// Asks the other members to remove this client (a member cannot commit its own removal), and returns when that is in the log. A
     /// running client asks again in each new epoch until it is gone. Whoever is alone in a group closes it, and so does the last one of
     /// several who all want to leave. The person's other devices are removed first.
+    ///
+    /// If the gateway cannot answer in time the request stays stored, and [`Client::resume`] or a running client goes on with it.
     pub async fn leave(&self, group: &GroupId) -> Result<(), Error> {
         let was_member = self.record(group)?.takes_part();
         let asked = self.ask_to_leave(group).await;
@@ -122,151 +122,70 @@ impl Client {
     }
 
     async fn ask_to_leave(&self, group: &GroupId) -> Result<(), Error> {
-        self.remove_own_devices(group, |_| true).await?;
-        self.finish_pending_commit(group).await?;
-        let record = self.record(group)?;
-        if record.proposals_pending && !record.leaving {
-            // Others who leave as well are let go first.
-            self.commit(group, Change::new()).await?;
-        }
-        if self.group(group)?.members.len() == 1 {
-            return self.close_group(group).await;
-        }
-        self.with(group, |work| work.enqueue_leave())?;
-        self.flush(group).await?;
-        self.sync(group).await?;
-        self.close_if_deserted(group).await
-    }
-
-    /// No proposal can be made beside a pending commit, such as one that a crash has left.
-    async fn finish_pending_commit(&self, group: &GroupId) -> Result<(), Error> {
-        let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
-        match self.pursue_pending(group).await {
-            // It has lost, and who leaves makes no other.
-            Err(Error::Leaving) => Ok(()),
-            pursued => pursued,
-        }
-    }
-
-    /// When all members have asked to leave, nobody is left who could commit that: the group ends.
-    pub(super) async fn close_if_deserted(&self, group: &GroupId) -> Result<(), Error> {
-        let record = self.record(group)?;
-        if record.status != Status::Active || !record.leaving || !self.look(group, group::is_deserted)? {
-            return Ok(());
-        }
-        match self.close_group(group).await {
-            Err(Error::Call(error)) if error.reason == Some(Reason::GroupClosed) => {
-                self.sync(group).await.map(drop)
-            }
-            // The admin, who leaves as well, closes it.
-            Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => Ok(()),
-            closed => closed,
-        }
-    }
-
-    /// Submits the outbox in order, up to the item `until`, or all of it.
-    async fn drain(&self, group: &GroupId, until: Option<u64>) -> Result<(), Error> {
-        let locks = self.locks(group);
-        let _guard = locks.send.lock().await;
-        self.check_state(group).await?;
-        match self.drain_from_here(group, until).await {
-            Err(error) if error.is_out_of_place() => {
-                self.catch_up_or_resync(group).await?;
-                self.drain_from_here(group, until).await
-            }
-            drained => drained,
-        }
-    }
-
-    async fn drain_from_here(&self, group: &GroupId, until: Option<u64>) -> Result<(), Error> {
-        let (mut backoff, most) = (self.backoff(), self.options().max_commit_attempts);
-        let (mut attempts, mut gaps, mut caught_up, mut can_ask) = (0, 0, false, true);
+        self.call(group, Action::Leave).await?;
         if self.record(group)?.leaving {
-            self.finish_pending_commit(group).await?;
+            self.flush(group).await?;
+            // The others may all be leaving too. Then the second run closes the group.
+            self.sync(group).await?;
+            self.flush(group).await?;
         }
-        loop {
-            Box::pin(self.remove_before_sending(group)).await?;
-            // Nothing is encrypted for a stolen device.
-            if can_ask
-                && self.gone(group) != Some(Gone::None)
-                && self.with_store(|store| store.outbox_len(group))? > 0
-            {
-                can_ask = Box::pin(self.remove_gone_locked(group)).await?;
-            }
-            let item = match self.with(group, |work| work.next_item(until, self.me()))? {
-                Next::Done => return Ok(()),
-                Next::Commit => {
-                    // The update makes sure that there is a commit, also if what was proposed is not to be committed.
-                    self.commit(group, Change::new().update()).await?;
-                    continue;
-                }
-                Next::Submit(item) => item,
-            };
-            // What waited before may be in the log already, beyond the window in which it would be recognised.
-            if until != Some(item.id) && !caught_up {
-                caught_up = true;
-                self.catch_up_or_resync(group).await?;
-                continue;
-            }
-            let request = self.submission(group, &item, gaps)?;
-            let gives_up = |error: &CallError| is_ahead(error) || is_gap(error) || is_full(error);
-            match self.retry_unless(|| self.transport().submit(request.clone()), gives_up).await {
-                Ok(Outcome::RemoveFirst(_)) if attempts >= most => return Err(Error::RemovalsFirst),
-                Ok(Outcome::RemoveFirst(first)) => {
-                    attempts += 1;
-                    self.catch_up(group, 0).await?;
-                    self.with_branches(group, |work| branches::owe(work, &first.owed_leaf_indices))?;
-                    self.repair(group).await?;
-                    if self.record(group)?.stands_in() != Some(item.state_id()) {
-                        // The member that was removed has the keys of the state that it was made in.
-                        self.with(group, |work| work.make_again(&item, None))?;
-                    }
-                }
-                Ok(outcome) => {
-                    self.with(group, |work| work.answered(&item, &outcome, self.id()))?;
-                    (attempts, gaps) = (0, 0);
-                }
-                Err(error) if is_gap(&error) && gaps < GAP_ATTEMPTS => {
-                    gaps += 1;
-                    if gaps > 1 {
-                        // The gateway may be only a moment behind.
-                        self.pause(&mut backoff, None).await;
-                    }
-                    Box::pin(self.close_gap(group, &item, gaps)).await?;
-                }
-                Err(error) if is_elsewhere(&error) && attempts < most => {
-                    attempts += 1;
-                    self.catch_up_or_resync(group).await?;
-                    if self.with(group, |work| work.make_again(&item, error.reason))? {
-                        Tally::count(&self.tally().renewed);
-                    } else {
-                        self.pause(&mut backoff, error.retry_after).await;
-                    }
-                }
-                Err(error) => {
-                    if wants_public_handshakes(&error)
-                        && self.with(group, |work| work.use_public_handshakes())?
-                    {
-                        continue;
-                    }
-                    if error.is_final() {
-                        self.with(group, |work| {
-                            work.give_up(item.id, error.to_string());
-                            Ok(())
-                        })?;
-                    }
-                    if error.is_deleted() {
-                        self.find_deleted(group)?;
-                    }
-                    return Err(error.into());
-                }
-            }
-        }
+        Ok(())
     }
-}
 
-/// The gateway does not know the epoch yet in which something was made.
-pub(super) fn is_ahead(error: &CallError) -> bool {
-    error.reason == Some(Reason::EpochAhead)
+    /// The step that submits the head of the outbox once.
+    pub(super) async fn submit_item(
+        &self,
+        group: &GroupId,
+        item: &OutboxItem,
+        run: &mut Run,
+    ) -> Result<Flow, Error> {
+        let error = match self.transport().submit(self.submission(group, item, run.gaps)?).await {
+            Ok(Outcome::RemoveFirst(first)) => {
+                self.catch_up(group, 0).await?;
+                self.with_branches(group, |work| {
+                    branches::owe(work, &first.owed_leaf_indices)?;
+                    // The member that is to be removed has the keys of the state that it was made in.
+                    work.outbox
+                        .iter_mut()
+                        .filter(|own| own.message == item.message)
+                        .for_each(OutboxItem::forget_message);
+                    Ok(())
+                })?;
+                return Ok(Flow::Setback(None));
+            }
+            Ok(outcome) => {
+                self.with(group, |work| work.answered(item, &outcome, self.id()))?;
+                return Ok(Flow::Progress);
+            }
+            Err(error) => error,
+        };
+        if is_gap(&error) && run.gaps < GAP_ATTEMPTS {
+            run.gaps += 1;
+            self.close_gap(group, item, run.gaps).await?;
+            // The gateway may be only a moment behind.
+            return Ok(if run.gaps == 1 { Flow::Next } else { Flow::Setback(None) });
+        }
+        if is_state_mismatch(&error) {
+            self.refresh(group).await?;
+            run.log = Log::Fresh;
+            if !self.with(group, |work| work.make_again(item, error.reason))? {
+                return Ok(Flow::Setback(error.retry_after));
+            }
+            Tally::count(&self.tally().renewed);
+            return Ok(Flow::Next);
+        }
+        if wants_public_handshakes(&error) && self.with(group, |work| work.use_public_handshakes())? {
+            return Ok(Flow::Next);
+        }
+        if error.is_final() {
+            self.with(group, |work| {
+                work.give_up(item.id, error.clone().into());
+                Ok(())
+            })?;
+        }
+        if error.is_deleted() {
+            self.find_deleted(group)?;
+        }
+        Err(error.into())
+    }
 }

@@ -1,24 +1,26 @@
 //! The facade: one client with its groups, its gateway and its state file.
 
+mod account;
+mod calls;
 mod commits;
 mod consent;
 mod counters;
 mod create;
-mod deferred;
 mod deletion;
 mod devices;
 mod dimls;
+mod drive;
 mod follow;
 mod gaps;
-mod gone;
 mod inbox;
 mod invite;
 mod key_packages;
 mod listen;
 mod messages;
-mod repair;
+mod prepare;
 mod resync;
 mod retry;
+mod revoked;
 mod roles;
 mod run;
 mod sync;
@@ -46,11 +48,13 @@ use service_kit::{
 };
 use tokio::sync::{Notify, broadcast, watch};
 
+use self::{calls::Callers, counters::Tally, revoked::Knowledge};
 pub use self::{
+    calls::{ChangeKind, FailedChange, WaitingChange},
     commits::{Change, Committed},
     consent::Invitation,
     counters::Counters,
-    create::NewGroup,
+    create::{GroupSetup, NewGroup},
     devices::Device,
     invite::{Invited, NotInvited},
     key_packages::KeyPackageCount,
@@ -60,7 +64,6 @@ pub use self::{
     upkeep::KeyPolicy,
     verification::MemberKey,
 };
-use self::{counters::Tally, gone::Gone};
 use crate::{
     MessageId,
     branches::BranchWork,
@@ -116,6 +119,8 @@ impl Default for Options {
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
+    /// This handle takes the steps of a loop, which does the retrying.
+    is_stepping: bool,
 }
 
 struct Inner {
@@ -136,27 +141,31 @@ struct Inner {
     notices: watch::Sender<u64>,
     /// The refusal by which this client has learnt that it is revoked.
     revocation: watch::Sender<Option<CallError>>,
-    /// What is known of revoked members. Of a group that is not here, nothing.
-    gone: Mutex<HashMap<GroupId, Gone>>,
     tally: Tally,
     /// Some group has changed, or is new.
     changed: Notify,
     /// Counts what gateways have said about how groups are served from now on.
     decisions: watch::Sender<u64>,
-    locks: Mutex<HashMap<GroupId, Arc<GroupLocks>>>,
+    groups: Mutex<HashMap<GroupId, Arc<Shared>>>,
+    account: Shared,
+    /// Used only while the store is locked, or by itself.
+    callers: Mutex<Callers>,
     /// Groups whose state was read from the file and was not compared with the log yet: the file may be an old copy.
     unchecked: Mutex<BTreeSet<GroupId>>,
     /// An unusable Welcome has made this client replace its KeyPackages. Once is enough, and forged ones cost no more than that.
     replaced_key_packages: AtomicBool,
 }
 
-/// One operation of a kind at a time in each group. What is under way is in the store, so these guard order, not state.
+/// What the runs of one loop share, in a group or in the account. All unfinished work is in the store, so the lock guards order, not state.
 #[derive(Default)]
-struct GroupLocks {
-    commit: tokio::sync::Mutex<()>,
-    send: tokio::sync::Mutex<()>,
-    /// What the group waits for has changed.
+struct Shared {
+    /// Held for each step.
+    lock: Arc<tokio::sync::Mutex<()>>,
+    /// Held instead while KeyPackages are claimed, so that two runs do not take two for one invitation.
+    claiming: tokio::sync::Mutex<()>,
+    /// There may be something new to do.
     changed: Notify,
+    revoked: Mutex<Knowledge>,
 }
 
 impl Client {
@@ -197,15 +206,16 @@ impl Client {
             reorderings: broadcast::channel(REORDERED_QUEUE).0,
             notices: watch::Sender::new(0),
             revocation: watch::Sender::new(None),
-            gone: Mutex::default(),
             tally: Tally::default(),
             changed: Notify::new(),
             decisions: watch::Sender::new(0),
-            locks: Mutex::default(),
+            groups: Mutex::default(),
+            account: Shared::default(),
+            callers: Mutex::default(),
             unchecked,
             replaced_key_packages: AtomicBool::new(false),
         };
-        Ok(Client { inner: Arc::new(inner) })
+        Ok(Client { inner: Arc::new(inner), is_stepping: false })
     }
 
     /// Names this client.
@@ -308,7 +318,7 @@ impl Client {
         Ok(self.with_store(Store::take_new_notices)?)
     }
 
-    /// Changes whenever there may be new notices.
+    /// Changes whenever there may be new notices or [failed changes](Client::take_failed_changes).
     pub fn notice_count(&self) -> watch::Receiver<u64> {
         self.inner.notices.subscribe()
     }
@@ -368,12 +378,12 @@ impl Client {
         &self.inner.identity
     }
 
-    fn locks(&self, group: &GroupId) -> Arc<GroupLocks> {
-        Arc::clone(lock(&self.inner.locks).entry(group.clone()).or_default())
+    fn shared(&self, group: &GroupId) -> Arc<Shared> {
+        Arc::clone(lock(&self.inner.groups).entry(group.clone()).or_default())
     }
 
     fn record(&self, group: &GroupId) -> Result<GroupRecord, Error> {
-        self.with_store(|store| store.group_record(group))?.ok_or(Error::UnknownGroup)
+        self.with_store(|store| groups::read_record(store.db(), group))?.ok_or(Error::UnknownGroup)
     }
 
     /// Changes what is remembered of a group beside its secrets.
@@ -403,13 +413,15 @@ impl Client {
         let (result, saved) = self.with_store(|store| {
             let mut groups = lock(&self.inner.open);
             let open = groups.take(group);
-            let (result, (saved, open)) = store.transaction(|db| {
+            let (result, (mut saved, open)) = store.transaction(|db| {
                 let mut loaded =
                     Work::load(db, &self.inner.crypto, group, open)?.ok_or(Error::UnknownGroup)?;
+                self.mark_attended(Some(group), &mut loaded.intents);
                 let result = work(&mut loaded)?;
                 has_notices = !loaded.notices.is_empty();
                 Ok::<_, Error>((result, loaded.suspend(db)?))
             })?;
+            self.hand_over(Some(group), std::mem::take(&mut saved.ended));
             if let Some(open) = open {
                 groups.put(group.clone(), open);
             }
@@ -442,13 +454,39 @@ impl Client {
         })
     }
 
+    /// Stores a new state of a group, which `begin` makes.
+    fn begin<T>(
+        &self,
+        group: &GroupId,
+        begin: impl for<'a> FnOnce(&'a Connection, &'a Arc<RustCrypto>) -> Result<(T, Work<'a>), Error>,
+    ) -> Result<T, Error> {
+        let (result, saved) = self.with_store(|store| {
+            lock(&self.inner.open).clear();
+            let (result, mut saved) = store.transaction(|db| {
+                let (result, work) = begin(db, &self.inner.crypto)?;
+                Ok::<_, Error>((result, work.save(db)?))
+            })?;
+            self.hand_over(Some(group), std::mem::take(&mut saved.ended));
+            Ok::<_, Error>((result, saved))
+        })?;
+        self.publish_saved(group, saved);
+        Ok(result)
+    }
+
     /// A look at the state that this client acts in.
     fn look<T>(&self, group: &GroupId, look: impl FnOnce(&MlsGroup) -> T) -> Result<T, Error> {
         self.with(group, |work| work.look(look))
     }
 
-    /// Whoever waits for a change looks at the group when there is one, which is none itself.
-    fn publish_saved(&self, group: &GroupId, Saved { events, changed, is_reordered }: Saved) {
+    /// Notifies only on a real change, or readers would wake themselves.
+    fn publish_saved(
+        &self,
+        group: &GroupId,
+        Saved { events, changed, is_reordered, has_failures, .. }: Saved,
+    ) {
+        if has_failures {
+            self.inner.notices.send_modify(|count| *count += 1);
+        }
         if changed || !events.is_empty() {
             self.publish(group, events);
         }
@@ -464,7 +502,7 @@ impl Client {
             self.tally().event(&event.kind);
             if matches!(event.kind, EventKind::WentBack { .. }) {
                 // Who was removed on the branch is back.
-                self.doubt_gone(Some(group));
+                self.doubt_revoked(Some(group));
             }
             if !matches!(event.kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. }) {
                 self.inner.notices.send_modify(|count| *count += 1);
@@ -472,8 +510,8 @@ impl Client {
             // Nobody has to listen.
             let _ = self.inner.events.send(event);
         }
-        if let Some(locks) = lock(&self.inner.locks).get(group) {
-            locks.changed.notify_waiters();
+        if let Some(shared) = lock(&self.inner.groups).get(group) {
+            shared.changed.notify_waiters();
         }
         self.inner.changed.notify_waiters();
     }

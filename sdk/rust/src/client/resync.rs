@@ -4,19 +4,27 @@
 //! from a copy, that cannot process a commit, or that has read more than a cluster that was restored from a backup still has. What
 //! waits to be sent is kept, and encrypted again in the new state.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use concordat_proto::{
     gateway::v1::GetHeadRequest,
     log::v1::{Head, Reason},
 };
 use group_log::{ChainHash, GroupId, HashLengthError, StateId};
 
-use super::{Client, lock};
+use super::{
+    Client,
+    drive::{Flow, Run},
+    lock,
+};
 use crate::{
     error::Error,
     event::EventKind,
-    group::{External, ExternalJoinReason, Intent, Invitee, MemberId},
+    group::{External, ExternalJoinReason, MemberId},
+    identity::client_id_of,
+    intents::{Action, Goal, Log, Origin, State, Target},
     limits::MAX_INTENT_MEMBERS,
-    store::{LeftReason, Resolution, Status},
+    store::{GroupRecord, LeftReason, Status},
     transport::CallError,
     wire,
     work::Work,
@@ -28,98 +36,84 @@ impl Client {
     ///
     /// A member refuses a GroupInfo that no member whom it knows has signed, itself or in a leaf: [`Error::is_foreign_state`].
     pub async fn rejoin(&self, group: &GroupId) -> Result<(), Error> {
-        let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
-        self.rejoin_locked(group, ExternalJoinReason::Requested).await
+        self.join(group, ExternalJoinReason::Requested).await
     }
 
     /// [`rejoin`](Client::rejoin) with whatever state the gateway offers, for a group whose members have all changed since. Only the
     /// gateway vouches for who is in it: show the members to the user.
     pub async fn rejoin_unvouched(&self, group: &GroupId) -> Result<(), Error> {
-        let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
-        self.rejoin_locked(group, ExternalJoinReason::Unvouched).await
+        self.join(group, ExternalJoinReason::Unvouched).await
     }
 
     /// Applies everything that was accepted before the call. A member that cannot go on from there comes back by itself.
     pub(super) async fn catch_up_or_resync(&self, group: &GroupId) -> Result<(), Error> {
-        if self.reads_on(self.refresh(group).await, group)? {
-            return Box::pin(self.move_to_new_leaf(group)).await;
-        }
-        let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
-        self.catch_up_or_resync_locked(group).await
-    }
-
-    /// A commit may have removed this client only to give it a new leaf. Then it goes on by the Welcome.
-    async fn move_to_new_leaf(&self, group: &GroupId) -> Result<(), Error> {
+        let is_out_of_place = !self.reads_on(group).await?;
         let record = self.record(group)?;
-        if !record.has_new_leaf || !matches!(record.status, Status::Left(LeftReason::Removed { .. })) {
+        if !is_out_of_place && !record.has_lost_its_place() && !record.moves_to_new_leaf() {
             return Ok(());
         }
-        let locks = self.locks(group);
-        let _guard = locks.commit.lock().await;
-        self.is_let_in_again(group).await?;
-        self.with_record(group, |record| record.has_new_leaf = false)?;
-        self.catch_up(group, 0).await
+        let mut run = self.new_run(group, Goal::Member)?;
+        run.is_out_of_place = is_out_of_place;
+        self.drive_from(group, run, None).await
     }
 
-    /// [`catch_up_or_resync`](Client::catch_up_or_resync) with the commit lock held.
-    pub(super) async fn catch_up_or_resync_locked(&self, group: &GroupId) -> Result<(), Error> {
-        // Somebody else may have done it while this waited for the lock.
-        match self.reads_on(self.refresh(group).await, group)? {
-            true => Ok(()),
-            false => self.resync_locked(group).await,
-        }
-    }
-
-    /// Whether a client that has just read the log can go on from where it is.
-    fn reads_on(&self, read: Result<(), Error>, group: &GroupId) -> Result<bool, Error> {
-        match read {
+    /// Reads the log to its end. Returns false if that is not possible from this client's place.
+    async fn reads_on(&self, group: &GroupId) -> Result<bool, Error> {
+        match self.refresh(group).await {
             Err(error) if error.is_out_of_place() => return Ok(false),
             read => read?,
         }
+        self.mark_checked(group);
+        Ok(true)
+    }
+
+    /// A state that was read from a file may be an old copy of it. The log tells, and is read before anything is encrypted.
+    pub(super) fn is_unchecked(&self, group: &GroupId) -> bool {
+        lock(&self.inner.unchecked).contains(group)
+    }
+
+    pub(super) fn mark_checked(&self, group: &GroupId) {
         lock(&self.inner.unchecked).remove(group);
-        Ok(!self.record(group)?.has_lost_its_place())
     }
 
-    /// A state that was read from a file may be an old copy of it. The log tells, and is asked before anything is sent that nobody could
-    /// read.
-    pub(super) async fn check_state(&self, group: &GroupId) -> Result<(), Error> {
-        match self.is_unchecked(group)? {
-            true => self.catch_up_or_resync(group).await,
-            false => Ok(()),
-        }
+    /// The step by which a member comes back, unless it was removed meanwhile.
+    pub(super) async fn resync(&self, group: &GroupId, run: &mut Run) -> Result<Flow, Error> {
+        self.find_way_back(group).await?;
+        (run.is_out_of_place, run.log) = (false, Log::Unknown);
+        Ok(Flow::Next)
     }
 
-    /// [`check_state`](Client::check_state) with the commit lock held.
-    pub(super) async fn check_state_locked(&self, group: &GroupId) -> Result<(), Error> {
-        match self.is_unchecked(group)? {
-            true => self.catch_up_or_resync_locked(group).await,
-            false => Ok(()),
-        }
-    }
-
-    fn is_unchecked(&self, group: &GroupId) -> Result<bool, Error> {
-        Ok(lock(&self.inner.unchecked).contains(group) || self.record(group)?.has_lost_its_place())
-    }
-
-    /// A member comes back, unless it was removed meanwhile.
-    pub(super) async fn resync_locked(&self, group: &GroupId) -> Result<(), Error> {
-        if self.go_on_before_commit(group).await? {
-            return Ok(());
-        }
+    async fn find_way_back(&self, group: &GroupId) -> Result<(), Error> {
         let before = self.record(group)?;
-        // Whoever was about to join when its process ended has no key in the group yet.
-        let reason = if before.status == Status::Joining {
-            ExternalJoinReason::Invited
-        } else {
-            ExternalJoinReason::Resync
-        };
-        if reason == ExternalJoinReason::Resync && self.is_let_in_again(group).await? {
+        if before.moves_to_new_leaf() {
+            self.is_let_in_again(group).await?;
+            self.with(group, |work| {
+                work.record.has_new_leaf = false;
+                if matches!(work.record.status, Status::Left(_)) {
+                    work.close_intents();
+                }
+                Ok(())
+            })?;
             return self.catch_up(group, 0).await;
         }
-        match self.rejoin_locked(group, reason).await {
+        let reason = if before.status == Status::Joining {
+            // A client that was about to join has no key in the group yet.
+            before.join_reason.unwrap_or(ExternalJoinReason::Invited)
+        } else {
+            // Another run may have done it while this one waited for the lock.
+            if self.reads_on(group).await? && !self.record(group)?.has_lost_its_place() {
+                return Ok(());
+            }
+            if self.go_on_before_commit(group).await? || self.is_let_in_again(group).await? {
+                return match self.catch_up(group, 0).await {
+                    // The next step finds that again.
+                    Err(error) if error.is_out_of_place() => Ok(()),
+                    read => read,
+                };
+            }
+            ExternalJoinReason::Resync
+        };
+        match self.begin_to_join(group, reason).await {
             Ok(()) => Ok(()),
             Err(error) if error.is_foreign_state() => {
                 self.reject_log(group, &error.to_string());
@@ -148,12 +142,9 @@ impl Client {
         })
     }
 
-    /// Joins by an external commit. The caller holds the commit lock.
-    pub(super) async fn rejoin_locked(
-        &self,
-        group: &GroupId,
-        reason: ExternalJoinReason,
-    ) -> Result<(), Error> {
+    /// Joins by an external commit.
+    pub(super) async fn join(&self, group: &GroupId, reason: ExternalJoinReason) -> Result<(), Error> {
+        let guard = Arc::clone(&self.shared(group).lock).lock_owned().await;
         if self.record(group).is_ok_and(|record| record.status == Status::Active) {
             match self.catch_up(group, 0).await {
                 // What is gone can not be read first.
@@ -161,30 +152,9 @@ impl Client {
                 caught_up => caught_up?,
             }
         }
-        let (mut backoff, known) = (self.backoff(), self.record(group).ok());
-        for _ in 0..self.options().max_commit_attempts {
-            let (head, external) = self.newest_state(group, reason).await?;
-            let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);
-            let is_restored =
-                known.as_ref().is_some_and(|known| head.epoch < known.epoch || head.seq < known.seq);
-            let state = self.begin_to_join(external, reason)?;
-            if let Resolution::Merged { .. } = self.settle(group, state).await? {
-                lock(&self.inner.unchecked).remove(group);
-                self.replace_former_leaves(group).await?;
-                if is_restored {
-                    // The removals in a voided commit never happened.
-                    let former = known.iter().filter(|_| !is_voided).flat_map(|known| &known.former_members);
-                    self.repair_after_restore(
-                        group,
-                        former.map(|key| MemberId(key.member.clone())).collect(),
-                    )
-                    .await?;
-                }
-                return Ok(());
-            }
-            self.pause(&mut backoff, None).await;
-        }
-        Err(Error::Contention { attempts: self.options().max_commit_attempts })
+        self.begin_to_join(group, reason).await?;
+        self.drive_from(group, self.new_run(group, Goal::Member)?, Some(guard)).await?;
+        self.with(group, |work| work.check_active())
     }
 
     /// The GroupInfo that an external commit starts from. Asked of a quorum: on a branch that loses, those elsewhere could not read it.
@@ -220,37 +190,45 @@ impl Client {
         Ok((newest, external))
     }
 
-    /// Makes and stores the external commit. Returns the state that it leads to.
-    fn begin_to_join(&self, external: External, reason: ExternalJoinReason) -> Result<StateId, Error> {
-        let (private, crypto) = (self.options().private_handshakes, &self.inner.crypto);
-        let group = external.group.clone();
-        let (state, saved) = self.transaction(|db| {
-            let (state, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
+    /// Builds the external commit, which is pending from now on.
+    async fn begin_to_join(&self, group: &GroupId, reason: ExternalJoinReason) -> Result<(), Error> {
+        let (head, external) = self.newest_state(group, reason).await?;
+        let known = self.record(group).ok();
+        let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);
+        let restored = known.filter(|known| !is_voided && (head.epoch < known.epoch || head.seq < known.seq));
+        let repairs = restored.map(|known| self.repairs_after_restore(&known, &external)).transpose()?;
+        self.begin(group, |db, crypto| {
+            let private = self.options().private_handshakes;
+            let (_, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
             work.record.date_pending(self.now_ms());
-            Ok((state, work.save(db)?))
+            if is_voided || repairs.is_some() {
+                work.intents.repeat(|intent| matches!(intent.state, State::Voidable(_)));
+            }
+            if matches!(reason, ExternalJoinReason::Requested | ExternalJoinReason::Unvouched) {
+                // A user who asks to come back no longer wants to leave.
+                let leave = work.intents.keys(|intent| intent.action == Action::Leave);
+                leave.into_iter().for_each(|(id, _)| _ = work.intents.cancel(id));
+            }
+            if let Some(repairs) = repairs {
+                work.push_intents(Origin::Resync, false, repairs);
+            }
+            Ok(((), work))
         })?;
-        self.publish_saved(&group, saved);
-        Ok(state)
+        self.mark_checked(group);
+        Ok(())
     }
 
     /// The log is older than what this client had read, as after a restore from a backup. Members whose removal it has lost are removed
     /// again. The others are ahead of it as well: with new leaves they can read what is said before they have resynchronized.
-    async fn repair_after_restore(&self, group: &GroupId, removed: Vec<MemberId>) -> Result<(), Error> {
-        let others = self.group(group)?.members.into_iter().filter(|id| id != self.id().as_bytes());
-        let (mut remove, mut stay): (Vec<_>, Vec<_>) =
-            others.map(MemberId).partition(|id| removed.contains(id));
-        stay.truncate(MAX_INTENT_MEMBERS.saturating_sub(remove.len()) / 2);
-        let add = stay.iter().map(|id| Invitee { client_id: id.clone(), key_package: Vec::new() }).collect();
-        remove.extend(stay);
-        let intent = self.permitted(group, Intent { add, remove, ..Intent::default() })?;
-        self.commit_locked(group, intent, false).await.map(drop)
-    }
-
-    /// One client has one leaf: whoever came in with a new key removes its former ones, which a lost phone may still read with.
-    pub(super) async fn replace_former_leaves(&self, group: &GroupId) -> Result<(), Error> {
-        if self.record(group)?.replaces_leaves {
-            self.commit_locked(group, Intent { update: true, ..Intent::default() }, true).await?;
-        }
-        Ok(())
+    fn repairs_after_restore(&self, known: &GroupRecord, external: &External) -> Result<Vec<Action>, Error> {
+        let tree = external.read()?.tree;
+        let members: BTreeSet<_> = tree.leaves().map(|leaf| client_id_of(leaf.credential())).collect();
+        let others = members.into_iter().filter(|id| *id != self.id().as_bytes());
+        let (removed, mut stay): (Vec<_>, Vec<_>) =
+            others.partition(|id| known.former_members.iter().any(|key| key.member == *id));
+        stay.truncate(MAX_INTENT_MEMBERS.saturating_sub(removed.len()) / 2);
+        let device = |id: &[u8]| Target::Device(MemberId(id.into()));
+        let removals = removed.into_iter().map(|id| Action::Remove(device(id)));
+        Ok(removals.chain(stay.into_iter().map(|id| Action::invite(device(id), true))).collect())
     }
 }

@@ -7,21 +7,119 @@ use tokio::sync::watch;
 
 use super::{Client, counters::Tally};
 use crate::{
-    limits::LOSS_PAUSE_MAX,
+    error::Error,
+    limits::{LOSS_PAUSE_MAX, STEPS_PER_ATTEMPT},
     runtime::{Instant, sleep, yield_now},
     transport::{Call, CallError},
 };
+
+/// All that one run of a loop may spend without finishing an intent or a message: the client's patience for calls that fail, and its
+/// attempts for commits that lose and submissions that are turned away.
+pub(super) struct Budget<'a> {
+    client: &'a Client,
+    deadline: Instant,
+    attempts: u32,
+    losses: u32,
+    /// Steps since the last pause. Bounds the loop even if a gateway's answers lead it in a circle.
+    steps: u32,
+    backoff: Backoff,
+    /// A group that gets on is no reason to wait ever longer: a client that has lost has fewer rivals each time.
+    after_loss: Backoff,
+    decisions: watch::Receiver<u64>,
+}
+
+impl<'a> Budget<'a> {
+    pub(super) fn new(client: &'a Client) -> Self {
+        let options = client.options();
+        Budget {
+            client,
+            deadline: Instant::now() + client.patience(),
+            attempts: 0,
+            losses: 0,
+            steps: 0,
+            backoff: client.backoff(),
+            after_loss: Backoff::new(options.first_pause, options.longest_pause.min(LOSS_PAUSE_MAX)),
+            decisions: client.decisions(),
+        }
+    }
+
+    pub(super) fn renew(&mut self) {
+        *self = Budget::new(self.client);
+    }
+
+    fn contention(&self) -> Error {
+        Error::Contention { attempts: self.client.options().max_commit_attempts }
+    }
+
+    pub(super) fn spend_step(&mut self) -> Result<(), Error> {
+        self.decisions.borrow_and_update();
+        self.steps += 1;
+        let most = self
+            .client
+            .options()
+            .max_commit_attempts
+            .max(STEPS_PER_ATTEMPT)
+            .saturating_mul(STEPS_PER_ATTEMPT);
+        if self.steps > most { Err(self.contention()) } else { Ok(()) }
+    }
+
+    fn spend_attempt(&mut self) -> Result<(), Error> {
+        (self.attempts, self.steps) = (self.attempts + 1, 0);
+        // The gateway answers, so the patience begins anew.
+        self.deadline = Instant::now() + self.client.patience();
+        if self.attempts >= self.client.options().max_commit_attempts {
+            Err(self.contention())
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) async fn pause_after_setback(&mut self, hint: Option<Duration>) -> Result<(), Error> {
+        self.spend_attempt()?;
+        self.client.pause(&mut self.backoff, hint).await;
+        Ok(())
+    }
+
+    /// Returns how often this run has lost in a row.
+    pub(super) async fn pause_after_loss(&mut self) -> Result<u32, Error> {
+        self.spend_attempt()?;
+        self.losses += 1;
+        self.client.pause(&mut self.after_loss, None).await;
+        Ok(self.losses)
+    }
+
+    /// Returns `error` if the patience is over.
+    pub(super) async fn pause_after_failure(&mut self, error: CallError) -> Result<(), Error> {
+        let hint = error.retry_after;
+        self.wait_until(Duration::ZERO, error)?;
+        self.client.pause_unless_decided(&mut self.backoff, hint, &mut self.decisions).await;
+        Ok(())
+    }
+
+    /// When a wait of this length ends, within the patience. Returns `error` if that is over.
+    pub(super) fn wait_until(&mut self, wait: Duration, error: CallError) -> Result<Instant, Error> {
+        if Instant::now() >= self.deadline {
+            return Err(error.into());
+        }
+        Tally::count(&self.client.tally().retried);
+        self.steps = 0;
+        Ok((Instant::now() + wait).min(self.deadline))
+    }
+}
 
 impl Client {
     pub(super) fn backoff(&self) -> Backoff {
         Backoff::new(self.options().first_pause, self.options().longest_pause)
     }
 
-    /// For who lost to somebody else's commit. That the group gets on is no reason to wait ever longer: whoever is left has fewer
-    /// rivals each time.
-    pub(super) fn backoff_after_loss(&self) -> Backoff {
-        let options = self.options();
-        Backoff::new(options.first_pause, options.longest_pause.min(LOSS_PAUSE_MAX))
+    /// A handle whose calls are tried once, for the steps of a loop that has a [`Budget`].
+    pub(super) fn without_retries(&self) -> Client {
+        Client { inner: self.inner.clone(), is_stepping: true }
+    }
+
+    /// For how long this handle repeats a call that fails.
+    pub(super) fn patience(&self) -> Duration {
+        if self.is_stepping { Duration::ZERO } else { self.options().patience }
     }
 
     /// To be had before a call is made, for [`Client::pause_unless_decided`] after it.
@@ -72,7 +170,7 @@ impl Client {
         call: impl Fn() -> Call<'a, T>,
         gives_up: impl Fn(&CallError) -> bool,
     ) -> Result<T, CallError> {
-        let (mut backoff, deadline) = (self.backoff(), Instant::now() + self.options().patience);
+        let (mut backoff, deadline) = (self.backoff(), Instant::now() + self.patience());
         let mut decisions = self.decisions();
         loop {
             decisions.borrow_and_update();

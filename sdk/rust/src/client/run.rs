@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use concordat_proto::gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response::Event as Heard};
+use concordat_proto::gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response::Event as InboxEvent};
 use futures::{StreamExt, TryStreamExt, future::ready};
 use group_log::{ChainError, GroupId};
 use service_kit::backoff::Backoff;
@@ -10,13 +10,13 @@ use tokio::sync::{Notify, watch};
 use tokio_util::task::TaskTracker;
 use tonic::Code;
 
-use super::{Change, Client, counters::Tally, gone::Gone, listen::ListenHandle};
+use super::{Client, counters::Tally, listen::ListenHandle};
 use crate::{
     error::Error,
     event::{Event, EventKind},
+    intents::Goal,
     limits::PROPOSAL_COMMIT_DELAY,
     runtime::{Task, sleep},
-    store::{OutboxItem, Status, outbox},
     transport::{CallError, CallStream},
 };
 
@@ -84,10 +84,10 @@ impl Client {
         self.record(group).is_ok_and(|record| record.takes_part() && !record.has_lost_its_place())
     }
 
-    /// Watching the inbox and publishing KeyPackages fail independently of each other.
+    /// Watching the inbox, publishing KeyPackages and changing the account fail independently of each other.
     async fn run_inbox(&self) {
         let used = Notify::new();
-        tokio::join!(self.watch_inbox(&used), self.keep_key_packages(&used));
+        tokio::join!(self.watch_inbox(&used), self.keep_key_packages(&used), self.run_account());
     }
 
     /// Publishes KeyPackages at the start, when they are old, and whenever some may have been `used`. Never returns.
@@ -129,7 +129,7 @@ impl Client {
         }
     }
 
-    fn note_failure(&self, error: Error, what: &str) {
+    pub(super) fn note_failure(&self, error: Error, what: &str) {
         match error {
             Error::Call(error) if error.is_revoked() => {
                 self.inner.revocation.send_if_modified(|known| known.replace(error).is_none());
@@ -146,8 +146,12 @@ impl Client {
         match watch.await {
             // A gateway that has only Welcomes to tell.
             Err(Error::Call(error)) if error.code == Code::Unimplemented => {
-                self.take_from(self.watch_welcomes().await?.map_ok(Heard::Welcome).boxed(), backoff, used)
-                    .await
+                self.take_from(
+                    self.watch_welcomes().await?.map_ok(InboxEvent::Welcome).boxed(),
+                    backoff,
+                    used,
+                )
+                .await
             }
             ended => ended,
         }
@@ -155,21 +159,21 @@ impl Client {
 
     async fn take_from(
         &self,
-        mut inbox: CallStream<Heard>,
+        mut inbox: CallStream<InboxEvent>,
         backoff: &mut Backoff,
         used: &Notify,
     ) -> Result<(), Error> {
-        self.doubt_gone(None);
+        self.doubt_revoked(None);
         while let Some(heard) = inbox.try_next().await? {
             match heard {
-                Heard::Welcome(welcome) => {
+                InboxEvent::Welcome(welcome) => {
                     self.take_in(welcome).await?;
                     backoff.reset();
                     used.notify_one();
                 }
-                Heard::Transient(transient) => self.hear_transient(&transient),
-                Heard::MemberGone(group) => {
-                    GroupId::new(group).iter().for_each(|group| self.hear_of_gone(group))
+                InboxEvent::Transient(transient) => self.hear_transient(&transient),
+                InboxEvent::MemberGone(group) => {
+                    GroupId::new(group).iter().for_each(|group| self.hear_of_revoked(group))
                 }
             }
         }
@@ -180,8 +184,8 @@ impl Client {
     async fn run_group(&self, group: &GroupId, handle: &ListenHandle) {
         tokio::select! {
             () = self.follow(group, handle) => {}
-            () = self.do_chores(group) => {}
-            () = self.keep_keys_young(group) => {}
+            () = self.keep_driving(group) => {}
+            () = self.rotate_keys(group) => {}
         }
     }
 
@@ -240,77 +244,28 @@ impl Client {
             self.decided();
         }
         if mode == Mode::Ordered {
-            self.doubt_gone(Some(group));
+            self.doubt_revoked(Some(group));
         }
         self.publish(group, vec![Event { group: group.clone(), kind: EventKind::ModeChanged { mode } }]);
     }
 
-    /// Goes on with what is unfinished: a pending commit, the outbox, proposals of others that nobody has committed.
-    async fn do_chores(&self, group: &GroupId) {
+    /// Runs the group's loop whenever there may be something to do. Never returns.
+    async fn keep_driving(&self, group: &GroupId) {
         let (mut backoff, mut decisions) = (self.backoff(), self.decisions());
-        let locks = self.locks(group);
+        let shared = self.shared(group);
         loop {
-            let changed = locks.changed.notified();
+            let changed = shared.changed.notified();
             decisions.borrow_and_update();
-            match self.do_chore(group).await {
-                Ok(()) => backoff.reset(),
+            match self.drive(group, Goal::Everything).await {
+                Ok(()) => {
+                    backoff.reset();
+                    changed.await;
+                }
                 Err(error) => {
                     tracing::debug!(%error, "something is left to do in a group; trying again");
                     self.pause_unless_decided(&mut backoff, None, &mut decisions).await;
-                    continue;
                 }
             }
-            changed.await;
         }
-    }
-
-    async fn do_chore(&self, group: &GroupId) -> Result<(), Error> {
-        let record = self.record(group)?;
-        if record.has_lost_its_place() {
-            // Whoever follows the group finds the way back first.
-            return Ok(());
-        }
-        if record.pending.is_some() || record.has_deferred() {
-            self.resume(group).await?;
-        }
-        if self.record(group)?.status != Status::Active {
-            return Ok(());
-        }
-        self.repair(group).await?;
-        if self.record(group)?.replaces_leaves {
-            // Whoever has just come back may be at it: that is looked at again under the lock.
-            let locks = self.locks(group);
-            let _guard = locks.commit.lock().await;
-            self.replace_former_leaves(group).await?;
-        }
-        self.close_if_deserted(group).await?;
-        if self.with_store(|store| store.outbox_len(group))? > 0 {
-            if self.with_store(|store| outbox::read(store.db(), group))?.iter().all(OutboxItem::is_name) {
-                // Other members may be about to tell the same name; the one with the shortest pause does.
-                sleep(Duration::from_millis(self.rng().below(PROPOSAL_COMMIT_DELAY.as_millis() as u64)))
-                    .await;
-            }
-            self.flush(group).await?;
-        }
-        if self.options().commit_proposals && self.owes_commit(group)? {
-            // Everybody saw the proposal; whoever drew the shortest pause commits it.
-            let pause = self.rng().below(PROPOSAL_COMMIT_DELAY.as_millis() as u64);
-            sleep(Duration::from_millis(pause)).await;
-            if self.owes_commit(group)? {
-                self.commit(group, Change::new()).await?;
-            }
-        }
-        // Last: without a quorum it fails, and the rest must go on.
-        if self.gone(group) == Some(Gone::Some) {
-            // Everybody has heard it; whoever drew the shortest pause commits.
-            sleep(Duration::from_millis(self.rng().below(PROPOSAL_COMMIT_DELAY.as_millis() as u64))).await;
-            self.remove_gone(group).await?;
-        }
-        Ok(())
-    }
-
-    fn owes_commit(&self, group: &GroupId) -> Result<bool, Error> {
-        let record = self.record(group)?;
-        Ok(record.status == Status::Active && record.proposals_pending && !record.leaving)
     }
 }

@@ -37,8 +37,12 @@ impl Client {
 
     /// Ends a group for good, for all members.
     pub async fn close_group(&self, group: &GroupId) -> Result<(), Error> {
-        let view = self.sync(group).await?;
-        let request = CloseGroupRequest { group_id: group.to_bytes(), epoch: view.epoch };
+        self.sync(group).await?;
+        self.submit_close(group).await
+    }
+
+    pub(super) async fn submit_close(&self, group: &GroupId) -> Result<(), Error> {
+        let request = CloseGroupRequest { group_id: group.to_bytes(), epoch: self.group(group)?.epoch };
         let accepted = self.retry(|| self.transport().close_group(request.clone())).await?;
         self.catch_up(group, accepted.seq).await
     }
@@ -146,6 +150,8 @@ impl Client {
                     linearizable = false;
                     continue;
                 }
+                // A step must not take a gateway that it cannot reach for one that has nothing new.
+                Err(error) if self.is_stepping && error.reason.is_none() => return Err(error.into()),
                 // A group that only branches know, or a gateway that lags behind: nothing to read here.
                 Err(error) if may_branch && seq == 0 && error.is_temporary() => return Ok(()),
                 Err(error) => return Err(error.into()),

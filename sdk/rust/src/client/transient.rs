@@ -12,7 +12,9 @@ use super::Client;
 use crate::{
     error::Error,
     identity::{Identity, client_id_of},
+    intents::{Goal, RevokedMembers, StoredIntent},
     limits::MAX_TRANSIENT_BODY_BYTES,
+    work::Work,
 };
 
 const LABEL: &str = "concordat transient v1";
@@ -39,13 +41,26 @@ impl std::fmt::Debug for Transient {
 
 impl Client {
     /// Says something to the members that are running now, and are in the same epoch. It is stored nowhere, sent once, and may be lost.
-    /// It is dropped while this client has yet to remove a member.
+    /// It is dropped while this client has yet to remove a member. Revoked members are removed first.
     pub async fn send_transient(&self, group: &GroupId, body: &[u8]) -> Result<(), Error> {
         if body.len() > MAX_TRANSIENT_BODY_BYTES {
             return Err(Error::TooLong { limit: MAX_TRANSIENT_BODY_BYTES, got: body.len() });
         }
-        if self.record(group)?.has_removals_to_make() {
+        let has_removals = |work: &mut Work<'_>| {
+            let removes =
+                work.record.pending.as_ref().is_some_and(|pending| !pending.intent.remove.is_empty());
+            let is_owed = work
+                .record
+                .fork
+                .as_ref()
+                .is_some_and(|fork| !fork.owed.is_empty() || !fork.late_removals.is_empty());
+            Ok(removes || is_owed || work.intents.open().any(StoredIntent::holds_messages))
+        };
+        if self.with(group, has_removals)? {
             return Ok(());
+        }
+        if self.revoked_members(group) != RevokedMembers::Absent {
+            self.without_retries().drive(group, Goal::NoRevoked).await?;
         }
         let salt = self.rng().bytes::<SALT_BYTES>();
         let message = self.look(group, |mls| seal(&*self.inner.crypto, mls, self.me(), salt, body))??;

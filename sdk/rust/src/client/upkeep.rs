@@ -11,7 +11,7 @@ use super::Client;
 use crate::{
     error::Error,
     group::is_large,
-    identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME},
+    identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME, usable_part},
     limits::{FIRST_UPDATE_SPREAD, UPKEEP_INTERVAL},
     runtime::sleep,
     store::Status,
@@ -24,7 +24,8 @@ pub struct KeyPolicy {
     /// The age at which keys are renewed at the latest. Leaves are renewed up to a quarter earlier, each client at another time, so that a
     /// large group is not flooded. A commit of one's own renews them as well, unless it only adds to a large group.
     pub renew_after: Duration,
-    /// For how long a KeyPackage can be used to add this client: 84 days at most, and well longer than `renew_after`.
+    /// The lifetime of this client's KeyPackages, well longer than `renew_after`. From 180 days on, the last 90 are left for members who
+    /// read the Add late.
     pub key_package_lifetime: Duration,
 }
 
@@ -52,7 +53,7 @@ impl KeyPolicy {
 
 impl Client {
     /// Renews this client's keys in a group whenever they are old. Never returns.
-    pub(super) async fn keep_keys_young(&self, group: &GroupId) {
+    pub(super) async fn rotate_keys(&self, group: &GroupId) {
         loop {
             let first_update = self.renew_keys(group).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "keys in a group are not renewed now; trying again later");
@@ -132,7 +133,8 @@ impl Client {
         let published = self.with_store(|store| store.key_packages_ms())?;
         // Those of a clock that was ahead are not valid yet.
         let age = published.and_then(|at| (self.now_ms() + CLOCK_MARGIN.as_millis() as u64).checked_sub(at));
-        Ok(age.is_none_or(|age| age >= (self.keys().renew_after + CLOCK_MARGIN).as_millis() as u64))
+        let longest = self.keys().renew_after.min(usable_part(self.keys().key_package_lifetime) * 2 / 3);
+        Ok(age.is_none_or(|age| age >= (longest + CLOCK_MARGIN).as_millis() as u64))
     }
 }
 
@@ -162,6 +164,6 @@ mod tests {
         assert_eq!(policy.longest_ms(&[0xff, 0xff]), month - month / 4);
         let days: BTreeSet<_> = (0..=255).map(|n| policy.longest_ms(&[7, n]) / 86_400_000).collect();
         assert!(days.len() >= 7, "{days:?}");
-        assert!(policy.renew_after * 2 < policy.key_package_lifetime);
+        assert!(policy.renew_after * 2 < usable_part(policy.key_package_lifetime));
     }
 }

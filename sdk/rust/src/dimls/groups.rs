@@ -115,6 +115,14 @@ impl Dgroups {
         Ok(self.client.forget_dgroup(id)?)
     }
 
+    /// [`Client::delete_account`], and the end of all sessions: they would write their groups again.
+    pub async fn delete_account(&self) -> Result<(), DgroupsError> {
+        self.client.delete_account().await?;
+        let ids = self.ids();
+        self.stop().await;
+        Ok(ids.iter().try_for_each(|id| self.client.forget_dgroup(id))?)
+    }
+
     /// The session of one of them.
     pub fn session(&self, id: &DgroupId) -> Result<Arc<Shared<Client>>, DgroupsError> {
         let session = self.all().get(id).map(|dgroup| Arc::clone(&dgroup.session));

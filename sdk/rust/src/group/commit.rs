@@ -10,9 +10,9 @@ use openmls::treesync::LeafNodeSource;
 use openmls_traits::{OpenMlsProvider, crypto::OpenMlsCrypto};
 
 use super::{
-    intent::{Intent, Invitee},
+    intent::Invitee,
     leaves::is_large,
-    plan::{Plan, Refs, Waiting, is_taken},
+    plan::{Draft, Plan, Refs, Waiting, is_taken},
     work::GroupWork,
 };
 use crate::{
@@ -23,14 +23,14 @@ use crate::{
     work::{lost, mls_group_id},
 };
 
-/// Builds a commit that does what is left of `intent` in the current epoch. Returns the state that it leads to, or nothing if there
+/// Builds a commit that does what is left of `draft` in the current epoch. Returns the state that it leads to, or nothing if there
 /// is nothing left to do.
-pub(crate) fn build(work: &mut GroupWork, intent: &Intent, me: &Identity) -> Result<Option<StateId>, Error> {
+pub(crate) fn build(work: &mut GroupWork, draft: &Draft, me: &Identity) -> Result<Option<StateId>, Error> {
     work.check_active()?;
     let parent = work.record.state_id();
     let (provider, record) = (&work.provider, &mut work.base.record);
     let mls = work.mls.as_mut().ok_or_else(lost)?;
-    let Some(plan) = Plan::make(provider.crypto(), mls, record, intent, me)? else { return Ok(None) };
+    let Some(plan) = Plan::make(provider.crypto(), mls, record, draft, me)? else { return Ok(None) };
     drop_unknown_psks(mls, provider)?;
     let waiting = Waiting::in_group(mls, record);
     let left_out = waiting.leave_out(|left_out| staged(mls, provider, &plan, me, left_out).is_ok());
@@ -55,7 +55,6 @@ pub(crate) fn build(work: &mut GroupWork, intent: &Intent, me: &Identity) -> Res
         None => group_info_after_pending(work, me)?,
     };
     pending.recipients = recipients;
-    pending.role_changes = plan.role_changes;
     pending.members_only = members_only;
     work.record.pending = Some(pending);
     Ok(Some(state))
@@ -123,12 +122,8 @@ fn changes_members_only(commit: &StagedCommit) -> bool {
         })
 }
 
-/// Checks a KeyPackage that a gateway handed out: whole, valid, of the client that was asked for, and one that the group can use.
-pub(crate) fn validate(
-    crypto: &impl OpenMlsCrypto,
-    mls: &MlsGroup,
-    invitee: &Invitee,
-) -> Result<(KeyPackage, Recipient), Error> {
+/// Checks a KeyPackage that a gateway handed out: whole, valid, and of the client that was asked for.
+pub(crate) fn read_key_package(crypto: &impl OpenMlsCrypto, invitee: &Invitee) -> Result<KeyPackage, Error> {
     let bad = |e: &dyn std::fmt::Display| Error::mls("reading a KeyPackage", e);
     let message = MlsMessageIn::tls_deserialize_exact(&invitee.key_package).map_err(|e| bad(&e))?;
     let MlsMessageBodyIn::KeyPackage(key_package) = message.extract() else {
@@ -139,10 +134,21 @@ pub(crate) fn validate(
     if client_id_of(key_package.leaf_node().credential()) != invitee.client_id.0 {
         return Err(Error::ForeignKeyPackage);
     }
+    Ok(key_package)
+}
+
+/// [`read_key_package`] for one that this group can use.
+pub(crate) fn validate(
+    crypto: &impl OpenMlsCrypto,
+    mls: &MlsGroup,
+    invitee: &Invitee,
+) -> Result<(KeyPackage, Recipient), Error> {
+    let key_package = read_key_package(crypto, invitee)?;
     if let Some(why) = misfit(mls, &key_package) {
         return Err(Error::mls("using a KeyPackage", why));
     }
-    let key_package_ref = key_package.hash_ref(crypto).map_err(|e| bad(&e))?.as_slice().to_vec();
+    let reference = key_package.hash_ref(crypto).map_err(|e| Error::mls("reading a KeyPackage", e))?;
+    let key_package_ref = reference.as_slice().to_vec();
     Ok((key_package, Recipient { client_id: invitee.client_id.0.clone(), key_package_ref }))
 }
 

@@ -14,11 +14,12 @@ use openmls::{
 };
 use openmls_traits::OpenMlsProvider;
 
-use super::{leaves::former_leaves, roles, roster::Roster, send, work::GroupWork};
+use super::{roles, roster::Roster, send, work::GroupWork};
 use crate::{
     changes::check_sender,
     error::Error,
     event::EventKind,
+    intents::{Cause, Departed},
     name::{Judgement, SharedName, may_name},
     store::{LeftReason, PendingKind, Place, Position, Resolution, Status, StoredMessage},
     work::{authenticator, lost},
@@ -71,7 +72,7 @@ fn created(work: &mut GroupWork, group_info: &[u8]) {
         .is_some_and(|p| p.kind == PendingKind::Create && p.group_info == group_info);
     if is_own {
         let epoch = work.record.epoch;
-        work.record.resolve(Resolution::Merged { seq: 1, epoch });
+        work.resolve(Resolution::Merged { seq: 1, epoch });
         joined(work, epoch);
     }
 }
@@ -96,11 +97,11 @@ fn committed(
     let joining = work.record.status == Status::Joining;
     if joining && is_own {
         // The state after an external commit is held already.
-        work.record.resolve(Resolution::Merged { seq: entry.seq, epoch: at.epoch });
+        work.resolve(Resolution::Merged { seq: entry.seq, epoch: at.epoch });
         joined(work, at.epoch);
         let members = Roster::of(work.mls.as_ref().ok_or_else(lost)?);
         work.finish_resync(entry.seq, &members);
-        note_former_leaves(work, me);
+        work.remove_former_leaves(&members, me);
         tell_epoch(work, entry, at, author);
         return Ok(true);
     }
@@ -115,11 +116,13 @@ fn committed(
     let mls = work.mls.as_mut().ok_or_else(lost)?;
     let before = Roster::of(mls);
     let unmerged = work.provider.values();
-    let mut successor = None;
+    let (mut successor, mut is_external) = (None, false);
     let merged = if is_own {
         mls.merge_pending_commit(&work.provider).map_err(|e| e.to_string())
     } else {
         stage(work, &commit.message).and_then(|staged| {
+            is_external =
+                staged.queued_proposals().any(|of| matches!(of.proposal(), Proposal::ExternalInit(_)));
             successor = staged.queued_proposals().find_map(|of| successor_in(of.proposal()));
             let mls = work.mls.as_mut().ok_or("the state is not there")?;
             mls.merge_staged_commit(&work.provider, *staged).map_err(|e| e.to_string())
@@ -132,14 +135,21 @@ fn committed(
         work.events.push(EventKind::Stuck { seq: entry.seq, reason });
         return Ok(false);
     }
-    if is_own {
-        work.record.resolve(Resolution::Merged { seq: entry.seq, epoch: at.epoch });
-    } else {
+    let mls = work.mls.as_ref().ok_or_else(lost)?;
+    let (after, is_active) = (Roster::of(mls), mls.is_active());
+    if !is_own {
         superseded(work, entry.seq, &author);
     }
-    let mls = work.mls.as_ref().ok_or_else(lost)?;
-    let after = Roster::of(mls);
-    if !mls.is_active() {
+    // Before an own removal leaves the queue: it does not withdraw an invitation that came after it.
+    if let Some(departed) = Departed::between(&before.ids(), &after.ids()) {
+        work.intents.depart(&departed, Cause::Commit, true);
+    }
+    if is_own {
+        work.resolve(Resolution::Merged { seq: entry.seq, epoch: at.epoch });
+    } else {
+        work.confirm_epoch(entry.epoch, &author, me);
+    }
+    if !is_active {
         work.tell_new_keys(&before, &after);
         work.record.has_new_leaf = after.ids().contains(me.as_bytes());
         let reason = if work.record.leaving { LeftReason::Left } else { LeftReason::Removed { by: author } };
@@ -148,10 +158,10 @@ fn committed(
         return Ok(true);
     }
     work.tell_members(&before, &after);
-    if after.since(&before).next().is_some() {
+    work.owes_name |= is_external;
+    if is_external || after.since(&before).next().is_some() {
         work.record.newest_member_epoch = at.epoch;
     }
-    note_former_leaves(work, me);
     tell_epoch(work, entry, at, author);
     if let Some(successor) = successor {
         work.record.successor = successor;
@@ -172,12 +182,6 @@ fn successor_in(proposal: &Proposal) -> Option<Vec<u8>> {
     Some(VLBytes::tls_deserialize(&mut &encoded[..]).map(Vec::from).unwrap_or_default())
 }
 
-/// Whoever came in with a new key goes on removing its former leaves until there are none.
-fn note_former_leaves(work: &mut GroupWork, me: &ClientId) {
-    let Some(mls) = &work.mls else { return };
-    work.base.record.replaces_leaves &= !former_leaves(mls, me.as_bytes()).is_empty();
-}
-
 fn tell_epoch(work: &mut GroupWork, entry: &LogEntry, at: Position, by: Vec<u8>) {
     let Some(mls) = &work.mls else { return };
     let authenticator = authenticator(mls);
@@ -192,7 +196,7 @@ fn tell_epoch(work: &mut GroupWork, entry: &LogEntry, at: Position, by: Vec<u8>)
 
 /// Somebody else's commit ended the epoch: what was pending in it is not to be.
 fn superseded(work: &mut GroupWork, seq: u64, by: &[u8]) {
-    if work.record.resolve(Resolution::Superseded { seq }).is_some() {
+    if work.resolve(Resolution::Superseded { seq }).is_some() {
         work.events.push(EventKind::Superseded { seq, by: by.to_vec() });
     }
 }
@@ -259,7 +263,7 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) 
     let id = entry_id(&entry.state_id, &Content::Application { message: message.clone() });
     let is_name = Flags::of(message).has(Flags::NAME);
     // This client may be the only one with the right to tell its name to those who came in meanwhile.
-    work.record.owes_name |=
+    work.owes_name |=
         is_name && entry.author.as_ref() == Some(me) && entry.epoch < work.record.newest_member_epoch;
     if let Some(item) = work.own_item(message) {
         return send::sent(work, item, id, entry.seq, me.as_bytes());
@@ -269,6 +273,7 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) 
         Ok(Some((sender, body))) => {
             let (seq, epoch) = (work.record.message_number(entry.seq), entry.epoch);
             let place = Place::Canonical { seq: entry.seq };
+            work.confirm_epoch(epoch, &sender, me);
             let kept =
                 StoredMessage { seq, place, epoch, sender: sender.clone(), item: None, body: body.clone() };
             send::keep(work, &id, kept);
@@ -297,7 +302,7 @@ fn named(work: &mut GroupWork, epoch: u64, sender: &[u8], body: &[u8], me: &Clie
     // The roles of a past epoch are gone. A sender who has just lost the right holds its own name, and has to be corrected.
     let is_other = work.record.name.as_ref().is_some_and(|held| held.text != name.text);
     if !(judgement.holds || is_past && is_other) {
-        return work.hear_passed_name(sender, name, me);
+        return work.hear_passed_name(sender, name, epoch, judgement.may_retell, me);
     }
     if judgement.holds && !judgement.is_missed {
         work.drop_retelling(&name);

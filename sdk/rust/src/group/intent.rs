@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use group_log::{
     ClientId,
-    person::{DEVICE_MARK, person_of, split},
+    person::{DEVICE_MARK, person_of},
 };
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +50,7 @@ impl MemberId {
     }
 
     /// The person, if this stands for all its devices.
-    fn person(&self) -> Option<&[u8]> {
+    pub(crate) fn person(&self) -> Option<&[u8]> {
         self.0.strip_suffix(b"*")?.strip_suffix(DEVICE_MARK.as_bytes())
     }
 }
@@ -82,14 +82,6 @@ impl Intent {
             return Err(Error::IntentTooLarge { limit: MAX_INTENT_MEMBERS, got: self.len() });
         }
         Ok(())
-    }
-
-    /// Where it removes a person, it removes all its devices. Whoever is named by both only gets a new leaf.
-    pub(crate) fn with_all_devices(mut self) -> Intent {
-        let people = self.remove.iter().filter(|id| split(&id.0).1.is_none() && !self.adds(id));
-        let devices: Vec<_> = people.map(|id| MemberId::all_devices(&id.0)).collect();
-        self.remove.extend(devices);
-        self
     }
 
     /// What is left to do in a group with these members: an Add of somebody who is there, or a Remove of somebody who is not, has

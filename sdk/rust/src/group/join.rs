@@ -123,14 +123,14 @@ impl External {
         pending.message = message;
         pending.group_info = group_info;
         record.pending = Some(pending);
-        record.replaces_leaves = true;
+        record.awaits_name = true;
         record.after_void = self.void_seq;
         (state, record)
     }
 }
 
 /// Why a client joins by an external commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum ExternalJoinReason {
     /// As one who was told of the group, or wants back into it.
     Requested,

@@ -15,12 +15,12 @@ mod work;
 
 pub use self::intent::{Intent, Invitee, MemberId};
 pub(crate) use self::{
-    commit::{build as build_commit, encode, validate},
+    commit::{build as build_commit, encode, read_key_package, validate},
     create::{create, first_record, join_config, sender_ratchets, wire_format},
     follow::{apply, went_back},
     join::{External, ExternalJoinReason, Invitation, Published, join_external, join_welcome},
-    leaves::{Seat, former_leaves, is_deserted, is_large, members, seats},
-    plan::{Plan, Refs, Waiting, is_removal, is_taken},
+    leaves::{Seat, identities, is_deserted, is_large, members, seats},
+    plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},
     roles::RoleChange,
     roster::{MemberKey, Roster},
     send::{encrypt, sent},

@@ -25,6 +25,27 @@ use crate::{
     store::{GroupRecord, Recipient},
 };
 
+/// What a commit is asked to do.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Draft {
+    pub(crate) intent: Intent,
+    pub(crate) role_changes: Vec<RoleChange>,
+    /// Members that the service says must go, whatever the roles say.
+    pub(crate) revoked: Vec<MemberId>,
+    pub(crate) removes_former_leaves: bool,
+}
+
+impl Draft {
+    pub(crate) fn removing(remove: Vec<MemberId>) -> Self {
+        Draft { intent: Intent { remove, ..Intent::default() }, ..Draft::default() }
+    }
+
+    /// Commits the proposals of other members. `update`: there is a commit even if none of them is fit for it.
+    pub(crate) fn of_proposals(update: bool) -> Self {
+        Draft { intent: Intent { update, proposals: true, ..Intent::default() }, ..Draft::default() }
+    }
+}
+
 /// A commit that is about to be made.
 pub(crate) struct Plan {
     /// What is left of the intent.
@@ -33,9 +54,7 @@ pub(crate) struct Plan {
     pub(crate) removed: BTreeMap<LeafNodeIndex, Vec<u8>>,
     added: Vec<KeyPackage>,
     recipients: Vec<Recipient>,
-    /// Those of the record, if this commit is for them.
-    pub(crate) role_changes: Vec<RoleChange>,
-    /// The roles after them.
+    /// The roles after it, if it changes them on request.
     wanted: Option<Roles>,
     may_go: Vec<MemberId>,
     /// For a leaf that does not say yet that this client knows roles.
@@ -46,21 +65,18 @@ pub(crate) struct Plan {
 pub(crate) type Refs = BTreeSet<Vec<u8>>;
 
 impl Plan {
-    /// Plans what is left of `intent`; nothing if there is nothing left to do.
+    /// Plans what is left of `draft`; `None` if there is nothing left to do.
     pub(crate) fn make(
         crypto: &impl OpenMlsCrypto,
         mls: &MlsGroup,
         record: &GroupRecord,
-        intent: &Intent,
+        draft: &Draft,
         me: &Identity,
     ) -> Result<Option<Plan>, Error> {
+        let Draft { intent, role_changes, revoked, removes_former_leaves } = draft;
         intent.check(record, me.client_id())?;
         let own = me.client_id().as_bytes();
-        let role_changes = if intent.update { record.role_changes.clone() } else { Vec::new() };
-        // Whoever has lost the right to them meanwhile goes on without them.
-        let wanted = (!role_changes.is_empty())
-            .then(|| roles::changed(roles::of(mls), &role_changes, own))
-            .filter(|wanted| roles::may_give(mls, own).is_ok() && wanted.role(own) != Role::Banned);
+        let wanted = (!role_changes.is_empty()).then(|| roles::changed(roles::of(mls), role_changes, own));
         let mut intent = intent.clone();
         intent
             .remove
@@ -70,7 +86,7 @@ impl Plan {
             let is_removed = rest.removes();
             members(mls).into_iter().filter(|(_, id)| is_removed(id)).collect()
         };
-        if record.replaces_leaves {
+        if *removes_former_leaves {
             removed.extend(former_leaves(mls, own).into_iter().map(|leaf| (leaf, own.to_vec())));
         }
         let proposals = intent.proposals && mls.pending_proposals().any(|queued| is_for_us(mls, queued));
@@ -93,9 +109,8 @@ impl Plan {
             removed,
             added,
             recipients,
-            role_changes,
             wanted,
-            may_go: roles::may_go(record),
+            may_go: [roles::may_go(record), revoked.clone()].concat(),
             leaf,
         }))
     }

@@ -8,11 +8,11 @@ use concordat_proto::log::v1::Reason;
 use group_log::{
     flags::Flags,
     person::person_of,
-    roles::{Act, Denied, EXTENSION, Handshake, Right, Rights, Role, Roles},
+    roles::{Act, Denied, EXTENSION, Handshake, MAX_ASSIGNED, Right, Rights, Role, Roles, check_state},
 };
 use openmls::prelude::{
-    Extension, ExtensionType, Extensions, GroupContext, LeafNodeIndex, MlsGroup, Proposal, QueuedProposal,
-    RequiredCapabilitiesExtension, Sender, StagedCommit, UnknownExtension,
+    Extension, ExtensionType, Extensions, GroupContext, LeafNode, LeafNodeIndex, MlsGroup, Proposal,
+    QueuedProposal, RequiredCapabilitiesExtension, Sender, StagedCommit, UnknownExtension,
 };
 use serde::{Deserialize, Serialize};
 use tonic::Code;
@@ -25,6 +25,7 @@ use crate::{
     error::Error,
     identity::{ROLES, client_id_of},
     store::{GroupRecord, Notice, OwedRemoval},
+    text,
     transport::CallError,
 };
 
@@ -176,8 +177,7 @@ impl<'a> Acts<'a> {
 
 /// Whom anybody may remove, as far as this client knows.
 pub(super) fn may_go(record: &GroupRecord) -> Vec<MemberId> {
-    let owed = record.fork.iter().flat_map(|fork| &fork.owed).map(|owed| &owed.member);
-    owed.chain(&record.gone).cloned().collect()
+    record.fork.iter().flat_map(|fork| &fork.owed).map(|owed| owed.member.clone()).collect()
 }
 
 /// Whether the roles let `me` carry out an intent.
@@ -188,18 +188,37 @@ pub(crate) fn check(mls: &MlsGroup, record: &GroupRecord, intent: &Intent, me: &
     Acts::of_intent(mls, &intent.rest(&identities(mls)), me).finish(None, &may_go(record)).map(drop)
 }
 
-/// As much of an intent as the roles allow: all of it but for the banned, or its removals, or nothing. For what no user waits for.
-pub(crate) fn permitted(mls: &MlsGroup, record: &GroupRecord, mut intent: Intent, me: &[u8]) -> Intent {
-    let Some(roles) = of(mls) else { return intent };
-    intent.add.retain(|add| roles.role(&add.client_id.0) != Role::Banned);
-    if check(mls, record, &intent, me).is_err() {
-        let added = std::mem::take(&mut intent.add);
-        intent.remove.retain(|id| added.iter().all(|add| add.client_id != *id));
+/// Whether a leaf was made by a client that knows no roles.
+pub(crate) fn is_old(leaf: &LeafNode) -> bool {
+    !leaf.capabilities().extensions().contains(&ROLES)
+}
+
+/// Refuses a change that `me` cannot make in this state. Returns whether it changes anything.
+pub(crate) fn check_change(mls: &MlsGroup, change: &RoleChange, me: &[u8]) -> Result<bool, Error> {
+    let (held, next) = (of(mls), changed(of(mls), std::slice::from_ref(change), me));
+    may_give(mls, me).map_err(refusal)?;
+    if mls.configuration().wire_format_policy() != super::wire_format(false) {
+        return Err(refusal(Denied::Unverifiable));
     }
-    if check(mls, record, &intent, me).is_err() {
-        intent.remove.clear();
+    let own = mls.own_leaf_index();
+    if let Some((_, leaf)) = mls.treesync().full_leaves().find(|(index, leaf)| *index != own && is_old(leaf))
+    {
+        return Err(Error::Invalid(format!(
+            "{} does not know roles: it has to upgrade its client and renew its keys, or be removed",
+            text::name(client_id_of(leaf.credential()))
+        )));
     }
-    intent
+    if next.role(me) == Role::Banned {
+        return Err(Error::CannotRemoveSelf);
+    }
+    if next.holders(Role::Banned).chain(next.holders(Role::Admin)).count() > MAX_ASSIGNED {
+        return Err(Error::Invalid(format!(
+            "a group has {MAX_ASSIGNED} admins and banned people at most: lift a ban"
+        )));
+    }
+    let members = members(mls).into_iter().filter(|(_, id)| next.role(id) != Role::Banned);
+    check_state(&next, &members.map(|(_, id)| id.into()).collect::<Vec<_>>()).map_err(refusal)?;
+    Ok(held != Some(next))
 }
 
 /// What the user has to learn of another member's commit `message`, which was staged in `mls`.

@@ -38,11 +38,9 @@ pub(crate) struct KnownEntry {
     pub(crate) processed: bool,
     /// Nothing while only branches have it.
     pub(crate) verdict: Option<Verdict>,
-    /// For an own commit, the encoded intent.
-    pub(crate) intent: Vec<u8>,
 }
 
-const COLUMNS: &str = "id, parent, epoch, is_commit, is_own, processed, seq, dead, intent";
+const COLUMNS: &str = "id, parent, epoch, is_commit, is_own, processed, seq, dead";
 
 fn node(row: &Row<'_>) -> rusqlite::Result<Result<KnownEntry, StoreError>> {
     let (id, parent): (Vec<u8>, Vec<u8>) = (row.get(0)?, row.get(1)?);
@@ -50,8 +48,8 @@ fn node(row: &Row<'_>) -> rusqlite::Result<Result<KnownEntry, StoreError>> {
     let verdict =
         seq.map(|Uint(seq)| Ok::<_, rusqlite::Error>(Verdict { seq, dead: row.get(7)? })).transpose()?;
     let ids = EntryId::from_slice(&id).and_then(|id| Ok((id, StateId::from_slice(&parent)?)));
-    let (epoch, is_commit, is_own, processed, intent) =
-        (row.get::<_, Uint>(2)?.0, row.get(3)?, row.get(4)?, row.get(5)?, row.get(8)?);
+    let (epoch, is_commit, is_own, processed) =
+        (row.get::<_, Uint>(2)?.0, row.get(3)?, row.get(4)?, row.get(5)?);
     Ok(ids.map_err(|e| StoreError::damaged("id of a branch entry", e)).map(|(id, parent)| KnownEntry {
         id,
         parent,
@@ -60,7 +58,6 @@ fn node(row: &Row<'_>) -> rusqlite::Result<Result<KnownEntry, StoreError>> {
         is_own,
         processed,
         verdict,
-        intent,
     }))
 }
 
@@ -84,11 +81,10 @@ pub(crate) fn find(db: &Connection, group: &GroupId, id: &EntryId) -> Result<Opt
 /// Stores what is known of an entry; what it carries stays as it is.
 pub(crate) fn put(db: &Connection, group: &GroupId, node: &KnownEntry) -> Result<(), StoreError> {
     let mut put = db.prepare_cached(
-        "INSERT INTO branch_entries (group_id, id, parent, epoch, is_commit, is_own, processed, seq, dead, intent)
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)
+        "INSERT INTO branch_entries (group_id, id, parent, epoch, is_commit, is_own, processed, seq, dead)
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)
          ON CONFLICT (group_id, id) DO UPDATE SET
-             parent = excluded.parent, processed = excluded.processed, is_own = excluded.is_own, seq = excluded.seq, dead = excluded.dead,
-             intent = excluded.intent",
+             parent = excluded.parent, processed = excluded.processed, is_own = excluded.is_own, seq = excluded.seq, dead = excluded.dead",
     )?;
     put.execute(params![
         group.as_bytes(),
@@ -100,7 +96,6 @@ pub(crate) fn put(db: &Connection, group: &GroupId, node: &KnownEntry) -> Result
         node.processed,
         node.verdict.map(|verdict| signed(verdict.seq)).transpose()?,
         node.verdict.is_some_and(|verdict| verdict.dead),
-        node.intent,
     ])?;
     Ok(())
 }

@@ -6,7 +6,10 @@ use group_log::{EntryId, StateId};
 use serde::{Deserialize, Serialize};
 
 use super::hexed;
-use crate::group::{Intent, MemberId};
+use crate::{
+    group::MemberId,
+    intents::{Action, Origin, StoredIntent},
+};
 
 /// Where a client stands in a group that may have branches, and what it owes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +21,9 @@ pub struct ForkRecord {
     pub stable: u64,
     /// Who has to be removed before anything else happens.
     pub owed: Vec<OwedRemoval>,
-    /// What this client did on branches that lost, and does again.
+    /// What this client did on branches that lost, and does again: a view of its intents, filled in by
+    /// [`Store::group_record`](super::Store::group_record).
+    #[serde(skip)]
     pub again: Again,
     /// Removals that branch commits made, as this client read them itself. Forgotten with the commit.
     removals: Vec<Removal>,
@@ -107,24 +112,21 @@ impl Again {
         self.add.is_empty() && self.remove.is_empty() && !self.update
     }
 
-    /// Those to remove who do not only get a new leaf.
-    pub(crate) fn removals(&self) -> Vec<MemberId> {
-        self.remove.iter().filter(|member| !self.add.contains(member)).cloned().collect()
-    }
-
-    /// What a lost commit was meant to do is to be done again.
-    pub(crate) fn take(&mut self, intent: &Intent) {
-        for add in &intent.add {
-            if !self.add.contains(&add.client_id) {
-                self.add.push(add.client_id.clone());
+    pub(crate) fn of(intents: &[StoredIntent]) -> Self {
+        let mut again = Again::default();
+        for intent in intents.iter().filter(|intent| intent.is_open()) {
+            match &intent.action {
+                Action::Invite(invite) if intent.is_repeat => {
+                    again.add.push(invite.target.id().clone());
+                    again.remove.extend(invite.replaces.then(|| invite.target.id().clone()));
+                }
+                Action::Remove(target) if intent.is_repeat => again.remove.push(target.id().clone()),
+                Action::Roles(_) => again.update |= intent.is_repeat,
+                Action::Update => again.update |= intent.origin == Origin::Upkeep,
+                _ => {}
             }
         }
-        for remove in &intent.remove {
-            if !self.remove.contains(remove) {
-                self.remove.push(remove.clone());
-            }
-        }
-        self.update = true;
+        again
     }
 }
 
@@ -179,9 +181,9 @@ impl ForkRecord {
         }
     }
 
-    /// Whether one of these commits removed the member, as far as they were read.
-    pub(crate) fn has_removal(&self, commits: &BTreeSet<EntryId>, member: &MemberId) -> bool {
-        self.removals.iter().any(|r| r.member == *member && commits.contains(&EntryId(r.commit)))
+    /// Whether one of these commits removed such a member, as far as they were read.
+    pub(crate) fn has_removal(&self, commits: &BTreeSet<EntryId>, is_meant: impl Fn(&[u8]) -> bool) -> bool {
+        self.removals.iter().any(|r| is_meant(&r.member.0) && commits.contains(&EntryId(r.commit)))
     }
 
     /// Forgets the removals of commits that are not known any more.

@@ -6,7 +6,7 @@ use group_log::{GroupId, StateId};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    NamespaceId, Store, StoreError, epoch_secrets, epoch_secrets::EpochSecrets, messages,
+    Again, NamespaceId, Store, StoreError, epoch_secrets, epoch_secrets::EpochSecrets, messages,
     messages::NewMessage, namespace, outbox, outbox::OutboxItem, records, records::GroupRecord,
 };
 use crate::provider::Values;
@@ -65,7 +65,11 @@ impl Store {
 
     /// A group's record.
     pub fn group_record(&self, group: &GroupId) -> Result<Option<GroupRecord>, StoreError> {
-        read_record(self.db(), group)
+        let mut record = read_record(self.db(), group)?;
+        if let Some(fork) = record.as_mut().and_then(|record| record.fork.as_mut()) {
+            fork.again = Again::of(&super::intents::read(self.db(), Some(group))?);
+        }
+        Ok(record)
     }
 
     /// A group with the state that it holds.
@@ -89,6 +93,7 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     for table in [
         "groups",
         "outbox",
+        "intents",
         "messages",
         "demls_records",
         "branch_entries",

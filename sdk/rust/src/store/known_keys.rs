@@ -1,24 +1,35 @@
 //! The signature keys that this client has seen under each name, in all its groups, and which of them its user has verified.
 
-use group_log::GroupId;
+use group_log::{
+    GroupId,
+    person::{DEVICE_MARK, person_of},
+};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::StoreError;
 use crate::limits::MAX_KNOWN_KEYS;
 
-/// Notes a key that is seen in a group. A new one takes the mark from all keys of its name. Returns whether that is news which the
-/// group alone would not show: another client's name had another key elsewhere.
+/// What is remarkable about a key, beyond what its group alone would show.
+pub(crate) enum Seen {
+    Nothing,
+    /// Another client's name had another key elsewhere.
+    UnderKnownName,
+    /// It is new, and the user has verified another device of its person.
+    OfVerifiedPerson,
+}
+
+/// Notes a key that is seen in a group. A new one takes the mark from all keys of its name.
 pub(crate) fn remember(
     db: &Connection,
     group: &GroupId,
     member: &[u8],
     key: &[u8],
-) -> Result<bool, StoreError> {
+) -> Result<Seen, StoreError> {
     let mut insert = db.prepare_cached(
         "INSERT OR IGNORE INTO known_keys (member, signature_key, group_id) VALUES (?1, ?2, ?3)",
     )?;
     if insert.execute(params![member, key, group.as_bytes()])? == 0 {
-        return Ok(false);
+        return Ok(Seen::Nothing);
     }
     let mut trim = db.prepare_cached("DELETE FROM known_keys WHERE id <= ?1 - ?2 AND NOT is_verified")?;
     trim.execute(params![db.last_insert_rowid(), MAX_KNOWN_KEYS])?;
@@ -29,7 +40,21 @@ pub(crate) fn remember(
     let is_news: Option<bool> = elsewhere.query_row(params![member, group.as_bytes()], |row| row.get(0))?;
     db.prepare_cached("UPDATE known_keys SET is_verified = 0 WHERE member = ?1 AND is_verified")?
         .execute([member])?;
-    Ok(is_news.unwrap_or_default())
+    Ok(match is_news {
+        Some(true) => Seen::UnderKnownName,
+        _ if has_verified_device(db, person_of(member))? => Seen::OfVerifiedPerson,
+        _ => Seen::Nothing,
+    })
+}
+
+fn has_verified_device(db: &Connection, person: &[u8]) -> Result<bool, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT member FROM known_keys WHERE (member = ?1 OR member BETWEEN ?2 AND ?3) AND is_verified",
+    )?;
+    let first = [person, DEVICE_MARK.as_bytes()].concat();
+    let last = [&first[..], &[0xff]].concat();
+    let members = query.query_map(params![person, first, last], |row| row.get::<_, Vec<u8>>(0))?;
+    Ok(members.collect::<Result<Vec<_>, _>>()?.iter().any(|member| person_of(member) == person))
 }
 
 pub(crate) fn is_verified(db: &Connection, member: &[u8], key: &[u8]) -> Result<bool, StoreError> {

@@ -2,13 +2,12 @@
 //!
 //! A group *state* is a namespace of OpenMLS key-values, named by (group, state id), so that several states of one group can stand
 //! side by side. An operation works on one namespace in memory, and writes what changed back in one transaction together
-//! with everything that belongs to it: cursor, head, pending commit, outbox and decrypted messages. A crash leaves the state before
+//! with everything that belongs to it: cursor, head, pending commit, intents, outbox and decrypted messages. A crash leaves the state before
 //! or the state after, never half.
 //!
 //! What is deleted is gone: pages are overwritten (`secure_delete`), and the rollback journal is cut to nothing at every commit.
 
 pub(crate) mod branch_entries;
-mod deferred;
 #[cfg(unix)]
 mod encrypted;
 pub(crate) mod epoch_secrets;
@@ -18,6 +17,7 @@ pub(crate) mod groups;
 pub(crate) mod hexed;
 pub(crate) mod history;
 mod identity;
+pub(crate) mod intents;
 pub(crate) mod known_keys;
 pub(crate) mod late;
 pub(crate) mod messages;
@@ -29,6 +29,7 @@ mod schema;
 #[cfg(test)]
 mod tests;
 mod uint;
+mod version_9;
 
 use std::{fmt, path::Path, time::Duration};
 
@@ -47,7 +48,6 @@ pub use self::{
     records::{GroupRecord, LeftReason, Pending, PendingKind, Recipient, Resolution, Resolved, Status},
 };
 pub(crate) use self::{
-    deferred::Departed,
     fork::{Delivered, Uploaded},
     groups::GroupUpdate,
     history::Rank,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{ForkRecord, hexed};
 use crate::{
     error::Error,
-    group::{Intent, MemberId, MemberKey, RoleChange, Roster},
+    group::{ExternalJoinReason, Intent, MemberId, MemberKey, Roster},
     name::{ProvisionalName, SharedName},
 };
 
@@ -46,7 +46,7 @@ pub struct GroupRecord {
     pub leaving: bool,
     /// Something that was proposed waits to be committed.
     pub proposals_pending: bool,
-    /// Number of the next item in the outbox.
+    /// Number of the next item in the outbox, or of the next call in the queue of intents.
     pub(crate) next_item: u64,
     /// Up to this entry, messages of this client in the log are ones that it knows.
     #[serde(default)]
@@ -65,24 +65,15 @@ pub struct GroupRecord {
     /// The commit that removed this client has a new leaf under its name, as after a restore: a Welcome may wait.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_new_leaf: bool,
-    /// This client came in by an external commit: leaves of its former keys are to be removed.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub(crate) replaces_leaves: bool,
+    /// Why this client is joining by an external commit, for the next attempt if this one loses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) join_reason: Option<ExternalJoinReason>,
     /// Since when this client's leaf has its keys, in milliseconds since 1970, as far as it does not say that itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) keys_since_ms: Option<u64>,
     /// When this client makes its first key update in a large group, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) first_update_ms: Option<u64>,
-    /// Who is to be invited once it has KeyPackages at the gateway.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) awaited: Vec<MemberId>,
-    /// Who is to be invited once the gateway can be reached.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) deferred_invitations: Vec<MemberId>,
-    /// Who is to be removed then.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) deferred_removals: Vec<MemberId>,
     /// The members that were removed last, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) former_members: Vec<MemberKey>,
@@ -107,15 +98,9 @@ pub struct GroupRecord {
     /// In a group that cannot fork: the first epoch of the member who was added last.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) newest_member_epoch: u64,
-    /// Somebody has come in who has to be told the name by this client.
+    /// This client has joined by an external commit, and has not been sent the name since.
     #[serde(default, skip_serializing_if = "is_false")]
-    pub(crate) owes_name: bool,
-    /// What this client's next key update changes in the roles.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) role_changes: Vec<RoleChange>,
-    /// Members that the gateway says are revoked or erased, and whose removal is under way.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) gone: Vec<MemberId>,
+    pub(crate) awaits_name: bool,
     /// The keys of the members are among the known ones: only new ones have to be added.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_known_keys: bool,
@@ -194,7 +179,7 @@ pub enum LeftReason {
 pub struct Pending {
     /// What it is.
     pub kind: PendingKind,
-    /// What it is meant to do, so that it can be built again.
+    /// What it does.
     pub intent: Intent,
     /// MLSMessage with the commit; for a create, empty.
     #[serde(with = "hexed")]
@@ -213,9 +198,6 @@ pub struct Pending {
     /// When it was made, with new keys for this client's leaf: in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) made_ms: Option<u64>,
-    /// What it changes in the roles.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) role_changes: Vec<RoleChange>,
     /// The epoch that it ends; for a create, the one that it begins.
     pub epoch: u64,
     #[serde(with = "hexed")]
@@ -308,7 +290,6 @@ impl Pending {
             recipients: Vec::new(),
             members_only: false,
             made_ms: None,
-            role_changes: Vec::new(),
             epoch,
             parent: parent.0,
             state_id: state.0,
@@ -359,12 +340,9 @@ impl GroupRecord {
             outdated: false,
             after_void: 0,
             has_new_leaf: false,
-            replaces_leaves: false,
+            join_reason: None,
             keys_since_ms: None,
             first_update_ms: None,
-            awaited: Vec::new(),
-            deferred_invitations: Vec::new(),
-            deferred_removals: Vec::new(),
             former_members: Vec::new(),
             resync: None,
             proposals_refused_in: None,
@@ -373,9 +351,7 @@ impl GroupRecord {
             name: None,
             provisional_names: Vec::new(),
             newest_member_epoch: 0,
-            owes_name: false,
-            role_changes: Vec::new(),
-            gone: Vec::new(),
+            awaits_name: false,
             has_known_keys: false,
             successor: Vec::new(),
             fork: None,
@@ -459,6 +435,11 @@ impl GroupRecord {
         }
     }
 
+    /// Whether the commit that has removed this client may only have given it a new leaf.
+    pub(crate) fn moves_to_new_leaf(&self) -> bool {
+        self.has_new_leaf && matches!(self.status, Status::Left(LeftReason::Removed { .. }))
+    }
+
     /// The number of the message in an entry, among this client's messages of the group.
     pub(crate) fn message_number(&self, seq: u64) -> u64 {
         seq.saturating_add(self.number_offset)
@@ -506,21 +487,6 @@ impl GroupRecord {
         if let Some(pending) = &mut self.pending {
             pending.made_ms = Some(now_ms);
         }
-    }
-
-    /// Resolves what is pending, if anything is. What a commit that has lost was meant to do is deferred.
-    pub(crate) fn resolve(&mut self, resolution: Resolution) -> Option<Pending> {
-        let pending = self.pending.take()?;
-        if let Resolution::Merged { .. } | Resolution::Provisional { .. } = resolution {
-            self.keys_since_ms = pending.made_ms;
-            self.role_changes.retain(|change| !pending.role_changes.contains(change));
-            self.owes_name |= !pending.recipients.is_empty();
-        } else if pending.kind == PendingKind::Commit {
-            self.defer_invitations(&pending.intent);
-            self.defer_removals(&pending.intent);
-        }
-        self.resolved = Some(Resolved::new(pending.state_id(), resolution));
-        Some(pending)
     }
 }
 

@@ -8,7 +8,7 @@ use super::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 8] = [
+const VERSIONS: [&str; 9] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -180,6 +180,38 @@ const VERSIONS: [&str; 8] = [
     CREATE INDEX undecided_entries ON branch_entries (group_id, arrival) WHERE seq IS NULL AND arrival IS NOT NULL;
     CREATE INDEX decided_entries ON branch_entries (group_id, seq) WHERE seq IS NOT NULL;
 ",
+    "
+    -- What this client still has to change, as JSON (store::intents). The account's rows have an empty group id.
+    CREATE TABLE intents (
+        group_id BLOB NOT NULL,
+        id INTEGER NOT NULL,
+        part INTEGER NOT NULL,
+        intent BLOB NOT NULL,
+        PRIMARY KEY (group_id, id, part)
+    ) WITHOUT ROWID;
+    -- Intents that have failed, until the app has been given the reason.
+    CREATE TABLE failed_intents (
+        number INTEGER PRIMARY KEY,
+        group_id BLOB NOT NULL,
+        id INTEGER NOT NULL,
+        failure BLOB NOT NULL
+    );
+    -- The id of the account's last call, and the version of the account that this device has last read (store::account).
+    ALTER TABLE identity ADD COLUMN last_intent INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE identity ADD COLUMN account_version BLOB;
+    -- Whom the person has blocked, as last read.
+    CREATE TABLE blocked (person BLOB PRIMARY KEY) WITHOUT ROWID;
+    -- Groups that the user has forgotten on this device, each with the last entry that was read.
+    CREATE TABLE forgotten_groups (
+        number INTEGER PRIMARY KEY,
+        group_id BLOB NOT NULL UNIQUE,
+        seq INTEGER NOT NULL
+    );
+    -- When the user last set or removed the mark, in ms since 1970; 0 if never.
+    ALTER TABLE known_keys ADD COLUMN marked_ms INTEGER NOT NULL DEFAULT 0;
+    UPDATE known_keys SET marked_ms = 1 WHERE is_verified;
+    CREATE INDEX marked_keys ON known_keys (member) WHERE marked_ms > 0;
+",
 ];
 
 /// Brings the file to the newest version.
@@ -200,6 +232,9 @@ pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
     }
     if version < 8 {
         super::messages::add_missing_ids(&tx)?;
+    }
+    if version < 9 {
+        super::version_9::move_intents(&tx)?;
     }
     if version != known {
         tx.pragma_update(None, "application_id", APPLICATION_ID)?;

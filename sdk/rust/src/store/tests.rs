@@ -5,7 +5,13 @@ use std::{cell::Cell, fs, path::Path, sync::Arc, time::Duration};
 use group_log::{ChainHash, EntryId, GroupId, GroupKind, Policy, StateId};
 
 use super::*;
-use crate::{Identity, MessageId, provider::Values, work::Work};
+use crate::{
+    Identity, MemberId, MessageId,
+    group::RoleChange,
+    intents::{Action, State, Target},
+    provider::Values,
+    work::Work,
+};
 
 fn group() -> GroupId {
     GroupId::new("a group").unwrap()
@@ -189,9 +195,70 @@ fn a_file_of_version_7_keeps_a_deferred_removal() {
     let path = folder.path().join("state");
     fs::write(&path, include_bytes!("samples/version-7.state")).unwrap();
     let store = Store::open(&path).unwrap();
-    let record = store.group_record(&store.group_ids().unwrap()[0]).unwrap().unwrap();
-    let removed: Vec<_> = record.deferred_removals.iter().map(|member| &member.0[..]).collect();
-    assert_eq!(removed, [&b"mal"[..], b"mal;device=*"]);
+    let stored = stored_intents(&store, store.group_ids().unwrap().first());
+    assert_eq!(stored, [(Action::Remove(Target::Person(MemberId(b"mal".into()))), State::Queued)]);
+}
+
+fn stored_intents(store: &Store, group: Option<&GroupId>) -> Vec<(Action, State)> {
+    intents::read(store.db(), group)
+        .unwrap()
+        .into_iter()
+        .map(|intent| (intent.action, intent.state))
+        .collect()
+}
+
+#[test]
+fn the_lists_of_version_8_become_intents() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("samples/version-8.state")).unwrap();
+    let lists = r#"{"awaited":["61"],"deferred_invitations":["62"],"role_changes":[{"Assign":["63",1]}],"leaving":true,
+        "fork":{"again":{"add":["64"],"remove":["64","65;device=x"],"update":true}}}"#
+        .replace(";device=x", &hex::encode(";device=x"));
+    let old = rusqlite::Connection::open(&path).unwrap();
+    old.execute("UPDATE groups SET record = CAST(json_patch(CAST(record AS TEXT), ?1) AS BLOB)", [lists])
+        .unwrap();
+    old.execute(
+        "INSERT INTO branch_entries (group_id, id, parent, epoch, is_commit, is_own, processed, dead, intent)
+         SELECT group_id, zeroblob(32), zeroblob(32), 9, 1, 1, 1, 0, CAST(?1 AS BLOB) FROM groups",
+        [r#"{"add":[],"remove":["66","663b6465766963653d2a"],"update":false,"proposals":true}"#],
+    )
+    .unwrap();
+    drop(old);
+    let store = Store::open(&path).unwrap();
+    let id = |name: &str| MemberId(name.into());
+    let invite = |name, replaces| Action::invite(Target::Person(id(name)), replaces);
+    assert_eq!(
+        stored_intents(&store, store.group_ids().unwrap().first()),
+        [
+            (Action::Remove(Target::Person(id("f"))), State::Provisional([0; 32])),
+            (Action::Remove(Target::Device(id("e;device=x"))), State::Queued),
+            (invite("d", true), State::Queued),
+            (Action::Update, State::Queued),
+            (Action::Roles(RoleChange::Assign(id("c"), 1)), State::Queued),
+            (invite("b", false), State::Queued),
+            (invite("a", false), State::Awaiting),
+            (Action::Leave, State::Proposed),
+        ]
+    );
+}
+
+/// The sample's user has banned, renamed and blocked without a gateway.
+#[test]
+fn a_file_of_version_9_keeps_its_intents() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("samples/version-9.state")).unwrap();
+    let store = Store::open(&path).unwrap();
+    let mut of_group = stored_intents(&store, store.group_ids().unwrap().first());
+    of_group.retain(|(_, state)| *state == State::Queued);
+    let mal = MemberId(b"mal".into());
+    let ban = Action::Roles(RoleChange::Assign(mal.clone(), crate::Role::Banned as u8));
+    assert_eq!(of_group, [(ban, State::Queued), (Action::Rename("Harbour".into()), State::Queued)]);
+    assert_eq!(
+        stored_intents(&store, None),
+        [(Action::Block { person: mal, is_blocked: true }, State::Queued)]
+    );
 }
 
 /// Both samples are of a member of a DeMLS group that has sent six messages at a gateway without a quorum.
@@ -249,7 +316,6 @@ fn no_step_in_the_life_of_a_provisional_message_grows_with_their_number() {
                 is_own: true,
                 processed: true,
                 verdict: None,
-                intent: Vec::new(),
             };
             branch_entries::put(db, &group(), &known)?;
             branch_entries::keep_body(db, &group(), &id, b"", seq)?;
@@ -319,7 +385,7 @@ fn files_of_versions_4_to_7_go_on_and_keep_no_secret_that_a_message_has_used() {
                 let mut work = Work::load(db, &crypto, &group, None)?.unwrap();
                 work.outbox.clear();
                 work.enqueue(b"hello".to_vec(), None)?;
-                work.next_item(None, &me)?;
+                work.encrypt_first_item(&me)?;
                 work.save(db)
             };
             store.transaction(encrypt).unwrap();
@@ -360,5 +426,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 8, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 9, got: 99 })));
 }

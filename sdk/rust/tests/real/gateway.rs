@@ -401,7 +401,7 @@ async fn refusals_come_with_their_reason() {
     let bob = service.client("bob", 1);
     let named = NewGroup { id: Some(nobody.clone()), ..NewGroup::default() };
     assert_eq!(refused(bob.create_group(named).await.unwrap_err()), Some(Reason::GroupExists));
-    assert!(matches!(bob.group(&nobody).unwrap().status, Status::Left(_)));
+    assert!(matches!(bob.group(&nobody), Err(Error::UnknownGroup)));
     // Nobody listens there.
     let lost = GrpcTransport::new("127.0.0.1:1", &id("ann")).unwrap();
     assert!(lost.key_package_status().await.unwrap_err().is_temporary());

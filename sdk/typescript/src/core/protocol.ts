@@ -18,6 +18,8 @@ export type Action =
 
 export type Request =
   | { type: "start" | "trim" | "groups" | "joinDimls" | "syncAll" | "wakeupKey" | "devices" | "joinOwnGroups" | "deleteAccount" | "blocked" }
+  | { type: "waitingChanges" }
+  | { type: "cancelChange"; group: string | undefined; id: number }
   | { type: "revokeDevice"; client: string }
   | { type: "setBlocked"; person: string; isBlocked: boolean }
   | {

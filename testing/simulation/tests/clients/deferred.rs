@@ -31,7 +31,7 @@ async fn offline<T>(member: &Member, change: impl Future<Output = Result<T, mls_
     member.transport.faults().percent = 0;
 }
 
-async fn members(member: &Member, group: &GroupId) -> Vec<String> {
+pub(crate) async fn members(member: &Member, group: &GroupId) -> Vec<String> {
     let names = member.sync(group).await.unwrap().members;
     names.into_iter().map(|name| String::from_utf8(name).unwrap()).collect()
 }

@@ -1,11 +1,14 @@
 //! All members end with one history and one name, whatever way the messages took.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use concordat_proto::gateway::v1::ReadEntriesRequest;
 use mls_client::{
-    Client, DEFAULT_CIPHERSUITE, EventKind, GroupId, GroupKind, Identity, KeyPolicy, MessageId, NewGroup,
-    Notice, Options, Place, Policy, Rights, Role, Status, Store, SystemClock, Transport,
+    Client, DEFAULT_CIPHERSUITE, EventKind, GroupId, GroupKind, Identity, KeyPolicy, ManualClock, MessageId,
+    NewGroup, Notice, Options, Place, Policy, Rights, Role, Status, Store, SystemClock, Transport, WallClock,
 };
 use tokio::time::sleep;
 
@@ -423,6 +426,31 @@ fn a_gateway_is_neither_offered_nor_asked_for_what_it_has_exchanged_before() {
         assert!(exchanged().await >= 100);
         members[1].sync(group).await.unwrap();
         assert_eq!(texts(&members[1], group).len(), 100);
+    });
+}
+
+#[test]
+fn a_key_package_is_added_only_while_a_member_that_is_away_for_90_days_can_still_read_that() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    simulate(async |service| {
+        let (members, group) = group_of(service, &["ann", "bob"]).await;
+        let ([ann, bob], group) = (&members[..], &group) else { unreachable!() };
+        for (name, age, lifetime, is_added) in
+            [("cy", 88, 180, true), ("dan", 92, 180, false), ("old", 80, 83, true)]
+        {
+            let mut store = Store::in_memory().unwrap();
+            Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();
+            let mut keys = KeyPolicy::default();
+            assert_eq!(keys.key_package_lifetime, DAY * 180);
+            keys.key_package_lifetime = DAY * lifetime;
+            let then = ManualClock::at_ms(SystemClock.now_ms() - (DAY * age).as_millis() as u64);
+            let (transport, rng) = (service.transport(name, 0), service.rng.fork());
+            let guest =
+                Client::with_key_policy(store, transport, Options::default(), rng, keys, Arc::new(then));
+            guest.unwrap().publish_key_packages().await.unwrap();
+            assert_eq!(ann.invite(group, &[id(name)]).await.is_ok(), is_added, "{name}");
+        }
+        assert_eq!(assert_agreement(&[ann, bob], group).await.members.len(), 4);
     });
 }
 

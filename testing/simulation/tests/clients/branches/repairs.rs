@@ -267,6 +267,28 @@ fn a_role_from_a_lost_branch_is_given_again_also_if_the_log_says_so_during_the_k
 }
 
 #[test]
+fn a_resync_forgets_no_ban_of_a_branch_that_has_lost() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy"]).await;
+        let ([ann, bob, cy], group) = (&members[..], &group) else { unreachable!() };
+        ann.set_role(group, &id("cy"), Role::Admin).await.unwrap();
+        cy.sync(group).await.unwrap();
+        service.split(&[0, 0, 1], Some(0)).await;
+        cy.set_role(group, &id("bob"), Role::Banned).await.unwrap();
+        ann.update(group).await.unwrap();
+        // The log never hears of the branch.
+        service.lose(2);
+        service.evict_lost().await;
+        cy.move_to(0);
+        cy.rejoin(group).await.unwrap();
+        cy.send(group, "without bob").await.unwrap();
+        assert_eq!(cy.roles(group).unwrap().unwrap().role(b"bob"), Role::Banned);
+        assert!(matches!(bob.sync(group).await.unwrap().status, Status::Left(_)));
+        assert!(texts(bob, group).is_empty());
+    });
+}
+
+#[test]
 fn what_a_removed_member_added_is_not_added_again() {
     at_three_sites(async |service| {
         let (members, group) = story(service, &["ann", "bob", "mallory"]).await;

@@ -29,6 +29,8 @@ use super::{Service, history::History};
 pub(crate) struct Faults {
     /// How many of a hundred calls fail, half of them after they had their effect. As many events of streams come twice, or are the last.
     pub(crate) percent: u64,
+    /// No call reaches the gateway.
+    pub(crate) is_offline: bool,
     /// Submissions and branch entries do not reach the gateway.
     pub(crate) lose_submissions: bool,
     /// Branch entries and KeyPackages do not reach the gateway.
@@ -39,6 +41,8 @@ pub(crate) struct Faults {
     pub(crate) claim_owed: Option<u32>,
     /// The client crashes after so many further calls.
     pub(crate) crash_in: Option<u64>,
+    /// So many reads of the log are refused as if it were another log, which makes a member resync.
+    pub(crate) mismatches: u32,
     /// The client's token has expired.
     pub(crate) expired: bool,
     /// The gateway is of a version without `Listen` and `ClaimKeyPackages`.
@@ -103,6 +107,9 @@ impl FaultyTransport {
     /// Lets other calls overtake, then makes this one; or fails, before or after it.
     fn call<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
         let mut faults = self.faults();
+        if faults.is_offline {
+            return async { Err(lost()) }.boxed();
+        }
         let (delay, fails) = (self.rng.below(3), self.rng.below(100) < faults.percent);
         let (expired, crashes, after) = (faults.expired, faults.crash_in == Some(0), self.rng.below(2) == 1);
         let (fails, after) =
@@ -206,6 +213,9 @@ impl Transport for FaultyTransport {
         call read_branch_entries(pb::ReadBranchEntriesRequest) -> pb::ReadBranchEntriesResponse;
         upload upload_branch_entries(pb::UploadBranchEntriesRequest) -> pb::UploadBranchEntriesResponse;
         call get_head(pb::GetHeadRequest) -> Head;
+        call delete_group(pb::DeleteGroupRequest) -> pb::DeleteGroupResponse;
+        call set_blocked(pb::SetBlockedRequest) -> pb::SetBlockedResponse;
+        call get_account(pb::GetAccountRequest) -> pb::GetAccountResponse;
         call report_commit(pb::ReportCommitRequest) -> pb::ReportCommitResponse;
         call close_group(pb::CloseGroupRequest) -> Accepted;
         call set_policy(pb::SetPolicyRequest) -> Accepted;
@@ -234,6 +244,13 @@ impl Transport for FaultyTransport {
     }
 
     fn read_entries(&self, request: pb::ReadEntriesRequest) -> Call<'_, pb::ReadEntriesResponse> {
+        let left = self.faults().mismatches.checked_sub(1);
+        if let Some(left) = left {
+            self.faults().mismatches = left;
+            let mismatch =
+                CallError::refused(Code::FailedPrecondition, Reason::CursorMismatch, "another log");
+            return async { Err(mismatch) }.boxed();
+        }
         let lie = |mut page: pb::ReadEntriesResponse| {
             for content in
                 page.entries.iter_mut().filter_map(|entry| entry.content.as_mut()?.content.as_mut())

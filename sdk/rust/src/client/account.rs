@@ -1,0 +1,129 @@
+//! The account's queue of intents, and its loop. Each intent is one call that may be repeated, and they are made in order.
+
+use concordat_proto::gateway::v1::{RevokeDeviceRequest, SetBlockedRequest};
+use rusqlite::Connection;
+use tonic::Code;
+
+use super::{Client, Committed, retry::Budget};
+use crate::{
+    error::Error,
+    intents::{Action, Origin, Queue, State},
+    limits::MAX_INTENTS,
+    store::intents,
+};
+
+impl Client {
+    /// Goes on with the stored changes of the account, such as blocks and revocations. A running client does this by itself.
+    pub async fn resume_account(&self) -> Result<(), Error> {
+        self.drive_account(None).await
+    }
+
+    /// Stores an intent, and waits for it.
+    pub(super) async fn call_account(&self, action: Action) -> Result<(), Error> {
+        let call = self.with_account(|queue, db| {
+            if queue.rows().len() >= MAX_INTENTS {
+                return Err(Error::IntentTooLarge { limit: MAX_INTENTS, got: queue.rows().len() + 1 });
+            }
+            let id = intents::next_account_id(db)?;
+            queue.push(id, Origin::User, true, vec![action]);
+            Ok(self.attend(None, id))
+        })?;
+        call.finish().await.map(drop)
+    }
+
+    /// Loads the account's queue, works on it, and stores it; or nothing, if the work fails.
+    pub(super) fn with_account<T>(
+        &self,
+        work: impl FnOnce(&mut Queue, &Connection) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let (result, changed, has_failures) = self.with_store(|store| {
+            let (result, changed, has_failures, ended) = store.transaction(|db| {
+                let stored = intents::read(db, None)?;
+                let mut queue = Queue::new(stored.clone());
+                self.mark_attended(None, &mut queue);
+                let (result, ended) = (work(&mut queue, db)?, queue.take_ended());
+                let changed = intents::write(db, None, &stored, queue.rows())?;
+                Ok::<_, Error>((result, changed, intents::keep_failures(db, None, &ended)?, ended))
+            })?;
+            self.hand_over(None, ended);
+            Ok::<_, Error>((result, changed, has_failures))
+        })?;
+        if changed {
+            self.inner.account.changed.notify_waiters();
+        }
+        if has_failures {
+            self.inner.notices.send_modify(|count| *count += 1);
+        }
+        Ok(result)
+    }
+
+    /// Carries out the account's intents up to the call `until`, or all of them.
+    pub(super) async fn drive_account(&self, until: Option<u64>) -> Result<(), Error> {
+        let (once, mut budget) = (self.without_retries(), Budget::new(self));
+        loop {
+            let guard = self.inner.account.lock.lock().await;
+            let next = self.with_account(|queue, _| {
+                Ok(queue.open().find(|row| until.is_none_or(|until| row.id <= until)).cloned())
+            })?;
+            let Some(intent) = next else { return Ok(()) };
+            debug_assert_eq!(intent.state, State::Queued);
+            let outcome = match once.perform_for_account(&intent.action).await {
+                Err(Error::Call(error)) if error.is_temporary() && !super::commits::is_full(&error) => {
+                    drop(guard);
+                    budget.pause_after_failure(error).await?;
+                    continue;
+                }
+                Err(error) if error.may_succeed_later() && !is_hopeless(&error) => return Err(error),
+                outcome => outcome,
+            };
+            self.with_account(|queue, _| {
+                match outcome {
+                    Ok(()) => queue.complete(&[intent.key()], &Committed::NothingToDo, None),
+                    Err(error) => queue.fail(&[intent.key()], error),
+                }
+                Ok(())
+            })?;
+            budget.renew();
+        }
+    }
+
+    async fn perform_for_account(&self, action: &Action) -> Result<(), Error> {
+        match action {
+            Action::Block { person, is_blocked } => {
+                let request = SetBlockedRequest { person: person.0.clone().into(), is_blocked: *is_blocked };
+                self.transport().set_blocked(request).await?;
+            }
+            Action::Revoke(device) => {
+                self.transport()
+                    .revoke_device(RevokeDeviceRequest { client_id: device.0.clone().into() })
+                    .await?;
+                self.group_ids()?.iter().for_each(|group| self.hear_of_revoked(group));
+            }
+            _ => return Err(Error::Invalid("this change needs a group".into())),
+        }
+        Ok(())
+    }
+
+    /// Works on the account's queue whenever it has something. Never returns.
+    pub(super) async fn run_account(&self) {
+        let mut backoff = self.backoff();
+        loop {
+            let changed = self.inner.account.changed.notified();
+            match self.drive_account(None).await {
+                Ok(()) => {
+                    backoff.reset();
+                    changed.await;
+                }
+                Err(error) => {
+                    self.note_failure(error, "a change of the account is not made now");
+                    self.pause(&mut backoff, None).await;
+                }
+            }
+        }
+    }
+}
+
+/// A service without accounts, or a list that is full: waiting would only hold up the intents behind this one.
+fn is_hopeless(error: &Error) -> bool {
+    matches!(error, Error::Call(call) if call.code == Code::Unimplemented || super::commits::is_full(call))
+}

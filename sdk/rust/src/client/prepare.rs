@@ -1,0 +1,257 @@
+//! The step that prepares invitations: it finds each invitee's devices, and gets a valid KeyPackage for each that needs a leaf.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use concordat_proto::{
+    gateway::v1::{ListDevicesRequest, ReadEntriesRequest},
+    log::v1::Reason,
+};
+use group_log::{GroupId, account::MAX_DEVICES};
+use openmls::prelude::{Ciphersuite, ExtensionType, MlsGroup};
+use tonic::Code;
+
+use super::{
+    Client,
+    drive::{Flow, Run},
+    key_packages::no_key_package,
+};
+use crate::{
+    error::Error,
+    group::{self, Invitee, MemberId, Seat},
+    identity::is_too_old,
+    intents::{Action, Invite, Key, Log, NewLeaf, Target},
+    limits::LISTED_PEOPLE,
+    store::Status,
+    transport::CallError,
+    work::Work,
+};
+
+/// A private-use extension type. A client that lists it in its capabilities takes part in groups of the kind `mls` only.
+const MLS_ONLY: ExtensionType = ExtensionType::Unknown(0xf0c1);
+
+/// An invitation while it is prepared.
+struct Guest {
+    key: Key,
+    invite: Invite,
+    is_whole: bool,
+    /// A commit was built for it before, so a member is there because of that commit or one like it.
+    was_tried: bool,
+    /// Some leaf of the target stays in the group.
+    is_present: bool,
+    /// The devices to claim for, each with the leaves that it has.
+    devices: Vec<(MemberId, Vec<Seat>)>,
+}
+
+impl Guest {
+    fn look_at(&mut self, mls: &MlsGroup) {
+        let is_there = |id: &&Vec<u8>| self.invite.target.covers(id);
+        let members = group::identities(mls);
+        let seats = members.iter().filter(is_there).flat_map(|id| group::seats(mls, id));
+        self.is_present = !self.invite.replaces && seats.into_iter().any(|seat| !seat.leaving);
+        for (id, seats) in self.devices.iter_mut().filter(|(id, _)| members.contains(&id.0)) {
+            *seats = group::seats(mls, &id.0);
+        }
+    }
+}
+
+impl Client {
+    pub(super) async fn prepare(&self, group: &GroupId, keys: &[Key], run: &mut Run) -> Result<Flow, Error> {
+        let shared = self.shared(group);
+        let _claiming = shared.claiming.lock().await;
+        // A group that is still to be created has no state to look at, and only this member.
+        let is_new = self.record(group)?.status == Status::Joining;
+        if !is_new
+            && let Some(built) =
+                self.with(group, |work| work.check_invitations(keys, &self.committer(run)))?
+        {
+            return Ok(self.after_building(built, run));
+        }
+        let mut guests = self.with(group, |work| Ok(guests(work, keys)))?;
+        let mut suite = self.me().ciphersuite();
+        if !is_new {
+            let members = self.look(group, group::identities)?;
+            let is_member = |guest: &Guest| {
+                members.iter().any(|id| id != self.id().as_bytes() && guest.invite.target.covers(id))
+            };
+            // An invitee may have left, or asked to, since this client last read the log.
+            if run.log != Log::Fresh && guests.iter().any(|guest| !guest.invite.replaces && is_member(guest))
+            {
+                run.log = Log::Stale;
+                return Ok(Flow::Next);
+            }
+        }
+        self.find_devices(&mut guests).await?;
+        if !is_new {
+            suite = self.look(group, |mls| {
+                let members = group::identities(mls);
+                let is_known = |guest: &&mut Guest| members.iter().any(|id| guest.invite.target.covers(id));
+                guests.iter_mut().filter(is_known).for_each(|guest| guest.look_at(mls));
+                mls.ciphersuite()
+            })?;
+        }
+        for guest in &mut guests {
+            guest.is_present |= guest.invite.target.covers(self.id().as_bytes());
+            let is_done = guest.was_tried && !guest.invite.replaces;
+            guest
+                .devices
+                .retain(|(id, seats)| id.0 != self.id().as_bytes() && (seats.is_empty() || !is_done));
+        }
+        let claim_id = *run.claim_id.get_or_insert_with(|| self.rng().bytes());
+        let claimed = self.claim_for(&guests, suite, claim_id).await?;
+        let has_untouched =
+            |(_, seats): &(_, Vec<Seat>)| !seats.is_empty() && seats.iter().all(|seat| seat.untouched);
+        let are_welcomes_gone = guests.iter().flat_map(|guest| &guest.devices).any(has_untouched)
+            && self.is_pruned(group).await?;
+        self.with(group, |work| {
+            for guest in &guests {
+                let leaves = self.new_leaves(work, guest, &claimed, are_welcomes_gone);
+                // It may have been cancelled meanwhile.
+                if work.intents.queued(&[guest.key]).next().is_none() {
+                    continue;
+                }
+                match (leaves, work.intents.action_mut(guest.key)) {
+                    (Ok(leaves), Some(Action::Invite(invite))) if !leaves.is_empty() => {
+                        invite.leaves = leaves
+                    }
+                    (Ok(_), _) => work.complete_without_commit(&[guest.key]),
+                    (Err(error), _) => work.intents.fail(&[guest.key], error),
+                }
+            }
+            Ok(())
+        })?;
+        run.claim_id = None;
+        Ok(Flow::Next)
+    }
+
+    async fn find_devices(&self, guests: &mut [Guest]) -> Result<(), Error> {
+        let mut people: Vec<_> =
+            guests.iter_mut().filter(|guest| matches!(guest.invite.target, Target::Person(_))).collect();
+        for part in people.chunks_mut(LISTED_PEOPLE) {
+            let people = part.iter().map(|guest| guest.invite.target.id().0.clone().into()).collect();
+            let listed = match self.transport().list_devices(ListDevicesRequest { people }).await {
+                Ok(listed) => listed.client_ids,
+                Err(error) if error.is_temporary() || error.code == Code::Unauthenticated => {
+                    return Err(error.into());
+                }
+                // A service that knows no devices.
+                Err(_) => Vec::new(),
+            };
+            for guest in part {
+                // The gateway cannot slip in anybody who was not asked for.
+                let devices = listed.iter().filter(|id| guest.invite.target.covers(id)).take(MAX_DEVICES + 1);
+                let devices: BTreeSet<_> = devices.map(|id| MemberId(id.to_vec())).collect();
+                if !devices.is_empty() {
+                    guest.devices = devices.into_iter().map(|id| (id, Vec::new())).collect();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// If a call is to be done whole, those invitees go first without whom it fails, so that nobody else pays with a KeyPackage.
+    async fn claim_for(
+        &self,
+        guests: &[Guest],
+        suite: Ciphersuite,
+        claim_id: [u8; 16],
+    ) -> Result<BTreeMap<MemberId, Vec<u8>>, Error> {
+        let (mut needed, mut others) = (BTreeSet::new(), BTreeSet::new());
+        for guest in guests.iter().filter(|guest| guest.invite.key_package.is_empty()) {
+            let is_needed = guest.is_whole && !guest.is_present && guest.devices.len() == 1;
+            let list = if is_needed { &mut needed } else { &mut others };
+            list.extend(guest.devices.iter().map(|(id, _)| id.clone()));
+        }
+        let others: Vec<_> = others.difference(&needed).cloned().collect();
+        let mut claimed = self.claim(&needed.into_iter().collect::<Vec<_>>(), suite, claim_id, true).await?;
+        claimed.extend(self.claim(&others, suite, claim_id, false).await?);
+        Ok(claimed)
+    }
+
+    /// The leaves to add for one invitation. One device without a KeyPackage does not keep its person out: it joins when it is used again.
+    fn new_leaves(
+        &self,
+        work: &Work<'_>,
+        guest: &Guest,
+        claimed: &BTreeMap<MemberId, Vec<u8>>,
+        are_welcomes_gone: bool,
+    ) -> Result<Vec<NewLeaf>, Error> {
+        let (mut leaves, mut refusal) = (Vec::new(), None);
+        for (id, seats) in &guest.devices {
+            let at_hand = Some(&guest.invite.key_package).filter(|bytes| !bytes.is_empty());
+            let invitee = at_hand.or(claimed.get(id)).ok_or_else(no_key_package).and_then(|key_package| {
+                let invitee = Invitee { client_id: id.clone(), key_package: key_package.clone() };
+                Ok((self.signature_key_of(work, &invitee)?, invitee))
+            });
+            match invitee {
+                Ok((key, invitee)) => {
+                    // A member has a new phone, is about to be removed, or never came and has lost its Welcome with the old log.
+                    let is_needed = guest.invite.replaces
+                        || seats.iter().all(|seat| seat.leaving || seat.signature_key != key)
+                        || (are_welcomes_gone && seats.iter().all(|seat| seat.untouched));
+                    let replaces = guest.invite.replaces || !seats.is_empty();
+                    leaves.extend(is_needed.then_some(NewLeaf { invitee, replaces }));
+                }
+                Err(error) => refusal = refusal.or(Some(named(id, error))),
+            }
+        }
+        refusal.filter(|_| leaves.is_empty() && !guest.is_present).map_or(Ok(leaves), Err)
+    }
+
+    /// Validates an invitee's KeyPackage, and returns its signature key.
+    fn signature_key_of(&self, work: &Work<'_>, invitee: &Invitee) -> Result<Vec<u8>, Error> {
+        let crypto = &*self.inner.crypto;
+        let key_package = match work.record.status {
+            Status::Joining => group::read_key_package(crypto, invitee)?,
+            _ => work.look(|mls| group::validate(crypto, mls, invitee))??.0,
+        };
+        let leaf = key_package.leaf_node();
+        if work.record.may_branch() && leaf.capabilities().extensions().contains(&MLS_ONLY) {
+            return Err(Error::mls("using a KeyPackage", "its client cannot join DeMLS groups"));
+        }
+        if is_too_old(key_package.life_time(), self.now_ms()) {
+            return Err(no_key_package());
+        }
+        Ok(leaf.signature_key().as_slice().to_vec())
+    }
+
+    /// Whether retention has deleted entries of the log, and so their Welcomes.
+    async fn is_pruned(&self, group: &GroupId) -> Result<bool, Error> {
+        let request = ReadEntriesRequest { group_id: group.to_bytes(), max_entries: 1, ..Default::default() };
+        match self.transport().read_entries(request).await {
+            Ok(_) => Ok(false),
+            Err(error) if error.reason == Some(Reason::Pruned) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Those of these invitations that no other run has prepared meanwhile.
+fn guests(work: &Work<'_>, keys: &[Key]) -> Vec<Guest> {
+    let unprepared = work.intents.queued(keys).filter(|intent| intent.action.is_unprepared());
+    unprepared
+        .filter_map(|intent| {
+            let Action::Invite(invite) = &intent.action else { return None };
+            Some(Guest {
+                key: intent.key(),
+                invite: invite.clone(),
+                is_whole: intent.is_whole,
+                was_tried: intent.attempts > 0,
+                is_present: false,
+                devices: vec![(invite.target.id().clone(), Vec::new())],
+            })
+        })
+        .collect()
+}
+
+/// Says who cannot be invited.
+pub(super) fn named(client: &MemberId, error: Error) -> Error {
+    let name = crate::text::name(&client.0);
+    match error {
+        Error::Call(error) => Error::Call(CallError {
+            message: format!("{name} cannot be invited: {}", error.message),
+            ..error
+        }),
+        Error::Mls { what, reason } => Error::Mls { what, reason: format!("{reason}, in that of {name}") },
+        other => other,
+    }
+}
