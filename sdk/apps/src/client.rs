@@ -211,7 +211,7 @@ impl Client {
         self.core.run(async move |open| Ok(open.client.revoke_device(&id).await?)).await
     }
 
-    /// Joins the groups that this person's other devices are in, and returns the new ones. A device with a name does so by itself.
+    /// Joins the groups that this person is in, and returns the new ones. A device with a name does so by itself.
     pub async fn join_own_groups(&self) -> Result<Vec<Arc<Group>>, ConcordatError> {
         let new = self.core.run(async move |open| Ok(open.client.join_own_groups().await?)).await?;
         Ok(new.into_iter().map(|id| Group::new(&self.core, Id::Ordered(id))).collect())
@@ -233,6 +233,36 @@ impl Client {
     pub async fn blocked(&self) -> Result<Vec<String>, ConcordatError> {
         let blocked = self.core.run(async move |open| Ok(open.client.blocked().await?)).await?;
         Ok(blocked.iter().map(|person| name_of(person.as_bytes())).collect())
+    }
+
+    /// Signs this device out for good: it is shut out and removed from its groups, and forgets them. Then `stop`, and delete the state file.
+    pub async fn sign_out(&self) -> Result<(), ConcordatError> {
+        self.core.run(async move |open| Ok(open.dgroups.sign_out().await?)).await
+    }
+
+    /// The ids of the groups that this person has lost, because its last device was removed before a new one joined.
+    pub async fn lost_groups(&self) -> Result<Vec<String>, ConcordatError> {
+        let lost = self.core.run(async move |open| Ok(open.client.lost_groups().await?)).await?;
+        Ok(lost.iter().map(hex::encode).collect())
+    }
+
+    /// Takes a group off that list, for all devices.
+    pub async fn dismiss_lost_group(&self, id: String) -> Result<(), ConcordatError> {
+        let group = hex::decode(&id).ok().and_then(|bytes| GroupId::new(bytes).ok());
+        let group = group.ok_or_else(|| {
+            ConcordatError::Invalid(format!("{id} is no id of a group: pass one that `lost_groups` lists"))
+        })?;
+        self.core.run(async move |open| Ok(open.client.dismiss_lost_group(&group).await?)).await
+    }
+
+    /// Shares verified marks with all devices of this person that are given the same 32 secret bytes. The service cannot read them. The key is
+    /// not stored: call this at every start.
+    pub async fn set_account_key(&self, key: Vec<u8>) -> Result<(), ConcordatError> {
+        let key = Zeroizing::new(key);
+        let wrong =
+            |_| ConcordatError::Invalid(format!("an account's key is 32 random bytes, not {}", key.len()));
+        let key = Zeroizing::new(<[u8; 32]>::try_from(&key[..]).map_err(wrong)?);
+        self.core.run(async move |open| Ok(open.client.set_account_key(&key)?)).await
     }
 
     /// Deletes this person's account: all its devices are shut out and removed from their groups, and the service forgets what it holds for

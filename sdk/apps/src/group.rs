@@ -399,6 +399,12 @@ impl Group {
             .await
     }
 
+    /// Whether every device that a person has in this group is verified.
+    pub async fn is_verified(&self, person: String) -> Result<bool, ConcordatError> {
+        let (id, person) = (self.ordered()?, client_id(&person)?);
+        self.core.run(async move |open| Ok(open.client.is_person_verified(&id, person.as_bytes())?)).await
+    }
+
     /// Reads everything that was in the log when this was called.
     pub async fn sync(&self) -> Result<(), ConcordatError> {
         let id = self.ordered()?;

@@ -163,10 +163,25 @@ pub(crate) const TREE_APART_MEMBERS: usize = 8;
 /// People whose devices are asked for in one call.
 pub(crate) const LISTED_PEOPLE: usize = 100;
 
-/// Pages of another device's groups that are read.
+/// Forgotten groups that a device remembers, so as not to join them again by itself.
+pub(crate) const MAX_FORGOTTEN_GROUPS: u32 = 10_000;
+
+/// How long a device waits before it joins a group that another own device has just created.
+pub(crate) const CREATOR_HEAD_START: Duration = Duration::from_millis(500);
+
+/// Account records that verified marks are spread over.
+pub(crate) const MARK_RECORDS: u8 = 64;
+
+/// Marks in one of them: the newest. With long names a record may reach the service's limit sooner.
+pub(crate) const MARKS_PER_RECORD: usize = 64;
+
+/// How long joining a DiMLS group waits for the list of blocked people. There may be no quorum to give it.
+pub(crate) const BLOCK_LIST_WAIT: Duration = Duration::from_secs(2);
+
+/// Pages of a list of groups that are read.
 pub(crate) const OWN_GROUP_PAGES: usize = 1000;
 
-/// How often a running device looks for groups that only its person's other devices are in.
+/// How often a running device reads its account without being told of a change, and says that it is in use.
 pub const OWN_GROUPS_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// How long a message to a DeMLS group waits to learn who was revoked. There may be no quorum to say it.

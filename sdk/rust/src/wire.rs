@@ -95,6 +95,7 @@ pub(crate) fn submit_item(item: &OutboxItem) -> SubmitRequest {
     SubmitRequest {
         message: item.message.clone().into(),
         parent_state_id: item.state_id().to_bytes(),
+        refuse_if_due: item.is_message(),
         ..Default::default()
     }
 }

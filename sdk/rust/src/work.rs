@@ -455,6 +455,12 @@ impl Base {
             record.next_item = old.record.next_item;
             record.former_members.clone_from(&old.record.former_members);
             record.unconfirmed = old.record.unconfirmed;
+            record.last_stay_end = match old.record.status {
+                Status::Left(LeftReason::NeverJoined) => old.record.last_stay_end,
+                // One commit can end a stay and begin the next.
+                _ if has_ended(&old.record) => old.record.seq.saturating_sub(1),
+                _ => old.record.last_stay_end,
+            };
             record.inviter.clone_from(&old.record.inviter);
             record.name.clone_from(&old.record.name);
             record.provisional_names.clone_from(&old.record.provisional_names);
@@ -763,12 +769,15 @@ pub struct GroupView {
 
 /// Whether joining begins a new stay in the group, which needs the user's consent again.
 fn is_new_stay(db: &Connection, group: &GroupId) -> Result<bool, Error> {
-    let has_ended = |record: GroupRecord| match record.status {
+    Ok(groups::read_record(db, group)?.is_none_or(|record| has_ended(&record)))
+}
+
+fn has_ended(record: &GroupRecord) -> bool {
+    match record.status {
         Status::Left(LeftReason::Removed { .. }) => !record.has_new_leaf,
         Status::Left(_) | Status::Closed => true,
         _ => false,
-    };
-    Ok(groups::read_record(db, group)?.is_none_or(has_ended))
+    }
 }
 
 /// A group's id in OpenMLS' type.

@@ -42,6 +42,8 @@ export async function isOfFormat1(store: Store, { engine }: ClientOptions): Prom
 function check(options: ClientOptions): void {
   clientIdOf(options)
   if (![undefined, "accept", "ask"].includes(options.invitations)) throw new ConcordatError("MALFORMED", '`invitations` is "accept" or "ask"')
+  if (options.accountKey !== undefined && !(options.accountKey instanceof Uint8Array && options.accountKey.length === 32))
+    throw new ConcordatError("MALFORMED", "`accountKey` is a Uint8Array of 32 bytes")
 }
 
 function fromBase64Url(text = ""): Uint8Array<ArrayBuffer> {
@@ -147,7 +149,7 @@ export class Client {
     return this.#needCore("joinDimls()").joinAll("joinDimls")
   }
 
-  /** Joins the groups of this person's other devices now, and returns those that are new. A device with a name also does that by itself. */
+  /** Joins the groups that this person is in now, and returns those that are new. A device with a name also does that by itself. */
   async joinOwnGroups(): Promise<Group[]> {
     return this.#needCore("joinOwnGroups()").joinAll("joinOwnGroups")
   }
@@ -198,6 +200,21 @@ export class Client {
     return this.#ask("blocked()", { type: "blocked" })
   }
 
+  /** Signs this device out for good: it is revoked, its groups remove it, and it forgets them. Close the client then, and delete its state. */
+  async signOut(): Promise<void> {
+    await this.#ask("signOut()", { type: "signOut" })
+  }
+
+  /** The ids of the groups that this person has lost, because its last device was removed before a new one joined. */
+  async lostGroups(): Promise<string[]> {
+    return this.#ask("lostGroups()", { type: "lostGroups" })
+  }
+
+  /** Takes a group off that list, for all devices. */
+  async dismissLostGroup(id: string): Promise<void> {
+    await this.#ask("dismissLostGroup()", { type: "dismissLostGroup", group: String(id) })
+  }
+
   /** Revokes all devices of this person, and deletes what the service has of it. Its groups remove it. Close the client then, and delete its state. */
   async deleteAccount(): Promise<void> {
     await this.#ask("deleteAccount()", { type: "deleteAccount" })
@@ -206,6 +223,12 @@ export class Client {
   /** The keys of the other members of an MLS or DeMLS group. */
   async keys({ id }: Group): Promise<MemberSignatureKey[]> {
     return this.#ask("keys()", { type: "inGroup", group: id, action: { type: "keys" } })
+  }
+
+  /** Whether every device that a person has in a group is verified. */
+  async isVerified(group: Group, person: string): Promise<boolean> {
+    const keys = (await this.keys(group)).filter(({ member }) => personOf(member) === person)
+    return keys.length > 0 && keys.every((key) => key.isVerified)
   }
 
   /** Marks a key as verified in all groups, or takes the mark away. So does a new key under its name, with the event `keyChanged`. */

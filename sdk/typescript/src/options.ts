@@ -13,6 +13,8 @@ export interface ClientOptions {
   readonly invitations?: "accept" | "ask"
   /** 32 secret bytes with which the state is encrypted. A plain state is converted. From then on it cannot be opened without them. */
   readonly stateKey?: Uint8Array
+  /** 32 secret bytes that all devices of the person have. With them they share verified marks, which the service cannot read. Not stored. */
+  readonly accountKey?: Uint8Array
   /** A JWT, or what returns a valid one whenever it is asked. Not needed by a gateway for development. */
   readonly token?: Token
   /** How long a call is tried again before it fails, in milliseconds. What it wanted is not lost: it is tried again later. Default: 30 000. */

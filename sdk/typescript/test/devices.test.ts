@@ -128,6 +128,48 @@ for (const kind of ["mls", "demls"] as const) {
   })
 }
 
+test("changes wait while no gateway answers, and are made, taken back or told as failed", { timeout }, async (t) => {
+  let isDown = false
+  const weather: Interceptor = (next) => (request) => (isDown ? Promise.reject(new ConnectError("no network", Code.Unavailable)) : next(request))
+  const { client } = await signIn(t, "eli", { weather, patienceMs: 300 })
+  await signIn(t, "flo")
+  const group = await client.create()
+  isDown = true
+  for (const change of [() => group.invite("flo"), () => group.invite("nobody"), () => client.block("mal")])
+    await assert.rejects(change, { isTemporary: true })
+  const waiting = await client.waitingChanges()
+  assert.deepEqual(
+    waiting.map(({ kind, subject }) => `${kind} ${subject}`),
+    ["block mal", "invite flo", "invite nobody"],
+  )
+  assert.equal(await client.cancelChange(waiting[0] ?? assert.fail()), true)
+  const failed = client.once("changeFailed")
+  isDown = false
+  assert.equal((await failed).change.subject, "nobody")
+  assert.deepEqual([group.members, await client.waitingChanges(), await client.blocked()], [["eli", "flo"], [], []])
+})
+
+test("devices share an answer and verified marks, and one signs out", { timeout }, async (t) => {
+  const shared = { invitations: "ask", accountKey: new Uint8Array(32).fill(7) } as const
+  const [gus, phone, pc] = [
+    await signIn(t, "gus"),
+    await signIn(t, "hal", { device: "phone", ...shared }),
+    await signIn(t, "hal", { device: "pc", ...shared }),
+  ]
+  const invited = [phone.client.once("invited"), pc.client.once("invited")] as const
+  const group = await gus.client.create({ members: ["hal"] })
+  const [{ group: phones }, { group: pcs }] = await Promise.all(invited)
+  await phones.accept()
+  await pc.next("joined")
+  await phone.client.verifyWith(phones, ({ member }) => member === "gus")
+  while (!(await pc.client.isVerified(pcs, "gus"))) await new Promise((resolve) => setTimeout(resolve, 20))
+
+  await phone.client.signOut()
+  assert.deepEqual([phone.client.groups, await pc.client.lostGroups()], [[], []])
+  await group.send("not for the phone")
+  assert.deepEqual(group.members, ["gus", "hal;device=pc"])
+})
+
 test("a DiMLS group has named devices as members, and none of the rest", { timeout }, async (t) => {
   const [eve, fay] = [await signIn(t, "eve", { device: "pc" }), await signIn(t, "fay", { device: "pc" })]
   await assert.rejects(eve.client.create({ kind: "dimls", members: [fay.client.id], name: "no" }), { reason: "WRONG_KIND" })

@@ -42,6 +42,7 @@ pub(crate) struct Settings {
     pub(crate) kept_messages: u64,
     /// Invitations wait to be accepted.
     pub(crate) asks: bool,
+    pub(crate) account_key: Option<Bytes>,
 }
 
 #[derive(Deserialize)]
@@ -85,6 +86,11 @@ pub(crate) enum Request {
     },
     JoinOwnGroups,
     DeleteAccount,
+    SignOut,
+    LostGroups,
+    DismissLostGroup {
+        group: String,
+    },
     SetBlocked {
         person: String,
         is_blocked: bool,

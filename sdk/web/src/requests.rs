@@ -86,6 +86,10 @@ impl Open {
         let (host, rng) = (Arc::new(ThroughHost), Randomness::from_os());
         let transport = Arc::new(GrpcTransport::hosted(host.clone()));
         let client = Client::with_key_policy(store, transport, options, rng, keys, SystemClock::shared())?;
+        if let Some(key) = &settings.account_key {
+            client
+                .set_account_key(key[..].try_into().map_err(|_| malformed("`accountKey` has 32 bytes"))?)?;
+        }
         let created = client.waiting_changes()?.into_iter().filter_map(|change| change.group).collect();
         Ok(Open {
             created: RefCell::new(created),
@@ -161,13 +165,24 @@ impl Open {
                 let new = client.join_own_groups().await?.into_iter().map(Id::Ordered);
                 return Ok(Reply::Groups(new.map(|id| self.touch(id).hex()).collect()));
             }
-            Request::DeleteAccount => {
+            Request::LostGroups => {
+                return Ok(Reply::Groups(client.lost_groups().await?.iter().map(hex::encode).collect()));
+            }
+            Request::DismissLostGroup { group } => client.dismiss_lost_group(&group_id(&group)?).await?,
+            Request::DeleteAccount | Request::SignOut => {
                 let groups = self.ids()?;
-                let deleted = self.dgroups.delete_account().await;
+                let deleted = match request {
+                    Request::SignOut => self.dgroups.sign_out().await,
+                    _ => self.dgroups.delete_account().await,
+                };
                 file::erase();
                 let kept = self.ids()?;
                 for id in groups {
                     if kept.contains(&id) {
+                        // A stored sign-out forgets it later.
+                        if let Id::Ordered(group) = &id {
+                            self.created.borrow_mut().insert(group.clone());
+                        }
                         self.touch(id);
                     } else {
                         forgotten(&id);

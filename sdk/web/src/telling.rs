@@ -62,6 +62,12 @@ impl EventMapper {
     /// Tells what has happened in this step: first how the groups are now.
     pub(crate) fn tell(&mut self, open: &Open) {
         let (mut changed, mut events) = (open.touched.take(), Vec::new());
+        if self.notices.has_changed().unwrap_or(false) {
+            // Another own device may have accepted.
+            let accepted =
+                self.invitations.iter().filter(|group| open.client.is_confirmed(group).unwrap_or(false));
+            changed.extend(accepted.cloned().map(Id::Ordered));
+        }
         for id in &changed {
             if let Id::Ordered(group) = id
                 && self.is_newly_accepted(open, group)

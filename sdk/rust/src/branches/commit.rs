@@ -11,7 +11,7 @@ use super::{
 use crate::{
     demls::{DemlsGroup, states::StateChange},
     error::Error,
-    group::{Draft, Plan, Refs, Roster, Waiting, encode, is_removal, is_taken},
+    group::{Draft, Plan, Refs, Roster, Waiting, encode, is_removal, is_taken, keeps_a_leaf},
     identity::Identity,
     store::{Pending, PendingKind, Resolution, branch_entries::KnownEntry},
     wire::commit_content,
@@ -32,7 +32,7 @@ pub(crate) fn build_commit(
     let epoch = opened.mls().epoch().as_u64();
     let make = |group: &mut DemlsGroup, left_out: &Refs| {
         let takes = |queued: &QueuedProposal| is_taken(queued, left_out);
-        let extensions = plan.judge(group.mls(), left_out, me)?;
+        let extensions = plan.judge(group.mls(), left_out)?;
         group.set_authenticated_data(plan.authenticated_data(group.mls()))?;
         let made = group
             .try_commit_those(work.crypto, me.signer(), takes, |builder| plan.propose(builder, extensions));
@@ -57,7 +57,8 @@ pub(crate) fn build_commit(
     pending.group_info = encode(&group_info)?;
     pending.recipients = recipients;
     let removes = !plan.removed.is_empty() || opened.mls().pending_proposals().any(is_removal);
-    for member in plan.removed.into_values() {
+    let leaves = plan.removed.keys().copied().collect();
+    for member in plan.removed.into_values().filter(|member| !keeps_a_leaf(opened.mls(), member, &leaves)) {
         work.fork.note_removal(state.into(), me.client_id().as_bytes(), member);
     }
     if removes {

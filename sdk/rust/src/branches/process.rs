@@ -1,5 +1,7 @@
 //! Taking in one entry in the state that it was made in: each once, wherever it comes from.
 
+use std::collections::BTreeSet;
+
 use group_log::{ClientId, Content, EntryId, StateId, flags::Flags};
 use openmls::prelude::{LeafNodeIndex, Sender};
 
@@ -9,7 +11,7 @@ use crate::{
     demls::{DemlsError, DemlsGroup, DemlsMessage, Processed, StagedDemlsCommit, states::StateChange},
     error::Error,
     event::EventKind,
-    group::{Roster, roles},
+    group::{Roster, keeps_a_leaf, roles},
     identity::client_id_of,
     store::{Place, branch_entries::KnownEntry},
 };
@@ -155,8 +157,11 @@ impl BranchWork<'_> {
             parent.mls().member_at(leaf).map(|member| client_id_of(&member.credential).to_vec())
         };
         let Some(by) = at(*committer) else { return };
-        for removal in staged.commit().remove_proposals() {
-            if let Some(member) = at(removal.remove_proposal().removed()) {
+        let removed: BTreeSet<_> =
+            staged.commit().remove_proposals().map(|removal| removal.remove_proposal().removed()).collect();
+        // A client that loses only a former leaf is not removed.
+        for member in removed.iter().filter_map(|leaf| at(*leaf)) {
+            if !keeps_a_leaf(parent.mls(), &member, &removed) {
                 self.fork.note_removal(made.id, &by, member);
             }
         }

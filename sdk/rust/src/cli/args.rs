@@ -25,6 +25,10 @@ pub(crate) struct Args {
     #[arg(long, env = "CONCORDAT_STATE_KEY_FILE", value_name = "FILE", global = true)]
     state_key_file: Option<PathBuf>,
 
+    /// A file with a key, in the same form, that all your devices have. With it they share whom you have verified; the service cannot read that.
+    #[arg(long, env = "CONCORDAT_ACCOUNT_KEY_FILE", value_name = "FILE", global = true)]
+    account_key_file: Option<PathBuf>,
+
     /// The CAs whose gateways are trusted (PEM); without it those that the system trusts.
     #[arg(long, env = "CONCORDAT_CA", value_name = "FILE", global = true)]
     ca: Option<PathBuf>,
@@ -58,11 +62,20 @@ impl Args {
 
     /// The key of the state, if one is named.
     pub(super) fn state_key(&self) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
-        let Some(file) = &self.state_key_file else { return Ok(None) };
+        Args::read_key(self.state_key_file.as_deref(), "state")
+    }
+
+    /// The key of the account's records, if one is named.
+    pub(super) fn account_key(&self) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
+        Args::read_key(self.account_key_file.as_deref(), "account")
+    }
+
+    fn read_key(file: Option<&std::path::Path>, of: &str) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
+        let Some(file) = file else { return Ok(None) };
         let mut read = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX));
         File::open(file)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX as u64).read_to_end(&mut read))
-            .with_context(|| format!("cannot read the state's key in {}", file.display()))?;
+            .with_context(|| format!("cannot read the {of}'s key in {}", file.display()))?;
         let mut key = Zeroizing::new([0; 32]);
         // 32 printable characters are a password, or half a key.
         if read.len() == key.len()
@@ -347,6 +360,18 @@ pub(super) enum Command {
         #[arg(required = true)]
         people: Vec<String>,
     },
+    /// Sign this device out for good: it is revoked and removed from its groups, and its groups and messages are deleted here.
+    SignOut {
+        /// Do it. It cannot be undone.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// List the groups that you have lost, because your last device was removed before a new one joined.
+    Lost {
+        /// Take them off the list.
+        #[arg(long)]
+        dismiss: bool,
+    },
     /// Delete your account: all your devices are shut out and removed from their groups, and the service forgets what it holds for them.
     DeleteAccount {
         /// Do it. It cannot be undone.
@@ -356,6 +381,17 @@ pub(super) enum Command {
 }
 
 impl Command {
+    /// Whether it may accept an invitation or set a verified mark.
+    pub(super) fn concerns_other_devices(&self) -> bool {
+        matches!(
+            self,
+            Command::Join { .. }
+                | Command::Accept { .. }
+                | Command::Verify { .. }
+                | Command::Send { queue: false, .. }
+        )
+    }
+
     /// Whether it goes on until it is interrupted.
     pub(super) fn watches(&self) -> bool {
         matches!(self, Command::Watch { .. } | Command::Dgroup { command: DgroupCommand::Watch { .. }, .. })

@@ -370,6 +370,11 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
             screen.say(format_args!("  awaited   {}: invited once they are there", names.join(", ")));
         }
     }
+    if let Ok(Some(_)) = published {
+        for group in client.lost_groups().await.unwrap_or_default() {
+            screen.say(format_args!("\nYou have lost the group {} with your last device: ask to be invited again, or `lost --dismiss`.", hex::encode(&group)));
+        }
+    }
     // They were all listed.
     client.take_new_notices()?;
     for id in Records::dgroups(client)? {

@@ -191,7 +191,8 @@ pub(super) async fn join(session: &Session) -> anyhow::Result<usize> {
             .note("No DiMLS group at this gateway names this client. Try again when the gateways have met.");
     }
     let (known, mut joined) = (Records::dgroups(&session.client)?, 0);
-    for setup in listed.into_iter().filter(|setup| !known.contains(&setup.id())) {
+    let new = listed.into_iter().filter(|setup| !known.contains(&setup.id())).collect();
+    for setup in session.client.without_blocked(new).await? {
         if session.client.has_forgotten(&setup.id())? {
             continue;
         }

@@ -158,6 +158,8 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Revoke { device } => people::revoke(session, device).await,
         Command::Block { people } => people::block(session, people, true).await,
         Command::Unblock { people } => people::block(session, people, false).await,
+        Command::SignOut { yes } => people::sign_out(session, *yes).await,
+        Command::Lost { dismiss } => people::lost(session, *dismiss).await,
         Command::DeleteAccount { yes } => people::delete_account(session, *yes).await,
         Command::Watch { group, shown, .. } => watch::watch(session, group, *shown).await,
         Command::Check { .. } => anyhow::bail!("`check` needs no state file"),
@@ -173,6 +175,9 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Leave { group } => commands::leave(session, group).await,
         Command::Rejoin { group } => commands::rejoin(session, group).await,
     };
+    if done.is_ok() && command.concerns_other_devices() {
+        people::tell_other_devices(session).await;
+    }
     // After a failure, too: they may be its reason.
     let shown = session.show_new_notices();
     done.map_err(advised).and(shown)

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use futures::future::try_join_all;
 use mls_client::{ClientId, GroupId};
+use tokio::time::timeout;
 
 use super::{
     args::GroupArg,
@@ -12,6 +13,16 @@ use super::{
     session::{Group, Session, client_ids},
     show,
 };
+
+/// How long a command that has done its own work waits for the account. A message to a DeMLS group must not wait for a quorum.
+const ACCOUNT_WAIT: Duration = Duration::from_secs(2);
+
+/// Makes the stored changes of the account. What is left stays stored.
+pub(super) async fn tell_other_devices(session: &Session) {
+    if let Ok(Err(error)) = timeout(ACCOUNT_WAIT, session.client.resume_account()).await {
+        tracing::debug!(%error, "a change of the account is not made now");
+    }
+}
 
 /// Lists the devices of this client's person.
 pub(super) async fn devices(session: &Session) -> anyhow::Result<()> {
@@ -42,7 +53,7 @@ pub(super) async fn revoke(session: &Session, name: &str) -> anyhow::Result<()> 
         listed.iter().find(|id| show::name(id.as_bytes()) == name || id.as_bytes() == name.as_bytes());
     let device = by_id.or_else(|| listed.iter().find(|id| id.device() == Some(name)));
     let device = device.with_context(|| format!("you have no device {name}; `devices` lists yours"))?;
-    ensure!(device != session.client.id(), "that is this device; revoke it from another one");
+    ensure!(device != session.client.id(), "that is this device; revoke it from another one, or `sign-out`");
     // Afterwards nobody tells which groups it was in.
     if is_reached && let Err(error) = join_own_groups(session).await {
         session.screen.note(format_args!("* not all of its groups are joined here: {error}"));
@@ -61,9 +72,56 @@ pub(super) async fn join_own_groups(session: &Session) -> anyhow::Result<usize> 
     for group in &joined {
         session.screen.say(hex::encode(group));
         let members = show::names(&session.client.group(group)?.members);
-        session.screen.note(format_args!("Joined, as another device of yours is in it. Members: {members}"));
+        session.screen.note(match session.client.is_confirmed(group)? {
+            true => format!("Joined, as another device of yours is or was in it. Members: {members}"),
+            false => format!("You are invited, and have not answered: see `invitations`. Members: {members}"),
+        });
     }
     Ok(joined.len())
+}
+
+/// Lists or dismisses the groups that this person has lost.
+pub(super) async fn lost(session: &Session, dismiss: bool) -> anyhow::Result<()> {
+    session.reach().await?;
+    let lost = session.client.lost_groups().await?;
+    for group in &lost {
+        if dismiss {
+            session.client.dismiss_lost_group(group).await?;
+        }
+        session.screen.say(hex::encode(group));
+    }
+    session.screen.note(match (lost.is_empty(), dismiss) {
+        (true, _) => "You have lost no group.",
+        (false, true) => "These are off the list now.",
+        (false, false) => "Ask a member of each to invite you again.",
+    });
+    Ok(())
+}
+
+/// Revokes this device, and deletes its groups.
+pub(super) async fn sign_out(session: &Session, yes: bool) -> anyhow::Result<()> {
+    ensure!(
+        yes,
+        "nothing was done. {} would lose all its groups and messages: add --yes to do it",
+        session.name()
+    );
+    if session.reach().await.is_ok() {
+        leave_dgroups(session).await?;
+    }
+    session.change(None, session.client.sign_out()).await?;
+    session.screen.say(format_args!(
+        "{} is signed out. Delete the state file {}.",
+        session.name(),
+        session.state.display()
+    ));
+    Ok(())
+}
+
+/// The gateways of DiMLS groups cannot be told once this client is shut out, and open sessions would write their groups again.
+async fn leave_dgroups(session: &Session) -> anyhow::Result<()> {
+    session.dgroups.stop().await;
+    session.remote()?.leave_all().await;
+    Ok(())
 }
 
 /// Deletes the account of this client's person.
@@ -71,8 +129,7 @@ pub(super) async fn delete_account(session: &Session, yes: bool) -> anyhow::Resu
     let person = show::name(session.client.id().person().as_bytes());
     ensure!(yes, "nothing was deleted. All devices of {person} would lose all groups: add --yes to do it");
     session.reach().await?;
-    // They would write their groups again.
-    session.dgroups.stop().await;
+    leave_dgroups(session).await?;
     session.client.delete_account().await?;
     session.screen.say(format_args!(
         "The account of {person} is deleted. Delete the state file {} and those of your other devices.",
@@ -105,6 +162,10 @@ pub(super) async fn invitations(session: &Session, wait: u64) -> anyhow::Result<
     session.reach().await?;
     if publish(session).await?.is_some() {
         join_waiting(session, Duration::from_secs(wait)).await?;
+        if client.id().device().is_some() {
+            // Other devices may have been invited, or have answered.
+            client.join_own_groups().await?;
+        }
     }
     for invitation in client.invitations()? {
         // For its name, and for whether it still stands.

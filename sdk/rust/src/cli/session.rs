@@ -91,6 +91,9 @@ impl Session {
         let transport = Arc::new(GrpcTransport::secured(&args.gateway, identity.client_id(), &security)?);
         let options = Options { patience: RETRY_TIMEOUT, ..Options::default() };
         let client = Client::new(store, transport.clone(), options, Randomness::from_os())?;
+        if let Some(key) = args.account_key()? {
+            client.set_account_key(&key)?;
+        }
         Ok(Session {
             client,
             gateway: args.gateway.clone(),

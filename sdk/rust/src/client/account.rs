@@ -1,6 +1,6 @@
 //! The account's queue of intents, and its loop. Each intent is one call that may be repeated, and they are made in order.
 
-use concordat_proto::gateway::v1::{RevokeDeviceRequest, SetBlockedRequest};
+use concordat_proto::gateway::v1::{AnswerGroupRequest, RevokeDeviceRequest, SetBlockedRequest};
 use rusqlite::Connection;
 use tonic::Code;
 
@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     intents::{Action, Origin, Queue, State},
     limits::MAX_INTENTS,
-    store::intents,
+    store::{account, intents},
 };
 
 impl Client {
@@ -29,6 +29,17 @@ impl Client {
             Ok(self.attend(None, id))
         })?;
         call.finish().await.map(drop)
+    }
+
+    /// Stores an intent that nobody waits for.
+    pub(super) fn store_for_account(&self, action: Action) -> Result<(), Error> {
+        self.with_account(|queue, db| {
+            // Half of the queue stays free for the user. The next read of the account finds what was left out.
+            if queue.rows().len() < MAX_INTENTS / 2 {
+                queue.push(intents::next_account_id(db)?, Origin::Upkeep, true, vec![action]);
+            }
+            Ok(())
+        })
     }
 
     /// Loads the account's queue, works on it, and stores it; or nothing, if the work fails.
@@ -92,7 +103,24 @@ impl Client {
             Action::Block { person, is_blocked } => {
                 let request = SetBlockedRequest { person: person.0.clone().into(), is_blocked: *is_blocked };
                 self.transport().set_blocked(request).await?;
+                self.with_store(|store| account::set_blocked(store.db(), &person.0, *is_blocked))?;
             }
+            Action::Revoke(device) if device.0 == self.id().as_bytes() => {
+                match self
+                    .transport()
+                    .revoke_device(RevokeDeviceRequest { client_id: self.id().to_bytes() })
+                    .await
+                {
+                    Err(error) if !error.is_revoked() => return Err(error.into()),
+                    _ => self.forget_everything()?,
+                }
+            }
+            Action::Accept { group, seq } => {
+                let request =
+                    AnswerGroupRequest { group_id: group.clone().into(), accept_seq: *seq, dismiss: false };
+                self.transport().answer_group(request).await?;
+            }
+            Action::ShareMarks => self.exchange_marks(true).await?,
             Action::Revoke(device) => {
                 self.transport()
                     .revoke_device(RevokeDeviceRequest { client_id: device.0.clone().into() })

@@ -122,7 +122,12 @@ fn describe(group: Option<&GroupId>, intent: &StoredIntent) -> Option<WaitingCha
         Action::Block { person, is_blocked: true } => (ChangeKind::Block, text::name(&person.0)),
         Action::Block { person, is_blocked: false } => (ChangeKind::Unblock, text::name(&person.0)),
         Action::Revoke(device) => (ChangeKind::Revoke, text::name(&device.0)),
-        Action::Discard | Action::NewRatchets | Action::RemoveFormerLeaves | Action::RenewTurns => {
+        Action::Discard
+        | Action::NewRatchets
+        | Action::RemoveFormerLeaves
+        | Action::RenewTurns
+        | Action::Accept { .. }
+        | Action::ShareMarks => {
             return None;
         }
     };

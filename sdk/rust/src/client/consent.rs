@@ -1,9 +1,15 @@
 //! Invitations that wait for the user's answer, and people whom the user does not want to hear from.
 
-use group_log::{ClientId, GroupId};
+use group_log::{ClientId, GroupId, dimls::Setup};
 
 use super::Client;
-use crate::{error::Error, intents::Action, store::Status};
+use crate::{
+    error::Error,
+    intents::{Action, StoredIntent},
+    limits::BLOCK_LIST_WAIT,
+    runtime::timeout,
+    store::{Status, account, intents},
+};
 
 /// A group that somebody has added this client to, and that its user has neither accepted nor declined.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,9 +47,24 @@ impl Client {
         Ok(!self.record(group)?.unconfirmed)
     }
 
-    /// Notes that the user has accepted the invitation to a group.
+    /// Notes that the user has accepted the invitation to a group. A running client, or [`resume_account`](Client::resume_account), tells the
+    /// person's other devices.
     pub fn confirm_group(&self, group: &GroupId) -> Result<(), Error> {
-        self.with_record(group, |record| record.unconfirmed = false)
+        let record = self.record(group)?;
+        if record.unconfirmed {
+            self.share_consent(group, record.seq)?;
+            self.with_record(group, |record| record.unconfirmed = false)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn share_consent(&self, group: &GroupId, seq: u64) -> Result<(), Error> {
+        // A client that was added on a branch has no number to name yet. It finds the invitation when it reads the account.
+        if seq == 0 {
+            Ok(())
+        } else {
+            self.store_for_account(Action::Accept { group: group.as_bytes().to_vec(), seq })
+        }
     }
 
     /// Declines an invitation: [leaves](Client::leave) the group with all devices, and deletes what was said there.
@@ -68,6 +89,31 @@ impl Client {
     /// Whom this person has blocked, from any of its devices.
     pub async fn blocked(&self) -> Result<Vec<ClientId>, Error> {
         Ok(self.account().await?.blocked.into_iter().map(ClientId::new).collect::<Result<_, _>>()?)
+    }
+
+    /// Leaves out the DiMLS groups that name a blocked person. Their gateways work without a quorum, and so cannot enforce blocks. If the
+    /// account cannot be read now, the list that was read last counts.
+    pub async fn without_blocked(&self, mut setups: Vec<Setup>) -> Result<Vec<Setup>, Error> {
+        if !setups.is_empty() {
+            _ = timeout(BLOCK_LIST_WAIT, self.without_retries().account()).await;
+        }
+        self.with_store(|store| {
+            let waiting = intents::read(store.db(), None)?;
+            let is_blocked = |member: &ClientId| {
+                let stored = |intent: &StoredIntent| match &intent.action {
+                    Action::Block { person, is_blocked } if person.0 == member.person().as_bytes() => {
+                        Some(*is_blocked)
+                    }
+                    _ => None,
+                };
+                // If the list cannot be read, nobody gets in.
+                waiting.iter().rev().find_map(stored).unwrap_or_else(|| {
+                    account::is_blocked(store.db(), member.person().as_bytes()).unwrap_or(true)
+                })
+            };
+            setups.retain(|setup| !setup.members().iter().any(is_blocked));
+            Ok(setups)
+        })
     }
 
     async fn set_blocked(&self, person: &ClientId, is_blocked: bool) -> Result<(), Error> {

@@ -1,24 +1,16 @@
 //! A person's devices: each is a client of its own, and they come and go together.
 
-use std::{
-    collections::BTreeSet,
-    sync::atomic::{AtomicU32, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use bytes::Bytes;
-use concordat_proto::gateway::v1::{
-    DeleteAccountRequest, GetAccountRequest, GetAccountResponse, ListGroupsOfDeviceRequest,
-};
-use group_log::{ClientId, GroupId, account::MAX_DEVICES};
+use concordat_proto::gateway::v1::{DeleteAccountRequest, GetAccountRequest, GetAccountResponse};
+use group_log::ClientId;
 
 use super::Client;
 use crate::{
     dimls::Records,
     error::Error,
     intents::{Action, Goal},
-    limits::{OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
-    runtime::sleep,
-    store::{LeftReason, Status, StoreError, groups, intents},
+    store::{StoreError, account, groups, intents},
 };
 
 /// A device of this client's person.
@@ -27,7 +19,7 @@ use crate::{
 pub struct Device {
     /// Its client id.
     pub id: ClientId,
-    /// When it last published KeyPackages or changed the account, in seconds since 1970; 0 if that is not known.
+    /// When it last ran, published KeyPackages or changed the account, in seconds since 1970; 0 if that is not known.
     pub seen_at: u64,
 }
 
@@ -57,6 +49,15 @@ impl Client {
         removed
     }
 
+    /// Signs this device out: it is revoked, the members of its groups remove it, and it forgets all its groups with their messages. Delete
+    /// its state afterwards. If the gateway cannot be reached, the request stays stored and nothing is forgotten yet.
+    ///
+    /// The person stays in its groups through its other devices. Without any, it [loses](Client::lost_groups) each group whose members
+    /// remove this device before a new one joins.
+    pub async fn sign_out(&self) -> Result<(), Error> {
+        self.call_account(Action::Revoke(self.id().into())).await
+    }
+
     /// Deletes this person's account: all its devices are revoked, the service forgets what it holds for them, and the members of their
     /// groups remove them. This client forgets its groups of all kinds, with their messages; delete its state afterwards.
     pub async fn delete_account(&self) -> Result<(), Error> {
@@ -70,84 +71,25 @@ impl Client {
             Err(error) if error.is_revoked() && calls.load(Relaxed) > 1 => {}
             deleted => drop(deleted?),
         }
+        self.forget_everything()
+    }
+
+    pub(super) fn forget_everything(&self) -> Result<(), Error> {
         let all = self.group_ids()?;
         self.transaction(|db| {
             all.iter().try_for_each(|group| groups::delete(db, group))?;
+            account::forget_all(db)?;
             Ok(intents::forget_all(db)?)
         })?;
         let dgroups = self.dgroups().map_err(|error| StoreError::damaged("DiMLS groups", error))?;
         dgroups.iter().try_for_each(|dgroup| self.forget_dgroup(dgroup))
     }
 
-    /// Joins the groups that this person's other devices are in, by external commits: those need not be online. Returns the new ones. A
-    /// running device with a name does this when it first starts, and daily.
-    pub async fn join_own_groups(&self) -> Result<Vec<GroupId>, Error> {
-        if !self.has_published_key_packages()? {
-            self.publish_key_packages().await?;
-        }
-        let mut missing = BTreeSet::new();
-        for device in self.devices().await?.iter().filter(|device| device.id != *self.id()).take(MAX_DEVICES)
-        {
-            missing.extend(self.groups_of(&device.id).await?);
-        }
-        if !missing.is_empty() {
-            // For those a Welcome waits.
-            missing = &missing - &self.groups_of(self.id()).await?;
-        }
-        let (mut joined, mut later) = (Vec::new(), Ok(()));
-        for group in missing {
-            if self.record(&group).is_ok_and(|record| record.status != Status::Left(LeftReason::NeverJoined))
-            {
-                continue;
-            }
-            match self.rejoin(&group).await {
-                Ok(()) => joined.push(group),
-                Err(error) if error.is_temporary() || error.is_storage() => later = Err(error),
-                Err(error) => tracing::warn!(%error, "a group of another own device cannot be joined"),
-            }
-        }
-        later?;
-        self.with_store(|store| store.set_own_groups_ms(self.now_ms()))?;
-        Ok(joined)
-    }
-
-    /// Joins the groups of this person's other devices whenever that is due. Never returns.
-    pub(super) async fn keep_up_with_own_devices(&self) {
-        let mut backoff = self.backoff();
-        loop {
-            let last = self.with_store(|store| store.own_groups_ms()).ok().flatten();
-            let is_recent = last
-                .is_some_and(|last| self.now_ms().abs_diff(last) < OWN_GROUPS_INTERVAL.as_millis() as u64);
-            if self.id().device().is_some()
-                && !is_recent
-                && let Err(error) = self.join_own_groups().await
-            {
-                tracing::debug!(%error, "the groups of other own devices are not joined now; trying again");
-                if error.is_temporary() {
-                    self.pause(&mut backoff, None).await;
-                    continue;
-                }
-            }
-            sleep(UPKEEP_INTERVAL).await;
-        }
-    }
-
+    /// Reads the account, and keeps its list of blocked people.
     pub(super) async fn account(&self) -> Result<GetAccountResponse, Error> {
-        Ok(self.retry(|| self.transport().get_account(GetAccountRequest {})).await?)
-    }
-
-    async fn groups_of(&self, device: &ClientId) -> Result<BTreeSet<GroupId>, Error> {
-        let mut request =
-            ListGroupsOfDeviceRequest { client_id: device.to_bytes(), page_token: Bytes::new() };
-        let mut all = BTreeSet::new();
-        for _ in 0..OWN_GROUP_PAGES {
-            let page = self.retry(|| self.transport().list_groups_of_device(request.clone())).await?;
-            all.extend(page.groups.into_iter().filter_map(|listed| GroupId::new(listed.group_id).ok()));
-            if page.next_page_token.is_empty() {
-                break;
-            }
-            request.page_token = page.next_page_token;
-        }
-        Ok(all)
+        let read = self.retry(|| self.transport().get_account(GetAccountRequest {})).await?;
+        let blocked = read.blocked.iter().map(|person| &person[..]);
+        self.with_store(|store| store.transaction(|db| account::replace_blocked(db, blocked)))?;
+        Ok(read)
     }
 }

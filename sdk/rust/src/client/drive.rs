@@ -35,6 +35,9 @@ pub(super) struct Run {
     is_directory_down: bool,
     /// A DeMLS group goes on if no quorum says who was revoked.
     pub(super) is_revocation_unanswered: bool,
+    pub(super) was_refused_for_due: bool,
+    /// Before it invites a member again, a run asks once whether that member's leaves are due.
+    pub(super) has_asked_for_invitees: bool,
     has_tried_proposals: bool,
     has_tried_closing: bool,
     jitter_until: Option<Instant>,
@@ -87,6 +90,8 @@ impl Client {
             // A message to a DeMLS group must not wait for a quorum.
             is_directory_down: matches!(goal, Goal::Messages(_)) && self.record(group)?.may_branch(),
             is_revocation_unanswered: false,
+            was_refused_for_due: false,
+            has_asked_for_invitees: false,
             has_tried_proposals: false,
             has_tried_closing: false,
             jitter_until: None,

@@ -26,7 +26,7 @@ use crate::{
     intents::Goal,
     limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
     runtime::timeout,
-    store::{LeftReason, Status},
+    store::{GroupRecord, LeftReason, Status},
     transport::{CallError, CallStream},
     wire,
     work::Work,
@@ -65,7 +65,7 @@ impl Client {
     }
 
     /// What is in the inbox. It ends early at a gateway that is too old to say where the inbox ends, or that reaches no node.
-    async fn unacknowledged_welcomes(&self) -> Result<CallStream<PendingWelcome>, CallError> {
+    pub(super) async fn unacknowledged_welcomes(&self) -> Result<CallStream<PendingWelcome>, CallError> {
         let welcomes = Some(InboxCursor::default());
         let request = ListenRequest { welcomes, until_caught_up: true, ..ListenRequest::default() };
         let events = match self.retry(|| self.transport().listen(request.clone())).await {
@@ -206,7 +206,10 @@ impl Client {
                 return Ok(false);
             }
         }
-        if is_past {
+        // If the log is past the epoch of a branch's Welcome, that branch has lost, or the log has a Welcome of its own.
+        let is_decided =
+            |record: GroupRecord| record.status == Status::Waiting && record.epoch >= welcome.epoch;
+        if is_past || (welcome.seq == 0 && self.record(group).is_ok_and(is_decided)) {
             return Ok(false);
         }
         let kind = wire::kind(welcome.kind)?;

@@ -9,6 +9,7 @@ use super::{
     counters::Tally,
     drive::{Flow, Run},
     gaps::is_gap,
+    revoked::is_for_due_leaf,
 };
 use crate::{
     branches,
@@ -72,7 +73,18 @@ impl Client {
 
     /// Stores a message for a running client or [`flush`](Client::flush) to send, and returns its id at once.
     pub fn queue(&self, group: &GroupId, body: Vec<u8>, is_quiet: bool) -> Result<u64, Error> {
-        self.with(group, |work| work.enqueue(body, is_quiet.then_some(Special::Quiet)))
+        self.enqueue(group, body, is_quiet.then_some(Special::Quiet))
+    }
+
+    /// Speaking in a group accepts its invitation.
+    fn enqueue(&self, group: &GroupId, body: Vec<u8>, special: Option<Special>) -> Result<u64, Error> {
+        let (accepted_at, id) = self.with(group, |work| {
+            Ok((work.record.unconfirmed.then_some(work.record.seq), work.enqueue(body, special)?))
+        })?;
+        if let Some(Err(error)) = accepted_at.map(|seq| self.share_consent(group, seq)) {
+            tracing::debug!(%error, "other devices learn of the accepted invitation later");
+        }
+        Ok(id)
     }
 
     /// The messages that are not in the log yet, in the order in which they are sent.
@@ -97,7 +109,7 @@ impl Client {
         if self.record(group)?.has_lost_its_place() {
             self.catch_up_or_resync(group).await?;
         }
-        let id = self.with(group, |work| work.enqueue(body, special))?;
+        let id = self.enqueue(group, body, special)?;
         self.drive(group, Goal::Messages(Some(id))).await?;
         let sent = self.with_store(|store| store.sent_message(group, id))?;
         sent.map(|(seq, epoch)| Sent { seq, epoch }).ok_or_else(|| {
@@ -164,6 +176,19 @@ impl Client {
             self.close_gap(group, item, run.gaps).await?;
             // The gateway may be only a moment behind.
             return Ok(if run.gaps == 1 { Flow::Next } else { Flow::Setback(None) });
+        }
+        if is_for_due_leaf(&error) {
+            self.with(group, |work| {
+                work.outbox
+                    .iter_mut()
+                    .filter(|own| own.message == item.message)
+                    .for_each(OutboxItem::forget_message);
+                Ok(())
+            })?;
+            self.hear_of_revoked(group);
+            (run.log, run.is_revocation_unanswered) = (Log::Stale, false);
+            let is_again = std::mem::replace(&mut run.was_refused_for_due, true);
+            return Ok(if is_again { Flow::Setback(error.retry_after) } else { Flow::Next });
         }
         if is_state_mismatch(&error) {
             self.refresh(group).await?;

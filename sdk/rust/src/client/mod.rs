@@ -16,7 +16,9 @@ mod inbox;
 mod invite;
 mod key_packages;
 mod listen;
+mod marks;
 mod messages;
+mod own_groups;
 mod prepare;
 mod resync;
 mod retry;
@@ -48,7 +50,7 @@ use service_kit::{
 };
 use tokio::sync::{Notify, broadcast, watch};
 
-use self::{calls::Callers, counters::Tally, revoked::Knowledge};
+use self::{calls::Callers, counters::Tally, marks::SealingKey, revoked::Knowledge};
 pub use self::{
     calls::{ChangeKind, FailedChange, WaitingChange},
     commits::{Change, Committed},
@@ -76,7 +78,7 @@ use crate::{
     },
     open::OpenGroups,
     runtime,
-    store::{GroupRecord, Notice, Store, StoredMessage, groups},
+    store::{self, GroupRecord, Notice, Store, StoredMessage, groups},
     transport::{CallError, Transport},
     work::{GroupView, Saved, Work},
 };
@@ -148,6 +150,9 @@ struct Inner {
     decisions: watch::Sender<u64>,
     groups: Mutex<HashMap<GroupId, Arc<Shared>>>,
     account: Shared,
+    /// What the gateway has last announced.
+    account_version: watch::Sender<Option<u64>>,
+    sealing_key: Mutex<Option<SealingKey>>,
     /// Used only while the store is locked, or by itself.
     callers: Mutex<Callers>,
     /// Groups whose state was read from the file and was not compared with the log yet: the file may be an old copy.
@@ -211,6 +216,8 @@ impl Client {
             decisions: watch::Sender::new(0),
             groups: Mutex::default(),
             account: Shared::default(),
+            account_version: watch::Sender::new(None),
+            sealing_key: Mutex::default(),
             callers: Mutex::default(),
             unchecked,
             replaced_key_packages: AtomicBool::new(false),
@@ -329,14 +336,17 @@ impl Client {
         if record.held_state().is_some() {
             return Err(Error::Invalid("this client is a member of the group; leave it first".into()));
         }
-        self.transaction(|db| Ok(groups::delete(db, group)?))
+        self.abandon_group(group)
     }
 
     /// Forgets a group that this client may still be a member of, with its secrets and messages. Nobody is told: this is for a group whose
     /// servers are gone. Otherwise [`leave`](Client::leave) it first.
     pub fn abandon_group(&self, group: &GroupId) -> Result<(), Error> {
-        self.record(group)?;
-        self.transaction(|db| Ok(groups::delete(db, group)?))
+        let seq = self.record(group)?.seq;
+        self.transaction(|db| {
+            store::account::note_forgotten(db, group, seq)?;
+            Ok(groups::delete(db, group)?)
+        })
     }
 
     /// What this client calls a group. Nobody else sees it.

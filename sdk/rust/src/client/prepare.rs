@@ -19,7 +19,7 @@ use crate::{
     error::Error,
     group::{self, Invitee, MemberId, Seat},
     identity::is_too_old,
-    intents::{Action, Invite, Key, Log, NewLeaf, Target},
+    intents::{Action, Invite, Key, Log, NewLeaf, RevokedMembers, Target},
     limits::LISTED_PEOPLE,
     store::Status,
     transport::CallError,
@@ -78,6 +78,21 @@ impl Client {
             {
                 run.log = Log::Stale;
                 return Ok(Flow::Next);
+            }
+            // Or it only seems to be there, and its leaves are due.
+            let stays = |mls: &MlsGroup| {
+                let named = members.iter().filter(|id| *id != self.id().as_bytes());
+                let mut named = named.filter(|id| {
+                    guests.iter().any(|guest| !guest.invite.replaces && guest.invite.target.covers(id))
+                });
+                named.any(|id| group::seats(mls, id).iter().any(|seat| !seat.leaving))
+            };
+            if !run.has_asked_for_invitees && self.look(group, stays)? {
+                let _guard = shared.lock.lock().await;
+                let flow = self.remove_revoked(group, run).await?;
+                run.has_asked_for_invitees =
+                    run.is_revocation_unanswered || self.revoked_members(group) != RevokedMembers::Present;
+                return Ok(flow);
             }
         }
         self.find_devices(&mut guests).await?;

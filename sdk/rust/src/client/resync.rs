@@ -11,6 +11,7 @@ use concordat_proto::{
     log::v1::{Head, Reason},
 };
 use group_log::{ChainHash, GroupId, HashLengthError, StateId};
+use tokio::sync::OwnedMutexGuard;
 
 use super::{
     Client,
@@ -113,7 +114,7 @@ impl Client {
             }
             ExternalJoinReason::Resync
         };
-        match self.begin_to_join(group, reason).await {
+        match self.begin_to_join(group, reason, None).await {
             Ok(()) => Ok(()),
             Err(error) if error.is_foreign_state() => {
                 self.reject_log(group, &error.to_string());
@@ -152,7 +153,26 @@ impl Client {
                 caught_up => caught_up?,
             }
         }
-        self.begin_to_join(group, reason).await?;
+        self.begin_to_join(group, reason, None).await?;
+        self.finish_joining(group, guard).await
+    }
+
+    /// Joins a group that this client's person is in, as an invitation if it has not answered its `inviter` yet. Returns false if this
+    /// device has come in meanwhile.
+    pub(super) async fn join_own_group(
+        &self,
+        group: &GroupId,
+        inviter: Option<MemberId>,
+    ) -> Result<bool, Error> {
+        let guard = Arc::clone(&self.shared(group).lock).lock_owned().await;
+        if self.record(group).is_ok_and(|record| !matches!(record.status, Status::Left(_))) {
+            return Ok(false);
+        }
+        self.begin_to_join(group, ExternalJoinReason::OwnGroup, inviter).await?;
+        self.finish_joining(group, guard).await.map(|()| true)
+    }
+
+    async fn finish_joining(&self, group: &GroupId, guard: OwnedMutexGuard<()>) -> Result<(), Error> {
         self.drive_from(group, self.new_run(group, Goal::Member)?, Some(guard)).await?;
         self.with(group, |work| work.check_active())
     }
@@ -191,9 +211,15 @@ impl Client {
     }
 
     /// Builds the external commit, which is pending from now on.
-    async fn begin_to_join(&self, group: &GroupId, reason: ExternalJoinReason) -> Result<(), Error> {
+    async fn begin_to_join(
+        &self,
+        group: &GroupId,
+        reason: ExternalJoinReason,
+        inviter: Option<MemberId>,
+    ) -> Result<(), Error> {
         let (head, external) = self.newest_state(group, reason).await?;
         let known = self.record(group).ok();
+        let is_first_try = known.as_ref().is_none_or(|known| known.status != Status::Joining);
         let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);
         let restored = known.filter(|known| !is_voided && (head.epoch < known.epoch || head.seq < known.seq));
         let repairs = restored.map(|known| self.repairs_after_restore(&known, &external)).transpose()?;
@@ -201,6 +227,9 @@ impl Client {
             let private = self.options().private_handshakes;
             let (_, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
             work.record.date_pending(self.now_ms());
+            if reason == ExternalJoinReason::OwnGroup && is_first_try {
+                (work.record.unconfirmed, work.record.inviter) = (inviter.is_some(), inviter);
+            }
             if is_voided || repairs.is_some() {
                 work.intents.repeat(|intent| matches!(intent.state, State::Voidable(_)));
             }

@@ -1,6 +1,7 @@
-//! Members that were revoked or erased. The service shuts them out, but only a commit takes their keys out of a group.
+//! Leaves that are due: their device was revoked, erased or replaced, or their person has left. The service shuts them out, but only a
+//! commit takes their keys out of a group.
 
-use concordat_proto::gateway::v1::ListGoneMembersRequest;
+use concordat_proto::{convert::DUE, gateway::v1::ListGoneMembersRequest};
 use group_log::GroupId;
 
 use super::{
@@ -11,9 +12,9 @@ use super::{
 use crate::{
     draft::Built,
     error::Error,
-    group::{Draft, MemberId},
+    group::{self, Draft, DueLeaf},
     intents::{Goal, Log, RevokedMembers},
-    limits::{GONE_WAIT, MAX_INTENT_MEMBERS},
+    limits::GONE_WAIT,
     runtime::timeout,
     transport::CallError,
 };
@@ -80,7 +81,7 @@ impl Client {
                 known.members = members;
             }
         };
-        let Some(revoked) = self.list_revoked(group).await? else {
+        let Some(revoked) = self.list_revoked(group, run).await? else {
             // The question is asked again when the quorum is back.
             run.is_revocation_unanswered = true;
             if before.members == RevokedMembers::Unknown {
@@ -93,26 +94,40 @@ impl Client {
             return Ok(Flow::Next);
         }
         learn(RevokedMembers::Present);
-        let draft = Draft { revoked: revoked.clone(), ..Draft::removing(revoked) };
-        let built = self.with(group, |work| match work.record.pending {
-            Some(_) => Ok(None),
-            None => work.commit_draft(&draft, &self.committer(run)).map(Some),
+        if run.log != Log::Fresh {
+            // They may have come in, or gone, by entries that this client has not read.
+            run.log = Log::Stale;
+            return Ok(Flow::Next);
+        }
+        let built = self.with(group, |work| {
+            if work.record.pending.is_some() {
+                return Ok(None);
+            }
+            let (due, own) = work.look(|mls| (group::due_leaves(mls, &revoked), mls.own_leaf_index()))?;
+            if due.contains(&own) {
+                return Err(Error::NotMember("this device is about to be removed from the group".into()));
+            }
+            work.commit_draft(&Draft { due, ..Draft::default() }, &self.committer(run)).map(Some)
         })?;
-        match built {
-            Some(Built::Settled) if run.log == Log::Fresh => learn(RevokedMembers::Absent),
-            // They may have come in by entries that this client has not read.
-            Some(Built::Settled) => run.log = Log::Stale,
-            _ => {}
+        if built == Some(Built::Settled) {
+            learn(RevokedMembers::Absent);
         }
         Ok(Flow::Next)
     }
 
-    /// As many as one commit removes. `None` if a DeMLS group has to go on without an answer.
-    async fn list_revoked(&self, group: &GroupId) -> Result<Option<Vec<MemberId>>, Error> {
+    /// `None` if a DeMLS group has to go on without an answer.
+    async fn list_revoked(&self, group: &GroupId, run: &Run) -> Result<Option<Vec<DueLeaf>>, Error> {
+        let record = self.record(group)?;
+        let state_id = record
+            .stands_in()
+            .filter(|_| record.may_branch())
+            .map(|state| state.to_bytes())
+            .unwrap_or_default();
         let ask = self
             .transport()
-            .list_gone_members(ListGoneMembersRequest { group_id: group.to_bytes(), ..Default::default() });
-        let answer = match self.record(group)?.may_branch() {
+            .list_gone_members(ListGoneMembersRequest { group_id: group.to_bytes(), state_id });
+        // A gateway that has refused a message for a due leaf can name it without a quorum.
+        let answer = match record.may_branch() && !run.was_refused_for_due {
             true => match timeout(GONE_WAIT, ask).await {
                 Ok(answer) if !answer.as_ref().is_err_and(CallError::is_temporary) => answer,
                 _ => return Ok(None),
@@ -120,14 +135,30 @@ impl Client {
             false => ask.await,
         };
         let listed = match answer {
-            Ok(listed) => listed.client_ids,
+            Ok(listed) => listed,
             Err(error) if error.is_temporary() || error.code == tonic::Code::Unauthenticated => {
                 return Err(error.into());
             }
             // A service that knows no revocations; or one that refuses this client, and says so again at its next call.
-            Err(_) => Vec::new(),
+            Err(_) => return Ok(Some(Vec::new())),
         };
-        let others = listed.into_iter().filter(|id| id != self.id().as_bytes());
-        Ok(Some(others.take(MAX_INTENT_MEMBERS).map(|id| MemberId(id.into())).collect()))
+        if listed.due_leaves.is_empty() {
+            let others = listed.client_ids.into_iter().filter(|id| id != self.id().as_bytes());
+            return Ok(Some(others.map(|id| DueLeaf { client: id.into(), place: None }).collect()));
+        }
+        let leaves = listed.due_leaves.into_iter();
+        Ok(Some(
+            leaves
+                .map(|due| DueLeaf {
+                    client: due.client_id.into(),
+                    place: Some((due.leaf_index, due.signature_key.into())),
+                })
+                .collect(),
+        ))
     }
+}
+
+/// Whether a message was refused because it is encrypted for a leaf that is due.
+pub(super) fn is_for_due_leaf(error: &CallError) -> bool {
+    error.facts.contains_key(DUE)
 }

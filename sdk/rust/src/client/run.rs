@@ -84,10 +84,16 @@ impl Client {
         self.record(group).is_ok_and(|record| record.takes_part() && !record.has_lost_its_place())
     }
 
-    /// Watching the inbox, publishing KeyPackages and changing the account fail independently of each other.
+    /// Watching the inbox, publishing KeyPackages and reading and changing the account fail independently of each other.
     async fn run_inbox(&self) {
         let used = Notify::new();
-        tokio::join!(self.watch_inbox(&used), self.keep_key_packages(&used), self.run_account());
+        tokio::join!(
+            self.watch_inbox(&used),
+            self.keep_key_packages(&used),
+            self.run_account(),
+            self.follow_account(),
+            self.keep_device_fresh()
+        );
     }
 
     /// Publishes KeyPackages at the start, when they are old, and whenever some may have been `used`. Never returns.
@@ -115,11 +121,7 @@ impl Client {
     async fn watch_inbox(&self, used: &Notify) {
         let mut backoff = self.backoff();
         loop {
-            let watched = tokio::select! {
-                ended = self.receive(&mut backoff, used) => ended,
-                () = self.keep_up_with_own_devices() => Ok(()),
-            };
-            if let Err(error) = watched {
+            if let Err(error) = self.receive(&mut backoff, used).await {
                 self.note_failure(error, "the inbox is not watched now");
             }
             Tally::count(&self.tally().reconnects);
@@ -140,8 +142,18 @@ impl Client {
 
     async fn receive(&self, backoff: &mut Backoff, used: &Notify) -> Result<(), Error> {
         let watch = async {
-            let inbox = self.retry(|| self.transport().watch_inbox(WatchInboxRequest::default())).await?;
-            self.take_from(inbox.try_filter_map(|item| ready(Ok(item.event))).boxed(), backoff, used).await
+            let request = WatchInboxRequest { cursor: None, with_account: true };
+            let (inbox, versions) = (
+                self.retry(|| self.transport().watch_inbox(request.clone())).await?,
+                self.inner.account_version.clone(),
+            );
+            let events = inbox.try_filter_map(move |item| {
+                if item.account_version != 0 {
+                    versions.send_replace(Some(item.account_version));
+                }
+                ready(Ok(item.event))
+            });
+            self.take_from(events.boxed(), backoff, used).await
         };
         match watch.await {
             // A gateway that has only Welcomes to tell.
@@ -167,7 +179,9 @@ impl Client {
         while let Some(heard) = inbox.try_next().await? {
             match heard {
                 InboxEvent::Welcome(welcome) => {
-                    self.take_in(welcome).await?;
+                    if self.take_in(welcome).await?.is_some() {
+                        self.doubt_account()?;
+                    }
                     backoff.reset();
                     used.notify_one();
                 }

@@ -8,7 +8,7 @@ use openmls_traits::{crypto::OpenMlsCrypto, signatures::Signer};
 use tokio::sync::broadcast;
 use zeroize::Zeroizing;
 
-use super::Client;
+use super::{Client, revoked::is_for_due_leaf};
 use crate::{
     error::Error,
     identity::{Identity, client_id_of},
@@ -59,17 +59,23 @@ impl Client {
         if self.with(group, has_removals)? {
             return Ok(());
         }
+        match self.send_transient_once(group, body).await {
+            Err(Error::Call(error)) if is_for_due_leaf(&error) => {
+                self.hear_of_revoked(group);
+                self.send_transient_once(group, body).await
+            }
+            sent => sent,
+        }
+    }
+
+    async fn send_transient_once(&self, group: &GroupId, body: &[u8]) -> Result<(), Error> {
         if self.revoked_members(group) != RevokedMembers::Absent {
             self.without_retries().drive(group, Goal::NoRevoked).await?;
         }
         let salt = self.rng().bytes::<SALT_BYTES>();
-        let message = self.look(group, |mls| seal(&*self.inner.crypto, mls, self.me(), salt, body))??;
+        let message = self.look(group, |mls| seal(&*self.inner.crypto, mls, self.me(), salt, body))??.into();
         self.transport()
-            .send_transient(SendTransientRequest {
-                group_id: group.to_bytes(),
-                message: message.into(),
-                ..Default::default()
-            })
+            .send_transient(SendTransientRequest { group_id: group.to_bytes(), message, refuse_if_due: true })
             .await?;
         Ok(())
     }

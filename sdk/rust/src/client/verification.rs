@@ -1,11 +1,16 @@
 //! Verifying that a member's signature key is that of the person one takes it for. Without this the gateway is believed about who is who
 //! (RFC 9750 section 4).
 
-use group_log::GroupId;
+use group_log::{GroupId, person::person_of};
 use sha2::{Digest, Sha256};
 
 use super::Client;
-use crate::{error::Error, group::Roster, store::known_keys, text};
+use crate::{
+    error::Error,
+    group::Roster,
+    store::known_keys::{self, Mark},
+    text,
+};
 
 /// A leaf's name and signature key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,9 +56,22 @@ impl Client {
     /// Marks a key as verified in all groups, or takes the mark away. Pass the very key that the user has compared: the member may have
     /// another one by now. A new key under the name takes the mark away, with a [`Notice::KeyChanged`](crate::Notice::KeyChanged).
     pub fn set_verified(&self, member: &[u8], signature_key: &[u8], is_verified: bool) -> Result<(), Error> {
-        let set =
-            |db: &rusqlite::Transaction<'_>| known_keys::set_verified(db, member, signature_key, is_verified);
-        Ok(self.with_store(|store| store.transaction(set))?)
+        let mark = Mark {
+            member: member.into(),
+            signature_key: signature_key.into(),
+            is_verified,
+            marked_ms: self.now_ms(),
+        };
+        self.with_store(|store| store.transaction(|db| known_keys::set(db, &mark)))?;
+        self.share_marks()
+    }
+
+    /// Whether the user has verified every device that a person has in a group. A new device ends that, with a
+    /// [`Notice::KeyChanged`](crate::Notice::KeyChanged).
+    pub fn is_person_verified(&self, group: &GroupId, person: &[u8]) -> Result<bool, Error> {
+        let mut keys = self.member_keys(group)?;
+        keys.retain(|key| person_of(&key.member) == person_of(person));
+        Ok(!keys.is_empty() && keys.iter().all(|key| key.is_verified))
     }
 
     /// Asks an app's own authentication service about each key of a group that is not verified, and marks those that it vouches for.

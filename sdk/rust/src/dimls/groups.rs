@@ -115,9 +115,22 @@ impl Dgroups {
         Ok(self.client.forget_dgroup(id)?)
     }
 
-    /// [`Client::delete_account`], and the end of all sessions: they would write their groups again.
+    /// [`Client::delete_account`], and the end of all sessions: they would write their groups again. The gateways are told first that this
+    /// client has left its groups, which they cannot be afterwards.
     pub async fn delete_account(&self) -> Result<(), DgroupsError> {
+        self.remote.leave_all().await;
         self.client.delete_account().await?;
+        self.forget_all().await
+    }
+
+    /// The same for [`Client::sign_out`].
+    pub async fn sign_out(&self) -> Result<(), DgroupsError> {
+        self.remote.leave_all().await;
+        self.client.sign_out().await?;
+        self.forget_all().await
+    }
+
+    async fn forget_all(&self) -> Result<(), DgroupsError> {
         let ids = self.ids();
         self.stop().await;
         Ok(ids.iter().try_for_each(|id| self.client.forget_dgroup(id))?)
@@ -153,14 +166,16 @@ impl Dgroups {
         }
     }
 
-    /// Takes part in every group that names this client. Returns the new ones.
+    /// Takes part in every group that names this client and no blocked person. Returns the new ones.
     pub async fn join(&self) -> Result<Vec<DgroupId>, DgroupsError> {
         let (listed, known) = (self.remote.list().await.map_err(Error::from)?, self.ids());
-        let mut joined = Vec::new();
-        for setup in listed.iter().filter(|setup| !known.contains(&setup.id())) {
-            if self.client.has_forgotten(&setup.id()).map_err(DimlsError::from)? {
-                continue;
+        let (mut new, mut joined) = (Vec::new(), Vec::new());
+        for setup in listed.into_iter().filter(|setup| !known.contains(&setup.id())) {
+            if !self.client.has_forgotten(&setup.id()).map_err(DimlsError::from)? {
+                new.push(setup);
             }
+        }
+        for setup in &self.client.without_blocked(new).await? {
             match self.begin(setup) {
                 Ok(id) => joined.push(id),
                 // Anybody can name this client in a group that it cannot use.

@@ -104,6 +104,15 @@ impl Remote {
         Ok(self.gateway.clone().delete_dgroup(request).await?.into_inner().deleted)
     }
 
+    /// Leaves every DGroup that names this client, as far as the gateway answers.
+    pub async fn leave_all(&self) {
+        for setup in self.list().await.unwrap_or_default() {
+            if let Err(error) = self.delete(&setup.id()).await {
+                tracing::debug!(%error, "a DiMLS group is not left at its gateway");
+            }
+        }
+    }
+
     /// Puts an item at its place. Returns up to where the gateway has the stream without a gap.
     pub async fn submit(&self, dgroup: &DgroupId, item: &Item) -> Result<u64, CallError> {
         let wire = DimlsItem {

@@ -86,7 +86,7 @@ fn staged<'a>(
         .is_some_and(|leaf| !matches!(leaf.leaf_node_source(), LeafNodeSource::KeyPackage(_)));
     let saves_path = !plan.rest.update && has_committed && is_large(mls);
     let has_tree = !plan.has_tree_apart(mls);
-    let extensions = plan.judge(mls, left_out, me)?;
+    let extensions = plan.judge(mls, left_out)?;
     mls.set_aad(plan.authenticated_data(mls));
     plan.propose(mls.commit_builder(), extensions)
         .map_err(|e| failed(&e))?

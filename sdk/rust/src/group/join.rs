@@ -1,6 +1,6 @@
 //! Joining a group: by a Welcome, or by an external commit to its newest GroupInfo.
 
-use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId, hash};
+use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId, hash, person::person_of};
 use openmls::prelude::tls_codec::Deserialize;
 use openmls::prelude::{
     JoinBuilder, LeafNodeParameters, MlsGroup, MlsMessageBodyIn, MlsMessageIn, ProcessedWelcome,
@@ -140,6 +140,8 @@ pub(crate) enum ExternalJoinReason {
     Resync,
     /// As one who was added, but cannot use the Welcome: whoever has no leaf any more stays out.
     Invited,
+    /// As a device of a person who is in the group.
+    OwnGroup,
 }
 
 impl ExternalJoinReason {
@@ -148,6 +150,9 @@ impl ExternalJoinReason {
         let key = me.credential().signature_key;
         let there = match self {
             ExternalJoinReason::Requested | ExternalJoinReason::Unvouched => true,
+            ExternalJoinReason::OwnGroup => {
+                has_leaf(tree, |client, _| person_of(client) == person_of(me.client_id().as_bytes()))
+            }
             ExternalJoinReason::Resync => has_leaf(tree, |_, signature_key| signature_key == key.as_slice()),
             ExternalJoinReason::Invited => has_leaf(tree, |client, _| client == me.client_id().as_bytes()),
         };

@@ -35,11 +35,7 @@ pub(crate) struct Seat {
 
 /// The leaves of a client.
 pub(crate) fn seats(mls: &MlsGroup, client: &[u8]) -> Vec<Seat> {
-    let mut leaving = leaving(mls);
-    leaving.extend(mls.pending_proposals().filter_map(|queued| match (queued.sender(), queued.proposal()) {
-        (Sender::Member(_), Proposal::Remove(remove)) => Some(remove.removed()),
-        _ => None,
-    }));
+    let leaving = proposed_for_removal(mls);
     let leaves = mls.treesync().full_leaves().filter(|(_, leaf)| client_id_of(leaf.credential()) == client);
     leaves
         .map(|(index, leaf)| Seat {
@@ -54,6 +50,44 @@ pub(crate) fn seats(mls: &MlsGroup, client: &[u8]) -> Vec<Seat> {
 pub(crate) fn former_leaves(mls: &MlsGroup, me: &[u8]) -> Vec<LeafNodeIndex> {
     let own = mls.own_leaf_index();
     members(mls).into_iter().filter(|(leaf, id)| *leaf != own && id == me).map(|(leaf, _)| leaf).collect()
+}
+
+/// Whether `client` has a leaf beside the `removed` ones.
+pub(crate) fn keeps_a_leaf(mls: &MlsGroup, client: &[u8], removed: &BTreeSet<LeafNodeIndex>) -> bool {
+    mls.treesync()
+        .full_leaves()
+        .any(|(index, leaf)| !removed.contains(&index) && client_id_of(leaf.credential()) == client)
+}
+
+/// A leaf that the service says must go.
+pub(crate) struct DueLeaf {
+    pub(crate) client: Vec<u8>,
+    /// Its index and signature key. `None` means all leaves of the client: the service does not see the tree, or is too old.
+    pub(crate) place: Option<(u32, Vec<u8>)>,
+}
+
+/// Those of the `listed` leaves that this state has. The service may speak of another state, where an index means another leaf.
+pub(crate) fn due_leaves(mls: &MlsGroup, listed: &[DueLeaf]) -> BTreeSet<LeafNodeIndex> {
+    let listed: BTreeSet<_> = listed
+        .iter()
+        .map(|due| (&due.client[..], due.place.as_ref().map(|(index, key)| (*index, &key[..]))))
+        .collect();
+    let leaves = mls.treesync().full_leaves().filter(|(index, leaf)| {
+        let (client, place) =
+            (client_id_of(leaf.credential()), (index.u32(), leaf.signature_key().as_slice()));
+        listed.contains(&(client, None)) || listed.contains(&(client, Some(place)))
+    });
+    leaves.map(|(index, _)| index).collect()
+}
+
+/// The leaves that a waiting proposal of a member removes.
+pub(super) fn proposed_for_removal(mls: &MlsGroup) -> BTreeSet<LeafNodeIndex> {
+    let mut all = leaving(mls);
+    all.extend(mls.pending_proposals().filter_map(|queued| match (queued.sender(), queued.proposal()) {
+        (Sender::Member(_), Proposal::Remove(remove)) => Some(remove.removed()),
+        _ => None,
+    }));
+    all
 }
 
 /// The leaves that have asked to be removed.

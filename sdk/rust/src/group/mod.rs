@@ -6,6 +6,7 @@ mod follow;
 mod intent;
 mod join;
 mod leaves;
+mod membership;
 mod message_provider;
 mod plan;
 pub(crate) mod roles;
@@ -19,7 +20,7 @@ pub(crate) use self::{
     create::{create, first_record, join_config, sender_ratchets, wire_format},
     follow::{apply, went_back},
     join::{External, ExternalJoinReason, Invitation, Published, join_external, join_welcome},
-    leaves::{Seat, identities, is_deserted, is_large, members, seats},
+    leaves::{DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, members, seats},
     plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},
     roles::RoleChange,
     roster::{MemberKey, Roster},

@@ -15,14 +15,15 @@ use openmls_traits::crypto::OpenMlsCrypto;
 use super::{
     commit::validate,
     intent::{Intent, MemberId},
-    leaves::{former_leaves, identities, members},
-    roles::{self, Acts, RoleChange},
+    leaves::{former_leaves, identities, members, proposed_for_removal},
+    membership::Commit,
+    roles::{self, RoleChange},
 };
 use crate::{
     error::Error,
     identity::{FETCHES_TREES, Identity, ROLES, capabilities, client_id_of},
-    limits::{PROPOSAL_TRIALS, TREE_APART_MEMBERS},
-    store::{GroupRecord, Recipient},
+    limits::{MAX_INTENT_MEMBERS, PROPOSAL_TRIALS, TREE_APART_MEMBERS},
+    store::{GroupRecord, OwedRemoval, Recipient},
 };
 
 /// What a commit is asked to do.
@@ -30,8 +31,8 @@ use crate::{
 pub(crate) struct Draft {
     pub(crate) intent: Intent,
     pub(crate) role_changes: Vec<RoleChange>,
-    /// Members that the service says must go, whatever the roles say.
-    pub(crate) revoked: Vec<MemberId>,
+    /// Leaves that the service says must go, whatever the roles say. The commit removes them.
+    pub(crate) due: BTreeSet<LeafNodeIndex>,
     pub(crate) removes_former_leaves: bool,
 }
 
@@ -56,7 +57,8 @@ pub(crate) struct Plan {
     recipients: Vec<Recipient>,
     /// The roles after it, if it changes them on request.
     wanted: Option<Roles>,
-    may_go: Vec<MemberId>,
+    due: BTreeSet<LeafNodeIndex>,
+    owed: Vec<OwedRemoval>,
     /// For a leaf that does not say yet that this client knows roles.
     leaf: Option<LeafNodeParameters>,
 }
@@ -73,7 +75,7 @@ impl Plan {
         draft: &Draft,
         me: &Identity,
     ) -> Result<Option<Plan>, Error> {
-        let Draft { intent, role_changes, revoked, removes_former_leaves } = draft;
+        let Draft { intent, role_changes, due, removes_former_leaves } = draft;
         intent.check(record, me.client_id())?;
         let own = me.client_id().as_bytes();
         let wanted = (!role_changes.is_empty()).then(|| roles::changed(roles::of(mls), role_changes, own));
@@ -89,7 +91,14 @@ impl Plan {
         if *removes_former_leaves {
             removed.extend(former_leaves(mls, own).into_iter().map(|leaf| (leaf, own.to_vec())));
         }
-        let proposals = intent.proposals && mls.pending_proposals().any(|queued| is_for_us(mls, queued));
+        let proposed = proposed_for_removal(mls);
+        if !due.is_subset(&proposed) {
+            let unproposed =
+                members(mls).into_iter().filter(|(leaf, _)| due.contains(leaf) && !proposed.contains(leaf));
+            removed.extend(unproposed.take(MAX_INTENT_MEMBERS));
+        }
+        let proposals = (intent.proposals || !due.is_disjoint(&proposed))
+            && mls.pending_proposals().any(|queued| is_for_us(mls, queued));
         if rest.is_done() && removed.is_empty() && !proposals {
             return Ok(None);
         }
@@ -110,33 +119,37 @@ impl Plan {
             added,
             recipients,
             wanted,
-            may_go: [roles::may_go(record), revoked.clone()].concat(),
+            due: due.clone(),
+            owed: roles::owed(record).to_vec(),
             leaf,
         }))
     }
 
-    /// Holds the commit that leaves these proposals out against the roles. Returns the extensions that it has to set.
+    /// Decides about the commit that leaves these proposals out, as a gateway will. Returns the extensions that it has to set.
     pub(crate) fn judge(
         &self,
         mls: &MlsGroup,
         left_out: &Refs,
-        me: &Identity,
     ) -> Result<Option<Extensions<GroupContext>>, Error> {
         if self.wanted.is_none() && roles::of(mls).is_none() && mls.pending_proposals().all(is_removal) {
             return Ok(None);
         }
-        let mut acts = Acts::of_intent(mls, &self.rest, me.client_id().as_bytes());
+        let mut commit = Commit::by(mls, mls.own_leaf_index(), &self.owed);
+        commit.mark_due(self.due.iter().copied());
         mls.pending_proposals()
             .filter(|queued| is_taken(queued, left_out))
-            .for_each(|queued| acts.push(queued));
-        let next = acts.finish(self.wanted.as_ref(), &self.may_go).map_err(roles::refusal)?;
+            .for_each(|queued| commit.push(queued));
+        commit.propose(self.removed.keys().copied(), self.rest.add.iter().map(|add| &add.client_id.0[..]));
+        let next = commit.finish(self.wanted.as_ref()).map_err(roles::refusal)?;
         next.map(|next| roles::extensions_with(mls, &next)).transpose()
     }
 
     /// Says so if the commit removes members whom anybody may remove.
     pub(crate) fn authenticated_data(&self, mls: &MlsGroup) -> Vec<u8> {
-        let is_removed = self.rest.removes();
-        let is_said = self.may_go.iter().any(|id| is_removed(&id.0)) && roles::of(mls).is_some();
+        let may_go = |leaf: &LeafNodeIndex| {
+            self.due.contains(leaf) || self.owed.iter().any(|owed| owed.leaf == leaf.u32())
+        };
+        let is_said = self.removed.keys().any(may_go) && roles::of(mls).is_some();
         if is_said { Flags::REMOVES_GONE.encode() } else { Vec::new() }
     }
 

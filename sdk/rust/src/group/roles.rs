@@ -1,18 +1,15 @@
 //! A group's roles as a member sees them: what its own commits may do and have to do, and whether those of others keep the rules. The
-//! rules are in `group_log::roles`.
+//! rules are in `group_log::membership`.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use concordat_proto::log::v1::Reason;
 use group_log::{
     flags::Flags,
-    person::person_of,
-    roles::{Act, Denied, EXTENSION, Handshake, MAX_ASSIGNED, Right, Rights, Role, Roles, check_state},
+    membership::Denial,
+    roles::{Denied, EXTENSION, MAX_ASSIGNED, Right, Rights, Role, Roles, check_state},
 };
 use openmls::prelude::{
-    Extension, ExtensionType, Extensions, GroupContext, LeafNode, LeafNodeIndex, MlsGroup, Proposal,
-    QueuedProposal, RequiredCapabilitiesExtension, Sender, StagedCommit, UnknownExtension,
+    Extension, Extensions, GroupContext, LeafNode, MlsGroup, RequiredCapabilitiesExtension, Sender,
+    StagedCommit, UnknownExtension,
 };
 use serde::{Deserialize, Serialize};
 use tonic::Code;
@@ -20,6 +17,7 @@ use tonic::Code;
 use super::{
     intent::{Intent, MemberId},
     leaves::{identities, members},
+    membership::Commit,
 };
 use crate::{
     error::Error,
@@ -43,7 +41,7 @@ pub(crate) fn of(mls: &MlsGroup) -> Option<Roles> {
     roles_in(mls.extensions())
 }
 
-fn roles_in(extensions: &Extensions<GroupContext>) -> Option<Roles> {
+pub(super) fn roles_in(extensions: &Extensions<GroupContext>) -> Option<Roles> {
     extensions.unknown(EXTENSION).map(|extension| Roles::read(&extension.0))
 }
 
@@ -66,21 +64,9 @@ pub(crate) fn changed(roles: Option<Roles>, changes: &[RoleChange], me: &[u8]) -
     roles
 }
 
-/// Whether `me` may change the roles, or give the first ones.
-pub(crate) fn may_give(mls: &MlsGroup, me: &[u8]) -> Result<(), Denied> {
-    let is_first = || {
-        mls.members().next().is_some_and(|first| person_of(client_id_of(&first.credential)) == person_of(me))
-    };
-    match of(mls) {
-        Some(roles) => roles.check(me, Right::GiveRoles),
-        None if is_first() => Ok(()),
-        None => Err(Denied::NotFirstMember),
-    }
-}
-
 /// The refusal that a gateway would give.
-pub(crate) fn refusal(denied: Denied) -> Error {
-    CallError::refused(Code::PermissionDenied, Reason::PermissionDenied, denied.to_string()).into()
+pub(crate) fn refusal(denial: impl Into<Denial>) -> Error {
+    CallError::refused(Code::PermissionDenied, Reason::PermissionDenied, denial.into().to_string()).into()
 }
 
 /// The extensions of a state with other roles.
@@ -100,92 +86,22 @@ pub(super) fn extensions_with(mls: &MlsGroup, roles: &Roles) -> Result<Extension
     Ok(all)
 }
 
-/// A commit in the words of the rules.
-pub(super) struct Acts<'a> {
-    mls: &'a MlsGroup,
-    leaves: BTreeMap<LeafNodeIndex, Bytes>,
-    committer: Bytes,
-    commit: Handshake,
+/// The removals that anybody may make, as far as this client knows.
+pub(super) fn owed(record: &GroupRecord) -> &[OwedRemoval] {
+    record.fork.as_ref().map_or(&[], |fork| &fork.owed)
 }
 
-impl<'a> Acts<'a> {
-    pub(super) fn new(mls: &'a MlsGroup, committer: &[u8]) -> Self {
-        let leaves: BTreeMap<_, Bytes> =
-            members(mls).into_iter().map(|(leaf, id)| (leaf, id.into())).collect();
-        let members = leaves.values().cloned().collect();
-        let commit = Handshake { roles: of(mls), members, acts: Vec::new(), is_commit: true };
-        Acts { mls, leaves, committer: Bytes::copy_from_slice(committer), commit }
-    }
-
-    /// What is left of an intent in this state.
-    pub(super) fn of_intent(mls: &'a MlsGroup, rest: &Intent, me: &[u8]) -> Self {
-        let mut acts = Acts::new(mls, me);
-        let is_removed = rest.removes();
-        let removed = acts.commit.members.iter().filter(|id| is_removed(id)).cloned().map(Act::Remove);
-        let added = rest.add.iter().map(|add| Act::Add(add.client_id.0.clone().into()));
-        acts.commit.acts = removed.chain(added).map(|act| (acts.committer.clone(), act)).collect();
-        acts
-    }
-
-    pub(super) fn push(&mut self, queued: &QueuedProposal) {
-        let at = |leaf: LeafNodeIndex| self.leaves.get(&leaf).cloned().unwrap_or_default();
-        let by = if let Sender::Member(leaf) = queued.sender() { at(*leaf) } else { self.committer.clone() };
-        let others = |all: &Extensions<GroupContext>| {
-            let is_other = |of: &&Extension| {
-                ![ROLES, ExtensionType::RequiredCapabilities].contains(&of.extension_type())
-            };
-            all.iter()
-                .filter(is_other)
-                .map(|of| (u16::from(of.extension_type()), of.clone()))
-                .collect::<BTreeMap<_, _>>()
-        };
-        let act = match queued.proposal() {
-            Proposal::Add(add) => {
-                Act::Add(Bytes::copy_from_slice(client_id_of(add.key_package().leaf_node().credential())))
-            }
-            Proposal::Remove(remove) => Act::Remove(at(remove.removed())),
-            Proposal::SelfRemove => Act::Remove(by.clone()),
-            Proposal::ExternalInit(_) => Act::Join,
-            Proposal::GroupContextExtensions(new) => Act::SetExtensions {
-                roles: roles_in(new.extensions()),
-                changes_others: others(new.extensions()) != others(self.mls.extensions()),
-            },
-            Proposal::ReInit(_) => Act::ReInit,
-            Proposal::Update(_) | Proposal::PreSharedKey(_) => return,
-            _ => Act::Unknown,
-        };
-        self.commit.acts.push((by, act));
-    }
-
-    /// Judges an own commit. Returns the roles that it has to set: the `wanted` ones, or those with an heir and without admins who go.
-    pub(super) fn finish(
-        mut self,
-        wanted: Option<&Roles>,
-        may_go: &[MemberId],
-    ) -> Result<Option<Roles>, Denied> {
-        let is_set = self.commit.acts.iter().any(|(_, act)| matches!(act, Act::SetExtensions { .. }));
-        let roles = wanted.or(self.commit.roles.as_ref().filter(|_| !is_set));
-        let next = roles.map(|roles| roles.among(&self.commit.members_after()));
-        let next = next.filter(|next| Some(next) != self.commit.roles.as_ref());
-        if next.is_some() {
-            let act = Act::SetExtensions { roles: next.clone(), changes_others: false };
-            self.commit.acts.push((self.committer, act));
-        }
-        self.commit.judge(|client| may_go.iter().any(|id| id.0 == client)).map(|()| next)
-    }
-}
-
-/// Whom anybody may remove, as far as this client knows.
-pub(super) fn may_go(record: &GroupRecord) -> Vec<MemberId> {
-    record.fork.iter().flat_map(|fork| &fork.owed).map(|owed| owed.member.clone()).collect()
-}
-
-/// Whether the roles let `me` carry out an intent.
-pub(crate) fn check(mls: &MlsGroup, record: &GroupRecord, intent: &Intent, me: &[u8]) -> Result<(), Denied> {
+/// Whether the roles let the member `by` carry out an intent.
+pub(crate) fn check(mls: &MlsGroup, record: &GroupRecord, intent: &Intent, by: &[u8]) -> Result<(), Denial> {
     if of(mls).is_none() {
         return Ok(());
     }
-    Acts::of_intent(mls, &intent.rest(&identities(mls)), me).finish(None, &may_go(record)).map(drop)
+    let (rest, members) = (intent.rest(&identities(mls)), members(mls));
+    let (leaf, _) = members.iter().find(|(_, id)| id == by).ok_or(Denial::Stranger)?;
+    let (mut commit, is_removed) = (Commit::by(mls, *leaf, owed(record)), rest.removes());
+    let removed = members.iter().filter(|(_, id)| is_removed(id)).map(|(leaf, _)| *leaf);
+    commit.propose(removed, rest.add.iter().map(|add| &add.client_id.0[..]));
+    commit.finish(None).map(drop)
 }
 
 /// Whether a leaf was made by a client that knows no roles.
@@ -196,7 +112,8 @@ pub(crate) fn is_old(leaf: &LeafNode) -> bool {
 /// Refuses a change that `me` cannot make in this state. Returns whether it changes anything.
 pub(crate) fn check_change(mls: &MlsGroup, change: &RoleChange, me: &[u8]) -> Result<bool, Error> {
     let (held, next) = (of(mls), changed(of(mls), std::slice::from_ref(change), me));
-    may_give(mls, me).map_err(refusal)?;
+    // Who may give the first roles depends on who has been in the group longest, which only the service knows.
+    held.iter().try_for_each(|roles| roles.check(me, Right::GiveRoles)).map_err(refusal)?;
     if mls.configuration().wire_format_policy() != super::wire_format(false) {
         return Err(refusal(Denied::Unverifiable));
     }
@@ -233,27 +150,21 @@ pub(crate) fn notices(
     if (before.is_none() && after.is_none()) || staged.queued_proposals().next().is_none() {
         return Vec::new();
     }
-    let by = match sender {
-        Sender::Member(leaf) => mls.member(*leaf),
-        _ => staged.update_path_leaf_node().map(|leaf| leaf.credential()),
-    };
-    let by = by.map(client_id_of).unwrap_or_default().to_vec();
-    let mut acts = Acts::new(mls, &by);
-    staged.queued_proposals().for_each(|queued| acts.push(queued));
-    let commit = acts.commit;
-    let is_owed = |client: &[u8]| owed.iter().any(|owed| owed.member.0 == client);
-    let mut notices = match commit.judge(is_owed) {
-        Ok(()) => Vec::new(),
-        // Only the service knows who was revoked.
-        Err(_) if Flags::of(message).has(Flags::REMOVES_GONE) && commit.judge(|_| true).is_ok() => {
-            let removed = commit.acts.iter().filter_map(|(proposer, act)| match act {
-                Act::Remove(member) if member != proposer => Some(member.to_vec()),
-                _ => None,
-            });
-            removed.map(|member| Notice::RemovedAsGone { by: by.clone(), member }).collect()
+    let Some(mut commit) = Commit::staged(mls, sender, staged, owed) else { return Vec::new() };
+    let by = commit.author().map(|by| by.as_bytes().to_vec()).unwrap_or_default();
+    let mut notices = Vec::new();
+    if let Some(denial) = commit.clone().audit() {
+        let removals = commit.removals_of_others();
+        commit.mark_due(removals.iter().map(|(leaf, _)| *leaf));
+        // Only the service knows which leaves are due.
+        if Flags::of(message).has(Flags::REMOVES_GONE) && commit.audit().is_none() {
+            notices.extend(
+                removals.into_iter().map(|(_, member)| Notice::RemovedAsGone { by: by.clone(), member }),
+            );
+        } else {
+            notices.push(Notice::Overstepped { by, reason: denial.to_string() });
         }
-        Err(denied) => vec![Notice::Overstepped { by, reason: denied.to_string() }],
-    };
+    }
     notices.extend((before != after).then_some(Notice::RolesChanged));
     notices
 }

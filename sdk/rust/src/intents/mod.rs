@@ -72,7 +72,16 @@ pub(crate) enum Action {
         person: MemberId,
         is_blocked: bool,
     },
+    /// Revoking the own device signs out.
     Revoke(MemberId),
+    /// Tells the service that the invitation which came up to entry `seq` is accepted.
+    Accept {
+        #[serde(with = "hexed")]
+        group: Vec<u8>,
+        seq: u64,
+    },
+    /// Writes this device's verified marks into the account's records.
+    ShareMarks,
 }
 
 /// Whom an intent names.

@@ -304,7 +304,12 @@ fn for_intent(at: &Situation, queue: &Queue, row: &StoredIntent, has_message: bo
         Action::Rename(_) | Action::Leave | Action::RenewTurns => {
             return (Step::Perform(row.key()), Log::Fresh);
         }
-        Action::Create | Action::Discard | Action::Block { .. } | Action::Revoke(_) => {
+        Action::Create
+        | Action::Discard
+        | Action::Block { .. }
+        | Action::Revoke(_)
+        | Action::Accept { .. }
+        | Action::ShareMarks => {
             return (Step::Perform(row.key()), Log::Stale);
         }
         Action::Invite(_)

@@ -5,8 +5,12 @@ use group_log::{
     person::{DEVICE_MARK, person_of},
 };
 use rusqlite::{Connection, OptionalExtension, params};
+use serde::{Deserialize, Serialize};
 
-use super::StoreError;
+use super::{
+    StoreError, hexed,
+    uint::{Uint, signed},
+};
 use crate::limits::MAX_KNOWN_KEYS;
 
 /// What is remarkable about a key, beyond what its group alone would show.
@@ -31,7 +35,7 @@ pub(crate) fn remember(
     if insert.execute(params![member, key, group.as_bytes()])? == 0 {
         return Ok(Seen::Nothing);
     }
-    let mut trim = db.prepare_cached("DELETE FROM known_keys WHERE id <= ?1 - ?2 AND NOT is_verified")?;
+    let mut trim = db.prepare_cached("DELETE FROM known_keys WHERE id <= ?1 - ?2 AND marked_ms = 0")?;
     trim.execute(params![db.last_insert_rowid(), MAX_KNOWN_KEYS])?;
     let mut elsewhere = db.prepare_cached(
         "SELECT EXISTS (SELECT 1 FROM known_keys WHERE member = ?1 AND (group_id != ?2 OR is_verified))
@@ -63,23 +67,69 @@ pub(crate) fn is_verified(db: &Connection, member: &[u8], key: &[u8]) -> Result<
     Ok(query.query_row([member, key], |row| row.get(0)).optional()?.unwrap_or_default())
 }
 
-pub(crate) fn set_verified(
-    db: &Connection,
-    member: &[u8],
-    key: &[u8],
-    is_verified: bool,
-) -> Result<(), StoreError> {
-    db.execute(
-        "INSERT INTO known_keys (member, signature_key, group_id, is_verified) VALUES (?1, ?2, x'', ?3)
-         ON CONFLICT (member, signature_key) DO UPDATE SET is_verified = ?3",
-        params![member, key, is_verified],
-    )?;
+/// The user's latest word on a key. Devices exchange it as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Mark {
+    #[serde(with = "hexed")]
+    pub(crate) member: Vec<u8>,
+    #[serde(with = "hexed")]
+    pub(crate) signature_key: Vec<u8>,
+    pub(crate) is_verified: bool,
+    pub(crate) marked_ms: u64,
+}
+
+impl Mark {
+    pub(crate) fn is_as_new_as(&self, other: &Mark) -> bool {
+        self.member == other.member
+            && self.signature_key == other.signature_key
+            && self.marked_ms >= other.marked_ms
+    }
+}
+
+/// Sets a mark of this device's user. It counts as later than the one before, whatever the clocks say.
+pub(crate) fn set(db: &Connection, mark: &Mark) -> Result<(), StoreError> {
+    write(db, mark, "marked_ms = max(?4, marked_ms + 1)")
+}
+
+/// Takes in a mark of another device, unless a later one is known.
+pub(crate) fn merge(db: &Connection, mark: &Mark) -> Result<(), StoreError> {
+    write(db, mark, "marked_ms = ?4 WHERE ?4 > marked_ms")
+}
+
+fn write(db: &Connection, mark: &Mark, on_conflict: &str) -> Result<(), StoreError> {
+    let mut insert = db.prepare_cached(&format!(
+        "INSERT INTO known_keys (member, signature_key, group_id, is_verified, marked_ms) VALUES (?1, ?2, x'', ?3, ?4)
+         ON CONFLICT (member, signature_key) DO UPDATE SET is_verified = ?3, {on_conflict}"
+    ))?;
+    insert.execute(params![
+        mark.member,
+        mark.signature_key,
+        mark.is_verified,
+        signed(mark.marked_ms.max(1))?
+    ])?;
     Ok(())
 }
 
-/// Who was met in a forgotten group is forgotten with it, unless verified.
+/// All marks, the newest first.
+pub(crate) fn marks(db: &Connection) -> Result<Vec<Mark>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT member, signature_key, is_verified, marked_ms FROM known_keys WHERE marked_ms > 0
+         ORDER BY marked_ms DESC, member, signature_key",
+    )?;
+    let marks = query.query_map([], |row| {
+        Ok(Mark {
+            member: row.get(0)?,
+            signature_key: row.get(1)?,
+            is_verified: row.get(2)?,
+            marked_ms: row.get::<_, Uint>(3)?.into(),
+        })
+    })?;
+    Ok(marks.collect::<Result<_, _>>()?)
+}
+
+/// Who was met in a forgotten group is forgotten with it, unless the user has set or withdrawn a mark.
 pub(super) fn forget_group(db: &Connection, group: &GroupId) -> Result<(), StoreError> {
-    db.execute("DELETE FROM known_keys WHERE group_id = ?1 AND NOT is_verified", [group.as_bytes()])?;
+    db.execute("DELETE FROM known_keys WHERE group_id = ?1 AND marked_ms = 0", [group.as_bytes()])?;
     db.execute("UPDATE known_keys SET group_id = x'' WHERE group_id = ?1", [group.as_bytes()])?;
     Ok(())
 }

@@ -7,6 +7,7 @@
 //!
 //! What is deleted is gone: pages are overwritten (`secure_delete`), and the rollback journal is cut to nothing at every commit.
 
+pub(crate) mod account;
 pub(crate) mod branch_entries;
 #[cfg(unix)]
 mod encrypted;

@@ -86,6 +86,9 @@ pub struct GroupRecord {
     /// This client was added by a Welcome, and its user has neither accepted that nor spoken in the group.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) unconfirmed: bool,
+    /// The last entry of this client's previous stay in the group, or 0. What the service says about that stay is out of date.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) last_stay_end: u64,
     /// Who has signed that Welcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inviter: Option<MemberId>,
@@ -347,6 +350,7 @@ impl GroupRecord {
             resync: None,
             proposals_refused_in: None,
             unconfirmed: false,
+            last_stay_end: 0,
             inviter: None,
             name: None,
             provisional_names: Vec::new(),

@@ -3,22 +3,25 @@
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
-        AckWelcomesRequest, ChangeListenRequest, ChangeListenResponse, ClaimKeyPackageRequest,
-        ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse, CloseGroupRequest,
-        CreateGroupRequest, DeleteAccountRequest, DeleteAccountResponse, DeleteGroupRequest,
-        DeleteGroupResponse, ForgetWakeupRequest, ForgetWakeupResponse, GetAccountRequest,
-        GetAccountResponse, GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest,
-        GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, GetRatchetTreeRequest,
-        GetRatchetTreeResponse, ListDevicesRequest, ListDevicesResponse, ListGoneMembersRequest,
-        ListGoneMembersResponse, ListGroupsOfDeviceRequest, ListGroupsOfDeviceResponse, ListWakeupsRequest,
+        AckWelcomesRequest, AnswerGroupRequest, AnswerGroupResponse, ChangeListenRequest,
+        ChangeListenResponse, ClaimKeyPackageRequest, ClaimKeyPackageResponse, ClaimKeyPackagesRequest,
+        ClaimKeyPackagesResponse, CloseGroupRequest, CreateGroupRequest, DeleteAccountRequest,
+        DeleteAccountResponse, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
+        ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetGroupInfoRequest,
+        GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
+        GetRatchetTreeRequest, GetRatchetTreeResponse, ListDevicesRequest, ListDevicesResponse,
+        ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
+        ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsRequest,
         ListWakeupsResponse, ListenRequest, ListenResponse, OfferBranchEntriesRequest,
         OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, RegisterWakeupRequest, RegisterWakeupResponse, ReportCommitRequest,
+        ReadEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest,
+        RegisterWakeupResponse, RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest,
         ReportCommitResponse, RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest,
         SendTransientResponse, SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest,
         SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
         UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse,
-        WatchWelcomesRequest, gateway_client::GatewayClient, people_client::PeopleClient, submit_response,
+        WatchWelcomesRequest, WriteRecordRequest, WriteRecordResponse, gateway_client::GatewayClient,
+        people_client::PeopleClient, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -291,6 +294,26 @@ impl Transport for GrpcTransport {
 
     fn delete_account(&self, request: DeleteAccountRequest) -> Call<'_, DeleteAccountResponse> {
         call!(self.people, delete_account, request)
+    }
+
+    fn list_own_groups(&self, request: ListOwnGroupsRequest) -> Call<'_, ListOwnGroupsResponse> {
+        call!(self.people, list_own_groups, request)
+    }
+
+    fn answer_group(&self, request: AnswerGroupRequest) -> Call<'_, AnswerGroupResponse> {
+        call!(self.people, answer_group, request)
+    }
+
+    fn read_records(&self, request: ReadRecordsRequest) -> Call<'_, ReadRecordsResponse> {
+        call!(self.people, read_records, request)
+    }
+
+    fn write_record(&self, request: WriteRecordRequest) -> Call<'_, WriteRecordResponse> {
+        call!(self.people, write_record, request)
+    }
+
+    fn renew_device(&self, request: RenewDeviceRequest) -> Call<'_, RenewDeviceResponse> {
+        call!(self.people, renew_device, request)
     }
 
     fn list_gone_members(&self, request: ListGoneMembersRequest) -> Call<'_, ListGoneMembersResponse> {

@@ -9,22 +9,23 @@ use bytes::Bytes;
 pub use concordat_proto::gateway::v1::Mode;
 use concordat_proto::{
     gateway::v1::{
-        AckWelcomesRequest, ChangeListenRequest, ChangeListenResponse, ClaimKeyPackageRequest,
-        ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse, CloseGroupRequest,
-        CreateGroupRequest, DeleteAccountRequest, DeleteAccountResponse, DeleteGroupRequest,
-        DeleteGroupResponse, ForgetWakeupRequest, ForgetWakeupResponse, GetAccountRequest,
-        GetAccountResponse, GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusResponse,
-        GetRatchetTreeRequest, GetRatchetTreeResponse, ListDevicesRequest, ListDevicesResponse,
-        ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
-        ListGroupsOfDeviceResponse, ListWakeupsResponse, ListenRequest, ListenResponse,
-        OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
-        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, RegisterWakeupRequest,
-        RegisterWakeupResponse, ReportCommitRequest, ReportCommitResponse, RevokeDeviceRequest,
-        RevokeDeviceResponse, SendTransientRequest, SendTransientResponse, SetBlockedRequest,
-        SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
-        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
+        AckWelcomesRequest, AnswerGroupRequest, AnswerGroupResponse, ChangeListenRequest,
+        ChangeListenResponse, ClaimKeyPackageRequest, ClaimKeyPackageResponse, ClaimKeyPackagesRequest,
+        ClaimKeyPackagesResponse, CloseGroupRequest, CreateGroupRequest, DeleteAccountRequest,
+        DeleteAccountResponse, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
+        ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetGroupInfoResponse, GetHeadRequest,
+        GetKeyPackageStatusResponse, GetRatchetTreeRequest, GetRatchetTreeResponse, ListDevicesRequest,
+        ListDevicesResponse, ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
+        ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsResponse,
+        ListenRequest, ListenResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse,
+        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
+        ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse,
+        RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse,
+        RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest, SendTransientResponse,
+        SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest,
+        SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
         UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
-        submit_response,
+        WriteRecordRequest, WriteRecordResponse, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -161,7 +162,27 @@ pub trait Transport: Send + Sync + 'static {
     fn delete_account(&self, _: DeleteAccountRequest) -> Call<'_, DeleteAccountResponse> {
         ready(Err(Status::unimplemented("this transport does not know DeleteAccount").into())).boxed()
     }
-    /// The members of a group that were revoked or erased.
+    /// The groups that this person is or was in.
+    fn list_own_groups(&self, _: ListOwnGroupsRequest) -> Call<'_, ListOwnGroupsResponse> {
+        ready(Err(Status::unimplemented("this transport does not know ListOwnGroups").into())).boxed()
+    }
+    /// Accept an invitation for all devices, or dismiss a lost group.
+    fn answer_group(&self, _: AnswerGroupRequest) -> Call<'_, AnswerGroupResponse> {
+        ready(Err(Status::unimplemented("this transport does not know AnswerGroup").into())).boxed()
+    }
+    /// The records that this person's devices share.
+    fn read_records(&self, _: ReadRecordsRequest) -> Call<'_, ReadRecordsResponse> {
+        ready(Err(Status::unimplemented("this transport does not know ReadRecords").into())).boxed()
+    }
+    /// Write one of them, if it has the expected version.
+    fn write_record(&self, _: WriteRecordRequest) -> Call<'_, WriteRecordResponse> {
+        ready(Err(Status::unimplemented("this transport does not know WriteRecord").into())).boxed()
+    }
+    /// Note that this device is in use.
+    fn renew_device(&self, _: RenewDeviceRequest) -> Call<'_, RenewDeviceResponse> {
+        ready(Err(Status::unimplemented("this transport does not know RenewDevice").into())).boxed()
+    }
+    /// The leaves of a group that are due for removal.
     fn list_gone_members(&self, _: ListGoneMembersRequest) -> Call<'_, ListGoneMembersResponse> {
         ready(Err(Status::unimplemented("this transport does not know ListGoneMembers").into())).boxed()
     }

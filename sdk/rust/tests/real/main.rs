@@ -6,6 +6,7 @@ mod commands;
 mod company;
 mod deletion;
 mod demls_retention;
+mod devices;
 mod dimls_commands;
 mod dimls_gateways;
 mod forks;

@@ -76,6 +76,7 @@ export class Host implements Core {
       keyLifetimeMs: options.keyLifetimeMs === undefined ? undefined : whole(options.keyLifetimeMs, 1),
       keptMessages: whole(options.keptMessages ?? 10_000, 1),
       asks: options.invitations === "ask",
+      accountKey: options.accountKey,
     }
     if (!stored && (id.length < 1 || id.length > 128)) throw new ConcordatError("MALFORMED", `a client's id has 1 to 128 bytes, not ${id.length}`)
     if (!stored) this.#unstored.set("identity", toBinary(IdentitySchema, identity))

@@ -18,7 +18,8 @@ export type Action =
 
 export type Request =
   | { type: "start" | "trim" | "groups" | "joinDimls" | "syncAll" | "wakeupKey" | "devices" | "joinOwnGroups" | "deleteAccount" | "blocked" }
-  | { type: "waitingChanges" }
+  | { type: "waitingChanges" | "signOut" | "lostGroups" }
+  | { type: "dismissLostGroup"; group: string }
   | { type: "cancelChange"; group: string | undefined; id: number }
   | { type: "revokeDevice"; client: string }
   | { type: "setBlocked"; person: string; isBlocked: boolean }
@@ -43,6 +44,7 @@ export interface Settings {
   keyLifetimeMs: number | undefined
   keptMessages: number
   asks: boolean
+  accountKey: Uint8Array | undefined
 }
 
 export type Input =

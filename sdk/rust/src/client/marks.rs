@@ -1,0 +1,168 @@
+//! Verified marks for all of a person's devices. They lie in account records, sealed under a key from the app, so the service can neither
+//! read nor forge them. It can withhold records or serve older ones; of two marks for one key, a device keeps the later.
+
+use std::collections::BTreeMap;
+
+use concordat_proto::gateway::v1::{ReadRecordsRequest, WriteRecordRequest};
+use group_log::{ClientId, person::person_of};
+use openmls_rust_crypto::RustCrypto;
+use openmls_traits::{
+    crypto::OpenMlsCrypto,
+    types::{AeadType, HashType},
+};
+use sha2::{Digest, Sha256};
+use tonic::Code;
+use zeroize::Zeroizing;
+
+use super::{Client, lock};
+use crate::{
+    error::Error,
+    intents::Action,
+    limits::{MARK_RECORDS, MARKS_PER_RECORD},
+    store::known_keys::{self, Mark},
+    transport::CallError,
+};
+
+const PREFIX: &str = "concordat/verified/";
+/// The first byte of a record. A nonce and the encrypted JSON follow.
+const FORMAT: u8 = 1;
+const NONCE_BYTES: usize = 12;
+
+/// Derived from the app's key, for one person.
+#[derive(Clone)]
+pub(super) struct SealingKey(Zeroizing<Vec<u8>>);
+
+impl SealingKey {
+    fn new(key: &[u8; 32], person: &ClientId) -> Result<Self, Error> {
+        let salt = [b"concordat account records v1", person.as_bytes()].concat();
+        let derived = RustCrypto::default().hkdf_extract(HashType::Sha2_256, &salt, key);
+        Ok(SealingKey(Zeroizing::new(
+            derived.map_err(|e| Error::mls("deriving a key", e))?.as_slice().to_vec(),
+        )))
+    }
+
+    /// Keyed, so that the service does not learn whom a record is about.
+    fn record_of(&self, mark: &Mark) -> String {
+        let hash = Sha256::new_with_prefix(b"record")
+            .chain_update(&*self.0)
+            .chain_update(person_of(&mark.member))
+            .finalize();
+        format!("{PREFIX}{}", hash[0] % MARK_RECORDS)
+    }
+
+    fn seal(&self, record: &str, marks: &[Mark], nonce: [u8; NONCE_BYTES]) -> Result<Vec<u8>, Error> {
+        let failed = |e: &dyn std::fmt::Display| Error::mls("sealing a record", e);
+        let plain = serde_json::to_vec(marks).map_err(|e| failed(&e))?;
+        let sealed = RustCrypto::default().aead_encrypt(
+            AeadType::Aes256Gcm,
+            &self.0,
+            &plain,
+            &nonce,
+            record.as_bytes(),
+        );
+        Ok([&[FORMAT][..], &nonce[..], &sealed.map_err(|e| failed(&e))?].concat())
+    }
+
+    /// `None` unless it was sealed with this key, under this name.
+    fn open(&self, record: &str, value: &[u8]) -> Option<Vec<Mark>> {
+        let (nonce, sealed) = value.strip_prefix(&[FORMAT])?.split_at_checked(NONCE_BYTES)?;
+        let plain = RustCrypto::default().aead_decrypt(
+            AeadType::Aes256Gcm,
+            &self.0,
+            sealed,
+            nonce,
+            record.as_bytes(),
+        );
+        serde_json::from_slice(&plain.ok()?).ok()
+    }
+}
+
+impl Client {
+    /// Shares [verified marks](Client::set_verified) with all devices of this person that are given the same 32 secret bytes, now or later.
+    /// Derive them from something that outlasts every device, such as a recovery phrase, and change them after a theft. They are not stored:
+    /// call this at every start. Without it marks stay on this device.
+    ///
+    /// A running client, or [`resume_account`](Client::resume_account), does the exchange.
+    pub fn set_account_key(&self, key: &[u8; 32]) -> Result<(), Error> {
+        *lock(&self.inner.sealing_key) = Some(SealingKey::new(key, &self.id().person())?);
+        self.share_marks()
+    }
+
+    pub(super) fn share_marks(&self) -> Result<(), Error> {
+        let has_key = lock(&self.inner.sealing_key).is_some();
+        if has_key { self.store_for_account(Action::ShareMarks) } else { Ok(()) }
+    }
+
+    /// Takes in the marks of other devices, and writes the records that lack marks of this one. Only the user's own act `overwrites`
+    /// records under another key: two devices with different keys would otherwise answer each other for ever.
+    pub(super) async fn exchange_marks(&self, overwrites: bool) -> Result<(), Error> {
+        let Some(key) = lock(&self.inner.sealing_key).clone() else { return Ok(()) };
+        let request = ReadRecordsRequest { key_prefix: PREFIX.into() };
+        let records = match self.retry(|| self.transport().read_records(request.clone())).await {
+            Err(error) if error.code == Code::Unimplemented => return Ok(()),
+            read => read?.records,
+        };
+        let mut stored = BTreeMap::new();
+        for record in records {
+            let name = String::from_utf8_lossy(&record.key).into_owned();
+            stored.insert(name.clone(), (record.version, key.open(&name, &record.value)));
+        }
+        let marks = self.with_store(|store| {
+            store.transaction(|db| {
+                stored
+                    .values()
+                    .flat_map(|(_, marks)| marks.iter().flatten())
+                    .try_for_each(|mark| known_keys::merge(db, mark))?;
+                known_keys::marks(db)
+            })
+        })?;
+        let mut wanted: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        marks.into_iter().for_each(|mark| wanted.entry(key.record_of(&mark)).or_default().push(mark));
+        for (name, mut marks) in wanted {
+            marks.truncate(MARKS_PER_RECORD);
+            let (version, known) = stored.remove(&name).unwrap_or((0, Some(Vec::new())));
+            let has = |known: &[Mark], mark: &Mark| known.iter().any(|of| of.is_as_new_as(mark));
+            if known.map_or(!overwrites, |known| marks.iter().all(|mark| has(&known, mark))) {
+                continue;
+            }
+            let value = key.seal(&name, &marks, self.rng().bytes())?.into();
+            let request = WriteRecordRequest { key: name.into(), value, expected_version: version };
+            match self.retry(|| self.transport().write_record(request.clone())).await {
+                Err(error) if error.facts.contains_key("version") => {
+                    return Err(CallError::lost("another device has written the same record").into());
+                }
+                written => _ = written?,
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Ann has verified Bob, under the key `[7; 32]`.
+    const SAMPLE: &str = "010909090909090909090909091f51df37837109a4bfc0e48364ac886eeb865dc3c39efcc962bceca80150be0efa266db660\
+        9a40dc13ef6e229ef7e66ed82cc4dadd4762ed7aab327a5b92f3f533438d71b3281082e720612d04211fdbb21312e7d88263ba55a6f9fb25";
+
+    #[test]
+    fn a_record_opens_only_with_its_key_for_its_person_and_under_its_name() {
+        let key = |byte, person: &'static str| {
+            SealingKey::new(&[byte; 32], &ClientId::new(person).unwrap()).unwrap()
+        };
+        let marks =
+            [Mark { member: b"bob".into(), signature_key: vec![1, 2], is_verified: true, marked_ms: 5 }];
+        let (name, mut sample) = (
+            "concordat/verified/1",
+            key(7, "ann").seal("concordat/verified/1", &marks, [9; NONCE_BYTES]).unwrap(),
+        );
+        assert_eq!(hex::encode(&sample), SAMPLE);
+        assert_eq!(key(7, "ann").open(name, &sample).unwrap(), marks);
+        assert_eq!(key(8, "ann").open(name, &sample), None);
+        assert_eq!(key(7, "eve").open(name, &sample), None);
+        assert_eq!(key(7, "ann").open("concordat/verified/2", &sample), None);
+        sample[20] ^= 1;
+        assert_eq!(key(7, "ann").open(name, &sample), None);
+    }
+}

@@ -1,0 +1,256 @@
+//! A person's devices act as one: each reads the account whenever it changes, joins the person's groups, and follows its answers to
+//! invitations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use concordat_proto::{
+    gateway::v1::{AnswerGroupRequest, ListGroupsOfDeviceRequest, ListOwnGroupsRequest, RenewDeviceRequest},
+    log::v1::{OwnGroup, Participation},
+};
+use futures::TryStreamExt;
+use group_log::{ClientId, GroupId, account::MAX_DEVICES};
+use tokio::sync::watch;
+use tonic::Code;
+
+use super::Client;
+use crate::{
+    error::Error,
+    group::MemberId,
+    limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
+    runtime::{sleep, timeout},
+    store::{LeftReason, Status, account},
+};
+
+impl Client {
+    /// Joins the groups that this client's person is in, by external commits: no other device need be online, or exist. Returns the new
+    /// ones. One that the person has not accepted is an [invitation](Client::invitations) here too.
+    ///
+    /// It also takes over what other devices have accepted, declined, blocked and verified. A running client does all this by itself.
+    pub async fn join_own_groups(&self) -> Result<Vec<GroupId>, Error> {
+        let joined = self.read_account(true, true).await?;
+        self.with_store(|store| store.set_own_groups_ms(self.now_ms()))?;
+        Ok(joined)
+    }
+
+    /// The groups that this person has lost: its last device there was revoked, and removed before another one joined. Only an invitation
+    /// brings it back. A service that is too old to know lists none.
+    pub async fn lost_groups(&self) -> Result<Vec<GroupId>, Error> {
+        let listed = self.own_groups().await?.into_iter();
+        Ok(listed
+            .filter(|(_, own)| own.participation() == Participation::Lost)
+            .map(|(group, _)| group)
+            .collect())
+    }
+
+    /// Takes a group off the list of [lost](Client::lost_groups) ones, for all devices.
+    pub async fn dismiss_lost_group(&self, group: &GroupId) -> Result<(), Error> {
+        let request = AnswerGroupRequest { group_id: group.to_bytes(), accept_seq: 0, dismiss: true };
+        self.retry(|| self.transport().answer_group(request.clone())).await?;
+        Ok(())
+    }
+
+    /// Reads the account whenever the gateway announces another version, and daily. Never returns.
+    pub(super) async fn follow_account(&self) {
+        let (mut backoff, mut versions) = (self.backoff(), self.inner.account_version.subscribe());
+        loop {
+            let version = *versions.borrow_and_update();
+            // Without retries, so that a group that cannot be joined now keeps no other waiting.
+            match self.without_retries().read_account_if_due(version, &versions).await {
+                Err(error) if error.may_succeed_later() && !is_unimplemented(&error) => {
+                    self.note_failure(error, "the account is not read now");
+                    self.pause(&mut backoff, None).await;
+                    continue;
+                }
+                Err(error) => tracing::debug!(%error, "the account cannot be read"),
+                Ok(()) => backoff.reset(),
+            }
+            _ = timeout(UPKEEP_INTERVAL, versions.changed()).await;
+        }
+    }
+
+    /// A Welcome has come. Another device may have answered its invitation before this one read the account.
+    pub(super) fn doubt_account(&self) -> Result<(), Error> {
+        self.inner.account_version.send_modify(|_| ());
+        Ok(self.with_store(|store| account::set_version(store.db(), 0))?)
+    }
+
+    /// Tells the service daily that this device is in use, so that another one is evicted first. Never returns.
+    pub(super) async fn keep_device_fresh(&self) {
+        loop {
+            let renewed = self.retry(|| self.transport().renew_device(RenewDeviceRequest {})).await;
+            sleep(if renewed.is_err_and(|error| error.is_temporary()) {
+                UPKEEP_INTERVAL
+            } else {
+                OWN_GROUPS_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    async fn read_account_if_due(
+        &self,
+        version: Option<u64>,
+        versions: &watch::Receiver<Option<u64>>,
+    ) -> Result<(), Error> {
+        let (last_ms, stored) =
+            self.with_store(|store| Ok::<_, Error>((store.own_groups_ms()?, account::version(store.db())?)))?;
+        let is_recent =
+            last_ms.is_some_and(|last| self.now_ms().abs_diff(last) < OWN_GROUPS_INTERVAL.as_millis() as u64);
+        if self.id().device().is_some() && !is_recent {
+            self.join_own_groups().await?;
+        } else if version.is_some() && version != stored {
+            self.read_account(false, false).await?;
+        }
+        if let Some(version) =
+            version.filter(|version| Some(*version) != stored && versions.has_changed().is_ok_and(|is| !is))
+        {
+            self.with_store(|store| account::set_version(store.db(), version))?;
+        }
+        Ok(())
+    }
+
+    /// `asks_devices`: also looks for groups that are older than the service's list. `is_requested`: joins even as the person's only,
+    /// unnamed device. That has no secret, so it could be a second client under one name, and would take the first one's place.
+    async fn read_account(&self, asks_devices: bool, is_requested: bool) -> Result<Vec<GroupId>, Error> {
+        if !self.has_published_key_packages()? {
+            self.publish_key_packages().await?;
+        }
+        let devices = self.devices().await?;
+        if !is_requested && self.id().device().is_none() && devices.len() <= 1 {
+            return self.exchange_marks(false).await.map(|()| Vec::new());
+        }
+        let mut listed = self.own_groups().await?;
+        for (group, own) in &listed {
+            self.follow_answer(group, own).await?;
+        }
+        for device in devices.iter().take(MAX_DEVICES + 1).filter(|_| asks_devices) {
+            let older = OwnGroup { participation: Participation::Member.into(), ..OwnGroup::default() };
+            self.groups_of(&device.id)
+                .await?
+                .into_iter()
+                .for_each(|group| _ = listed.entry(group).or_insert(older.clone()));
+        }
+        let joined = self.join_missing(listed).await;
+        self.exchange_marks(false).await?;
+        joined
+    }
+
+    /// Consent belongs to the person. The list may be older than what this device has read, so only its word on the current stay counts.
+    async fn follow_answer(&self, group: &GroupId, own: &OwnGroup) -> Result<(), Error> {
+        let Some(record) = self.record(group).ok().filter(|record| own.since_seq > record.last_stay_end)
+        else {
+            return Ok(());
+        };
+        match (own.participation(), own.unanswered_inviter.is_empty()) {
+            (Participation::Member, true) if record.unconfirmed && record.takes_part() => {
+                self.with_record(group, |record| record.unconfirmed = false)?;
+                self.inner.notices.send_modify(|count| *count += 1);
+            }
+            // This device has accepted before the service could be told.
+            (Participation::Member, false)
+                if !record.unconfirmed && record.status == Status::Active && own.since_seq <= record.seq =>
+            {
+                self.share_consent(group, record.seq)?;
+            }
+            (Participation::Left, false) if record.unconfirmed => {
+                if record.takes_part()
+                    && !record.leaving
+                    && let Err(error) = self.catch_up(group, 0).await
+                {
+                    tracing::debug!(%error, "a declined group is not read to its end");
+                }
+                if matches!(self.record(group)?.status, Status::Left(_))
+                    && !self.page(group, None, 1)?.is_empty()
+                {
+                    self.forget_messages(group, u64::MAX)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn join_missing(&self, mut listed: BTreeMap<GroupId, OwnGroup>) -> Result<Vec<GroupId>, Error> {
+        listed.retain(|group, own| self.lacks(group, own));
+        if listed.is_empty() {
+            return Ok(Vec::new());
+        }
+        if listed.values().any(|own| own.since_seq == 1) {
+            // Another own device may have just created it, and be about to add this one.
+            sleep(CREATOR_HEAD_START).await;
+        }
+        // A Welcome is cheaper for the group, and lets this device read what was said since.
+        let mut welcomes = self.unacknowledged_welcomes().await?;
+        while let Some(welcome) = welcomes.try_next().await? {
+            GroupId::new(welcome.group_id).iter().for_each(|group| _ = listed.remove(group));
+        }
+        let (mut joined, mut later) = (Vec::new(), Ok(()));
+        for (group, own) in listed {
+            let inviter =
+                Some(MemberId(own.unanswered_inviter.to_vec())).filter(|inviter| !inviter.0.is_empty());
+            match self.join_own_group(&group, inviter).await {
+                Ok(true) => joined.push(group),
+                Ok(false) => {}
+                Err(error) if error.is_temporary() || error.is_storage() => later = Err(error),
+                Err(error) => tracing::debug!(%error, "a group of this person cannot be joined"),
+            }
+        }
+        later.map(|()| joined)
+    }
+
+    /// A device that has been taken out of a group, or has forgotten it, stays out until its person comes in anew.
+    fn lacks(&self, group: &GroupId, own: &OwnGroup) -> bool {
+        let known_until = match self.record(group) {
+            Ok(record) if record.status == Status::Left(LeftReason::NeverJoined) => None,
+            Ok(record) if matches!(record.status, Status::Left(_)) => Some(record.seq),
+            Err(Error::UnknownGroup) => {
+                match self.with_store(|store| account::forgotten_at(store.db(), group)) {
+                    Ok(seq) => seq,
+                    Err(_) => return false,
+                }
+            }
+            _ => return false,
+        };
+        own.participation() == Participation::Member && known_until.is_none_or(|seq| own.since_seq > seq)
+    }
+
+    async fn own_groups(&self) -> Result<BTreeMap<GroupId, OwnGroup>, Error> {
+        let (mut request, mut all) = (ListOwnGroupsRequest::default(), BTreeMap::new());
+        for _ in 0..OWN_GROUP_PAGES {
+            let page = match self.retry(|| self.transport().list_own_groups(request.clone())).await {
+                Err(error) if error.code == Code::Unimplemented => break,
+                page => page?,
+            };
+            all.extend(
+                page.groups
+                    .into_iter()
+                    .filter_map(|own| Some((GroupId::new(own.group_id.clone()).ok()?, own))),
+            );
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+        Ok(all)
+    }
+
+    async fn groups_of(&self, device: &ClientId) -> Result<BTreeSet<GroupId>, Error> {
+        let mut request =
+            ListGroupsOfDeviceRequest { client_id: device.to_bytes(), page_token: Bytes::new() };
+        let mut all = BTreeSet::new();
+        for _ in 0..OWN_GROUP_PAGES {
+            let page = self.retry(|| self.transport().list_groups_of_device(request.clone())).await?;
+            all.extend(page.groups.into_iter().filter_map(|listed| GroupId::new(listed.group_id).ok()));
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+        Ok(all)
+    }
+}
+
+fn is_unimplemented(error: &Error) -> bool {
+    matches!(error, Error::Call(call) if call.code == Code::Unimplemented)
+}
