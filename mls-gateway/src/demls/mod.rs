@@ -1,12 +1,13 @@
 //! DeMLS groups, which a gateway carries on without a quorum.
 //!
 //! Of every DeMLS group that its clients use a gateway keeps its own copy of the log and its branches (`store`), knows what commits do to the
-//! membership (`states`), and when it may decide what (`mode`). It tells the cluster of everything that the log lacks (`drain`, `reporting`), and
+//! membership (`states`), and when it may decide what (`mode`, `decisions`). It tells the cluster of everything that the log lacks (`drain`, `reporting`), and
 //! exchanges branches with other gateways (`relay`). The rules are `group_log::fork`. The other modules of the gateway use what is named here.
 
 mod backlog;
 mod branch;
 mod budget;
+mod decisions;
 mod drain;
 mod group;
 mod leaving;
@@ -28,6 +29,7 @@ mod subscription;
 mod times;
 
 pub(crate) use branch::PlacedEntry;
+pub(crate) use decisions::{Destination, Submitting};
 pub use group::{Group, GroupError, RetentionConfig};
 pub(crate) use leaving::Watching;
 pub(crate) use log::read as read_log;

@@ -15,6 +15,7 @@ use group_log::{
 use tokio::time::{Instant, sleep_until};
 
 use super::{
+    decisions::{Duty, Registration},
     group::{Group, GroupError},
     leaving,
     path::Paths,
@@ -112,19 +113,16 @@ impl Reporter<'_> {
         if !*self.group.live.borrow() {
             return Ok(None);
         }
+        let is_site = self.group.is_site();
         // `Stable` never passes a gateway that is registered.
-        let is_evicted = self.group.is_site()
-            && matches!(promise.seat, Seat::In(_))
-            && (is_evicted || self.group.rows.fork()?.stable > promise.position);
-        let Some(registration) = promise.seat.registration().filter(|_| !is_evicted) else {
-            if self.group.usage.is_wanted() || is_evicted {
-                self.register(times).await?;
-            }
-            return Ok(None);
-        };
-        if !is_covered || (mode != Mode::Ordered && !(self.group.is_site() && mode == Mode::Reconciling)) {
-            return Ok(None);
-        }
+        let was_passed = is_site && (is_evicted || self.group.rows.fork()?.stable > promise.position);
+        let (seat, is_wanted) = (promise.seat, self.group.usage.is_wanted());
+        let registration =
+            match (Registration { seat, mode, is_site, is_wanted, was_passed, is_covered }).duty() {
+                Duty::None => return Ok(None),
+                Duty::Register => return self.register(times).await.map(|()| None),
+                Duty::Acknowledge(registration) => registration,
+            };
         // A promise that had to wait for the queue is acknowledged before the next is made, or a busy site would never get to it.
         let is_due = acknowledged < promise.position;
         if is_due || self.has_something_to_promise(promise.position)? {

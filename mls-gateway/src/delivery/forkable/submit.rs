@@ -27,7 +27,10 @@ use crate::{
     attachments::{attach, inline},
     cluster::Final,
     delivery::{Delivery, Queued, Submission},
-    demls::{Group, GroupError, Looked, Sequenced, Watching, owed_indices, sequence, sequence_elsewhere},
+    demls::{
+        Destination, Group, GroupError, Looked, Sequenced, Submitting, Watching, owed_indices, sequence,
+        sequence_elsewhere,
+    },
     error::GatewayError,
     limits::{MODE_TIMEOUT, PARENT_TIMEOUT, RETRY_PAUSE_MAX, SITE_COMMIT_TIMEOUT, SUBMIT_DEADLINE},
 };
@@ -77,34 +80,29 @@ impl Forkable {
         let (mut modes, mut in_doubt) = (group.modes(), None);
         loop {
             let mode = *modes.borrow_and_update();
-            let quorum = self.registry.paths().reaches_quorum(group.shard);
-            // An external commit that loses cannot be read elsewhere, so at a site it waits for the cluster.
-            let is_stored = group.is_site()
-                && prepared.looked.sender != Sender::NewMemberCommit
-                && group.may_fork().await;
-            let outcome = match mode {
-                _ if is_stored => self.store_and_forward(delivery, &prepared, &mut queued, started).await?,
-                // The line has just returned. Until the mode follows, `order` would give up at once, again and again.
-                Mode::Forked if group.is_site() && quorum => None,
-                Mode::Forked if group.is_site() && in_doubt.is_some() => {
-                    return Err(GatewayError::OutcomeUnknown);
-                }
-                Mode::Forked if group.is_site() => return Err(GatewayError::NoQuorum),
-                _ if group.is_site() && quorum => self.order(delivery, &prepared, &mut queued).await?,
-                Mode::Forked => {
+            let situation = Submitting {
+                mode,
+                is_site: group.is_site(),
+                reaches_quorum: self.registry.paths().reaches_quorum(group.shard),
+                // Asking takes the group's lock, which an ordered group should not wait for.
+                may_fork: (group.is_site() || mode == Mode::Suspect) && group.may_fork().await,
+                is_external_commit: prepared.looked.sender == Sender::NewMemberCommit,
+                is_in_doubt: in_doubt.is_some(),
+            };
+            let outcome = match situation.destination() {
+                Destination::Cluster => self.order(delivery, &prepared, &mut queued).await?,
+                Destination::Branch => {
                     let outcome = self.branch(delivery, &prepared).await?;
                     queued = None;
                     outcome
                 }
-                // Whoever is in doubt asks on, so that the doubt ends.
-                Mode::Suspect if in_doubt.is_some() && quorum => {
-                    self.order(delivery, &prepared, &mut queued).await?
+                Destination::SiteQueue => {
+                    self.store_and_forward(delivery, &prepared, &mut queued, started).await?
                 }
-                Mode::Ordered => self.order(delivery, &prepared, &mut queued).await?,
-                Mode::Suspect if !quorum && !group.may_fork().await => {
-                    self.branch_elsewhere(delivery, &prepared).await?
-                }
-                Mode::Suspect | Mode::Reconciling => None,
+                Destination::OtherGateway => self.branch_elsewhere(delivery, &prepared).await?,
+                Destination::Wait => None,
+                Destination::Refuse if situation.is_in_doubt => return Err(GatewayError::OutcomeUnknown),
+                Destination::Refuse => return Err(GatewayError::NoQuorum),
             };
             match outcome {
                 Some(Answered::Final(outcome)) => return Ok(*outcome),
