@@ -52,7 +52,7 @@ pub enum Denial {
     NoTree,
     /// Nobody could resync.
     #[error(
-        "in a group with roles every GroupInfo needs a valid `external_pub` extension, so that members can resync: include one"
+        "in a group with roles every GroupInfo needs a valid `external_pub` extension, and in a DeMLS group `dmls_epoch`, so that members can resync: include one"
     )]
     NoExternalPub,
     /// Members on OpenMLS could not process it.

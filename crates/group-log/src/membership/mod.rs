@@ -135,7 +135,8 @@ fn handshake(judge: &Judge<'_>, handshake: &Handshake) -> Result<Delta, Refusal>
         || (state.handshakes == Handshakes::Undecided && state.roles.is_some());
     if !matches!(handshake.evidence, Evidence::Verified(_)) && handshake.route != Route::Recorded {
         // Without a checked signature, only authentication says who the author is.
-        if must_verify && handshake.route == Route::Uploaded {
+        let is_private = matches!(handshake.evidence, Evidence::Private(_));
+        if must_verify && handshake.route == Route::Uploaded && !is_private {
             return Err(Denial::UnprovenAuthor.into());
         }
         if !judge.standing(&handshake.author).may_read {
