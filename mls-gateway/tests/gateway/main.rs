@@ -4,6 +4,7 @@
 
 mod admission;
 mod bad_input;
+mod bounded;
 mod branches;
 mod dashboards;
 mod decoders;

@@ -15,6 +15,7 @@ use openmls_rust_crypto::OpenMlsRustCrypto;
 
 const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519;
 const ROLES: ExtensionType = ExtensionType::Unknown(roles::EXTENSION);
+const DMLS_EPOCH: u16 = 0xf0de;
 
 pub struct Member {
     pub name: &'static str,
@@ -123,6 +124,9 @@ impl Member {
         }
         let group = self.group.as_mut().unwrap();
         let mut extensions = group.extensions().clone();
+        // With roles, gateways check that a GroupInfo serves for a resync. In a DeMLS group that takes this extension.
+        let dmls_epoch = (roles.is_some() || extensions.contains(ROLES))
+            .then(|| Extension::Unknown(DMLS_EPOCH, UnknownExtension(vec![32; 32])));
         let mut builder = group.commit_builder();
         if let Some(roles) = roles {
             let required = RequiredCapabilitiesExtension::new(&[ROLES], &[], &[]);
@@ -138,7 +142,8 @@ impl Member {
             .force_self_update(true)
             .load_psks(self.provider.storage())
             .unwrap()
-            .create_group_info(true)
+            .create_group_info_with_extensions(dmls_epoch)
+            .unwrap()
             .use_ratchet_tree_extension(true)
             .build(self.provider.rand(), self.provider.crypto(), &self.signer, |_| true)
             .unwrap()

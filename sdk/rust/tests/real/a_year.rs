@@ -14,12 +14,13 @@ use mls_client::{
     Change, Client, DEFAULT_CIPHERSUITE, GroupId, GroupKind, GrpcTransport, Identity, KeyPolicy, LeftReason,
     NewGroup, Options, Randomness, Status, Store, SystemClock,
 };
-use mls_gateway::server::{DemlsParts, Gateway, Parts};
+use mls_gateway::server::Gateway;
 use ordering_service::{
     dev::{DevCluster, scratch},
     server::Seams,
 };
 use service_kit::net::tcp_network;
+use testbed::in_process::GatewayBuilder;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::id;
@@ -43,12 +44,10 @@ struct World {
 async fn gateway(cluster: &DevCluster, folder: &Path) -> Gateway {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let network = tcp_network();
-        let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-        let mut parts = Parts::new(cluster.api_addresses(), incoming, network, Randomness::from_os());
-        parts.members_only = true;
-        parts.demls = Some(DemlsParts::new(folder.join("gateway")));
-        match Gateway::start(parts) {
+        let gateway = GatewayBuilder::unauthenticated(&cluster.api_addresses(), tcp_network())
+            .await
+            .demls(&folder.join("gateway"));
+        match Gateway::start(gateway.parts) {
             Ok(gateway) => {
                 gateway.ready().await;
                 return gateway;

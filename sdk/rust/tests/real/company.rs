@@ -9,7 +9,7 @@ use mls_client::{
 };
 use mls_gateway::{
     secured::{ClientArgs, Secured},
-    server::{DemlsParts, Gateway, Parts},
+    server::Gateway,
 };
 use ordering_service::{
     dev::{DevCluster, scratch},
@@ -20,6 +20,7 @@ use service_kit::{
     net::tcp_network,
     tls::{Role, TlsArgs},
 };
+use testbed::in_process::GatewayBuilder;
 
 use crate::{id, until};
 
@@ -56,15 +57,9 @@ impl Company {
         let (mut gateways, mut wires) = (Vec::new(), Vec::new());
         for site in 0..sites {
             let (secured, wire) = (Secured::new(tcp_network(), &tls, &clients).unwrap(), CutNetwork::new());
-            let incoming = secured.clients.listen("127.0.0.1:0".into()).await.unwrap();
-            let mut parts =
-                Parts::new(cluster.api_addresses(), incoming, wire.shared(), Randomness::from_os());
-            parts.authenticator = secured.authenticator;
-            parts.members_only = true;
-            parts.demls = Some(DemlsParts::new(folder.join(format!("site-{site}"))));
-            let gateway = Gateway::start(parts).unwrap();
-            gateway.ready().await;
-            gateways.push(gateway);
+            let secured = Secured { nodes: wire.shared(), ..secured };
+            let gateway = GatewayBuilder::secured(&cluster.api_addresses(), secured).await;
+            gateways.push(gateway.demls(&folder.join(format!("site-{site}"))).start().await);
             wires.push(wire);
         }
         Company { folder, signer, cluster, gateways, wires }

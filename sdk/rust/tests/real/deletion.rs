@@ -1,10 +1,10 @@
 //! Deleted groups, and the quota of groups, as clients see them.
 
 use concordat_proto::log::v1::Reason;
-use mls_client::{Error, NewGroup, Notice, Randomness, Status};
-use mls_gateway::server::{DemlsParts, Gateway, Parts};
+use mls_client::{Error, NewGroup, Notice, Status};
 use ordering_service::dev::{DevCluster, scratch};
 use service_kit::net::tcp_network;
+use testbed::in_process::GatewayBuilder;
 
 use crate::{
     client,
@@ -53,15 +53,10 @@ async fn the_quota_of_groups_holds_at_every_gateway_and_a_deletion_frees_it() {
     let cluster = DevCluster::start(&folder.join("cluster"), 1, 1).await.unwrap();
     let mut gateways = Vec::new();
     for name in ["one", "two"] {
-        let network = tcp_network();
-        let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-        let mut parts = Parts::new(cluster.api_addresses(), incoming, network, Randomness::from_os());
-        parts.members_only = true;
-        parts.quotas.client_groups = 2;
-        parts.demls = Some(DemlsParts::new(folder.join(name)));
-        let gateway = Gateway::start(parts).unwrap();
-        gateway.ready().await;
-        gateways.push(gateway);
+        let gateway = GatewayBuilder::unauthenticated(&cluster.api_addresses(), tcp_network())
+            .await
+            .demls(&folder.join(name));
+        gateways.push(gateway.with(|parts| parts.quotas.client_groups = 2).start().await);
     }
     let (here, there) = (client("ann", &gateways[0]), client("ann", &gateways[1]));
     let of_kind = |kind| NewGroup { kind, ..NewGroup::default() };

@@ -8,12 +8,13 @@ use concordat_proto::{
     ordering::v1::{EvictGatewayRequest, ListGatewaysRequest, admin_client::AdminClient},
 };
 use mls_client::{Client, Committed, Error, GroupId, GroupKind, GrpcTransport, Policy, Transport};
-use mls_gateway::server::{DemlsParts, Gateway, Parts};
+use mls_gateway::server::Gateway;
 use ordering_service::{
     dev::{DevCluster, scratch},
     server::Seams,
 };
-use service_kit::{cut::CutNetwork, net::SharedNetwork, rng::Randomness};
+use service_kit::{cut::CutNetwork, net::SharedNetwork};
+use testbed::in_process::GatewayBuilder;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -23,13 +24,7 @@ use crate::{
 };
 
 async fn start(cluster: &DevCluster, folder: &Path, network: SharedNetwork) -> Gateway {
-    let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-    let mut parts = Parts::new(cluster.api_addresses(), incoming, network, Randomness::from_os());
-    parts.members_only = true;
-    parts.demls = Some(DemlsParts::new(folder.to_owned()));
-    let gateway = Gateway::start(parts).unwrap();
-    gateway.ready().await;
-    gateway
+    GatewayBuilder::unauthenticated(&cluster.api_addresses(), network).await.demls(folder).start().await
 }
 
 async fn person(name: &str, gateway: &Gateway) -> Client {

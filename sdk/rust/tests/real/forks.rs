@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use mls_client::{Client, Committed, GroupId, GroupKind, NewGroup, Randomness, Status};
-use mls_gateway::server::{DemlsParts, Gateway, Parts};
+use mls_client::{Client, Committed, GroupId, GroupKind, NewGroup, Status};
 use ordering_service::dev::{DevCluster, scratch};
-use service_kit::{cut::CutNetwork, net::SharedNetwork};
+use service_kit::cut::CutNetwork;
+use testbed::in_process::GatewayBuilder;
 
 use crate::{client, id, until};
 
@@ -38,14 +38,8 @@ async fn a_group_is_cut_in_two_goes_on_in_both_parts_and_heals() {
     let (mut gateways, mut wires) = (Vec::new(), Vec::new());
     for n in 0..2 {
         let wire = CutNetwork::new();
-        let network: SharedNetwork = wire.shared();
-        let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-        let mut parts = Parts::new(cluster.api_addresses(), incoming, network, Randomness::from_os());
-        parts.members_only = true;
-        parts.demls = Some(DemlsParts::new(folder.join(format!("gateway-{n}"))));
-        let gateway = Gateway::start(parts).unwrap();
-        gateway.ready().await;
-        gateways.push(gateway);
+        let gateway = GatewayBuilder::unauthenticated(&cluster.api_addresses(), wire.shared()).await;
+        gateways.push(gateway.demls(&folder.join(format!("gateway-{n}"))).start().await);
         wires.push(wire);
     }
     let clients: Vec<_> =

@@ -25,9 +25,10 @@ use std::{sync::Arc, time::Duration};
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Store,
 };
-use mls_gateway::server::{Gateway, Parts};
+use mls_gateway::server::Gateway;
 use ordering_service::dev::DevCluster;
 use service_kit::net::tcp_network;
+use testbed::in_process::GatewayBuilder;
 use tokio::time::{sleep, timeout};
 
 /// Far beyond what a busy machine needs; a test that waits this long has failed.
@@ -48,13 +49,8 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// A gateway in front of a cluster.
 async fn start_gateway(cluster: &DevCluster, members_only: bool) -> Gateway {
-    let network = tcp_network();
-    let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-    let mut parts = Parts::new(cluster.api_addresses(), incoming, network, Randomness::from_os());
-    parts.members_only = members_only;
-    let gateway = Gateway::start(parts).unwrap();
-    gateway.ready().await;
-    gateway
+    let gateway = GatewayBuilder::unauthenticated(&cluster.api_addresses(), tcp_network()).await;
+    gateway.with(|parts| parts.members_only = members_only).start().await
 }
 
 /// A client with its state in memory.

@@ -10,15 +10,13 @@ use mls_client::{
     Client, DEFAULT_CIPHERSUITE, GroupId, GroupKind, GrpcTransport, Identity, NewGroup, Options, Randomness,
     Store,
 };
-use mls_gateway::{
-    dimls::DimlsParts,
-    server::{DemlsParts, Gateway, Parts},
-};
+use mls_gateway::{dimls::DimlsParts, server::Gateway};
 use ordering_service::{
     dev::{DevCluster, scratch},
     server::Seams,
 };
 use service_kit::net::tcp_network;
+use testbed::in_process::GatewayBuilder;
 use tokio::time::timeout;
 
 use crate::{DEADLINE, id};
@@ -89,15 +87,10 @@ impl Service {
 }
 
 async fn start_gateway(cluster: &DevCluster, folder: &Path) -> Gateway {
-    let network = tcp_network();
-    let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
-    let mut parts = Parts::new(cluster.api_addresses(), incoming, network, Randomness::from_os());
-    parts.members_only = true;
-    parts.demls = Some(DemlsParts::new(folder.join("demls")));
-    parts.dimls = Some(DimlsParts::new(folder.join("dimls")));
-    let gateway = Gateway::start(parts).unwrap();
-    gateway.ready().await;
-    gateway
+    let gateway = GatewayBuilder::unauthenticated(&cluster.api_addresses(), tcp_network())
+        .await
+        .demls(&folder.join("demls"));
+    gateway.with(|parts| parts.dimls = Some(DimlsParts::new(folder.join("dimls")))).start().await
 }
 
 /// Takes in invitations until the client is in the group.

@@ -14,7 +14,10 @@ use mls_gateway::{
     secured::Secured,
     server::{DemlsParts, Gateway, Parts},
 };
-use service_kit::{net::tcp_network, rng::Randomness};
+use service_kit::{
+    net::{SharedNetwork, tcp_network},
+    rng::Randomness,
+};
 
 pub use self::cluster::RealCluster;
 
@@ -44,10 +47,11 @@ impl GatewayBuilder {
         Self { parts }
     }
 
-    /// As `mls-gateway dev` runs: in plaintext, and everybody is who it says.
-    pub async fn insecure(ordering: &[String]) -> Self {
-        let incoming = tcp_network().listen("127.0.0.1:0".into()).await.unwrap();
-        Self { parts: Parts::new(ordering.to_vec(), incoming, tcp_network(), Randomness::from_os()) }
+    /// With access control, but in plaintext over `network`, and callers are who they say. For tests of clients that have no tokens.
+    pub async fn unauthenticated(ordering: &[String], network: SharedNetwork) -> Self {
+        let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
+        let parts = Parts::new(ordering.to_vec(), incoming, network, Randomness::from_os());
+        Self { parts: Parts { members_only: true, ..parts } }
     }
 
     /// Serves DeMLS groups, which are stored in `folder`.
