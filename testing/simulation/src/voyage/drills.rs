@@ -70,6 +70,8 @@ impl Voyage {
         join_all((0..NAMES.len()).map(|member| self.kill(member))).await;
         let dan = self.connect(DAN)?;
         dan.sync(&self.group).await?;
+        // Before its first message a client asks who has to be removed.
+        self.say(DAN, &dan, BODY_BYTES).await;
         // Every gateway checks for owed removals at the head of the log. Only a site does on a branch, too.
         self.cut(0, Outage::Reset);
         dan.update(&self.group).await?;
