@@ -18,6 +18,8 @@ pub(crate) const GONE_PER_CLIENT: usize = 1024;
 pub(crate) const DUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// How long that is remembered although nothing changes.
 pub(crate) const DUE_LIFETIME: Duration = Duration::from_secs(60);
+/// A question about keys that another gateway passes on, in bytes: 1 KiB for each key with its two client ids.
+pub(crate) const KEY_REQUEST_BYTES_MAX: usize = KEYS_CHECKED_AT_ONCE * 1024;
 /// Rounds of questions to the directory for one decision. An answer can lead to another question.
 pub(crate) const DIRECTORY_ROUNDS_MAX: usize = 5;
 /// Attempts to read a roster and a ratchet tree of the same epoch.

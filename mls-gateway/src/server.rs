@@ -242,6 +242,7 @@ impl Gateway {
         let directory = Arc::new(Directory {
             restrictions: Arc::clone(&restrictions),
             reader: Arc::clone(&cluster.reader),
+            paths: std::sync::OnceLock::new(),
             clock: Arc::clone(&parts.clock),
         });
         let demls = match (parts.demls, store) {
@@ -249,6 +250,7 @@ impl Gateway {
                 let (bound, cluster_id) = watch::channel(store.cluster());
                 let relay = Relay::new(store.gateway_id(), parts.away.is_some(), cluster_id);
                 let (paths, looking) = Paths::start(Arc::clone(&cluster), relay, demls.times.quorum_ttl);
+                directory.paths.get_or_init(|| Arc::clone(&paths));
                 let clock = || Arc::clone(&parts.clock);
                 let registry = Registry::start(
                     Arc::clone(&store),

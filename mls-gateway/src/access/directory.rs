@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use concordat_proto::ordering::v1::{KeyVerdict, SignatureKey};
@@ -16,9 +16,10 @@ use service_kit::clock::SharedClock;
 
 use crate::{
     cluster::Reader,
+    demls::Paths,
     error::GatewayError,
     identity::Restrictions,
-    limits::{DIRECTORY_ROUNDS_MAX, KEYS_CHECKED_AT_ONCE},
+    limits::{DIRECTORY_ROUNDS_MAX, DIRECTORY_SHARD, KEYS_CHECKED_AT_ONCE},
 };
 
 /// Whether the directory is asked about keys.
@@ -38,6 +39,8 @@ impl Reach {
 pub(crate) struct Directory {
     pub restrictions: Arc<Restrictions>,
     pub reader: Arc<Reader>,
+    /// Set in a gateway that serves DeMLS groups, which may reach the directory only through another one.
+    pub paths: OnceLock<Arc<Paths>>,
     pub clock: SharedClock,
 }
 
@@ -129,9 +132,12 @@ impl Directory {
                 key: query.key.clone(),
                 adder: query.adder.to_bytes(),
             };
-            checks.extend(
-                self.reader.key_verdicts(part.iter().map(key).collect()).await?.into_iter().map(check),
-            );
+            let keys = part.iter().map(key).collect();
+            let verdicts = match self.paths.get().and_then(|paths| paths.detour(DIRECTORY_SHARD)) {
+                Some(relay) => Box::pin(relay.key_verdicts(keys)).await?,
+                None => self.reader.key_verdicts(keys).await?,
+            };
+            checks.extend(verdicts.into_iter().map(check));
         }
         Ok(queries.into_iter().zip(checks).collect())
     }

@@ -38,7 +38,7 @@ impl Delivery {
 
     /// The way through another gateway, if only that one reaches the quorum of a shard.
     pub(super) fn detour(&self, shard: u32) -> Option<&Paths> {
-        self.paths().filter(|paths| !paths.is_direct(shard) && paths.relay.reaches_quorum(shard))
+        self.paths().filter(|paths| paths.detour(shard).is_some())
     }
 
     /// Brings a command to the quorum of a shard, and gives its final outcome.

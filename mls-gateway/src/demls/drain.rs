@@ -24,7 +24,7 @@ use super::{
     store::{Seat, StoreError},
 };
 use crate::{
-    access::{Directory, Reach},
+    access::Directory,
     cluster::{Final, Uplink},
     error::GatewayError,
     limits::{COMMAND_BYTES_MAX, PART_BYTES_MIN, PART_TIME, REPORT_PAUSE},
@@ -264,10 +264,10 @@ impl Lane<'_> {
         entries: Vec<BranchEntry>,
         complete: bool,
     ) -> Result<wire::Command, GatewayError> {
-        let (reach, mut changes) = (Reach::when(self.paths.is_direct(self.group.shard)), Vec::new());
+        let mut changes = Vec::new();
         if let Some(directory) = self.directory {
             for entry in &entries {
-                changes.push(self.group.change_of((directory, reach), entry).await?);
+                changes.push(self.group.change_of(directory, entry).await?);
             }
         }
         let mut command = self.command(entries, complete);

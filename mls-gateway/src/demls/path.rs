@@ -69,11 +69,15 @@ impl Paths {
         shard: u32,
         command: &Command,
     ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
-        if self.is_direct(shard) || !self.relay.reaches_quorum(shard) {
-            Either::Left(self.cluster.router.submit(shard, command))
-        } else {
-            Either::Right(Box::pin(self.relay.forward(shard, command.encode_to_vec().into())))
+        match self.detour(shard) {
+            None => Either::Left(self.cluster.router.submit(shard, command)),
+            Some(relay) => Either::Right(Box::pin(relay.forward(shard, command.encode_to_vec().into()))),
         }
+    }
+
+    /// The relay, if only another gateway reaches the quorum of a shard.
+    pub(crate) fn detour(&self, shard: u32) -> Option<&Relay> {
+        (!self.is_direct(shard) && self.relay.reaches_quorum(shard)).then_some(&*self.relay)
     }
 
     /// Like [`submit`](Self::submit), without a relay through other gateways.

@@ -98,7 +98,7 @@ impl Group {
     /// What an entry of a branch changes, as it is reported. This is when leaves are checked that were added without the directory.
     pub(super) async fn change_of(
         self: &Arc<Self>,
-        directory: (&Directory, Reach),
+        directory: &Directory,
         entry: &BranchEntry,
     ) -> Result<Option<Box<pb::MembershipChange>>, GatewayError> {
         let only_renews_keys =
@@ -108,7 +108,8 @@ impl Group {
         }
         // It was accepted, so it is reported also if its state is gone by now.
         let Ok((entry, looked)) = self.look(entry.clone()).await else { return Ok(None) };
-        let change = self.judge(directory, (&entry, &looked), Route::Recorded, Doors::default()).await?;
+        let change =
+            self.judge((directory, Reach::Ask), (&entry, &looked), Route::Recorded, Doors::default()).await?;
         Ok(change.ok().as_ref().and_then(convert::change_out).map(Box::new))
     }
 }

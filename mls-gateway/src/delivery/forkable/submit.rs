@@ -268,12 +268,10 @@ impl Forkable {
             });
         }
         let ordering = async {
-            // The directory is also missed for a moment after a start or an election. Only another gateway's way leads past it.
+            // The directory is also missed for a moment after a start or an election, or is reached through another gateway.
             let (Prepared { entry, looked, unchecked, .. }, mut submission) =
                 (prepared, prepared.submission.clone());
-            if let Some(doors) = unchecked
-                && (paths.is_direct(group.shard) || !paths.reaches_quorum(group.shard))
-            {
+            if let Some(doors) = unchecked {
                 let judged =
                     Box::pin(self.judge(delivery, (entry, looked), (Route::Submitted, Reach::Ask), *doors));
                 submission.facts = facts(entry, &judged.await?);

@@ -17,7 +17,9 @@ use std::{
 use bytes::Bytes;
 use concordat_proto::{
     log::v1 as log,
-    ordering::v1::Outcome,
+    ordering::v1::{
+        CheckSignatureKeysRequest, CheckSignatureKeysResponse, KeyVerdict, Outcome, SignatureKey,
+    },
     relay::v1::{self as pb, relay_client::RelayClient, sequence_response},
 };
 use group_log::{GroupId, fork::GatewayId};
@@ -40,7 +42,7 @@ pub(crate) use server::{RelayApi, serve};
 use crate::{
     cluster::{Final, is_final},
     error::GatewayError,
-    limits::{RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT},
+    limits::{DIRECTORY_SHARD, RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT},
 };
 
 /// The metadata key in which a gateway names itself to another: its 16 bytes.
@@ -133,6 +135,26 @@ impl Relay {
         let mut client = self.neighbour(next)?;
         let answer = within(RELAY_FORWARD_TIMEOUT, client.forward(self.signed(request))).await?;
         Outcome::decode(answer.outcome).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// The directory's verdicts about keys, from a gateway that reaches it.
+    pub(crate) async fn key_verdicts(
+        &self,
+        keys: Vec<SignatureKey>,
+    ) -> Result<Vec<KeyVerdict>, GatewayError> {
+        let count = keys.len();
+        let request = CheckSignatureKeysRequest { keys, ..Default::default() }.encode_to_vec().into();
+        let answer =
+            self.pass_keys_on(pb::CheckKeysRequest { request, hops_left: RELAY_HOPS_MAX }).await.ok();
+        let answer = answer.and_then(|answer| CheckSignatureKeysResponse::decode(answer.response).ok());
+        let verdicts = answer.map(|answer| answer.verdicts).filter(|verdicts| verdicts.len() == count);
+        verdicts.ok_or(GatewayError::CannotJudge("no other gateway has asked the directory of devices"))
+    }
+
+    async fn pass_keys_on(&self, request: pb::CheckKeysRequest) -> Result<pb::CheckKeysResponse, Status> {
+        let next = self.state.lock().reach.to_quorum(DIRECTORY_SHARD);
+        let mut client = self.neighbour(next)?;
+        within(RELAY_FORWARD_TIMEOUT, client.check_keys(self.signed(request))).await
     }
 
     /// The log of a group after an entry, from the neighbour towards the quorum of its shard.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concordat_proto::{
     convert,
     log::v1 as log,
-    ordering::v1::{Command, Outcome, command},
+    ordering::v1::{CheckSignatureKeysRequest, CheckSignatureKeysResponse, Command, Outcome, command},
     relay::v1::{
         self as pb, link_message,
         relay_server::{Relay as RelayService, RelayServer},
@@ -39,8 +39,8 @@ use crate::{
     error::GatewayError,
     grpc,
     limits::{
-        BRANCH_IDS_MAX, BRANCH_PAGE_BYTES, LOG_BATCH_ENTRIES, RELAY_DIGEST_PAUSE, RELAY_DIGESTS_MAX,
-        RELAY_HEARTBEAT, RELAY_HOPS_MAX, RELAY_MESSAGE_BYTES_MAX,
+        BRANCH_IDS_MAX, BRANCH_PAGE_BYTES, DIRECTORY_SHARD, KEY_REQUEST_BYTES_MAX, LOG_BATCH_ENTRIES,
+        RELAY_DIGEST_PAUSE, RELAY_DIGESTS_MAX, RELAY_HEARTBEAT, RELAY_HOPS_MAX, RELAY_MESSAGE_BYTES_MAX,
     },
     metrics,
 };
@@ -259,6 +259,28 @@ impl RelayService for RelayApi {
             self.relay.pass_on(request).await?
         };
         Ok(Response::new(pb::ForwardResponse { outcome: outcome.encode_to_vec().into() }))
+    }
+
+    async fn check_keys(
+        &self,
+        request: Request<pb::CheckKeysRequest>,
+    ) -> Result<Response<pb::CheckKeysResponse>, Status> {
+        self.check(&request).inspect_err(refused)?;
+        let (mut request, paths) = (request.into_inner(), self.registry.paths());
+        if !paths.is_direct(DIRECTORY_SHARD) {
+            request.hops_left = hops(request.hops_left)?;
+            return self.relay.pass_keys_on(request).await.map(Response::new);
+        }
+        let bad =
+            |got: String| GatewayError::bad_field("request", "an encoded request for few enough keys", got);
+        if request.request.len() > KEY_REQUEST_BYTES_MAX {
+            return Err(bad(format!("{} bytes", request.request.len())).into());
+        }
+        let keys =
+            CheckSignatureKeysRequest::decode(request.request).map_err(|error| bad(error.to_string()))?.keys;
+        let verdicts = paths.cluster.reader.key_verdicts(keys).await?;
+        let response = CheckSignatureKeysResponse { verdicts, ..Default::default() }.encode_to_vec().into();
+        Ok(Response::new(pb::CheckKeysResponse { response }))
     }
 }
 

@@ -90,6 +90,13 @@ impl relay_server::Relay for Liar {
     async fn forward(&self, _: Request<pb::ForwardRequest>) -> Result<Response<pb::ForwardResponse>, Status> {
         Err(Status::unavailable("no quorum"))
     }
+
+    async fn check_keys(
+        &self,
+        _: Request<pb::CheckKeysRequest>,
+    ) -> Result<Response<pb::CheckKeysResponse>, Status> {
+        Err(Status::unavailable("no quorum"))
+    }
 }
 
 /// A liar that the gateway of this site asks before itself.

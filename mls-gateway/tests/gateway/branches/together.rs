@@ -133,3 +133,28 @@ async fn parts_that_were_apart_keep_both_branches_and_one_of_them_wins() {
     let lost = answers.iter().filter(|answer| matches!(answer, Outcome::Superseded(_)));
     assert_eq!(lost.count(), 1, "the other had ended the epoch before it went to the side");
 }
+
+#[tokio::test]
+async fn an_add_that_reaches_the_cluster_through_another_gateway_is_held_against_the_directory() {
+    let cluster = FakeCluster::start(3).await;
+    let sites = sites(&cluster, 2, |_, _| true).await;
+    let (mut calls, mut alice) = (sites[0].client(b"alice"), Member::new("alice"));
+    let first = create(&mut calls, &mut alice).await;
+    ready(&cluster, &sites).await;
+    sites[0].cut_from_cluster();
+    let update = made_in(&first, alice.update());
+    accepted_in_the_end(&mut calls, &update).await;
+    alice.merge();
+    sites[0].in_mode(Mode::Ordered).await;
+
+    cluster.set(|state| state.knows_no_key = true);
+    let forged = Member::new("bob").key_package(false);
+    let add = made_in(&after(&first, &update), alice.commit(&[("bob", forged)], &[]));
+    assert_refused(
+        &calls.submit(add.clone()).await.unwrap_err(),
+        Code::PermissionDenied,
+        "PERMISSION_DENIED",
+    );
+    cluster.set(|state| state.knows_no_key = false);
+    accepted_in_the_end(&mut calls, &add).await;
+}

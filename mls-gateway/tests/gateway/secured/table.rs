@@ -147,6 +147,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Relay, "FetchBranch"),
     row(Server::Relay, "FetchLog"),
     row(Server::Relay, "Forward"),
+    row(Server::Relay, "CheckKeys"),
     foreign(Server::Gateway, "CreateGroup", story::create_group),
     foreign(Server::Gateway, "BeginGroup", story::begin_group),
     foreign(Server::Gateway, "Submit", story::submit),

@@ -37,6 +37,8 @@ pub struct State {
     pub rosters: BTreeMap<Bytes, GroupRoster>,
     /// As before feature level 5: gateways read the members from the logs.
     pub keeps_no_rosters: bool,
+    /// Everybody has an account, and has uploaded none of the keys that are asked about.
+    pub knows_no_key: bool,
     /// DeMLS groups.
     pub forks: Forks,
     /// The node that leads every shard, from 0.
@@ -446,7 +448,8 @@ impl Ordering for FakeNode {
         &self,
         request: Request<pb::CheckSignatureKeysRequest>,
     ) -> Result<Response<pb::CheckSignatureKeysResponse>, Status> {
-        let verdict = pb::KeyVerdict { has_no_account: true, ..Default::default() };
+        let verdict =
+            pb::KeyVerdict { has_no_account: !self.shared.state().knows_no_key, ..Default::default() };
         let verdicts = vec![verdict; request.get_ref().keys.len()];
         Ok(Response::new(pb::CheckSignatureKeysResponse { verdicts, ..Default::default() }))
     }
