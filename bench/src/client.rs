@@ -200,7 +200,6 @@ impl Client {
                 cursor,
                 max_entries: 0,
                 linearizable: true,
-                ..Default::default()
             };
             let page =
                 self.wire.clone().read_entries(self.dialer.request(reader, request)).await?.into_inner();

@@ -7,7 +7,7 @@ mod calls;
 mod fuzz;
 mod hostile;
 mod mls;
-#[allow(dead_code, reason = "shared with the test program `gateway`")]
+#[allow(dead_code, unused_imports, reason = "shared with the test program `gateway`")]
 #[path = "../gateway/support/mod.rs"]
 mod support;
 

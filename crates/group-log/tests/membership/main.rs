@@ -1,6 +1,7 @@
 //! The membership rules: an exhaustive search of ten invariants, and single rules that the search does not reach.
 
-#![allow(clippy::unwrap_used)]
+#![allow(unreachable_pub, reason = "modules of one test program")]
+#![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 mod invariants;
 mod moves;

@@ -81,7 +81,8 @@ impl Admitted {
             && batch.rules()? >= MEMBERSHIP
         {
             let mut is_changed = change.has_stamps;
-            if restarts || !change.has_stamps && !(update.tenures.is_empty() && entry.welcomes.is_empty()) {
+            let changes_members = !update.tenures.is_empty() || !entry.welcomes.is_empty();
+            if restarts || (changes_members && !change.has_stamps) {
                 let welcomed: BTreeSet<_> = entry.welcomes.iter().map(|note| &note.client_id).collect();
                 let is_stale =
                     |id: &ClientId| restarts || update.tenures.contains_key(id) || welcomed.contains(id);
