@@ -249,7 +249,7 @@ fn guests(work: &Work<'_>, keys: &[Key]) -> Vec<Guest> {
             Some(Guest {
                 key: intent.key(),
                 invite: invite.clone(),
-                is_whole: intent.is_whole,
+                is_whole: intent.is_whole && work.intents.is_attended(intent),
                 was_tried: intent.attempts > 0,
                 is_present: false,
                 devices: vec![(invite.target.id().clone(), Vec::new())],

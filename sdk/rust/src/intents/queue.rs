@@ -213,11 +213,9 @@ impl Queue {
         }
         let whole: BTreeSet<_> = failed.iter().filter(|row| row.is_whole).map(|row| row.id).collect();
         self.end(keys, &outcome);
-        // Without a caller who could ask again, a removal is not given up because of an invitation.
+        // Without a caller who could ask again, the rest of a call is still done.
         let is_rest = |row: &StoredIntent| {
-            whole.contains(&row.id)
-                && row.state == State::Queued
-                && (self.is_attended(row) || row.action.removes().is_none())
+            whole.contains(&row.id) && row.state == State::Queued && self.is_attended(row)
         };
         let rest = self.keys(is_rest);
         self.end(&rest, &outcome);
