@@ -44,12 +44,14 @@ pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {
     }
 }
 
-/// Raises a shard that this node leads to the newest level that this node knows, if every member knows it.
+/// Raises a shard that this node leads to the newest level that all its members know. A shard must not stay below that until the last node
+/// is upgraded: gateways take what one shard can do for what all can.
 pub(crate) async fn raise(node: &Node, shard: &Shard) {
     let membership = shard.reader().membership();
-    let me = node.identity.node_id;
-    if membership.nodes().all(|(id, _)| *id == me || node.reach.rules(*id) >= node.rules) {
-        let newer = command::Command::UseRules(UseRules { rules: node.rules });
+    let others = membership.nodes().filter(|(id, _)| **id != node.identity.node_id);
+    let rules = others.map(|(id, _)| node.reach.rules(*id)).fold(node.rules, u32::min);
+    if !is_active(shard, rules) {
+        let newer = command::Command::UseRules(UseRules { rules });
         // On failure the shard stays at its level, and the next submission tries again.
         let _ = propose(node, shard, Command { command: Some(newer) }).await;
     }
