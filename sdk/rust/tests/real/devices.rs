@@ -55,8 +55,9 @@ async fn a_reinstalled_device_gets_its_groups_back_and_leaves_no_old_leaf() {
         ann.set_member_rights(&group, Rights::ADMINS_ONLY).await.unwrap();
         let new = company.device(person, "phone", 0).await;
         assert_eq!(new.join_own_groups().await.unwrap(), std::slice::from_ref(&group));
-        ann.send(&group, "welcome back").await.unwrap();
+        // A message of an earlier epoch is not for the new leaf.
         ann.sync(&group).await.unwrap();
+        ann.send(&group, "welcome back").await.unwrap();
         new.sync(&group).await.unwrap();
         assert_eq!(ann.member_keys(&group).unwrap().len(), 1);
         assert_eq!(new.page(&group, None, 1).unwrap()[0].body, b"welcome back");
