@@ -335,8 +335,7 @@ impl Reader {
         client: &ClientId,
         after: Option<pb::ClientGroup>,
     ) -> Result<pb::ListOwnGroupsResponse, GatewayError> {
-        let request =
-            pb::ListGroupsRequest { client_id: client.to_bytes(), after, max_groups: 0, linearizable: true };
+        let request = pb::ListOwnGroupsRequest { client_id: client.to_bytes(), after };
         let call = |mut client: NodeClient, request| async move {
             unknown_if_old(client.list_own_groups(request).await)
         };

@@ -11,14 +11,14 @@ use concordat_proto::{
     ordering::v1::{
         CheckSignatureKeysRequest, CheckSignatureKeysResponse, FindSleepersRequest, FindSleepersResponse,
         GetHeadRequest, GetHeadResponse, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
-        GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, ListOwnGroupsResponse,
-        LocateRequest, LocateResponse, QuorumState, ReadAccountsRequest, ReadAccountsResponse,
-        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
-        ReadInboxRequest, ReadInboxResponse, ReadPieceRequest, ReadPieceResponse, ReadPrunedEntriesRequest,
-        ReadPrunedEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, ReadRestrictionsRequest,
-        ReadRestrictionsResponse, SendSignalRequest, SendSignalResponse, StagePieceRequest,
-        StagePieceResponse, SubmitRequest, SubscribeRequest, SubscribeResponse, WatchQuorumRequest,
-        ordering_server::Ordering,
+        GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, ListOwnGroupsRequest,
+        ListOwnGroupsResponse, LocateRequest, LocateResponse, QuorumState, ReadAccountsRequest,
+        ReadAccountsResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
+        ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, ReadPieceRequest, ReadPieceResponse,
+        ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, ReadRecordsRequest, ReadRecordsResponse,
+        ReadRestrictionsRequest, ReadRestrictionsResponse, SendSignalRequest, SendSignalResponse,
+        StagePieceRequest, StagePieceResponse, SubmitRequest, SubscribeRequest, SubscribeResponse,
+        WatchQuorumRequest, ordering_server::Ordering,
     },
 };
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
@@ -127,7 +127,7 @@ impl Ordering for OrderingApi {
 
     async fn list_own_groups(
         &self,
-        request: Request<ListGroupsRequest>,
+        request: Request<ListOwnGroupsRequest>,
     ) -> Result<Response<ListOwnGroupsResponse>, Status> {
         self.scope(&request).check(&request.get_ref().client_id).map_err(ApiError::from)?;
         Ok(Response::new(read::own_groups(&self.node, request.into_inner()).await?))

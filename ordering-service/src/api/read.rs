@@ -9,7 +9,7 @@ use concordat_proto::{
     ordering::v1::{
         CheckSignatureKeysRequest, CheckSignatureKeysResponse, ClientGroup, GetHeadRequest, GetHeadResponse,
         GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, ListGroupsRequest, ListGroupsResponse,
-        ListOwnGroupsResponse, LocateRequest, LocateResponse, ReadBranchEntriesRequest,
+        ListOwnGroupsRequest, ListOwnGroupsResponse, LocateRequest, LocateResponse, ReadBranchEntriesRequest,
         ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest,
         ReadInboxResponse, ReadPieceRequest, ReadPieceResponse, ReadPrunedEntriesRequest,
         ReadPrunedEntriesResponse, SignatureKey,
@@ -228,8 +228,9 @@ pub(crate) async fn groups(
 /// One page of the groups of a client's person, shard by shard.
 pub(crate) async fn own_groups(
     node: &Arc<Node>,
-    request: ListGroupsRequest,
+    ListOwnGroupsRequest { client_id, after }: ListOwnGroupsRequest,
 ) -> Result<ListOwnGroupsResponse, ApiError> {
+    let request = ListGroupsRequest { client_id, after, max_groups: 0, linearizable: true };
     let max = page_size(&request);
     let page = by_shard(node, request, |reader, client, after, max| {
         reader.own_groups(person_of(client), after, max)

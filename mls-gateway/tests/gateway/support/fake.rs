@@ -481,7 +481,7 @@ impl Ordering for FakeNode {
 
     async fn list_own_groups(
         &self,
-        _: Request<pb::ListGroupsRequest>,
+        _: Request<pb::ListOwnGroupsRequest>,
     ) -> Result<Response<pb::ListOwnGroupsResponse>, Status> {
         Ok(Response::new(Default::default()))
     }
