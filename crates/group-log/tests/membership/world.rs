@@ -454,6 +454,12 @@ impl World {
                 self.out.insert(leaf.serial);
             }
         }
+        // A person whose last leaf is removed has lost the group, also if that leaf was due.
+        for leaf in before.group.tree.values() {
+            if self.leaves_of(&leaf.client.person()).next().is_none() {
+                self.out.insert(leaf.serial);
+            }
+        }
         (self.group.published, self.pending) = (handshake.published, None);
     }
 
