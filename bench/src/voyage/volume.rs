@@ -1,6 +1,6 @@
 //! A large backlog against a tenth of it, on a fast link: does the work grow linearly, and the gateway's memory at all?
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use links::{Cut, Quality};
@@ -16,12 +16,13 @@ use crate::{
     progress::Progress,
 };
 
-/// Times that the gateway's memory is read while the backlog grows.
-const SAMPLES: u64 = 20;
+/// The two backlogs grow in turns, because the speed of a shared machine can change by half within minutes.
+const TURNS: u64 = 50;
 
-const COSTS: [&str; 6] = [
+const COSTS: [&str; 7] = [
     "gateway aboard, processor seconds",
-    "gateway ashore and node, processor seconds",
+    "gateway ashore, processor seconds",
+    "node, processor seconds",
     "clients, processor seconds",
     "seconds to accept",
     "seconds until all is read ashore",
@@ -30,8 +31,13 @@ const COSTS: [&str; 6] = [
 
 pub(super) async fn growth(plan: &Plan, progress: &Progress) -> anyhow::Result<Measured> {
     let (few, many, mut measured) = (plan.volume / 10, plan.volume, Measured::default());
-    let (small, _) = voyage(plan, few, progress).await?;
-    let (large, memory) = voyage(plan, many, progress).await?;
+    let (mut small, mut large) = (Backlog::start(plan, few).await?, Backlog::start(plan, many).await?);
+    for turn in 1..=TURNS {
+        small.grow(few * turn / TURNS, progress).await?;
+        large.grow(many * turn / TURNS, progress).await?;
+    }
+    let memory = large.memory.clone();
+    let (small, large) = (small.drain(progress).await?, large.drain(progress).await?);
     for ((what, small), large) in COSTS.into_iter().zip(small).zip(large) {
         measured.add(format!("{what}: {few} messages"), small);
         measured.add(format!("{what}: {many} messages"), large);
@@ -41,41 +47,82 @@ pub(super) async fn growth(plan: &Plan, progress: &Progress) -> anyhow::Result<M
     Ok(measured)
 }
 
-/// The [`COSTS`] of one backlog, and the gateway's memory by the messages accepted.
-async fn voyage(
-    plan: &Plan,
+/// A site that is cut off, and what its backlog has cost so far.
+struct Backlog {
+    crew: Crew,
     messages: u64,
-    progress: &Progress,
-) -> anyhow::Result<([f64; 6], Vec<(f64, f64)>)> {
-    let mut crew = Crew::start(plan, ShipOptions { is_narrow: false, ..ShipOptions::default() }).await?;
-    let ship = &crew.ship;
-    let ids =
-        [ship.aboard(0).service().id(), ship.ashore().service().id(), ship.cluster.node(1).service().id()];
-    let ids: Vec<u32> = ids.into_iter().collect::<Option<_>>().context("a process has ended")?;
-    let cpu = || [&ids[..1], &ids[1..], &[std::process::id()]].map(|ids| cpu_time(ids).as_secs_f64());
-    let megabytes = || anyhow::Ok(memory(ids[0])?.anonymous as f64 / 1e6);
+    /// The gateway aboard, the one ashore, the node, and this process, in which the clients run.
+    processes: [u32; 4],
+    processor_seconds: [f64; 4],
+    accepting: Duration,
+    /// The memory of the gateway aboard in MB, by the messages accepted.
+    memory: Vec<(f64, f64)>,
+}
 
-    crew.ship.line.cut(Cut::Reset)?;
-    let (before, begun, mut curve) = (cpu(), Instant::now(), Vec::new());
-    while crew.sent() < messages {
-        crew.send(MESSAGE_BYTES).await?;
-        if crew.sent().is_multiple_of(messages / SAMPLES) {
-            curve.push((crew.sent() as f64, megabytes()?));
-        }
-        progress.meanwhile(format!("{} of {messages} messages are accepted aboard", crew.sent()));
+impl Backlog {
+    async fn start(plan: &Plan, messages: u64) -> anyhow::Result<Self> {
+        let crew = Crew::start(plan, ShipOptions { is_narrow: false, ..ShipOptions::default() }).await?;
+        let ship = &crew.ship;
+        let [aboard, ashore, node] = [
+            ship.aboard(0).service().id(),
+            ship.ashore().service().id(),
+            ship.cluster.node(1).service().id(),
+        ]
+        .map(|id| id.context("a process has ended"));
+        let processes = [aboard?, ashore?, node?, std::process::id()];
+        ship.line.cut(Cut::Reset)?;
+        let (processor_seconds, accepting, memory) = Default::default();
+        Ok(Self { crew, messages, processes, processor_seconds, accepting, memory })
     }
-    let accepting = begun.elapsed();
-    crew.ship.line.up(Quality::default())?;
-    let mut most = curve.iter().map(|(_, megabytes)| *megabytes).fold(0.0, f64::max);
-    arrive(messages, async || {
-        most = most.max(megabytes()?);
-        let read = crew.read()?;
-        progress.meanwhile(format!("{read} of {messages} messages are read ashore"));
-        Ok(read)
-    })
-    .await?;
-    let (after, reading) = (cpu(), begun.elapsed() - accepting);
-    let [aboard, ashore, clients] = [0, 1, 2].map(|of| after[of] - before[of]);
-    crew.verify().await?;
-    Ok(([aboard, ashore, clients, accepting.as_secs_f64(), reading.as_secs_f64(), most], curve))
+
+    /// Runs the work, adds the processor time that it took, and returns how long it lasted.
+    async fn timed(
+        &mut self,
+        work: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Duration> {
+        let (before, begun) = (self.processes.map(|id| cpu_time(&[id])), Instant::now());
+        work(self).await?;
+        for ((total, id), before) in self.processor_seconds.iter_mut().zip(self.processes).zip(before) {
+            *total += (cpu_time(&[id]) - before).as_secs_f64();
+        }
+        Ok(begun.elapsed())
+    }
+
+    fn megabytes(&self) -> anyhow::Result<f64> {
+        Ok(memory(self.processes[0])?.anonymous as f64 / 1e6)
+    }
+
+    async fn grow(&mut self, size: u64, progress: &Progress) -> anyhow::Result<()> {
+        let sending = self.timed(async |Self { crew, messages, .. }| {
+            while crew.sent() < size {
+                crew.send(MESSAGE_BYTES).await?;
+                progress.meanwhile(format!("{} of {messages} messages are accepted aboard", crew.sent()));
+            }
+            Ok(())
+        });
+        let took = sending.await?;
+        self.accepting += took;
+        self.memory.push((size as f64, self.megabytes()?));
+        Ok(())
+    }
+
+    /// Brings the line back, waits until the member ashore has read everything, and returns the [`COSTS`].
+    async fn drain(mut self, progress: &Progress) -> anyhow::Result<[f64; 7]> {
+        let mut most = self.memory.iter().map(|(_, megabytes)| *megabytes).fold(0.0, f64::max);
+        let reading = self.timed(async |this| {
+            this.crew.ship.line.up(Quality::default())?;
+            arrive(this.messages, async || {
+                most = most.max(this.megabytes()?);
+                let read = this.crew.read()?;
+                progress.meanwhile(format!("{read} of {} messages are read ashore", this.messages));
+                Ok(read)
+            })
+            .await?;
+            Ok(())
+        });
+        let reading = reading.await?;
+        self.crew.verify().await?;
+        let [aboard, ashore, node, clients] = self.processor_seconds;
+        Ok([aboard, ashore, node, clients, self.accepting.as_secs_f64(), reading.as_secs_f64(), most])
+    }
 }

@@ -20,7 +20,8 @@ use group_log::{
 };
 use parking_lot::Mutex;
 use rocksdb::{
-    DB, DBRecoveryMode, Direction, IteratorMode, Options, ReadOptions, WriteBatch, checkpoint::Checkpoint,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBRecoveryMode, Direction, IteratorMode, Options,
+    ReadOptions, WriteBatch, checkpoint::Checkpoint,
 };
 use service_kit::rng::Randomness;
 use tokio::sync::watch;
@@ -34,7 +35,9 @@ pub(crate) use view::StoredEntry;
 const FORMAT: u32 = 4;
 /// The oldest format that is migrated.
 const OLDEST_FORMAT: u32 = 2;
-const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
+/// These two bound the memory of the storage, however large a backlog is. The operating system caches the files.
+const MEMTABLE_BYTES: usize = 4 * 1024 * 1024;
+const CACHE_BYTES: usize = 4 * 1024 * 1024;
 const MAX_WAL_BYTES: u64 = 64 * 1024 * 1024;
 const MAX_OPEN_FILES: i32 = 256;
 
@@ -58,6 +61,7 @@ impl Store {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_write_buffer_size(MEMTABLE_BYTES);
+        options.set_block_based_table_factory(&table_options());
         options.set_max_total_wal_size(MAX_WAL_BYTES);
         options.set_max_open_files(MAX_OPEN_FILES);
         options.set_keep_log_file_num(2);
@@ -277,6 +281,18 @@ impl Store {
             .iterator_opt(IteratorMode::From(from, Direction::Forward), options)
             .map(|row| row.map_err(StoreError::from))
     }
+}
+
+/// Indexes and filters are read in small parts through the cache. By default RocksDB keeps those of every file in memory.
+fn table_options() -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
+    table.set_cache_index_and_filter_blocks(true);
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    // Each new entry is looked up before it is stored, and would otherwise cost a read in every level.
+    table.set_bloom_filter(10.0, false);
+    table.set_partition_filters(true);
+    table
 }
 
 /// Beyond every key with this prefix: the longest has 32 bytes more, and a group's id follows a length that begins with a low byte.
