@@ -93,8 +93,12 @@ impl Client {
         group_info: &Bytes,
         commits: &[Made],
     ) -> anyhow::Result<()> {
-        let request =
-            CreateGroupRequest { group_info: group_info.clone(), kind: GroupKind::Mls.into(), policy: None };
+        let request = CreateGroupRequest {
+            group_info: group_info.clone(),
+            kind: GroupKind::Mls.into(),
+            policy: None,
+            ..Default::default()
+        };
         let call = async || self.wire.clone().create_group(self.set_up(&name(id, 0), &request)).await;
         self.retry("creating a group", call).await?;
         for made in commits {

@@ -20,6 +20,7 @@ gateways:
   # Optional: refuse every other cluster, also at the first contact. `admin status` shows the id.
   # settings: { cluster_id: "0123456789abcdef0123456789abcdef" }
   # Tokens from ashore expire at sea, so the site needs an issuer of its own. These are its public keys; no other gateway gets them.
+  # To trust them for some names only, use siteTokenKeys and settings.site_token_name.
   # For an OpenID Connect provider aboard set settings.oidc_issuer, oidcCa and networkPolicy.egress instead.
   tokenKeys: { configMap: ship-token-keys }
   service:

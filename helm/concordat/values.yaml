@@ -131,6 +131,8 @@ gateways:
   settings: {}
   # Public keys that sign clients' tokens (a JWKS, or PEM), in a ConfigMap or a Secret. Changes are read without a restart.
   tokenKeys: { configMap: "", secret: "", key: tokens.pem }
+  # The same for a site's own issuer. They are trusted only for the names in settings.site_token_name, such as ["*@aurora.example"].
+  siteTokenKeys: { configMap: "", secret: "", key: tokens.pem }
   # The CAs of the identity provider in settings.oidc_issuer (PEM), if the system does not trust them.
   oidcCa: { configMap: "", secret: "", key: ca.crt }
   # What one client and one group may use: client_entries, client_bytes, group_entries, group_bytes, client_reads, client_claims (all a

@@ -70,7 +70,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
         peers: config.relay.iter().chain(&config.mesh_peers).cloned().collect(),
         ..DimlsParts::new(data_dir.join("dimls"))
     });
-    parts.demls = config.data_dir.map(|data_dir| DemlsParts {
+    parts.demls = config.data_dir.clone().map(|data_dir| DemlsParts {
         times: Times::of(config.profile),
         relay,
         peers: config.relay,
@@ -80,6 +80,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
         ..DemlsParts::new(data_dir)
     });
     let gateway = Gateway::start(parts)?;
+    let _desk = gateway.site_desk().zip(config.data_dir).and_then(|(desk, data_dir)| desk.listen(&data_dir));
     tracing::info!(address = %gateway.address(), "serving clients");
     until_told_to_stop(&gateway).await?;
     gateway.stop().await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use concordat_proto::{
-    convert::WireError,
+    convert::{BRANCH_LOST, CUT_OFF, LOST_WITHDRAWN, WireError},
     log::v1::{Reason, Refused},
 };
 use group_log::ChainHash;
@@ -62,6 +62,17 @@ pub enum GatewayError {
     MayNotFork,
     #[error("no ordering node could answer ({0}); try again")]
     Unreachable(String),
+    #[error(
+        "this site is cut off from its cluster, and cannot do this by itself; try again when its line is back"
+    )]
+    CutOff,
+    /// With the value of the fact [`BRANCH_LOST`].
+    #[error("this client was added on a branch that has lost, {}", if *.0 == LOST_WITHDRAWN {
+        "and the invitation does not stand: ask a member to invite it again"
+    } else {
+        "and is about to be added again; try again in a moment"
+    })]
+    BranchLost(&'static str),
     /// The membership rules lack something, and never allow on a guess.
     #[error("the gateway cannot judge this now, because {0}; nothing has changed; try again")]
     CannotJudge(&'static str),
@@ -122,10 +133,12 @@ impl GatewayError {
             Self::NotListening => Reason::NotListening,
             Self::Refused(refused) => refused.reason(),
             Self::Unauthenticated(_) => Reason::Unauthenticated,
-            Self::Denied(_) => Reason::PermissionDenied,
+            Self::Denied(_) | Self::BranchLost(_) => Reason::PermissionDenied,
             Self::PushServiceNotAllowed => Reason::PushServiceNotAllowed,
             Self::Quota { .. } => Reason::Quota,
-            Self::NoQuorum | Self::Unreachable(_) | Self::CannotJudge(_) | Self::Stopping => Reason::NoQuorum,
+            Self::NoQuorum | Self::Unreachable(_) | Self::CutOff | Self::CannotJudge(_) | Self::Stopping => {
+                Reason::NoQuorum
+            }
             Self::MayNotFork => Reason::MayNotFork,
             Self::OutcomeUnknown => Reason::OutcomeUnknown,
             Self::Overloaded { .. } => Reason::Overloaded,
@@ -134,6 +147,11 @@ impl GatewayError {
             Self::NotYours(_) => Reason::PermissionDenied,
             Self::LogMismatch(_) | Self::Protocol(_) | Self::Storage(_) => Reason::Storage,
         }
+    }
+
+    /// Whether no quorum was reached, so that nothing was proposed.
+    pub(crate) fn is_unreached(&self) -> bool {
+        matches!(self, Self::NoQuorum | Self::Unreachable(_) | Self::CutOff)
     }
 
     /// Whether the group was deleted.
@@ -156,8 +174,11 @@ impl GatewayError {
             Self::NoQuorum
             | Self::MayNotFork
             | Self::Unreachable(_)
+            | Self::CutOff
             | Self::CannotJudge(_)
             | Self::Stopping => Some(NO_QUORUM_RETRY_AFTER),
+            // So that clients of any version keep what they were about to send.
+            Self::BranchLost(fate) => (*fate != LOST_WITHDRAWN).then_some(NO_QUORUM_RETRY_AFTER),
             Self::OutcomeUnknown => Some(OUTCOME_UNKNOWN_RETRY_AFTER),
             Self::Reconciling => Some(RECONCILING_RETRY_AFTER),
             // Another member's turn: the node that refused knows how long it may last.
@@ -177,6 +198,8 @@ impl GatewayError {
             Self::BadField { field, expected, got } => {
                 vec![fact("field", field), fact("expected", expected), fact("got", got)]
             }
+            Self::CutOff => vec![fact(CUT_OFF, &true)],
+            Self::BranchLost(fate) => vec![fact(BRANCH_LOST, fate)],
             Self::CommitInvalid(error) => vec![fact("detail", &error.detail)],
             Self::EpochAhead { head_epoch, got } | Self::GroupInfoBehind { head_epoch, got } => {
                 vec![fact("head_epoch", head_epoch), fact("got", got)]

@@ -278,6 +278,8 @@ pub(crate) const SITE_BACKLOG_BYTES_MAX: usize = 16 << 30;
 pub(crate) const SITE_BRANCH_COMMITS_MAX: usize = 250;
 /// A commit that the cluster has not answered within this time goes on a branch.
 pub(crate) const SITE_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a small one that goes through a neighbour, whose line cannot be probed from here.
+pub(crate) const SITE_DETOUR_TIMEOUT: Duration = Duration::from_secs(3);
 /// For TCP, TLS and the first call together.
 pub(crate) const SITE_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest pause between two attempts to connect.
@@ -330,6 +332,22 @@ pub(crate) const RESIDENTS_MAX: usize = 16_384;
 pub(crate) const RESIDENT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Groups of one client that are looked at.
 pub(crate) const RESIDENT_GROUPS_MAX: usize = 2000;
+/// A call that a site could answer by itself waits so long before the site probes its line.
+pub(crate) const SITE_PROBE_AFTER: Duration = Duration::from_millis(250);
+/// The line is late once a probe has taken this long plus three round trips, and at the most after the second time.
+pub(crate) const SITE_PROBE_PATIENCE: Duration = Duration::from_millis(1500);
+pub(crate) const SITE_PROBE_PATIENCE_MAX: Duration = Duration::from_secs(8);
+/// A site whose line has been down for so long tells clients that trying again at once is no use.
+pub(crate) const SITE_CUT_OFF_AFTER: Duration = Duration::from_secs(3);
+/// Changes of one account that wait at a site. Revocations have room beyond that.
+pub(crate) const PENDING_CHANGES_MAX: usize = 256;
+/// Accounts that a site reports at the same time.
+pub(crate) const REPORTS_AT_ONCE: usize = 16;
+/// Pause before a report, a confirmation or a watch of a site that has failed is tried again. It doubles up to the second time.
+pub(crate) const SITE_RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const SITE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Clients that one ListGoneMembers asks about, or names as new devices.
+pub(crate) const NEWCOMERS_MAX: usize = 256;
 
 // --- The relay between gateways ---
 

@@ -43,6 +43,8 @@ service_kit::metrics! {
     BACKLOG_BYTES = Gauge "concordat_gateway_backlog_bytes", "Size of those entries, with 256 bytes of overhead for each";
     BACKLOG_AGE = Gauge "concordat_gateway_backlog_age_seconds", "How long the oldest of those entries has waited";
     BACKLOG_DRAIN = Gauge "concordat_gateway_backlog_drain_seconds", "Sites: how long the backlog needs at the rate that was measured last; NaN if none was";
+    PENDING_ACCOUNT_CHANGES = Gauge "concordat_gateway_pending_account_changes", "At a site: changes of accounts that the directory does not have yet";
+    PROVISIONAL_GROUPS = Gauge "concordat_gateway_provisional_groups", "At a site: groups that it has created and the cluster has not yet";
     LINE_UP = Gauge "concordat_gateway_line_up", "Sites: 1 while the cluster is reached, else 0";
     LINE_BYTES = Counter "concordat_gateway_line_bytes_total", "Sites: bytes exchanged with nodes, without the overhead of TLS and TCP, by direction (in, out)";
     LEASE = Gauge "concordat_gateway_lease_seconds", "Sites: how long the gateway may be away, as the nodes cap it";
@@ -138,6 +140,8 @@ pub(crate) fn status(status: &crate::demls::Snapshot) {
     gauge!(BACKLOG_AGE).set(status.backlog_age_seconds as f64);
     if let Some(site) = &status.site {
         gauge!(BACKLOG_DRAIN).set(site.backlog_drain_seconds.map_or(f64::NAN, |seconds| seconds as f64));
+        gauge!(PENDING_ACCOUNT_CHANGES).set(site.pending_account_changes as f64);
+        gauge!(PROVISIONAL_GROUPS).set(site.provisional_groups as f64);
         gauge!(LINE_UP).set(u8::from(site.line_up));
         gauge!(LEASE).set(site.lease_seconds as f64);
         gauge!(LEASE_REMAINING).set(site.lease_remaining_seconds as f64);

@@ -44,6 +44,10 @@ pub struct ClientArgs {
     pub token_keys: Option<PathBuf>,
     /// What `iss` must be in tokens of those keys.
     pub token_issuer: Option<String>,
+    /// Public keys of a site's own issuer.
+    pub site_token_keys: Option<PathBuf>,
+    /// Patterns of the names that those keys are trusted for.
+    pub site_token_names: Vec<String>,
     /// The audience that clients' tokens must be for.
     pub token_audience: String,
     /// The claim that names the client.
@@ -71,6 +75,8 @@ impl Default for ClientArgs {
             client_certificates: ClientCertificates::default(),
             token_keys: None,
             token_issuer: None,
+            site_token_keys: None,
+            site_token_names: Vec::new(),
             token_audience: TOKEN_AUDIENCE.into(),
             token_client_claim: CLIENT_CLAIM.into(),
             token_sign_in_claim: None,
@@ -101,6 +107,22 @@ impl ClientArgs {
         if self.token_issuer.is_some() && self.token_keys.is_none() {
             return wrong("token_keys", "a file, because token_issuer is set", "nothing");
         }
+        match (&self.site_token_keys, self.site_token_names.is_empty()) {
+            (Some(_), true) => {
+                return wrong(
+                    "site_token_name",
+                    "a name or a pattern, because site_token_keys is set",
+                    "nothing",
+                );
+            }
+            (None, false) => {
+                return wrong("site_token_keys", "a file, because site_token_name is set", "nothing");
+            }
+            _ => {}
+        }
+        if let Some(name) = self.site_token_names.iter().find(|name| name.matches('*').count() > 1) {
+            return wrong("site_token_name", "a name with at most one `*`, such as *@aurora.example", name);
+        }
         if self.token_client_claim.is_empty() {
             return wrong("token_client_claim", "the name of a claim", "nothing");
         }
@@ -115,7 +137,7 @@ impl ClientArgs {
     }
 
     fn takes_tokens(&self) -> bool {
-        self.token_keys.is_some() || self.oidc_issuer.is_some()
+        self.token_keys.is_some() || self.site_token_keys.is_some() || self.oidc_issuer.is_some()
     }
 
     fn proof(&self) -> ClientProof {
@@ -133,6 +155,9 @@ impl ClientArgs {
             .with_id_tokens(self.token_allow_id_tokens);
         if let Some(path) = &self.token_keys {
             tokens = tokens.with_file(path, self.token_issuer.clone(), every)?;
+        }
+        if let Some(path) = &self.site_token_keys {
+            tokens = tokens.with_site_file(path, self.site_token_names.clone(), every)?;
         }
         if let Some(issuer) = self.oidc_issuer.clone() {
             // Plain http is allowed only because it stays on this machine.

@@ -22,7 +22,7 @@ use tonic_web::GrpcWebLayer;
 use tower_http::cors::CorsLayer;
 
 use crate::{
-    access::{Access, Directory, Rosters},
+    access::{Access, Rosters},
     admission::{Admission, paced},
     api::Api,
     cluster::{Cluster, Identity},
@@ -32,6 +32,7 @@ use crate::{
         listen_to_peers, serve_relay, watch_status,
     },
     dimls::{DimlsApi, DimlsParts, DimlsStartError, Exchange},
+    directory::{Directory, SiteDirectory},
     fanout::Fanout,
     grpc,
     heartbeat::HeartbeatLayer,
@@ -239,9 +240,14 @@ impl Gateway {
             None => None,
         };
         let mesh = streams.clone().map(|store| Exchange { store, drain: drain.clone() });
+        let site = store.clone().zip(parts.away).map(|(store, away)| {
+            SiteDirectory::open(store, Arc::clone(&restrictions), Arc::clone(&parts.clock), away)
+        });
+        let site = site.transpose()?;
         let directory = Arc::new(Directory {
             restrictions: Arc::clone(&restrictions),
-            reader: Arc::clone(&cluster.reader),
+            cluster: Arc::clone(&cluster),
+            site: site.clone(),
             paths: std::sync::OnceLock::new(),
             clock: Arc::clone(&parts.clock),
         });
@@ -251,6 +257,7 @@ impl Gateway {
                 let relay = Relay::new(store.gateway_id(), parts.away.is_some(), cluster_id);
                 let (paths, looking) = Paths::start(Arc::clone(&cluster), relay, demls.times.quorum_ttl);
                 directory.paths.get_or_init(|| Arc::clone(&paths));
+                tasks.extend(site.clone().map(|site| spawn(site.run(Arc::clone(&paths), parts.rng.fork()))));
                 let clock = || Arc::clone(&parts.clock);
                 let registry = Registry::start(
                     Arc::clone(&store),
@@ -263,8 +270,13 @@ impl Gateway {
                 )?;
                 tasks.push(looking);
                 tasks.push(spawn(bind(store, cluster.binding.cluster_id(), bound, drain.clone())));
-                tasks.push(spawn(watch_status(Arc::downgrade(&registry), clock(), parts.certificate_expiry)));
-                start_relay(demls, &registry, mesh, &network, &drain, &mut tasks)?;
+                tasks.push(spawn(watch_status(
+                    Arc::downgrade(&registry),
+                    clock(),
+                    parts.certificate_expiry,
+                    site.clone(),
+                )));
+                start_relay(demls, &registry, site, mesh, &network, &drain, &mut tasks)?;
                 Some(registry)
             }
             _ => None,
@@ -302,6 +314,11 @@ impl Gateway {
             tasks.push(spawn(Waker::new(Arc::clone(&delivery), wakeups, parts)?.run()));
         }
         tasks.push(spawn(Arc::clone(&delivery).pass_on_signals()));
+        if parts.away.is_some() {
+            tasks.push(spawn(Arc::clone(&delivery).confirm_groups()));
+            tasks.push(spawn(Arc::clone(&delivery).signal_new_devices()));
+            tasks.push(spawn(Arc::clone(&delivery).hold_invitations()));
+        }
         let api = Api { delivery, listeners: Arc::default() };
         let (address, admin_address) =
             (parts.incoming.local_addr(), parts.admin.as_ref().map(Incoming::local_addr));
@@ -352,6 +369,14 @@ impl Gateway {
     /// Its DeMLS groups, if it serves any.
     pub fn demls(&self) -> Option<&Arc<Registry>> {
         self.api.demls.as_ref()
+    }
+
+    /// What the operator of a site can ask and do, if this gateway is one.
+    pub fn site_desk(&self) -> Option<crate::site_admin::Desk> {
+        Some(crate::site_admin::Desk {
+            site: self.api.directory.site.clone()?,
+            registry: self.api.demls.clone()?,
+        })
     }
 
     /// Completes when the gateway has begun to stop, which it also does if it cannot serve any more.
@@ -432,6 +457,7 @@ fn serve(
 fn start_relay(
     parts: DemlsParts,
     registry: &Arc<Registry>,
+    site: Option<Arc<SiteDirectory>>,
     mesh: Option<Exchange>,
     network: &SharedNetwork,
     drain: &Drain,
@@ -443,7 +469,7 @@ fn start_relay(
     let peers = listen_to_peers(&relay, registry, &parts.peers, network, &address);
     tasks.extend(peers.map_err(StartError::Peer)?);
     if let Some(incoming) = parts.relay {
-        let api = RelayApi::new(relay, Arc::clone(registry), address, drain.clone());
+        let api = RelayApi::new(relay, Arc::clone(registry), site, address, drain.clone());
         let (served, drain) = (serve_relay(incoming, api, mesh, parts.gatekeeper), drain.clone());
         tasks.push(spawn(async move { log_end("the relay", served.await, &drain) }));
     }

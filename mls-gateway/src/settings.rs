@@ -91,6 +91,14 @@ service_kit::settings! {
         /// The issuer (iss) that tokens of --token-keys must name. Without it, any.
         #[arg(long, env = "CONCORDAT_TOKEN_ISSUER", value_name = "ISSUER")]
         pub token_issuer: Option<String>,
+        /// Public keys of a site's own token issuer, which signs people in while the site is cut off: a JWKS, or PEM. They are trusted
+        /// only for the names of --site-token-name.
+        #[arg(long, env = "CONCORDAT_SITE_TOKEN_KEYS", value_name = "FILE")]
+        pub site_token_keys: Option<PathBuf>,
+        /// A person whom --site-token-keys may sign in, or a pattern with one `*`, as in *@aurora.example. Repeat for each; separate them
+        /// by commas in the environment.
+        #[arg(long, env = "CONCORDAT_SITE_TOKEN_NAME", value_delimiter = ',', value_name = "NAME")]
+        pub site_token_name: Option<Vec<String>>,
         /// The claim of a token that is the client's id [default: sub].
         #[arg(long, env = "CONCORDAT_TOKEN_CLIENT_CLAIM", value_name = "NAME")]
         pub token_client_claim: Option<String>,
@@ -302,6 +310,11 @@ impl Settings {
             client_certificates: self.client_certificates.unwrap_or_default(),
             token_keys: self.token_keys,
             token_issuer: self.token_issuer,
+            site_token_keys: self.site_token_keys,
+            site_token_names: (self.site_token_name.iter().flatten())
+                .map(|name| name.trim().to_owned())
+                .filter(|name| !name.is_empty())
+                .collect(),
             token_audience: self.token_audience.unwrap_or_else(|| TOKEN_AUDIENCE.into()),
             token_client_claim: self.token_client_claim.unwrap_or_else(|| CLIENT_CLAIM.into()),
             token_sign_in_claim: self.token_sign_in_claim,

@@ -7,7 +7,7 @@ use concordat_proto::{
     log::v1::{Reason, Refused},
     ordering::v1::command::Command,
 };
-use group_log::person::person_of;
+use group_log::person::{is_like, person_of};
 use serde::{Deserialize, Serialize};
 use service_kit::{net::PeerInfo, tls::Role};
 use tonic::Extensions;
@@ -63,14 +63,7 @@ impl From<ScopeRule> for String {
 
 impl ScopeRule {
     fn covers(&self, client: &[u8]) -> bool {
-        match self.clients.split_once(ANY) {
-            Some((first, last)) => {
-                client.len() >= first.len() + last.len()
-                    && client.starts_with(first.as_bytes())
-                    && client.ends_with(last.as_bytes())
-            }
-            None => client == self.clients.as_bytes(),
-        }
+        is_like(client, &self.clients)
     }
 }
 

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use concordat_proto::ordering::v1::command::Command;
 
 use crate::{
-    feature_level::{DELETIONS, KEY_PACKAGE_LIFETIMES, MEMBERSHIP, PEOPLE, ROSTERS, VOIDS, WAKEUPS},
+    feature_level::{
+        DELETIONS, KEY_PACKAGE_LIFETIMES, MEMBERSHIP, OFFLINE_CHANGES, PEOPLE, ROSTERS, VOIDS, WAKEUPS,
+    },
     types::{DIRECTORY, ShardId},
 };
 
@@ -85,6 +87,7 @@ impl<'a> Spec<'a> {
                 ("write_record", Directory, MEMBERSHIP, Clients(device, &[]))
             }
             C::AnswerGroup(c) => ("answer_group", Data, MEMBERSHIP, client(&c.client_id)),
+            C::ReportAccount(c) => ("report_account", Directory, OFFLINE_CHANGES, client(&c.person)),
             C::UseRules(_) => ("use_rules", Any, 0, Node),
         };
         Spec { name, shard, since, principal }

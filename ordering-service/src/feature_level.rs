@@ -34,6 +34,8 @@ pub(crate) const PEOPLE: u32 = 6;
 pub(crate) const SITES: u32 = 7;
 /// Devices have generations, leaves have stamps, groups have participants, and accounts have records. A void counts people.
 pub(crate) const MEMBERSHIP: u32 = 8;
+/// Sites report the changes of accounts that they have accepted while cut off, and blocks have a time.
+pub(crate) const OFFLINE_CHANGES: u32 = 9;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

@@ -4,6 +4,17 @@ use std::time::Duration;
 
 // What clients may send.
 
+/// Groups of one resident, in each shard, whose members are copied to its site.
+pub(crate) const SITE_GROUPS_PER_RESIDENT: usize = 2000;
+/// Waiting Welcomes of one device that are looked at for its site, the largest one that is copied, and the bytes of all that are.
+pub(crate) const SITE_WELCOMES_PER_DEVICE: usize = 32;
+pub(crate) const SITE_WELCOME_BYTES: usize = 256 * 1024;
+pub(crate) const SITE_WELCOMES_BYTES: usize = 16 * 1024 * 1024;
+/// A response with entries for a site is sent once it is this large.
+pub(crate) const SITE_PAGE_BYTES: usize = 16 * 1024;
+/// The least pause between two looks for changes of a site's copy, and the pause as a multiple of the time that the last look took.
+pub(crate) const SITE_SCAN_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const SITE_SCAN_PAUSE_FACTOR: u32 = 50;
 /// People whose devices are read by one call.
 pub(crate) const ACCOUNTS_AT_ONCE: usize = 100;
 /// Restrictions in one answer: at most 1.6 MB.

@@ -77,6 +77,7 @@ impl GatewaySlot {
             group_info: group_info(group.as_bytes(), 0),
             kind: GroupKind::Mls.into(),
             policy: None,
+            ..Default::default()
         };
         let request = Request::from_parts(submissions.0.caller.clone(), Extensions::default(), request);
         let created = submissions.0.client.clone().create_group(request).await?.into_inner();

@@ -1,12 +1,12 @@
 //! What an idle gateway costs on its line. A day is extrapolated from the regular traffic of some minutes, and from what happens once an
-//! hour: a new connection to a node, and a fetch of the identity provider's keys.
+//! hour: a new connection to a node, and a fetch of the identity provider's keys; and from changes of the accounts that the site has a copy of.
 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use axum::{Router, routing::get};
 use links::Cut;
-use mls_client::Store;
+use mls_client::{Client, Store};
 use serde_json::json;
 use service_kit::{
     clock::SystemClock,
@@ -16,7 +16,7 @@ use service_kit::{
 use testbed::{
     limits::STANDSTILL,
     ship::{Line, SATELLITE, Ship, ShipOptions, Traffic, found_group},
-    wait::eventually,
+    wait::{eventually, until},
 };
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -29,6 +29,10 @@ const HEADER_BYTES: u64 = 2 * 52;
 /// Each of the provider's two documents is padded to this size. Real ones list many endpoints, and keys with certificates.
 const DOCUMENT_BYTES: usize = 5000;
 
+/// Changes of accounts that are measured together.
+const CHANGES: usize = 10;
+/// No KeyPackage is smaller, and no ping is as large.
+const KEY_PACKAGE_BYTES: u64 = 300;
 /// The public key of RFC 8037, appendix A.2. No token is signed with it.
 const PROVIDER_KEY: &str = "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo";
 
@@ -52,6 +56,7 @@ pub(super) async fn traffic(plan: &Plan) -> anyhow::Result<Measured> {
         let group = found_group(&[&resident, &other]).await?;
         resident.send(&group, "hello").await?;
     }
+    let fellows = populate(&ship, &resident, plan.idle_people).await?;
     ship.line.up(SATELLITE)?;
     quiet(&ship.line).await?;
     let metrics = ship.aboard(0).service().metrics().await?;
@@ -64,6 +69,7 @@ pub(super) async fn traffic(plan: &Plan) -> anyhow::Result<Measured> {
     sleep(plan.idle_window).await;
     let regular = ship.line.traffic()?.since(before);
     let (connection, keys) = (new_connection(&ship).await?, to_provider.traffic()?);
+    let changes = changed_accounts(&ship, &fellows).await?;
     for running in running {
         running.stop().await;
     }
@@ -74,6 +80,8 @@ pub(super) async fn traffic(plan: &Plan) -> anyhow::Result<Measured> {
         ("regular traffic", regular, windows),
         ("new connections", connection, 24.0),
         ("the provider's keys", keys, 24.0),
+        // Every account in the copy changes once a week. Clients renew their KeyPackages monthly, and after an invitation.
+        ("changed accounts", changes, (2 * plan.idle_people) as f64 / 7.0 / CHANGES as f64),
     ] {
         let bytes = traffic.outbound + traffic.inbound;
         measured.add(format!("{what}: bytes measured"), bytes as f64);
@@ -84,6 +92,37 @@ pub(super) async fn traffic(plan: &Plan) -> anyhow::Result<Measured> {
     measured.add("MB a day", day[0]);
     measured.add("MB a day with TCP/IP headers, estimated", day[1]);
     Ok(measured)
+}
+
+/// Gives the site so many residents, who share a group with as many people ashore. Returns those.
+async fn populate(ship: &Ship, resident: &Client, people: usize) -> anyhow::Result<Vec<Client>> {
+    let (mut everybody, mut fellows) = (Vec::new(), Vec::new());
+    for number in 0..people {
+        let aboard = ship.client(&format!("aboard-{number}"), &ship.aboard(0), Store::in_memory()?).await?;
+        let ashore = ship.client(&format!("ashore-{number}"), &ship.ashore(), Store::in_memory()?).await?;
+        everybody.extend([aboard.id().clone(), ashore.id().clone()]);
+        fellows.push(ashore);
+    }
+    resident.invite(&found_group(&[resident]).await?, &everybody).await?;
+    eventually("the site to copy the accounts", STANDSTILL, async || {
+        let status = ship.aboard(0).service().status().await.ok()?;
+        (status["known_people"].as_u64()? >= everybody.len() as u64).then_some(())
+    })
+    .await?;
+    Ok(fellows)
+}
+
+/// What it takes to copy new KeyPackages of last resort, one after the other.
+async fn changed_accounts(ship: &Ship, fellows: &[Client]) -> anyhow::Result<Traffic> {
+    let before = ship.line.traffic()?;
+    for fellow in &fellows[..CHANGES] {
+        let carried = ship.line.traffic()?.inbound;
+        fellow.renew_last_resort().await?;
+        let has_grown = || (ship.line.traffic().ok()?.inbound > carried + KEY_PACKAGE_BYTES).then_some(());
+        until("the site to get a KeyPackage", STANDSTILL, has_grown).await?;
+    }
+    quiet(&ship.line).await?;
+    Ok(ship.line.traffic()?.since(before))
 }
 
 /// What it takes until a gateway whose connection was closed is at rest again.

@@ -78,6 +78,7 @@ struct Plan {
     backlog: u64,
     volume: u64,
     idle_groups: usize,
+    idle_people: usize,
     /// How long an idle line is watched. A multiple of the periods of a site's regular traffic, unless the run is quick.
     idle_window: Duration,
     seed: u64,
@@ -201,6 +202,7 @@ impl Options {
             backlog: self.backlog.unwrap_or(if quick { 300 } else { 5000 }),
             volume: self.volume.unwrap_or(if quick { 2000 } else { 100_000 }),
             idle_groups: if quick { 10 } else { 100 },
+            idle_people: if quick { 10 } else { 200 },
             idle_window: Duration::from_secs(if quick { 60 } else { 300 }),
             seed: self.common.seed.unwrap_or_else(rand::random),
             data: args::data(self.common.data_dir.as_deref())?,

@@ -27,6 +27,14 @@ pub const MAX_GROUP_INFO_BYTES: usize = MAX_COMMIT_BYTES;
 
 /// Clients that one Welcome may be for.
 pub const MAX_WELCOME_RECIPIENTS: usize = 1024;
+/// People in a site's copy of the directory.
+pub const MAX_SITE_PEOPLE: usize = 20_000;
+/// Those of them who use the site.
+pub const MAX_SITE_RESIDENTS: usize = 5000;
+/// Waiting Welcomes in that copy.
+pub const MAX_SITE_WELCOMES: usize = 4096;
+/// One device's KeyPackages of last resort in that copy, in bytes.
+pub const MAX_SITE_LAST_RESORT_BYTES: usize = 16 * 1024;
 
 /// What one recipient counts for beside its two byte strings when a commit is measured, in bytes.
 pub const RECIPIENT_OVERHEAD_BYTES: usize = 16;

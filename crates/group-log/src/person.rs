@@ -50,6 +50,18 @@ pub fn person_of(id: &[u8]) -> &[u8] {
     split(id).0
 }
 
+/// Whether a person's id is like a pattern, in which one `*` stands for any bytes.
+pub fn is_like(person: &[u8], pattern: &str) -> bool {
+    match pattern.split_once('*') {
+        Some((first, last)) => {
+            person.len() >= first.len() + last.len()
+                && person.starts_with(first.as_bytes())
+                && person.ends_with(last.as_bytes())
+        }
+        None => person == pattern.as_bytes(),
+    }
+}
+
 /// The devices of a person among `clients`.
 pub fn devices_in<'a>(
     clients: &'a BTreeSet<ClientId>,

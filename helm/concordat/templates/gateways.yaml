@@ -9,6 +9,8 @@
 {{- fail "gateways.awayDays excludes gateways.autoscaling: a gateway that is scaled away takes its backlog along, and a new one cannot start without the line" }}
 {{- end }}
 {{- $hasTokenKeys := or .Values.gateways.tokenKeys.configMap .Values.gateways.tokenKeys.secret }}
+{{- $hasSiteKeys := or .Values.gateways.siteTokenKeys.configMap .Values.gateways.siteTokenKeys.secret }}
+{{- if and $hasSiteKeys (not (and .Values.gateways.awayDays .Values.gateways.settings.site_token_name)) }}{{ fail "gateways.siteTokenKeys needs gateways.awayDays and gateways.settings.site_token_name" }}{{ end }}
 {{- $hasOidcCa := or .Values.gateways.oidcCa.configMap .Values.gateways.oidcCa.secret }}
 {{- if and $hasOidcCa (not .Values.gateways.settings.oidc_issuer) }}{{ fail "gateways.oidcCa needs gateways.settings.oidc_issuer" }}{{ end }}
 apiVersion: v1
@@ -116,6 +118,9 @@ spec:
             {{- if $hasTokenKeys }}
             - { name: CONCORDAT_TOKEN_KEYS, value: /token-keys/keys }
             {{- end }}
+            {{- if $hasSiteKeys }}
+            - { name: CONCORDAT_SITE_TOKEN_KEYS, value: /site-token-keys/keys }
+            {{- end }}
             {{- if $hasOidcCa }}
             - { name: CONCORDAT_OIDC_CA, value: /oidc-ca/ca.crt }
             {{- end }}
@@ -153,6 +158,9 @@ spec:
             {{- if $hasTokenKeys }}
             - { name: token-keys, mountPath: /token-keys, readOnly: true }
             {{- end }}
+            {{- if $hasSiteKeys }}
+            - { name: site-token-keys, mountPath: /site-token-keys, readOnly: true }
+            {{- end }}
             {{- if $hasOidcCa }}
             - { name: oidc-ca, mountPath: /oidc-ca, readOnly: true }
             {{- end }}
@@ -165,6 +173,7 @@ spec:
           emptyDir: { sizeLimit: 64Mi }
         {{- include "concordat.tlsVolume" (dict "root" . "role" "gateway") | nindent 8 }}
         {{- with include "concordat.fileVolume" (dict "name" "token-keys" "value" "gateways.tokenKeys" "from" .Values.gateways.tokenKeys "path" "keys") }}{{ indent 8 . }}{{ end }}
+        {{- with include "concordat.fileVolume" (dict "name" "site-token-keys" "value" "gateways.siteTokenKeys" "from" .Values.gateways.siteTokenKeys "path" "keys") }}{{ indent 8 . }}{{ end }}
         {{- with include "concordat.fileVolume" (dict "name" "oidc-ca" "value" "gateways.oidcCa" "from" .Values.gateways.oidcCa "path" "ca.crt") }}{{ indent 8 . }}{{ end }}
         {{- with .Values.gateways.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:

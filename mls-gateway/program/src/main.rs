@@ -5,7 +5,7 @@ mod dev;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use mls_gateway::{cli, settings::Settings};
+use mls_gateway::{cli, settings::Settings, site_admin};
 use service_kit::{
     program::{parsed, run},
     settings::Given,
@@ -33,6 +33,8 @@ enum Command {
     Dev(dev::Dev),
     /// Serve DiMLS groups alone, without any ordering node, together with other gateways that are reached now and then.
     Mesh(Box<cli::Mesh>),
+    /// Ask a running gateway with --away-days what waits to be reported, or revoke a device there. Needs no line to the cluster.
+    Site(site_admin::SiteCommand),
 }
 
 fn main() -> ExitCode {
@@ -40,6 +42,7 @@ fn main() -> ExitCode {
     let work = match parsed::<Cli>().command {
         Command::Serve(given) => cli::serve(*given),
         Command::Mesh(mesh) => mesh.run(),
+        Command::Site(site) => Box::pin(site.run()),
         Command::Dev(dev) => Box::pin(dev.run()),
     };
     run("mls-gateway", work)

@@ -1,11 +1,9 @@
-//! Who may do what in a group. `group_log::membership` decides, with what `rosters` knows of `mls` groups and `directory` of accounts.
+//! Who may do what in a group. `group_log::membership` decides, with what `rosters` knows of `mls` groups and [`directory`](crate::directory) of accounts.
 
-mod directory;
 mod policy;
 mod rosters;
 mod rules;
 
-pub(crate) use directory::{Directory, Reach};
 pub(crate) use policy::authorize_policy;
 pub(crate) use rosters::{Freshness, Roster, Rosters, Version};
 pub(crate) use rules::{Standing, Tenure, has_person, recipients, sets_roles};

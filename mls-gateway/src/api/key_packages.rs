@@ -11,18 +11,19 @@ use concordat_proto::{
     },
     log::v1::{KeyPackage, KeyPackageInfo, Reason},
     ordering::v1::{
-        ClaimKeyPackage, ClaimKeyPackages, Command, GetKeyPackageStatusResponse, KeyPackagesClaimed,
-        UploadKeyPackages, command,
+        ClaimKeyPackage, ClaimKeyPackages, GetKeyPackageStatusResponse, KeyPackagesClaimed,
+        KeyPackagesUploaded, UploadKeyPackages, command,
     },
 };
 use futures::future::try_join_all;
-use group_log::ClientId;
+use group_log::{ClientId, account::Presented};
 
 use super::Api;
 use crate::{
     cluster::Final,
+    directory::SiteDirectory,
     error::GatewayError,
-    limits::{CLAIM_ID_BYTES, DIRECTORY_SHARD},
+    limits::CLAIM_ID_BYTES,
     mls::{self, ParsedKeyPackage},
     quota::{Claim, ONE_TIME_RESERVE},
 };
@@ -38,14 +39,14 @@ enum Source {
 impl Api {
     pub(super) async fn upload(
         &self,
-        owner: ClientId,
+        device: &Presented,
         request: UploadKeyPackagesRequest,
     ) -> Result<UploadKeyPackagesResponse, GatewayError> {
-        let got = request.key_packages.len();
+        let (owner, got) = (&device.client, request.key_packages.len());
         if got == 0 && !request.replace {
             return Err(GatewayError::bad_field("key_packages", "at least one, or `replace`", got));
         }
-        self.meter.submission(&owner)?;
+        self.meter.submission(owner)?;
         let now = self.clock.now_ms() / 1000;
         let mut key_packages = Vec::with_capacity(got);
         for bytes in request.key_packages {
@@ -64,14 +65,10 @@ impl Api {
         }
         let upload =
             UploadKeyPackages { client_id: owner.to_bytes(), key_packages, replace: request.replace };
-        match self.directory(command::Command::UploadKeyPackages(upload)).await? {
-            Final::KeyPackagesUploaded(uploaded) => {
-                self.meter.one_time_claims.renew(&owner);
-                let (one_time_left, has_last_resort) = (uploaded.one_time_left, uploaded.has_last_resort);
-                Ok(UploadKeyPackagesResponse { one_time_left, has_last_resort })
-            }
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
-        }
+        let KeyPackagesUploaded { one_time_left, has_last_resort } =
+            self.directory.upload(device, upload).await?;
+        self.meter.one_time_claims.renew(owner);
+        Ok(UploadKeyPackagesResponse { one_time_left, has_last_resort })
     }
 
     pub(super) async fn claim(
@@ -95,12 +92,16 @@ impl Api {
             }
             let command =
                 ClaimKeyPackage { client_id: owner.to_bytes(), claim_id, claimer: claimer.to_bytes() };
-            match self.directory(command::Command::ClaimKeyPackage(command)).await? {
+            match self.directory.submit(command::Command::ClaimKeyPackage(command)).await? {
                 Final::KeyPackageClaimed(claimed) => Ok((claimed.key_package, claimed.one_time_left)),
                 _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
             }
         };
-        let answer = answer.await;
+        let copied = |site: &SiteDirectory| {
+            let newest = site.last_resorts(&claimer, std::slice::from_ref(&owner), |_| true)?.pop()??;
+            Some((Some(newest), 0))
+        };
+        let answer = self.directory.read(&[owner.person()], answer, copied).await;
         settle(claim, answer.as_ref().map(|(key_package, _)| key_package.as_ref()));
         let (key_package, one_time_left) = answer?;
         Ok(ClaimKeyPackageResponse { key_package: key_package.map(with_current_reference), one_time_left })
@@ -124,7 +125,24 @@ impl Api {
         let now_ms = self.clock.now_ms();
         let begin = |owner| self.meter.one_time_claims.begin(&claimer, owner, &request.claim_id, now_ms);
         let claims: Vec<_> = owners.iter().map(begin).collect();
-        let answer = self.claim_begun(&claimer, &owners, &claims, request).await;
+        let people: Vec<_> = owners.iter().map(ClientId::person).collect();
+        let (ask, copied) =
+            (self.claim_begun(&claimer, &owners, &claims, &request), |site: &SiteDirectory| {
+                let mut answer = ClaimKeyPackagesResponse::default();
+                for (owner, newest) in
+                    owners.iter().zip(site.last_resorts(&claimer, &owners, |info| fits(&request, info))?)
+                {
+                    match newest {
+                        None => answer.without.push(owner.to_bytes()),
+                        key_package => answer
+                            .claimed
+                            .push(ClaimedKeyPackage { client_id: owner.to_bytes(), key_package }),
+                    }
+                }
+                Some(answer)
+            });
+        let answer =
+            self.directory.read(&people, ask, copied).await.map(|answer| in_order(answer, &owners, &request));
         for (owner, claim) in owners.iter().zip(claims) {
             let got = answer
                 .as_ref()
@@ -139,16 +157,12 @@ impl Api {
         claimer: &ClientId,
         owners: &[ClientId],
         claims: &[Claim<'_>],
-        request: ClaimKeyPackagesRequest,
+        request: &ClaimKeyPackagesRequest,
     ) -> Result<ClaimKeyPackagesResponse, GatewayError> {
-        let ClaimKeyPackagesRequest { claim_id, cipher_suites, version, all_or_none, .. } = request;
-        let fits = |info: &KeyPackageInfo| {
-            (version == 0 || version == info.version)
-                && (cipher_suites.is_empty() || cipher_suites.contains(&info.cipher_suite))
-        };
+        let ClaimKeyPackagesRequest { claim_id, cipher_suites, version, all_or_none, .. } = request.clone();
         let mut sources = Vec::new();
         for (owner, claim) in owners.iter().zip(claims) {
-            sources.push(self.source(owner, claimer, claim, &fits));
+            sources.push(self.source(owner, claimer, claim, |info| fits(request, info)));
         }
         let (mut answer, mut client_ids) = (ClaimKeyPackagesResponse::default(), Vec::new());
         for (owner, source) in owners.iter().zip(try_join_all(sources).await?) {
@@ -166,7 +180,7 @@ impl Api {
             let command =
                 ClaimKeyPackages { client_ids, claim_id, claimer, cipher_suites, version, all_or_none };
             let Final::KeyPackagesClaimed(KeyPackagesClaimed { claimed, without }) =
-                self.directory(command::Command::ClaimKeyPackages(command)).await?
+                self.directory.submit(command::Command::ClaimKeyPackages(command)).await?
             else {
                 return Err(GatewayError::Protocol("an outcome that does not belong to the command"));
             };
@@ -176,16 +190,6 @@ impl Api {
             answer.claimed.extend(claimed);
             answer.without.extend(without);
         }
-        if all_or_none && !answer.without.is_empty() {
-            answer.claimed.clear();
-        }
-        let place = |client_id: &Bytes| owners.iter().position(|owner| owner.as_bytes() == client_id);
-        answer.claimed.sort_by_cached_key(|of| place(&of.client_id));
-        answer.without.sort_by_cached_key(place);
-        answer
-            .claimed
-            .iter_mut()
-            .for_each(|of| of.key_package = of.key_package.take().map(with_current_reference));
         Ok(answer)
     }
 
@@ -198,7 +202,7 @@ impl Api {
         fits: impl Fn(&KeyPackageInfo) -> bool,
     ) -> Result<Source, GatewayError> {
         let Some(under_way) = claim.beyond_allowance else { return Ok(Source::Directory) };
-        let status = match self.cluster.reader.key_package_status(owner, claimer).await {
+        let status = match self.directory.key_package_status(owner, claimer).await {
             // The owner is another operator's client.
             Err(error) if error.reason() == Reason::PermissionDenied => {
                 return Ok(Source::LastResort { key_package: None, one_time_left: 0 });
@@ -230,16 +234,32 @@ impl Api {
         owner: &ClientId,
     ) -> Result<GetKeyPackageStatusResponse, GatewayError> {
         self.meter.read(owner)?;
-        self.check_mode(DIRECTORY_SHARD)?;
-        self.cluster.reader.key_package_status(owner, owner).await
+        self.directory.key_package_status(owner, owner).await
     }
+}
 
-    pub(super) async fn directory(&self, command: command::Command) -> Result<Final, GatewayError> {
-        match self.bring(DIRECTORY_SHARD, &Command { command: Some(command) }).await? {
-            Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-            outcome => Ok(outcome),
-        }
+fn fits(request: &ClaimKeyPackagesRequest, info: &KeyPackageInfo) -> bool {
+    (request.version == 0 || request.version == info.version)
+        && (request.cipher_suites.is_empty() || request.cipher_suites.contains(&info.cipher_suite))
+}
+
+/// The answer in the order of the request.
+fn in_order(
+    mut answer: ClaimKeyPackagesResponse,
+    owners: &[ClientId],
+    request: &ClaimKeyPackagesRequest,
+) -> ClaimKeyPackagesResponse {
+    if request.all_or_none && !answer.without.is_empty() {
+        answer.claimed.clear();
     }
+    let place = |client_id: &Bytes| owners.iter().position(|owner| owner.as_bytes() == client_id);
+    answer.claimed.sort_by_cached_key(|of| place(&of.client_id));
+    answer.without.sort_by_cached_key(place);
+    answer
+        .claimed
+        .iter_mut()
+        .for_each(|of| of.key_package = of.key_package.take().map(with_current_reference));
+    answer
 }
 
 /// A copy, which is remembered longer than the request.

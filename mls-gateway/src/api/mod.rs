@@ -13,6 +13,7 @@ use std::{ops::Deref, pin::Pin, sync::Arc};
 use concordat_proto::gateway::v1::{self as pb, gateway_server::Gateway};
 use futures::{Stream, StreamExt};
 use group_log::ClientId;
+pub(crate) use listen::Listeners;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
@@ -20,8 +21,6 @@ use crate::{
     error::GatewayError,
     identity::{Principal, while_proven},
 };
-
-pub(crate) use listen::Listeners;
 
 /// The gateway's service. Clones share everything.
 #[derive(Clone)]
@@ -40,7 +39,9 @@ impl Api {
 
     /// Which client calls, and until when that is proven.
     fn principal<T>(&self, request: &Request<T>) -> Result<Principal, GatewayError> {
-        crate::admission::principal(request).cloned()
+        let who = crate::admission::principal(request)?;
+        self.saw(&who.client);
+        Ok(who.clone())
     }
 
     /// Which client calls, which is about to get a leaf or rows of its own: its person has to see it among its devices.
@@ -255,8 +256,9 @@ impl Gateway for Api {
         &self,
         request: Request<pb::UploadKeyPackagesRequest>,
     ) -> Result<Response<pb::UploadKeyPackagesResponse>, Status> {
-        let owner = self.registered(&request).await?;
-        Ok(Response::new(self.upload(owner, request.into_inner()).await?))
+        let who = self.principal(&request)?;
+        self.register(&who).await?;
+        Ok(Response::new(self.upload(&who.presented(), request.into_inner()).await?))
     }
 
     async fn claim_key_package(

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use super::{Answers, Api};
-use crate::{error::GatewayError, identity::while_proven, limits::DIRECTORY_SHARD};
+use crate::{error::GatewayError, identity::while_proven};
 
 /// A device of the same person.
 fn own_device(caller: &ClientId, id: bytes::Bytes) -> Result<ClientId, GatewayError> {
@@ -126,9 +126,7 @@ impl People for Api {
         &self,
         request: Request<pb::RenewDeviceRequest>,
     ) -> Result<Response<pb::RenewDeviceResponse>, Status> {
-        let who = self.principal(&request)?;
-        self.check_mode(DIRECTORY_SHARD)?;
-        self.change_account(&who, None).await?;
+        self.delivery.renew_device(&self.principal(&request)?).await?;
         Ok(Response::new(pb::RenewDeviceResponse {}))
     }
 

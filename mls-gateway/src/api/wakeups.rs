@@ -64,7 +64,7 @@ impl Api {
     }
 
     async fn change_wakeups(&self, command: command::Command) -> Result<u32, GatewayError> {
-        match self.directory(command).await? {
+        match self.directory.submit(command).await? {
             Final::WakeupsChanged(changed) => Ok(changed.registered),
             _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
         }

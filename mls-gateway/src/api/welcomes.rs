@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, vec};
 
+use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{AckWelcomesRequest, AckWelcomesResponse, WatchWelcomesResponse},
     log::v1::{GroupKind, InboxCursor, PendingWelcome, ShardPosition},
@@ -31,6 +32,12 @@ pub(super) struct Inbox {
     /// Those that wait are read first, so that it is known when there are no more.
     is_behind: bool,
     live: Option<(FollowGuard, mpsc::Receiver<Vec<PendingWelcome>>)>,
+    /// The site's copies of the waiting Welcomes were delivered.
+    has_copies: bool,
+    /// It was said that no more wait, although the cluster's were not read.
+    has_skipped: bool,
+    /// At a site: for each group, the state that the last Welcome from a branch has led to.
+    from_branches: BTreeMap<Bytes, Bytes>,
     /// Where the version of the account goes, if that is wanted.
     account: Option<watch::Sender<u64>>,
     _counted: Counted,
@@ -40,24 +47,83 @@ impl Inbox {
     /// Begins after `cursor`.
     pub(super) fn open(who: Arc<Who>, cursor: InboxCursor) -> Result<Self, GatewayError> {
         let places = places(cursor)?;
-        Ok(Self { who, places, is_behind: true, live: None, account: None, _counted: Counted::new() })
+        let (live, account, has_copies, has_skipped, from_branches) = Default::default();
+        Ok(Self {
+            who,
+            places,
+            is_behind: true,
+            live,
+            has_copies,
+            has_skipped,
+            from_branches,
+            account,
+            _counted: Counted::new(),
+        })
     }
 
     /// The next Welcomes. Waits until there are some; once, it says that there were no more, by none.
     pub(super) async fn next(&mut self) -> Result<Vec<PendingWelcome>, GatewayError> {
+        let who = Arc::clone(&self.who);
+        let Some(registry) = who.api.demls.as_ref().filter(|_| who.api.directory.site.is_some()) else {
+            return self.next_of_cluster().await;
+        };
+        let mut changes = registry.invitees.changes();
+        loop {
+            changes.borrow_and_update();
+            let all = Box::pin(who.api.branch_welcomes(&who.client)).await?;
+            let states =
+                all.iter().map(|welcome| (welcome.group_id.clone(), welcome.state_id.clone())).collect();
+            let before = std::mem::replace(&mut self.from_branches, states);
+            let new: Vec<_> =
+                all.into_iter().filter(|of| before.get(&of.group_id) != Some(&of.state_id)).collect();
+            if !new.is_empty() {
+                return Ok(new);
+            }
+            if self.is_behind && !self.has_skipped {
+                let reading = Box::pin(
+                    who.api
+                        .cluster
+                        .probe
+                        .unless_late(who.api.cluster.reader.inbox(&who.client, cursor(&self.places))),
+                );
+                return match reading.await {
+                    Some(found) => Ok(self.take_read(found?)),
+                    None => Ok(self.skip_cluster()),
+                };
+            }
+            tokio::select! {
+                found = self.next_of_cluster() => return found,
+                _ = changes.changed() => {}
+            }
+        }
+    }
+
+    /// The line of a site is down or late: its copies of the waiting Welcomes come first, and then the word that there are no more.
+    fn skip_cluster(&mut self) -> Vec<PendingWelcome> {
+        let copied = if std::mem::replace(&mut self.has_copies, true) {
+            Vec::new()
+        } else {
+            self.who.api.copied_welcomes(&self.who.client)
+        };
+        self.has_skipped = copied.is_empty();
+        copied
+    }
+
+    fn take_read(&mut self, found: Vec<PendingWelcome>) -> Vec<PendingWelcome> {
+        self.is_behind = !found.is_empty();
+        self.take(found)
+    }
+
+    async fn next_of_cluster(&mut self) -> Result<Vec<PendingWelcome>, GatewayError> {
         loop {
             if self.is_behind {
                 let reading = self.who.api.cluster.reader.inbox(&self.who.client, cursor(&self.places));
-                let found = match Box::pin(reading).await {
+                match Box::pin(reading).await {
                     // It goes on for as long as somebody waits. At a site whose line is down the read fails at once.
-                    Err(GatewayError::Unreachable(_)) => {
-                        sleep(RETRY_PAUSE_MAX).await;
-                        continue;
-                    }
-                    found => found?,
-                };
-                self.is_behind = !found.is_empty();
-                return Ok(self.take(found));
+                    Err(error) if error.is_unreached() => sleep(RETRY_PAUSE_MAX).await,
+                    found => return Ok(self.take_read(found?)),
+                }
+                continue;
             }
             let (following, arriving) = self.live.get_or_insert_with(|| {
                 let (batches, arriving) = mpsc::channel(INBOX_BATCHES_MAX);
@@ -165,7 +231,11 @@ impl Api {
         for (shard, position) in places {
             let ack = AckWelcomes { client_id: client.to_bytes(), position };
             let command = Command { command: Some(command::Command::AckWelcomes(ack)) };
-            match self.bring(shard, &command).await? {
+            // A Welcome that is not acknowledged only comes again, and must not hold up those of a site's branches.
+            let Some(outcome) = self.cluster.probe.unless_late(self.bring(shard, &command)).await else {
+                break;
+            };
+            match outcome? {
                 Final::WelcomesAcked(acked) => left = left.saturating_add(acked.left),
                 Final::Refused(refused) => return Err(GatewayError::Refused(refused)),
                 _ => return Err(GatewayError::Protocol("an outcome that does not belong to the command")),

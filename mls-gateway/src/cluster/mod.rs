@@ -11,6 +11,7 @@ mod locate;
 pub(crate) mod modes;
 mod pacer;
 mod pool;
+mod probe;
 mod quorum;
 mod read;
 mod resumable;
@@ -21,22 +22,28 @@ mod uplink;
 
 use std::sync::Arc;
 
-use group_log::fork::GatewayId;
-use service_kit::{net::SharedNetwork, rng::Randomness};
-use tokio_util::task::AbortOnDropHandle;
-
 pub(crate) use clones::Uniqueness;
 pub(crate) use follow::{FollowGuard, InboxSink, Upstream};
 pub(crate) use followed::{FollowedGroup, GroupSink};
+use group_log::fork::GatewayId;
 pub(crate) use locate::{Locator, choose_shard};
 pub(crate) use pool::Pool;
 pub(crate) use quorum::QuorumBoard;
 pub(crate) use read::{HeadAnswer, LogReader, Reader};
 pub(crate) use resumable::Resumable;
 pub(crate) use router::{Final, Router, is_final};
+use service_kit::{net::SharedNetwork, rng::Randomness};
+use tokio_util::task::AbortOnDropHandle;
 pub(crate) use uplink::Uplink;
 
-use self::{binding::Binding, clones::Clones, modes::Modes, timeouts::Timeouts};
+use self::{
+    binding::Binding,
+    clones::Clones,
+    modes::{Mode, Modes},
+    probe::Probe,
+    timeouts::Timeouts,
+};
+use crate::error::GatewayError;
 
 /// What a gateway knows of itself when it starts.
 #[derive(Debug, Clone, Default)]
@@ -69,6 +76,7 @@ pub struct Cluster {
     pub modes: Arc<Modes>,
     /// Where this gateway stands; empty if it does not say.
     pub site: String,
+    pub(crate) probe: Probe,
     pool: Arc<Pool>,
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
@@ -103,6 +111,7 @@ impl Cluster {
         Self {
             router: Router::new(Arc::clone(&pool), Arc::clone(&modes), rng.fork()),
             locator: Locator::new(Arc::clone(&reader)),
+            probe: Probe::new(Arc::clone(&pool), Arc::clone(&reader)),
             reader,
             upstream,
             board,
@@ -113,6 +122,19 @@ impl Cluster {
             pool,
             _tasks: tasks,
         }
+    }
+
+    /// Fails if this gateway knows that it does not reach the quorum of a shard by itself.
+    pub(crate) fn check_mode(&self, shard: u32) -> Result<(), GatewayError> {
+        match self.modes.of(shard) {
+            Mode::Unavailable => Err(self.no_quorum()),
+            Mode::Ordered | Mode::Suspect { .. } => Ok(()),
+        }
+    }
+
+    /// The error for what needs a quorum that is not reached.
+    pub(crate) fn no_quorum(&self) -> GatewayError {
+        self.pool.cut_off_or(GatewayError::NoQuorum)
     }
 
     /// The line, if this gateway is a site.

@@ -26,12 +26,15 @@ use super::{
     timeouts::Timeouts,
     uplink::Uplink,
 };
-use crate::limits::{
-    CLUSTER_CONNECTION_WINDOW, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_STREAM_WINDOW, KEEP_ALIVE_INTERVAL,
-    KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL, RECONNECT_PAUSE, SITE_CONNECTION_WINDOW,
-    SITE_QUORUM_INTERVAL, SITE_SILENCE_MAX, SITE_STREAM_WINDOW,
+use crate::{
+    error::GatewayError,
+    limits::{
+        CLUSTER_CONNECTION_WINDOW, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_STREAM_WINDOW, KEEP_ALIVE_INTERVAL,
+        KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL, RECONNECT_PAUSE, SITE_CONNECTION_WINDOW,
+        SITE_QUORUM_INTERVAL, SITE_SILENCE_MAX, SITE_STREAM_WINDOW,
+    },
+    metrics,
 };
-use crate::metrics;
 
 /// A client of one node's ordering API, whose calls name this gateway's cluster.
 pub(crate) type NodeClient = OrderingClient<InterceptedService<Channel, NameCluster>>;
@@ -200,6 +203,11 @@ impl Pool {
         for member in members {
             self.node(&member);
         }
+    }
+
+    /// `error`, or that this site is cut off.
+    pub(super) fn cut_off_or(&self, error: GatewayError) -> GatewayError {
+        if self.uplink.as_ref().is_some_and(Uplink::is_cut_off) { GatewayError::CutOff } else { error }
     }
 
     /// Whether calls may go to the node: it is not known to belong to another cluster.

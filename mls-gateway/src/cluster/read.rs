@@ -4,8 +4,10 @@ use std::{
     collections::BTreeSet,
     future::Future,
     iter::repeat_n,
-    sync::Arc,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -407,6 +409,15 @@ impl Reader {
         }
     }
 
+    /// Opens a site's watch of the directory.
+    pub(crate) async fn watch_directory(
+        &self,
+        requests: impl futures::Stream<Item = pb::WatchDirectoryRequest> + Send + 'static,
+    ) -> Result<tonic::Streaming<pb::WatchDirectoryResponse>, Status> {
+        let node = self.pool.by_preference().pop().ok_or(GatewayError::NoQuorum)?;
+        Ok(node.client.clone().watch_directory(requests).await?.into_inner())
+    }
+
     /// Hands a transient message to every node, and waits for none.
     pub(crate) fn signal(&self, signal: &pb::Signal) {
         for node in self.pool.by_preference() {
@@ -446,7 +457,9 @@ impl Reader {
         while Instant::now() < deadline {
             let nodes = self.pool.by_preference();
             if nodes.is_empty() && self.pool.uplink.is_some() {
-                return Err(GatewayError::Unreachable("the line of this site is down".into()));
+                return Err(self
+                    .pool
+                    .cut_off_or(GatewayError::Unreachable("the line of this site is down".into())));
             }
             for node in nodes {
                 let limit = self.pool.timeouts.read.min(deadline.saturating_duration_since(Instant::now()));

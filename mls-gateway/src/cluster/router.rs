@@ -100,7 +100,8 @@ impl Router {
         let mut in_doubt = false;
         loop {
             if self.modes.of(shard) == Mode::Unavailable {
-                return Err(if in_doubt { GatewayError::OutcomeUnknown } else { GatewayError::NoQuorum });
+                let unreached = || self.pool.cut_off_or(GatewayError::NoQuorum);
+                return Err(if in_doubt { GatewayError::OutcomeUnknown } else { unreached() });
             }
             let mut changes = self.pool.board().changes();
             let again = match self.attempt(shard, lane, command, deadline).await {

@@ -7,6 +7,7 @@ use std::sync::{
 
 use bytes::Bytes;
 use concordat_proto::ordering::v1::{QuorumState, StagePieceRequest};
+use parking_lot::Mutex;
 use service_kit::{backoff::Backoff, rng::Randomness};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -16,7 +17,7 @@ use super::{
     pacer::Pacer,
     pool::{OrderingNode, Pool, QuorumWatch},
 };
-use crate::limits::{RECONNECT_PAUSE, SITE_NO_QUORUM_MAX, SITE_RECONNECT_PAUSE_MAX};
+use crate::limits::{RECONNECT_PAUSE, SITE_CUT_OFF_AFTER, SITE_NO_QUORUM_MAX, SITE_RECONNECT_PAUSE_MAX};
 
 /// What a site knows of its line.
 pub(crate) struct Uplink {
@@ -24,11 +25,23 @@ pub(crate) struct Uplink {
     pub(crate) inbound: Pacer,
     /// `u32::MAX` until a node has said it.
     max_away_hours: AtomicU32,
+    /// When a connection broke or could not be made, unless there has been one since.
+    down_since: Mutex<Option<Instant>>,
 }
 
 impl Uplink {
     pub(super) fn new() -> Self {
-        Self { outbound: Pacer::new(), inbound: Pacer::new(), max_away_hours: u32::MAX.into() }
+        Self {
+            outbound: Pacer::new(),
+            inbound: Pacer::new(),
+            max_away_hours: u32::MAX.into(),
+            down_since: Mutex::default(),
+        }
+    }
+
+    /// Whether the line has been down for longer than it takes to connect to another node.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.down_since.lock().is_some_and(|since| since.elapsed() >= SITE_CUT_OFF_AFTER)
     }
 
     /// The longest lease that the node honours, once it has said so.
@@ -100,6 +113,9 @@ pub(super) async fn keep_connected(pool: Weak<Pool>, addresses: Vec<String>, rng
                 backoff.reset();
             }
         }
+        let Some(strong) = pool.upgrade() else { return };
+        strong.uplink.iter().for_each(|uplink| _ = uplink.down_since.lock().get_or_insert_with(Instant::now));
+        drop(strong);
         sleep_until(began + backoff.next_delay(&rng)).await;
     }
 }
@@ -142,6 +158,7 @@ impl Connection {
                 let is_usable = pool.binding.report(&node.address, &state, Instant::now());
                 if is_usable && let Some(uplink) = &pool.uplink {
                     uplink.max_away_hours.store(max_away_hours, Ordering::Relaxed);
+                    *uplink.down_since.lock() = None;
                     if pool.list(&node) {
                         tracing::info!(node = node.address, "the line to the cluster is up");
                     }

@@ -21,14 +21,15 @@ use tokio::time::Instant;
 
 use super::{Delivery, Group};
 use crate::{
-    access::{Freshness, Reach},
+    access::Freshness,
+    directory::Reach,
     error::GatewayError,
     limits::{DUE_BYTES_MAX, DUE_LIFETIME},
 };
 
 /// What is due in one state.
 #[derive(Debug, Default)]
-pub(super) struct Due {
+pub(crate) struct Due {
     epoch: u64,
     /// Empty if the tree is not seen.
     leaves: Vec<DueLeaf>,
@@ -96,10 +97,29 @@ impl Due {
         self.is_verified && !self.denies(sender, |standing| standing.may_vote)
     }
 
+    /// The participants among the `members` who have no live leaf, and so lose the group with their due ones.
+    pub(super) fn about_to_be_lost(&self, members: &BTreeSet<ClientId>) -> BTreeSet<ClientId> {
+        let people = self
+            .standings
+            .iter()
+            .filter(|(_, standing)| standing.may_join)
+            .map(|(client, _)| client.person());
+        people
+            .filter(|person| {
+                devices_in(members, person).all(|of| self.denies(of, |standing| standing.may_vote))
+            })
+            .collect()
+    }
+
     pub(super) fn listed(&self) -> ListGoneMembersResponse {
         let gone = self.standings.iter().filter(|(_, standing)| !standing.may_vote);
         let client_ids = gone.map(|(client, _)| client.to_bytes()).collect();
-        ListGoneMembersResponse { client_ids, due_leaves: self.leaves.clone(), epoch: self.epoch }
+        ListGoneMembersResponse {
+            client_ids,
+            due_leaves: self.leaves.clone(),
+            epoch: self.epoch,
+            ..Default::default()
+        }
     }
 
     /// An upper bound.
@@ -117,7 +137,7 @@ pub(super) enum Position {
 
 struct Cached {
     position: Position,
-    /// The number of the last restriction.
+    /// The version of the restrictions.
     accounts: u64,
     /// A replaced device's leaves become due by time alone.
     until: Instant,
@@ -180,7 +200,7 @@ impl Group {
         delivery: &Delivery,
         at: Option<StateId>,
     ) -> Result<Arc<Due>, GatewayError> {
-        let accounts = delivery.restrictions.last();
+        let accounts = delivery.restrictions.version();
         let (position, roster) = match self {
             Self::Ordered(group) => {
                 let roster = delivery.rosters.roster(&group.id, Freshness::Current).await?;

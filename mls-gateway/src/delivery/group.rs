@@ -20,8 +20,9 @@ use super::{
     submission::{Queued, Submission, wrong_form},
 };
 use crate::{
-    access::{Access, Freshness, Reach, Standing, has_person},
+    access::{Access, Freshness, Standing, has_person},
     cluster::HeadAnswer,
+    directory::Reach,
     error::GatewayError,
     limits::DIRECTORY_SHARD,
     metrics,
@@ -38,6 +39,12 @@ pub(super) enum Group {
 impl Delivery {
     /// Opens a group for a client. A gateway without storage takes every group for ordered, and refuses what that does not do for.
     pub(super) async fn open(&self, id: GroupId, client: &ClientId) -> Result<Group, GatewayError> {
+        if let Some(registry) = &self.demls
+            && let Some(copy) = registry.get(&id).filter(|copy| copy.refusal().is_some())
+            && !copy.is_member(client).await?
+        {
+            registry.forget_refused(&id).await?;
+        }
         match &self.demls {
             Some(registry) if registry.kind(&id).await? == GroupKind::Demls => {
                 Ok(Group::Forkable(Forkable::open(self, registry, &id, client).await?))
@@ -62,9 +69,8 @@ impl Delivery {
             Ok(Outcome::OnSide(_)) => "on_side",
             Ok(Outcome::RemoveFirst(_)) => "remove_first",
             Err(GatewayError::Reconciling) => "reconciling",
-            Err(GatewayError::NoQuorum | GatewayError::MayNotFork | GatewayError::Unreachable(_)) => {
-                "no_quorum"
-            }
+            Err(GatewayError::MayNotFork) => "no_quorum",
+            Err(error) if error.is_unreached() => "no_quorum",
             Err(GatewayError::OutcomeUnknown) => "unknown",
             Err(GatewayError::Overloaded { .. } | GatewayError::Quota { .. }) => "overloaded",
             Err(_) => "refused",
@@ -121,7 +127,7 @@ impl Group {
     pub(super) async fn available(&self, delivery: &Delivery) -> Result<u32, GatewayError> {
         match self {
             Self::Ordered(group) => delivery.available(&group.id).await,
-            Self::Forkable(group) => delivery.check_mode(group.copy.shard).map(|()| group.copy.shard),
+            Self::Forkable(group) => group.available(delivery).map(|()| group.copy.shard),
         }
     }
 
@@ -160,12 +166,12 @@ impl Group {
         freshness: Freshness,
     ) -> Result<(), GatewayError> {
         match self.require_member(delivery, client, freshness).await {
-            Err(GatewayError::Denied(why)) => {
+            Err(denied @ (GatewayError::Denied(_) | GatewayError::BranchLost(_))) => {
                 // The refusal has brought the members up to date.
                 let members = self.members(delivery, Freshness::ANY).await?;
                 let may_join = has_person(&members, client)
                     && self.due(delivery, None).await?.may_join(&members, client);
-                if may_join { Ok(()) } else { Err(GatewayError::Denied(why)) }
+                if may_join { Ok(()) } else { Err(denied) }
             }
             required => required,
         }
@@ -246,7 +252,12 @@ impl Group {
             }
             Standing::Member => Ok(()),
             Standing::Former(tenure) if tenure.covers_next(after) => Ok(()),
-            standing => Err(standing.refusal(Denial::Stranger)),
+            standing => Err(match self {
+                Self::Forkable(group) => {
+                    Box::pin(group.explain(delivery, client, standing.refusal(Denial::Stranger))).await
+                }
+                Self::Ordered(_) => standing.refusal(Denial::Stranger),
+            }),
         }
     }
 

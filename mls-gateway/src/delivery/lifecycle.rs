@@ -28,9 +28,10 @@ use tokio::time::timeout;
 
 use super::{Delivery, Group, forkable::Forkable, group_id, ordered::Ordered, submission};
 use crate::{
-    access::{self, Access, Freshness, Reach, Standing, Version, authorize_policy},
+    access::{self, Access, Freshness, Standing, Version, authorize_policy},
     cluster::{Final, LogReader, choose_shard},
     demls::first_facts,
+    directory::Reach,
     error::GatewayError,
     limits::{DIRECTORY_SHARD, READ_DEADLINE, REGISTRATION_TIMEOUT, SHARDS_MAX},
     mls::{self, ParseError, Problem},
@@ -42,8 +43,20 @@ impl Delivery {
         author: ClientId,
         request: CreateGroupRequest,
     ) -> Result<CreateGroupResponse, GatewayError> {
-        let accepted = Some(self.begin(author, request, None).await?);
-        Ok(CreateGroupResponse { accepted })
+        let is_bound_site =
+            self.directory.site.is_some() && self.demls.iter().any(|of| of.store().cluster().is_some());
+        let may_be_provisional =
+            is_bound_site && request.allow_provisional && request.kind() == log::GroupKind::Demls;
+        let begin =
+            |is_provisional| Box::pin(self.begin(author.clone(), request.clone(), None, is_provisional));
+        let accepted = match may_be_provisional {
+            false => begin(false).await,
+            true => match self.cluster.probe.unless_late(begin(false)).await {
+                Some(accepted) => accepted,
+                None => begin(true).await,
+            },
+        };
+        Ok(CreateGroupResponse { accepted: Some(accepted?) })
     }
 
     pub(crate) async fn begin_group(
@@ -63,7 +76,7 @@ impl Delivery {
             return Err(ParseError::new("group_info and welcome together", problem).into());
         }
         mls::check_recipients(&mls::welcome(&welcome)?, &recipients)?;
-        let accepted = Some(self.begin(author, create, Some((welcome, recipients))).await?);
+        let accepted = Some(self.begin(author, create, Some((welcome, recipients)), false).await?);
         Ok(BeginGroupResponse { accepted })
     }
 
@@ -73,6 +86,7 @@ impl Delivery {
         author: ClientId,
         request: CreateGroupRequest,
         welcome: Option<(Bytes, Vec<WelcomeRecipient>)>,
+        is_provisional: bool,
     ) -> Result<log::Accepted, GatewayError> {
         let info = mls::group_info(&request.group_info)?;
         info.check_first()?;
@@ -115,19 +129,25 @@ impl Delivery {
         }
         first.published = info.published(first.extensions.roles.is_some(), is_demls);
         first.recipients = access::recipients(&recipients)?;
-        let mut delta = self.judge_create(&State::default(), &first).await?;
+        let mut delta = self.judge_create(&State::default(), &first, is_provisional).await?;
         // Before the id is assigned for good, so that a client over its quota leaves nothing behind.
         let slot = registry
             .map(|registry| Forkable::slot(self, registry, &group_id, &author))
             .transpose()?
             .flatten();
-        let shard = self.choose_shard(&group_id).await?;
-        self.check_quota(&group_id, &author, shard).await?;
-        let GroupAssigned { shard, predecessor } = self.assign(&group_id, shard, Bytes::new()).await?;
-        if delta.is_some() && !predecessor.is_empty() {
-            delta = self.judge_create(&self.predecessor(&predecessor, &author).await?, &first).await?;
-        }
-        self.cluster.locator.learn(group_id.clone(), shard);
+        let shard = if is_provisional {
+            self.provisional_shard(&group_id)
+        } else {
+            let shard = self.choose_shard(&group_id).await?;
+            self.check_quota(&group_id, &author, shard).await?;
+            let GroupAssigned { shard, predecessor } = self.assign(&group_id, shard, Bytes::new()).await?;
+            if delta.is_some() && !predecessor.is_empty() {
+                delta =
+                    self.judge_create(&self.predecessor(&predecessor, &author).await?, &first, false).await?;
+            }
+            self.cluster.locator.learn(group_id.clone(), shard);
+            shard
+        };
         let membership = delta.as_ref().and_then(|delta| convert::change_out(&delta.change));
         let facts = state.as_ref().filter(|_| is_demls).and_then(|state| {
             let facts = convert::facts_out(&first_facts(
@@ -149,6 +169,11 @@ impl Delivery {
             roster,
             ..self.of_member(&group_id, author.clone(), epoch, Content::Create(create))
         };
+        if let Some(registry) = registry.filter(|_| is_provisional) {
+            let accepted =
+                registry.create_provisionally(&group_id, shard, self.first_entry(submission)?).await?;
+            return registry.used(&group_id, slot).await.map(|_| accepted);
+        }
         self.check_mode(shard)?;
         let Some(registry) = registry else {
             let accepted = self.append(shard, submission, &group_id).await?;
@@ -167,15 +192,28 @@ impl Delivery {
     }
 
     /// Decides about a group's first state; `None` without access control.
-    async fn judge_create(&self, predecessor: &State, first: &Create) -> Result<Option<Delta>, GatewayError> {
+    async fn judge_create(
+        &self,
+        predecessor: &State,
+        first: &Create,
+        is_provisional: bool,
+    ) -> Result<Option<Delta>, GatewayError> {
         if self.access == Access::Everybody {
             return Ok(None);
         }
         // A creator alone needs no directory, which a detour does not let this gateway read.
         let is_alone =
             first.recipients.is_empty() && first.claim.as_ref().is_none_or(|members| members.len() <= 1);
-        let reach = Reach::when(!is_alone || self.detour(DIRECTORY_SHARD).is_none());
-        Ok(Some(self.directory.decide(reach, predecessor, &Event::Create(first.clone())).await??))
+        if is_provisional && !is_alone {
+            return Err(self.cluster.no_quorum());
+        }
+        let reach = Reach::when(!is_provisional && (!is_alone || self.detour(DIRECTORY_SHARD).is_none()));
+        let mut delta = self.directory.decide(reach, predecessor, &Event::Create(first.clone())).await??;
+        if reach == Reach::Offline {
+            // What a site's copy says about a generation never goes into the log: the leaf's key decides.
+            delta.change.entered.values_mut().for_each(|entered| entered.stamp.generation = None);
+        }
+        Ok(Some(delta))
     }
 
     /// The group's shard counts again when it applies the create. Only a no is confirmed here.
@@ -332,7 +370,7 @@ impl Delivery {
     }
 
     /// The command for what only a member may bring into a log. The cluster holds it against the roster once more.
-    fn of_member(
+    pub(super) fn of_member(
         &self,
         group_id: &GroupId,
         author: ClientId,
@@ -354,7 +392,7 @@ impl Delivery {
     }
 
     /// Settles which shard a new group lives in. The first assignment of an id wins, so everybody gets the same answer.
-    async fn assign(
+    pub(super) async fn assign(
         &self,
         group_id: &GroupId,
         shard: u32,

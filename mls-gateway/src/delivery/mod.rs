@@ -9,6 +9,7 @@ mod group;
 mod lifecycle;
 mod ordered;
 mod people;
+mod provisional;
 mod quorum;
 mod read;
 mod report;
@@ -29,9 +30,10 @@ pub(crate) use self::{
     subscription::Subscription,
 };
 use crate::{
-    access::{Access, Directory, Rosters},
+    access::{Access, Rosters},
     cluster::Cluster,
     demls::Registry,
+    directory::Directory,
     error::GatewayError,
     fanout::Fanout,
     identity::Restrictions,

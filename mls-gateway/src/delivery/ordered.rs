@@ -17,9 +17,10 @@ use group_log::{
 
 use super::{Delivery, Group, Queued, Submission, submission::wrong_form};
 use crate::{
-    access::{Access, Freshness, Reach, Roster, Standing, Version, recipients, sets_roles},
+    access::{Access, Freshness, Roster, Standing, Version, recipients, sets_roles},
     attachments::{attach, inline},
     cluster::{Final, HeadAnswer, LogReader},
+    directory::Reach,
     error::GatewayError,
     fanout::verify_page,
     limits::{JOIN_REQUEST_BYTES_MAX, STATE_READ_ATTEMPTS},

@@ -10,7 +10,7 @@ use concordat_proto::{
         ListOwnGroupsResponse, WriteRecordRequest,
     },
     log::v1::{AccountRecord, Participation, Reason},
-    ordering::v1::{AnswerGroup, ChangeAccount, Command, WriteRecord, change_account::Change, command},
+    ordering::v1::{AnswerGroup, Command, WriteRecord, change_account::Change, command},
 };
 use group_log::{
     ClientId,
@@ -18,15 +18,15 @@ use group_log::{
     person::person_of,
 };
 use prost::Message;
-use tokio::time::timeout;
 
 use super::{Delivery, Group, group_id, read::page_after};
 use crate::{
     access::{Access, Freshness, has_person},
     cluster::Final,
+    directory::presented,
     error::GatewayError,
     identity::Principal,
-    limits::{DIRECTORY_SHARD, READ_DEADLINE},
+    limits::DIRECTORY_SHARD,
 };
 
 impl Delivery {
@@ -43,13 +43,14 @@ impl Delivery {
         change: Option<Change>,
     ) -> Result<(), GatewayError> {
         self.meter.submission(&who.client)?;
-        let number =
-            self.change_in(DIRECTORY_SHARD, command::Command::ChangeAccount(presented(who, change))).await?;
-        // It is done, also if this gateway reaches the cluster through another one and does not hear of it.
-        if self.detour(DIRECTORY_SHARD).is_none() {
-            let _ = timeout(READ_DEADLINE, self.restrictions.reached(number)).await;
-        }
-        Ok(())
+        self.directory.change_account(&who.presented(), change).await
+    }
+
+    /// Only the directory can note that a device is in use.
+    pub(crate) async fn renew_device(&self, who: &Principal) -> Result<(), GatewayError> {
+        self.meter.submission(&who.client)?;
+        self.check_mode(DIRECTORY_SHARD)?;
+        self.directory.change_in_cluster(&who.presented(), None).await
     }
 
     /// Returns the record's new version.
@@ -63,7 +64,9 @@ impl Delivery {
         // So that nothing too large is replicated only to be refused.
         account_records::write(Usage::default(), &key, None, 0, &value)
             .map_err(|denied| GatewayError::Refused(convert::refused(Reason::TooLarge, denied, [])))?;
-        let (device, record) = (Some(presented(who, None)), Some(AccountRecord { key, value, version }));
+        let (device, record) =
+            (Some(presented(&who.presented(), None)), Some(AccountRecord { key, value, version }));
+        self.directory.until_reported(Some(&[who.client.person()])).await?;
         self.change_in(DIRECTORY_SHARD, command::Command::WriteRecord(WriteRecord { device, record })).await
     }
 
@@ -73,8 +76,7 @@ impl Delivery {
         prefix: Bytes,
     ) -> Result<Vec<AccountRecord>, GatewayError> {
         self.meter.read(client)?;
-        self.check_mode(DIRECTORY_SHARD)?;
-        Ok(self.cluster.reader.records(client, prefix).await?.records)
+        self.directory.records(client, prefix).await
     }
 
     pub(crate) async fn own_groups(
@@ -84,7 +86,9 @@ impl Delivery {
     ) -> Result<ListOwnGroupsResponse, GatewayError> {
         self.meter.read(client)?;
         self.cluster.modes.unavailable().into_iter().try_for_each(|shard| self.check_mode(shard))?;
-        let page = self.cluster.reader.own_groups(client, page_after(page_token)?).await?;
+        // Clients read this before they revoke a device or take in Welcomes, which a site does by itself.
+        let read = self.cluster.reader.own_groups(client, page_after(page_token)?);
+        let page = self.cluster.probe.unless_late(read).await.ok_or(GatewayError::CutOff)??;
         let mut groups = page.groups;
         // Without access control no gateway tells the cluster who departs, and nothing would keep a device from joining again.
         for group in groups.iter_mut().filter(|_| self.access == Access::Everybody) {
@@ -120,8 +124,7 @@ impl Delivery {
 
     pub(crate) async fn account(&self, client: &ClientId) -> Result<GetAccountResponse, GatewayError> {
         self.meter.read(client)?;
-        self.check_mode(DIRECTORY_SHARD)?;
-        let account = self.cluster.reader.accounts(client, vec![client.to_bytes()]).await?;
+        let account = self.directory.accounts(client, &[client.person()]).await?;
         Ok(GetAccountResponse { devices: account.devices, blocked: account.blocked })
     }
 
@@ -132,12 +135,11 @@ impl Delivery {
         people: Vec<Bytes>,
     ) -> Result<Vec<Bytes>, GatewayError> {
         self.meter.read(reader)?;
-        self.check_mode(DIRECTORY_SHARD)?;
-        let person = |id| {
-            convert::client_id("people", id).map(|id| id.person().to_bytes()).map_err(GatewayError::bad_wire)
-        };
-        let mut unknown = people.into_iter().map(person).collect::<Result<BTreeSet<_>, _>>()?;
-        let known = self.cluster.reader.accounts(reader, unknown.iter().cloned().collect()).await?.devices;
+        let person =
+            |id| convert::client_id("people", id).map(|id| id.person()).map_err(GatewayError::bad_wire);
+        let people = Vec::from_iter(people.into_iter().map(person).collect::<Result<BTreeSet<_>, _>>()?);
+        let known = self.directory.accounts(reader, &people).await?.devices;
+        let mut unknown: BTreeSet<_> = people.iter().map(ClientId::to_bytes).collect();
         for device in &known {
             unknown.remove(person_of(&device.client_id));
         }
@@ -160,13 +162,12 @@ impl Delivery {
             (Group::Forkable(group), Some(at)) => group.require_in(self, reader, &at).await?,
             (Group::Forkable(_), None) => {}
         }
-        Ok(group.due(self, at).await?.listed())
+        let due = group.due(self, at).await?;
+        let mut listed = due.listed();
+        if let Group::Forkable(group) = &group {
+            listed.new_devices = group.new_devices(self, reader, at, &due).await?;
+            listed.repeatable = group.repeatable(self, &request.lost_invitees).await?;
+        }
+        Ok(listed)
     }
-}
-
-/// What the directory is shown of a calling device.
-fn presented(who: &Principal, change: Option<Change>) -> ChangeAccount {
-    let device = who.presented();
-    let (client_id, device_key) = (device.client.to_bytes(), Bytes::copy_from_slice(&device.key));
-    ChangeAccount { client_id, device_key, signed_in_at: device.signed_in_at, change }
 }

@@ -8,12 +8,7 @@ use futures::{FutureExt, future::Either};
 use group_log::GroupId;
 
 use super::Delivery;
-use crate::{
-    cluster::{Final, modes::Mode},
-    demls::Paths,
-    error::GatewayError,
-    wakeups::News,
-};
+use crate::{cluster::Final, demls::Paths, error::GatewayError, wakeups::News};
 
 impl Delivery {
     /// Where a group lives. Fails at once if nothing can be ordered there now.
@@ -25,10 +20,7 @@ impl Delivery {
 
     /// Fails if nothing can be ordered in a shard now.
     pub(crate) fn check_mode(&self, shard: u32) -> Result<(), GatewayError> {
-        match self.cluster.modes.of(shard) {
-            Mode::Unavailable if self.detour(shard).is_none() => Err(GatewayError::NoQuorum),
-            Mode::Unavailable | Mode::Ordered | Mode::Suspect { .. } => Ok(()),
-        }
+        self.cluster.check_mode(shard).or_else(|error| self.detour(shard).map(drop).ok_or(error))
     }
 
     /// The links to other gateways, if this one keeps any.

@@ -63,7 +63,7 @@ impl Delivery {
         let mut shown = page.entries.len();
         for (at, entry) in page.entries.iter().enumerate().filter(|(_, entry)| changes_members(entry)) {
             match group.require_reader(self, reader, entry.seq, Freshness::Entry(entry.seq)).await {
-                Err(GatewayError::Denied(_)) => {
+                Err(GatewayError::Denied(_) | GatewayError::BranchLost(_)) => {
                     shown = at + 1;
                     break;
                 }
@@ -117,6 +117,13 @@ impl Delivery {
         let no_tree =
             || GatewayError::bad_field("seq", "a commit that came with a ratchet tree, and is kept", seq);
         group.require_reader(self, reader, seq, Freshness::ANY).await?;
+        if let Group::Forkable(group) = &group {
+            match group.own_tree(reader, seq).await? {
+                Some(ratchet_tree) => return Ok(GetRatchetTreeResponse { ratchet_tree }),
+                None if seq == 0 || group.copy.provisional.is_some() => return Err(no_tree()),
+                None => {}
+            }
+        }
         let entry = self.validator.entry(group.id(), seq).await?.ok_or_else(no_tree)?;
         if let Group::Forkable(group) = &group {
             group.copy.wait_for_entry(seq, READ_DEADLINE).await?;
@@ -147,7 +154,7 @@ impl Delivery {
         let has_quorum = || self.cluster.modes.unavailable().is_empty();
         let linearizable = has_quorum();
         match self.list(client, after.clone(), max, linearizable).await {
-            Err(GatewayError::Unreachable(_)) if linearizable && !has_quorum() => {
+            Err(error) if error.is_unreached() && linearizable && !has_quorum() => {
                 self.list(client, after, max, false).await
             }
             page => page,

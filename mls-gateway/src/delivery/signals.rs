@@ -88,7 +88,7 @@ impl Drop for Listener {
 }
 
 /// A reader that is slow misses some.
-fn lossy(from: broadcast::Receiver<Signal>) -> impl Stream<Item = Signal> + Send {
+fn lossy<T: Clone + Send>(from: broadcast::Receiver<T>) -> impl Stream<Item = T> + Send {
     stream::unfold(from, |mut from| async move {
         loop {
             match from.recv().await {
@@ -108,14 +108,58 @@ impl Delivery {
     ) -> impl Stream<Item = Event> + Send + use<> {
         let mailbox = Arc::<Mailbox>::default();
         self.signals.listeners.lock().entry(client.clone()).or_default().push(Arc::clone(&mailbox));
-        stream::unfold(Listener { delivery: Arc::clone(self), client, mailbox }, |listener| async move {
-            loop {
-                match listener.mailbox.take() {
-                    Some(event) => return Some((event, listener)),
-                    None => listener.mailbox.news.notified().await,
-                }
+        let (delivery, own, waiting) = (Arc::clone(self), client.clone(), Arc::clone(&mailbox));
+        // A member that starts after a device has signed in at a site would otherwise add it only with its next message.
+        let missed = stream::once(async move {
+            let people = delivery.directory.copy().map(|site| site.people_with_news()).unwrap_or_default();
+            for (id, _) in Box::pin(delivery.groups_with(&people))
+                .await
+                .iter()
+                .filter(|(_, members)| members.contains(&own))
+            {
+                waiting.put(Event::MemberGone(id.to_bytes()));
             }
-        })
+        });
+        let told =
+            stream::unfold(Listener { delivery: Arc::clone(self), client, mailbox }, |listener| async move {
+                loop {
+                    match listener.mailbox.take() {
+                        Some(event) => return Some((event, listener)),
+                        None => listener.mailbox.news.notified().await,
+                    }
+                }
+            });
+        missed.filter_map(|()| std::future::ready(None)).chain(told)
+    }
+
+    /// The DeMLS groups here that one of these people is in, with their members.
+    async fn groups_with(&self, people: &BTreeSet<ClientId>) -> Vec<(GroupId, BTreeSet<ClientId>)> {
+        let mut found = Vec::new();
+        for copy in self
+            .demls
+            .as_ref()
+            .filter(|_| !people.is_empty())
+            .map(|registry| registry.all())
+            .unwrap_or_default()
+        {
+            let members = copy.everybody().await.unwrap_or_default();
+            if members.iter().any(|member| people.contains(&member.person())) {
+                found.push((copy.id.clone(), members));
+            }
+        }
+        found.sort();
+        found
+    }
+
+    /// Tells the members at a site when one of them has a new or a revoked device there. Never returns.
+    pub(crate) async fn signal_new_devices(self: Arc<Self>) {
+        let Some(site) = &self.directory.site else { return };
+        let mut news = std::pin::pin!(lossy(site.news()).ready_chunks(SIGNALS_QUEUED));
+        while let Some(people) = news.next().await {
+            for (id, members) in self.groups_with(&people.into_iter().collect()).await {
+                self.tell_members(&members, &[], &Event::MemberGone(id.to_bytes()));
+            }
+        }
     }
 
     pub(crate) async fn send_transient(
@@ -146,7 +190,9 @@ impl Delivery {
             departure: 0,
         };
         self.signals.own.lock().put(signal.id.clone(), ());
-        self.cluster.reader.signal(&signal);
+        if self.copy(&id).is_none_or(|copy| copy.provisional.is_none()) {
+            self.cluster.reader.signal(&signal);
+        }
         // Also where no node is reached.
         self.tell(signal).await
     }
@@ -181,15 +227,13 @@ impl Delivery {
             0 => Event::Transient(Transient { group_id, author: author.clone(), message }),
             _ => Event::MemberGone(group_id),
         };
-        let listeners = self.signals.listeners.lock();
-        for to in members
-            .iter()
-            .filter(|member| member.as_bytes() != author)
-            .filter_map(|member| listeners.get(member))
-            .flatten()
-        {
-            to.put(event.clone());
-        }
+        self.tell_members(&members, &author, &event);
         Ok(())
+    }
+
+    fn tell_members(&self, members: &BTreeSet<ClientId>, except: &[u8], event: &Event) {
+        let listeners = self.signals.listeners.lock();
+        let others = members.iter().filter(|member| member.as_bytes() != except);
+        others.filter_map(|member| listeners.get(member)).flatten().for_each(|to| to.put(event.clone()));
     }
 }

@@ -368,7 +368,9 @@ impl Group {
     /// Whether a commit in this state can go to the cluster without overtaking a handshake in the queue.
     pub(crate) async fn is_settled_at(&self, state: &StateId) -> Result<bool, StoreError> {
         let has_handshakes = !self.core.lock().await.backlog.handshakes.is_empty();
-        Ok(!has_handshakes && self.head()?.is_some_and(|head| head.state_id == *state))
+        Ok(!has_handshakes
+            && self.provisional.is_none()
+            && self.head()?.is_some_and(|head| head.state_id == *state))
     }
 
     /// Waits until the cluster has every entry that is in the queue now.

@@ -24,8 +24,8 @@ use super::{
     store::{Seat, StoreError},
 };
 use crate::{
-    access::Directory,
     cluster::{Final, Uplink},
+    directory::Directory,
     error::GatewayError,
     limits::{COMMAND_BYTES_MAX, PART_BYTES_MIN, PART_TIME, REPORT_PAUSE},
     metrics,

@@ -26,7 +26,7 @@ use super::{
     leaving::Usage,
     relay::PeerState,
     states::{LookError, States},
-    store::{GroupRows, Promise, Seat, StoreError, StoredEntry},
+    store::{GroupRows, Promise, Provisional, Seat, StoreError, StoredEntry},
 };
 use crate::{
     error::GatewayError,
@@ -68,6 +68,8 @@ pub struct Group {
     pub id: GroupId,
     /// The shard that orders it.
     pub shard: u32,
+    /// Set if a site has created it, and the cluster does not have it. The group is served anew when that changes.
+    pub(crate) provisional: Option<Provisional>,
     /// Its rows; may be read at any time.
     pub rows: GroupRows,
     /// Submissions whose outcome is not known.
@@ -247,9 +249,12 @@ impl Group {
         if promise.position > 0 && (promise.seat == Seat::Out || away.is_some()) {
             usage.want();
         }
+        let provisional = rows.provisional()?;
         Ok(Self {
             id,
             shard: promise.shard,
+            live: watch::Sender::new(provisional.is_some()),
+            provisional,
             rows,
             in_doubt: AtomicUsize::new(0),
             keeps_every_tree: AtomicBool::new(false),
@@ -259,7 +264,6 @@ impl Group {
             core: AsyncMutex::new(core),
             changed: watch::Sender::new(()),
             mode: watch::Sender::new(Mode::Suspect),
-            live: watch::Sender::new(false),
             failed: Mutex::new(None),
             usage,
             keeping,

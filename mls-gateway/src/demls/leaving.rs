@@ -53,6 +53,9 @@ pub(super) async fn sweep(registry: Weak<Registry>, times: Times) {
 
 /// A step towards letting go: the seat is given up, or, once the cluster has confirmed that, the group is forgotten.
 async fn let_go(registry: &Registry, group: &Arc<Group>, idle: Duration) -> Result<(), StoreError> {
+    if group.refusal().is_some() {
+        return registry.deleted(&group.id).await;
+    }
     let mut core = group.core.lock().await;
     if !group.has_nothing_left(&core)? {
         return Ok(());
@@ -87,6 +90,7 @@ impl Group {
             && self.in_doubt.load(Ordering::Relaxed) == 0
             && core.tree.is_empty()
             && core.backlog.is_empty()
+            && self.provisional.is_none()
             && !core.gone;
         Ok(is_quiet && self.rows.fork()?.owed.is_empty())
     }

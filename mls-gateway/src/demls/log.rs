@@ -239,7 +239,7 @@ async fn write_all(
                 begin_again(&group, &sink);
                 followed.request_resend();
             } else {
-                if !matches!(error, GatewayError::Unreachable(_)) {
+                if !error.is_unreached() {
                     metrics::log_mismatch();
                 }
                 followed.distrust();

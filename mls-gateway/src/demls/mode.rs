@@ -72,7 +72,7 @@ pub(super) async fn track(
     let _counted = Counted(&group);
     metrics::group_mode(None, mode_name(machine.mode()));
     let (mut direct, mut reach) = (paths.direct_changes(), paths.relay.changes());
-    let (mut forked_since, mut reconciles_up_to) = (None, 0);
+    let (mut forked_since, mut reconciles_up_to, mut indexed) = (None, 0, None);
     loop {
         let wake = group.wake.notified();
         tokio::pin!(wake);
@@ -91,8 +91,15 @@ pub(super) async fn track(
         )
         .await;
         let Some(registry) = registry.upgrade() else { return };
-        let unsettled = machine.mode() != Mode::Ordered || !group.core.lock().await.backlog.is_empty();
-        registry.note(&group, unsettled);
+        let core = group.core.lock().await;
+        let handshakes =
+            Some((core.backlog.handshakes.len(), core.backlog.handshakes.keys().next_back().copied()));
+        if group.is_site() && std::mem::replace(&mut indexed, handshakes) != handshakes {
+            registry.invitees.set(&group.id, core.invitees());
+        }
+        let is_behind = machine.mode() != Mode::Ordered || !core.backlog.is_empty();
+        drop(core);
+        registry.note(&group, (is_behind || group.provisional.is_some()) && group.refusal().is_none());
         drop(registry);
         // Once that has passed, only news can change anything.
         let next = machine.next_ms(&times.modes).map(|ms| started + Duration::from_millis(ms));

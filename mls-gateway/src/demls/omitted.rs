@@ -24,7 +24,7 @@ pub(super) async fn write(
             (_, Some(id)) => {
                 let upcoming = omitted[index..].iter().flatten().copied();
                 let Some(message) = writer.body(entry.seq, id, upcoming).await? else { continue };
-                (entry.state_id, entry.content) = (message.parent.to_bytes(), Some(message.content.into()));
+                (entry.state_id, entry.content) = (message.parent_state_id, message.content);
             }
             (Some(_), None) => {
                 writer.flush().await?;
@@ -37,7 +37,7 @@ pub(super) async fn write(
             let Some(body) = writer.body(entry.seq, *id, names[index..].iter().copied()).await? else {
                 continue 'entries;
             };
-            bodies.push(body.into());
+            bodies.push(body);
         }
         writer.ready.push(StoredEntry { entry, bodies });
     }
@@ -54,8 +54,8 @@ struct Writer<'a> {
     line: &'a Resumable<'a>,
     /// Complete, and not appended yet.
     ready: Vec<StoredEntry>,
-    /// The rest of the last page that was read.
-    fetched: BTreeMap<EntryId, BranchEntry>,
+    /// The rest of the last page that was read. Only this form has what an entry changes about the membership.
+    fetched: BTreeMap<EntryId, pb::BranchEntry>,
 }
 
 impl Writer<'_> {
@@ -67,8 +67,13 @@ impl Writer<'_> {
     }
 
     /// Not a handshake: the id does not cover its facts, and those in the log count.
-    fn own_message(&self, id: &EntryId) -> Result<Option<BranchEntry>, GatewayError> {
-        Ok(self.group.rows.queued(id)?.filter(|entry| entry.content.kind() == EntryKind::Application))
+    fn own_message(&self, id: &EntryId) -> Result<Option<pb::BranchEntry>, GatewayError> {
+        Ok(self
+            .group
+            .rows
+            .queued(id)?
+            .filter(|entry| entry.content.kind() == EntryKind::Application)
+            .map(Into::into))
     }
 
     /// The entry with this id: from the disk, or from the node together with the next of the `upcoming` ones. `None` if the copy has
@@ -78,7 +83,7 @@ impl Writer<'_> {
         seq: u64,
         id: EntryId,
         upcoming: impl Iterator<Item = EntryId>,
-    ) -> Result<Option<BranchEntry>, GatewayError> {
+    ) -> Result<Option<pb::BranchEntry>, GatewayError> {
         if let Some(entry) =
             self.fetched.remove(&id).map_or_else(|| self.own_message(&id), |entry| Ok(Some(entry)))?
         {
@@ -95,8 +100,8 @@ impl Writer<'_> {
             return Ok(None);
         }
         for entry in self.line.branch_entries(&self.group.id, &lacking).await? {
-            let entry = BranchEntry::try_from(entry).map_err(GatewayError::bad_wire)?;
-            self.fetched.insert(entry.id(), entry);
+            self.fetched
+                .insert(BranchEntry::try_from(entry.clone()).map_err(GatewayError::bad_wire)?.id(), entry);
         }
         self.fetched
             .remove(&id)

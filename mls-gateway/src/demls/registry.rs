@@ -1,7 +1,7 @@
 //! All DeMLS groups that this gateway serves.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     num::NonZeroUsize,
     sync::Arc,
     time::Duration,
@@ -18,19 +18,20 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     budget::Budget,
     drain,
-    group::{Group, RetentionConfig},
+    group::{Core, Group, RetentionConfig},
     leaving,
     log::{self, Sink},
     mode,
     path::Paths,
     reporting,
     status::Status,
-    store::{GroupRows, Promise, Seat, Store, StoreError},
+    store::{GroupRows, Promise, Provisional, Seat, Store, StoreError},
     times::Times,
+    welcomes::Invitees,
 };
 use crate::{
-    access::Directory,
     cluster::{FollowGuard, FollowedGroup, LogReader},
+    directory::Directory,
     error::GatewayError,
     limits::{DEMLS_GROUPS_INVITED_MAX, DEMLS_GROUPS_MAX, KINDS_MAX},
     metrics,
@@ -55,17 +56,21 @@ pub struct Registry {
     /// Groups that are not simply ordered, or have something that the log lacks.
     unsettled: Mutex<BTreeMap<GroupId, Arc<Group>>>,
     digests: watch::Sender<()>,
+    /// At a site: whom the commits on its branches add.
+    pub(crate) invitees: Invitees,
+    /// The groups that wait for the cluster's confirmation.
+    pub(crate) provisional: watch::Sender<BTreeSet<GroupId>>,
     sweeping: Mutex<Option<AbortOnDropHandle<()>>>,
     this: std::sync::Weak<Registry>,
 }
 
 struct Served {
     group: Arc<Group>,
-    followed: Arc<FollowedGroup>,
+    /// Absent while the group is provisional: the cluster may have another one under its id.
+    followed: Option<(Arc<FollowedGroup>, FollowGuard)>,
     /// In the quota of the client for whom it was taken up.
     slot: Option<Held<ClientId>>,
-    _following: FollowGuard,
-    _tasks: [AbortOnDropHandle<()>; 4],
+    _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Registry {
@@ -94,6 +99,8 @@ impl Registry {
             kinds: Mutex::new(growing_cache(most)),
             unsettled: Mutex::default(),
             digests: watch::Sender::new(()),
+            invitees: Invitees::default(),
+            provisional: watch::Sender::default(),
             sweeping: Mutex::default(),
             this: this.clone(),
         });
@@ -158,7 +165,11 @@ impl Registry {
         let (this, id) = (self.this.clone(), id.clone());
         tokio::spawn(async move {
             let Some(registry) = this.upgrade() else { return };
-            if let Err(error) = registry.used(&id, None).await {
+            let taken = async {
+                registry.forget_refused(&id).await?;
+                registry.used(&id, None).await
+            };
+            if let Err(error) = taken.await {
                 tracing::debug!(%error, "a group that a client is invited to is not taken up yet");
             }
         });
@@ -208,13 +219,13 @@ impl Registry {
 
     /// The cluster has accepted an entry: it must be seen here before long.
     pub fn expect(&self, id: &GroupId, seq: u64) {
-        if let Some(served) = self.groups.lock().get(id) {
-            served.followed.expect(seq, Instant::now());
+        if let Some((followed, _)) = self.groups.lock().get(id).and_then(|served| served.followed.as_ref()) {
+            followed.expect(seq, Instant::now());
         }
     }
 
     /// Every group that is served here.
-    pub(super) fn all(&self) -> Vec<Arc<Group>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Group>> {
         self.groups.lock().values().map(|served| Arc::clone(&served.group)).collect()
     }
 
@@ -252,6 +263,8 @@ impl Registry {
         self.groups.lock().remove(id);
         drop(core);
         self.note(&group, false);
+        self.invitees.set(id, BTreeSet::new());
+        self.provisional.send_if_modified(|waiting| waiting.remove(id));
         erased
     }
 
@@ -291,45 +304,66 @@ impl Registry {
         if rows.promise()? != Some(promise) {
             rows.set_promise(&promise)?;
         }
-        let group = Arc::new(Group::open(
-            rows,
-            id.clone(),
-            promise,
-            self.keeping,
-            self.away,
-            Arc::clone(&self.clock),
-            Arc::clone(&self.budget),
-        )?);
-        let sink = Sink::new(&group)?;
-        let (followed, following) = self.paths.cluster.upstream.group(Arc::clone(&sink) as _);
-        let paths = || Arc::clone(&self.paths);
-        let keeping = mode::track(Arc::clone(&group), paths(), self.this.clone(), self.times.clone());
-        let tasks = [
-            tokio::spawn(log::follow(
-                Arc::clone(&group),
-                sink,
-                Arc::clone(&followed),
-                paths(),
-                self.this.clone(),
-            )),
-            tokio::spawn(keeping),
-            tokio::spawn(drain::drain(
-                Arc::clone(&group),
-                paths(),
-                Arc::clone(&self.status),
-                self.directory.clone(),
-            )),
-            tokio::spawn(reporting::attend(
-                Arc::clone(&group),
-                paths(),
-                Arc::clone(&self.status),
-                self.times.clone(),
-            )),
-        ];
-        let tasks = tasks.map(AbortOnDropHandle::new);
-        let served =
-            Served { group: Arc::clone(&group), followed, slot: None, _following: following, _tasks: tasks };
-        groups.insert(id, served);
-        Ok(group)
+        let served = self.start_serving(id.clone(), rows, promise)?;
+        Ok(Arc::clone(&groups.entry(id).insert_entry(served).get().group))
+    }
+
+    /// Changes the rows of a group, and serves it anew from them. `old` is the group as it is served now, with its lock held. Its
+    /// clients are told to come again.
+    pub(super) fn serve_anew(
+        &self,
+        id: &GroupId,
+        old: Option<(&Arc<Group>, &mut Core)>,
+        change: impl FnOnce(&GroupRows) -> Result<Promise, StoreError>,
+    ) -> Result<Arc<Group>, GatewayError> {
+        let mut groups = self.groups.lock();
+        let changed = || GatewayError::Unreachable("the group has changed in this moment".into());
+        if groups.get(id).map(|served| Arc::as_ptr(&served.group))
+            != old.as_ref().map(|(old, _)| Arc::as_ptr(old))
+        {
+            return Err(changed());
+        }
+        if old.is_none() && groups.len() >= DEMLS_GROUPS_MAX {
+            return Err(GatewayError::overloaded("the number of DeMLS groups", DEMLS_GROUPS_MAX));
+        }
+        let rows = GroupRows::new(Arc::clone(&self.store), id.clone());
+        let promise = change(&rows)?;
+        rows.set_promise(&promise)?;
+        let mut served = self.start_serving(id.clone(), rows, promise)?;
+        if let Some((old, core)) = old {
+            core.gone = true;
+            *old.failed.lock() = Some(changed());
+            old.changed.send_replace(());
+        }
+        served.slot = groups.remove(id).and_then(|old| old.slot);
+        Ok(Arc::clone(&groups.entry(id.clone()).insert_entry(served).get().group))
+    }
+
+    fn start_serving(&self, id: GroupId, rows: GroupRows, promise: Promise) -> Result<Served, StoreError> {
+        let (clock, budget) = (Arc::clone(&self.clock), Arc::clone(&self.budget));
+        let group = Arc::new(Group::open(rows, id.clone(), promise, self.keeping, self.away, clock, budget)?);
+        let (own, paths, status) =
+            (|| Arc::clone(&group), || Arc::clone(&self.paths), || Arc::clone(&self.status));
+        let (mut tasks, mut followed) = (Vec::new(), None);
+        if group.provisional.is_none() {
+            let sink = Sink::new(&group)?;
+            let (log, _) = followed.insert(self.paths.cluster.upstream.group(Arc::clone(&sink) as _));
+            tasks.extend([
+                tokio::spawn(log::follow(own(), sink, Arc::clone(log), paths(), self.this.clone())),
+                tokio::spawn(drain::drain(own(), paths(), status(), self.directory.clone())),
+                tokio::spawn(reporting::attend(own(), paths(), status(), self.times.clone())),
+            ]);
+        }
+        tasks.push(tokio::spawn(mode::track(own(), paths(), self.this.clone(), self.times.clone())));
+        self.provisional.send_if_modified(|waiting| match group.provisional {
+            Some(Provisional::Waiting) => waiting.insert(id),
+            _ => waiting.remove(&id),
+        });
+        Ok(Served {
+            group,
+            followed,
+            slot: None,
+            _tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect(),
+        })
     }
 }

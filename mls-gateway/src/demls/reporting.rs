@@ -213,7 +213,7 @@ impl Reporter<'_> {
 }
 
 /// How many registrations of the group have ended, if a registration was refused because of that.
-fn departures_in(refused: &Refused) -> Option<u64> {
+pub(super) fn departures_in(refused: &Refused) -> Option<u64> {
     refused.metadata.get(DEPARTURES)?.parse().ok()
 }
 

@@ -16,7 +16,7 @@ use group_log::{
 
 use super::{Looked, group::Group, store::StoreError};
 use crate::{
-    access::{Directory, Reach},
+    directory::{Directory, Reach},
     error::GatewayError,
     mls::{MessageKind, TreeView, only_concerns},
 };

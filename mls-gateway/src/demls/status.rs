@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{registry::Registry, store::Contact};
 use crate::{
+    directory::SiteDirectory,
     limits::{
         CONTACT_NOTE_INTERVAL, DIRECTORY_SHARD, SITE_STATUS_PAUSE, SITE_STATUS_REPEAT, STATUS_INTERVAL,
     },
@@ -36,7 +37,7 @@ pub(crate) struct Snapshot {
     pub site: Option<SiteSnapshot>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct SiteSnapshot {
     pub line_up: bool,
     /// At the rate that was measured last, if one was.
@@ -45,6 +46,13 @@ pub(crate) struct SiteSnapshot {
     pub lease_seconds: u64,
     pub lease_remaining_seconds: u64,
     pub certificate_remaining_seconds: Option<u64>,
+    /// Changes of accounts that the directory does not have yet.
+    pub pending_account_changes: usize,
+    /// Groups that the cluster has not created yet.
+    pub provisional_groups: usize,
+    /// People in the site's copy of the directory, and those of them who use the site.
+    pub known_people: usize,
+    pub residents: usize,
     pub warnings: Vec<&'static str>,
 }
 
@@ -75,6 +83,7 @@ pub(crate) async fn watch(
     registry: Weak<Registry>,
     clock: SharedClock,
     certificate: Option<CertificateExpiry>,
+    directory: Option<Arc<SiteDirectory>>,
 ) {
     let mut ticks = ticker(STATUS_INTERVAL);
     let mut contact = registry.upgrade().and_then(|registry| registry.store().contact().ok().flatten());
@@ -95,8 +104,14 @@ pub(crate) async fn watch(
                     noted = Some(Instant::now());
                 }
             }
+            let counts = directory.as_ref().map(|directory| directory.counts()).unwrap_or_default();
+            let provisional_groups = registry.provisional.borrow().len();
             let site = SiteSnapshot {
                 line_up,
+                pending_account_changes: counts.changes,
+                provisional_groups,
+                known_people: counts.people,
+                residents: counts.residents,
                 backlog_drain_seconds: uplink
                     .outbound
                     .rate()
@@ -118,7 +133,7 @@ pub(crate) async fn watch(
         if is_up && told.1.elapsed() >= pause {
             told = (entries, Instant::now());
             for group in registry.all() {
-                if group.may_fork().await {
+                if group.provisional.is_none() && group.may_fork().await {
                     group.report_again().await;
                     break;
                 }
@@ -171,12 +186,11 @@ fn lease(
         ),
     ];
     SiteSnapshot {
-        line_up: false,
-        backlog_drain_seconds: None,
         lease_seconds: lease,
         lease_remaining_seconds: remaining,
         certificate_remaining_seconds: certificate,
         warnings: warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning)).collect(),
+        ..SiteSnapshot::default()
     }
 }
 

@@ -127,6 +127,9 @@ impl Subscription {
             && at_end
             && let Some(head) = self.group.head()?
         {
+            if let Some(refusal) = self.group.refusal() {
+                return Err(refusal);
+            }
             self.caught_up = true;
             return Ok(vec![Event::CaughtUp((&head).into())]);
         }
@@ -139,6 +142,7 @@ impl Subscription {
         let compares = self.group.is_site()
             && !self.placed
             && !self.is_compared
+            && self.group.provisional.is_none()
             && self.paths.is_direct(self.group.shard);
         let gone = tokio::select! {
             compared = compare_with_cluster(&self.group, &self.paths, self.seq), if compares => {
@@ -164,7 +168,7 @@ impl Subscription {
         if !self.placed {
             return Ok(None);
         }
-        if newest <= self.seq {
+        if newest <= self.seq || self.skips_log()? {
             return Ok(None);
         }
         let (max, bytes) = (SUBSCRIBER_READ_ENTRIES, SUBSCRIBER_READ_BYTES);
@@ -174,6 +178,12 @@ impl Subscription {
         metrics::delivered("copy", entries.len());
         let entries = entries.into_iter().map(|stored| for_client(&self.group, stored.entry));
         Ok(Some(entries.map(|entry| entry.map(Event::Entry)).collect::<Result<_, _>>()?))
+    }
+
+    /// Older clients that join on a branch read the log from its start, which a site may have only ashore. They get the branch meanwhile.
+    fn skips_log(&self) -> Result<bool, StoreError> {
+        let is_cut_off = self.group.is_site() && !self.paths.is_direct(self.group.shard);
+        Ok(self.seq == 0 && is_cut_off && self.group.rows.entry(1)?.is_none())
     }
 
     /// Compares the cursor with the log, once the copy here reaches it.
@@ -207,7 +217,7 @@ impl Subscription {
                 .group
                 .queue_page(self.next_arrival, SUBSCRIBER_READ_ENTRIES, SUBSCRIBER_READ_BYTES)
                 .await?;
-            if self.group.log_seq()? > self.seq {
+            if self.group.log_seq()? > self.seq && !self.skips_log()? {
                 return Ok(None);
             }
             self.next_arrival = page.next;

@@ -1,7 +1,7 @@
 //! Which of a person's devices calls, and whether it is shut out.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -33,6 +33,10 @@ const SECRET_BYTES: std::ops::RangeInclusive<usize> = 32..=128;
 /// The accounts in which a device was revoked, all of them: so no call waits for the cluster, and none is let in for lack of it.
 pub(crate) struct Restrictions {
     by_person: RwLock<HashMap<Digest, Restriction>>,
+    /// At a site: accounts as its copy of the directory has them, while that is ahead.
+    local: RwLock<HashMap<Digest, LocalRestriction>>,
+    /// Rises with every change.
+    version: AtomicU64,
     /// By the first byte of a person's digest, so that a revocation wakes few streams.
     changed: [watch::Sender<()>; 256],
     last: AtomicU64,
@@ -41,12 +45,21 @@ pub(crate) struct Restrictions {
     pub(crate) loaded: CancellationToken,
 }
 
+/// A restriction that the directory has not sent yet.
+pub(crate) struct LocalRestriction {
+    pub restriction: Restriction,
+    /// It ends when the directory's restrictions are here up to this number.
+    pub until: u64,
+    /// The devices whose leaves it speaks for, if not all: the site knows nothing new about those that it has not registered or revoked.
+    pub devices: Option<BTreeSet<Digest>>,
+}
+
 impl Restrictions {
     /// None yet.
     pub(crate) fn new() -> Arc<Self> {
-        let (by_person, last, loaded) = Default::default();
+        let (by_person, local, version, last, loaded) = Default::default();
         let changed = std::array::from_fn(|_| watch::Sender::new(()));
-        Arc::new(Self { by_person, changed, last, advanced: watch::Sender::new(()), loaded })
+        Arc::new(Self { by_person, local, version, changed, last, advanced: watch::Sender::new(()), loaded })
     }
 
     /// The number up to which the directory's restrictions are here.
@@ -62,7 +75,31 @@ impl Restrictions {
             self.changed[usize::from(person[0])].send_replace(());
         }
         self.last.fetch_max(last, Ordering::Release);
+        self.local.write().retain(|_, local| local.until > last);
+        self.version.fetch_add(1, Ordering::Release);
         self.advanced.send_replace(());
+    }
+
+    /// Sets or ends what the site knows of a person's account.
+    pub(crate) fn set_local(&self, person: Digest, local: Option<LocalRestriction>) {
+        let mut all = self.local.write();
+        let is_changed = match local.filter(|local| local.until > self.last()) {
+            Some(local) => {
+                all.insert(person, local);
+                true
+            }
+            None => all.remove(&person).is_some(),
+        };
+        drop(all);
+        if is_changed {
+            self.version.fetch_add(1, Ordering::Release);
+            self.changed[usize::from(person[0])].send_replace(());
+        }
+    }
+
+    /// Differs whenever any restriction does.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
     }
 
     /// Completes when those up to this number are here.
@@ -71,16 +108,37 @@ impl Restrictions {
         let _ = self.advanced.subscribe().wait_for(|()| self.last() >= number).await;
     }
 
-    /// Looks at the restriction of this client's person, if there is one.
-    pub(crate) fn of<T>(&self, client: &[u8], look: impl FnOnce(&Restriction) -> T) -> Option<T> {
-        let by_person = self.by_person.read();
-        if by_person.is_empty() { None } else { by_person.get(&digest(person_of(client))).map(look) }
+    /// Looks at the restriction that says what has become of this client, if there is one.
+    pub(crate) fn of<T>(&self, client: &[u8], look: impl Fn(&Restriction) -> T) -> Option<T> {
+        let local = |local: &LocalRestriction| {
+            local
+                .devices
+                .as_ref()
+                .is_none_or(|devices| devices.contains(&digest(client)))
+                .then(|| look(&local.restriction))
+        };
+        find(&self.local, client, local).flatten().or_else(|| self.of_directory(client, &look))
+    }
+
+    /// Looks at the restriction that the directory has sent for this client's person, if there is one.
+    pub(crate) fn of_directory<T>(&self, client: &[u8], look: impl FnOnce(&Restriction) -> T) -> Option<T> {
+        find(&self.by_person, client, look)
     }
 
     /// Whether a device of this client's person was ever revoked.
     pub(crate) fn applies_to(&self, client: &ClientId) -> bool {
-        self.of(client.as_bytes(), |_| ()).is_some()
+        let client = client.as_bytes();
+        find(&self.by_person, client, |_| ()).or_else(|| find(&self.local, client, |_| ())).is_some()
     }
+}
+
+fn find<V, T>(
+    by_person: &RwLock<HashMap<Digest, V>>,
+    client: &[u8],
+    look: impl FnOnce(&V) -> T,
+) -> Option<T> {
+    let by_person = by_person.read();
+    if by_person.is_empty() { None } else { by_person.get(&digest(person_of(client))).map(look) }
 }
 
 /// What a caller has shown of its device.
@@ -108,9 +166,13 @@ impl Principal {
             Err(Denied::OldSignIn) => Err(too_early(self.signed_in_at, restriction.revoked_at())),
             verdict => verdict.map_err(shut_out),
         };
-        let verdict =
-            self.device.as_ref().and_then(|device| device.restrictions.of(self.client.as_bytes(), admits));
-        verdict.unwrap_or(Ok(())).map_err(GatewayError::Refused)
+        let (Some(Device { restrictions, .. }), client) = (&self.device, self.client.as_bytes()) else {
+            return Ok(());
+        };
+        let local = find(&restrictions.local, client, |local| admits(&local.restriction));
+        // Both have to let it in.
+        let mut verdicts = local.into_iter().chain(restrictions.of_directory(client, admits));
+        verdicts.try_for_each(|verdict| verdict.map_err(GatewayError::Refused))
     }
 
     /// Completes when this device is shut out.

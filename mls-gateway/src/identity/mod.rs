@@ -22,7 +22,7 @@ mod refresh;
 mod tokens;
 
 pub use devices::DEVICE_KEY;
-pub(crate) use devices::{Devices, Restrictions};
+pub(crate) use devices::{Devices, LocalRestriction, Restrictions};
 pub use key_file::TokenKeysError;
 pub use oidc::{OidcProvider, is_secure_url};
 use proof::Proof;

@@ -4,7 +4,7 @@ use std::{num::NonZeroUsize, path::Path, sync::Arc, time::Duration};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use futures::{FutureExt, future::BoxFuture};
-use group_log::ClientId;
+use group_log::{ClientId, person::is_like};
 use jsonwebtoken::Algorithm;
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -33,6 +33,8 @@ pub struct TokenKeys {
     sign_in_claim: Option<String>,
     takes_id_tokens: bool,
     rings: Vec<Arc<KeyRing>>,
+    /// The keys of a site's own issuer, and the patterns of the only names that they are trusted for.
+    site: Option<(Arc<KeyRing>, Vec<String>)>,
     /// Present if there is an identity provider.
     demand: Option<Arc<Demand>>,
     /// Tokens that were verified, by their hash, so that a call with a known one costs no signature check.
@@ -85,6 +87,7 @@ impl TokenKeys {
             sign_in_claim: None,
             takes_id_tokens: false,
             rings: Vec::new(),
+            site: None,
             demand: None,
             known: Mutex::new(growing_cache(bound)),
             tasks: Vec::new(),
@@ -119,6 +122,21 @@ impl TokenKeys {
         self.tasks.push(AbortOnDropHandle::new(tokio::spawn(reloading)));
         self.rings.push(ring);
         Ok(self)
+    }
+
+    /// Adds the keys of a site's own issuer, as [`with_file`](Self::with_file) does. They are trusted only for people whose ids are
+    /// like one of the `names`.
+    ///
+    /// # Errors
+    /// The file is not usable now.
+    pub fn with_site_file(
+        self,
+        path: &Path,
+        names: Vec<String>,
+        every: Duration,
+    ) -> Result<Self, TokenKeysError> {
+        let with_file = self.with_file(path, None, every)?;
+        Ok(Self { site: with_file.rings.last().cloned().map(|ring| (ring, names)), ..with_file })
     }
 
     /// Adds the keys of an identity provider, as soon as it answers. `iss` of their tokens must be its issuer. Needs a tokio runtime.
@@ -209,6 +227,14 @@ impl TokenKeys {
                     }
                 }
                 result = self.read(&claims, ring.issuer.as_deref(), key_withdrawn);
+                if let (Ok(token), Some((site, names))) = (&result, &self.site)
+                    && Arc::ptr_eq(site, ring)
+                    && !names.iter().any(|name| is_like(token.client.as_bytes(), name))
+                {
+                    result = Err(invalid(
+                        "the issuer of this site is not trusted for that name (--site-token-name)",
+                    ));
+                }
             }
         }
         result

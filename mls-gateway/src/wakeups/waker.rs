@@ -158,7 +158,7 @@ impl Waker {
                     .filter(|member| Some(member.person()) != author.as_ref().map(ClientId::person));
                 others.map(ClientId::to_bytes).collect()
             }
-            Err(GatewayError::NoQuorum | GatewayError::Unreachable(_)) => {
+            Err(error) if error.is_unreached() => {
                 self.wakeups.news(&group, author.as_ref(), Vec::new());
                 Vec::new()
             }
@@ -207,9 +207,7 @@ impl Waker {
             let take = TakeWakeups { taker: taker.clone(), client_ids: client_ids.clone(), others };
             match order(&self.delivery, Kind::TakeWakeups(take)).await {
                 Ok(Final::WakeupsTaken(taken)) => self.post(Some(taker), taken.clients).await,
-                Err(GatewayError::NoQuorum | GatewayError::Unreachable(_)) => {
-                    self.wake_alone(client_ids).await
-                }
+                Err(error) if error.is_unreached() => self.wake_alone(client_ids).await,
                 // If it was done without our hearing of it, it is overdue before long.
                 Ok(_) | Err(_) => self.later(&client_ids),
             }

@@ -118,11 +118,17 @@ async fn impossible_fields_are_named() {
         facts.metadata["field"].clone()
     };
     for kind in [GroupKind::Unspecified as i32, 99] {
-        let request = CreateGroupRequest { group_info: info.clone(), kind, policy: None };
+        let request =
+            CreateGroupRequest { group_info: info.clone(), kind, policy: None, ..Default::default() };
         assert_eq!(field(calls.create_group(request).await.unwrap_err()), "kind");
     }
     let policy = Some(Policy { past_epochs: Some(1000), ..Policy::default() });
-    let request = CreateGroupRequest { group_info: info.clone(), kind: GroupKind::Mls.into(), policy };
+    let request = CreateGroupRequest {
+        group_info: info.clone(),
+        kind: GroupKind::Mls.into(),
+        policy,
+        ..Default::default()
+    };
     assert_refused(&calls.create_group(request).await.unwrap_err(), Code::InvalidArgument, "POLICY_INVALID");
     calls.create_group(create_request(info.clone())).await.unwrap();
 

@@ -8,6 +8,7 @@ pub(crate) mod ordering;
 pub(crate) mod peers;
 pub(crate) mod prefix;
 pub(crate) mod read;
+mod site_copy;
 pub(crate) mod submit;
 pub(crate) mod subscribe;
 mod wakeups;

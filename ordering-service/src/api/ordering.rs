@@ -18,7 +18,7 @@ use concordat_proto::{
         ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, ReadRecordsRequest, ReadRecordsResponse,
         ReadRestrictionsRequest, ReadRestrictionsResponse, SendSignalRequest, SendSignalResponse,
         StagePieceRequest, StagePieceResponse, SubmitRequest, SubscribeRequest, SubscribeResponse,
-        WatchQuorumRequest, ordering_server::Ordering,
+        WatchDirectoryRequest, WatchDirectoryResponse, WatchQuorumRequest, ordering_server::Ordering,
     },
 };
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
@@ -29,7 +29,7 @@ use tokio::{
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    accounts, find, read, submit,
+    accounts, find, read, site_copy, submit,
     submit::{Admission, Answers, Caller, PASS_ON_KEY},
     subscribe, wakeups,
 };
@@ -169,6 +169,16 @@ impl Ordering for OrderingApi {
         request: Request<ReadRestrictionsRequest>,
     ) -> Result<Response<ReadRestrictionsResponse>, Status> {
         Ok(Response::new(accounts::restrictions(&self.node, request.into_inner()).await?))
+    }
+
+    type WatchDirectoryStream = BoxStream<'static, Result<WatchDirectoryResponse, Status>>;
+
+    async fn watch_directory(
+        &self,
+        request: Request<Streaming<WatchDirectoryRequest>>,
+    ) -> Result<Response<Self::WatchDirectoryStream>, Status> {
+        let scope = self.scope(&request);
+        Ok(Response::new(site_copy::serve(self.node.clone(), scope, request.into_inner())?.boxed()))
     }
 
     async fn send_signal(

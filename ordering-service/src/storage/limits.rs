@@ -124,6 +124,8 @@ pub const CLAIM_CLIENTS: usize = 100;
 pub(crate) const CLAIM_CIPHER_SUITES: usize = 32;
 
 pub(crate) const KEY_PACKAGES_PER_UPLOAD: usize = 100;
+/// Changes of one account that a site reports at once. Part of the replicated rules.
+pub(crate) const OFFLINE_CHANGES_PER_REPORT: usize = 1024;
 
 /// One KeyPackage, in bytes.
 pub(crate) const KEY_PACKAGE_BYTES: usize = 64 * 1024;

@@ -9,19 +9,22 @@ mod content;
 mod cursor;
 mod entry;
 mod membership;
+mod offline;
 mod refusal;
 mod roster;
 mod void;
 
 pub use branch::{entry_id, facts_in, facts_out, gateway_id, in_order, leaf_id, leaf_ids, leaves, log_entry};
+use bytes::Bytes;
 pub use command::{DEPARTURES, GroupCommand, RECONCILING_RETRY_MS};
 pub use content::recipients;
-pub use membership::{DUE, change_in, change_out, encrypted_for_due, stamp_out, stamps_in};
-pub use refusal::{DELETED_FACT, NEEDS_TREE, REVOKED, refused, shut_out};
-pub use void::{AFTER_VOID, report};
-
-use bytes::Bytes;
 use group_log::{ChainHash, ClientId, GroupId, StateId};
+pub use membership::{DUE, change_in, change_out, encrypted_for_due, stamp_out, stamps_in};
+pub use refusal::{
+    BRANCH_LOST, CUT_OFF, DELETED_FACT, LOST_JOIN, LOST_WAIT, LOST_WITHDRAWN, NEEDS_TREE, NOT_CREATED,
+    REVOKED, refused, shut_out,
+};
+pub use void::{AFTER_VOID, report};
 
 /// A message decodes, but a field of it is missing or has an impossible value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

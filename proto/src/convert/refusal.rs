@@ -13,6 +13,21 @@ pub const NEEDS_TREE: &str = "needs_tree";
 /// The fact by which a device learns that no token lets it in any more.
 pub const REVOKED: &str = "revoked";
 
+/// The fact by which a site says that it is cut off, so that trying again at once is no use.
+pub const CUT_OFF: &str = "cut_off";
+
+/// The fact that says why a group which a site has created by itself ends.
+pub const NOT_CREATED: &str = "not_created";
+
+/// The fact by which a client that was added on a branch learns that the branch has lost. Its value is one of the next three.
+pub const BRANCH_LOST: &str = "branch_lost";
+/// A member is going to add the client again.
+pub const LOST_WAIT: &str = "wait";
+/// The client's person is a participant, so the client may join by an external commit.
+pub const LOST_JOIN: &str = "join";
+/// The addition does not stand.
+pub const LOST_WITHDRAWN: &str = "withdrawn";
+
 /// A device is not let in.
 pub fn shut_out(denied: group_log::account::Denied) -> Refused {
     let fact = (denied == group_log::account::Denied::Revoked).then(|| (REVOKED, "true".to_owned()));

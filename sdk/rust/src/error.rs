@@ -133,7 +133,10 @@ impl Error {
         let elsewhere =
             |reason| matches!(reason, Reason::Pruned | Reason::CursorAhead | Reason::CursorMismatch);
         match self {
-            Error::Call(CallError { reason, .. }) => reason.is_some_and(elsewhere),
+            Error::Call(call) => {
+                call.reason.is_some_and(elsewhere)
+                    || call.branch_lost() == Some(concordat_proto::convert::LOST_JOIN)
+            }
             Error::Stuck { .. } => true,
             _ => false,
         }

@@ -195,3 +195,15 @@ pub(crate) const REORDERED_QUEUE: usize = 1024;
 
 /// Transient messages that a receiver may lag behind.
 pub(crate) const TRANSIENT_QUEUE: usize = 256;
+
+/// Additions on branches that a member remembers in a group, to repeat them if their inviters do not.
+pub(crate) const MAX_LOST_ADDITIONS: usize = 1024;
+
+/// Lost additions that one call asks a gateway about.
+pub(crate) const LISTED_LOST_ADDITIONS: usize = 256;
+
+/// How long a new device whose branch has lost waits for a Welcome before it joins by itself, which drops what it has not read there.
+pub(crate) const LOST_BRANCH_WAIT: Duration = Duration::from_secs(15);
+
+/// For how long a member adds no new devices of others after such a commit was refused.
+pub(crate) const NEW_DEVICES_PAUSE: Duration = Duration::from_secs(60);

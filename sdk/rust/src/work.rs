@@ -162,6 +162,7 @@ impl<'a> Work<'a> {
         private: bool,
     ) -> Result<(bool, Self), Error> {
         let (known, old_policy) = Work::last_known(db, crypto, &invitation.group)?;
+        let known = known.filter(|_| !invitation.leaves_branch);
         let is_new_stay = is_new_stay(db, &invitation.group)?;
         let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
         let provider = Provider::new(Arc::clone(crypto), before.clone());
@@ -567,9 +568,7 @@ impl Base {
         let why = match &self.record.status {
             Status::Active => return Ok(()),
             Status::Stuck { reason, .. } => reason,
-            Status::Waiting => {
-                "the branch that it was added on has lost; whoever added it there adds it again"
-            }
+            Status::Waiting => "the branch that it was added on has lost; a member adds it again",
             Status::Joining => "joining is not finished; synchronize first",
             Status::Left(LeftReason::Removed { .. } | LeftReason::RemovedUnseen) => {
                 "it was removed; ask a member to invite it again"
@@ -602,7 +601,10 @@ impl Base {
 
     /// Whether the outbox takes one more message.
     pub(crate) fn check_room(&self) -> Result<(), Error> {
-        self.check_active()?;
+        // A client that is about to be added again keeps its messages until then.
+        if self.record.status != Status::Waiting {
+            self.check_active()?;
+        }
         if self.is_leaving() {
             return Err(Error::Leaving);
         }

@@ -1,5 +1,6 @@
 // The chat: this window's person in the DeMLS group of all windows.
 import { type ChatMessage, type Client, ConcordatError, connect, type Group } from "../src/browser.js"
+import { look } from "./cluster.js"
 import { element } from "./element.js"
 import type { Site, Told } from "./tree.js"
 
@@ -25,11 +26,32 @@ function write(words: string, above: string, kind: string, line = said.appendChi
   return line
 }
 
-/** The first window creates the group, and the others let themselves in. Both need a quorum. */
-async function enter(client: Client, id: string): Promise<Group> {
+/** Windows that wait to be invited say so here. */
+const lobby = new BroadcastChannel("concordat lobby")
+
+/** Offers a button for each person who waits at this window's site. */
+function offerInvitations(group: Group, site: Site): void {
+  const buttons = new Map<string, HTMLButtonElement>()
+  lobby.onmessage = ({ data: { name, site: at, isIn } }: MessageEvent<{ name: string; site: Site; isIn: boolean }>) => {
+    if (isIn) return buttons.get(name)?.remove()
+    if (at !== site || buttons.has(name)) return
+    const button = Object.assign(document.createElement("button"), { type: "button", textContent: `Invite ${name}` })
+    button.addEventListener("click", () => group.invite(name).catch((error: Error) => complain(error.message)))
+    buttons.set(name, element("lobby").appendChild(button))
+  }
+}
+
+/** The first window creates the group, and the others let themselves in. Without a quorum a member has to invite them. */
+async function enter(client: Client, { name, site, group: id }: Person): Promise<Group> {
   for (let isMissing = false; ; ) {
     const known = client.group(id)
     if (known?.status === "member") return known
+    if (site === "south" && (await look()).isCut) {
+      element("members").textContent = "The south is cut off. Invite this person from another window in the south."
+      lobby.postMessage({ name, site, isIn: false })
+      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS))
+      continue
+    }
     try {
       if (!isMissing) return await client.join(id)
       const group = await client.create({ kind: "demls", id })
@@ -42,7 +64,8 @@ async function enter(client: Client, id: string): Promise<Group> {
   }
 }
 
-export async function talk({ name, site, group: id, gateway }: Person, link: { hasChanged: boolean }): Promise<void> {
+export async function talk(person: Person, link: { hasChanged: boolean }): Promise<void> {
+  const { name, site, group: id, gateway } = person
   document.title = `${name} · Concordat`
   element("me").textContent = `You are ${name}, in the ${site}`
   element("members").textContent = "Coming in needs a quorum …"
@@ -87,9 +110,12 @@ export async function talk({ name, site, group: id, gateway }: Person, link: { h
   })
   client.on("wentBack", ({ from, to }) => tell({ site, type: "wentBack", from, to }))
   client.on("keyChanged", ({ member }) => complain(`${member} has a new key: a new device, or somebody else under that name`))
+  client.on("conflict", ({ message }) => complain(message))
   client.on("problem", ({ error }) => complain(error.message))
   for (const message of (await client.group(id)?.messages()) ?? []) show(message)
-  const group = await enter(client, id)
+  const group = await enter(client, person)
+  lobby.postMessage({ name, site, isIn: true })
+  offerInvitations(group, site)
   showMembers(group)
   text.disabled = false
   text.focus({ preventScroll: true })

@@ -15,7 +15,8 @@ async function arrive(): Promise<Person> {
   if (!answer.ok) throw new Error(await answer.text())
   const { number, group, gateways }: { number: number; group: string; gateways: Record<Site, string> } = await answer.json()
   const round = Math.floor(number / NAMES.length)
-  const [name, site] = [`${NAMES[number % NAMES.length]}${round > 0 ? ` ${round + 1}` : ""}`, SITES[number % 2] as Site]
+  const name = `${NAMES[number % NAMES.length]}${round > 0 ? ` ${round + 1}` : ""}`
+  const site = SITES.find((asked) => asked === new URLSearchParams(location.search).get("site")) ?? (SITES[number % 2] as Site)
   const person = { name, site, group, gateway: await ownAddress(gateways[site], number) }
   sessionStorage.setItem(KEY, JSON.stringify(person))
   for (const { name } of await indexedDB.databases()) if (name?.startsWith("concordat ") && !name.includes(group)) indexedDB.deleteDatabase(name)

@@ -61,6 +61,14 @@ export interface Events {
   overstepped: { readonly group: Group; readonly by: string; readonly reason: string }
   /** The client `by` has removed a member without the right to, because the service says that it was revoked or erased. */
   removedAsGone: { readonly group: Group; readonly by: string; readonly member: string }
+  /** Something that was done at a site that was cut off has met a decision from elsewhere. `message` is to be shown to the user. */
+  conflict: {
+    readonly group: Group
+    readonly reason: "invitedTwice" | "invitationWithdrawn" | "notCreated"
+    /** The invited device, or empty. */
+    readonly member: string
+    readonly message: string
+  }
   /** A commit began a new epoch. */
   commit: {
     readonly group: Group

@@ -68,9 +68,27 @@ test("people talk on both sides of a cut, and have read everything after it", as
   for (const page of [ann, bob]) assert.equal(await page.locator("#problem").textContent(), "")
 })
 
+test("a person who arrives in the south during a cut is invited there, and stays a member when that branch loses", async () => {
+  await ann.getByRole("button", { name: "Cut the link" }).click()
+  await bob.getByText("Node 3 has no quorum").waitFor()
+  const carla = await windows.newPage()
+  await carla.goto(`${gateway.page}/?site=south`)
+  await bob.getByRole("button", { name: "Invite Carla" }).click()
+  await carla.locator("#text:enabled").waitFor()
+  await say(carla, "Reporting for duty.")
+  await bob.locator("#said li.provisional", { hasText: "Reporting" }).waitFor()
+  const before = await ann.locator("#members").textContent()
+  await say(ann, "Anybody new?")
+  await ann.waitForFunction((before) => document.querySelector("#members")?.textContent !== before, before)
+  await ann.getByRole("button", { name: "Mend the link" }).click()
+  await ann.getByText("Here: Ann, Bob, Carla").waitFor()
+  await say(ann, "Welcome aboard.")
+  for (const page of [ann, carla]) for (const text of ["Reporting", "Welcome aboard."]) await final(page, text)
+})
+
 test("more windows talk than a browser has connections for one host, also on a phone", async () => {
   let last = bob
-  for (let more = 0; more < 6; more++) last = await enter()
+  for (let more = 0; more < 5; more++) last = await enter()
   await say(last, "<b>number eight</b>")
   for (const page of [ann, bob]) await final(page, "<b>number eight</b>")
   await last.setViewportSize({ width: 360, height: 740 })

@@ -337,6 +337,11 @@ pub(crate) enum Event {
         by: String,
         member: String,
     },
+    Conflict {
+        reason: &'static str,
+        member: String,
+        message: String,
+    },
     Commit {
         seq: f64,
         epoch: f64,

@@ -300,6 +300,9 @@ fn notices(open: &Open) -> Vec<(Id, Event)> {
                 Event::KeyChanged(key_change((seq, notice))?)
             }
             Notice::NewDevice { member } => Event::NewDevice { member: name(&member) },
+            Notice::InvitedTwice { ref member } => conflict("invitedTwice", member, &notice),
+            Notice::InvitationWithdrawn { ref member } => conflict("invitationWithdrawn", member, &notice),
+            Notice::NotCreated { .. } => conflict("notCreated", &[], &notice),
             Notice::RolesChanged => Event::RolesChanged,
             Notice::Renamed { by, name: to } => Event::Renamed { by: name(&by), to },
             Notice::NameReverted { by, name: to } => {
@@ -314,6 +317,14 @@ fn notices(open: &Open) -> Vec<(Id, Event)> {
         Some((Id::Ordered(group), event))
     };
     open.client.take_new_notices().unwrap_or_default().into_iter().filter_map(event).collect()
+}
+
+fn conflict(reason: &'static str, member: &[u8], notice: &Notice) -> Event {
+    Event::Conflict {
+        reason,
+        member: if member.is_empty() { String::new() } else { name(member) },
+        message: notice.to_string(),
+    }
 }
 
 fn key_change((seq, notice): (u64, Notice)) -> Option<KeyChange> {

@@ -155,6 +155,26 @@ fn a_client_at_its_bound_of_states_still_reads_what_a_site_brings() {
     arrives("states", "1");
 }
 
+#[test]
+fn what_a_site_did_for_its_people_becomes_true_ashore_if_its_branch_wins() {
+    arrives("newcomers", "4");
+}
+
+#[test]
+fn what_a_site_did_for_its_people_becomes_true_ashore_if_its_branch_loses() {
+    arrives("newcomers", "1");
+}
+
+#[test]
+fn of_conflicting_decisions_aboard_and_ashore_the_more_restrictive_holds() {
+    arrives("newcomers", "2");
+}
+
+#[test]
+fn nobody_repeats_the_addition_of_an_inviter_who_has_lost_the_right() {
+    arrives("newcomers", "3");
+}
+
 /// Among the faults of this seed, one kills a node in the very moment in which another one has started it.
 #[test]
 fn a_node_that_is_killed_as_it_starts_does_not_live_on() {

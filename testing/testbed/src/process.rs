@@ -240,6 +240,11 @@ impl Service {
         http::get(&self.admin_address(), "/metrics").await.map(|(_, text)| text)
     }
 
+    /// Reads a gateway's `/status`.
+    pub async fn status(&self) -> io::Result<serde_json::Value> {
+        Ok(serde_json::from_str(&http::get(&self.admin_address(), "/status").await?.1)?)
+    }
+
     /// The end of what the process printed.
     pub fn log_tail(&self) -> String {
         let text = std::fs::read_to_string(self.log_path()).unwrap_or_default();

@@ -43,6 +43,10 @@ impl Generations {
         self.counter
     }
 
+    pub(super) fn account(&self) -> u64 {
+        self.account
+    }
+
     pub(super) fn was_erased(&self) -> bool {
         self.account > 0
     }

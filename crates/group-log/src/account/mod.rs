@@ -4,15 +4,19 @@
 //! as a listed device with that device's key, or with a sign-in that came after the revocation.
 
 mod generations;
+mod offline;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ring::digest::{Context, SHA256};
 
 use self::generations::Generations;
-pub use self::generations::REPLACEMENT_GRACE_SECONDS;
+pub use self::{
+    generations::REPLACEMENT_GRACE_SECONDS,
+    offline::{Conflict, Offline, OfflineChange},
+};
 use crate::{
     codec::{DecodeError, Reader, Writer},
     ids::ClientId,
@@ -30,6 +34,8 @@ pub const MAX_REVOKED: usize = 64;
 
 const VERSION_WITHOUT_GENERATIONS: u8 = 1;
 const VERSION: u8 = 2;
+/// Of accounts only: version 2, followed by the times of blocks.
+const VERSION_WITH_BLOCK_TIMES: u8 = 3;
 
 /// Stands for an id where the id itself must not be kept.
 pub type Digest = [u8; 16];
@@ -106,6 +112,8 @@ pub struct Account {
     /// The one that registered last is the last.
     devices: Vec<Device>,
     blocked: BTreeSet<ClientId>,
+    /// When each block was last made, in milliseconds since 1970, if that is known.
+    block_times: BTreeMap<ClientId, u64>,
     /// Absent until a device is revoked.
     revocations: Option<Revocations>,
     /// Absent until [`Account::start_generations`].
@@ -246,7 +254,7 @@ impl Account {
     pub fn set_blocked(&mut self, own: &ClientId, other: &ClientId, is_blocked: bool) -> Result<(), Denied> {
         let other = other.person();
         match is_blocked {
-            false => _ = self.blocked.remove(&other),
+            false => _ = (self.blocked.remove(&other), self.block_times.remove(&other)),
             true if other == own.person() => return Err(Denied::BlocksItself),
             true if self.blocked.len() >= MAX_BLOCKED && !self.blocked.contains(&other) => {
                 return Err(Denied::TooManyBlocked);
@@ -258,21 +266,28 @@ impl Account {
 
     /// For storage.
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = begin(self.generations.as_ref()).int(self.devices.len() as u64);
+        let times = self.generations.as_ref().filter(|_| !self.block_times.is_empty());
+        let first = times.map(|generations| generations.write(Writer::new(VERSION_WITH_BLOCK_TIMES)));
+        let mut writer =
+            first.unwrap_or_else(|| begin(self.generations.as_ref())).int(self.devices.len() as u64);
         for Device { client, seen_at, key } in &self.devices {
             writer = writer.bytes(client.as_bytes()).int(*seen_at).array(key);
         }
         writer = writer.int(self.blocked.len() as u64);
         writer = self.blocked.iter().fold(writer, |writer, person| writer.bytes(person.as_bytes()));
-        match &self.revocations {
-            Some(revocations) => revocations.write(writer.byte(1)).finish(),
-            None => writer.byte(0).finish(),
-        }
+        writer = match &self.revocations {
+            Some(revocations) => revocations.write(writer.byte(1)),
+            None => writer.byte(0),
+        };
+        let timed = self.blocked.iter().filter(|_| times.is_some());
+        timed.fold(writer, |writer, person| writer.int(self.block_time(person))).finish()
     }
 
     /// Reads [`Account::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (mut reader, generations) = open("account", bytes)?;
+        let has_times = bytes.first() == Some(&VERSION_WITH_BLOCK_TIMES);
+        let (mut reader, generations) =
+            open("account", if has_times { VERSION_WITH_BLOCK_TIMES } else { VERSION }, bytes)?;
         let devices = list(&mut reader, "devices", MAX_DEVICES + 1, |reader| {
             Ok(Device {
                 client: read_id(reader)?,
@@ -280,11 +295,16 @@ impl Account {
                 key: reader.array("key")?,
             })
         })?;
-        let blocked = list(&mut reader, "blocked", MAX_BLOCKED, read_id)?.into_iter().collect();
+        let blocked: BTreeSet<_> = list(&mut reader, "blocked", MAX_BLOCKED, read_id)?.into_iter().collect();
         let revocations =
             (reader.byte("revocations")? != 0).then(|| Revocations::read(&mut reader)).transpose()?;
+        let mut block_times = BTreeMap::new();
+        for person in blocked.iter().filter(|_| has_times) {
+            block_times.insert(person.clone(), reader.int("block time")?);
+        }
+        block_times.retain(|_, at_ms| *at_ms > 0);
         reader.finish("account")?;
-        Ok(Account { devices, blocked, revocations, generations })
+        Ok(Account { devices, blocked, block_times, revocations, generations })
     }
 }
 
@@ -350,7 +370,7 @@ impl Restriction {
 
     /// Reads [`Restriction::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (mut reader, generations) = open("restriction", bytes)?;
+        let (mut reader, generations) = open("restriction", VERSION, bytes)?;
         let person = reader.array("person")?;
         let devices = list(&mut reader, "devices", MAX_DEVICES + 1, |reader| {
             Ok((reader.array("id")?, reader.array("key")?))
@@ -369,11 +389,15 @@ fn begin(generations: Option<&Generations>) -> Writer {
     }
 }
 
-fn open<'a>(what: &'static str, bytes: &'a [u8]) -> Result<(Reader<'a>, Option<Generations>), DecodeError> {
+fn open<'a>(
+    what: &'static str,
+    version: u8,
+    bytes: &'a [u8],
+) -> Result<(Reader<'a>, Option<Generations>), DecodeError> {
     if bytes.first() == Some(&VERSION_WITHOUT_GENERATIONS) {
         return Ok((Reader::new(what, VERSION_WITHOUT_GENERATIONS, bytes)?, None));
     }
-    let mut reader = Reader::new(what, VERSION, bytes)?;
+    let mut reader = Reader::new(what, version, bytes)?;
     Generations::read(&mut reader).map(|generations| (reader, Some(generations)))
 }
 

@@ -112,3 +112,16 @@ fn every_released_format_of_an_account_opens() {
     assert_eq!(lives, [Life::Current, Life::Retired]);
     assert_eq!(stored(&account).without_generations().encode()[0], 1);
 }
+
+#[test]
+fn an_account_of_version_3_opens_with_the_times_of_its_blocks() {
+    let [ann, zed] = ["ann", "zed"].map(|name| ClientId::new(name).unwrap());
+    let mut account = Account::default();
+    account.start_generations();
+    account.set_blocked(&ann, &zed, true).unwrap();
+    assert_eq!(account.encode()[0], 2);
+    account.date_block(&zed, 7);
+    let three = [3, 0, 0, 0, 0, 1, 3, b'z', b'e', b'd', 0, 7];
+    assert_eq!(account.encode(), three);
+    assert_eq!(Account::decode(&three).unwrap().block_time(&zed), 7);
+}

@@ -149,6 +149,24 @@ impl Stamps {
         }
     }
 
+    /// A commit on a branch has lost, and the leaves at the indices `owed` are owed a removal. Where it has removed only a device, that
+    /// leaf keeps its person's place until it goes, so that the device which replaced it on the branch can be added again.
+    pub fn keep_places(&mut self, lost: &Change, owed: &[u32]) {
+        for index in owed {
+            let removed = lost.removed.get(index).and_then(Option::as_ref);
+            if let Some(of) = removed.filter(|of| !lost.departed.contains_key(&of.client.person())) {
+                let unstamped =
+                    || Stamped { client: of.client.clone(), stamp: Stamp { mark: None, ..of.stamp } };
+                self.0.entry(*index).or_insert_with(unstamped).stamp.mark.get_or_insert(Mark::Superseded);
+            } else if let Some(of) = self.0.get_mut(index)
+                && of.stamp.mark == Some(Mark::Superseded)
+                && lost.departed.contains_key(&of.client.person())
+            {
+                of.stamp.mark = Some(Mark::Removed);
+            }
+        }
+    }
+
     /// For storage.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION).int(self.0.len() as u64);

@@ -91,23 +91,26 @@ impl<'a> Judge<'a> {
         Some(Stamped { client: self.client(index)?.clone(), stamp })
     }
 
-    /// What has become of a leaf's device. `None` if that takes the directory, which is not reached.
-    fn life(&self, index: u32) -> Option<Life> {
-        let Some(Leaf { client: Some(client), key, .. }) = self.leaves.get(&index) else {
-            return Some(Life::Current);
-        };
-        let generation = match (self.stamp(index).generation, self.accounts.generation(client)) {
-            (Some(stamped), _) => stamped,
-            (None, None | Some(0)) => 0,
-            (None, Some(current)) if !matches!(self.state.tree, Tree::Known(_)) => current,
+    /// The generation of a leaf's device. `None` if that takes the directory, which is not reached.
+    pub(super) fn generation(&self, index: u32) -> Option<u64> {
+        let Some(Leaf { client: Some(client), key, .. }) = self.leaves.get(&index) else { return Some(0) };
+        match (self.stamp(index).generation, self.accounts.generation(client)) {
+            (Some(stamped), _) => Some(stamped),
+            (None, None | Some(0)) => Some(0),
+            (None, Some(current)) if !matches!(self.state.tree, Tree::Known(_)) => Some(current),
             // The name was used again, and only the key tells whose leaf this is.
             (None, Some(_)) => match self.ask(client, key, client) {
-                KeyCheck::Answered { proof: Proof::Uploaded, generation } => generation,
-                KeyCheck::Answered { .. } => 0,
-                _ => return None,
+                KeyCheck::Answered { proof: Proof::Uploaded, generation } => Some(generation),
+                KeyCheck::Answered { .. } => Some(0),
+                _ => None,
             },
-        };
-        Some(self.accounts.life(client, generation))
+        }
+    }
+
+    /// What has become of a leaf's device, if its generation is known.
+    fn life(&self, index: u32) -> Option<Life> {
+        let Some(client) = self.client(index) else { return Some(Life::Current) };
+        Some(self.accounts.life(client, self.generation(index)?))
     }
 
     /// Why a leaf is due; `None` if it is live.
@@ -132,8 +135,12 @@ impl<'a> Judge<'a> {
     /// Whether a leaf makes its person a participant. A retired one does, so that a new device can take its place.
     pub(super) fn holds_place(&self, index: u32) -> bool {
         let may_be_erased = |client| self.accounts.life(client, 0) == Life::Erased;
-        matches!(self.due(index), None | Some(Due::Retired | Due::Superseded))
-            && (self.life(index).is_some() || !self.client(index).is_some_and(may_be_erased))
+        let is_kept = match self.due(index) {
+            // See `Stamps::keep_places`.
+            Some(Due::Owed) => self.stamp(index).mark == Some(Mark::Superseded),
+            due => matches!(due, None | Some(Due::Retired | Due::Superseded)),
+        };
+        is_kept && (self.life(index).is_some() || !self.client(index).is_some_and(may_be_erased))
     }
 
     pub(super) fn is_participant(&self, person: &ClientId) -> bool {

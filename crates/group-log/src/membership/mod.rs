@@ -8,13 +8,14 @@
 //! - A leaf is [**due**](Due) once it should no longer be in the tree. Any member may remove it, and it cannot commit, add or vote. All
 //!   other leaves are **live**.
 //! - A person is a **participant** while the tree has a leaf of its current account that has neither left nor been removed. Any current
-//!   device of a participant may join by an external commit.
+//!   device of a participant may join by an external commit, and any member may add it.
 
 mod change;
 mod commit;
 mod denial;
 mod event;
 mod judge;
+mod lost;
 mod state;
 mod unverified;
 
@@ -27,6 +28,7 @@ pub use self::{
         Act, Claim, Create, Effect, Event, Evidence, Extensions, Handshake, NewLeaf, Origin, Proposal,
         Proposer, Published, Recipient, Route,
     },
+    lost::{LostAddition, may_repeat},
     state::{
         Accounts, Doors, Due, KeyCheck, KeyQuery, Leaf, Life, Mark, NoAccounts, Proof, Stamp, State, Stay,
         Tree,

@@ -22,7 +22,7 @@ pub struct Stay {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Mark {
-    /// Its device has a newer leaf. Voiding the commit that brought that one takes this mark back.
+    /// Its device has a newer leaf, or a lost branch has replaced it. Voiding the commit that brought the newer one takes this mark back.
     Superseded = 1,
     /// It has proposed its own removal, or the last live leaf of its person has.
     Left = 2,

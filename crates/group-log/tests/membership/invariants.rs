@@ -1,10 +1,10 @@
-//! The ten invariants, stated about what is really the case. They do not look at stamps or generations.
+//! The invariants, stated about what is really the case. They do not look at stamps or generations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use group_log::{
     ClientId,
-    membership::{Act, Decision, Event, Evidence, Handshake, Origin, Proposer, Route, State, Tree},
+    membership::{Act, Decision, Event, Evidence, Handshake, NewLeaf, Origin, Proposer, Route, State, Tree},
     roles::{Right, Role, Roles},
 };
 
@@ -16,7 +16,8 @@ pub enum Invariant {
     RetiredStaysRetired = 1,
     /// A new leaf is submitted by its device, or has a key that it uploaded. A device has at most two leaves.
     LeavesAreGenuine,
-    /// A live leaf is removed only by its person or a holder of the right, even if it is added again.
+    /// A live leaf is removed only by its person or a holder of the right, even if it is added again. The exception is that of a replaced
+    /// device, together with the addition of its successor.
     RemovalTakesTheRight,
     /// All leaves of a person who was removed or has left are gone or due, whatever is voided or loses. Only an Add brings it back.
     OutStaysOut,
@@ -32,6 +33,8 @@ pub enum Invariant {
     RefusalsHold,
     /// An honest admin can always resync, and remove a dishonest member who is no admin.
     AdminCanAct,
+    /// An addition on a lost branch is repeated exactly if its inviter could still make it, or if it is a participant's new device.
+    LostAdditionsStand,
 }
 
 pub type Checked = Result<(), (Invariant, &'static str)>;
@@ -59,9 +62,36 @@ fn is_retired(world: &World, leaf: &TrueLeaf) -> bool {
     })
 }
 
+fn of_lost_additions(world: &World, live: &BTreeSet<u32>) -> Checked {
+    for lost in &world.lost {
+        let person = lost.invitee.person();
+        let is_inviter = |index: &u32| {
+            let leaf = &world.group.tree[index];
+            leaf.client == lost.inviter && lost.inviter_key.as_deref() == Some(&[leaf.key])
+        };
+        let stands = !world.banned.contains(&person)
+            && match lost.is_new_device {
+                true => world.since(&person).is_some(),
+                false => live.iter().any(is_inviter) && world.has_right(&lost.inviter, Right::Add),
+            };
+        require(
+            stands || !world.may_repeat(lost),
+            Invariant::LostAdditionsStand,
+            "an addition that has fallen is repeated",
+        )?;
+        require(
+            !stands || world.may_repeat(lost),
+            Invariant::LostAdditionsStand,
+            "an addition that stands is not repeated",
+        )?;
+    }
+    Ok(())
+}
+
 /// What holds in every state.
 pub fn of_state(world: &World) -> Checked {
     let (group, live) = (&world.group, world.live());
+    of_lost_additions(world, &live)?;
     let mut leaves: BTreeMap<&ClientId, usize> = BTreeMap::new();
     for (index, leaf) in &group.tree {
         *leaves.entry(&leaf.client).or_default() += 1;
@@ -124,14 +154,26 @@ pub fn of_acceptance(world: &World, handshake: &Handshake) -> Checked {
             require(may_join, invariant, "a person who is no participant comes back by itself")?;
         }
     }
-    for (by, _) in additions(effect) {
+    for (by, leaf) in additions(effect) {
+        let (actor, person) = (world.actor(handshake, by), leaf.client.as_ref().unwrap().person());
+        let may_add =
+            actor.person() == person || world.has_right(actor, Right::Add) || world.since(&person).is_some();
+        require(may_add, Invariant::OutStaysOut, "a member without the right adds a person")?;
         let is_by_due = matches!(by, Proposer::Leaf(index) if is_due(&index));
         require(!is_by_due, Invariant::DueLeavesArePowerless, "a due leaf adds")?;
     }
     for (index, by) in removals(effect).into_iter().filter(|(index, _)| live.contains(index)) {
         let (actor, client) = (world.actor(handshake, by), &world.group.tree[&index].client);
         let right = if world.is_admin(client) { Right::GiveRoles } else { Right::Remove };
-        let may_remove = actor.person() == client.person() || world.has_right(actor, right);
+        let is_replaced = world.group.tree[&index]
+            .device
+            .is_some_and(|device| world.devices[device].fate == Fate::Replaced);
+        let is_successor = |(_, leaf): &(_, &NewLeaf)| {
+            leaf.client.as_ref() == Some(client) && world.in_use(client) == Some(leaf.key[0])
+        };
+        let may_remove = actor.person() == client.person()
+            || world.has_right(actor, right)
+            || (is_replaced && additions(effect).iter().any(is_successor));
         require(may_remove, Invariant::RemovalTakesTheRight, "a live leaf is removed without the right")?;
     }
     for proposal in &effect.proposals {

@@ -13,7 +13,7 @@ use group_log::{
 };
 
 use crate::world::{
-    DEVICE_NAMES, FORGED, Fate, PEOPLE, USABLE, World, additions, device, effect, id, is_of, new_leaf,
+    DEVICE_NAMES, FORGED, Fate, PEOPLE, Rules, USABLE, World, additions, device, effect, id, is_of, new_leaf,
     removals,
 };
 
@@ -224,6 +224,9 @@ impl World {
             if self.group.tree.iter().all(|(index, leaf)| leaf.key != key || !live.contains(index)) {
                 commits.push(vec![Act::Add(new_leaf(client, key))]);
                 proposals.push(Act::Add(new_leaf(client, key)));
+                if self.rules == Rules::Current {
+                    self.site_moves(signer, live, (client, key), moves);
+                }
             }
         }
         moves.extend(
@@ -244,6 +247,24 @@ impl World {
                 }
             }
         }
+    }
+
+    /// What members do for a device that has no leaf: they add it on a branch, or in place of its person's due and replaced leaves.
+    fn site_moves(
+        &self,
+        signer: u32,
+        live: &BTreeSet<u32>,
+        (client, key): (&ClientId, u8),
+        moves: &mut Vec<Move>,
+    ) {
+        let person = client.person();
+        let former = self
+            .leaves_of(&person)
+            .filter(|(index, leaf)| *index != signer && (!live.contains(index) || leaf.client == *client));
+        let acts: Vec<_> =
+            former.map(|(index, _)| Act::Remove(index)).chain([Act::Add(new_leaf(client, key))]).collect();
+        moves.extend((acts.len() > 1).then(|| Move::Handshake(self.commit_of(signer, acts.clone()))));
+        moves.extend((!self.has_gone_back).then(|| Move::OnBranch(self.commit_of(signer, acts))));
     }
 
     /// Further attempts of `zed`, which also holds the keys of all retired devices. Their results are checked, and not searched on.

@@ -157,7 +157,7 @@ fn the_invariants_hold_without_roles() {
 }
 
 #[test]
-fn the_rules_of_feature_level_7_break_every_invariant() {
+fn the_rules_of_feature_level_7_break_every_invariant_that_applies_to_them() {
     let starts = [roles([Right::Add].into_iter().collect()), None];
     let mut found = BTreeMap::new();
     for roles in starts {

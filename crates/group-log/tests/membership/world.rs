@@ -11,7 +11,8 @@ use group_log::{
     account::{Account, Presented, REPLACEMENT_GRACE_SECONDS},
     membership::{
         self, Accounts, Act, Change, Claim, Create, Decision, Effect, Event, Evidence, Handshake, KeyCheck,
-        KeyQuery, Leaf, Life, NewLeaf, Origin, Proof, Proposal, Proposer, Published, Route, Stamps, State,
+        KeyQuery, Leaf, Life, LostAddition, NewLeaf, Origin, Proof, Proposal, Proposer, Published, Route,
+        Stamps, State,
     },
     roles::{Role, Roles},
     roster::Handshakes,
@@ -97,6 +98,9 @@ pub struct Branch {
     author: u32,
     removed: BTreeSet<u32>,
     expelled: BTreeSet<ClientId>,
+    /// The people who have a leaf after it.
+    staying: BTreeSet<ClientId>,
+    added: Vec<LostAddition>,
     change: Change,
 }
 
@@ -112,6 +116,10 @@ pub struct World {
     held_bans: BTreeSet<ClientId>,
     /// By serial.
     pub owed: BTreeSet<u32>,
+    /// Those of them whose person has stayed on the branch.
+    kept: BTreeSet<u32>,
+    /// What the lost branch has added.
+    pub lost: Vec<LostAddition>,
     /// A proposal that waits for a commit.
     pub pending: Option<Proposal>,
     pub branch: Option<Branch>,
@@ -177,6 +185,8 @@ impl World {
             stamps: Stamps::default(),
             held_bans: BTreeSet::new(),
             owed: BTreeSet::new(),
+            kept: BTreeSet::new(),
+            lost: Vec::new(),
             pending: None,
             branch: None,
             history: Vec::new(),
@@ -293,6 +303,11 @@ impl World {
         self.group.tree.keys().filter(|index| !due.contains(index)).copied().collect()
     }
 
+    pub fn may_repeat(&self, lost: &LostAddition) -> bool {
+        membership::may_repeat(&self.state(&lost.inviter), &Directory { world: self, is_reached: true }, lost)
+            .unwrap()
+    }
+
     pub fn may_vote(&self, client: &ClientId) -> bool {
         let directory = Directory { world: self, is_reached: true };
         self.rules == Rules::Released
@@ -304,7 +319,7 @@ impl World {
         let is_current = |device: usize| self.devices[device].account == self.account(&leaf.client.person());
         leaf.device.is_some_and(is_current)
             && !self.out.contains(&leaf.serial)
-            && !self.owed.contains(&leaf.serial)
+            && (!self.owed.contains(&leaf.serial) || self.kept.contains(&leaf.serial))
     }
 
     pub fn leaves_of<'a>(&'a self, person: &'a ClientId) -> impl Iterator<Item = (u32, &'a TrueLeaf)> {
@@ -485,12 +500,23 @@ impl World {
         let effect = effect(handshake);
         let Origin::Leaf(author) = effect.origin else { unreachable!() };
         let serial = |index: &u32| self.group.tree[index].serial;
+        let inviter_key = Some(Bytes::from(vec![self.group.tree[&author].key]));
+        let added = additions(effect).into_iter().map(|(_, leaf)| {
+            let invitee = leaf.client.clone().unwrap();
+            let is_new_device = self.leaves_of(&invitee.person()).next().is_some();
+            let (inviter, inviter_key) = (handshake.author.clone(), inviter_key.clone());
+            LostAddition { inviter, inviter_key, invitee, is_new_device, is_withdrawn: false }
+        });
+        let staying =
+            self.members_after(effect).into_iter().map(|client| ClientId::new(client).unwrap().person());
         let (author, removed) = (serial(&author), removals(effect).keys().map(serial).collect());
         self.branch = Some(Branch {
             epoch: self.group.epoch,
             author,
             removed,
             expelled: self.expelled(effect),
+            staying: staying.collect(),
+            added: added.collect(),
             change,
         });
         self.has_gone_back = true;
@@ -498,10 +524,19 @@ impl World {
 
     /// The branch loses. Its removals are owed, unless its author was removed on the winning side.
     pub fn heal(&mut self) {
-        let Branch { epoch, author, removed, expelled, change } = self.branch.take().unwrap();
+        let Branch { epoch, author, removed, expelled, staying, added, change } = self.branch.take().unwrap();
+        self.lost = added;
         if self.group.tree.values().any(|leaf| leaf.serial == author) {
-            self.owed.extend(removed);
+            let owed: Vec<_> =
+                self.group.tree.iter().filter(|(_, leaf)| removed.contains(&leaf.serial)).collect();
+            self.kept.extend(
+                owed.iter()
+                    .filter(|(_, leaf)| staying.contains(&leaf.client.person()))
+                    .map(|(_, leaf)| leaf.serial),
+            );
             self.stamps.owe(&change, epoch);
+            self.stamps.keep_places(&change, &owed.iter().map(|(index, _)| **index).collect::<Vec<_>>());
+            self.owed.extend(removed);
             let is_out = |leaf: &&TrueLeaf| expelled.contains(&leaf.client.person()) && leaf.since.0 <= epoch;
             self.out.extend(self.group.tree.values().filter(is_out).map(|leaf| leaf.serial));
         }

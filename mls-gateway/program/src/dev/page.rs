@@ -7,6 +7,7 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use anyhow::Context;
@@ -22,6 +23,7 @@ use axum::{
     routing::{get, post, put},
 };
 use mls_gateway::{
+    demls::RetentionConfig,
     server::{DemlsParts, Gateway, Parts},
     web::Pages,
 };
@@ -45,6 +47,9 @@ const TOLD: usize = 600;
 const TOLD_BYTES: usize = 512;
 /// Where the page is, unless something else is there: browsers keep what a page has stored under its address.
 const ADDRESS: &str = "127.0.0.1:7480";
+
+/// The south is a site with `--away-days 1`.
+const SOUTH_AWAY: Duration = Duration::from_secs(86_400);
 
 /// What the page shows.
 pub(super) struct Stage {
@@ -188,7 +193,11 @@ async fn start_south(stage: &Stage) -> anyhow::Result<Gateway> {
     let network = stage.sites.network(SOUTH);
     let incoming = network.listen("127.0.0.1:0".to_owned()).await.context("the gateway in the south")?;
     let mut parts = Parts::new(stage.ordering.clone(), incoming, network, Randomness::from_os());
-    parts.demls = Some(DemlsParts::new(stage.folder.join("gateway-south")));
+    parts.demls = Some(DemlsParts {
+        keeping: RetentionConfig::for_site(),
+        ..DemlsParts::new(stage.folder.join("gateway-south"))
+    });
+    parts.away = Some(SOUTH_AWAY);
     parts.pages = Pages::OfLoopback;
     Ok(Gateway::start(parts)?)
 }

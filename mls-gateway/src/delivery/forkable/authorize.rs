@@ -19,9 +19,10 @@ use tokio::time::timeout;
 
 use super::Forkable;
 use crate::{
-    access::{Access, Reach, Standing, Tenure, authorize_policy},
+    access::{Access, Standing, Tenure, authorize_policy},
     delivery::{Delivery, Group, due::Position},
     demls::Looked,
+    directory::Reach,
     error::GatewayError,
     limits::{DIRECTORY_SHARD, PARENT_TIMEOUT},
     mls::MessageKind,
@@ -166,11 +167,27 @@ impl Forkable {
         if looked.kind == MessageKind::Application {
             return self.check_due(delivery, entry, refuse_if_due).await.map(|()| Authorized::default());
         }
-        let reach = self.reach();
-        let change = self.judge(delivery, (entry, looked), (Route::Submitted, reach), doors).await?;
+        let judged = |reach| self.judge(delivery, (entry, looked), (Route::Submitted, reach), doors);
+        if let Some(change) = self.with_directory(delivery, judged(Reach::Ask)).await {
+            return Ok(Authorized { change: change?, unchecked: None });
+        }
+        let change = judged(Reach::Offline).await?;
+        // What a site's copy says about a generation never goes into the log.
         let is_unchecked =
-            reach == Reach::Offline && change.entered.values().any(|of| of.stamp.generation.is_none());
+            change.entered.values().any(|of| of.stamp.generation.is_none() || self.copy.is_site());
         Ok(Authorized { change, unchecked: is_unchecked.then_some(doors) })
+    }
+
+    /// Runs what asks the directory, if that is reached and answers in time.
+    async fn with_directory<T>(
+        &self,
+        delivery: &Delivery,
+        ask: impl Future<Output = Result<T, GatewayError>>,
+    ) -> Option<Result<T, GatewayError>> {
+        match self.reach() {
+            Reach::Ask => Box::pin(delivery.cluster.probe.unless_late(ask)).await,
+            Reach::Offline => None,
+        }
     }
 
     async fn check_due(
@@ -203,7 +220,11 @@ impl Forkable {
         }
         self.require_in_parent(entry).await?;
         let doors = Doors { was_member: true, ..Doors::default() };
-        self.judge(delivery, (entry, looked), (Route::Uploaded, self.reach()), doors).await.map(drop)
+        let judged = |reach| self.judge(delivery, (entry, looked), (Route::Uploaded, reach), doors);
+        match self.with_directory(delivery, judged(Reach::Ask)).await {
+            Some(change) => change.map(drop),
+            None => judged(Reach::Offline).await.map(drop),
+        }
     }
 
     fn has_left_behind(&self, entry: &BranchEntry) -> Result<bool, GatewayError> {
@@ -229,6 +250,7 @@ impl Forkable {
         let is_verified = matches!(looked.evidence, Some(Evidence::Verified(_)));
         if looked.sender != Sender::NewMemberCommit
             || !is_verified
+            || self.copy.provisional.is_some()
             || !self.registry.paths().is_direct(self.copy.shard)
         {
             return Err(Denial::Stranger.into());

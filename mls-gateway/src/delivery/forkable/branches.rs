@@ -47,7 +47,13 @@ impl Delivery {
             }
             entries.push(found);
         }
-        Ok(ReadBranchEntriesResponse { entries })
+        let mut lost_welcome = None;
+        if request.with_lost_welcome
+            && let Some(commit) = group.copy.lost_invitation(client).await?
+        {
+            lost_welcome = group.copy.welcome(&commit, client)?;
+        }
+        Ok(ReadBranchEntriesResponse { entries, lost_welcome })
     }
 
     pub(crate) async fn offer_branch_entries(

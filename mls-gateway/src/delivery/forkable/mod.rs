@@ -2,16 +2,16 @@
 
 mod authorize;
 mod branches;
+mod newcomers;
 mod residents;
 mod submit;
-
-pub(crate) use residents::Residents;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use concordat_proto::{gateway::v1::ReadEntriesResponse, log::v1::Head};
 use group_log::{ChainHash, ClientId, Cursor, GroupId, check_cursor};
+pub(crate) use residents::Residents;
 use tokio::time::timeout;
 
 use super::Delivery;
@@ -36,6 +36,14 @@ impl Delivery {
     pub(crate) fn copy(&self, id: &GroupId) -> Option<Arc<demls::Group>> {
         self.demls.as_ref()?.get(id)
     }
+
+    /// A client has called. A site keeps its account and its groups for the time when the line is down.
+    pub(crate) fn saw(&self, client: &ClientId) {
+        if let (Some(site), Some(registry)) = (&self.directory.site, &self.demls) {
+            site.saw(client);
+            self.residents.saw(registry, client);
+        }
+    }
 }
 
 impl Forkable {
@@ -45,7 +53,6 @@ impl Forkable {
         id: &GroupId,
         client: &ClientId,
     ) -> Result<Self, GatewayError> {
-        delivery.residents.saw(registry, client);
         let slot = Self::slot(delivery, registry, id, client)?;
         Ok(Self { registry: Arc::clone(registry), copy: registry.used(id, slot).await? })
     }
@@ -70,9 +77,17 @@ impl Forkable {
         }
     }
 
+    /// Fails at once if the cluster can order nothing in the group now. It may have another group under the id of a provisional one.
+    pub(super) fn available(&self, delivery: &Delivery) -> Result<(), GatewayError> {
+        if self.copy.provisional.is_some() {
+            return Err(self.copy.refusal().unwrap_or_else(|| delivery.cluster.no_quorum()));
+        }
+        delivery.check_mode(self.copy.shard)
+    }
+
     /// Waits until the copy has everything that was accepted before the call.
     async fn linearize(&self, delivery: &Delivery) -> Result<(), GatewayError> {
-        delivery.check_mode(self.copy.shard)?;
+        self.available(delivery)?;
         let head = delivery.cluster.reader.head(&self.copy.id, true, false).await?.head;
         self.registry.expect(&self.copy.id, head.seq);
         self.copy.wait_for_entry(head.seq, READ_DEADLINE).await
@@ -151,6 +166,7 @@ impl Forkable {
     /// Why a site has no page for a reader at or beyond the end of its copy. Only the cluster can tell that a reader has seen another log.
     async fn unconfirmed_end(&self, delivery: &Delivery, seq: u64, copied: u64) -> GatewayError {
         if seq > copied
+            && self.copy.provisional.is_none()
             && let Ok(Ok(answer)) =
                 timeout(PARENT_TIMEOUT / 2, delivery.cluster.reader.head(&self.copy.id, true, false)).await
             && seq > answer.head.seq

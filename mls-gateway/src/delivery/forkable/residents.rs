@@ -10,7 +10,7 @@ use service_kit::cache::growing_cache;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    delivery::group_id,
+    delivery::{Delivery, group_id},
     demls::Registry,
     error::GatewayError,
     limits::{
@@ -64,6 +64,21 @@ impl Residents {
                 }
             }
         });
+    }
+}
+
+impl Delivery {
+    /// Takes up the groups that residents are invited to, so that they can join when the line is down. Never returns.
+    pub(crate) async fn hold_invitations(self: Arc<Self>) {
+        let (Some(site), Some(registry), mut known) = (&self.directory.site, &self.demls, BTreeSet::new())
+        else {
+            return;
+        };
+        loop {
+            let groups = site.next_invitations(&known).await;
+            groups.difference(&known).filter_map(|id| group_id(id).ok()).for_each(|id| registry.invited(&id));
+            known = groups;
+        }
     }
 }
 

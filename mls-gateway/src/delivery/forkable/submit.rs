@@ -23,7 +23,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Forkable, authorize::Authorized};
 use crate::{
-    access::Reach,
     attachments::{attach, inline},
     cluster::Final,
     delivery::{Delivery, Queued, Submission},
@@ -31,8 +30,12 @@ use crate::{
         Destination, Group, GroupError, Looked, Sequenced, Submitting, Watching, owed_indices, sequence,
         sequence_elsewhere,
     },
+    directory::Reach,
     error::GatewayError,
-    limits::{MODE_TIMEOUT, PARENT_TIMEOUT, RETRY_PAUSE_MAX, SITE_COMMIT_TIMEOUT, SUBMIT_DEADLINE},
+    limits::{
+        MODE_TIMEOUT, PARENT_TIMEOUT, PART_BYTES_MIN, RETRY_PAUSE_MAX, SITE_COMMIT_TIMEOUT,
+        SITE_DETOUR_TIMEOUT, SUBMIT_DEADLINE,
+    },
 };
 
 /// A submission that was held against the state that it was made in.
@@ -74,7 +77,14 @@ impl Forkable {
         mut queued: Option<Queued>,
     ) -> Result<Outcome, GatewayError> {
         let (group, bytes) = (&self.copy, submission.bytes);
-        let mut prepared = self.prepare(delivery, submission).await?;
+        if let Some(refusal) = group.refusal() {
+            return Err(refusal);
+        }
+        let author = submission.author.clone();
+        let mut prepared = match self.prepare(delivery, submission).await {
+            Ok(prepared) => prepared,
+            Err(error) => return Err(Box::pin(self.explain(delivery, &author, error)).await),
+        };
         let _under_way = delivery.meter.group(&group.id, bytes)?;
         let started = Instant::now();
         let (mut modes, mut in_doubt) = (group.modes(), None);
@@ -83,7 +93,8 @@ impl Forkable {
             let situation = Submitting {
                 mode,
                 is_site: group.is_site(),
-                reaches_quorum: self.registry.paths().reaches_quorum(group.shard),
+                reaches_quorum: self.registry.paths().reaches_quorum(group.shard)
+                    && group.provisional.is_none(),
                 // Asking takes the group's lock, which an ordered group should not wait for.
                 may_fork: (group.is_site() || mode == Mode::Suspect) && group.may_fork().await,
                 is_external_commit: prepared.looked.sender == Sender::NewMemberCommit,
@@ -102,7 +113,7 @@ impl Forkable {
                 Destination::OtherGateway => self.branch_elsewhere(delivery, &prepared).await?,
                 Destination::Wait => None,
                 Destination::Refuse if situation.is_in_doubt => return Err(GatewayError::OutcomeUnknown),
-                Destination::Refuse => return Err(GatewayError::NoQuorum),
+                Destination::Refuse => return Err(delivery.cluster.no_quorum()),
             };
             match outcome {
                 Some(Answered::Final(outcome)) => return Ok(*outcome),
@@ -164,13 +175,21 @@ impl Forkable {
             && self.registry.paths().reaches_quorum(group.shard)
             && group.is_settled_at(&entry.parent).await?
         {
-            match timeout_at(deadline, self.order(delivery, prepared, queued)).await {
-                Err(_)
-                | Ok(
-                    Ok(None | Some(Answered::Unknown))
-                    | Err(GatewayError::NoQuorum | GatewayError::Unreachable(_)),
-                ) => {}
-                Ok(answered) => return answered,
+            let ordering = self.order(delivery, prepared, queued);
+            // A large commit takes its time on a line that is well, and would hold up a probe.
+            let (is_small, is_direct) =
+                (entry.size() <= PART_BYTES_MIN, self.registry.paths().is_direct(group.shard));
+            let ordering = async {
+                match (is_small, is_direct) {
+                    (true, true) => delivery.cluster.probe.unless_late(ordering).await,
+                    (true, false) => timeout(SITE_DETOUR_TIMEOUT, ordering).await.ok(),
+                    (false, _) => Some(ordering.await),
+                }
+            };
+            match timeout_at(deadline, ordering).await.ok().flatten() {
+                None | Some(Ok(None | Some(Answered::Unknown))) => {}
+                Some(Err(error)) if error.is_unreached() => {}
+                Some(answered) => return answered,
             }
         }
         let answered = self.branch(delivery, prepared).await;
@@ -322,7 +341,7 @@ impl Forkable {
             Ok(_) => return Err(GatewayError::Protocol("an outcome that does not belong to the command")),
             Err(GatewayError::OutcomeUnknown) => Answered::Unknown,
             // Nothing was proposed: the mode will tell how it goes on.
-            Err(GatewayError::NoQuorum | GatewayError::Unreachable(_)) if group.mode() != Mode::Ordered => {
+            Err(error) if error.is_unreached() && group.mode() != Mode::Ordered => {
                 return Ok(None);
             }
             Err(error) => return Err(error),

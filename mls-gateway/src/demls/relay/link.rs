@@ -74,7 +74,7 @@ impl Peer {
 
     /// Opens a link, over a new connection if the peer has asked for one. Nothing if there is nobody to listen to: a list of all gateways
     /// may name this one, too.
-    async fn open(&self) -> Result<Option<(GatewayId, bool, Streaming<pb::LinkMessage>)>, Status> {
+    async fn open(&self) -> Result<Option<(GatewayId, pb::Hello, Streaming<pb::LinkMessage>)>, Status> {
         let mut cluster = self.relay.cluster.clone();
         let Ok(Some(cluster_id)) = cluster.wait_for(Option::is_some).await.map(|id| id.clone()) else {
             return Ok(None);
@@ -84,6 +84,7 @@ impl Peer {
             cluster_id,
             address: self.address.clone(),
             is_site: self.relay.is_site,
+            site: self.registry.paths().cluster.site.clone(),
         };
         let request = self.relay.signed(pb::LinkRequest { hello: Some(hello) });
         let mut client = self.client.clone();
@@ -93,16 +94,20 @@ impl Peer {
             return Err(GatewayError::Protocol("a link begins with a hello").into());
         };
         let neighbour = self.relay.check_peer(&hello.gateway_id, &hello.cluster_id)?;
-        Ok((neighbour != self.relay.own).then_some((neighbour, hello.is_site, messages)))
+        Ok((neighbour != self.relay.own).then_some((neighbour, hello, messages)))
     }
 
     /// Listens until the link is cut. Ends well only if there is nobody to listen to.
     async fn listen(&self) -> Result<(), Status> {
-        let Some((neighbour, is_site, mut messages)) = self.open().await? else { return Ok(()) };
+        let Some((neighbour, hello, mut messages)) = self.open().await? else { return Ok(()) };
         tracing::info!(peer = self.peer, gateway = ?neighbour, "a peer is heard");
         let link = Link { relay: &self.relay, registry: &self.registry, neighbour };
-        if is_site {
-            self.relay.state.lock().sites.insert(neighbour);
+        if hello.is_site {
+            let mut state = self.relay.state.lock();
+            state.sites.insert(neighbour);
+            if self.relay.is_site && hello.site == self.registry.paths().cluster.site {
+                state.same_site.insert(neighbour);
+            }
         }
         self.relay.state.lock().neighbours.insert(neighbour, self.client.clone());
         metrics::relay_links(self.relay.links());
@@ -177,6 +182,7 @@ impl Drop for Link<'_> {
         let mut state = self.relay.state.lock();
         state.neighbours.remove(&self.neighbour);
         state.sites.remove(&self.neighbour);
+        state.same_site.remove(&self.neighbour);
         state.reach.cut(&self.neighbour);
         metrics::relay_links(state.neighbours.len());
         drop(state);

@@ -22,22 +22,20 @@ use concordat_proto::{
     },
     relay::v1::{self as pb, relay_client::RelayClient, sequence_response},
 };
+pub(super) use copies::PeerState;
 use group_log::{GroupId, fork::GatewayId};
+pub(crate) use link::listen_to_peers;
 use parking_lot::Mutex;
 use prost::Message;
+pub use reach::Reach;
+pub(crate) use repair::{named, with_bodies};
+pub(crate) use server::{RelayApi, branch_entries, serve};
 use service_kit::channel::Channel;
 use tokio::{sync::watch, time::timeout};
 use tonic::{
     Request, Status,
     metadata::{AsciiMetadataValue, MetadataMap, MetadataValue},
 };
-
-pub(super) use copies::PeerState;
-pub(crate) use link::listen_to_peers;
-pub use reach::Reach;
-pub(crate) use repair::{named, with_bodies};
-pub(crate) use server::branch_entries;
-pub(crate) use server::{RelayApi, serve};
 
 use crate::{
     cluster::{Final, is_final},
@@ -66,12 +64,15 @@ struct State {
     neighbours: BTreeMap<GatewayId, Neighbour>,
     /// Those of them that are sites.
     sites: BTreeSet<GatewayId>,
+    /// Those of the sites that have the name of this one.
+    same_site: BTreeSet<GatewayId>,
 }
 
 impl Relay {
     /// No neighbour yet. `cluster` names the cluster once it is known; without it nobody is listened to.
     pub fn new(own: GatewayId, is_site: bool, cluster: watch::Receiver<Option<String>>) -> Arc<Self> {
-        let state = State { reach: Reach::new(own), neighbours: BTreeMap::new(), sites: BTreeSet::new() };
+        let (neighbours, sites, same_site) = Default::default();
+        let state = State { reach: Reach::new(own), neighbours, sites, same_site };
         Arc::new(Self { own, is_site, cluster, state: Mutex::new(state), changed: watch::Sender::new(()) })
     }
 
@@ -104,6 +105,22 @@ impl Relay {
 
     pub fn links(&self) -> usize {
         self.state.lock().neighbours.len()
+    }
+
+    /// The neighbours that are gateways of this same site.
+    pub(crate) fn same_site(&self) -> BTreeSet<GatewayId> {
+        self.state.lock().same_site.clone()
+    }
+
+    /// Hands what this site knows of some residents to another of its gateways.
+    pub(crate) async fn share_residents(
+        &self,
+        with: GatewayId,
+        people: Vec<pb::SitePerson>,
+    ) -> Result<(), Status> {
+        let (mut client, request) =
+            (self.neighbour(Some(with))?, self.signed(pb::ShareResidentsRequest { people }));
+        within(RELAY_REQUEST_TIMEOUT, client.share_residents(request)).await.map(drop)
     }
 
     /// Asks a gateway, through others if need be, to sequence an entry.

@@ -81,6 +81,13 @@ impl Task {
         loop {
             let waiting = self.heard.digests.lock().clone();
             for (id, theirs) in waiting {
+                if let Err(status) = self.adopt(&id, &theirs).await {
+                    tracing::debug!(
+                        words = status.message(),
+                        "a group that a neighbour has created is not taken in yet"
+                    );
+                    continue;
+                }
                 let Some(group) = self.registry.get(&id) else {
                     // What this gateway does not hold it does not gather.
                     self.heard.digests.lock().remove(&id);
@@ -106,6 +113,18 @@ impl Task {
                 Some(pause) => _ = timeout(pause, self.heard.news.notified()).await,
             }
         }
+    }
+
+    /// Takes in a group that another gateway of this site has created. No node can tell of it.
+    async fn adopt(&self, id: &GroupId, theirs: &pb::GroupDigest) -> Result<(), Status> {
+        let is_new = theirs.provisional_shard > 0 && self.registry.get(id).is_none();
+        if is_new && self.relay.same_site().contains(&self.neighbour) {
+            let page = self.relay.fetch_log_from(self.client.clone(), id, 0).await?;
+            if let Some(first) = with_bodies(page)?.into_iter().next() {
+                self.registry.create_provisionally(id, theirs.provisional_shard, first).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Gets what is lacking. Returns whether nothing is, as far as that can be known.
@@ -194,12 +213,18 @@ async fn digest(group: &Group) -> Result<Digest, Status> {
 
 /// The entries of a page, each with those that it names.
 pub(crate) fn with_bodies(page: pb::FetchLogResponse) -> Result<Vec<StoredEntry>, GatewayError> {
-    let bodies = page.bodies.into_iter().map(BranchEntry::try_from).collect::<Result<Vec<_>, _>>();
-    let bodies: BTreeMap<EntryId, BranchEntry> =
-        bodies.map_err(GatewayError::bad_wire)?.into_iter().map(|body| (body.id(), body)).collect();
+    // They stay as they came: only that form has what an entry changes about the membership.
+    let with_id =
+        |body: log::BranchEntry| BranchEntry::try_from(body.clone()).map(|entry| (entry.id(), body));
+    let bodies = page
+        .bodies
+        .into_iter()
+        .map(with_id)
+        .collect::<Result<BTreeMap<_, _>, _>>()
+        .map_err(GatewayError::bad_wire)?;
     let entries = page.entries.into_iter().map(|entry| {
         let names: Vec<EntryId> = named(&entry)?;
-        let bodies = names.iter().filter_map(|id| bodies.get(id)).map(|body| body.clone().into()).collect();
+        let bodies = names.iter().filter_map(|id| bodies.get(id)).cloned().collect();
         Ok(StoredEntry { entry, bodies })
     });
     entries.collect()

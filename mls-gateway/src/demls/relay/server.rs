@@ -36,6 +36,7 @@ use super::{Relay, repair::known};
 use crate::{
     demls::{Group, GroupError, Registry, group::Digest, read_log},
     dimls::Exchange,
+    directory::SiteDirectory,
     error::GatewayError,
     grpc,
     limits::{
@@ -52,6 +53,7 @@ const LINK_MESSAGES_MAX: usize = 64;
 pub(crate) struct RelayApi {
     relay: Arc<Relay>,
     registry: Arc<Registry>,
+    site: Option<Arc<SiteDirectory>>,
     /// host:port that others reach this gateway at.
     address: String,
     /// A link that is older is ended, so that its listener opens it anew over a new connection.
@@ -62,8 +64,14 @@ pub(crate) struct RelayApi {
 
 impl RelayApi {
     /// What `relay` and `registry` know, at a gateway that others reach at `address` (host:port).
-    pub(crate) fn new(relay: Arc<Relay>, registry: Arc<Registry>, address: String, drain: Drain) -> Self {
-        Self { relay, registry, address, link_age: Duration::MAX, drain }
+    pub(crate) fn new(
+        relay: Arc<Relay>,
+        registry: Arc<Registry>,
+        site: Option<Arc<SiteDirectory>>,
+        address: String,
+        drain: Drain,
+    ) -> Self {
+        Self { relay, registry, site, address, link_age: Duration::MAX, drain }
     }
 }
 
@@ -282,6 +290,18 @@ impl RelayService for RelayApi {
         let response = CheckSignatureKeysResponse { verdicts, ..Default::default() }.encode_to_vec().into();
         Ok(Response::new(pb::CheckKeysResponse { response }))
     }
+
+    async fn share_residents(
+        &self,
+        request: Request<pb::ShareResidentsRequest>,
+    ) -> Result<Response<pb::ShareResidentsResponse>, Status> {
+        let from = self.check(&request).inspect_err(refused)?;
+        let site = self.site.as_ref().filter(|_| self.relay.same_site().contains(&from));
+        let site =
+            site.ok_or(GatewayError::NotYours("only linked gateways of one site share their residents"))?;
+        site.merge(request.into_inner().people).await?;
+        Ok(Response::new(pb::ShareResidentsResponse {}))
+    }
 }
 
 /// Reads the entries that came in one request.
@@ -312,8 +332,8 @@ fn refused(status: &Status) {
 async fn tell(api: RelayApi, listener: GatewayId, messages: mpsc::Sender<Result<pb::LinkMessage, Status>>) {
     let own = api.relay.own.0.to_vec().into();
     let cluster_id = api.relay.cluster.borrow().clone().unwrap_or_default();
-    let hello =
-        pb::Hello { gateway_id: own, cluster_id, address: api.address.clone(), is_site: api.relay.is_site };
+    let (address, site) = (api.address.clone(), api.registry.paths().cluster.site.clone());
+    let hello = pb::Hello { gateway_id: own, cluster_id, address, is_site: api.relay.is_site, site };
     if send(&messages, link_message::Message::Hello(hello)).await.is_err() {
         return;
     }
@@ -383,6 +403,7 @@ async fn news(registry: &Registry, told: &mut BTreeMap<GroupId, Digest>) -> Vec<
                 tree_entries: digest.entries,
                 tree_digest: Bytes::copy_from_slice(&digest.xor),
                 next_arrival: digest.next_arrival,
+                provisional_shard: if registry.provisional.borrow().contains(&id) { group.shard } else { 0 },
             });
         }
     }

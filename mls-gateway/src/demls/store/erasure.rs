@@ -41,14 +41,20 @@ impl Store {
         self.write(batch).and_then(|()| self.sync())
     }
 
-    /// Rewrites the files if a group was deleted since that was last done. Blocks.
+    /// Rewrites the files if a group or a person was deleted since that was last done. Blocks.
     pub(crate) fn scrub(&self) -> Result<(), StoreError> {
-        let Some(mark) = self.get(UNSCRUBBED)? else { return Ok(()) };
+        self.scrub_range(super::directory::UNSCRUBBED, Some(super::directory::DIRECTORY))?;
+        self.scrub_range(UNSCRUBBED, None)
+    }
+
+    /// Rewrites the files with one kind of rows, or all, if there is a mark under this key.
+    fn scrub_range(&self, key: &[u8], kind: Option<u8>) -> Result<(), StoreError> {
+        let Some(mark) = self.get(key)? else { return Ok(()) };
         self.written(self.db.flush())?;
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        self.db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &options);
+        self.db.compact_range_opt(kind.map(|kind| [kind]), kind.map(|kind| [kind + 1]), &options);
         // Unless another one was deleted meanwhile.
-        if self.get(UNSCRUBBED)? == Some(mark) { self.written(self.db.delete(UNSCRUBBED)) } else { Ok(()) }
+        if self.get(key)? == Some(mark) { self.written(self.db.delete(key)) } else { Ok(()) }
     }
 }

@@ -3,7 +3,10 @@
 //! One RocksDB. Rows are written as they come and become durable with the next [`Store::sync`], which covers every write before it;
 //! nothing is answered for before that.
 
+mod directory;
 mod erasure;
+mod lost;
+mod provisional;
 mod queue;
 mod stamps;
 mod synced;
@@ -19,20 +22,21 @@ use group_log::{
     fork::{FollowError, GatewayId},
 };
 use parking_lot::Mutex;
+pub(crate) use provisional::Provisional;
+pub(crate) use queue::{Dequeued, Queued};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBRecoveryMode, Direction, IteratorMode, Options,
     ReadOptions, WriteBatch, checkpoint::Checkpoint,
 };
 use service_kit::rng::Randomness;
-use tokio::sync::watch;
-
-pub(crate) use queue::{Dequeued, Queued};
 use synced::SyncedMark;
+use tokio::sync::watch;
 pub use view::GroupRows;
 pub(crate) use view::StoredEntry;
 
-/// The format of what is stored. 3: branches are a queue. 4: leaves have stamps, and restrictions have generations.
-const FORMAT: u32 = 4;
+/// The format of what is stored. 3: branches are a queue. 4: leaves have stamps, and restrictions have generations. 5: a site keeps a
+/// copy of the directory, and groups that the cluster has not confirmed.
+const FORMAT: u32 = 5;
 /// The oldest format that is migrated.
 const OLDEST_FORMAT: u32 = 2;
 /// These two bound the memory of the storage, however large a backlog is. The operating system caches the files.
@@ -93,8 +97,10 @@ impl Store {
         let (write_failure, is_nearly_full) = (watch::Sender::new(None), AtomicBool::new(false));
         let store = Self { db, id, cluster: Mutex::new(cluster), synced, write_failure, is_nearly_full };
         if format < FORMAT {
-            // An older program has copied the restrictions without their generations, so all are read again.
-            store.written(store.db.delete([erasure::RESTRICTION]))?;
+            if format < 4 {
+                // An older program has copied the restrictions without their generations, so all are read again.
+                store.written(store.db.delete([erasure::RESTRICTION]))?;
+            }
             // The marker comes first: an older program must not open the half of it that is done, and see no branches.
             store.put(MARKER, &encode_marker(id, store.cluster().as_deref()))?;
         }
@@ -144,7 +150,7 @@ impl Store {
     /// Deletes every group and takes another identity, atomically.
     fn start_over(&mut self, id: GatewayId, cluster_id: &str) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
-        for kind in OF_A_GROUP.into_iter().chain([erasure::RESTRICTION]) {
+        for kind in OF_A_GROUP.into_iter().chain([erasure::RESTRICTION, directory::DIRECTORY]) {
             batch.delete_range([kind], [kind + 1]);
         }
         batch.delete(CONTACT);
@@ -401,9 +407,15 @@ const LEAVES: u8 = b'l';
 const BRANCH_LEAVES: u8 = b'L';
 /// The stamps of the leaves at the head.
 const STAMPS: u8 = b't';
+/// The last addition of a client on a branch that has lost, by the client's digest.
+const LOST: u8 = b'w';
+/// The epoch in which a person was last out of the group, by its digest.
+const DEPARTED: u8 = b'd';
+/// The group was created at this site, and the cluster has not confirmed that.
+const PROVISIONAL: u8 = b'p';
 
 /// Every kind of row that belongs to a group.
-const OF_A_GROUP: [u8; 15] = [
+const OF_A_GROUP: [u8; 18] = [
     GROUP,
     HEAD,
     FORK,
@@ -419,6 +431,9 @@ const OF_A_GROUP: [u8; 15] = [
     LEAVES,
     BRANCH_LEAVES,
     STAMPS,
+    LOST,
+    DEPARTED,
+    PROVISIONAL,
 ];
 
 /// The beginning of every key of a kind in a group.

@@ -11,7 +11,7 @@ use rocksdb::WriteBatch;
 use super::{GroupRows, STAMPS, StoreError, prefix};
 
 /// Nodes accept an entry whatever this field holds, so a malformed one only counts as empty.
-fn change_of(facts: Option<&pb::CommitFacts>) -> Change {
+pub(super) fn change_of(facts: Option<&pb::CommitFacts>) -> Change {
     change_in(facts.and_then(|facts| facts.membership.as_deref())).unwrap_or_default()
 }
 
@@ -47,7 +47,7 @@ impl GroupRows {
                 leaves.indices(&entry.facts.removes).into_iter().for_each(|index| stamps.put(index, None));
                 stamps
             }
-            EntryKind::Side => match self.after_side(forks, entry.bodies.iter().zip(bodies))? {
+            EntryKind::Side => match self.after_side(entry.epoch, forks, entry.bodies.iter().zip(bodies))? {
                 Some(stamps) => stamps,
                 None => return Ok(()),
             },
@@ -60,6 +60,7 @@ impl GroupRows {
     /// The fork rules owe the leaves that a lost commit has removed. This makes the other leaves of those people due, too.
     fn after_side<'b>(
         &self,
+        epoch: u64,
         forks: &ForkChange,
         bodies: impl Iterator<Item = (&'b BranchEntry, &'b pb::BranchEntry)>,
     ) -> Result<Option<Stamps>, StoreError> {
@@ -78,7 +79,10 @@ impl GroupRows {
             // As in the fork rules, a removed member's branch removes nobody, and the last member stays.
             if self.is_member(&author)? && !is_left_out {
                 let mut changed = stamps.take().map_or_else(|| self.stamps(), Ok)?;
-                changed.owe(&change_of(wire.facts.as_ref()), dead.anchor_epoch);
+                let (lost, leaves) =
+                    (change_of(wire.facts.as_ref()), self.leaves_at_epoch(epoch)?.unwrap_or_default());
+                changed.owe(&lost, dead.anchor_epoch);
+                changed.keep_places(&lost, &leaves.indices(forks.fork.iter().flat_map(|fork| &fork.owed)));
                 stamps = Some(changed);
             }
         }

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use concordat_proto::relay::v1::SitePerson;
 use tempfile::TempDir;
 
 use super::*;
@@ -175,4 +176,21 @@ fn stamps_of_format_4_open_and_older_formats_have_none() {
     };
     assert_eq!(marks("store-3.hex"), []);
     assert_eq!(marks("store-4.hex"), [(Some(0), None), (Some(2), Some(group_log::membership::Mark::Left))]);
+}
+
+/// The sample is of a site that was cut off. Eve has signed up, and Bob has blocked somebody and created a group.
+#[test]
+fn format_5_opens_with_its_copy_of_the_directory_and_what_waits_to_be_reported() {
+    let dir = from_sample("store-5.hex");
+    let store = Arc::new(open(&dir).unwrap());
+    assert!(store.is_directory_usable().unwrap());
+    let mut people = store.site_people().unwrap();
+    people.sort_by(|a, b| a.person.cmp(&b.person));
+    let names = |which: fn(&SitePerson) -> bool| {
+        Vec::from_iter(people.iter().filter(|of| which(of)).map(|of| str::from_utf8(&of.person).unwrap()))
+    };
+    assert_eq!(names(|of| of.entry.is_some()), ["ann", "bob", "cid", "dan"]);
+    assert!(["bob", "eve"].iter().all(|name| names(|of| !of.changes.is_empty()).contains(name)));
+    let is_provisional = |group| GroupRows::new(Arc::clone(&store), group).provisional().unwrap().is_some();
+    assert_eq!(store.groups().unwrap().into_iter().map(is_provisional).filter(|is| *is).count(), 1);
 }

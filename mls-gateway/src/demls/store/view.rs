@@ -88,6 +88,7 @@ impl GroupRows {
         batch.put(self.numbered(ENTRY, entry.seq), row.encode_to_vec());
         self.put_leaves(&mut batch, &change, &entry)?;
         self.put_stamps(&mut batch, (&entry, &change), stored.entry.facts.as_ref(), &stored.bodies)?;
+        self.put_lost(&mut batch, (&entry, &change), stored.entry.facts.as_ref(), &stored.bodies)?;
         let dequeued = self.dequeue(&mut batch, change.recorded.keys())?;
         self.store.write(batch)?;
         Ok((entry, dequeued))

@@ -212,7 +212,11 @@ async fn what_members_processed_outlives_the_gateway_that_accepted_it() {
     sites[0].cut_from_cluster();
     let commit = made_in(&first, alice.update());
     let id = provisional(submit(&mut there, commit.clone()).await).entry_id;
-    let asked = ReadBranchEntriesRequest { group_id: GROUP.into(), entry_ids: vec![id.clone()] };
+    let asked = ReadBranchEntriesRequest {
+        group_id: GROUP.into(),
+        entry_ids: vec![id.clone()],
+        ..Default::default()
+    };
     let mut entry =
         there.read_branch_entries(asked).await.unwrap().into_inner().entries.remove(0).entry.unwrap();
     // The gateway is never seen again. Its client goes to another one, and says what is not true about members.
@@ -279,7 +283,8 @@ async fn a_branch_that_lost_is_on_the_side_and_its_removals_are_owed() {
     };
     assert_eq!(owed.ids, [after(&third, &remove).to_bytes()]);
     assert_eq!(owed.owed_leaf_indices, [2], "carol");
-    let asked = ReadBranchEntriesRequest { group_id: GROUP.into(), entry_ids: owed.ids };
+    let asked =
+        ReadBranchEntriesRequest { group_id: GROUP.into(), entry_ids: owed.ids, ..Default::default() };
     let found = here.read_branch_entries(asked).await.unwrap().into_inner().entries.remove(0);
     assert_eq!((found.fork_state_id, found.epoch), (third.to_bytes(), 2));
     // Nothing before the removal; and the loser's answer is final.

@@ -114,7 +114,8 @@ async fn a_branch_that_an_acknowledgement_denied_is_late_and_not_lost() {
     })
     .await;
     // Whoever still has the state it was made in can read it, at any gateway.
-    let asked = ReadBranchEntriesRequest { group_id: GROUP.into(), entry_ids: vec![id] };
+    let asked =
+        ReadBranchEntriesRequest { group_id: GROUP.into(), entry_ids: vec![id], ..Default::default() };
     until("it can be read", async || {
         !here.read_branch_entries(asked.clone()).await.unwrap().into_inner().entries.is_empty()
     })

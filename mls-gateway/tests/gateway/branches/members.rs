@@ -28,7 +28,11 @@ fn denied<T: std::fmt::Debug>(what: &str, answer: Result<T, Status>) {
 async fn is_kept_out(calls: &mut Client, id: &Bytes) {
     let group_id = Bytes::from_static(GROUP);
     let entry_ids = vec![id.clone()];
-    let asked = ReadBranchEntriesRequest { group_id: group_id.clone(), entry_ids: entry_ids.clone() };
+    let asked = ReadBranchEntriesRequest {
+        group_id: group_id.clone(),
+        entry_ids: entry_ids.clone(),
+        ..Default::default()
+    };
     denied("ReadBranchEntries", calls.read_branch_entries(asked).await);
     let offer = OfferBranchEntriesRequest { group_id: group_id.clone(), entry_ids };
     denied("OfferBranchEntries", calls.offer_branch_entries(offer).await);
@@ -101,7 +105,11 @@ async fn who_is_removed_on_a_branch_is_cut_off_from_what_follows_there() {
     let (mut alices, mut bobs) = (site.client(b"alice"), site.client(b"bob"));
     denied("Submit", bobs.submit(late.clone()).await);
     is_kept_out(&mut bobs, &secret).await;
-    let asked = ReadBranchEntriesRequest { group_id: GROUP.into(), entry_ids: vec![secret.clone()] };
+    let asked = ReadBranchEntriesRequest {
+        group_id: GROUP.into(),
+        entry_ids: vec![secret.clone()],
+        ..Default::default()
+    };
     assert_eq!(alices.read_branch_entries(asked).await.unwrap().into_inner().entries.len(), 1);
     let at = cluster.get(|state| *state.forks.groups[GROUP].fork.current().unwrap());
     let cursor = Some((at.seq, at.chain.to_bytes()));

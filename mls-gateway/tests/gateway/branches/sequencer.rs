@@ -97,6 +97,13 @@ impl relay_server::Relay for Liar {
     ) -> Result<Response<pb::CheckKeysResponse>, Status> {
         Err(Status::unavailable("no quorum"))
     }
+
+    async fn share_residents(
+        &self,
+        _: Request<pb::ShareResidentsRequest>,
+    ) -> Result<Response<pb::ShareResidentsResponse>, Status> {
+        Err(Status::unavailable("no quorum"))
+    }
 }
 
 /// A liar that the gateway of this site asks before itself.

@@ -86,7 +86,8 @@ async fn members_learn_of_a_deletion_and_nobody_takes_the_id() {
         assert_eq!(listed.into_inner().groups, []);
         for name in ["ann", "mal"] {
             let group_info = Member::new(name).create(&room.id);
-            let create = CreateGroupRequest { group_info, kind: kind.into(), policy: None };
+            let create =
+                CreateGroupRequest { group_info, kind: kind.into(), policy: None, ..Default::default() };
             assert_deleted(
                 &answer(async || room.calls(name).create_group(create.clone()).await).await.unwrap_err(),
                 "GROUP_EXISTS",

@@ -136,7 +136,12 @@ async fn nobody_adds_a_leaf_or_sends_a_welcome_in_another_name() {
         let mut founder = Member::new("mal");
         founder.create(b"with a false cat");
         let first = founder.commit(&[("cat", Member::new("cat").key_package(false))], &[]);
-        let create = CreateGroupRequest { group_info: first.group_info, kind: kind.into(), policy: None };
+        let create = CreateGroupRequest {
+            group_info: first.group_info,
+            kind: kind.into(),
+            policy: None,
+            ..Default::default()
+        };
         denied(room.calls("mal").create_group(create.clone()).await, "has not shown");
         if kind == GroupKind::Mls {
             let begin = BeginGroupRequest {

@@ -17,7 +17,12 @@ async fn a_gateway_speaks_only_for_the_clients_that_the_nodes_allow() {
     let create = async |name: &'static str| {
         let channel = world.channel(&world.client(name), &world.places(Server::Gateway)[0]);
         let group_info = Member::new(name).create(name.as_bytes());
-        let request = CreateGroupRequest { group_info, kind: GroupKind::Mls.into(), policy: None };
+        let request = CreateGroupRequest {
+            group_info,
+            kind: GroupKind::Mls.into(),
+            policy: None,
+            ..Default::default()
+        };
         GatewayClient::new(channel).create_group(request).await.map(drop)
     };
     create("ann@one.example").await.unwrap();

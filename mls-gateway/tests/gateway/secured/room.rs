@@ -54,8 +54,12 @@ impl<'a> Room<'a> {
         let (creator, others) = members.split_first_mut().unwrap();
         let channel = world.channel(&Caller::Nobody, &world.places(Server::Gateway)[0]);
         let mut room = Self { world, channel, kind, id: kind.as_str_name().into(), state: Bytes::new() };
-        let create =
-            CreateGroupRequest { group_info: creator.create(&room.id), kind: kind.into(), policy: None };
+        let create = CreateGroupRequest {
+            group_info: creator.create(&room.id),
+            kind: kind.into(),
+            policy: None,
+            ..Default::default()
+        };
         let created = room.calls(creator.name).create_group(create).await.unwrap().into_inner();
         room.state = created.accepted.unwrap().state_id;
         let packages: Vec<_> = others.iter().map(|other| (other.name, other.key_package(false))).collect();

@@ -50,8 +50,12 @@ impl Story {
         let mut founder = Member::new("ann");
         founder.create(b"with members");
         let first = founder.commit(&[("cat", Member::new("cat").key_package(false))], &[]);
-        let create =
-            CreateGroupRequest { group_info: first.group_info, kind: GroupKind::Mls.into(), policy: None };
+        let create = CreateGroupRequest {
+            group_info: first.group_info,
+            kind: GroupKind::Mls.into(),
+            policy: None,
+            ..Default::default()
+        };
         let with_members =
             BeginGroupRequest { create: Some(create), welcome: first.welcome, recipients: first.recipients };
         let key_package = member.key_package(false);
@@ -73,7 +77,12 @@ fn bytes(message: impl Message) -> Bytes {
 }
 
 pub fn create_group(story: &Story) -> Bytes {
-    bytes(CreateGroupRequest { group_info: story.another.clone(), kind: GroupKind::Mls.into(), policy: None })
+    bytes(CreateGroupRequest {
+        group_info: story.another.clone(),
+        kind: GroupKind::Mls.into(),
+        policy: None,
+        ..Default::default()
+    })
 }
 
 pub fn begin_group(story: &Story) -> Bytes {

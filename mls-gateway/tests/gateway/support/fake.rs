@@ -479,6 +479,15 @@ impl Ordering for FakeNode {
         Ok(Response::new(pb::ReadAccountsResponse::default()))
     }
 
+    type WatchDirectoryStream = futures::stream::Empty<Result<pb::WatchDirectoryResponse, Status>>;
+
+    async fn watch_directory(
+        &self,
+        _: Request<tonic::Streaming<pb::WatchDirectoryRequest>>,
+    ) -> Result<Response<Self::WatchDirectoryStream>, Status> {
+        Err(Status::unimplemented("as a node below feature level 9"))
+    }
+
     async fn list_own_groups(
         &self,
         _: Request<pb::ListOwnGroupsRequest>,

@@ -100,7 +100,7 @@ pub async fn http_get(gateway: &Gateway, path: &str) -> String {
 }
 
 pub fn create_request(group_info: Bytes) -> CreateGroupRequest {
-    CreateGroupRequest { group_info, kind: GroupKind::Mls.into(), policy: None }
+    CreateGroupRequest { group_info, kind: GroupKind::Mls.into(), policy: None, ..Default::default() }
 }
 
 /// Submits and returns what became of it.

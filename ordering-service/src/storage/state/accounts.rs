@@ -10,13 +10,13 @@ use concordat_proto::{
     convert::{self, WireError, refused},
     log::v1::{Reason, Refused},
     ordering::v1::{
-        AccountChanged, ChangeAccount, Depart, ReadRestrictionsResponse, change_account::Change,
-        outcome::Outcome,
+        AccountChanged, ChangeAccount, Depart, ReadRestrictionsResponse, ReportAccount, UploadKeyPackages,
+        change_account::Change, offline_change, outcome::Outcome,
     },
 };
 use group_log::{
     ClientId,
-    account::{Account, Denied, Presented, Restriction, digest},
+    account::{Account, Denied, Offline, Presented, Restriction, digest},
     person::person_of,
 };
 
@@ -24,15 +24,15 @@ use super::{
     account_records,
     apply::Origin,
     batch::Batch,
-    departures,
+    departures, key_packages,
     keys::{RowKey, trailing_number},
     reader::{ShardReader, get_as},
     shard::Rows,
 };
 use crate::{
     error::malformed,
-    feature_level::{MEMBERSHIP, PEOPLE},
-    storage::error::StorageError,
+    feature_level::{MEMBERSHIP, OFFLINE_CHANGES, PEOPLE},
+    storage::{error::StorageError, limits::OFFLINE_CHANGES_PER_REPORT},
 };
 
 /// An account while a command changes it.
@@ -73,6 +73,7 @@ pub(super) fn change(
         };
     let (mut opened, now) = (Opened::load(batch, client.person())?, origin.at_ms / 1000);
     let is_erased = opened.restriction.is_some() && opened.account.devices().is_empty();
+    let dates_blocks = batch.rules()? >= OFFLINE_CHANGES;
     let changed = opened
         .account
         .register(&Presented { client: client.clone(), key, signed_in_at }, now)
@@ -80,7 +81,12 @@ pub(super) fn change(
             opened.departed = oldest;
             match change {
                 Some(Change::Revoke(_)) => opened.revoke(named, now),
-                Some(Change::Block(_)) => opened.account.set_blocked(&client, &named, true)?,
+                Some(Change::Block(_)) => {
+                    opened.account.set_blocked(&client, &named, true)?;
+                    if dates_blocks {
+                        opened.account.date_block(&named, origin.at_ms);
+                    }
+                }
                 Some(Change::Unblock(_)) => opened.account.set_blocked(&client, &named, false)?,
                 Some(Change::Erase(_)) => opened.erase(now),
                 None => {}
@@ -98,6 +104,46 @@ pub(super) fn change(
         Err(denied) => convert::shut_out(denied),
     };
     Ok(Outcome::Refused(reason))
+}
+
+/// What a site has accepted for an account while it was cut off.
+pub(super) fn report(
+    batch: &mut Batch<'_>,
+    ReportAccount { person, changes }: ReportAccount,
+    origin: Origin,
+) -> Result<Outcome, StorageError> {
+    if changes.len() > OFFLINE_CHANGES_PER_REPORT {
+        return Ok(Outcome::Refused(key_packages::too_large(
+            "changes",
+            OFFLINE_CHANGES_PER_REPORT,
+            changes.len(),
+        )));
+    }
+    let read: Result<Vec<_>, _> = changes.iter().map(Offline::try_from).collect();
+    let (person, read) = match (convert::client_id("person", person), read) {
+        (Ok(person), Ok(read)) => (person.person(), read),
+        (Err(error), _) | (_, Err(error)) => return Ok(bad(&error)),
+    };
+    let (mut opened, mut uploads) = (Opened::load(batch, person.clone())?, Vec::new());
+    for (wire, offline) in changes.into_iter().zip(read) {
+        let Ok(retired) = opened.account.apply_offline(&person, &offline, origin.at_ms / 1000) else {
+            continue;
+        };
+        opened.departed.extend(retired);
+        if let (Some(offline_change::Change::Upload(upload)), Some(by)) = (wire.change, offline.by) {
+            uploads.push((by, upload));
+        }
+    }
+    uploads.retain(|(by, _)| opened.account.is_current(by));
+    // First, because it deletes the KeyPackages under the names of retired devices.
+    let outcome = opened.store(batch, origin)?;
+    for (by, upload) in uploads {
+        let key_packages = upload.last_resorts.into_iter().filter(|package| package.last_resort).collect();
+        let upload =
+            UploadKeyPackages { client_id: by.client.to_bytes(), key_packages, replace: upload.replace };
+        key_packages::upload(batch, upload, origin)?;
+    }
+    Ok(outcome)
 }
 
 /// An operator revokes a device or erases a person.
@@ -208,14 +254,20 @@ pub(super) fn stored(rows: &Rows<'_>, client: &[u8]) -> Result<Option<Account>, 
 impl ShardReader {
     /// A person's account; an empty one if there is none. For the directory shard.
     pub(crate) fn account(&self, person: &ClientId) -> Result<Account, StorageError> {
+        Ok(self.numbered_account(person)?.1)
+    }
+
+    /// The same, with the number of its restriction.
+    pub(crate) fn numbered_account(&self, person: &ClientId) -> Result<(u64, Account), StorageError> {
         self.read(|rows| {
-            let mut account = stored(rows, person.as_bytes())?.unwrap_or_default();
+            let row = rows.get(&RowKey::Account { person: &digest(person.as_bytes()) }.encode())?;
+            let (number, mut account) = row.map(|row| decode(rows, &row)).transpose()?.unwrap_or_default();
             if get_as(rows, &RowKey::KeyPackages { client: person.as_bytes() }, Ok::<Bytes, String>)?
                 .is_some()
             {
                 account.include_unnamed(person);
             }
-            Ok(account)
+            Ok((number, account))
         })
     }
 

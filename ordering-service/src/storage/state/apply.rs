@@ -173,6 +173,7 @@ fn command(
             (wakeups::command(batch, command, origin)?, false)
         }
         Kind::ChangeAccount(command) => (accounts::change(batch, command, origin)?, false),
+        Kind::ReportAccount(command) => (accounts::report(batch, command, origin)?, false),
         Kind::Depart(command) => (accounts::depart(batch, command, origin)?, false),
         Kind::ForgetDevice(ForgetDevice { number, client_id, .. }) => (
             departures::forget(

@@ -17,6 +17,7 @@ use super::{
     heads,
     keys::{RowKey, trailing_name},
     reader::{ShardReader, get_as},
+    roster::LAST_CLIENT,
     rows::decode_number,
 };
 use crate::{feature_level::MEMBERSHIP, storage::error::StorageError};
@@ -160,6 +161,25 @@ impl ShardReader {
                 Ok(groups.len() < max)
             })?;
             Ok(groups)
+        })
+    }
+
+    /// The people who are in a group now, at most `max`.
+    pub(crate) fn participants(&self, group: &[u8], max: usize) -> Result<Vec<ClientId>, StorageError> {
+        self.read(|rows| {
+            let [start, end] = [&[][..], &LAST_CLIENT].map(|client| RowKey::Party { group, client }.encode());
+            let mut people = Vec::new();
+            rows.scan(&start, end, usize::MAX, |key, _| {
+                let bad = |error: &dyn std::fmt::Display| rows.bad_row("a participant", error);
+                let person = trailing_name(key, 2 + group.len()).map_err(|error| bad(&error))?;
+                if let Some(row) = rows.get(&RowKey::Participant { person: &person, group }.encode())?
+                    && Participant::decode(&row).map_err(|error| bad(&error))?.departure.is_none()
+                {
+                    people.push(ClientId::new(person).map_err(|error| bad(&error))?);
+                }
+                Ok(people.len() < max)
+            })?;
+            Ok(people)
         })
     }
 

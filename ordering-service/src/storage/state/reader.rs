@@ -355,6 +355,12 @@ impl ShardReader {
         })
     }
 
+    /// How many one-time KeyPackages of a client are stored, expired ones included.
+    pub(crate) fn one_time_left(&self, client: &[u8]) -> Result<u64, StorageError> {
+        let row = self.read(|rows| get_as(rows, &RowKey::KeyPackages { client }, KeyPackagesRow::decode))?;
+        Ok(row.unwrap_or_default().one_time_left())
+    }
+
     /// A client's KeyPackages of last resort, the newest last.
     pub fn last_resorts(&self, client: &[u8]) -> Result<Vec<log::KeyPackage>, StorageError> {
         self.read(|rows| {
@@ -424,6 +430,7 @@ impl ShardReader {
         key_package_refs.dedup();
         let place = log::ShardPosition { shard: self.state.shard, position };
         Ok(log::PendingWelcome {
+            fork_point: None,
             cursor: Some(log::InboxCursor { positions: vec![place] }),
             group_id: row.group,
             seq: row.seq,

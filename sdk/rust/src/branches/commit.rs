@@ -11,7 +11,7 @@ use super::{
 use crate::{
     demls::{DemlsGroup, states::StateChange},
     error::Error,
-    group::{Draft, Plan, Refs, Roster, Waiting, encode, is_removal, is_taken, keeps_a_leaf},
+    group::{Draft, MemberKey, Plan, Refs, Roster, Waiting, encode, is_removal, is_taken, keeps_a_leaf},
     identity::Identity,
     store::{Pending, PendingKind, Resolution, branch_entries::KnownEntry},
     wire::commit_content,
@@ -59,10 +59,14 @@ pub(crate) fn build_commit(
     let removes = !plan.removed.is_empty() || opened.mls().pending_proposals().any(is_removal);
     let leaves = plan.removed.keys().copied().collect();
     for member in plan.removed.into_values().filter(|member| !keeps_a_leaf(opened.mls(), member, &leaves)) {
-        work.fork.note_removal(state.into(), me.client_id().as_bytes(), member);
+        let is_undone = pending.recipients.iter().any(|to| to.client_id == member);
+        work.fork.note_removal(state.into(), me.client_id().as_bytes(), member, is_undone);
     }
     if removes {
         work.cancel_adds(&Roster::of(opened.mls()), own.next.mls(), true);
+    }
+    if let Some(by) = opened.mls().own_leaf_node().filter(|_| !pending.recipients.is_empty()) {
+        work.note_additions(state, &MemberKey::of(by), &Roster::of(opened.mls()), own.next.mls());
     }
     keep(work, pending, own.message, opened, own.next)?;
     Ok(Some(state))

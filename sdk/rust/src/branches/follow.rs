@@ -63,10 +63,12 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
         Item::Mark(Mark::Side { ids, .. }) => {
             put_aside(work, entry, ids, recorded, me)?;
             work.owe(&followed.owed_leaves)?;
+            work.note_lost_additions(ids, me)?;
         }
         Item::Mark(Mark::Late { ids }) => {
             put_aside(work, entry, ids, Recorded { is_late: true, ..recorded }, me)?;
-            work.note_late_removals(ids)?;
+            work.note_late_removals(ids, |_| true)?;
+            work.note_lost_additions(ids, me)?;
         }
         Item::Mark(Mark::Stable { position }) => work.settle_up_to(*position)?,
     }
@@ -147,7 +149,10 @@ fn committed(
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);
     work.decide_intents(state);
+    work.fork.additions.retain(|addition| addition.commit != state.0);
     match taken {
+        // The branch that is winning has added this client again.
+        Taken::Removed if work.fork.current().is_some_and(|current| work.descends(&current, &state)) => {}
         Taken::Removed => {
             let left = work.record.leaving;
             let reason = if left { LeftReason::Left } else { LeftReason::Removed { by: author } };
@@ -201,7 +206,9 @@ fn stand_at_head(
         work.finish_resync(seq, &members);
         work.remove_former_leaves(&members, me);
     }
-    work.keep_owing(&opened);
+    work.fork.note_in_log();
+    work.keep_owing(&opened, at.state);
+    work.forget_lost_additions(opened.mls());
     work.forget_late_removals(opened.mls());
     work.events.push(EventKind::EpochChanged { seq, epoch: at.epoch, state_id: at.state, authenticator, by });
     if !ahead {
@@ -391,6 +398,7 @@ fn leave_branch(work: &mut BranchWork<'_>, current: StateId) -> Result<(), Error
     work.stand(back)?;
     match back {
         Some(_) => {
+            work.fork.note_in_log();
             work.renew_keys();
             work.propose_again();
         }
@@ -448,7 +456,7 @@ impl BranchWork<'_> {
         }
         self.nodes = branch_entries::commits(self.db, &self.group)?;
         let nodes = &self.nodes;
-        self.fork.forget_removals(|commit| nodes.contains_key(&commit.as_state()));
+        self.fork.forget_commits(|commit| nodes.contains_key(&commit.as_state()));
         self.fork.stable = position;
         if deleted > 0 {
             self.events.push(EventKind::StatesDeleted { position, deleted });

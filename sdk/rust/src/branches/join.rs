@@ -17,13 +17,13 @@ use crate::{
     group::{External, Invitation, MemberId, Published, encode, join_config},
     identity::{Identity, capabilities, client_id_of},
     provider::Provider,
-    store::{GroupRecord, Position, Status, branch_entries::KnownEntry},
+    store::{BranchWelcome, GroupRecord, Position, Resolution, Status, branch_entries::KnownEntry},
 };
 
 /// Joins by a Welcome. `provider` holds the identity's values: the KeyPackage that the Welcome uses is taken out of them.
 ///
-/// A Welcome without a number is one of a branch: the state that it leads to is provisional, and the log is read from its beginning
-/// to learn what becomes of it.
+/// A Welcome without a number is one of a branch: the state that it leads to is provisional, and the log is read from the fork
+/// on to learn what becomes of it.
 pub(crate) fn join_welcome<'a>(
     db: &'a Connection,
     crypto: &'a RustCrypto,
@@ -40,6 +40,7 @@ pub(crate) fn join_welcome<'a>(
     invitation.check(joined.mls())?;
     let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
     let provisional = invitation.seq == 0;
+    let old = old.map(|old| old.leave_for(&invitation)).transpose()?;
     let mut work = match old {
         // What it read on the branch that has lost stays readable until the log says `Stable`.
         Some(mut old) if old.record.status == Status::Waiting => {
@@ -51,11 +52,28 @@ pub(crate) fn join_welcome<'a>(
         }
         // Messages and what waits to be sent are kept.
         old => {
-            let at = if provisional { Position { state: NOWHERE, ..at } } else { at };
+            let at = if provisional {
+                invitation.fork_point.unwrap_or(Position { state: NOWHERE, ..at })
+            } else {
+                at
+            };
             let record = GroupRecord::new(Status::Active, invitation.kind, policy, at);
-            begin(db, crypto, invitation.group, record, old)?
+            let mut work = begin(db, crypto, invitation.group, record, old)?;
+            if let Some(fork) = invitation.fork_point {
+                work.put_node(KnownEntry {
+                    processed: false,
+                    ..canonical_state(fork.state, NOWHERE, fork.epoch, fork.seq)
+                })?;
+            }
+            work
         }
     };
+    if provisional {
+        let fork_seq = invitation.fork_point.map_or(0, |fork| fork.seq);
+        work.fork.welcome = Some(BranchWelcome { state: state.0, fork_seq, is_only_way_in: true });
+    } else {
+        work.fork.note_in_log();
+    }
     work.record.inviter = joined.welcomed_by().map(|inviter| MemberId(client_id_of(inviter).to_vec()));
     // Branch entries that were passed over may be readable now.
     work.fork.delivered = None;
@@ -76,6 +94,30 @@ pub(crate) fn join_welcome<'a>(
         work.events.push(EventKind::Joined { epoch });
     }
     Ok(work)
+}
+
+impl BranchWork<'_> {
+    fn leave_for(mut self, invitation: &Invitation) -> Result<Self, Error> {
+        if let Some(from) = self.fork.current().filter(|_| invitation.leaves_branch) {
+            self.note_removals_left_behind(&from);
+            self.resolve(Resolution::SetAside);
+            self.stand(None)?;
+            self.record.status = Status::Waiting;
+            self.events.extend((invitation.seq > 0).then_some(EventKind::WentBack { from, to: None }));
+        }
+        Ok(self)
+    }
+
+    /// Whether `state` lies on a branch beyond a commit that has removed this client.
+    pub(crate) fn is_after_removal(&self, state: &StateId) -> bool {
+        let Some(current) = self.fork.current().filter(|_| !self.states.contains(state)) else {
+            return false;
+        };
+        let mut line = self.line(state).filter_map(|at| self.nodes.get(&at));
+        line.any(|node| {
+            node.parent == current && node.processed && !self.states.contains(&node.id.as_state())
+        })
+    }
 }
 
 /// The KeyPackage that a Welcome is for. One that is used once is deleted.

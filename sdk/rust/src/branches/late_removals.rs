@@ -36,9 +36,13 @@ pub(crate) fn late_removals(work: &BranchWork<'_>, me: &[u8]) -> Result<(Removal
 }
 
 impl BranchWork<'_> {
-    /// A `Late` mark names these entries.
-    pub(super) fn note_late_removals(&mut self, ids: &[EntryId]) -> Result<(), Error> {
-        self.fork.keep_late_removals(ids);
+    /// A mark names these entries, and the cluster does not enforce their removals of such members.
+    pub(super) fn note_late_removals(
+        &mut self,
+        ids: &[EntryId],
+        is_meant: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), Error> {
+        self.fork.keep_late_removals(ids, is_meant);
         let head = self.record.state_id();
         if !self.fork.late_removals.is_empty() && self.states.contains(&head) {
             let opened = self.open(&head)?;
@@ -51,7 +55,7 @@ impl BranchWork<'_> {
     pub(super) fn note_removals_left_behind(&mut self, from: &StateId) {
         let is_undecided = |state: &StateId| self.nodes.get(state).is_some_and(|node| node.verdict.is_none());
         let commits: Vec<EntryId> = self.line(from).filter(is_undecided).map(Into::into).collect();
-        self.fork.keep_late_removals(&commits);
+        self.fork.keep_late_removals(&commits, |_| true);
     }
 
     /// Forgets those that are not due at the new `head`, so that a member who is invited again later stays.

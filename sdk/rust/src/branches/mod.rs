@@ -10,6 +10,7 @@ mod follow;
 mod history;
 mod join;
 mod late_removals;
+mod lost_additions;
 mod names;
 mod process;
 mod repair;

@@ -11,7 +11,7 @@ use crate::{
     demls::{DemlsError, DemlsGroup, DemlsMessage, Processed, StagedDemlsCommit, states::StateChange},
     error::Error,
     event::EventKind,
-    group::{Roster, keeps_a_leaf, roles},
+    group::{MemberKey, Roster, keeps_a_leaf, roles},
     identity::client_id_of,
     store::{Place, branch_entries::KnownEntry},
 };
@@ -92,6 +92,16 @@ impl BranchWork<'_> {
         let before = Roster::of(parent.mls());
         let own = parent.mls().own_leaf_node().map(|leaf| client_id_of(leaf.credential()).to_vec());
         let removes = staged.commit().remove_proposals().next().is_some();
+        let committer = match staged.sender() {
+            Sender::Member(leaf) => Some(*leaf),
+            _ => None,
+        };
+        let committer = parent
+            .mls()
+            .treesync()
+            .full_leaves()
+            .find(|(index, _)| Some(*index) == committer)
+            .map(|(_, leaf)| MemberKey::of(leaf));
         let is_external = *staged.sender() == Sender::NewMemberCommit;
         let merged = match made.is_final() {
             true => parent.merge(self.crypto, staged),
@@ -120,6 +130,9 @@ impl BranchWork<'_> {
             stored => stored?,
         }
         self.notices.extend(notices);
+        if let Some(by) = committer.filter(|_| !made.is_final()) {
+            self.note_additions(state, &by, &before, merged.next.mls());
+        }
         self.owes_name |= is_external && !matches!(made.place, Place::Side { .. });
         if removes {
             self.cancel_adds(&before, merged.next.mls(), made.is_final());
@@ -162,7 +175,7 @@ impl BranchWork<'_> {
         // A client that loses only a former leaf is not removed.
         for member in removed.iter().filter_map(|leaf| at(*leaf)) {
             if !keeps_a_leaf(parent.mls(), &member, &removed) {
-                self.fork.note_removal(made.id, &by, member);
+                self.fork.note_removal(made.id, &by, member, false);
             }
         }
         for add in staged.commit().add_proposals() {

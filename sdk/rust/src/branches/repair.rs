@@ -72,11 +72,15 @@ impl BranchWork<'_> {
     }
 
     /// Keeps owing what the new head does not carry out.
-    pub(super) fn keep_owing(&mut self, head: &DemlsGroup) {
-        self.fork.owed.retain(|owed| {
+    pub(super) fn keep_owing(&mut self, head: &DemlsGroup, state: StateId) {
+        let mut owed = std::mem::take(&mut self.fork.owed);
+        owed.retain(|owed| {
             let there = head.mls().member_at(LeafNodeIndex::new(owed.leaf));
+            // A successor under the same name may have taken the leaf.
             there.is_some_and(|member| client_id_of(&member.credential) == owed.member.0)
+                && !self.fork.has_removal(&BTreeSet::from([state.into()]), |member| member == owed.member.0)
         });
+        self.fork.owed = owed;
     }
 
     /// The log says that the commit which leads to `state` has lost.

@@ -68,7 +68,15 @@ pub(super) async fn revoke(session: &Session, name: &str) -> anyhow::Result<()> 
 
 /// Joins the groups that this person's other devices are in. Returns how many are new.
 pub(super) async fn join_own_groups(session: &Session) -> anyhow::Result<usize> {
-    let joined = session.client.join_own_groups().await?;
+    let joined = match session.client.join_own_groups().await {
+        Err(mls_client::Error::Call(error)) if error.is_cut_off() => {
+            session.screen.note(
+                "This site is cut off. Running members add a new device to its person's `demls` groups, and `join` takes those in.",
+            );
+            Vec::new()
+        }
+        joined => joined?,
+    };
     for group in &joined {
         session.screen.say(hex::encode(group));
         let members = show::names(&session.client.group(group)?.members);

@@ -74,7 +74,7 @@ pub(super) fn group(screen: &Screen, view: &GroupView, called: Option<&str>, tro
         Status::Active => screen.say(format_args!("  members   {}", names(&view.members))),
         Status::Joining => screen.say("  joining; not decided yet"),
         Status::Waiting => {
-            screen.say("  the branch that you were added on has lost; whoever added you adds you again");
+            screen.say("  the branch that you were added on has lost; a member adds you again");
         }
         Status::Stuck { seq, reason } => {
             screen.say(format_args!("  stuck at entry {seq} ({reason}); `rejoin` it"));

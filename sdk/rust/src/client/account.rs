@@ -1,4 +1,4 @@
-//! The account's queue of intents, and its loop. Each intent is one call that may be repeated, and they are made in order.
+//! The account's queue of intents, and its loop. Each intent is one call that may be repeated, and the user's are made in order.
 
 use concordat_proto::gateway::v1::{AnswerGroupRequest, RevokeDeviceRequest, SetBlockedRequest};
 use rusqlite::Connection;
@@ -7,9 +7,10 @@ use tonic::Code;
 use super::{Client, Committed, retry::Budget};
 use crate::{
     error::Error,
-    intents::{Action, Origin, Queue, State},
+    intents::{Action, Origin, Queue, State, StoredIntent},
     limits::MAX_INTENTS,
     store::{account, intents},
+    transport::CallError,
 };
 
 impl Client {
@@ -71,14 +72,48 @@ impl Client {
     /// Carries out the account's intents up to the call `until`, or all of them.
     pub(super) async fn drive_account(&self, until: Option<u64>) -> Result<(), Error> {
         let (once, mut budget) = (self.without_retries(), Budget::new(self));
+        // At a site that is cut off, what needs the cluster must not hold up a block or a revocation.
+        let mut skipped: Vec<(StoredIntent, CallError)> = Vec::new();
         loop {
-            let guard = self.inner.account.lock.lock().await;
-            let next = self.with_account(|queue, _| {
-                Ok(queue.open().find(|row| until.is_none_or(|until| row.id <= until)).cloned())
-            })?;
-            let Some(intent) = next else { return Ok(()) };
+            let next = || {
+                self.with_account(|queue, _| {
+                    let rows = queue.open().filter(|row| skipped.iter().all(|(of, _)| of.key() != row.key()));
+                    let mut rows = rows.filter(|row| until.is_none_or(|until| row.id <= until));
+                    let is_open = until.is_none_or(|until| rows.clone().any(|row| row.id == until));
+                    Ok(rows
+                        .clone()
+                        .find(|row| self.is_urgent(row))
+                        .or(rows.next())
+                        .filter(|_| is_open)
+                        .cloned())
+                })
+            };
+            // A caller whose intent is done does not wait for the lock.
+            let guard = if next()?.is_some() { Some(self.inner.account.lock.lock().await) } else { None };
+            let Some(intent) = next()?.filter(|_| guard.is_some()) else {
+                let own = skipped.into_iter().find(|(of, _)| until.is_none_or(|until| of.id == until));
+                return own.map_or(Ok(()), |(_, error)| Err(error.into()));
+            };
+            // Signing out would delete the user's skipped changes.
+            if intent.action == Action::Revoke(self.id().into())
+                && let Some((_, error)) = skipped.iter().find(|(of, _)| of.is_by_user())
+            {
+                return Err(error.clone().into());
+            }
             debug_assert_eq!(intent.state, State::Queued);
-            let outcome = match once.perform_for_account(&intent.action).await {
+            let performed = tokio::select! {
+                biased;
+                performed = once.perform_for_account(&intent.action) => performed,
+                waits = self.until_urgent(&skipped), if !intent.is_by_user() && until.is_none() => {
+                    waits?;
+                    continue;
+                }
+            };
+            let outcome = match performed {
+                Err(Error::Call(error)) if error.is_cut_off() => {
+                    skipped.push((intent, error));
+                    continue;
+                }
                 Err(Error::Call(error)) if error.is_temporary() && !super::commits::is_full(&error) => {
                     drop(guard);
                     budget.pause_after_failure(error).await?;
@@ -95,6 +130,23 @@ impl Client {
                 Ok(())
             })?;
             budget.renew();
+        }
+    }
+
+    /// A block or a revocation does not wait for upkeep, which may hang on a line that has just fallen silent.
+    fn is_urgent(&self, intent: &StoredIntent) -> bool {
+        intent.is_by_user() && intent.action != Action::Revoke(self.id().into())
+    }
+
+    async fn until_urgent(&self, skipped: &[(StoredIntent, CallError)]) -> Result<(), Error> {
+        let is_new =
+            |row: &StoredIntent| self.is_urgent(row) && skipped.iter().all(|(of, _)| of.key() != row.key());
+        loop {
+            let changed = self.inner.account.changed.notified();
+            if self.with_account(|queue, _| Ok(queue.open().any(is_new)))? {
+                return Ok(());
+            }
+            changed.await;
         }
     }
 

@@ -116,6 +116,7 @@ impl Client {
                 group_info: pending.group_info.clone().into(),
                 kind: pb::GroupKind::from(record.kind()).into(),
                 policy: Some(record.policy().into()),
+                allow_provisional: record.may_branch(),
             };
             self.transport().create_group(request).await.map(Outcome::Accepted)
         } else {
@@ -192,7 +193,7 @@ impl Client {
     async fn refused(&self, group: &GroupId, pending: &Pending, error: CallError) -> Result<bool, Error> {
         let state = pending.state_id();
         if error.is_deleted() {
-            self.find_deleted(group)?;
+            self.find_deleted(group, &error)?;
             return Err(error.into());
         }
         if let Some(seq) = after_void(&error) {
@@ -264,7 +265,13 @@ impl Client {
             }
             let differs = match wants_public_handshakes(error) {
                 true => work.use_public_handshakes()?,
-                false => work.skip_proposals(pending.epoch)?,
+                false if work.skip_proposals(pending.epoch)? => true,
+                // New devices that nobody has asked this client for must not hold up a removal.
+                false => {
+                    !pending.intent.add.is_empty()
+                        && work.intents.in_commit(pending.state_id()).is_empty()
+                        && self.pause_new_devices(group)
+                }
             };
             if differs {
                 work.set_aside(pending.state_id())?;

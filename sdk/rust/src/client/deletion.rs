@@ -1,6 +1,6 @@
 //! Deleting a group at the service, and learning that somebody else has.
 
-use concordat_proto::gateway::v1::DeleteGroupRequest;
+use concordat_proto::{convert::NOT_CREATED, gateway::v1::DeleteGroupRequest};
 use group_log::GroupId;
 
 use super::Client;
@@ -8,6 +8,7 @@ use crate::{
     error::Error,
     event::EventKind,
     store::{Notice, Status},
+    transport::CallError,
 };
 
 impl Client {
@@ -30,8 +31,10 @@ impl Client {
     }
 
     /// The gateway says that the group was deleted. No member signs that, so the user is told, as of a close entry.
-    pub(super) fn find_deleted(&self, group: &GroupId) -> Result<(), Error> {
-        self.end_deleted(group, Some(Notice::Closed { by: Vec::new() }))
+    pub(super) fn find_deleted(&self, group: &GroupId, refusal: &CallError) -> Result<(), Error> {
+        let not_created =
+            refusal.facts.get(NOT_CREATED).map(|why| Notice::NotCreated { reason: why.clone() });
+        self.end_deleted(group, Some(not_created.unwrap_or(Notice::Closed { by: Vec::new() })))
     }
 
     fn end_deleted(&self, group: &GroupId, notice: Option<Notice>) -> Result<(), Error> {

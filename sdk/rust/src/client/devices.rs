@@ -43,8 +43,14 @@ impl Client {
         self.call_account(Action::Revoke(device.into())).await?;
         // One group that fails keeps the device in no other.
         let mut removed = Ok(());
-        for group in self.group_ids()?.iter().filter(|group| self.follows(group)) {
-            removed = removed.and(self.drive(group, Goal::NoRevoked).await);
+        let mut groups = self.group_ids()?;
+        groups.sort_by_cached_key(|group| !self.record(group).is_ok_and(|record| record.may_branch()));
+        for group in groups.iter().filter(|group| self.follows(group)) {
+            match self.drive(group, Goal::NoRevoked).await {
+                // Such a group stands still at this site, and removes the device before its next message.
+                Err(Error::Call(error)) if error.is_cut_off() => {}
+                driven => removed = removed.and(driven),
+            }
         }
         removed
     }

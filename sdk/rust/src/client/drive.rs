@@ -38,6 +38,8 @@ pub(super) struct Run {
     pub(super) was_refused_for_due: bool,
     /// Before it invites a member again, a run asks once whether that member's leaves are due.
     pub(super) has_asked_for_invitees: bool,
+    /// A client whose branch has lost looks into its inbox once.
+    pub(super) has_looked_for_welcome: bool,
     has_tried_proposals: bool,
     has_tried_closing: bool,
     jitter_until: Option<Instant>,
@@ -92,6 +94,7 @@ impl Client {
             is_revocation_unanswered: false,
             was_refused_for_due: false,
             has_asked_for_invitees: false,
+            has_looked_for_welcome: false,
             has_tried_proposals: false,
             has_tried_closing: false,
             jitter_until: None,
@@ -172,6 +175,7 @@ impl Client {
             Ok(Planned::Other(Step::Read)) => self.read_to_end(group, run).await,
             Ok(Planned::Other(Step::Resync)) => self.resync(group, run).await,
             Ok(Planned::Other(Step::Submit)) => self.submit_pending(group, run).await,
+            Ok(Planned::Other(Step::RemoveOwed)) => self.remove_owed(group, run).await,
             Ok(Planned::Other(Step::RemoveRevoked)) => self.remove_revoked(group, run).await,
             Ok(Planned::Other(Step::Prepare(keys))) => {
                 *guard = None;
@@ -210,6 +214,7 @@ impl Client {
             _ if is_lost || (run.is_out_of_place && record.takes_part()) => Standing::Lost,
             Status::Active => Standing::Member,
             Status::Joining => Standing::Joining,
+            Status::Waiting if run.goal != Goal::Everything && !run.has_looked_for_welcome => Standing::Lost,
             _ => Standing::Out,
         };
         let (is_member, first) = (standing == Standing::Member, work.outbox.first());
@@ -227,7 +232,13 @@ impl Client {
             has_pending: record.pending.is_some(),
             owed,
             late,
-            revoked: if asks { self.revoked_members(&work.group) } else { RevokedMembers::Absent },
+            revoked: match work {
+                _ if !asks => RevokedMembers::Absent,
+                Work::Branching(work) if run.goal == Goal::Everything && work.has_lost_additions() => {
+                    RevokedMembers::Present
+                }
+                _ => self.revoked_members(&work.group),
+            },
             first_item: first.map(|item| FirstItem {
                 id: item.id,
                 is_encrypted: !item.message.is_empty(),
@@ -260,10 +271,6 @@ impl Client {
         let by = self.committer(run);
         let built = match (step, &mut *work) {
             (Step::Commit(keys), work) => work.commit_intents(keys, &by)?,
-            (Step::RemoveOwed, Work::Branching(branching)) => {
-                let draft = Draft::removing(branches::owed_removals(branching, self.id()).1);
-                work.commit_draft(&draft, &by)?
-            }
             (Step::RemoveLate, Work::Branching(branching)) => {
                 let draft = Draft::removing(branches::late_removals(branching, self.id().as_bytes())?.1);
                 work.commit_draft(&draft, &by)?

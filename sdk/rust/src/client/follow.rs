@@ -15,8 +15,7 @@ use group_log::{ChainError, EntryId, GroupId, fork::BranchEntry};
 use prost::Message;
 use service_kit::backoff::Backoff;
 
-use super::voids::voided;
-use super::{Client, listen::ListenHandle};
+use super::{Client, listen::ListenHandle, voids::voided};
 use crate::{
     branches::{self, Followed},
     error::Error,
@@ -83,6 +82,7 @@ impl Client {
             Err(Error::Call(error)) if error.reason == Some(pb::Reason::PermissionDenied) => {
                 self.catch_up(group, 0).await?;
             }
+            Err(Error::Call(error)) if error.is_deleted() => return self.find_deleted(group, error),
             Err(Error::NotMember(_)) => {}
             _ => return done,
         }
@@ -151,10 +151,16 @@ impl Client {
         let deadline = Instant::now() + self.patience();
         while !missing.is_empty() {
             let asked = missing.iter().take(BRANCH_IDS).map(EntryId::to_bytes).collect();
-            let request = ReadBranchEntriesRequest { group_id: group.to_bytes(), entry_ids: asked };
+            let request = ReadBranchEntriesRequest {
+                group_id: group.to_bytes(),
+                entry_ids: asked,
+                with_lost_welcome: false,
+            };
             let answer = match self.retry(|| self.transport().read_branch_entries(request.clone())).await {
                 // Who was removed is shown no branches. It reads on without them, up to the commit that removed it.
-                Err(error) if error.reason == Some(pb::Reason::PermissionDenied) => break,
+                Err(error) if error.reason == Some(pb::Reason::PermissionDenied) && !error.is_temporary() => {
+                    break;
+                }
                 answer => answer?,
             };
             let before = found.len();

@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use concordat_proto::{
     gateway::v1::{
         AckWelcomesRequest, GetHeadRequest, GetRatchetTreeRequest, ListenRequest, ListenResponse,
-        WatchWelcomesRequest, listen_response,
+        ReadBranchEntriesRequest, WatchWelcomesRequest, listen_response,
     },
     log::v1::{InboxCursor, PendingWelcome, Reason},
 };
@@ -14,7 +14,7 @@ use futures::{
     future::ready,
     stream::{self, BoxStream},
 };
-use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId};
+use group_log::{Accepted, ChainHash, GroupId, GroupKind, Policy, StateId};
 use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
 use tonic::Code;
 
@@ -26,11 +26,20 @@ use crate::{
     intents::Goal,
     limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
     runtime::timeout,
-    store::{GroupRecord, LeftReason, Status},
+    store::{GroupRecord, LeftReason, Position, Status},
     transport::{CallError, CallStream},
     wire,
     work::Work,
 };
+
+/// What a client needs a Welcome for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    None,
+    Joins,
+    /// It is a member on a branch only, or a branch has removed it.
+    LeavesBranch,
+}
 
 /// Ends when nothing has come for `quiet`.
 fn until_silent<T: Send + 'static>(items: CallStream<T>, quiet: Duration) -> CallStream<T> {
@@ -191,27 +200,91 @@ impl Client {
 
     /// Returns false if the client is in that state, or beyond it, already. The caller holds the group's lock.
     async fn accept(&self, group: &GroupId, welcome: PendingWelcome) -> Result<bool, Error> {
-        // One that waits for this was added on a branch, and may have read further since.
-        let mut is_past = self.record(group).is_ok_and(|record| match record.status {
-            Status::Waiting => false,
-            // One commit can remove a client and add it again.
-            Status::Left(_) => welcome.seq > 0 && record.seq > welcome.seq,
-            _ => welcome.seq > 0 && record.seq >= welcome.seq,
-        });
-        if self.record(group).is_ok_and(|record| record.status == Status::Active) {
+        let is_new =
+            welcome.seq > 0 && wire::kind(welcome.kind)? == GroupKind::Demls && self.record(group).is_err();
+        if is_new {
+            self.enter_lost_branch(group).await?;
+        }
+        match self.need_for(group, &welcome).await? {
+            Need::None => Ok(is_new && self.follows(group)),
+            need => self.join_by(group, welcome, need == Need::LeavesBranch).await,
+        }
+    }
+
+    async fn need_for(&self, group: &GroupId, welcome: &PendingWelcome) -> Result<Need, Error> {
+        let Ok(record) = self.record(group) else { return Ok(Need::Joins) };
+        let last = record.fork.as_ref().and_then(|fork| fork.welcome);
+        let was_used = last.is_some_and(|last| last.state[..] == welcome.state_id);
+        if was_used && welcome.seq == 0 {
+            return Ok(Need::None);
+        }
+        let is_past = |record: &GroupRecord| {
+            welcome.seq > 0
+                && match (&record.status, record.only_way_in()) {
+                    // It was added on a branch, and may have read further since.
+                    (Status::Waiting, _) => false,
+                    (Status::Active, Some(way_in)) => way_in.fork_seq >= welcome.seq,
+                    // One commit can remove a client and add it again.
+                    (Status::Left(_), _) => record.seq > welcome.seq,
+                    _ => record.seq >= welcome.seq,
+                }
+        };
+        let mut is_past = is_past(&record);
+        if record.status == Status::Active {
             // Perhaps it was removed meanwhile and then added again, or the log is another one: that is read first.
             let read = self.catch_up(group, 0).await;
             is_past &= !read.as_ref().is_err_and(Error::is_out_of_place);
             if !self.has_to_be_let_in(group, read)? {
-                return Ok(false);
+                let leaves = match welcome.seq {
+                    0 => self.is_added_again(group, welcome).await?,
+                    _ => !is_past && !was_used && self.record(group)?.only_way_in().is_some(),
+                };
+                return Ok(if leaves { Need::LeavesBranch } else { Need::None });
             }
         }
         // If the log is past the epoch of a branch's Welcome, that branch has lost, or the log has a Welcome of its own.
+        let record = self.record(group)?;
         let is_decided =
-            |record: GroupRecord| record.status == Status::Waiting && record.epoch >= welcome.epoch;
-        if is_past || (welcome.seq == 0 && self.record(group).is_ok_and(is_decided)) {
-            return Ok(false);
+            welcome.seq == 0 && record.status == Status::Waiting && record.epoch >= welcome.epoch;
+        Ok(if is_past || is_decided { Need::None } else { Need::Joins })
+    }
+
+    /// Whether a Welcome is of a branch that has removed this member before.
+    async fn is_added_again(&self, group: &GroupId, welcome: &PendingWelcome) -> Result<bool, Error> {
+        let Ok(state) = StateId::from_slice(&welcome.state_id) else { return Ok(false) };
+        self.look_at_branches(group).await?;
+        self.with_branches(group, |work| Ok(work.is_after_removal(&state)))
+    }
+
+    /// An invitation may repeat one that was made on a branch. That one opens what was said there.
+    async fn enter_lost_branch(&self, group: &GroupId) -> Result<(), Error> {
+        let request = ReadBranchEntriesRequest {
+            group_id: group.to_bytes(),
+            entry_ids: Vec::new(),
+            with_lost_welcome: true,
+        };
+        let entered = match self.retry(|| self.transport().read_branch_entries(request.clone())).await {
+            Ok(answer) => match answer.lost_welcome.filter(|welcome| welcome.seq == 0) {
+                Some(welcome) => self.join_by(group, welcome, false).await,
+                None => return Ok(()),
+            },
+            Err(error) => Err(error.into()),
+        };
+        match entered {
+            Err(error) if error.is_temporary() || error.is_storage() => return Err(error),
+            Err(error) => tracing::debug!(%error, "an invitation on a lost branch cannot be used"),
+            Ok(_) => {}
         }
+        Ok(())
+    }
+
+    /// Returns whether this client is a member afterwards.
+    async fn join_by(
+        &self,
+        group: &GroupId,
+        welcome: PendingWelcome,
+        leaves_branch: bool,
+    ) -> Result<bool, Error> {
         let kind = wire::kind(welcome.kind)?;
         // Whoever was removed since may still read what was said while it was a member.
         let (policy, is_removed) = match self.policy_of(group, kind).await {
@@ -221,7 +294,16 @@ impl Client {
             policy => (policy?, false),
         };
         let broken = |e: group_log::HashLengthError| Error::Protocol(e.to_string());
+        let fork_point =
+            welcome.fork_point.clone().filter(|_| welcome.seq == 0).map(Accepted::try_from).transpose()?;
         let invitation = Invitation {
+            fork_point: fork_point.map(|at| Position {
+                seq: at.seq,
+                chain: at.chain,
+                epoch: at.epoch,
+                state: at.state_id,
+            }),
+            leaves_branch,
             group: group.clone(),
             kind,
             welcome: welcome.welcome.to_vec(),
@@ -239,6 +321,7 @@ impl Client {
         let join = |invitation| {
             self.begin(group, |db, crypto| Work::join_welcome(db, crypto, invitation, policy, private))
         };
+        let read_up_to = self.record(group).map_or(0, |record| record.seq);
         let used_up = match join(invitation.clone()) {
             // Whether a Welcome has the ratchet tree shows only when it is decrypted.
             Err(error @ (Error::Mls { .. } | Error::Demls(_))) if !error.is_storage() => {
@@ -257,6 +340,10 @@ impl Client {
         }
         if self.record(group)?.status == Status::Waiting {
             self.catch_up(group, welcome.seq).await?;
+        }
+        // It has gone back to the Welcome, and a subscription does not bring again what it has delivered.
+        if self.record(group)?.seq < read_up_to {
+            self.catch_up(group, 0).await?;
         }
         Ok(true)
     }

@@ -16,7 +16,7 @@ use crate::{
     error::Error,
     intents::{Action, Goal, Log},
     limits::GAP_ATTEMPTS,
-    store::{OutboxItem, outbox::Special},
+    store::{OutboxItem, Status, outbox::Special},
 };
 
 /// A message that is in the log or, in a DeMLS group without a quorum, on a branch.
@@ -106,8 +106,9 @@ impl Client {
     }
 
     async fn send_as(&self, group: &GroupId, body: Vec<u8>, special: Option<Special>) -> Result<Sent, Error> {
-        if self.record(group)?.has_lost_its_place() {
+        if self.record(group).map(|record| record.has_lost_its_place() || record.status == Status::Waiting)? {
             self.catch_up_or_resync(group).await?;
+            self.with(group, |work| work.check_active())?;
         }
         let id = self.enqueue(group, body, special)?;
         self.drive(group, Goal::Messages(Some(id))).await?;
@@ -209,7 +210,7 @@ impl Client {
             })?;
         }
         if error.is_deleted() {
-            self.find_deleted(group)?;
+            self.find_deleted(group, &error)?;
         }
         Err(error.into())
     }

@@ -18,6 +18,7 @@ mod key_packages;
 mod listen;
 mod marks;
 mod messages;
+mod new_devices;
 mod own_groups;
 mod prepare;
 mod resync;

@@ -7,7 +7,7 @@ use concordat_proto::{
     log::v1::Reason,
 };
 use group_log::{GroupId, account::MAX_DEVICES};
-use openmls::prelude::{Ciphersuite, ExtensionType, MlsGroup};
+use openmls::prelude::{Ciphersuite, ExtensionType, KeyPackage, MlsGroup};
 use tonic::Code;
 
 use super::{
@@ -28,6 +28,10 @@ use crate::{
 
 /// A private-use extension type. A client that lists it in its capabilities takes part in groups of the kind `mls` only.
 const MLS_ONLY: ExtensionType = ExtensionType::Unknown(0xf0c1);
+
+pub(super) fn joins_demls(key_package: &KeyPackage) -> bool {
+    !key_package.leaf_node().capabilities().extensions().contains(&MLS_ONLY)
+}
 
 /// An invitation while it is prepared.
 struct Guest {
@@ -220,7 +224,7 @@ impl Client {
             _ => work.look(|mls| group::validate(crypto, mls, invitee))??.0,
         };
         let leaf = key_package.leaf_node();
-        if work.record.may_branch() && leaf.capabilities().extensions().contains(&MLS_ONLY) {
+        if work.record.may_branch() && !joins_demls(&key_package) {
             return Err(Error::mls("using a KeyPackage", "its client cannot join DeMLS groups"));
         }
         if is_too_old(key_package.life_time(), self.now_ms()) {

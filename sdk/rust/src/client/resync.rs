@@ -7,6 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use concordat_proto::{
+    convert::{LOST_JOIN, LOST_WITHDRAWN},
     gateway::v1::GetHeadRequest,
     log::v1::{Head, Reason},
 };
@@ -25,7 +26,7 @@ use crate::{
     identity::client_id_of,
     intents::{Action, Goal, Log, Origin, State, Target},
     limits::MAX_INTENT_MEMBERS,
-    store::{GroupRecord, LeftReason, Status},
+    store::{GroupRecord, LeftReason, Notice, Status},
     transport::CallError,
     wire,
     work::Work,
@@ -50,7 +51,11 @@ impl Client {
     pub(super) async fn catch_up_or_resync(&self, group: &GroupId) -> Result<(), Error> {
         let is_out_of_place = !self.reads_on(group).await?;
         let record = self.record(group)?;
-        if !is_out_of_place && !record.has_lost_its_place() && !record.moves_to_new_leaf() {
+        if !is_out_of_place
+            && !record.has_lost_its_place()
+            && !record.moves_to_new_leaf()
+            && record.status != Status::Waiting
+        {
             return Ok(());
         }
         let mut run = self.new_run(group, Goal::Member)?;
@@ -79,6 +84,13 @@ impl Client {
 
     /// The step by which a member comes back, unless it was removed meanwhile.
     pub(super) async fn resync(&self, group: &GroupId, run: &mut Run) -> Result<Flow, Error> {
+        if self.record(group)?.status == Status::Waiting && !run.is_out_of_place {
+            run.has_looked_for_welcome = true;
+            if self.is_let_in_again(group).await? {
+                run.log = Log::Stale;
+            }
+            return Ok(Flow::Next);
+        }
         self.find_way_back(group).await?;
         (run.is_out_of_place, run.log) = (false, Log::Unknown);
         Ok(Flow::Next)
@@ -112,9 +124,14 @@ impl Client {
                     read => read,
                 };
             }
-            ExternalJoinReason::Resync
+            // The log has no leaf with the key of a device that has come in on a branch.
+            if before.only_way_in().is_some() {
+                ExternalJoinReason::OwnGroup
+            } else {
+                ExternalJoinReason::Resync
+            }
         };
-        match self.begin_to_join(group, reason, None).await {
+        match self.begin_to_join(group, reason, before.inviter.clone().filter(|_| before.unconfirmed)).await {
             Ok(()) => Ok(()),
             Err(error) if error.is_foreign_state() => {
                 self.reject_log(group, &error.to_string());
@@ -131,6 +148,24 @@ impl Client {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// The gateway refuses this client because the branch that it was added on has lost. Fails with that refusal if the client should
+    /// join by itself, and otherwise hands it back.
+    pub(super) fn find_branch_lost(&self, group: &GroupId, refusal: CallError) -> Result<CallError, Error> {
+        match refusal.branch_lost() {
+            Some(LOST_JOIN) => return Err(refusal.into()),
+            Some(LOST_WITHDRAWN) => self.with(group, |work| {
+                if work.record.only_way_in().is_some() {
+                    work.forget_state(Status::Left(LeftReason::RemovedUnseen))?;
+                    work.notify(Notice::InvitationWithdrawn { member: self.id().as_bytes().to_vec() });
+                    work.events.push(EventKind::Left { reason: LeftReason::RemovedUnseen });
+                }
+                Ok(())
+            })?,
+            _ => {}
+        }
+        Ok(refusal)
     }
 
     /// The newest state has no leaf of this client: somebody has removed it, and the commit is gone.

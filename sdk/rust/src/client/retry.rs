@@ -96,9 +96,9 @@ impl<'a> Budget<'a> {
         Ok(())
     }
 
-    /// When a wait of this length ends, within the patience. Returns `error` if that is over.
+    /// When a wait of this length ends, within the patience. Returns `error` if that is over, or if a site is cut off, which can last for weeks.
     pub(super) fn wait_until(&mut self, wait: Duration, error: CallError) -> Result<Instant, Error> {
-        if Instant::now() >= self.deadline {
+        if Instant::now() >= self.deadline || error.is_cut_off() {
             return Err(error.into());
         }
         Tally::count(&self.client.tally().retried);
@@ -175,7 +175,12 @@ impl Client {
         loop {
             decisions.borrow_and_update();
             match call().await {
-                Err(error) if error.is_temporary() && !gives_up(&error) && Instant::now() < deadline => {
+                Err(error)
+                    if error.is_temporary()
+                        && !error.is_cut_off()
+                        && !gives_up(&error)
+                        && Instant::now() < deadline =>
+                {
                     Tally::count(&self.tally().retried);
                     self.pause_unless_decided(&mut backoff, error.retry_after, &mut decisions).await;
                 }

@@ -15,8 +15,8 @@ use crate::{
     error::Error,
     event::{Event, EventKind},
     intents::Goal,
-    limits::PROPOSAL_COMMIT_DELAY,
-    runtime::{Task, sleep},
+    limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY},
+    runtime::{Instant, Task, sleep, timeout_at},
     transport::{CallError, CallStream},
 };
 
@@ -210,11 +210,14 @@ impl Client {
                 Ok(record) if record.has_lost_its_place() => self.resync_after_jitter(group).await,
                 Ok(record) if !record.takes_part() => return,
                 Ok(_) => match self.follow_once(group, handle, &mut backoff).await {
+                    Err(Error::Call(error)) if error.branch_lost().is_some() => {
+                        self.wait_to_be_added(group).await
+                    }
                     Err(error) if error.is_out_of_place() => {
                         tracing::debug!(%error, "a group can not be followed from here");
                         self.resync_after_jitter(group).await
                     }
-                    Err(Error::Call(error)) if error.is_deleted() => self.find_deleted(group),
+                    Err(Error::Call(error)) if error.is_deleted() => self.find_deleted(group, &error),
                     followed => followed,
                 },
                 Err(error) => Err(error),
@@ -243,6 +246,25 @@ impl Client {
             }
             Tally::count(&self.tally().reconnects);
             self.pause(&mut backoff, hint).await;
+        }
+    }
+
+    /// The branch that this client was added on has lost. A Welcome usually follows within moments.
+    async fn wait_to_be_added(&self, group: &GroupId) -> Result<(), Error> {
+        let (shared, until) = (self.shared(group), Instant::now() + LOST_BRANCH_WAIT);
+        if let Err(error) = self.catch_up(group, 0).await
+            && !error.is_out_of_place()
+        {
+            return Err(error);
+        }
+        loop {
+            let changed = shared.changed.notified();
+            if self.record(group)?.only_way_in().is_none() {
+                return Ok(());
+            }
+            if timeout_at(until, changed).await.is_err() {
+                return self.catch_up_or_resync(group).await;
+            }
         }
     }
 

@@ -143,8 +143,13 @@ impl Client {
                     return Err(error.into());
                 }
                 Err(error) if error.is_deleted() => {
-                    self.find_deleted(group)?;
+                    self.find_deleted(group, &error)?;
                     return if seq == 0 { Ok(()) } else { Err(error.into()) };
+                }
+                Err(error) if error.branch_lost().is_some() && record.only_way_in().is_some() => {
+                    return self
+                        .find_branch_lost(group, error)
+                        .and_then(|error| if seq == 0 { Ok(()) } else { Err(error.into()) });
                 }
                 Err(error) if may_branch && linearizable && error.is_temporary() => {
                     linearizable = false;

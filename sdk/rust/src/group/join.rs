@@ -1,10 +1,9 @@
 //! Joining a group: by a Welcome, or by an external commit to its newest GroupInfo.
 
 use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId, hash, person::person_of};
-use openmls::prelude::tls_codec::Deserialize;
 use openmls::prelude::{
     JoinBuilder, LeafNodeParameters, MlsGroup, MlsMessageBodyIn, MlsMessageIn, ProcessedWelcome,
-    PublicMessageIn, RatchetTreeIn, Welcome, group_info::VerifiableGroupInfo,
+    PublicMessageIn, RatchetTreeIn, Welcome, group_info::VerifiableGroupInfo, tls_codec::Deserialize,
 };
 use openmls_traits::OpenMlsProvider;
 
@@ -36,6 +35,10 @@ pub(crate) struct Invitation {
     pub(crate) chain: ChainHash,
     pub(crate) epoch: u64,
     pub(crate) state: StateId,
+    /// For a Welcome from a branch: where that departs from the log.
+    pub(crate) fork_point: Option<Position>,
+    /// The client stands in a state that leads nowhere for it. It leaves that one, and keeps it to read.
+    pub(crate) leaves_branch: bool,
 }
 
 impl Invitation {

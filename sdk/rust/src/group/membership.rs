@@ -31,6 +31,11 @@ fn new_leaf(leaf: &LeafNode) -> NewLeaf {
     NewLeaf::new(client_of(leaf), Bytes::copy_from_slice(leaf.signature_key().as_slice()))
 }
 
+/// The leaves and roles of a state.
+pub(crate) fn membership_state(mls: &MlsGroup) -> State {
+    State::with_leaves(mls.epoch().as_u64(), Commit::by(mls, mls.own_leaf_index(), &[]).leaves, of(mls))
+}
+
 /// A commit in the state that it is made in.
 #[derive(Clone)]
 pub(super) struct Commit<'a> {

@@ -21,6 +21,7 @@ pub(crate) use self::{
     follow::{apply, went_back},
     join::{External, ExternalJoinReason, Invitation, Published, join_external, join_welcome},
     leaves::{DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, members, seats},
+    membership::membership_state,
     plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},
     roles::RoleChange,
     roster::{MemberKey, Roster},

@@ -22,7 +22,7 @@ pub(crate) struct MemberKey {
 }
 
 impl MemberKey {
-    fn of(leaf: &LeafNode) -> Self {
+    pub(crate) fn of(leaf: &LeafNode) -> Self {
         MemberKey {
             member: client_id_of(leaf.credential()).to_vec(),
             signature_key: leaf.signature_key().as_slice().to_vec(),
@@ -42,6 +42,10 @@ impl Roster {
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &MemberKey> {
         self.0.iter()
+    }
+
+    pub(crate) fn contains(&self, key: &MemberKey) -> bool {
+        self.0.contains(key)
     }
 
     pub(crate) fn ids(&self) -> BTreeSet<&[u8]> {

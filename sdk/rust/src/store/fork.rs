@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hexed;
 use crate::{
-    group::MemberId,
+    group::{MemberId, MemberKey},
     intents::{Action, Origin, StoredIntent},
 };
 
@@ -26,7 +26,7 @@ pub struct ForkRecord {
     #[serde(skip)]
     pub again: Again,
     /// Removals that branch commits made, as this client read them itself. Forgotten with the commit.
-    removals: Vec<Removal>,
+    pub(crate) removals: Vec<Removal>,
     /// Those that the log has recorded as `Late`, or may, until they are made again. At most one for each pair of members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) late_removals: Vec<Removal>,
@@ -43,6 +43,37 @@ pub struct ForkRecord {
     pub(crate) uploaded: Option<Uploaded>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_sent: Option<LastSent>,
+    /// The last Welcome from a branch that this client has used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) welcome: Option<BranchWelcome>,
+    /// Clients that commits outside the log have added, as this client read them itself. Forgotten with the commit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) additions: Vec<Addition>,
+    /// Those that the log has put aside, until they are made again or no longer stand.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lost_additions: Vec<Addition>,
+}
+
+/// A site offers the Welcome of a branch again and again. Using it twice would use this client's message keys twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BranchWelcome {
+    #[serde(with = "hexed")]
+    pub(crate) state: [u8; 32],
+    /// Number of the log's entry after which the branch departs.
+    pub(crate) fork_seq: u64,
+    /// This client has held no state of the log since.
+    pub(crate) is_only_way_in: bool,
+}
+
+/// A leaf that a commit has added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Addition {
+    #[serde(with = "hexed")]
+    pub(crate) commit: [u8; 32],
+    pub(crate) by: MemberKey,
+    pub(crate) invitee: MemberKey,
+    /// The invitee's person was in the group before.
+    pub(crate) is_new_device: bool,
 }
 
 /// Where a gateway resumes delivering its branches.
@@ -78,12 +109,15 @@ pub(crate) struct LastSent {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Removal {
     #[serde(with = "hexed")]
-    commit: [u8; 32],
+    pub(crate) commit: [u8; 32],
     pub(crate) by: MemberId,
     pub(crate) member: MemberId,
     /// That commit or a later one has added the member again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_undone: bool,
+    /// It only repeats the removal of a lost branch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_owed: bool,
 }
 
 /// A member that has to be removed.
@@ -134,7 +168,18 @@ impl ForkRecord {
     /// Of a client that begins with a group, or begins anew. The numbers of `old` are not used again.
     pub(crate) fn new(old: Option<&ForkRecord>) -> Self {
         let (next_message, arrivals) = old.map_or((1, 0), |old| (old.next_message, old.arrivals));
-        ForkRecord { next_message, arrivals, ..ForkRecord::default() }
+        let welcome = old.and_then(|old| old.welcome).map(|of| BranchWelcome { is_only_way_in: false, ..of });
+        ForkRecord { next_message, arrivals, welcome, ..ForkRecord::default() }
+    }
+
+    /// The Welcome that has let this client in, while that has happened on a branch only.
+    pub(crate) fn only_way_in(&self) -> Option<BranchWelcome> {
+        self.welcome.filter(|welcome| welcome.is_only_way_in)
+    }
+
+    /// This client holds a state of the log.
+    pub(crate) fn note_in_log(&mut self) {
+        self.welcome.iter_mut().for_each(|welcome| welcome.is_only_way_in = false);
     }
 
     /// The state that this client acts in.
@@ -159,18 +204,20 @@ impl ForkRecord {
         }
     }
 
-    pub(crate) fn note_removal(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>) {
+    pub(crate) fn note_removal(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>, is_undone: bool) {
         let (by, member) = (MemberId(by.to_vec()), MemberId(member));
-        self.removals.push(Removal { commit: commit.0, by, member, is_undone: false });
+        let was_owed = self.owed.iter().any(|owed| owed.member == member);
+        self.removals.push(Removal { commit: commit.0, by, member, is_undone, was_owed });
     }
 
     pub(crate) fn note_addition(&mut self, member: &[u8]) {
         self.removals.iter_mut().for_each(|removal| removal.is_undone |= removal.member.0 == member);
     }
 
-    /// Keeps the removals that these commits made beyond the commits themselves.
-    pub(crate) fn keep_late_removals(&mut self, commits: &[EntryId]) {
-        for removal in self.removals.iter().filter(|r| !r.is_undone && commits.contains(&EntryId(r.commit))) {
+    /// Keeps the removals of such members that these commits made beyond the commits themselves.
+    pub(crate) fn keep_late_removals(&mut self, commits: &[EntryId], is_meant: impl Fn(&[u8]) -> bool) {
+        let made = self.removals.iter().filter(|r| !r.is_undone && commits.contains(&EntryId(r.commit)));
+        for removal in made.filter(|r| is_meant(&r.member.0)) {
             if !self
                 .late_removals
                 .iter()
@@ -186,9 +233,10 @@ impl ForkRecord {
         self.removals.iter().any(|r| is_meant(&r.member.0) && commits.contains(&EntryId(r.commit)))
     }
 
-    /// Forgets the removals of commits that are not known any more.
-    pub(crate) fn forget_removals(&mut self, known: impl Fn(&EntryId) -> bool) {
+    /// Forgets the removals and additions of commits that are not known any more.
+    pub(crate) fn forget_commits(&mut self, known: impl Fn(&EntryId) -> bool) {
         self.removals.retain(|removal| known(&EntryId(removal.commit)));
+        self.additions.retain(|addition| known(&EntryId(addition.commit)));
     }
 
     pub(crate) fn set_current(&mut self, state: Option<StateId>) {

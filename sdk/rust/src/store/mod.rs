@@ -49,7 +49,7 @@ pub use self::{
     records::{GroupRecord, LeftReason, Pending, PendingKind, Recipient, Resolution, Resolved, Status},
 };
 pub(crate) use self::{
-    fork::{Delivered, Uploaded},
+    fork::{Addition, BranchWelcome, Delivered, Removal, Uploaded},
     groups::GroupUpdate,
     history::Rank,
     messages::NewMessage,

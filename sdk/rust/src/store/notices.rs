@@ -84,6 +84,24 @@ pub enum Notice {
         #[serde(with = "hexed")]
         member: Vec<u8>,
     },
+    /// This client has invited somebody on a branch who was invited on the other side of the partition, too. That invitation holds.
+    InvitedTwice {
+        /// The invited device.
+        #[serde(with = "hexed")]
+        member: Vec<u8>,
+    },
+    /// An invitation on a branch does not hold, because the invitee was removed, banned or revoked meanwhile, or its inviter has lost the
+    /// right to add. Told to the invitee; and to the inviter, unless that gets a [failed change](crate::FailedChange).
+    InvitationWithdrawn {
+        /// The invited device. May be this client.
+        #[serde(with = "hexed")]
+        member: Vec<u8>,
+    },
+    /// The group was created at a site that was cut off, and the cluster has refused it. It is closed.
+    NotCreated {
+        /// Why, as the gateway says.
+        reason: String,
+    },
 }
 
 impl fmt::Display for Notice {
@@ -124,6 +142,21 @@ impl fmt::Display for Notice {
                 text::name(by),
                 text::name(member)
             ),
+            Notice::InvitedTwice { member } => {
+                write!(
+                    f,
+                    "{} was invited on both sides of a partition, and is a member once",
+                    text::name(member)
+                )
+            }
+            Notice::InvitationWithdrawn { member } => write!(
+                f,
+                "the invitation of {} during a partition does not hold, because of a decision on the other side",
+                text::name(member)
+            ),
+            Notice::NotCreated { reason } => {
+                write!(f, "the group was created while its site was cut off, and is closed: {reason:?}")
+            }
             Notice::Closed { by } if by.is_empty() => {
                 f.write_str("the gateway says that the group was deleted; its keys are deleted here, too")
             }

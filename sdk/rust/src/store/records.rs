@@ -145,7 +145,7 @@ pub enum Status {
     Active,
     /// Not a member yet: its create or its external commit is pending.
     Joining,
-    /// A member on a branch that lost, and nowhere else: whoever added it there adds it again. DeMLS groups only.
+    /// A member on a branch that lost, and nowhere else: a member adds it again. DeMLS groups only.
     Waiting,
     /// A member that could not process a commit, and cannot follow any further. Rejoining helps.
     Stuck {
@@ -437,6 +437,11 @@ impl GroupRecord {
             Status::Joining => self.pending.is_none(),
             Status::Waiting | Status::Left(_) | Status::Closed => false,
         }
+    }
+
+    /// The Welcome that has let this client in, while that has happened on a branch only.
+    pub(crate) fn only_way_in(&self) -> Option<super::BranchWelcome> {
+        self.fork.as_ref().filter(|_| self.takes_part())?.only_way_in()
     }
 
     /// Whether the commit that has removed this client may only have given it a new leaf.

@@ -8,7 +8,7 @@ use super::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 9] = [
+const VERSIONS: [&str; 10] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -212,6 +212,8 @@ const VERSIONS: [&str; 9] = [
     UPDATE known_keys SET marked_ms = 1 WHERE is_verified;
     CREATE INDEX marked_keys ON known_keys (member) WHERE marked_ms > 0;
 ",
+    // Records name the Welcomes and additions of branches. An earlier client would drop them, and use a Welcome twice.
+    "",
 ];
 
 /// Brings the file to the newest version.

@@ -261,6 +261,22 @@ fn a_file_of_version_9_keeps_its_intents() {
     );
 }
 
+/// The sample is of a member that was invited at a site that was cut off, and has invited Eve there.
+#[test]
+fn a_file_of_version_10_keeps_its_welcome_and_the_additions_on_its_branch() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("samples/version-10.state")).unwrap();
+    let store = Store::open(&path).unwrap();
+    let record = store.group_record(&store.group_ids().unwrap()[0]).unwrap().unwrap();
+    assert!(record.only_way_in().is_some_and(|welcome| welcome.fork_seq == record.seq));
+    let additions = record.fork.unwrap().additions;
+    assert_eq!(
+        Vec::from_iter(additions.iter().map(|of| (&of.by.member[..], &of.invitee.member[..]))),
+        [(&b"dan"[..], &b"eve"[..])]
+    );
+}
+
 /// Both samples are of a member of a DeMLS group that has sent six messages at a gateway without a quorum.
 #[test]
 fn files_of_versions_7_and_8_keep_undecided_messages_in_their_order_and_with_ids() {
@@ -426,5 +442,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 9, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 10, got: 99 })));
 }

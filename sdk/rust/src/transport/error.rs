@@ -2,7 +2,10 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use concordat_proto::{convert::DELETED_FACT, log::v1::Reason};
+use concordat_proto::{
+    convert::{BRANCH_LOST, CUT_OFF, DELETED_FACT},
+    log::v1::Reason,
+};
 use service_kit::status::StatusFacts;
 use tonic::{Code, Status};
 
@@ -93,6 +96,16 @@ impl CallError {
     /// Whether the gateway says that this device was revoked, or its account deleted. No other token helps.
     pub fn is_revoked(&self) -> bool {
         self.code == Code::Unauthenticated && self.facts.contains_key(concordat_proto::convert::REVOKED)
+    }
+
+    /// Whether a site says that it is cut off from its cluster, and cannot do this by itself. The call can succeed when its line is back.
+    pub fn is_cut_off(&self) -> bool {
+        self.facts.contains_key(CUT_OFF)
+    }
+
+    /// What becomes of this client's addition, if it is refused because that was made on a branch that has lost.
+    pub(crate) fn branch_lost(&self) -> Option<&str> {
+        self.facts.get(BRANCH_LOST).map(String::as_str)
     }
 
     fn describe(&self) -> String {

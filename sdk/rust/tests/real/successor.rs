@@ -47,7 +47,12 @@ pub(crate) fn bytes(message: &MlsMessage) -> Bytes {
 
 pub(crate) fn create<C: MlsConfig>(group: &Group<C>) -> CreateGroupRequest {
     let info = group.group_info_message_allowing_ext_commit(true).unwrap();
-    CreateGroupRequest { group_info: bytes(&info), kind: GroupKind::Mls.into(), policy: None }
+    CreateGroupRequest {
+        group_info: bytes(&info),
+        kind: GroupKind::Mls.into(),
+        policy: None,
+        ..Default::default()
+    }
 }
 
 /// A KeyPackage of `client`, and how a Welcome is addressed to it.

@@ -22,7 +22,7 @@ pub(super) const TEXT_BYTES: usize = 400;
 
 /// One side of the cut: a member who asks and commits, and one who answers.
 pub(super) struct Side {
-    asker: Client,
+    pub(super) asker: Client,
     answerer: Client,
 }
 

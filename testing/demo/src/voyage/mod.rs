@@ -2,6 +2,7 @@
 //! that flaps. In the end every member has decrypted every message once, in one order.
 
 mod crew;
+mod newcomers;
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,10 @@ use testbed::{
 };
 use tokio::time::sleep;
 
-use self::crew::{Crew, TEXT_BYTES};
+use self::{
+    crew::{Crew, TEXT_BYTES},
+    newcomers::Newcomers,
+};
 use crate::{args::Args, progress::Progress, report};
 
 /// Between two looks at the progress.
@@ -58,6 +62,7 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
     progress.done(
         "ann, bob and eve aboard, and cid and dee ashore, are in one DeMLS group; eve closes her client",
     );
+    let in_port = Newcomers::in_port(ship, crew).await?;
     ship.line.cut(Cut::Stall)?;
     progress.done("the ship leaves: its line goes silent");
     let at_sea = async { try_join!(both_sides(crew, per_side), kill_gateway(ship, per_side, progress)) };
@@ -65,6 +70,7 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
         result = at_sea => drop(result?),
         () = show_talk(crew, 2 * per_side, progress) => {}
     }
+    let newcomers = in_port.at_sea(ship, crew, progress).await?;
     let sent = crew.conversation().said.len();
     let backlog = ship.backlog().await?;
     progress
@@ -81,6 +87,7 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
     let (settled, traffic) = (returned.elapsed(), ship.line.traffic()?.since(before));
 
     let mut findings: Vec<_> = verdict.faults.iter().map(ToString::to_string).collect();
+    findings.extend(newcomers.check(crew, progress).await);
     let member = crew.everybody()[0].id().as_bytes();
     findings.extend(check_access(&ship.cluster, &crew.group, member, &[].into()).await?);
     progress.finish();
@@ -108,7 +115,8 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
     println!("{figures}\n{members}");
     let claim = format!(
         "all members are in one state, and each has decrypted each of the {sent} messages exactly once ({} readings):\n\
-         each sender's in the order sent, every answer after its question, and with the same ids and order at all members.",
+         each sender's in the order sent, every answer after its question, and with the same ids and order at all members.\n\
+         The newcomer, the new phone and the group from the sea are known ashore, and the lost phone is out.",
         verdict.readings
     );
     report::verdict(&findings, &claim);

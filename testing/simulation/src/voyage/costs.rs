@@ -30,6 +30,10 @@ impl Voyage {
 
     /// A message crosses a line once: out of its site, and into every gateway of another one.
     pub(super) fn check_traffic(&self, commits: u64) -> anyhow::Result<()> {
+        // The record has none of its groups and messages.
+        if self.plan.kind == Kind::Newcomers {
+            return Ok(());
+        }
         let traffic = self.traffic();
         let record = self.record.lock();
         for (site, (plan, carried)) in self.plan.sites.iter().zip(traffic).enumerate() {

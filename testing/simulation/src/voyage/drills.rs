@@ -32,6 +32,7 @@ impl Voyage {
             Kind::Forged => self.resend_is_forged().await,
             Kind::Rejoin => self.line_fails_during_a_rejoin().await,
             Kind::States => self.states_reach_their_bound().await,
+            Kind::Newcomers => Box::pin(self.newcomers_come_aboard()).await,
             other => bail!("{other:?} is no drill"),
         }
     }

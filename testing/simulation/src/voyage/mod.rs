@@ -8,6 +8,7 @@ mod check;
 mod costs;
 mod crew;
 mod drills;
+mod newcomers;
 mod plan;
 
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, time::Duration};

@@ -70,6 +70,8 @@ pub enum Kind {
     Rejoin,
     /// Drill: the group makes more commits ashore than a client keeps states, and the site is not evicted.
     States,
+    /// Drill: a site that is cut off invites, takes a new device and creates groups. The seed says what happens ashore meanwhile.
+    Newcomers,
 }
 
 impl Kind {
@@ -77,9 +79,12 @@ impl Kind {
         matches!(self, Self::Lease | Self::Epochs)
     }
 
-    /// Members do only what a script says. The seed draws nothing but timing and keys.
+    /// Members do only what a script says. The seed draws no incidents.
     pub(super) fn is_drill(self) -> bool {
-        matches!(self, Self::Neighbours | Self::Owed | Self::Forged | Self::Rejoin | Self::States)
+        matches!(
+            self,
+            Self::Neighbours | Self::Owed | Self::Forged | Self::Rejoin | Self::States | Self::Newcomers
+        )
     }
 }
 
@@ -204,6 +209,7 @@ impl Plan {
     fn directed(seed: u64, kind: Kind) -> Self {
         let (gateways, dan, eve) = match kind {
             Kind::Drain | Kind::Neighbours => (vec![vec![2, 3]], 3, SHORE),
+            Kind::Newcomers if seed / 4 % 2 == 1 => (vec![vec![2, 3]], 3, SHORE),
             Kind::Owed => (vec![vec![2], vec![3]], 2, 3),
             _ => (vec![vec![2]], 2, SHORE),
         };

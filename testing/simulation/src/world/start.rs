@@ -119,7 +119,8 @@ impl World {
             parts.members_only = true;
             parts.dimls = Some(streams);
             let mut demls = DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) };
-            if sites.of(number).is_some() {
+            if let Some(site) = sites.of(number) {
+                parts.site = format!("ship-{site}");
                 parts.away = Some(sites.away);
                 demls.keeping = sites.keeping;
             }

@@ -19,7 +19,9 @@ impl Clients {
     /// The URL of the gateway at `address` (host:port), and what `client` presents there.
     pub fn connection(&self, client: &ClientId, address: &str) -> anyhow::Result<(String, Security)> {
         Ok(match &self.certificates {
-            Some(certificates) => (format!("https://{address}"), certificates.security(client.as_bytes())?),
+            Some(certificates) => {
+                (format!("https://{address}"), certificates.security(client.person().as_bytes())?)
+            }
             None => (format!("http://{address}"), Security::default()),
         })
     }

@@ -145,6 +145,7 @@ pub struct Gateway {
     address: String,
     relay: String,
     site: String,
+    data_dir: PathBuf,
     service: Service,
 }
 
@@ -160,10 +161,10 @@ impl Gateway {
         let name = format!("gateway-{number}");
         let mut args = strings(["serve", "--listen", &address, "--admin-listen", &admin]);
         args.extend(ground.security(Role::Gateway(number.to_string()), &address)?);
+        let data_dir = ground.dir.join(&name);
         // Only where the network can split do gateways keep branches.
         if !site.is_empty() {
             args.extend(strings(["--site", &site]));
-            let data_dir = ground.dir.join(&name);
             args.extend(strings(["--relay-listen", &relay, "--data-dir", &data_dir.to_string_lossy()]));
         }
         for node in ordering {
@@ -171,7 +172,7 @@ impl Gateway {
         }
         args.extend(ground.options.gateway_args.iter().cloned());
         let service = ground.service(name, admin, args);
-        Ok(Self { address, relay, site, service })
+        Ok(Self { address, relay, site, data_dir, service })
     }
 
     /// The name of its site; empty if the cluster has none.
@@ -182,6 +183,11 @@ impl Gateway {
     /// host:port of its API.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Exists only if it has a site.
+    pub fn data_dir(&self) -> &Path {
+        &self.data_dir
     }
 
     /// host:port where other gateways connect.

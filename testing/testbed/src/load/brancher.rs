@@ -26,14 +26,13 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
+use super::{rest, tree::Tree};
 use crate::{
     cluster::Dialer,
     history::{BranchCall, History, Told},
     limits::{ANSWER_DEADLINE, RETRY_PAUSE},
     mls_bytes::{ContentType, private_message},
 };
-
-use super::{rest, tree::Tree};
 
 /// How long a client reads to find out where its group stands.
 const LOOK: Duration = Duration::from_secs(5);
@@ -134,8 +133,12 @@ impl Brancher {
     async fn create(&mut self, stop: &CancellationToken) {
         let group_info = self.tree.group_info(0);
         let state = hash::create_state_id(&self.group, 0, &group_info);
-        let request =
-            CreateGroupRequest { group_info: group_info.clone(), kind: WireKind::Demls.into(), policy: None };
+        let request = CreateGroupRequest {
+            group_info: group_info.clone(),
+            kind: WireKind::Demls.into(),
+            policy: None,
+            ..Default::default()
+        };
         let content =
             Content::Create(Create { kind: GroupKind::Demls, policy: Policy::default(), group_info });
         let id = hash::entry_id(&state, &content);

@@ -78,6 +78,7 @@ async fn submit(route: &GatewayRoute, submission: &Submission) -> Result<submit_
                 group_info: create.group_info.clone(),
                 kind: log::GroupKind::from(create.kind).into(),
                 policy: Some(create.policy.into()),
+                ..Default::default()
             };
             let created = client.create_group(named(route, submission, request)).await?.into_inner();
             let accepted = created.accepted.ok_or_else(|| Status::data_loss("a create without an answer"))?;

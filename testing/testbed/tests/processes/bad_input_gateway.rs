@@ -55,6 +55,7 @@ impl World {
             group_info: group_info(GROUP, 0),
             kind: GroupKind::Mls.into(),
             policy: None,
+            ..Default::default()
         };
         self.gateway().create_group(self.request_by(ME, request)).await.unwrap();
     }
@@ -224,7 +225,12 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
     let answer = gateway.get_head(world.request_by(&[b'x'; 129], head)).await;
     expect("a long client id", answer.map(drop), &["UNAUTHENTICATED", "MALFORMED"]);
 
-    let create = |group_info: Bytes, kind: i32, policy| CreateGroupRequest { group_info, kind, policy };
+    let create = |group_info: Bytes, kind: i32, policy| CreateGroupRequest {
+        group_info,
+        kind,
+        policy,
+        ..Default::default()
+    };
     let mls = i32::from(GroupKind::Mls);
     let beyond = Some(Policy { past_epochs: Some(65), ..Policy::default() });
     for (what, request, expected) in [

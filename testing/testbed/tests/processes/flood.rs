@@ -61,8 +61,12 @@ struct Flood {
 
 async fn create(dialer: &Dialer, channel: &Channel, group: &[u8], members: &[String]) {
     let mut gateway = GatewayClient::new(channel.clone());
-    let create =
-        CreateGroupRequest { group_info: group_info(group, 0), kind: GroupKind::Mls.into(), policy: None };
+    let create = CreateGroupRequest {
+        group_info: group_info(group, 0),
+        kind: GroupKind::Mls.into(),
+        policy: None,
+        ..Default::default()
+    };
     gateway.create_group(dialer.request(b"founder", create)).await.unwrap();
     gateway.submit(dialer.request(b"founder", adding(group, 0, members))).await.unwrap();
 }

@@ -71,7 +71,12 @@ async fn an_idle_device_costs_a_gateway_less_than_16_kb() {
     let names: Vec<_> = (1..=FIRST + DEVICES).map(|number| format!("device-{number}")).collect();
     for group in 1..=GROUPS {
         let group_info = group_info(&group.to_be_bytes(), 0);
-        let create = CreateGroupRequest { group_info, kind: GroupKind::Mls.into(), policy: None };
+        let create = CreateGroupRequest {
+            group_info,
+            kind: GroupKind::Mls.into(),
+            policy: None,
+            ..Default::default()
+        };
         calls.create_group(dialer.request(b"founder", create)).await.unwrap();
         for (epoch, some) in (0..).zip(names.chunks(ADDED_AT_ONCE)) {
             calls

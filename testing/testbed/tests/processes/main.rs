@@ -15,6 +15,7 @@ mod idle_devices;
 mod lost_replies;
 mod membership;
 mod metrics;
+mod newcomers;
 mod operator;
 mod placement;
 mod references;

@@ -1,10 +1,15 @@
 //! A released client keeps only 64 keys for late messages, so it reads a long branch only if gateways report that in order.
 
-use std::{env, path::PathBuf, time::Duration};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use links::{Cut, Quality};
 use mls_client::{ClientId, GroupKind, NewGroup, Store};
 use testbed::{
+    cluster::Gateway,
     ship::{Ship, ShipOptions},
     wait::eventually,
 };
@@ -12,29 +17,37 @@ use tokio::process::Command;
 
 const MESSAGES: usize = 150;
 
+/// The programs of the last release, if they are there.
+pub fn programs() -> Option<PathBuf> {
+    let old = env::var_os("CONCORDAT_OLD_BIN_DIR").map(PathBuf::from);
+    if old.is_none() {
+        eprintln!("released reader: SKIPPED, set CONCORDAT_OLD_BIN_DIR to the programs of the last release");
+    }
+    old
+}
+
+/// What a command of the released client `name` prints.
+pub async fn run(old: &Path, ship: &Ship, gateway: &Gateway, name: &str, args: &[&str]) -> String {
+    let id = ClientId::new(name.to_owned()).unwrap();
+    let (url, security) = ship.cluster.clients().connection(&id, gateway.address()).unwrap();
+    let mut command = Command::new(old.join("mls-client"));
+    command
+        .args(args)
+        .env("CONCORDAT_GATEWAY", &url)
+        .env("CONCORDAT_STATE", ship.cluster.dir().join(format!("{name}.state")));
+    command.env("CONCORDAT_CA", security.ca.unwrap());
+    let output = command.env("CONCORDAT_TOKEN_FILE", security.token.unwrap()).output().await.unwrap();
+    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_client_reads_all_messages_of_a_partition_in_order() {
-    let Some(old) = env::var_os("CONCORDAT_OLD_BIN_DIR").map(PathBuf::from) else {
-        return eprintln!(
-            "released reader: SKIPPED, set CONCORDAT_OLD_BIN_DIR to the programs of the last release"
-        );
-    };
+    let Some(old) = programs() else { return };
     let ship =
         Ship::start(ShipOptions { nodes: 1, has_lease: false, ..ShipOptions::default() }).await.unwrap();
     let reader = ClientId::new("cid".to_owned()).unwrap();
-    let (url, security) = ship.cluster.clients().connection(&reader, ship.ashore().address()).unwrap();
-    let released = async |args: &[&str]| {
-        let mut command = Command::new(old.join("mls-client"));
-        command
-            .args(args)
-            .env("CONCORDAT_GATEWAY", &url)
-            .env("CONCORDAT_STATE", ship.cluster.dir().join("cid.state"));
-        command.env("CONCORDAT_CA", security.ca.as_ref().unwrap());
-        let output =
-            command.env("CONCORDAT_TOKEN_FILE", security.token.as_ref().unwrap()).output().await.unwrap();
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let released = async |args: &[&str]| run(&old, &ship, &ship.ashore(), "cid", args).await;
     released(&["identity", "cid"]).await;
     let writer = ship.client("ann", &ship.aboard(0), Store::in_memory().unwrap()).await.unwrap();
     let group =

@@ -119,7 +119,9 @@ impl Commit<'_> {
             None
         } else if has(&[Due::Left]) {
             Some(Departure::Left)
-        } else if has(&[Due::Retired, Due::Superseded]) {
+        } else if has(&[Due::Retired, Due::Superseded])
+            || removed().any(|(index, _)| judge.holds_place(index))
+        {
             Some(Departure::Lost)
         } else {
             Some(Departure::Removed)

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use super::Commit;
 use crate::{
     ids::ClientId,
-    membership::{Act, Denial, Due, Extensions, Origin, Proposal, Proposer, Published, Route},
+    membership::{
+        Act, Denial, Due, Extensions, KeyCheck, NewLeaf, Origin, Proof, Proposal, Proposer, Published, Route,
+    },
     roles::{Denied, Right, Role, Roles, check_state},
     roster::Handshakes,
 };
@@ -89,7 +91,36 @@ impl Commit<'_> {
             Act::ReInit => Right::Close,
             Act::SetExtensions(_) | Act::Unknown => return Ok(()),
         };
-        Ok(self.require(*by, right)?)
+        match self.require(*by, right) {
+            Err(_) if *by == Proposer::Signer && self.handshake.is_commit && self.acts_for_device(act) => {
+                Ok(())
+            }
+            required => Ok(required?),
+        }
+    }
+
+    /// Whether an act only does what a participant's current device could do by an external commit, which no branch takes.
+    fn acts_for_device(&self, act: &Act) -> bool {
+        let judge = self.judge;
+        let proven =
+            |leaf: &NewLeaf| match judge.ask(leaf.client.as_ref()?, &leaf.key, &self.handshake.author) {
+                KeyCheck::Answered { proof: Proof::Uploaded, generation } => Some(generation),
+                _ => None,
+            };
+        match act {
+            Act::Add(leaf) => {
+                leaf.client.as_ref().is_some_and(|client| judge.is_participant(&client.person()))
+                    && (self.handshake.route == Route::Audited || proven(leaf).is_some())
+            }
+            Act::Remove(index) => {
+                let successors = self.added.iter().filter(|added| {
+                    added.by == Some(Proposer::Signer) && added.leaf.client.as_ref() == judge.client(*index)
+                });
+                let newest = successors.filter_map(|added| proven(added.leaf)).max();
+                newest.is_some_and(|new| judge.generation(*index).is_some_and(|old| old < new))
+            }
+            _ => false,
+        }
     }
 
     fn check_next_state(&self) -> Result<(), Denial> {

@@ -183,16 +183,15 @@ fn repair(world: &mut World) -> Checked {
     if members & 8 != 0 {
         return Ok(());
     }
-    let may_add = |author: u8| !world.rules.author_adds || members >> author & 1 == 1;
+    let may_add = |author: u8| !world.rules.author_counts || members >> author & 1 == 1;
     let lost =
         bits(world.side()).find(|e| world.ents[*e].kind == Kind::AddZ && may_add(world.ents[*e].author));
     let Some(lost) = lost else { return Ok(()) };
     let author = world.ents[lost].author as usize;
-    let member = match world.rules.author_adds {
-        true => Some(author),
-        false => (0..3).find(|m| members >> m & 1 == 1 && stands_there(world, *m)),
-    };
-    let Some(member) = member.filter(|member| stands_there(world, *member)) else { return Ok(()) };
+    // The author may stay away, so it comes last. A member repeats only what it has read itself.
+    let able =
+        |m: &usize| members >> m & 1 == 1 && stands_there(world, *m) && bit(world.clients[*m].read, lost);
+    let Some(member) = (0..3).filter(able).min_by_key(|m| *m == author) else { return Ok(()) };
     commit(world, member, Kind::AddZ)?;
     if members >> author & 1 == 0 {
         return Err(format!(

@@ -154,8 +154,8 @@ pub struct Rules {
     pub in_order: bool,
     /// Clients upload what their gateway lacks.
     pub upload: bool,
-    /// Only the author of an Add that lost adds again.
-    pub author_adds: bool,
+    /// An Add that lost is repeated only while its author is a member.
+    pub author_counts: bool,
     /// A gateway acknowledges only with nothing unreported.
     pub report_before_ack: bool,
     /// What was acknowledged was durable before.
@@ -184,7 +184,7 @@ impl Rules {
         keep_pending: true,
         in_order: true,
         upload: true,
-        author_adds: true,
+        author_counts: true,
         report_before_ack: true,
         durable_view: true,
         promise: true,

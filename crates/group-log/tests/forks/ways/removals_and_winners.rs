@@ -80,7 +80,7 @@ fn way_11_who_was_added_by_somebody_since_removed_is_not_added_again() {
     let world = story(&acts);
     let healed = heal(&world, 0).unwrap();
     assert_eq!(healed.members(healed.head()), 3);
-    breaks(Rules { author_adds: false, ..Rules::ALL }, &acts, "SECURITY");
+    breaks(Rules { author_counts: false, ..Rules::ALL }, &acts, "SECURITY");
 
     // An author who still belongs does add again.
     acts[4] = Make(0, Kind::Noop);

@@ -1,6 +1,6 @@
 //! After a branch has lost: removals first, then what was done there, once more.
 
-use mls_client::{Change, Error, GroupId, Options, Rights, Role, Status};
+use mls_client::{Change, GroupId, Options, Rights, Role, Status};
 
 use super::story::{at_three_sites, finish, heal_and_check, is_provisional, story, story_with};
 use crate::support::{Member, QUIET, Service, id, impatient, texts, until};
@@ -101,10 +101,10 @@ fn whoever_added_somebody_on_a_branch_that_lost_adds_it_again() {
         assert_eq!(texts(&zoe, group), ["welcome, zoe"]);
         ann.update(group).await.unwrap();
         service.heal().await;
-        // Gateways let her read again once cy has added her again. Until she takes that Welcome in, she waits.
+        // Gateways let her read again once cy has added her again. She finds that Welcome by herself.
         finish(cy, group).await;
-        assert_eq!(zoe.sync(group).await.unwrap().status, Status::Waiting);
-        assert!(matches!(zoe.send(group, "x").await, Err(Error::NotMember(_))));
+        let view = zoe.sync(group).await.unwrap();
+        assert_eq!((view.status, view.provisional), (Status::Active, false));
         let mut members = members;
         members.push(zoe);
         heal_and_check(service, group, &members).await;

@@ -140,7 +140,12 @@ pub async fn refusals(world: &World, secrets: &mut Secrets) {
     let with_welcome =
         SubmitRequest { welcome: Bytes::copy_from_slice(&said), ..message(private(ordered, 1)) };
     reasons.insert(refused(ann.submit(with_welcome).await));
-    let create = |group_info| CreateGroupRequest { group_info, kind: WireKind::Mls.into(), policy: None };
+    let create = |group_info| CreateGroupRequest {
+        group_info,
+        kind: WireKind::Mls.into(),
+        policy: None,
+        ..Default::default()
+    };
     reasons.insert(refused(mallory.create_group(create(group_info(ordered, 0))).await));
     reasons.insert(refused(mallory.create_group(create(Bytes::copy_from_slice(&said))).await));
     let upload = UploadKeyPackagesRequest { key_packages: vec![said.to_vec().into()], replace: false };

@@ -1,9 +1,6 @@
 //! What the membership rules are told about accounts: the local copy of the restrictions, and the directory's answers about keys.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, OnceLock},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use concordat_proto::ordering::v1::{KeyVerdict, SignatureKey};
 use group_log::{
@@ -12,11 +9,9 @@ use group_log::{
         self, Accounts, Decision, Delta, Denial, Event, KeyCheck, KeyQuery, Life, Missing, Proof, State,
     },
 };
-use service_kit::clock::SharedClock;
 
+use super::{Directory, SiteDirectory};
 use crate::{
-    cluster::Reader,
-    demls::Paths,
     error::GatewayError,
     identity::Restrictions,
     limits::{DIRECTORY_ROUNDS_MAX, DIRECTORY_SHARD, KEYS_CHECKED_AT_ONCE},
@@ -26,7 +21,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
     Ask,
-    /// In a partition, or where nothing may wait for a site's line.
+    /// In a partition, or where nothing may wait for a site's line. A site's copy answers what it can.
     Offline,
 }
 
@@ -36,20 +31,13 @@ impl Reach {
     }
 }
 
-pub(crate) struct Directory {
-    pub restrictions: Arc<Restrictions>,
-    pub reader: Arc<Reader>,
-    /// Set in a gateway that serves DeMLS groups, which may reach the directory only through another one.
-    pub paths: OnceLock<Arc<Paths>>,
-    pub clock: SharedClock,
-}
-
 /// What is known for one decision.
 struct Known<'a> {
     restrictions: &'a Restrictions,
     now: u64,
     answers: &'a BTreeMap<KeyQuery, KeyCheck>,
-    otherwise: KeyCheck,
+    reach: Reach,
+    copy: Option<&'a SiteDirectory>,
 }
 
 impl Accounts for Known<'_> {
@@ -66,7 +54,18 @@ impl Accounts for Known<'_> {
     }
 
     fn check(&self, query: &KeyQuery) -> KeyCheck {
-        self.answers.get(query).copied().unwrap_or(self.otherwise)
+        if self.reach == Reach::Ask {
+            return self.answers.get(query).copied().unwrap_or(KeyCheck::NotAsked);
+        }
+        match self.copy.and_then(|copy| copy.check(query)) {
+            // The copy is behind the restrictions, so it has the keys of an earlier device.
+            Some(KeyCheck::Answered { generation, .. })
+                if self.generation(&query.client).is_some_and(|current| current != generation) =>
+            {
+                KeyCheck::Unreachable
+            }
+            check => check.unwrap_or(KeyCheck::Unreachable),
+        }
     }
 }
 
@@ -120,11 +119,17 @@ impl Directory {
     }
 
     fn known<'a>(&'a self, answers: &'a BTreeMap<KeyQuery, KeyCheck>, reach: Reach) -> Known<'a> {
-        let otherwise = if reach == Reach::Ask { KeyCheck::NotAsked } else { KeyCheck::Unreachable };
-        Known { restrictions: &self.restrictions, now: self.clock.now_ms() / 1000, answers, otherwise }
+        Known {
+            restrictions: &self.restrictions,
+            now: self.clock.now_ms() / 1000,
+            answers,
+            reach,
+            copy: self.copy(),
+        }
     }
 
     async fn ask(&self, queries: BTreeSet<KeyQuery>) -> Result<Vec<(KeyQuery, KeyCheck)>, GatewayError> {
+        self.until_reported(None).await?;
         let (queries, mut checks): (Vec<_>, _) = (queries.into_iter().collect(), Vec::new());
         for part in queries.chunks(KEYS_CHECKED_AT_ONCE) {
             let key = |query: &KeyQuery| SignatureKey {
@@ -135,7 +140,7 @@ impl Directory {
             let keys = part.iter().map(key).collect();
             let verdicts = match self.paths.get().and_then(|paths| paths.detour(DIRECTORY_SHARD)) {
                 Some(relay) => Box::pin(relay.key_verdicts(keys)).await?,
-                None => self.reader.key_verdicts(keys).await?,
+                None => self.cluster.reader.key_verdicts(keys).await?,
             };
             checks.extend(verdicts.into_iter().map(check));
         }

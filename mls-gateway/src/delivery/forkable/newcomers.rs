@@ -1,0 +1,235 @@
+//! Clients that come into a DeMLS group on a branch: their Welcomes, new devices that members are asked to add, and what becomes of an
+//! addition when its branch loses.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use concordat_proto::{
+    convert::{self, LOST_JOIN, LOST_WAIT, LOST_WITHDRAWN},
+    log::v1::PendingWelcome,
+};
+use group_log::{
+    ClientId, Content, GroupId, StateId, View,
+    fork::ForkView,
+    group_info,
+    membership::{State, may_repeat, standing},
+};
+use tokio::time::timeout;
+
+use super::Forkable;
+use crate::{
+    access::has_person,
+    delivery::{Delivery, due::Due},
+    directory::Reach,
+    error::GatewayError,
+    limits::{NEWCOMERS_MAX, PARENT_TIMEOUT},
+};
+
+/// How many inviters in a row are followed who have themselves come in on the lost branch.
+const INVITERS_MAX: usize = 8;
+
+/// What becomes of an addition on a branch that has lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Repeat,
+    /// Another addition has to be repeated first.
+    Later,
+    Withdrawn,
+}
+
+impl Delivery {
+    /// The Welcomes that undecided commits at this site have for a client.
+    pub(crate) async fn branch_welcomes(
+        &self,
+        client: &ClientId,
+    ) -> Result<Vec<PendingWelcome>, GatewayError> {
+        let (groups, mut welcomes) =
+            (self.demls.iter().flat_map(|registry| registry.invitees.groups_of(client)), Vec::new());
+        for copy in groups.filter_map(|id| self.copy(&id)).collect::<Vec<_>>() {
+            if let Some(commit) = copy.branch_invitation(client).await? {
+                welcomes.extend(copy.welcome(&commit, client)?);
+            }
+        }
+        Ok(welcomes)
+    }
+
+    /// The site's copies of the Welcomes that wait for a client in the cluster, as far as it holds their groups.
+    pub(crate) fn copied_welcomes(&self, client: &ClientId) -> Vec<PendingWelcome> {
+        let mut welcomes = self.directory.copy().map(|site| site.welcomes(client)).unwrap_or_default();
+        welcomes.retain(|welcome| {
+            let copy = GroupId::new(welcome.group_id.clone()).ok().and_then(|id| self.copy(&id));
+            copy.is_some_and(|copy| {
+                copy.provisional.is_none() && copy.log_seq().is_ok_and(|seq| seq >= welcome.seq)
+            })
+        });
+        welcomes
+    }
+}
+
+impl Forkable {
+    /// The ratchet tree after the entry `seq` at a site, or for 0 after the commit that has added the reader on a branch.
+    pub(in crate::delivery) async fn own_tree(
+        &self,
+        reader: &ClientId,
+        seq: u64,
+    ) -> Result<Option<Bytes>, GatewayError> {
+        let copy = &self.copy;
+        let group_info = if seq == 0 {
+            let commit = match copy.branch_invitation(reader).await? {
+                None => copy.lost_invitation(reader).await?,
+                commit => commit,
+            };
+            commit.and_then(|commit| {
+                if let Content::Commit(commit) = commit.entry.content {
+                    Some(commit.group_info)
+                } else {
+                    None
+                }
+            })
+        } else {
+            match copy.rows.record(seq)?.filter(|record| copy.is_site() && record.epoch_after > record.epoch)
+            {
+                Some(record) => copy.group_info(record.state_after).await?,
+                None => None,
+            }
+        };
+        Ok(group_info.and_then(|info| {
+            group_info::tree(&info).filter(|tree| !tree.is_empty()).map(|tree| info.slice_ref(tree))
+        }))
+    }
+
+    /// The devices that a member should add in a state: those that have signed in at this site and cannot join by themselves, and those
+    /// of participants who would otherwise lose the group with their due leaves.
+    pub(in crate::delivery) async fn new_devices(
+        &self,
+        delivery: &Delivery,
+        reader: &ClientId,
+        at: Option<StateId>,
+        due: &Due,
+    ) -> Result<Vec<Bytes>, GatewayError> {
+        let Some(at) = at.or(self.copy.head()?.map(|head| head.state_id)) else { return Ok(Vec::new()) };
+        let (members, mut devices) = (self.copy.members(&at).await?.unwrap_or_default(), BTreeSet::new());
+        let (copy, about_to_be_lost) = (delivery.directory.copy(), due.about_to_be_lost(&members));
+        for (client, since_ms) in copy.map(|copy| copy.new_devices()).unwrap_or_default() {
+            // One that a member has removed again stays out.
+            if has_person(&members, &client)
+                && due.may_join(&members, &client)
+                && copy.is_some_and(|copy| copy.accounts(reader, &[client.person()]).is_some())
+                && !self.copy.was_added_since(&client, since_ms).await?
+            {
+                devices.insert(client.to_bytes());
+            }
+        }
+        // In the log a device joins by itself, unless a removal is owed.
+        let is_kept_out = self.copy.head()?.is_none_or(|head| head.state_id != at)
+            || !self.copy.rows.fork()?.owed.is_empty()
+            || !self.registry.paths().reaches_quorum(self.copy.shard);
+        let people: Vec<_> =
+            about_to_be_lost.into_iter().filter(|_| is_kept_out).take(NEWCOMERS_MAX / 4).collect();
+        let accounts = match copy {
+            Some(copy) => people.chunks(1).filter_map(|person| copy.accounts(reader, person)).collect(),
+            None if people.is_empty() => Vec::new(),
+            // A removal does not wait for the directory.
+            None => Vec::from_iter(
+                timeout(PARENT_TIMEOUT / 2, delivery.directory.accounts(reader, &people))
+                    .await
+                    .ok()
+                    .and_then(Result::ok),
+            ),
+        };
+        devices
+            .extend(accounts.into_iter().flat_map(|account| account.devices).map(|device| device.client_id));
+        Ok(devices.into_iter().take(NEWCOMERS_MAX).collect())
+    }
+
+    /// Those of these clients whose addition on a lost branch should be repeated now.
+    pub(in crate::delivery) async fn repeatable(
+        &self,
+        delivery: &Delivery,
+        clients: &[Bytes],
+    ) -> Result<Vec<Bytes>, GatewayError> {
+        if clients.len() > NEWCOMERS_MAX {
+            return Err(GatewayError::bad_field(
+                "lost_invitees",
+                format!("at most {NEWCOMERS_MAX}"),
+                clients.len(),
+            ));
+        }
+        let Some(head) = self.copy.head()?.filter(|_| !clients.is_empty()) else { return Ok(Vec::new()) };
+        let (state, mut repeatable) = (self.copy.membership(&head.state_id, None).await?, Vec::new());
+        for id in clients {
+            let client = convert::client_id("lost_invitees", id.clone()).map_err(GatewayError::bad_wire)?;
+            if self.fate(delivery, &state, &client).await? == Some(Fate::Repeat) {
+                repeatable.push(id.clone());
+            }
+        }
+        Ok(repeatable)
+    }
+
+    /// Says more than `error` does, if a client is refused because the branch that it was added on has lost.
+    pub(in crate::delivery) async fn explain(
+        &self,
+        delivery: &Delivery,
+        client: &ClientId,
+        error: GatewayError,
+    ) -> GatewayError {
+        let fact = async {
+            let is_lost = matches!(error, GatewayError::Denied(_)) && self.copy.rows.lost(client)?.is_some();
+            let Some(head) = self.copy.head()?.filter(|_| is_lost) else { return Ok(None) };
+            if self.copy.is_member(client).await? {
+                return Ok(None);
+            }
+            let state = self.copy.membership(&head.state_id, None).await?;
+            let may_join =
+                || delivery.directory.run(Reach::Offline, |accounts| standing(&state, accounts, client));
+            Ok::<_, GatewayError>(match self.fate(delivery, &state, client).await? {
+                None => None,
+                Some(Fate::Withdrawn) => Some(LOST_WITHDRAWN),
+                // No external commit passes while a removal is owed.
+                Some(_) if self.copy.rows.fork()?.owed.is_empty() && may_join().await?.may_join => {
+                    Some(LOST_JOIN)
+                }
+                Some(_) => Some(LOST_WAIT),
+            })
+        };
+        match fact.await {
+            Ok(fact) => fact.map_or(error, GatewayError::BranchLost),
+            Err(failure) => failure,
+        }
+    }
+
+    /// `None` if the client was never added on a lost branch.
+    async fn fate(
+        &self,
+        delivery: &Delivery,
+        state: &State,
+        client: &ClientId,
+    ) -> Result<Option<Fate>, GatewayError> {
+        let mut next = client.clone();
+        for step in 0..INVITERS_MAX {
+            let Some(lost) = self.copy.rows.lost(&next)? else {
+                return Ok((step > 0).then_some(Fate::Withdrawn));
+            };
+            let addition = &lost.addition;
+            if delivery
+                .directory
+                .run(Reach::Offline, |accounts| may_repeat(state, accounts, addition))
+                .await?
+            {
+                // The invitee may have been revoked or erased meanwhile, or have blocked its inviter.
+                let visible = delivery.directory.accounts(&addition.inviter, &[next.person()]).await?.devices;
+                return Ok(Some(match visible.iter().any(|device| device.client_id == next.as_bytes()) {
+                    false => Fate::Withdrawn,
+                    true if step == 0 => Fate::Repeat,
+                    true => Fate::Later,
+                }));
+            }
+            if addition.is_new_device || addition.is_withdrawn || state.members.contains(&addition.inviter) {
+                let waits = addition.is_new_device && !addition.is_withdrawn && lost.came_on_branch;
+                return Ok(Some(if waits { Fate::Later } else { Fate::Withdrawn }));
+            }
+            next = lost.addition.inviter;
+        }
+        Ok(Some(Fate::Withdrawn))
+    }
+}

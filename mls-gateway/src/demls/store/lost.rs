@@ -1,0 +1,110 @@
+//! Who was added on a branch that has lost, and what has happened since that could withdraw the addition.
+
+use std::collections::BTreeMap;
+
+use concordat_proto::log::v1 as pb;
+use group_log::{
+    ClientId, Content, EntryId, EntryKind,
+    account::digest,
+    fork::{ForkChange, ForkView, LogEntry, Recorded},
+    membership::{Change, LostAddition, Mark},
+};
+use rocksdb::WriteBatch;
+
+use super::{DEPARTED, GroupRows, LOST, StoreError, prefix, stamps::change_of};
+
+const WITHDRAWN: u8 = 1;
+const NEW_DEVICE: u8 = 2;
+const CAME_ON_BRANCH: u8 = 4;
+
+/// The last addition of a client on a branch that has lost.
+pub(crate) struct Lost {
+    pub commit: EntryId,
+    pub addition: LostAddition,
+    /// Its person came into the group on that branch, so another addition has to be repeated first.
+    pub came_on_branch: bool,
+}
+
+impl GroupRows {
+    fn key_of(&self, kind: u8, client: &ClientId) -> Vec<u8> {
+        [&prefix(kind, &self.group)[..], &digest(client.as_bytes())].concat()
+    }
+
+    pub(crate) fn lost(&self, client: &ClientId) -> Result<Option<Lost>, StoreError> {
+        let Some(row) = self.store.get(&self.key_of(LOST, client))? else { return Ok(None) };
+        let damaged = || StoreError::damaged("the lost additions", "it is cut off");
+        let (flags, rest) = row.split_first().ok_or_else(damaged)?;
+        let (commit, inviter) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let Some(Recorded::Dead(dead)) = self.recorded(&EntryId(*commit))? else { return Err(damaged()) };
+        let departed = self.store.get(&self.key_of(DEPARTED, &client.person()))?;
+        let departed = departed.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_be_bytes);
+        let addition = LostAddition {
+            inviter: ClientId::new(inviter.to_vec()).map_err(|_| damaged())?,
+            inviter_key: None,
+            invitee: client.clone(),
+            is_new_device: flags & NEW_DEVICE != 0,
+            is_withdrawn: flags & WITHDRAWN != 0 || departed > dead.anchor_epoch,
+        };
+        Ok(Some(Lost { commit: EntryId(*commit), addition, came_on_branch: flags & CAME_ON_BRANCH != 0 }))
+    }
+
+    /// Notes what the next entry does. `facts` are its own as they came, and `bodies` the entries that it names.
+    pub(super) fn put_lost(
+        &self,
+        batch: &mut WriteBatch,
+        (entry, forks): (&LogEntry, &ForkChange),
+        facts: Option<&pb::CommitFacts>,
+        bodies: &[pb::BranchEntry],
+    ) -> Result<(), StoreError> {
+        let (mut rows, change) = (BTreeMap::new(), change_of(facts));
+        // An owed removal only repeats what a branch did, and that may have added the member again.
+        if !change.is_empty() && self.fork()?.owed.is_empty() {
+            self.withdraw(&change, &mut rows)?;
+            for person in change.departed.keys() {
+                batch.put(self.key_of(DEPARTED, person), entry.epoch.saturating_add(1).to_be_bytes());
+            }
+        }
+        for (body, wire) in entry.bodies.iter().zip(bodies) {
+            if body.content.kind() == EntryKind::Application {
+                continue;
+            }
+            let (id, change) = (body.id(), change_of(wire.facts.as_ref()));
+            self.withdraw(&change, &mut rows)?;
+            let (Content::Commit(commit), Some(Recorded::Dead(dead))) =
+                (&body.content, forks.recorded.get(&id))
+            else {
+                continue;
+            };
+            let stamps: BTreeMap<_, _> = change.entered.values().map(|of| (&of.client, of.stamp)).collect();
+            for client in commit.recipients.iter().map(|to| &to.client_id) {
+                let flags = stamps.get(client).map_or(0, |stamp| {
+                    let flag = |flag, holds: bool| flag * u8::from(holds);
+                    // The directory has refuted its key, or its person has blocked the inviter.
+                    flag(WITHDRAWN, stamp.mark == Some(Mark::Unproven))
+                        | flag(NEW_DEVICE, stamp.stay.epoch < dead.epoch)
+                        | flag(CAME_ON_BRANCH, stamp.stay.epoch > dead.anchor_epoch)
+                });
+                rows.insert(
+                    self.key_of(LOST, client),
+                    [&[flags][..], &id.0, body.author.as_bytes()].concat(),
+                );
+            }
+        }
+        rows.into_iter().for_each(|(key, row)| batch.put(key, row));
+        Ok(())
+    }
+
+    /// Withdraws the additions of the clients that a change takes out. `rows` are those that the batch is going to write.
+    fn withdraw(&self, change: &Change, rows: &mut BTreeMap<Vec<u8>, Vec<u8>>) -> Result<(), StoreError> {
+        let marked = change.marked.values().filter(|of| of.stamp.mark != Some(Mark::Superseded));
+        for of in change.removed.values().flatten().chain(marked) {
+            let key = self.key_of(LOST, &of.client);
+            let row = rows.remove(&key).map_or_else(|| self.store.get(&key), |row| Ok(Some(row)))?;
+            if let Some(mut row) = row {
+                row.iter_mut().take(1).for_each(|flags| *flags |= WITHDRAWN);
+                rows.insert(key, row);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! The directory of accounts and KeyPackages. The rest of the gateway reads and changes it only through [`Directory`].
+//!
+//! The cluster answers whenever it does so promptly. Otherwise a site answers from its copy (`site`), and reports the changes later.
+
+mod site;
+mod verdicts;
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use concordat_proto::{
+    convert,
+    log::v1::AccountRecord,
+    ordering::v1::{
+        ChangeAccount, Command, GetKeyPackageStatusResponse, KeyPackagesUploaded, ReadAccountsResponse,
+        UploadKeyPackages, change_account::Change, command,
+    },
+};
+use group_log::{ClientId, account::Presented};
+use service_kit::clock::SharedClock;
+use tokio::time::timeout;
+
+use self::site::Request;
+pub(crate) use self::{site::SiteDirectory, verdicts::Reach};
+use crate::{
+    cluster::{Cluster, Final},
+    demls::Paths,
+    error::GatewayError,
+    identity::Restrictions,
+    limits::{DIRECTORY_SHARD, READ_DEADLINE, SITE_READ_DEADLINE},
+};
+
+const UNEXPECTED: GatewayError = GatewayError::Protocol("an outcome that does not belong to the command");
+
+pub(crate) struct Directory {
+    pub restrictions: Arc<Restrictions>,
+    pub cluster: Arc<Cluster>,
+    /// Set in a gateway that serves DeMLS groups, which may reach the directory only through another one.
+    pub paths: OnceLock<Arc<Paths>>,
+    pub site: Option<Arc<SiteDirectory>>,
+    pub clock: SharedClock,
+}
+
+impl Directory {
+    /// The site's copy, once it can stand in for the directory.
+    pub(crate) fn copy(&self) -> Option<&SiteDirectory> {
+        self.site.as_deref().filter(|site| site.is_usable())
+    }
+
+    fn detour(&self) -> Option<&Paths> {
+        self.paths.get().map(|paths| &**paths).filter(|paths| paths.detour(DIRECTORY_SHARD).is_some())
+    }
+
+    fn check_mode(&self) -> Result<(), GatewayError> {
+        self.cluster.check_mode(DIRECTORY_SHARD).or_else(|error| self.detour().map(drop).ok_or(error))
+    }
+
+    /// Waits until the directory has what this site has accepted for these people, or for everybody: its answers would contradict that.
+    pub(crate) async fn until_reported(&self, people: Option<&[ClientId]>) -> Result<(), GatewayError> {
+        let Some(site) = self.copy().filter(|site| site.has_unsent(people)) else { return Ok(()) };
+        self.check_mode()?;
+        timeout(SITE_READ_DEADLINE, site.until_sent(people)).await.map_err(|_| self.cluster.no_quorum())
+    }
+
+    /// Brings a command to the directory. A refusal is an error.
+    pub(crate) async fn submit(&self, command: command::Command) -> Result<Final, GatewayError> {
+        let command = Command { command: Some(command) };
+        let outcome = match self.detour() {
+            Some(paths) => paths.submit(DIRECTORY_SHARD, &command).await?,
+            None => self.cluster.router.submit(DIRECTORY_SHARD, &command).await?,
+        };
+        if let Final::Refused(refused) = outcome { Err(GatewayError::Refused(refused)) } else { Ok(outcome) }
+    }
+
+    /// The cluster's answer about these people; or the copy's, if it has one and the line is down or late.
+    pub(crate) async fn read<T>(
+        &self,
+        people: &[ClientId],
+        ask: impl Future<Output = Result<T, GatewayError>>,
+        copied: impl FnOnce(&SiteDirectory) -> Option<T>,
+    ) -> Result<T, GatewayError> {
+        let ask = async {
+            self.check_mode()?;
+            self.until_reported(Some(people)).await?;
+            ask.await
+        };
+        match self.copy().and_then(copied) {
+            Some(copied) => self.cluster.probe.unless_late(ask).await.unwrap_or(Ok(copied)),
+            None => ask.await,
+        }
+    }
+
+    /// The devices of people, as `reader` may know them.
+    pub(crate) async fn accounts(
+        &self,
+        reader: &ClientId,
+        people: &[ClientId],
+    ) -> Result<ReadAccountsResponse, GatewayError> {
+        let ask = self.cluster.reader.accounts(reader, people.iter().map(ClientId::to_bytes).collect());
+        self.read(people, ask, |site| site.accounts(reader, people)).await
+    }
+
+    /// Which KeyPackages of a client are left, as `reader` may know that.
+    pub(crate) async fn key_package_status(
+        &self,
+        owner: &ClientId,
+        reader: &ClientId,
+    ) -> Result<GetKeyPackageStatusResponse, GatewayError> {
+        let ask = self.cluster.reader.key_package_status(owner, reader);
+        self.read(&[owner.person()], ask, |site| (owner == reader).then(|| site.own_key_packages(owner)))
+            .await
+    }
+
+    /// The account records of a client's person. A site has no copy of them.
+    pub(crate) async fn records(
+        &self,
+        client: &ClientId,
+        prefix: Bytes,
+    ) -> Result<Vec<AccountRecord>, GatewayError> {
+        self.check_mode()?;
+        Ok(self.cluster.reader.records(client, prefix).await?.records)
+    }
+
+    /// Registers a device, and makes a change in its name. Returns when that holds at this gateway, too.
+    pub(crate) async fn change_account(
+        &self,
+        device: &Presented,
+        change: Option<Change>,
+    ) -> Result<(), GatewayError> {
+        let id = |id: &Bytes| convert::client_id("change", id.clone()).map_err(GatewayError::bad_wire);
+        let request = match &change {
+            None => Request::Register,
+            Some(Change::Revoke(device)) => Request::Revoke(id(device)?),
+            Some(Change::Block(person)) => Request::Block { person: id(person)?.person(), is_blocked: true },
+            Some(Change::Unblock(person)) => {
+                Request::Block { person: id(person)?.person(), is_blocked: false }
+            }
+            Some(Change::Erase(_)) => return self.change_in_cluster(device, change).await,
+        };
+        let Some(site) = self.copy() else { return self.change_in_cluster(device, change).await };
+        let (person, is_known) = (device.client.person(), change.is_none() && site.lists(device));
+        let direct = async {
+            self.change_in_cluster(device, change.clone()).await?;
+            Ok(is_known || site.refresh(&person).await)
+        };
+        match self.cluster.probe.unless_late(direct).await.transpose()? {
+            Some(true) => Ok(()),
+            // It is done. The copy must have it all the same, and to report it again changes nothing.
+            Some(false) => site.accept(&person, Some(device), request).await.map(drop).or(Ok(())),
+            None if site.accept(&person, Some(device), request).await? => Ok(()),
+            None => self.change_in_cluster(device, change).await,
+        }
+    }
+
+    /// [`change_account`](Self::change_account) for what a site cannot do by itself.
+    pub(crate) async fn change_in_cluster(
+        &self,
+        device: &Presented,
+        change: Option<Change>,
+    ) -> Result<(), GatewayError> {
+        self.until_reported(Some(&[device.client.person()])).await?;
+        let command = command::Command::ChangeAccount(presented(device, change));
+        let Final::AccountChanged(changed) = self.submit(command).await? else { return Err(UNEXPECTED) };
+        // It is done, also if this gateway reaches the cluster through another one and does not hear of it.
+        if self.detour().is_none() {
+            let _ = timeout(READ_DEADLINE, self.restrictions.reached(changed.number)).await;
+        }
+        Ok(())
+    }
+
+    /// Stores the KeyPackages of a registered device. A site that is cut off keeps only those of last resort.
+    pub(crate) async fn upload(
+        &self,
+        device: &Presented,
+        upload: UploadKeyPackages,
+    ) -> Result<KeyPackagesUploaded, GatewayError> {
+        let person = device.client.person();
+        let direct = || self.upload_to_cluster(&person, upload.clone());
+        let Some(site) = self.copy() else { return direct().await };
+        let copied = async {
+            let uploaded = direct().await?;
+            site.refresh(&person).await;
+            Ok(uploaded)
+        };
+        match self.cluster.probe.unless_late(copied).await {
+            Some(uploaded) => uploaded,
+            None if site.accept(&person, Some(device), Request::Upload(upload.clone())).await? => {
+                let GetKeyPackageStatusResponse { one_time_left, has_last_resort, .. } =
+                    site.own_key_packages(&device.client);
+                Ok(KeyPackagesUploaded { one_time_left, has_last_resort })
+            }
+            None => direct().await,
+        }
+    }
+
+    async fn upload_to_cluster(
+        &self,
+        person: &ClientId,
+        upload: UploadKeyPackages,
+    ) -> Result<KeyPackagesUploaded, GatewayError> {
+        self.until_reported(Some(std::slice::from_ref(person))).await?;
+        match self.submit(command::Command::UploadKeyPackages(upload)).await? {
+            Final::KeyPackagesUploaded(uploaded) => Ok(uploaded),
+            _ => Err(UNEXPECTED),
+        }
+    }
+}
+
+/// What the directory is shown of a calling device.
+pub(crate) fn presented(device: &Presented, change: Option<Change>) -> ChangeAccount {
+    let (client_id, device_key) = (device.client.to_bytes(), Bytes::copy_from_slice(&device.key));
+    ChangeAccount { client_id, device_key, signed_in_at: device.signed_in_at, change }
+}

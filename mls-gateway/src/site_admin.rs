@@ -1,0 +1,181 @@
+//! `mls-gateway site`: what the operator of a site does without the cluster. The command reaches the running gateway through a socket in
+//! its data directory, so whoever may use it could read and change that directory anyway.
+
+use std::{
+    fmt::Write as _,
+    io,
+    os::{fd::AsRawFd, unix::fs::PermissionsExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use group_log::{ClientId, account::OfflineChange};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{UnixListener, UnixStream},
+    time::{sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{demls::Registry, directory::SiteDirectory, limits::SITE_RETRY_PAUSE};
+
+const SOCKET: &str = "site.sock";
+const REQUEST_BYTES_MAX: u64 = 4096;
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How to reach the gateway, and what to ask it.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  mls-gateway site --data-dir /data pending
+  mls-gateway site --data-dir /data devices ann
+  mls-gateway site --data-dir /data revoke 'ann;device=phone'")]
+pub struct SiteCommand {
+    /// The data directory of the running gateway.
+    #[arg(long, env = "CONCORDAT_DATA_DIR", value_name = "DIR")]
+    data_dir: PathBuf,
+    #[command(subcommand)]
+    request: Request,
+}
+
+#[derive(Debug, Subcommand, Serialize, Deserialize)]
+enum Request {
+    /// List the changes of accounts and the new groups that the cluster does not have yet.
+    Pending,
+    /// List a person's devices, as far as the site knows them.
+    Devices {
+        /// The person's id.
+        person: String,
+    },
+    /// Shut a device out: at this site at once, and everywhere when the line is back.
+    Revoke {
+        /// The device's id, as `devices` lists it.
+        device: String,
+    },
+}
+
+impl SiteCommand {
+    /// Prints the gateway's answer.
+    ///
+    /// # Errors
+    /// No such gateway runs, or it refuses.
+    pub async fn run(self) -> anyhow::Result<()> {
+        let ask = async {
+            let (path, _folder) = socket_in(&self.data_dir)?;
+            let (mut stream, mut answer) = (UnixStream::connect(path).await?, Vec::new());
+            stream.write_all(&serde_json::to_vec(&self.request)?).await?;
+            stream.shutdown().await?;
+            stream.read_to_end(&mut answer).await?;
+            io::Result::Ok(serde_json::from_slice::<Result<String, String>>(&answer)?)
+        };
+        let answer = timeout(TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into())).with_context(|| {
+            let folder = self.data_dir.display();
+            format!("no gateway answers in {folder}; name the --data-dir of one that runs with --away-days, as its user")
+        })?;
+        Ok(io::Write::write_all(&mut io::stdout(), answer.map_err(anyhow::Error::msg)?.as_bytes())?)
+    }
+}
+
+/// The path of the socket, which is valid while the folder is open. On Linux it fits into a socket address however long the folder's is.
+fn socket_in(data_dir: &Path) -> io::Result<(PathBuf, std::fs::File)> {
+    let folder = std::fs::File::open(data_dir)?;
+    let short = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
+    Ok((if short.exists() { &short } else { data_dir }.join(SOCKET), folder))
+}
+
+/// The gateway's side.
+pub struct Desk {
+    pub(crate) site: Arc<SiteDirectory>,
+    pub(crate) registry: Arc<Registry>,
+}
+
+impl Desk {
+    /// Answers for as long as the returned task is held. A gateway serves its clients without it, too.
+    pub(crate) fn listen(self, data_dir: &Path) -> Option<AbortOnDropHandle<()>> {
+        let bind = || {
+            let (path, _folder) = socket_in(data_dir)?;
+            // The lock of the database says that no other gateway runs here.
+            _ = std::fs::remove_file(&path);
+            let listener = UnixListener::bind(&path)?;
+            std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).map(|()| listener)
+        };
+        let listener =
+            bind().inspect_err(|error| tracing::warn!(%error, "`mls-gateway site` will not work")).ok()?;
+        Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            loop {
+                match listener.accept().await {
+                    Ok((stream, _)) => _ = timeout(TIMEOUT, self.serve(stream)).await,
+                    Err(_) => sleep(SITE_RETRY_PAUSE).await,
+                }
+            }
+        })))
+    }
+
+    async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
+        let mut request = Vec::new();
+        (&mut stream).take(REQUEST_BYTES_MAX).read_to_end(&mut request).await?;
+        let answer = async {
+            let id = |name: String| ClientId::new(name.into_bytes());
+            match serde_json::from_slice(&request)? {
+                Request::Pending => Ok(self.pending()),
+                Request::Devices { person } => self.devices(&id(person)?.person()),
+                Request::Revoke { device } => self.revoke(&id(device)?).await,
+            }
+        };
+        stream.write_all(&serde_json::to_vec(&answer.await.map_err(|error| error.to_string()))?).await
+    }
+
+    /// One line for each change and each group that waits.
+    pub fn pending(&self) -> String {
+        let mut text = String::new();
+        for (person, offline) in self.site.pending() {
+            let at =
+                std::time::UNIX_EPOCH + Duration::from_millis(offline.at_ms.min(u64::from(u32::MAX) * 1000));
+            let by = offline.by.map_or_else(|| "the operator".to_owned(), |by| shown(&by.client));
+            let what = match offline.change {
+                OfflineChange::Register { .. } => "signs in".to_owned(),
+                OfflineChange::Revoke { client, .. } => format!("revokes {}", shown(&client)),
+                // Whom is no business of the operator's.
+                OfflineChange::Block { .. } => format!("changes whom {} blocks", shown(&person)),
+                _ => "uploads KeyPackages".to_owned(),
+            };
+            _ = writeln!(text, "{}  {by} {what}", httpdate::fmt_http_date(at));
+        }
+        for group in self.registry.provisional.borrow().iter() {
+            let id = group.as_bytes().iter().fold(String::new(), |id, byte| format!("{id}{byte:02x}"));
+            _ = writeln!(text, "group {id} is created at this site only");
+        }
+        if text.is_empty() {
+            "nothing waits to be reported, except what /status counts as backlog\n".into()
+        } else {
+            text
+        }
+    }
+
+    fn devices(&self, person: &ClientId) -> anyhow::Result<String> {
+        let view =
+            self.site.view(person).with_context(|| format!("this site does not know {}", shown(person)))?;
+        Ok(view.account.devices().iter().map(|device| shown(&device.client) + "\n").collect())
+    }
+
+    /// Shuts a device out.
+    ///
+    /// # Errors
+    /// The site does not know it, or cannot store the revocation.
+    pub async fn revoke(&self, device: &ClientId) -> anyhow::Result<String> {
+        let name = shown(device);
+        anyhow::ensure!(
+            self.site.revoke(device).await?,
+            "this site knows no device {name}; see `mls-gateway site devices`, or use `ordering-service admin revoke`"
+        );
+        Ok(format!("{name} is shut out at this site, and will be everywhere once that is reported\n"))
+    }
+}
+
+/// A name without anything that a terminal would act on.
+fn shown(client: &ClientId) -> String {
+    String::from_utf8_lossy(client.as_bytes()).escape_debug().to_string()
+}

@@ -1,0 +1,113 @@
+//! Adding the devices of other members of a DeMLS group. A device cannot join by itself on a branch, and a person whose last leaf is removed
+//! would lose the group, so the commit that removes a revoked device also adds its successor.
+
+use std::collections::BTreeSet;
+
+use group_log::{GroupId, person::person_of};
+use openmls::prelude::MlsGroup;
+
+use super::{
+    Client,
+    drive::{Flow, Run},
+    prepare::joins_demls,
+};
+use crate::{
+    branches,
+    error::Error,
+    group::{self, Draft, Invitee, MemberId},
+    intents::{Goal, Removals},
+    limits::{GONE_WAIT, LISTED_LOST_ADDITIONS, MAX_INTENT_MEMBERS},
+    runtime::timeout,
+    work::Work,
+};
+
+impl Client {
+    /// The step that builds the removals which a lost branch has left owed.
+    pub(super) async fn remove_owed(&self, group: &GroupId, run: &mut Run) -> Result<Flow, Error> {
+        let (mut successors, unread) =
+            self.with_branches(group, |work| Ok((work.lost_successors(), work.owed_unread())))?;
+        successors.truncate(LISTED_LOST_ADDITIONS);
+        if !self.adds_new_devices(group) {
+            successors.clear();
+        } else if !successors.is_empty() || !unread.is_empty() {
+            let listed = self.list_revoked(group, run, &successors).await?.unwrap_or_default();
+            successors.retain(|id| listed.repeatable.contains(id));
+            // A member that has joined since the fork takes the gateway's word for the removal, and so for what it was.
+            successors.extend(listed.new_devices.into_iter().filter(|id| unread.contains(person_of(&id.0))));
+        }
+        let devices = self.claim_new_devices(group, successors).await?;
+        self.with(group, |work| {
+            let Work::Branching(branching) = work else { return Ok(()) };
+            // The log may have gone on meanwhile.
+            if let (Removals::Make, owed) = branches::owed_removals(branching, self.id())
+                && branching.record.pending.is_none()
+            {
+                let draft = work.look(|mls| self.with_devices(mls, Draft::removing(owed), devices))?;
+                work.commit_draft(&draft, &self.committer(run))?;
+            }
+            Ok(())
+        })?;
+        Ok(Flow::Next)
+    }
+
+    /// The lost additions that a running client asks its gateway about.
+    pub(super) fn lost_invitees(&self, group: &GroupId, run: &Run) -> Result<Vec<MemberId>, Error> {
+        if run.goal != Goal::Everything {
+            return Ok(Vec::new());
+        }
+        self.with(group, |work| {
+            let lost = match work {
+                Work::Branching(work) if work.has_lost_additions() => &work.fork.lost_additions[..],
+                _ => &[],
+            };
+            Ok(lost
+                .iter()
+                .take(LISTED_LOST_ADDITIONS)
+                .map(|of| MemberId(of.invitee.member.clone()))
+                .collect())
+        })
+    }
+
+    /// KeyPackages of those of these devices that have one at once. A removal goes on without the others.
+    pub(super) async fn claim_new_devices(
+        &self,
+        group: &GroupId,
+        mut devices: Vec<MemberId>,
+    ) -> Result<Vec<Invitee>, Error> {
+        devices.retain(|id| id.0 != self.id().as_bytes());
+        devices.sort_unstable();
+        devices.dedup();
+        devices.truncate(MAX_INTENT_MEMBERS / 4);
+        if devices.is_empty() {
+            return Ok(Vec::new());
+        }
+        let claim = self.claim(&devices, self.look(group, MlsGroup::ciphersuite)?, self.rng().bytes(), false);
+        let claimed = timeout(GONE_WAIT, claim).await.ok().and_then(Result::ok).unwrap_or_default();
+        let asked = claimed.into_iter().filter(|(id, _)| devices.contains(id));
+        Ok(asked.map(|(client_id, key_package)| Invitee { client_id, key_package }).collect())
+    }
+
+    /// Lets a draft add those devices whose person is in the group, each in place of the leaves under its name.
+    pub(super) fn with_devices(&self, mls: &MlsGroup, mut draft: Draft, devices: Vec<Invitee>) -> Draft {
+        if devices.is_empty() || draft.intent.len() > MAX_INTENT_MEMBERS / 2 {
+            return draft;
+        }
+        let members = group::members(mls);
+        let people: BTreeSet<_> = members.iter().map(|(_, id)| person_of(id)).collect();
+        for device in devices.into_iter().filter(|device| people.contains(person_of(&device.client_id.0))) {
+            let id = &device.client_id;
+            let Ok((key_package, _)) = group::validate(&*self.inner.crypto, mls, &device) else { continue };
+            let (key, seats) = (key_package.leaf_node().signature_key(), group::seats(mls, &id.0));
+            if !joins_demls(&key_package) || seats.iter().any(|seat| seat.signature_key == key.as_slice()) {
+                continue;
+            }
+            draft.due.extend(members.iter().filter(|(_, member)| *member == id.0).map(|(leaf, _)| *leaf));
+            draft
+                .intent
+                .remove
+                .extend((!seats.is_empty() && !draft.intent.remove.contains(id)).then(|| id.clone()));
+            draft.intent.add.push(device);
+        }
+        draft
+    }
+}

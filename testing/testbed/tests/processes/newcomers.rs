@@ -1,0 +1,190 @@
+//! What a site does for people while it is cut off, with TLS, tokens and access control. The simulation's voyage `newcomers` has the conflicts.
+
+use std::{fs, process::Command, sync::Arc};
+
+use concordat_certs::TokenSigner;
+use links::{Cut, Quality};
+use mls_client::{
+    Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GrpcTransport, Identity, Options, Randomness,
+    Store,
+};
+use testbed::{
+    check::Views,
+    find_binary,
+    limits::STANDSTILL,
+    ship::{Ship, ShipOptions, found_group},
+    wait::{eventually, until},
+};
+
+fn options() -> ShipOptions {
+    ShipOptions { nodes: 1, is_narrow: false, ..ShipOptions::default() }
+}
+
+async fn aboard(ship: &Ship, name: &str) -> Client {
+    ship.client(name, &ship.aboard(0), Store::in_memory().unwrap()).await.unwrap()
+}
+
+async fn ashore(ship: &Ship, name: &str) -> Client {
+    ship.client(name, &ship.ashore(), Store::in_memory().unwrap()).await.unwrap()
+}
+
+/// What `mls-gateway site` prints, if it succeeds.
+fn site(ship: &Ship, command: &[&str]) -> Option<String> {
+    let mut program = Command::new(find_binary("mls-gateway").unwrap());
+    let output =
+        program.args(["site", "--data-dir"]).arg(ship.aboard(0).data_dir()).args(command).output().unwrap();
+    output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+}
+
+async fn until_copied(ship: &Ship, person: &str) {
+    until("the site to copy an account", STANDSTILL, || {
+        site(ship, &["devices", person]).filter(|devices| !devices.is_empty())
+    })
+    .await
+    .unwrap();
+}
+
+async fn until_shown(reader: &Client, group: &GroupId, text: &str) {
+    let is_shown = || {
+        reader
+            .messages(group, 0, 100)
+            .ok()?
+            .iter()
+            .any(|message| message.body == text.as_bytes())
+            .then_some(())
+    };
+    until(format!("{:?} to show {text:?}", reader.id()), STANDSTILL, is_shown).await.unwrap();
+}
+
+async fn until_joined(client: &Client, group: &GroupId) {
+    until("a Welcome", STANDSTILL, || client.group(group).ok()).await.unwrap();
+}
+
+fn is_revoked<T>(answer: Result<T, Error>) -> bool {
+    matches!(answer, Err(Error::Call(error)) if error.is_revoked())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sites_issuer_signs_up_its_own_names_only_and_the_operator_revokes_at_sea() {
+    let (ship, issuer) = (Ship::prepare(options()).unwrap(), TokenSigner::new().unwrap());
+    let (keys, gateway) = (ship.cluster.dir().join("issuer-aboard.pem"), ship.aboard(0));
+    fs::write(&keys, issuer.public_key()).unwrap();
+    gateway.service().add_args(
+        ["--site-token-keys", keys.to_str().unwrap(), "--site-token-name", "*@aurora"].map(str::to_owned),
+    );
+    ship.cluster.launch().await.unwrap();
+    let signed_in_aboard = |name: &str| {
+        let (id, mut store) = (ClientId::new(name.to_owned()).unwrap(), Store::in_memory().unwrap());
+        Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE).unwrap();
+        let (url, mut security) = ship.cluster.clients().connection(&id, gateway.address()).unwrap();
+        let token = security.token.insert(ship.cluster.dir().join(format!("{name}.jwt")));
+        fs::write(token, issuer.sign(name, "concordat", 3600).unwrap()).unwrap();
+        let transport = Arc::new(GrpcTransport::secured(&url, &id, &security).unwrap());
+        Client::new(store, transport, Options::default(), Randomness::from_os()).unwrap()
+    };
+    let (ann, phone, cid) =
+        (aboard(&ship, "ann").await, aboard(&ship, "bob;device=phone").await, ashore(&ship, "cid").await);
+    let _running = [ann.start(), phone.start(), cid.start()];
+    let group = found_group(&[&ann, &phone, &cid]).await.unwrap();
+    until_copied(&ship, "cid").await;
+
+    ship.line.cut(Cut::Stall).unwrap();
+    gateway.service().kill().await.unwrap();
+    gateway.service().start().unwrap();
+    gateway.service().wait_serving().await.unwrap();
+    let refused = signed_in_aboard("cid").publish_key_packages().await;
+    assert!(
+        matches!(&refused, Err(Error::Call(error)) if error.code == tonic::Code::Unauthenticated),
+        "{refused:?}"
+    );
+    let guest = signed_in_aboard("guest@aurora");
+    guest.publish_key_packages().await.unwrap();
+    let _guest = guest.start();
+    ann.invite(&group, &[guest.id().clone()]).await.unwrap();
+    until_joined(&guest, &group).await;
+    guest.send(&group, "rescued").await.unwrap();
+    until_shown(&ann, &group, "rescued").await;
+
+    site(&ship, &["revoke", "bob;device=phone"]).unwrap();
+    assert!(is_revoked(phone.devices().await));
+    let pending = site(&ship, &["pending"]).unwrap();
+    assert!(
+        pending.contains("guest@aurora uploads") && pending.contains("the operator revokes bob;device=phone"),
+        "{pending}"
+    );
+
+    cid.update(&group).await.unwrap();
+    ship.line.up(Quality::default()).unwrap();
+    until_shown(&cid, &group, "rescued").await;
+    let is_settled = || Views::of([&ann, &guest, &cid], &group).disagreements().is_empty().then_some(());
+    until("the guest to be a member in place of the phone", STANDSTILL, is_settled).await.unwrap();
+    cid.send(&group, "welcome").await.unwrap();
+    until_shown(&guest, &group, "welcome").await;
+    assert!(cid.claim_key_package(phone.id()).await.is_err());
+    until("everything to be reported", STANDSTILL, || {
+        site(&ship, &["pending"]).filter(|text| text.starts_with("nothing"))
+    })
+    .await
+    .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_holds_no_stranger_no_erased_person_and_no_one_time_key_package() {
+    let ship = Ship::start(options()).await.unwrap();
+    let (ann, cid, dee) =
+        (aboard(&ship, "ann").await, ashore(&ship, "cid").await, ashore(&ship, "dee").await);
+    let stranger = ashore(&ship, "stranger").await;
+    let _running = [ann.start(), cid.start(), dee.start()];
+    let group = found_group(&[&ann, &cid, &dee]).await.unwrap();
+    until_copied(&ship, "cid").await;
+    until_copied(&ship, "dee").await;
+    assert_eq!(site(&ship, &["devices", "stranger"]), None);
+
+    dee.delete_account().await.unwrap();
+    let is_gone = || site(&ship, &["devices", "dee"]).is_none_or(|devices| devices.is_empty()).then_some(());
+    until("the erasure to reach the site", STANDSTILL, is_gone).await.unwrap();
+
+    ship.line.cut(Cut::Reset).unwrap();
+    let last_resort = ann.claim_key_package(cid.id()).await.unwrap();
+    assert_eq!(ann.claim_key_package(cid.id()).await.unwrap(), last_resort);
+    assert_ne!(stranger.claim_key_package(cid.id()).await.unwrap(), last_resort);
+    assert!(ann.claim_key_package(dee.id()).await.is_err());
+    let refused = ann.invite(&group, &[stranger.id().clone()]).await;
+    assert!(
+        matches!(&refused, Err(Error::Call(error)) if error.is_cut_off() && error.message.contains("cut off")),
+        "{refused:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_client_is_invited_at_sea_and_goes_on_after_that_branch_has_lost() {
+    let Some(old) = crate::released_reader::programs() else { return };
+    let ship = Ship::start(options()).await.unwrap();
+    let released =
+        async |args: &[&str]| crate::released_reader::run(&old, &ship, &ship.aboard(0), "dan", args).await;
+    released(&["identity", "dan"]).await;
+    let (ann, cid) = (aboard(&ship, "ann").await, ashore(&ship, "cid").await);
+    let _running = [ann.start(), cid.start()];
+    let group = found_group(&[&ann, &cid]).await.unwrap();
+    until_copied(&ship, "dan").await;
+
+    ship.line.cut(Cut::Reset).unwrap();
+    ann.invite(&group, &[ClientId::new("dan").unwrap()]).await.unwrap();
+    ann.send(&group, "at-sea").await.unwrap();
+    released(&["join", "--wait", "2"]).await;
+    assert!(released(&["history"]).await.contains("at-sea"));
+
+    cid.update(&group).await.unwrap();
+    ship.line.up(Quality::default()).unwrap();
+    until("dan to be added again", STANDSTILL, || {
+        (cid.group(&group).unwrap().members.len() == 3).then_some(())
+    })
+    .await
+    .unwrap();
+    cid.send(&group, "in-port").await.unwrap();
+    let history = eventually("dan to read on", STANDSTILL, async || {
+        released(&["join", "--wait", "1"]).await;
+        Some(released(&["history"]).await).filter(|history| history.contains("in-port"))
+    });
+    assert_eq!(history.await.unwrap().matches("at-sea").count(), 1);
+}
