@@ -2,6 +2,7 @@
 //! holds no secrets, and reads no log: `validation` does.
 
 mod credential;
+mod crypto;
 mod effect;
 mod evidence;
 pub mod footprint;

@@ -34,10 +34,10 @@ use mls_rs::{
     mls_rs_codec::MlsSize,
     mls_rules::{ProposalInfo, ProposalSource},
 };
-use mls_rs_crypto_rustcrypto::RustCryptoProvider;
 
 use super::{
     credential::{Credentials, client_in},
+    crypto::StrictCrypto,
     effect::{self, TreeView, leaf, new_leaf, roles_in},
     evidence::{Proposed, compare},
     footprint::state_bytes,
@@ -50,14 +50,11 @@ use crate::limits::PATH_BYTES_PER_MEMBER;
 /// What a proposal of the epoch counts for in the cache beside twice its length, in bytes.
 const PROPOSAL_BYTES: usize = 1024;
 
-type Config = WithIdentityProvider<Credentials, WithCryptoProvider<RustCryptoProvider, ExternalBaseConfig>>;
+type Config = WithIdentityProvider<Credentials, WithCryptoProvider<StrictCrypto, ExternalBaseConfig>>;
 
 /// Whoever looks at groups from outside.
 pub(super) fn observer() -> ExternalClient<Config> {
-    ExternalClient::builder()
-        .crypto_provider(RustCryptoProvider::default())
-        .identity_provider(Credentials)
-        .build()
+    ExternalClient::builder().crypto_provider(StrictCrypto::default()).identity_provider(Credentials).build()
 }
 
 /// No member could process this handshake.
