@@ -2,6 +2,9 @@
 //!
 //! Each write of a block draws a seed, and seals with ChaCha20-Poly1305 under a key of its own: HKDF-SHA-256 of the app's key, the file's
 //! salt, the kind of file, the block's number and that seed. So no nonce can repeat, however often a file is written or restored.
+//!
+//! A power loss can take the whole sector that is being written, so no two blocks share a sector, and the header has one of its own. A page
+//! fits into one because SQLite keeps its last bytes free. In format 1 blocks followed one another without regard to sectors.
 
 use std::{fs::File, io, os::unix::fs::FileExt};
 
@@ -12,17 +15,21 @@ use ring::{
 };
 use zeroize::Zeroizing;
 
-/// Begins an encrypted state. The last byte is the version of the format.
-pub(super) const MAGIC: &[u8; 16] = b"Concordat state\x01";
+/// Begins an encrypted state. One byte with the version of the format follows.
+pub(super) const MAGIC: &[u8; 15] = b"Concordat state";
+pub(super) const FORMAT: u8 = 2;
 const SALT_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
-/// The magic, the salt, and a tag over both that only the right key makes.
-pub(super) const HEADER_BYTES: usize = MAGIC.len() + SALT_BYTES + TAG_BYTES;
-/// One page of SQLite.
+/// The magic, the version, the salt, and a tag over them that only the right key makes.
+pub(super) const HEADER_BYTES: usize = MAGIC.len() + 1 + SALT_BYTES + TAG_BYTES;
+/// One page of SQLite, and the largest sector that is expected of a disk.
 pub(super) const BLOCK_BYTES: usize = 4096;
 const SEED_BYTES: usize = 24;
-/// A block on disk: seed, ciphertext, tag.
-pub(super) const SEALED_BYTES: usize = SEED_BYTES + BLOCK_BYTES + TAG_BYTES;
+/// A block on disk is its seed, the ciphertext and the tag.
+pub(super) const OVERHEAD_BYTES: usize = SEED_BYTES + TAG_BYTES;
+const SEALED_BYTES: usize = BLOCK_BYTES + OVERHEAD_BYTES;
+/// Where SQLite's first page says how many bytes it keeps free in each.
+const RESERVED_AT: usize = 20;
 
 /// A block in plain form.
 pub(super) type Block = Zeroizing<[u8; BLOCK_BYTES]>;
@@ -37,7 +44,7 @@ impl Keys {
         let mut salt = [0; SALT_BYTES];
         SystemRandom::new().fill(&mut salt).map_err(failed)?;
         let keys = Keys(Salt::new(HKDF_SHA256, &salt).extract(key));
-        let mut header = [&MAGIC[..], &salt].concat();
+        let mut header = [&MAGIC[..], &[FORMAT], &salt].concat();
         let check = keys.derive(&[b"header"])?;
         let tag = check.seal_in_place_separate_tag(only_nonce(), Aad::from(&header), &mut []);
         header.extend(tag.map_err(failed)?.as_ref());
@@ -47,7 +54,7 @@ impl Keys {
     /// For the file with this header, if `key` is its key.
     pub(super) fn of(key: &[u8; 32], header: &[u8; HEADER_BYTES]) -> Option<Keys> {
         let (signed, tag) = header.split_at(HEADER_BYTES - TAG_BYTES);
-        let keys = Keys(Salt::new(HKDF_SHA256, &signed[MAGIC.len()..]).extract(key));
+        let keys = Keys(Salt::new(HKDF_SHA256, &signed[MAGIC.len() + 1..]).extract(key));
         let check = keys.derive(&[b"header"]).ok()?;
         check.open_in_place(only_nonce(), Aad::from(signed), &mut tag.to_vec()).ok()?;
         Some(keys)
@@ -74,43 +81,70 @@ pub(super) struct Blocks {
     kind: &'static [u8; 4],
     /// Where the first block is.
     start: u64,
+    /// From one block to the next.
+    stride: usize,
+    /// What is stored of a block. The rest of it is zeros.
+    kept: usize,
 }
 
 impl Blocks {
-    /// The state file itself.
-    pub(super) fn pages(file: File, keys: &Keys) -> Blocks {
-        Blocks { file, keys: keys.clone(), kind: b"page", start: HEADER_BYTES as u64 }
-    }
-
-    /// Its journal.
-    pub(super) fn journal(file: File, keys: &Keys) -> Blocks {
-        Blocks { file, keys: keys.clone(), kind: b"undo", start: 0 }
+    /// The state file itself and its journal.
+    pub(super) fn open(format: u8, [pages, journal]: [File; 2], keys: &Keys) -> [Blocks; 2] {
+        let blocks = |file, kind, start: usize, stride, kept| Blocks {
+            file,
+            keys: keys.clone(),
+            kind,
+            start: start as u64,
+            stride,
+            kept,
+        };
+        if format == 1 {
+            return [
+                blocks(pages, b"page", HEADER_BYTES, SEALED_BYTES, BLOCK_BYTES),
+                blocks(journal, b"undo", 0, SEALED_BYTES, BLOCK_BYTES),
+            ];
+        }
+        [
+            blocks(pages, b"page", BLOCK_BYTES, BLOCK_BYTES, BLOCK_BYTES - OVERHEAD_BYTES),
+            blocks(journal, b"undo", 0, 2 * BLOCK_BYTES, BLOCK_BYTES),
+        ]
     }
 
     /// How many whole blocks there are.
     pub(super) fn count(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len().saturating_sub(self.start) / SEALED_BYTES as u64)
+        let gap = (self.stride - self.kept - OVERHEAD_BYTES) as u64;
+        Ok((self.file.metadata()?.len().saturating_sub(self.start) + gap) / self.stride as u64)
     }
 
     /// Nothing if it is not what was written there.
     pub(super) fn read(&self, number: u64) -> io::Result<Option<Block>> {
-        let mut sealed = Zeroizing::new([0; SEALED_BYTES]);
-        self.file.read_exact_at(&mut *sealed, self.offset(number))?;
+        let mut room = Zeroizing::new([0; SEALED_BYTES]);
+        let sealed = &mut room[..self.kept + OVERHEAD_BYTES];
+        self.file.read_exact_at(sealed, self.offset(number))?;
         let (seed, rest) = sealed.split_at_mut(SEED_BYTES);
-        let plain = self.key(number, seed)?.open_in_place(only_nonce(), Aad::empty(), rest).ok();
-        Ok(plain.and_then(|plain| (&*plain).try_into().ok()).map(Zeroizing::new))
+        let Ok(plain) = self.key(number, seed)?.open_in_place(only_nonce(), Aad::empty(), rest) else {
+            return Ok(None);
+        };
+        let mut block = Zeroizing::new([0; BLOCK_BYTES]);
+        block[..self.kept].copy_from_slice(plain);
+        Ok(Some(block))
     }
 
     pub(super) fn write(&self, number: u64, block: &[u8; BLOCK_BYTES]) -> io::Result<()> {
-        let mut sealed = [0; SEALED_BYTES];
+        // The first page is all zeros where it only fills a hole.
+        if number == 0 && block[0] != 0 && self.kept + usize::from(block[RESERVED_AT]) < BLOCK_BYTES {
+            return Err(io::Error::other("SQLite keeps no room in its pages for their encryption"));
+        }
+        let mut room = [0; SEALED_BYTES];
+        let sealed = &mut room[..self.kept + OVERHEAD_BYTES];
         let (seed, rest) = sealed.split_at_mut(SEED_BYTES);
-        let (text, tag) = rest.split_at_mut(BLOCK_BYTES);
+        let (text, tag) = rest.split_at_mut(self.kept);
         SystemRandom::new().fill(seed).map_err(failed)?;
         let key = self.key(number, seed)?;
-        text.copy_from_slice(block);
+        text.copy_from_slice(&block[..self.kept]);
         let made = key.seal_in_place_separate_tag(only_nonce(), Aad::empty(), text).map_err(failed)?;
         tag.copy_from_slice(made.as_ref());
-        self.file.write_all_at(&sealed, self.offset(number))
+        self.file.write_all_at(sealed, self.offset(number))
     }
 
     /// Keeps no more than the first `count` blocks.
@@ -127,6 +161,6 @@ impl Blocks {
     }
 
     fn offset(&self, number: u64) -> u64 {
-        self.start + number * SEALED_BYTES as u64
+        self.start + number * self.stride as u64
     }
 }

@@ -1,6 +1,6 @@
 //! A state file that is encrypted with a key from the app.
 //!
-//! The file is a header (`MAGIC`, a salt, a value that shows whether a key is the right one) and SQLite's pages, each sealed by itself
+//! The file is a header (`MAGIC`, the format, a salt, a value that shows whether a key is the right one) and SQLite's pages, each sealed by itself
 //! ([`blocks`]). Its rollback journal is sealed in the same way. Without the key one learns the size, and which pages change. A page that
 //! was altered or moved is noticed when it is read. An older copy of the file, or of a page in its place, is not.
 
@@ -19,14 +19,13 @@ use std::{
 };
 
 use rustix::fs::{FlockOperation, flock};
-use zeroize::Zeroizing;
 
-use self::blocks::{BLOCK_BYTES, Blocks, HEADER_BYTES, Keys, MAGIC};
+use self::blocks::{BLOCK_BYTES, Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC};
 use super::{KeyError, Store, StoreError};
 
 /// Ends the name of the journal. Not SQLite's own ending: a program without the key would take the journal for garbage, and empty it.
 const JOURNAL: &str = "-undo";
-/// Ends the name of the encrypted copy of a plain state, until it takes that one's place.
+/// Ends the name of the copy of a plain or older state, until it takes that one's place.
 const UNFINISHED: &str = "-encrypting";
 /// Pause before a file that is in use is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -46,30 +45,50 @@ impl Store {
 
     /// Like [`open_encrypted`](Store::open_encrypted), with another time to wait.
     pub fn open_encrypted_within(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
-        let io = |source| StoreError::File { path: path.to_owned(), source };
         // SQLite looks first: to open and close a plain state here would drop the lock of a `Store` that this process has on it.
         match Store::open_within(path, wait) {
-            Ok(plain) => convert(plain, path, key)?,
+            Ok(plain) => convert(plain, path, key, None)?,
             Err(error) if error.key_error().is_some() => {}
             Err(error) => return Err(error),
         }
-        let real = path.canonicalize().map_err(io)?;
-        let file = OpenOptions::new().read(true).write(true).open(&real).map_err(io)?;
-        let mut header = [0; HEADER_BYTES];
-        file.read_exact_at(&mut header, 0).map_err(|error| StoreError::damaged("its header", error))?;
-        let keys = Keys::of(key, &header).ok_or_else(|| KeyError::Wrong.at(path))?;
-        let lock = Lock::take(&file, wait).map_err(io)?;
-        let lock = lock.ok_or_else(|| StoreError::InUse { path: path.to_owned() })?;
-        let pages = Blocks::pages(file, &keys);
-        // SQLite would take it for a new one.
-        if pages.count().map_err(io)? == 0 {
-            return Err(StoreError::damaged("it was cut off", "no page is left"));
+        // Once for an older format, and once because another process has replaced that file while this one waited for it.
+        for _ in 0..3 {
+            match open(path, key, wait)? {
+                Some((store, FORMAT)) => return Ok(store),
+                Some((store, older)) => convert(store, path, key, Some(older))?,
+                None => {}
+            }
         }
-        let journal = private().open(beside(&real, JOURNAL)).map_err(io)?;
-        sync_folder(&real).map_err(io)?;
-        let db = vfs::connect(vfs::State { pages, journal: Blocks::journal(journal, &keys), _lock: lock })?;
-        Store::prepare(db, Duration::ZERO)
+        Err(StoreError::InUse { path: path.to_owned() })
     }
+}
+
+/// An encrypted state and its format. `None` if the file was replaced before its lock was had.
+fn open(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Option<(Store, u8)>, StoreError> {
+    let io = |source| StoreError::File { path: path.to_owned(), source };
+    let real = path.canonicalize().map_err(io)?;
+    let file = OpenOptions::new().read(true).write(true).open(&real).map_err(io)?;
+    let mut header = [0; HEADER_BYTES];
+    file.read_exact_at(&mut header, 0).map_err(|error| StoreError::damaged("its header", error))?;
+    let format = header[MAGIC.len()];
+    if format > FORMAT {
+        return Err(StoreError::NewerSchema { known: FORMAT.into(), got: format.into() });
+    }
+    let keys = Keys::of(key, &header).ok_or_else(|| KeyError::Wrong.at(path))?;
+    let lock = Lock::take(&file, wait).map_err(io)?;
+    let lock = lock.ok_or_else(|| StoreError::InUse { path: path.to_owned() })?;
+    if file.metadata().map_err(io)?.ino() != fs::metadata(&real).map_err(io)?.ino() {
+        return Ok(None);
+    }
+    let journal = private().open(beside(&real, JOURNAL)).map_err(io)?;
+    let [pages, journal] = Blocks::open(format, [file, journal], &keys);
+    // SQLite would take it for a new one.
+    if pages.count().map_err(io)? == 0 {
+        return Err(StoreError::damaged("it was cut off", "no page is left"));
+    }
+    sync_folder(&real).map_err(io)?;
+    let db = vfs::connect(vfs::State { pages, journal, _lock: lock })?;
+    Ok(Some((Store::prepare(db, Duration::ZERO)?, format)))
 }
 
 /// Whether the file is an encrypted state. Only for one that SQLite has refused, so that this process holds no POSIX lock on it.
@@ -78,55 +97,52 @@ pub(super) fn is_encrypted(path: &Path) -> bool {
     File::open(path).and_then(|mut file| file.read_exact(&mut begin)).is_ok() && begin == *MAGIC
 }
 
-/// Puts an encrypted copy in the place of a plain state.
-fn convert(plain: Store, path: &Path, key: &[u8; 32]) -> Result<(), StoreError> {
-    let page_bytes: u32 = plain.db.pragma_query_value(None, "page_size", |row| row.get(0))?;
-    if page_bytes as usize != BLOCK_BYTES {
-        plain.db.execute_batch(&format!("PRAGMA page_size = {BLOCK_BYTES}; VACUUM"))?;
-    }
-    replace(path, key).map_err(|source| StoreError::File { path: path.to_owned(), source })
-}
-
-fn replace(path: &Path, key: &[u8; 32]) -> io::Result<()> {
-    let path = path.canonicalize()?;
+/// Puts a copy in the current format in the place of an open state, which is plain or has an older `format`.
+fn convert(store: Store, path: &Path, key: &[u8; 32], format: Option<u8>) -> Result<(), StoreError> {
+    let io = |source| StoreError::File { path: path.to_owned(), source };
+    let real = path.canonicalize().map_err(io)?;
     // Open to the end: closing it drops SQLite's lock.
-    let old = OpenOptions::new().read(true).write(true).open(&path)?;
-    let mut block = Zeroizing::new([0; BLOCK_BYTES]);
-    old.read_exact_at(&mut *block, 0)?;
-    if block.starts_with(MAGIC) {
+    let old = OpenOptions::new().read(true).write(true).open(&real).map_err(io)?;
+    let mut begin = [0; MAGIC.len()];
+    old.read_exact_at(&mut begin, 0).map_err(io)?;
+    if format.is_none() && begin == *MAGIC {
         // Another process was first, and the lock is on the file that it has replaced.
         return Ok(());
     }
-    let count = old.metadata()?.len() / BLOCK_BYTES as u64;
-    let unfinished = beside(&path, UNFINISHED);
-    let mut copy = || {
-        let (header, keys) = Keys::new(key)?;
-        let new = private().truncate(true).open(&unfinished)?;
-        new.write_all_at(&header, 0)?;
-        let new = Blocks::pages(new, &keys);
-        for number in 0..count {
-            old.read_exact_at(&mut *block, number * BLOCK_BYTES as u64)?;
-            new.write(number, &block)?;
-        }
-        new.sync()?;
+    let unfinished = beside(&real, UNFINISHED);
+    let copy = || {
+        let (new, state) = empty_state(&unfinished, key).map_err(io)?;
+        vfs::export(&store.db, state)?;
+        new.sync_data().map_err(io)?;
         // Nothing in it is needed: SQLite has rolled back what was unfinished.
-        match fs::remove_file(beside(&path, "-journal")) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+        match fs::remove_file(beside(&real, "-journal")) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io(error)),
+            _ => fs::rename(&unfinished, &real).map_err(io),
         }
-        fs::rename(&unfinished, &path)
     };
     copy().inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
-    sync_folder(&path)?;
+    sync_folder(&real).map_err(io)?;
     // Under another name it is somebody's backup.
-    if old.metadata()?.nlink() == 0 {
-        let mut offsets = (0..count).map(|number| number * BLOCK_BYTES as u64);
-        let wiped = offsets.try_for_each(|at| old.write_all_at(&[0; BLOCK_BYTES], at));
+    let left = old.metadata().map_err(io)?;
+    if left.nlink() == 0 {
+        let wiped =
+            (0..left.len()).step_by(BLOCK_BYTES).try_for_each(|at| old.write_all_at(&[0; BLOCK_BYTES], at));
         if let Err(error) = wiped.and_then(|()| old.sync_data()) {
-            tracing::warn!(%error, "the state is encrypted, but its plain bytes were not overwritten");
+            tracing::warn!(%error, "the state is converted, but its former bytes were not overwritten");
         }
     }
     Ok(())
+}
+
+/// A new file with only its header. Its journal has no name, because an unfinished copy is never used.
+fn empty_state(path: &Path, key: &[u8; 32]) -> io::Result<(File, vfs::State)> {
+    let ((header, keys), file) = (Keys::new(key)?, private().truncate(true).open(path)?);
+    file.write_all_at(&header, 0)?;
+    let journal = private().truncate(true).open(beside(path, JOURNAL))?;
+    fs::remove_file(beside(path, JOURNAL))?;
+    let lock = Lock(file.try_clone()?);
+    let [pages, journal] = Blocks::open(FORMAT, [file.try_clone()?, journal], &keys);
+    Ok((file, vfs::State { pages, journal, _lock: lock }))
 }
 
 /// Keeps everybody else off a file, in this process too.

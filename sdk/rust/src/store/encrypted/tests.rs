@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
-use super::{blocks::SEALED_BYTES, *};
+use super::*;
 
 const KEY: &[u8; 32] = &[7; 32];
 const SECRET: &str = "meet me at the old mill";
@@ -39,7 +39,7 @@ fn begin_large_change(store: &Store) {
 }
 
 fn page(number: usize) -> usize {
-    HEADER_BYTES + number * SEALED_BYTES
+    (1 + number) * BLOCK_BYTES
 }
 
 #[test]
@@ -97,12 +97,12 @@ fn a_crash_that_tears_blocks_is_rolled_back_also_after_attempts_without_the_key(
     let mut pages = fs::read(&path).unwrap();
     assert!(pages.len() > before.len());
     let written = |number: &usize| pages[page(*number)..][..50] != before[page(*number)..][..50];
-    let torn: Vec<_> = (1..before.len() / SEALED_BYTES).filter(written).chain([0]).collect();
+    let torn: Vec<_> = (1..before.len() / BLOCK_BYTES - 1).filter(written).chain([0]).collect();
     assert!(torn.len() > 10);
     torn.into_iter().for_each(|number| pages[page(number) + 2000..][..512].fill(0));
     pages.truncate(pages.len() - 1000);
     let mut journal = fs::read(beside(&path, JOURNAL)).unwrap();
-    journal.extend([9; SEALED_BYTES + 100]);
+    journal.extend([9; 2 * BLOCK_BYTES + 100]);
     fs::write(&copy, pages).unwrap();
     fs::write(beside(&copy, JOURNAL), journal).unwrap();
 
@@ -114,12 +114,46 @@ fn a_crash_that_tears_blocks_is_rolled_back_also_after_attempts_without_the_key(
 }
 
 #[test]
+fn a_power_loss_that_takes_every_sector_which_was_written_to_is_rolled_back() {
+    let (folder, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (path, copy) = (folder.path().join("state"), crashed.path().join("state"));
+    let store = Store::open_encrypted(&path, KEY).unwrap();
+    fill(&store);
+    let before = fs::read(&path).unwrap();
+    begin_large_change(&store);
+    let mut after = fs::read(&path).unwrap();
+    let written = after.chunks_mut(4096).zip(before.chunks(4096)).filter(|(after, before)| after != before);
+    assert!(written.map(|(sector, _)| sector.fill(0)).count() > 10);
+    fs::write(&copy, after).unwrap();
+    fs::copy(beside(&path, JOURNAL), beside(&copy, JOURNAL)).unwrap();
+    assert_eq!(secrets(&Store::open_encrypted(&copy, KEY).unwrap()).unwrap(), ROWS);
+}
+
+/// Both samples are of the client `ann`, with a group in which she has said "hello".
+#[test]
+fn states_of_formats_1_and_2_open_and_are_of_format_2_then() {
+    for sample in
+        [&include_bytes!("../samples/encrypted-1.state")[..], include_bytes!("../samples/encrypted-2.state")]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("state");
+        fs::write(&path, sample).unwrap();
+        assert_eq!(Store::open_encrypted(&path, &[8; 32]).unwrap_err().key_error(), Some(KeyError::Wrong));
+        for _ in 0..2 {
+            let store = Store::open_encrypted(&path, KEY).unwrap();
+            assert_eq!(store.page(&store.group_ids().unwrap()[0], u64::MAX, 9).unwrap()[0].body, b"hello");
+            assert_eq!(fs::read(&path).unwrap()[MAGIC.len()], 2);
+        }
+    }
+}
+
+#[test]
 fn a_page_that_was_altered_moved_or_cut_off_is_noticed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");
     fill(&Store::open_encrypted(&path, KEY).unwrap());
     let whole = fs::read(&path).unwrap();
-    let last = whole.len() / SEALED_BYTES - 1;
+    let last = whole.len() / BLOCK_BYTES - 2;
     type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
     let read_after = |change: Change<'_>| {
         let mut bytes = whole.clone();
@@ -131,7 +165,7 @@ fn a_page_that_was_altered_moved_or_cut_off_is_noticed() {
         &|bytes| bytes[page(0) + 60] ^= 1,
         &|bytes| bytes[page(last - 1) + 4000] ^= 1,
         &|bytes| bytes[page(last)..].fill(0),
-        &|bytes| bytes[page(last - 2)..page(last)].rotate_left(SEALED_BYTES),
+        &|bytes| bytes[page(last - 2)..page(last)].rotate_left(BLOCK_BYTES),
         &|bytes| bytes.truncate(page(last)),
         &|bytes| bytes.truncate(page(0)),
     ];

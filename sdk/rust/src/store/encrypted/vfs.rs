@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeMap,
+    ffi::c_int,
     io,
     sync::{
         Arc, LazyLock, Mutex, MutexGuard, PoisonError,
@@ -18,12 +19,12 @@ use rsqlite_vfs::{
     AccessMode, LockLevel, OpenOptions, OpenRequest, OpenedFile, OsCallback, SQLiteIoMethods, SQLiteVfs,
     SectorSize, SyncOptions, VfsError, VfsErrorCode, VfsFile, VfsResult, VfsStore, register_vfs,
 };
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::{Connection, OpenFlags, ffi};
 use zeroize::Zeroizing;
 
 use super::{
     Lock,
-    blocks::{BLOCK_BYTES, Block, Blocks},
+    blocks::{BLOCK_BYTES, Block, Blocks, OVERHEAD_BYTES},
 };
 use crate::store::StoreError;
 
@@ -48,6 +49,35 @@ fn states() -> MutexGuard<'static, BTreeMap<String, Arc<State>>> {
 
 /// The only connection to a state. The files are closed with it.
 pub(super) fn connect(state: State) -> Result<Connection, StoreError> {
+    let (name, flags) =
+        (register(state), OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX);
+    Ok(Connection::open_with_flags_and_vfs(&name, flags, NAME)
+        .inspect_err(|_| drop(states().remove(&name)))?)
+}
+
+/// Copies a database into an empty state, in pages that have room for their encryption.
+pub(super) fn export(db: &Connection, into: State) -> Result<(), StoreError> {
+    db.pragma_update(None, "page_size", BLOCK_BYTES as u32)?;
+    let mut reserved = OVERHEAD_BYTES as c_int;
+    // SAFETY: the connection is open and only used by this thread, and this operation takes a pointer to an int, which it does not keep.
+    // If it fails, `Blocks::write` refuses the copy.
+    #[allow(unsafe_code)]
+    unsafe {
+        ffi::sqlite3_file_control(
+            db.handle(),
+            c"main".as_ptr(),
+            ffi::SQLITE_FCNTL_RESERVE_BYTES,
+            (&raw mut reserved).cast(),
+        );
+    }
+    let name = register(into);
+    let copied = db.execute("VACUUM INTO ?1", [format!("file:{name}?vfs={NAME}")]);
+    states().remove(&name);
+    Ok(copied.map(drop)?)
+}
+
+/// Returns the name under which SQLite finds the state.
+fn register(state: State) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     static REGISTERED: LazyLock<()> = LazyLock::new(|| {
         // SAFETY: the library's own callbacks are used, all that they share is behind a mutex, and this runs once and is never taken back.
@@ -60,9 +90,7 @@ pub(super) fn connect(state: State) -> Result<Connection, StoreError> {
     LazyLock::force(&REGISTERED);
     let name = format!("state{}", NEXT.fetch_add(1, Ordering::Relaxed));
     states().insert(name.clone(), Arc::new(state));
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    Ok(Connection::open_with_flags_and_vfs(&name, flags, NAME)
-        .inspect_err(|_| drop(states().remove(&name)))?)
+    name
 }
 
 /// A state or its journal.
