@@ -47,7 +47,7 @@ async fn until_copied(ship: &Ship, person: &str) {
 async fn until_shown(reader: &Client, group: &GroupId, text: &str) {
     let is_shown = || {
         reader
-            .messages(group, 0, 100)
+            .messages(group, 0, 1000)
             .ok()?
             .iter()
             .any(|message| message.body == text.as_bytes())
@@ -187,4 +187,43 @@ async fn a_released_client_is_invited_at_sea_and_goes_on_after_that_branch_has_l
         Some(released(&["history"]).await).filter(|history| history.contains("in-port"))
     });
     assert_eq!(history.await.unwrap().matches("at-sea").count(), 1);
+}
+
+/// `CONCORDAT_NEWCOMERS` makes the crew larger.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crew_that_invites_one_another_at_sea_is_added_again_without_the_first_inviter() {
+    let count = std::env::var("CONCORDAT_NEWCOMERS").map_or(6, |count| count.parse().unwrap());
+    let ship = Ship::start(options()).await.unwrap();
+    let (ann, cid) = (aboard(&ship, "ann").await, ashore(&ship, "cid").await);
+    let (of_ann, _of_cid) = (ann.start(), cid.start());
+    let group = found_group(&[&ann, &cid]).await.unwrap();
+    until_copied(&ship, "cid").await;
+
+    ship.line.cut(Cut::Reset).unwrap();
+    let (mut crew, mut running) = (Vec::<Client>::new(), Vec::new());
+    for number in 0..count {
+        let new = aboard(&ship, &format!("new-{number}")).await;
+        running.push(new.start());
+        let inviter = if number == 0 { &ann } else { &crew[number / 3] };
+        inviter.invite(&group, &[new.id().clone()]).await.unwrap();
+        until_joined(&new, &group).await;
+        new.send(&group, format!("I am {number}")).await.unwrap();
+        crew.push(new);
+    }
+    of_ann.stop().await;
+
+    cid.update(&group).await.unwrap();
+    ship.line.up(Quality::default()).unwrap();
+    let is_in = |client: &Client| {
+        client.group(&group).is_ok_and(|view| !view.provisional && view.members.len() == count + 2)
+    };
+    until("the crew to be added again", STANDSTILL, || crew.iter().chain([&cid]).all(is_in).then_some(()))
+        .await
+        .unwrap();
+    cid.send(&group, "welcome").await.unwrap();
+    for (number, member) in crew.iter().enumerate() {
+        until_shown(&cid, &group, &format!("I am {number}")).await;
+        until_shown(member, &group, "welcome").await;
+        until_shown(member, &group, &format!("I am {}", count - 1)).await;
+    }
 }
