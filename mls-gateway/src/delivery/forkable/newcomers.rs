@@ -8,8 +8,10 @@ use concordat_proto::{
     convert::{self, LOST_JOIN, LOST_WAIT, LOST_WITHDRAWN},
     log::v1::PendingWelcome,
 };
+use futures::future::join_all;
 use group_log::{
     ClientId, Content, GroupId, StateId, View,
+    account::Restriction,
     fork::ForkView,
     group_info,
     membership::{State, may_repeat, standing},
@@ -51,6 +53,28 @@ impl Delivery {
             }
         }
         Ok(welcomes)
+    }
+
+    /// The devices of a person that had no chance to join before its last leaf became due. A site reports a new device together with the
+    /// revocation of the old one, so that is also every device that the directory has heard of only since.
+    async fn successors(
+        &self,
+        reader: &ClientId,
+        person: &ClientId,
+        are_all_kept_out: bool,
+    ) -> Result<Vec<Bytes>, GatewayError> {
+        let people = std::slice::from_ref(person);
+        let mut devices = match self.directory.copy().and_then(|copy| copy.accounts(reader, people)) {
+            Some(copied) => copied.devices,
+            None => self.directory.accounts(reader, people).await?.devices,
+        };
+        if !are_all_kept_out && !devices.is_empty() {
+            let revoked_at = self.restrictions.of_directory(person.as_bytes(), Restriction::revoked_at);
+            // Only its person is told when a device was seen.
+            devices = self.directory.accounts(person, people).await?.devices;
+            devices.retain(|device| revoked_at.is_some_and(|at| device.seen_at > at));
+        }
+        Ok(devices.into_iter().map(|device| device.client_id).collect())
     }
 
     /// The site's copies of the Welcomes that wait for a client in the cluster, as far as it holds their groups.
@@ -124,21 +148,11 @@ impl Forkable {
         let is_kept_out = self.copy.head()?.is_none_or(|head| head.state_id != at)
             || !self.copy.rows.fork()?.owed.is_empty()
             || !self.registry.paths().reaches_quorum(self.copy.shard);
-        let people: Vec<_> =
-            about_to_be_lost.into_iter().filter(|_| is_kept_out).take(NEWCOMERS_MAX / 4).collect();
-        let accounts = match copy {
-            Some(copy) => people.chunks(1).filter_map(|person| copy.accounts(reader, person)).collect(),
-            None if people.is_empty() => Vec::new(),
-            // A removal does not wait for the directory.
-            None => Vec::from_iter(
-                timeout(PARENT_TIMEOUT / 2, delivery.directory.accounts(reader, &people))
-                    .await
-                    .ok()
-                    .and_then(Result::ok),
-            ),
-        };
-        devices
-            .extend(accounts.into_iter().flat_map(|account| account.devices).map(|device| device.client_id));
+        let people = about_to_be_lost.iter().take(NEWCOMERS_MAX / 4);
+        // A removal does not wait for the directory.
+        let successors = people
+            .map(|person| timeout(PARENT_TIMEOUT / 2, delivery.successors(reader, person, is_kept_out)));
+        devices.extend(join_all(successors).await.into_iter().flatten().flatten().flatten());
         Ok(devices.into_iter().take(NEWCOMERS_MAX).collect())
     }
 
