@@ -23,7 +23,7 @@ use crate::{cluster::Final, error::GatewayError};
 const UNREGISTERED: Seat = Seat::In(0);
 
 impl Group {
-    /// What members are told at the end, if the cluster has refused to create the group.
+    /// The final error for members, if the cluster has refused to create the group.
     pub(crate) fn refusal(&self) -> Option<GatewayError> {
         match &self.provisional {
             Some(Provisional::Refused(refused)) => Some(GatewayError::Refused(refused.clone())),

@@ -70,7 +70,7 @@ impl Delivery {
         };
         if !are_all_kept_out && !devices.is_empty() {
             let revoked_at = self.restrictions.of_directory(person.as_bytes(), Restriction::revoked_at);
-            // Only its person is told when a device was seen.
+            // The directory returns `seen_at` only to the account's owner.
             devices = self.directory.accounts(person, people).await?.devices;
             devices.retain(|device| revoked_at.is_some_and(|at| device.seen_at > at));
         }
