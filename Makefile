@@ -86,7 +86,7 @@ features: ready ## Compile the feature sets that apps use, each without the rest
 	$(CARGO) check --locked -p concordat-apps
 
 .PHONY: references
-references: programs ## Write docs/api-reference.md and docs/settings.md again, from the .proto files and the programs
+references: programs ## Write docs/reference/api-reference.md and docs/reference/settings.md again, from the .proto files and the programs
 	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --test processes references::
 
 .PHONY: nightly

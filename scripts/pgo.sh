@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds ordering-service and mls-gateway with profile-guided optimization, into target/pgo: `make pgo`.
-# They are built with counters, put to work by the bench and the demos, and built again by what was counted. docs/performance.md has the gain.
+# They are built with counters, put to work by the bench and the demos, and built again by what was counted. docs/internals/performance.md has the gain.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# All tests of the packages for apps: makes and installs them as docs/clients.md says, and puts members on all of them into one group; then those of
+# All tests of the packages for apps: makes and installs them as docs/apps/clients.md says, and puts members on all of them into one group; then those of
 # the package for TypeScript alone. Needs the project's programs: cargo build --workspace --bins
-# With --page, only what docs/clients.md says. With --quick, all but the longest tests in Chromium. --no-scenarios, as the first argument,
+# With --page, only what docs/apps/clients.md says. With --quick, all but the longest tests in Chromium. --no-scenarios, as the first argument,
 # leaves out the scenarios in four languages.
 # Installs what else is missing, as root on Debian; elsewhere it says what that is.
 set -euo pipefail

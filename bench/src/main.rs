@@ -1,4 +1,4 @@
-//! `bench`: real processes, real disks, measured. See docs/benchmarks.md.
+//! `bench`: real processes, real disks, measured. See docs/reference/benchmarks.md.
 
 mod advise;
 mod args;

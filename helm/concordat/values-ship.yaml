@@ -1,4 +1,4 @@
-# A site that is cut off for weeks, or on a satellite line: gateways alone, in a Kubernetes of their own. docs/sites.md has the steps, and
+# A site that is cut off for weeks, or on a satellite line: gateways alone, in a Kubernetes of their own. docs/operate/sites.md has the steps, and
 # docs/operations.md what the release ashore needs (nodes.expose). Install it while the line is up:
 #
 #   helm install ship ./concordat -n concordat -f values-ship.yaml

@@ -125,7 +125,7 @@ gateways:
   enabled: true
   replicas: 2
   # The lease: for so many days these gateways may be cut off from the nodes, or on a thin line, without losing a message of a DeMLS
-  # group (docs/sites.md). 0 for ordinary gateways. tls.renewBefore has to be a week longer.
+  # group (docs/operate/sites.md). 0 for ordinary gateways. tls.renewBefore has to be a week longer.
   awayDays: 0
   # Settings of `mls-gateway serve`, as its TOML file takes them.
   settings: {}
@@ -136,7 +136,7 @@ gateways:
   # The CAs of the identity provider in settings.oidc_issuer (PEM), if the system does not trust them.
   oidcCa: { configMap: "", secret: "", key: ca.crt }
   # What one client and one group may use: client_entries, client_bytes, group_entries, group_bytes, client_reads, client_claims (all a
-  # second), client_streams, group_subscriptions. docs/security.md says what holds for those that are left out.
+  # second), client_streams, group_subscriptions. docs/reference/security.md says what holds for those that are left out.
   quotas: {}
   # DiMLS groups, which need no cluster. Gateways bring them to one another over their relays, and to gateways without a cluster
   # (`mls-gateway mesh`) that are named here (host:7403).

@@ -211,9 +211,9 @@ mod tests {
 
     #[test]
     fn the_page_about_metrics_lists_every_one() {
-        let page = include_str!("../../docs/metrics.md");
+        let page = include_str!("../../docs/reference/metrics.md");
         for (name, ..) in DESCRIPTIONS.iter().chain(storage::metrics::DESCRIPTIONS) {
-            assert!(page.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");
+            assert!(page.contains(&format!("`{name}`")), "{name} is not in docs/reference/metrics.md");
         }
     }
 }

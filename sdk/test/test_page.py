@@ -1,4 +1,4 @@
-"""Does what docs/clients.md says, as it says it, in empty folders outside of the checkout. What it installs there is what the other tests use."""
+"""Does what docs/apps/clients.md says, as it says it, in empty folders outside of the checkout. What it installs there is what the other tests use."""
 
 import os
 import re
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from programs import ROOT, Gateway, Secured
 
-PAGE = (ROOT / "docs/clients.md").read_text()
+PAGE = (ROOT / "docs/apps/clients.md").read_text()
 # A block of code, and what was said before it.
 STEP = re.compile(r"(?P<said>(?:(?!```).*\n)*)```(?P<language>\w+)\n(?P<code>(?:(?!```).*\n)*)```\n")
 # Parts of programs, and what a program needs around them. Those are about real gateways.

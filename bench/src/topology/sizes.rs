@@ -214,7 +214,7 @@ mod tests {
             (measure_demls(2, 3, Path::Real).unwrap(), measure_demls(32, 3, Path::Real).unwrap());
         assert!(small.commit_bytes > 200 && large.commit_bytes > small.commit_bytes);
         assert!(large.stored_bytes > small.stored_bytes);
-        // docs/demls.md: 10 kB for the PPRF, and what is new in the state.
+        // docs/internals/demls.md: 10 kB for the PPRF, and what is new in the state.
         assert!((1_000..20_000).contains(&small.kept_bytes_per_commit), "{small:?}");
     }
 }

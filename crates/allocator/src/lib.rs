@@ -8,7 +8,7 @@ pub use mimalloc::MiMalloc;
 /// How long pages without anything in them are kept, in milliseconds. mimalloc keeps them for a second. Entries are allocated by one thread
 /// and freed by another, and RocksDB builds its files in threads of its own, so each thread would hold pages for the others' work: with a
 /// million groups a fifth of a node's memory. But the buffers of one round of submissions have to stay for the next, or each of their pages
-/// is a page fault (docs/performance.md).
+/// is a page fault (docs/internals/performance.md).
 const KEPT_MS: c_long = 50;
 
 /// `mi_option_purge_delay` of mimalloc's `mimalloc.h`, which the bindings do not name.

@@ -1,6 +1,6 @@
 //! Writes the test vectors of DeMLS: `cargo run -p demls --example vectors`.
 //!
-//! docs/demls.md describes them. They are computed from fixed inputs, so that every run writes the same file.
+//! docs/internals/demls.md describes them. They are computed from fixed inputs, so that every run writes the same file.
 #![allow(clippy::unwrap_used)] // A panic is the report.
 
 use std::path::Path;
@@ -53,7 +53,7 @@ pub fn vectors() -> anyhow::Result<Value> {
     let epoch = DemlsEpoch::from_slice(&given(&crypto, "dmls_epoch")?)?;
     let message = given(&crypto, "message")?;
     Ok(json!({
-        "description": "DeMLS: PPRF, key schedule and message framing. All byte strings in hex. See docs/demls.md.",
+        "description": "DeMLS: PPRF, key schedule and message framing. All byte strings in hex. See docs/internals/demls.md.",
         "kdf": "HKDF-SHA256",
         "nh": kdf.nh(),
         "pprf": pprf,

@@ -1,7 +1,7 @@
 //! DeMLS on the published, unmodified OpenMLS: MLS groups whose members can keep several states side by side without giving up
 //! forward secrecy (draft-kohbrok-mls-dmls, FREEK).
 //!
-//! [`DemlsGroup`] is a group in one state; [`BranchStates`] keeps the states of a group on disk. docs/demls.md describes the key
+//! [`DemlsGroup`] is a group in one state; [`BranchStates`] keeps the states of a group on disk. docs/internals/demls.md describes the key
 //! schedule, the encodings, what the draft leaves open and the test vectors.
 
 pub mod crypto;

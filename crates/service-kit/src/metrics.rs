@@ -41,7 +41,7 @@ pub enum Kind {
 /// A metric: its name, what kind it is, and what it says.
 pub type Description = (&'static str, Kind, &'static str);
 
-/// Declares metrics: a constant for each name, and `DESCRIPTIONS` with all of them. `docs/metrics.md` lists them.
+/// Declares metrics: a constant for each name, and `DESCRIPTIONS` with all of them. `docs/reference/metrics.md` lists them.
 #[macro_export]
 macro_rules! metrics {
     ($($constant:ident = $kind:ident $name:literal, $text:literal;)*) => {
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn every_process_says_what_it_was_built_from_and_what_it_uses() {
         let text = render(&recorder().unwrap());
-        let page = include_str!("../../../docs/metrics.md");
+        let page = include_str!("../../../docs/reference/metrics.md");
         for name in [
             BUILD_INFO,
             "process_cpu_seconds_total",
@@ -129,7 +129,7 @@ mod tests {
             "process_threads",
         ] {
             assert!(text.lines().any(|line| line.starts_with(name)), "{name} is not exported");
-            assert!(page.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");
+            assert!(page.contains(&format!("`{name}`")), "{name} is not in docs/reference/metrics.md");
         }
     }
 

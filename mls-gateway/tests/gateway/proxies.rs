@@ -1,4 +1,4 @@
-//! A gateway behind real nginx and HAProxy, configured as docs/proxies.md says and otherwise left at their defaults.
+//! A gateway behind real nginx and HAProxy, configured as docs/operate/proxies.md says and otherwise left at their defaults.
 
 use std::{env, fs, io, path::PathBuf, process::Stdio, time::Duration};
 
@@ -25,7 +25,7 @@ use tonic::transport::Endpoint;
 
 use crate::support::{create_request, fake::FakeCluster, gateway_with, member::Member, soon, until};
 
-const PAGE: &str = include_str!("../../../docs/proxies.md");
+const PAGE: &str = include_str!("../../../docs/operate/proxies.md");
 /// A response of no bytes, as gRPC frames it.
 const HEARTBEAT: &[u8] = &[0; 5];
 

@@ -25,7 +25,7 @@ use futures::future::BoxFuture;
 /// and `admin promote`, and taken out with `admin remove`. Node ids are never used twice, also not after a disk was lost: remove
 /// the node, then add the machine again under a new id.
 ///
-/// Three nodes on one machine, without certificates (docs/security.md says how to make some):
+/// Three nodes on one machine, without certificates (docs/reference/security.md says how to make some):
 ///
 ///   ordering-service serve --insecure-dev --node-id 1 --data-dir /tmp/n1 --listen 127.0.0.1:7101 --peer-listen 127.0.0.1:7201 &
 ///   ordering-service serve --insecure-dev --node-id 2 --data-dir /tmp/n2 --listen 127.0.0.1:7102 --peer-listen 127.0.0.1:7202 &

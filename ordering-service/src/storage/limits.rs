@@ -14,7 +14,7 @@ pub(crate) const UNWRITTEN_BYTES: usize = 384 * 1024;
 
 /// Blocks of the database kept in memory, with the filters and indexes of its files, over all shards, in bytes. Those of a million groups
 /// fill three quarters of it; where filters do not fit, groups are created a third slower and a node takes several times as long to start
-/// (docs/performance.md).
+/// (docs/internals/performance.md).
 pub(crate) const BLOCK_CACHE_BYTES: usize = 64 * 1024 * 1024;
 
 /// The smallest and the largest block cache that can be set, in MiB.

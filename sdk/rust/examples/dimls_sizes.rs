@@ -1,4 +1,4 @@
-//! Prints the table of docs/dimls.md: `cargo run --release -p mls-client --example dimls_sizes`.
+//! Prints the table of docs/internals/dimls.md: `cargo run --release -p mls-client --example dimls_sizes`.
 
 use mls_client::dimls::measure::measure;
 

@@ -7,7 +7,7 @@ export class ConcordatError extends Error {
   override readonly name = "ConcordatError"
 
   constructor(
-    /** A reason of docs/api.md, or one of this package's own. */
+    /** A reason of docs/reference/api.md, or one of this package's own. */
     readonly reason: string,
     message: string,
     readonly facts: Readonly<Record<string, string>> = {},

@@ -266,7 +266,7 @@ async fn certificates_are_replaced_without_a_failed_request_and_a_bad_file_chang
         server.dial(&dialer).await.unwrap();
     }
 
-    // A new CA comes in the order that docs/certificates.md describes, with connections made all the time.
+    // A new CA comes in the order that docs/operate/certificates.md describes, with connections made all the time.
     let both = format!("{}{}", first.certificate(), second.certificate());
     let old_node = first.issue(&Role::Node(Some(1)), &hosts(), Lifetime::days(1)).unwrap();
     let old_gateway = first.issue(&Role::Gateway("g".into()), &hosts(), Lifetime::days(1)).unwrap();

@@ -48,7 +48,7 @@ fn the_pprf_vectors_hold_in_a_second_derivation() {
     }
 }
 
-/// The encoding, from the description in docs/demls.md: which nodes are known follows from the punctured paths alone.
+/// The encoding, from the description in docs/internals/demls.md: which nodes are known follows from the punctured paths alone.
 fn encoding(root: &[u8], punctured: &[String]) -> Vec<u8> {
     let mut out = vec![1, 32];
     encode_node(root, "", punctured, &mut out);

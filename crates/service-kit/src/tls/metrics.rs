@@ -6,7 +6,7 @@ const EXPIRY: &str = "concordat_tls_certificate_expiry_timestamp_seconds";
 const RELOADS: &str = "concordat_tls_reloads_total";
 const HANDSHAKES: &str = "concordat_tls_handshakes_total";
 
-/// Every metric: its name, whether it is a gauge (else a counter), and what it says. `docs/metrics.md` lists them.
+/// Every metric: its name, whether it is a gauge (else a counter), and what it says. `docs/reference/metrics.md` lists them.
 pub const DESCRIPTIONS: &[(&str, bool, &str)] = &[
     (
         EXPIRY,
@@ -52,9 +52,9 @@ mod tests {
 
     #[test]
     fn every_metric_is_documented() {
-        let page = include_str!("../../../../docs/metrics.md");
+        let page = include_str!("../../../../docs/reference/metrics.md");
         for (name, ..) in DESCRIPTIONS {
-            assert!(page.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");
+            assert!(page.contains(&format!("`{name}`")), "{name} is not in docs/reference/metrics.md");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What DiMLS costs at a group size, measured on real sessions: for docs/dimls.md and for benchmarks that set it beside other kinds of
+//! What DiMLS costs at a group size, measured on real sessions: for docs/internals/dimls.md and for benchmarks that set it beside other kinds of
 //! groups.
 
 use group_log::{
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn the_costs_in_the_documentation_are_those_that_are_measured() {
-        const DOCS: &str = include_str!("../../../../docs/dimls.md");
+        const DOCS: &str = include_str!("../../../../docs/internals/dimls.md");
         for members in [4, 16] {
             let row = DOCS.lines().find(|line| line.starts_with(&format!("| {members} | "))).unwrap();
             let documented: Vec<usize> =

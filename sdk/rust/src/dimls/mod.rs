@@ -2,7 +2,7 @@
 //! (draft-xue-distributed-mls). Nobody waits for an agreement, so nothing can fork.
 //!
 //! [`Session`] is all Send Groups of one DGroup as one member holds them: bytes in, bytes out, everything durable in one transaction.
-//! [`graph`], [`waiting`], [`policy`] and [`removal`] are its rules, pure. docs/dimls.md says what is taken literally from the draft
+//! [`graph`], [`waiting`], [`policy`] and [`removal`] are its rules, pure. docs/internals/dimls.md says what is taken literally from the draft
 //! and what stands in for it.
 
 mod aad;

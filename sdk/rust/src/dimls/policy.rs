@@ -1,4 +1,4 @@
-//! When an owner commits: cheap acknowledgements soon, full replacements seldom. Pure. docs/dimls.md has the bytes of each.
+//! When an owner commits: cheap acknowledgements soon, full replacements seldom. Pure. docs/internals/dimls.md has the bytes of each.
 
 use serde::{Deserialize, Serialize};
 

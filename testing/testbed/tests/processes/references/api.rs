@@ -28,7 +28,7 @@ pub fn page() -> String {
         .flat_map(|start| all.iter().filter(move |file| file.name().starts_with(start)))
         .collect();
     let mut page = "# API reference\n\n\
-        Every call and message for clients and operators, from the [`.proto` files](../proto). [api.md](api.md) explains how to use them.\n"
+        Every call and message for clients and operators, from the [`.proto` files](../../proto). [api.md](api.md) explains how to use them.\n"
         .to_owned();
     for file in &files {
         for (index, service) in (0..).zip(&file.service) {
