@@ -87,7 +87,7 @@ if has promtool "alert rules and their tests"; then
   (cd tests && promtool test rules alerts.test.yaml) >"$work/out" 2>&1 || fail "$(<"$work/out")"
   for alert in $(sed -n 's/^ *- alert: //p' concordat/alerts/concordat.yaml); do
     grep -q "alertname: $alert" tests/alerts.test.yaml || fail "$alert has no test in helm/tests/alerts.test.yaml"
-    grep -q "^### $alert" ../docs/operations.md || fail "$alert is not explained in docs/operations.md"
+    grep -q "^### $alert\$" ../docs/operate/alerts.md || fail "$alert is not explained in docs/operate/alerts.md"
   done
   ok
 fi

@@ -1,10 +1,10 @@
-# One cluster over three sites: one release per site, each in its own Kubernetes cluster. Install the first site's release like this,
-# then the others with what is said beside the comments. Five nodes in all tolerate the loss of any one site.
+# One cluster across three sites, with one release per site, each in its own Kubernetes cluster. Install the first site with this file, and
+# the others with the overrides described in the comments. Five nodes in total tolerate the loss of any one site.
 #
 #   helm install concordat ./concordat -n concordat -f values-sites.yaml
 #   helm install concordat ./concordat -n concordat -f values-sites.yaml -f values-site-b.yaml
 
-# site-b, site-c at the others.
+# Use site-b and site-c at the other sites.
 site: site-a
 
 nodes:
@@ -13,10 +13,11 @@ nodes:
   settings:
     # The same at every site.
     timing: wan
-  # The others join the first one: ["concordat-node-0.site-a.example.org:7200", "concordat-node-1.site-a.example.org:7200"].
-  # Name nodes of theirs here when they have joined: the first site never forms a cluster again then.
+  # At the other sites, list the first site's nodes:
+  # ["concordat-node-0.site-a.example.org:7200", "concordat-node-1.site-a.example.org:7200"].
+  # After they have joined, list their nodes here, so that the first site never bootstraps again.
   join: []
-  # Names below this domain have to resolve, at every site, to the pods' services.
+  # Names under this domain must resolve to the per-pod services from every site.
   advertiseDomain: site-a.example.org
   perPodService:
     enabled: true
@@ -24,7 +25,7 @@ nodes:
 
 gateways:
   replicas: 2
-  # The others' gateways: ["concordat-gateway-0.site-b.example.org:7402", ...].
+  # The other sites' gateways: ["concordat-gateway-0.site-b.example.org:7402", ...].
   relay: []
   advertiseDomain: site-a.example.org
   perPodService:
@@ -32,7 +33,7 @@ gateways:
 
 tls:
   mode: certManager
-  # The same at every site, and issuers of the same CA.
+  # Use the same trust domain at every site, and issuers that share one CA.
   trustDomain: concordat.example.org
   issuer:
     name: concordat-ca

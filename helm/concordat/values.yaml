@@ -1,9 +1,9 @@
-# One release is the nodes and gateways of one site, or its gateways alone (values-ship.yaml).
-# values.schema.json checks every value; docs/operations.md explains how to run it.
+# A release contains the nodes and gateways of one site, or only its gateways (values-ship.yaml).
+# values.schema.json validates every value. See docs/operate/install.md.
 
 image:
   repository: concordat
-  # The chart's appVersion if empty.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -12,88 +12,89 @@ nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# The name of this site; empty if there is only one.
+# The name of this site. Leave empty if there is only one.
 site: ""
 
 serviceAccount:
   create: true
-  # The release's name if empty.
+  # Defaults to the release name.
   name: ""
-  # What nodes may ask Kubernetes: how many of them there are to be. Whoever may not create roles has it done by an administrator
-  # (`helm template` shows them).
+  # Create the RBAC roles that let nodes read their desired replica count. If you lack permission to create roles, have an administrator
+  # create them (`helm template` prints them).
   roles: true
   annotations: {}
 
-# The ordering nodes, which run Raft. An odd number; five where three sites share one cluster.
+# The ordering nodes, which run Raft. Use an odd number, and five in total for a cluster that spans three sites.
 nodes:
-  # false installs gateways alone, for the cluster at gateways.ordering: no nodes, no bootstrap job and no operator's pod.
+  # false installs only gateways, which connect to gateways.ordering. It omits the nodes, the bootstrap job and the operator pod.
   enabled: true
   replicas: 3
-  # Settings of `ordering-service serve`, as its TOML file takes them (`ordering-service serve --help` explains each).
+  # Keys of the TOML configuration file of `ordering-service serve`. See `ordering-service serve --help`.
   settings:
     timing: lan
-  # How long each group's log is kept: so many of its newest entries, and so many hours; 0 for ever. A group may choose for itself, up
-  # to entriesMax and hoursMax; 0 for no bound. The same at every site.
+  # How many of each group's newest entries to keep, and for how many hours. 0 keeps everything. A group can set its own limits, up to
+  # entriesMax and hoursMax (0 means no maximum). Use the same values at every site.
   retention:
     entries: 0
     hours: 0
     entriesMax: 0
     hoursMax: 0
-  # The longest lease that a site gets, whatever its gateways.awayDays asks for; 0 for none. The same for all nodes.
+  # The longest lease granted to a site, regardless of its gateways.awayDays. 0 grants no leases. Use the same value for all nodes.
   maxAwayDays: 90
-  # Peer addresses (host:7200) of nodes of other sites, of which one is a member already. With any, this release forms no cluster
-  # of its own: its nodes join that one.
+  # Peer addresses (host:7200) of nodes at other sites, at least one of which is already a member. If set, this release's nodes join that
+  # cluster instead of bootstrapping a new one.
   join: []
-  # A job forms the cluster out of the first release's nodes, once.
+  # A job that bootstraps the cluster once, from the first release's nodes.
   bootstrap:
     enabled: true
-    # Raft groups that the MLS groups are spread over. Cannot be changed later.
+    # The number of Raft groups that MLS groups are distributed over. Cannot be changed later.
     dataShards: 2
-    # How long the nodes may take to start.
+    # How long to wait for the nodes to start.
     waitSeconds: 300
-  # Makes a new cluster out of a backup: the first node finds it in this folder of a volume claim. Set replicas to 1 meanwhile.
+  # Create a new cluster from the backup in this folder of a PersistentVolumeClaim. Set replicas to 1 during the restore.
   restore:
     claim: ""
     folder: ""
-  # Makes a new cluster out of the volume claim of one stopped node, when a majority is gone for good. Set replicas to 1 meanwhile.
+  # Create a new cluster from the PersistentVolumeClaim of one stopped node, after a majority is permanently lost. Set replicas to 1 during
+  # the recovery.
   recover:
     claim: ""
-  # Nodes ask the Kubernetes API how many of them there are to be, and leave the cluster before they go for good.
+  # Nodes read their desired replica count from the Kubernetes API, and leave the cluster when they are scaled away.
   shrink:
     enabled: true
-  # A node whose pod is deleted while the quorum depends on it, as by an upgrade while another node is down, keeps serving for up to so
-  # many seconds; 0 never waits. Needs shrink.enabled, by which nodes tell an upgrade from an uninstallation.
+  # How long a node keeps serving after its pod is deleted if the quorum depends on it, as in an upgrade while another node is down. 0
+  # disables waiting. Requires shrink.enabled, which lets nodes distinguish an upgrade from an uninstall.
   stopHoldSeconds: 86400
-  # Where other sites reach the nodes: pod NAME is NAME.domain. Empty if nobody outside this Kubernetes cluster has to.
+  # Other sites reach pod NAME at NAME.domain. Leave empty if the nodes are only used inside this Kubernetes cluster.
   advertiseDomain: ""
-  # One service of this kind for each pod, for nodes that other sites reach.
+  # Create a service of this type for each pod, so that other sites can reach the nodes.
   perPodService:
     enabled: false
     type: LoadBalancer
-    # external-dns.alpha.kubernetes.io/hostname is added where advertiseDomain is set.
+    # external-dns.alpha.kubernetes.io/hostname is added if advertiseDomain is set.
     annotations: {}
-  # Outside addresses of the nodes' API, for gateways with awayDays. TLS is passed through, because nodes check the gateways'
-  # certificates. The Raft port stays inside. Needs networkPolicy.remoteGateways.
+  # Expose the nodes' API to gateways with awayDays. TLS is passed through, because nodes verify the gateways' certificates. The Raft port
+  # is not exposed. Requires networkPolicy.remoteGateways.
   expose:
-    # The names in the sites' gateways.ordering: the first leads to node 0, the second to node 1, and so on. Give at least two. They are
+    # The names that sites use in gateways.ordering. The first maps to node 0, the second to node 1, and so on. List at least two. They are
     # added to the nodes' certificate.
     hostnames: []
-    # A TLSRoute of the Gateway API for each name, on a listener with TLS passthrough.
+    # Create a Gateway API TLSRoute for each name. The listener must use TLS passthrough.
     route:
       enabled: false
       apiVersion: gateway.networking.k8s.io/v1
       parentRefs: []
       annotations: {}
-    # Or a service for each name.
+    # Alternatively, create a service for each name.
     service:
       enabled: false
       type: LoadBalancer
       port: 7100
       annotations: {}
   persistence:
-    # Cannot be changed by an upgrade alone: docs/operations.md says how a volume grows.
+    # An upgrade alone cannot change this. See docs/operate/scale.md#enlarge-a-volume.
     size: 50Gi
-    # The cluster's default class if empty. Syncs decide the latency: take local NVMe or the fastest there is.
+    # Empty uses the default storage class. fsync speed determines latency, so use local NVMe or the fastest class available.
     storageClass: ""
     accessModes: [ReadWriteOnce]
     annotations: {}
@@ -104,10 +105,11 @@ nodes:
     enabled: true
     maxUnavailable: 1
   topologySpread:
-    # Nodes are spread over the zones (as far as possible) and machines (always, unless this is ScheduleAnyway) that are there.
+    # Spread nodes over the available zones (best effort) and hosts (required, unless set to ScheduleAnyway).
     zones: ScheduleAnyway
     hosts: DoNotSchedule
-    # Where it says DoNotSchedule: wait until there are so many. Set 3 where an autoscaler adds machines, or all nodes may land on the first one.
+    # The minimum number of domains for DoNotSchedule constraints. Set to 3 if an autoscaler adds machines, or all nodes may be scheduled on
+    # the first one.
     minDomains: 0
   terminationGracePeriodSeconds: 60
   nodeSelector: {}
@@ -120,36 +122,36 @@ nodes:
   extraVolumes: []
   extraVolumeMounts: []
 
-# The gateways: what messengers talk to. Each keeps the branches that it accepted without a quorum on its own volume.
+# The gateways, which clients connect to. Each stores the branches that it accepted without a quorum on its own volume.
 gateways:
   enabled: true
   replicas: 2
-  # The lease: for so many days these gateways may be cut off from the nodes, or on a thin line, without losing a message of a DeMLS
-  # group (docs/operate/sites.md). 0 for ordinary gateways. tls.renewBefore has to be a week longer.
+  # The lease: how many days these gateways can be offline, or on a slow uplink, without losing DeMLS messages (docs/operate/sites.md). Use
+  # 0 for ordinary gateways. tls.renewBefore must be at least a week longer.
   awayDays: 0
-  # Settings of `mls-gateway serve`, as its TOML file takes them.
+  # Keys of the TOML configuration file of `mls-gateway serve`.
   settings: {}
-  # Public keys that sign clients' tokens (a JWKS, or PEM), in a ConfigMap or a Secret. Changes are read without a restart.
+  # A ConfigMap or Secret with the public keys that verify client tokens (JWKS or PEM). Changes apply without a restart.
   tokenKeys: { configMap: "", secret: "", key: tokens.pem }
-  # The same for a site's own issuer. They are trusted only for the names in settings.site_token_name, such as ["*@aurora.example"].
+  # Keys of a site's local token issuer. They are trusted only for the names in settings.site_token_name, such as ["*@aurora.example"].
   siteTokenKeys: { configMap: "", secret: "", key: tokens.pem }
   # The CAs of the identity provider in settings.oidc_issuer (PEM), if the system does not trust them.
   oidcCa: { configMap: "", secret: "", key: ca.crt }
-  # What one client and one group may use: client_entries, client_bytes, group_entries, group_bytes, client_reads, client_claims (all a
-  # second), client_streams, group_subscriptions. docs/reference/security.md says what holds for those that are left out.
+  # Quotas per client and per group. Rates per second: client_entries, client_bytes, group_entries, group_bytes, client_reads,
+  # client_claims. Counts: client_streams, group_subscriptions. docs/reference/limits.md lists the defaults.
   quotas: {}
-  # DiMLS groups, which need no cluster. Gateways bring them to one another over their relays, and to gateways without a cluster
-  # (`mls-gateway mesh`) that are named here (host:7403).
+  # DiMLS groups, which need no cluster. Gateways replicate them to each other over their relays, and to the standalone gateways
+  # (`mls-gateway mesh`) listed in peers (host:7403).
   mesh:
     peers: []
-    # Bytes kept of one member's stream, and of all of them; the built-in bounds if 0.
+    # Storage limits for one member's stream and for all streams. 0 uses the built-in limits.
     streamBytes: 0
     totalBytes: 0
-  # API addresses (host:7100) of nodes of other sites, beside those of this release. Required without nodes.enabled.
+  # API addresses (host:7100) of nodes at other sites, in addition to this release's nodes. Required if nodes.enabled is false.
   ordering: []
-  # Relays (host:7402) of gateways of other sites. Theirs have to name those of this site.
+  # Relay addresses (host:7402) of gateways at other sites. Those sites must list this site's relays too.
   relay: []
-  # Where other sites reach the relays: pod NAME is NAME.domain. Empty if nobody outside this Kubernetes cluster has to.
+  # Other sites reach the relay of pod NAME at NAME.domain. Leave empty if the relays are only used inside this Kubernetes cluster.
   advertiseDomain: ""
   perPodService:
     enabled: false
@@ -158,32 +160,32 @@ gateways:
   service:
     type: ClusterIP
     port: 7400
-    # Local shows gateways who connects, Cluster hides it. Local if empty and networkPolicy.clients is set.
+    # Local preserves the client's source address, and Cluster hides it. Defaults to Local if networkPolicy.clients is set.
     externalTrafficPolicy: ""
     annotations: {}
-  # A route of the Gateway API: the preferred way in for clients outside this Kubernetes cluster.
+  # A Gateway API route. This is the preferred way to expose gateways to clients outside this Kubernetes cluster.
   route:
     enabled: false
-    # GRPCRoute (gRPC) and HTTPRoute (gRPC-Web, for browsers) end TLS, so clients need tokens. TLSRoute passes it through, and carries
-    # both protocols and client certificates.
+    # GRPCRoute (gRPC) and HTTPRoute (gRPC-Web, for browsers) terminate TLS, so clients must use tokens. TLSRoute passes TLS through, and
+    # supports both protocols and client certificates.
     kind: GRPCRoute
-    # For clusters whose Gateway API has the kind in another version.
+    # Change this if your Gateway API provides the kind under a different version.
     apiVersion: gateway.networking.k8s.io/v1
     parentRefs: []
     hostnames: []
     annotations: {}
-    # How a route that ends TLS checks the gateways' certificate: a ConfigMap with the key ca.crt (tls.caBundle.configMap if empty), and a
-    # name in the certificate (that of the service if empty).
+    # How a route that terminates TLS verifies the gateways' certificate: a ConfigMap with the key ca.crt (default: tls.caBundle.configMap),
+    # and a name in the certificate (default: the service's name).
     backendTLS:
       caConfigMap: ""
       hostname: ""
-  # For clusters without the Gateway API. An Ingress ends TLS, so clients behind it need tokens. It has to speak gRPC over TLS to the
-  # gateways: add your controller's annotations for that. Those of ingress-nginx, which is retired, are set.
+  # For clusters without the Gateway API. An Ingress terminates TLS, so clients must use tokens. Add the annotations that make your
+  # controller use gRPC over TLS to the gateways. The chart sets those for the retired ingress-nginx.
   ingress:
     enabled: false
     className: ""
     host: ""
-    # The secret with the certificate for host; the controller's default if empty.
+    # The secret with the certificate for host. Empty uses the controller's default certificate.
     tlsSecret: ""
     annotations: {}
   persistence:
@@ -199,7 +201,7 @@ gateways:
     minReplicas: 2
     maxReplicas: 10
     targetCPUUtilizationPercentage: 70
-    # A gateway that goes may own branches: scale down slowly.
+    # Scale down slowly, because a gateway that is removed may have unreported branches.
     scaleDownStabilizationSeconds: 1800
   podDisruptionBudget:
     enabled: true
@@ -219,70 +221,72 @@ gateways:
   extraVolumes: []
   extraVolumeMounts: []
 
-# A backup of the whole cluster on a schedule, read again before older ones are deleted.
+# Scheduled backups of the whole cluster. Each backup is verified before older ones are deleted.
 backups:
-  # The volume claim that they go to; no backups if empty. It has to be there, and outlives the release.
+  # An existing PersistentVolumeClaim for the backups, which outlives the release. Empty disables backups.
   claim: ""
-  # As CronJobs take it.
+  # A CronJob schedule.
   schedule: "0 3 * * *"
-  # How many there are on the volume.
+  # The number of backups to keep on the volume.
   keep: 7
-  # A job that takes longer, its copy included, is ended and counts as failed: it would keep all later ones from starting.
+  # A job that runs longer than this, including the copy step, is terminated and fails, so that it cannot block later jobs.
   deadlineSeconds: 14400
-  # Alerts fire when the newest backup is older. Somewhat more than the schedule's interval.
+  # An alert fires when the newest backup is older than this. Set it slightly above the schedule's interval.
   maxAgeHours: 26
-  # A container that copies /backups elsewhere after each backup, to an object store for one: image, command, args, env, envFrom.
+  # A container that copies /backups elsewhere after each backup, such as to an object store. Keys: image, command, args, env, envFrom.
   copy: {}
 
-# A pod to run `ordering-service admin` in, with the operator's certificate. Only in releases with nodes.
+# A pod with the operator certificate, for running `ordering-service admin`. Only created in releases that have nodes.
 operator:
   enabled: true
   extraVolumes: []
   extraVolumeMounts: []
 
 tls:
-  # certManager: certificates are requested from `issuer`. secrets: the named secrets hold tls.crt, tls.key and ca.crt.
+  # certManager: request certificates from `issuer`. secrets: use the secrets named below, which contain tls.crt, tls.key and ca.crt.
   mode: certManager
-  # Names the cluster: only certificates of one trust domain speak to one another. The same at every site. concordat.NAMESPACE if empty.
+  # Identifies the cluster. Processes accept only peers in the same trust domain, so use the same value at every site. Defaults to
+  # concordat.NAMESPACE.
   trustDomain: ""
-  # Issuers outside cert-manager have a kind and a group of their own.
+  # External issuers have their own kind and group.
   issuer:
     name: ""
     kind: Issuer
     group: cert-manager.io
-  # As cert-manager takes them, for issuers that want other keys, or more than a common name.
+  # Passed to cert-manager, for issuers that require a different key type or additional subject fields.
   privateKey: { algorithm: ECDSA, size: 256 }
   subject: {}
-  # How long a certificate is valid, and how long before its end it is renewed.
+  # The certificate lifetime, and how long before expiry a certificate is renewed.
   duration: 2160h
   renewBefore: 720h
-  # More names that clients know the gateways by.
+  # Additional DNS names that clients use for the gateways.
   gatewayDnsNames: []
   secrets:
     node: ""
     gateway: ""
     operator: ""
-    # For `helm test`, which is left out without it.
+    # Used by `helm test`. The test is omitted if this is empty.
     client: ""
-  # The CAs to trust (PEM), in a ConfigMap or a Secret, instead of the ca.crt beside each certificate. Needed to replace a CA under
-  # cert-manager, which writes only the current one there. trust-manager makes such ConfigMaps.
+  # A ConfigMap or Secret with the CAs to trust (PEM), used instead of each certificate's ca.crt. Required to replace a CA with
+  # cert-manager, which writes only the current CA to ca.crt. trust-manager can generate such ConfigMaps.
   caBundle: { configMap: "", secret: "", key: ca.crt }
-  # Certificate revocation lists (PEM), in a ConfigMap or a Secret. Changes are read without a restart.
+  # A ConfigMap or Secret with certificate revocation lists (PEM). Changes apply without a restart.
   crl: { configMap: "", secret: "", key: crl.pem }
 
 networkPolicy:
   enabled: true
-  # Who may connect to gateways (NetworkPolicyPeer); everybody if empty.
+  # Sources that may connect to gateways (NetworkPolicyPeer). Empty allows all.
   clients: []
-  # Who may scrape metrics (NetworkPolicyPeer); every namespace if empty.
+  # Sources that may scrape metrics (NetworkPolicyPeer). Empty allows every namespace.
   monitoring: []
-  # CIDRs of other sites' nodes. Without nodes.enabled and without any, gateways may reach the ports of gateways.ordering anywhere.
+  # CIDRs of the nodes at other sites. If this is empty and nodes.enabled is false, gateways may connect to the ports in gateways.ordering
+  # at any address.
   siteCIDRs: []
-  # Who may connect to the nodes' API through nodes.expose (NetworkPolicyPeer): the sites' addresses, or the pods of the Gateway.
+  # Sources that may connect to the nodes' API through nodes.expose (NetworkPolicyPeer): the sites' addresses, or the Gateway's pods.
   remoteGateways: []
-  # Where the Kubernetes API is (NetworkPolicyPeer), which nodes ask; anywhere if empty.
+  # The address of the Kubernetes API, which nodes call (NetworkPolicyPeer). Empty allows any address.
   kubernetes: []
-  # More that all pods may connect to (NetworkPolicyEgressRule), such as a store for backups.
+  # Additional egress rules for all pods (NetworkPolicyEgressRule), such as for a backup store.
   egress: []
 
 monitoring:
@@ -299,11 +303,11 @@ monitoring:
     labels:
       grafana_dashboard: "1"
 
-# Nodes and gateways send traces by OTLP.
+# Nodes and gateways export traces over OTLP.
 tracing:
-  # The collector, such as http://otel-collector.monitoring:4318; no traces if empty. Network policies allow its port.
+  # The collector, such as http://otel-collector.monitoring:4318. Empty disables tracing. The network policies allow its port.
   endpoint: ""
-  # More OTEL_* variables, as containers take them.
+  # Additional OTEL_* variables, in the format of a container's env.
   env: []
 
 podSecurityContext:
@@ -321,5 +325,5 @@ securityContext:
   capabilities:
     drop: [ALL]
 
-# What CONCORDAT_LOG says: `info`, `warn,ordering_service=debug`, ...
+# The log filter (CONCORDAT_LOG), such as `info` or `warn,ordering_service=debug`.
 log: info,openraft=error

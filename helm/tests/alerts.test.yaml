@@ -17,8 +17,8 @@ tests:
           - exp_labels: { severity: critical, namespace: n, shard: "1" }
             exp_annotations:
               summary: Shard 1 has no quorum
-              description: No node is in touch with a majority of the shard's voters. Nothing can be ordered; DeMLS groups go on in branches.
-              runbook: docs/operations.md
+              description: No node can reach a majority of the shard's voters. No entries can be ordered. DeMLS groups continue on branches.
+              runbook: docs/operate/alerts.md#concordatquorumlost
       - { eval_time: 45s, alertname: ConcordatNoLeader, exp_alerts: [] }
       - eval_time: 2m
         alertname: ConcordatNoLeader
@@ -26,8 +26,8 @@ tests:
           - exp_labels: { severity: critical, namespace: n, shard: "1" }
             exp_annotations:
               summary: Shard 1 has no leader
-              description: No node knows a leader although elections take a second or two.
-              runbook: docs/operations.md
+              description: No node knows of a leader. An election normally takes a second or two.
+              runbook: docs/operate/alerts.md#concordatnoleader
       - { eval_time: 4m, alertname: ConcordatNodeCutOff, exp_alerts: [] }
       - { eval_time: 4m, alertname: ConcordatNodesSilent, exp_alerts: [] }
   - name: one node is cut off
@@ -42,9 +42,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, shard: "1", node_id: "2" }
             exp_annotations:
-              summary: Node 2 is cut off in shard 1
-              description: Others have a quorum, this node does not hear of it. One more failure may stop the service.
-              runbook: docs/operations.md
+              summary: Node 2 is partitioned from shard 1
+              description: The other nodes have a quorum, but this node cannot reach it. One more failure may cause an outage.
+              runbook: docs/operate/alerts.md#concordatnodecutoff
   - name: two clusters in one namespace, of which one has no quorum and misses a node
     interval: 15s
     input_series:
@@ -60,25 +60,25 @@ tests:
           - exp_labels: { severity: critical, namespace: n, job: b, shard: "1" }
             exp_annotations:
               summary: Shard 1 has no quorum
-              description: No node is in touch with a majority of the shard's voters. Nothing can be ordered; DeMLS groups go on in branches.
-              runbook: docs/operations.md
+              description: No node can reach a majority of the shard's voters. No entries can be ordered. DeMLS groups continue on branches.
+              runbook: docs/operate/alerts.md#concordatquorumlost
       - { eval_time: 3m, alertname: ConcordatNodeCutOff, exp_alerts: [] }
       - eval_time: 3m
         alertname: ConcordatNodeAway
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, job: b }
             exp_annotations:
-              summary: A member of the cluster does not answer
-              description: 2 nodes are missed by another. `admin health` names them. One more failure may stop the service.
-              runbook: docs/operations.md
+              summary: A cluster member is not responding
+              description: "2 nodes are unreachable from a peer. `admin health` lists them. One more failure may cause an outage."
+              runbook: docs/operate/alerts.md#concordatnodeaway
       - eval_time: 6m
         alertname: ConcordatClockOff
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, job: b, node_id: "1" }
             exp_annotations:
               summary: The clock of node 1 is wrong
-              description: It differs by 3600 seconds from those of the other nodes. The cluster goes by the others; tokens and certificates are judged by it.
-              runbook: docs/operations.md
+              description: It differs from the other nodes' clocks by 3600 seconds. The cluster uses their time, but tokens and certificates are validated against the local clock.
+              runbook: docs/operate/alerts.md#concordatclockoff
   - name: nothing is scraped
     interval: 15s
     input_series: []
@@ -89,9 +89,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: No ordering node reports anything
-              description: No node is scraped, or none runs. Look at the pods first, then at the monitoring.
-              runbook: docs/operations.md
+              summary: No ordering node reports metrics
+              description: The nodes are down or are not being scraped. Check the pods first, then the monitoring setup.
+              runbook: docs/operate/alerts.md#concordatnodessilent
   - name: all nodes of one cluster end, while another one goes on
     interval: 15s
     input_series:
@@ -105,9 +105,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, namespace: n, job: b }
             exp_annotations:
-              summary: No ordering node of b reports anything
-              description: No node is scraped, or none runs. Look at the pods first, then at the monitoring.
-              runbook: docs/operations.md
+              summary: No ordering node of b reports metrics
+              description: The nodes are down or are not being scraped. Check the pods first, then the monitoring setup.
+              runbook: docs/operate/alerts.md#concordatnodessilent
   - name: terms that change once are an election, many are a fault
     interval: 15s
     input_series:
@@ -119,9 +119,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, shard: "2" }
             exp_annotations:
-              summary: Shard 2 elects leaders again and again
-              description: More than five terms in a quarter of an hour. The network or a disk is slower than the timing allows.
-              runbook: docs/operations.md
+              summary: Shard 2 is electing leaders repeatedly
+              description: The Raft term changed more than five times in 15 minutes. The network or a disk is too slow for the timing setting.
+              runbook: docs/operate/alerts.md#concordatleaderchanges
   - name: a node that is behind
     interval: 15s
     input_series:
@@ -135,8 +135,8 @@ tests:
           - exp_labels: { severity: warning, namespace: n, node_id: "3", shard: "1" }
             exp_annotations:
               summary: Node 3 is behind in shard 1
-              description: It has more than 10000 committed entries to apply. What it is asked for is old.
-              runbook: docs/operations.md
+              description: The node has more than 10000 committed entries left to apply, and serves stale reads.
+              runbook: docs/operate/alerts.md#concordatapplylag
   - name: slow syncs
     interval: 15s
     input_series:
@@ -153,8 +153,8 @@ tests:
           - exp_labels: { severity: warning, namespace: n, pod: slow }
             exp_annotations:
               summary: The disk of slow syncs slowly
-              description: One sync in a hundred takes more than 100 ms. Every commit waits for syncs on a majority.
-              runbook: docs/operations.md
+              description: The 99th percentile of fsync latency is above 100 ms. Every commit waits for a majority to sync.
+              runbook: docs/operate/alerts.md#concordatslowsync
   - name: a disk that fills, and one that is full
     interval: 1m
     input_series:
@@ -168,17 +168,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, pod: fills }
             exp_annotations:
-              summary: The disk of fills is full within a day
-              description: At its reserve of 512 MiB a node refuses writes and stays readable.
-              runbook: docs/operations.md
+              summary: The disk of fills will be full within a day
+              description: At 512 MiB free, a node rejects writes and serves only reads.
+              runbook: docs/operate/alerts.md#concordatdiskfilling
       - eval_time: 10m
         alertname: ConcordatDiskFull
         exp_alerts:
           - exp_labels: { severity: critical, pod: full }
             exp_annotations:
               summary: The disk of full is almost full
-              description: Less than 1 GiB is free. At 512 MiB the node refuses writes.
-              runbook: docs/operations.md
+              description: Less than 1 GiB is free. At 512 MiB the node rejects writes.
+              runbook: docs/operate/alerts.md#concordatdiskfull
   - name: submissions that are not decided
     interval: 15s
     input_series:
@@ -192,9 +192,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n }
             exp_annotations:
-              summary: One submission in twenty is not decided
-              description: Nodes are overloaded, or lose their quorum while they decide.
-              runbook: docs/operations.md
+              summary: More than 5% of submissions get no decision
+              description: The nodes are overloaded, or are losing their quorum while submissions are in flight.
+              runbook: docs/operate/alerts.md#concordatsubmissionsfail
   - name: gateways
     interval: 15s
     input_series:
@@ -208,17 +208,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, pod: g, shard: "1" }
             exp_annotations:
-              summary: Gateway g has no quorum of shard 1
-              description: Groups that do not fork are refused with NO_QUORUM there.
-              runbook: docs/operations.md
+              summary: Gateway g cannot reach a quorum of shard 1
+              description: The gateway rejects submissions to groups that cannot fork with NO_QUORUM.
+              runbook: docs/operate/alerts.md#concordatgatewayunavailable
       - eval_time: 3m
         alertname: ConcordatLogMismatch
         exp_alerts:
           - exp_labels: { severity: critical, pod: g }
             exp_annotations:
-              summary: Gateway g was shown a log that does not fit its hashes
-              description: A node is damaged or lies. Its readers were protected, and it has to be found.
-              runbook: docs/operations.md
+              summary: Gateway g received a log that failed hash chain verification
+              description: A node is corrupt or malicious. Clients were not affected. Find the node in the gateway's log and remove it.
+              runbook: docs/operate/alerts.md#concordatlogmismatch
   - name: branches, while the quorum is lost and afterwards
     interval: 1m
     input_series:
@@ -235,9 +235,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n }
             exp_annotations:
-              summary: DeMLS groups go on without a quorum
-              description: 2 groups are kept in branches by gateways. What they accept is provisional until the network is whole again.
-              runbook: docs/operations.md
+              summary: DeMLS groups are running without a quorum
+              description: Gateways are serving 2 groups on branches. New entries are provisional until the partition heals.
+              runbook: docs/operate/alerts.md#concordatforkedmode
       - { eval_time: 22m, alertname: ConcordatForkedMode, exp_alerts: [] }
       - { eval_time: 22m, alertname: ConcordatReconciliationStuck, exp_alerts: [] }
       - eval_time: 35m
@@ -245,9 +245,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, pod: g }
             exp_annotations:
-              summary: Gateway g holds branches that the log does not record
-              description: It reaches a quorum of every shard, and still the branches of 2 groups were not brought together for a quarter of an hour.
-              runbook: docs/operations.md
+              summary: Gateway g has branches that are not recorded in the log
+              description: The gateway reaches a quorum of every shard, but the branches of 2 groups have not been reconciled for 15 minutes.
+              runbook: docs/operate/alerts.md#concordatreconciliationstuck
   - name: certificates
     interval: 5m
     input_series:
@@ -262,17 +262,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, pod: old, use: internal }
             exp_annotations:
-              summary: The certificate of old ends within a week
-              description: It should have been renewed by now. When it ends nobody speaks to the process any more.
-              runbook: docs/operations.md
+              summary: The certificate of old expires within a week
+              description: It should have been renewed by now. Once it expires, peers and clients cannot connect to the process.
+              runbook: docs/operate/alerts.md#concordatcertificateexpiring
       - eval_time: 60m
         alertname: ConcordatCertificateRefused
         exp_alerts:
           - exp_labels: { severity: warning, pod: old, use: internal, result: refused }
             exp_annotations:
-              summary: old refuses its new certificate, key or CA
-              description: It goes on with the old ones, until they end.
-              runbook: docs/operations.md
+              summary: old rejected its new certificate, key or CA
+              description: The process keeps using the old files until they expire.
+              runbook: docs/operate/alerts.md#concordatcertificaterefused
   - name: backups that stop, that go on with one node missing them, and that never begin
     interval: 5m
     input_series:
@@ -289,16 +289,16 @@ tests:
           - exp_labels: { severity: warning, namespace: stopped }
             exp_annotations:
               summary: The newest backup is too old
-              description: Scheduled backups fail, hang or do not start. Look at the newest backup job.
-              runbook: docs/operations.md
+              description: Scheduled backups are failing, hanging or not starting. Check the newest backup job.
+              runbook: docs/operate/alerts.md#concordatbackupold
       - eval_time: 27h
         alertname: ConcordatBackupMissing
         exp_alerts:
           - exp_labels: { severity: warning, namespace: never }
             exp_annotations:
               summary: The cluster has never been backed up
-              description: No node knows of a backup of this cluster. Schedule backups, or look at why they fail.
-              runbook: docs/operations.md
+              description: No node has a record of a backup of this cluster. Schedule backups, or find out why they fail.
+              runbook: docs/operate/alerts.md#concordatbackupmissing
   - name: a gateway's disk
     interval: 1m
     input_series:
@@ -312,18 +312,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, pod: g }
             exp_annotations:
-              summary: The disk of gateway g is full within a day
+              summary: The disk of gateway g will be full within a day
               description: With less than 64 MiB free a gateway is not ready. Enlarge the volume.
-              runbook: docs/operations.md
+              runbook: docs/operate/alerts.md#concordatgatewaydiskfilling
       - { eval_time: 90m, alertname: ConcordatGatewayDiskFull, exp_alerts: [] }
       - eval_time: 95m
         alertname: ConcordatGatewayDiskFull
         exp_alerts:
           - exp_labels: { severity: critical, pod: g }
             exp_annotations:
-              summary: The disk of gateway g is full or fails
+              summary: The disk of gateway g is full or failing
               description: The gateway is not ready, and cannot serve DeMLS and DiMLS groups once writes fail.
-              runbook: docs/operations.md
+              runbook: docs/operate/alerts.md#concordatgatewaydiskfull
   - name: nodes of another cluster, and a clone
     interval: 1m
     input_series:
@@ -338,16 +338,16 @@ tests:
           - exp_labels: { severity: warning, pod: g }
             exp_annotations:
               summary: Gateway g reaches nodes of another cluster
-              description: It ignores them. Stop the old cluster's nodes, or move the gateway to the restored cluster.
-              runbook: docs/operations.md
+              description: The gateway ignores these nodes. Stop the old cluster's nodes, or move the gateway to the restored cluster.
+              runbook: docs/operate/alerts.md#concordatforeignnode
       - eval_time: 10m
         alertname: ConcordatGatewayCloned
         exp_alerts:
           - exp_labels: { severity: critical, pod: g }
             exp_annotations:
-              summary: Gateway g shares its id with another
-              description: A data directory was copied. Branches of DeMLS groups can be lost until the clone starts with an empty one.
-              runbook: docs/operations.md
+              summary: Gateway g has the same id as another gateway
+              description: A data directory was copied. Branches of DeMLS groups can be lost until the clone restarts with an empty data directory.
+              runbook: docs/operate/alerts.md#concordatgatewaycloned
   - name: day 30 of a lease of 45 days, with a certificate for 22 more, is no fault
     interval: 1m
     input_series:
@@ -390,24 +390,24 @@ tests:
           - exp_labels: { severity: warning, namespace: n, pod: g }
             exp_annotations:
               summary: Less than a quarter of the lease of g is left
-              description: Bring the line up. After the lease, messages in the backlog arrive only when their authors resend them.
-              runbook: docs/operations.md
+              description: Restore the uplink. After the lease expires, messages in the backlog are delivered only when their authors resend them.
+              runbook: docs/operate/alerts.md#concordatsiteleaseending
       - eval_time: 20m
         alertname: ConcordatSiteBacklogOld
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, pod: g }
             exp_annotations:
-              summary: The backlog of g is almost as old as its lease is long
-              description: Its oldest messages are on the disks of this site only. The line has not been up for long enough to carry them.
-              runbook: docs/operations.md
+              summary: The backlog of g is older than three quarters of its lease
+              description: The oldest messages exist only on this site's disks. The uplink has not been up for long enough to send them.
+              runbook: docs/operate/alerts.md#concordatsitebacklogold
       - eval_time: 70m
         alertname: ConcordatCertificateEndsWithinLease
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, pod: g, use: public }
             exp_annotations:
-              summary: The public certificate of g ends before its lease
-              description: Renew it before the site leaves. With an expired certificate the gateway can neither serve nor deliver its backlog.
-              runbook: docs/operations.md
+              summary: The public certificate of g expires before its lease
+              description: Renew it before the site goes offline. With an expired certificate, the gateway can neither serve clients nor deliver its backlog.
+              runbook: docs/operate/alerts.md#concordatcertificateendswithinlease
   - name: the line returns after an hour, and only a backlog that is old and does not shrink is a fault
     interval: 1m
     input_series:
@@ -429,9 +429,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, pod: stuck }
             exp_annotations:
-              summary: The backlog of stuck does not shrink
-              description: The line was up for most of an hour. It carries less than the site writes, or the cluster does not take the reports.
-              runbook: docs/operations.md
+              summary: The backlog of stuck is not shrinking
+              description: The uplink was up for most of the last hour. Either the site writes more than it can carry, or the cluster is not accepting the reports.
+              runbook: docs/operate/alerts.md#concordatsitebacklogstuck
       - { eval_time: 3h, alertname: ConcordatReconciliationStuck, exp_alerts: [] }
   - name: ashore, a site is near its eviction by time and by epochs, and another cluster has a site that is away as planned
     interval: 1m
@@ -450,17 +450,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, job: a }
             exp_annotations:
-              summary: An absent gateway is evicted within three days
-              description: "`admin gateways` names it. After the eviction, messages that it holds arrive only when their authors resend them."
-              runbook: docs/operations.md
+              summary: An offline gateway will be evicted within three days
+              description: "`admin gateways` shows which one. After the eviction, its unreported messages are delivered only when their authors resend them."
+              runbook: docs/operate/alerts.md#concordatgatewayevictionnear
       - eval_time: 30m
         alertname: ConcordatGatewayHoldsEpochs
         exp_alerts:
           - exp_labels: { severity: warning, namespace: n, job: a }
             exp_annotations:
-              summary: A site or an absent gateway holds back 460 epochs of a group
-              description: At 600 the group evicts it, whatever its lease. `admin gateways` names it.
-              runbook: docs/operations.md
+              summary: A site or an offline gateway has not acknowledged 460 epochs of a group
+              description: At 600, the group evicts the gateway even if its lease has not expired. `admin gateways` shows which one.
+              runbook: docs/operate/alerts.md#concordatgatewayholdsepochs
   - name: a site does not hide the lost quorum of an ordinary gateway
     interval: 1m
     input_series:
@@ -473,9 +473,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, namespace: n, pod: g, shard: "1" }
             exp_annotations:
-              summary: Gateway g has no quorum of shard 1
-              description: Groups that do not fork are refused with NO_QUORUM there.
-              runbook: docs/operations.md
+              summary: Gateway g cannot reach a quorum of shard 1
+              description: The gateway rejects submissions to groups that cannot fork with NO_QUORUM.
+              runbook: docs/operate/alerts.md#concordatgatewayunavailable
   - name: a site's disk is low long before an ordinary gateway's
     interval: 1m
     input_series:
@@ -490,5 +490,5 @@ tests:
           - exp_labels: { severity: warning, namespace: n, pod: site }
             exp_annotations:
               summary: The disk of site has less than 512 MiB free
-              description: At 256 MiB a site refuses new messages. It keeps those that it has accepted.
-              runbook: docs/operations.md
+              description: At 256 MiB a site rejects new messages. Messages that it has already accepted are kept.
+              runbook: docs/operate/alerts.md#concordatsitedisklow

@@ -1,99 +1,99 @@
-# Prometheus rules; docs/operations.md says for each what it means and what to do. Checked and tested with promtool. Clusters of one
-# namespace are told apart by their job.
+# Prometheus rules; docs/operate/alerts.md is the runbook. Checked and tested with promtool. The job label distinguishes clusters in
+# the same namespace.
 groups:
   - name: concordat-ordering
     rules:
       - alert: ConcordatNodesSilent
-        # Each cluster that reported within a day; or none at all, except at a site, which has no nodes.
+        # Fires for each cluster that reported within the last day, or if none did. Disconnected sites have no nodes and are excluded.
         expr: |
           group by (namespace, job) (present_over_time(concordat_raft_has_quorum[1d])) unless group by (namespace, job) (concordat_raft_has_quorum)
             or (absent_over_time(concordat_raft_has_quorum[1d]) unless on () present_over_time(concordat_gateway_line_up[1d]))
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: No ordering node{{ with $labels.job }} of {{ . }}{{ end }} reports anything
-          description: No node is scraped, or none runs. Look at the pods first, then at the monitoring.
-          runbook: docs/operations.md
+          summary: No ordering node{{ with $labels.job }} of {{ . }}{{ end }} reports metrics
+          description: The nodes are down or are not being scraped. Check the pods first, then the monitoring setup.
+          runbook: docs/operate/alerts.md#concordatnodessilent
       - alert: ConcordatQuorumLost
         expr: max by (namespace, job, shard) (concordat_raft_has_quorum) == 0
         for: 15s
         labels: { severity: critical }
         annotations:
           summary: Shard {{ $labels.shard }} has no quorum
-          description: No node is in touch with a majority of the shard's voters. Nothing can be ordered; DeMLS groups go on in branches.
-          runbook: docs/operations.md
+          description: No node can reach a majority of the shard's voters. No entries can be ordered. DeMLS groups continue on branches.
+          runbook: docs/operate/alerts.md#concordatquorumlost
       - alert: ConcordatNoLeader
         expr: max by (namespace, job, shard) (concordat_raft_leader_node_id) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: Shard {{ $labels.shard }} has no leader
-          description: No node knows a leader although elections take a second or two.
-          runbook: docs/operations.md
+          description: No node knows of a leader. An election normally takes a second or two.
+          runbook: docs/operate/alerts.md#concordatnoleader
       - alert: ConcordatNodeCutOff
         expr: concordat_raft_has_quorum == 0 and on (namespace, job, shard) max by (namespace, job, shard) (concordat_raft_has_quorum) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: Node {{ $labels.node_id }} is cut off in shard {{ $labels.shard }}
-          description: Others have a quorum, this node does not hear of it. One more failure may stop the service.
-          runbook: docs/operations.md
+          summary: Node {{ $labels.node_id }} is partitioned from shard {{ $labels.shard }}
+          description: The other nodes have a quorum, but this node cannot reach it. One more failure may cause an outage.
+          runbook: docs/operate/alerts.md#concordatnodecutoff
       - alert: ConcordatNodeAway
         expr: max by (namespace, job) (concordat_raft_peers_away) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: A member of the cluster does not answer
-          description: "{{ $value }} nodes are missed by another. `admin health` names them. One more failure may stop the service."
-          runbook: docs/operations.md
+          summary: A cluster member is not responding
+          description: "{{ $value }} nodes are unreachable from a peer. `admin health` lists them. One more failure may cause an outage."
+          runbook: docs/operate/alerts.md#concordatnodeaway
       - alert: ConcordatClockOff
         expr: abs(concordat_clock_ahead_seconds) > 10
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: The clock of node {{ $labels.node_id }} is wrong
-          description: "It differs by {{ $value }} seconds from those of the other nodes. The cluster goes by the others; tokens and certificates are judged by it."
-          runbook: docs/operations.md
+          description: It differs from the other nodes' clocks by {{ $value }} seconds. The cluster uses their time, but tokens and certificates are validated against the local clock.
+          runbook: docs/operate/alerts.md#concordatclockoff
       - alert: ConcordatLeaderChanges
         expr: max by (namespace, job, shard) (changes(concordat_raft_term[15m])) > 5
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Shard {{ $labels.shard }} elects leaders again and again
-          description: More than five terms in a quarter of an hour. The network or a disk is slower than the timing allows.
-          runbook: docs/operations.md
+          summary: Shard {{ $labels.shard }} is electing leaders repeatedly
+          description: The Raft term changed more than five times in 15 minutes. The network or a disk is too slow for the timing setting.
+          runbook: docs/operate/alerts.md#concordatleaderchanges
       - alert: ConcordatApplyLag
         expr: concordat_raft_apply_lag_count > 10000
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node_id }} is behind in shard {{ $labels.shard }}
-          description: It has more than 10000 committed entries to apply. What it is asked for is old.
-          runbook: docs/operations.md
+          description: The node has more than 10000 committed entries left to apply, and serves stale reads.
+          runbook: docs/operate/alerts.md#concordatapplylag
       - alert: ConcordatSlowSync
         expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(concordat_storage_fsync_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: The disk of {{ $labels.pod }} syncs slowly
-          description: One sync in a hundred takes more than 100 ms. Every commit waits for syncs on a majority.
-          runbook: docs/operations.md
+          description: The 99th percentile of fsync latency is above 100 ms. Every commit waits for a majority to sync.
+          runbook: docs/operate/alerts.md#concordatslowsync
       - alert: ConcordatDiskFilling
         expr: predict_linear(concordat_storage_disk_free_bytes[1h], 24 * 3600) < 536870912
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: The disk of {{ $labels.pod }} is full within a day
-          description: At its reserve of 512 MiB a node refuses writes and stays readable.
-          runbook: docs/operations.md
+          summary: The disk of {{ $labels.pod }} will be full within a day
+          description: At 512 MiB free, a node rejects writes and serves only reads.
+          runbook: docs/operate/alerts.md#concordatdiskfilling
       - alert: ConcordatDiskFull
         expr: concordat_storage_disk_free_bytes < 1073741824
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: The disk of {{ $labels.pod }} is almost full
-          description: Less than 1 GiB is free. At 512 MiB the node refuses writes.
-          runbook: docs/operations.md
+          description: Less than 1 GiB is free. At 512 MiB the node rejects writes.
+          runbook: docs/operate/alerts.md#concordatdiskfull
       - alert: ConcordatSubmissionsFail
         expr: |
           sum by (namespace, job) (rate(concordat_ordering_submissions_total{outcome=~"unknown|overloaded"}[5m]))
@@ -101,42 +101,42 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: One submission in twenty is not decided
-          description: Nodes are overloaded, or lose their quorum while they decide.
-          runbook: docs/operations.md
-      # The chart puts backups.maxAgeHours in the place of the 26 hours of these two.
+          summary: More than 5% of submissions get no decision
+          description: The nodes are overloaded, or are losing their quorum while submissions are in flight.
+          runbook: docs/operate/alerts.md#concordatsubmissionsfail
+      # The chart replaces the 26 hours in these two rules with backups.maxAgeHours.
       - alert: ConcordatBackupOld
         expr: time() - (max by (namespace, job) (concordat_ordering_last_backup_timestamp_seconds) > 0) > 26 * 3600
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: The newest backup is too old
-          description: Scheduled backups fail, hang or do not start. Look at the newest backup job.
-          runbook: docs/operations.md
+          description: Scheduled backups are failing, hanging or not starting. Check the newest backup job.
+          runbook: docs/operate/alerts.md#concordatbackupold
       - alert: ConcordatBackupMissing
         expr: max by (namespace, job) (concordat_ordering_last_backup_timestamp_seconds) == 0
         for: 26h
         labels: { severity: warning }
         annotations:
           summary: The cluster has never been backed up
-          description: No node knows of a backup of this cluster. Schedule backups, or look at why they fail.
-          runbook: docs/operations.md
+          description: No node has a record of a backup of this cluster. Schedule backups, or find out why they fail.
+          runbook: docs/operate/alerts.md#concordatbackupmissing
       - alert: ConcordatGatewayEvictionNear
         expr: min by (namespace, job) (concordat_ordering_gateway_eviction_seconds) < 3 * 86400
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: An absent gateway is evicted within three days
-          description: "`admin gateways` names it. After the eviction, messages that it holds arrive only when their authors resend them."
-          runbook: docs/operations.md
+          summary: An offline gateway will be evicted within three days
+          description: "`admin gateways` shows which one. After the eviction, its unreported messages are delivered only when their authors resend them."
+          runbook: docs/operate/alerts.md#concordatgatewayevictionnear
       - alert: ConcordatGatewayHoldsEpochs
         expr: max by (namespace, job) (concordat_ordering_gateway_epochs_held) >= 450
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A site or an absent gateway holds back {{ $value }} epochs of a group
-          description: At 600 the group evicts it, whatever its lease. `admin gateways` names it.
-          runbook: docs/operations.md
+          summary: A site or an offline gateway has not acknowledged {{ $value }} epochs of a group
+          description: At 600, the group evicts the gateway even if its lease has not expired. `admin gateways` shows which one.
+          runbook: docs/operate/alerts.md#concordatgatewayholdsepochs
   # Only sites (gateways with --away-days) export concordat_gateway_line_up. For them a missing quorum and open branches are normal.
   - name: concordat-gateway
     rules:
@@ -145,24 +145,24 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Gateway {{ $labels.pod }} has no quorum of shard {{ $labels.shard }}
-          description: Groups that do not fork are refused with NO_QUORUM there.
-          runbook: docs/operations.md
+          summary: Gateway {{ $labels.pod }} cannot reach a quorum of shard {{ $labels.shard }}
+          description: The gateway rejects submissions to groups that cannot fork with NO_QUORUM.
+          runbook: docs/operate/alerts.md#concordatgatewayunavailable
       - alert: ConcordatLogMismatch
         expr: increase(concordat_gateway_log_mismatches_total[10m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: Gateway {{ $labels.pod }} was shown a log that does not fit its hashes
-          description: A node is damaged or lies. Its readers were protected, and it has to be found.
-          runbook: docs/operations.md
+          summary: Gateway {{ $labels.pod }} received a log that failed hash chain verification
+          description: A node is corrupt or malicious. Clients were not affected. Find the node in the gateway's log and remove it.
+          runbook: docs/operate/alerts.md#concordatlogmismatch
       - alert: ConcordatForkedMode
         expr: sum by (namespace, job) (concordat_gateway_groups{mode="forked"} unless on (namespace, job, instance, pod) concordat_gateway_line_up) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: DeMLS groups go on without a quorum
-          description: "{{ $value }} groups are kept in branches by gateways. What they accept is provisional until the network is whole again."
-          runbook: docs/operations.md
+          summary: DeMLS groups are running without a quorum
+          description: Gateways are serving {{ $value }} groups on branches. New entries are provisional until the partition heals.
+          runbook: docs/operate/alerts.md#concordatforkedmode
       - alert: ConcordatReconciliationStuck
         expr: |
           concordat_gateway_open_branches > 0 and on (namespace, job, instance, pod) max by (namespace, job, instance, pod) (concordat_gateway_shard_mode) == 1
@@ -170,41 +170,41 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: Gateway {{ $labels.pod }} holds branches that the log does not record
-          description: It reaches a quorum of every shard, and still the branches of {{ $value }} groups were not brought together for a quarter of an hour.
-          runbook: docs/operations.md
+          summary: Gateway {{ $labels.pod }} has branches that are not recorded in the log
+          description: The gateway reaches a quorum of every shard, but the branches of {{ $value }} groups have not been reconciled for 15 minutes.
+          runbook: docs/operate/alerts.md#concordatreconciliationstuck
       - alert: ConcordatGatewayDiskFilling
         expr: predict_linear(concordat_gateway_disk_free_bytes[1h], 24 * 3600) < 67108864
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: The disk of gateway {{ $labels.pod }} is full within a day
+          summary: The disk of gateway {{ $labels.pod }} will be full within a day
           description: With less than 64 MiB free a gateway is not ready. Enlarge the volume.
-          runbook: docs/operations.md
+          runbook: docs/operate/alerts.md#concordatgatewaydiskfilling
       - alert: ConcordatGatewayDiskFull
         expr: concordat_gateway_storage_usable == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: The disk of gateway {{ $labels.pod }} is full or fails
+          summary: The disk of gateway {{ $labels.pod }} is full or failing
           description: The gateway is not ready, and cannot serve DeMLS and DiMLS groups once writes fail.
-          runbook: docs/operations.md
+          runbook: docs/operate/alerts.md#concordatgatewaydiskfull
       - alert: ConcordatForeignNode
         expr: concordat_gateway_foreign_nodes > 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: Gateway {{ $labels.pod }} reaches nodes of another cluster
-          description: It ignores them. Stop the old cluster's nodes, or move the gateway to the restored cluster.
-          runbook: docs/operations.md
+          description: The gateway ignores these nodes. Stop the old cluster's nodes, or move the gateway to the restored cluster.
+          runbook: docs/operate/alerts.md#concordatforeignnode
       - alert: ConcordatGatewayCloned
         expr: concordat_gateway_id_shared == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Gateway {{ $labels.pod }} shares its id with another
-          description: A data directory was copied. Branches of DeMLS groups can be lost until the clone starts with an empty one.
-          runbook: docs/operations.md
+          summary: Gateway {{ $labels.pod }} has the same id as another gateway
+          description: A data directory was copied. Branches of DeMLS groups can be lost until the clone restarts with an empty data directory.
+          runbook: docs/operate/alerts.md#concordatgatewaycloned
   - name: concordat-site
     rules:
       - alert: ConcordatSiteLeaseEnding
@@ -213,16 +213,16 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Less than a quarter of the lease of {{ $labels.pod }} is left
-          description: Bring the line up. After the lease, messages in the backlog arrive only when their authors resend them.
-          runbook: docs/operations.md
+          description: Restore the uplink. After the lease expires, messages in the backlog are delivered only when their authors resend them.
+          runbook: docs/operate/alerts.md#concordatsiteleaseending
       - alert: ConcordatSiteBacklogOld
         expr: concordat_gateway_backlog_age_seconds > concordat_gateway_lease_seconds * 0.75
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: The backlog of {{ $labels.pod }} is almost as old as its lease is long
-          description: Its oldest messages are on the disks of this site only. The line has not been up for long enough to carry them.
-          runbook: docs/operations.md
+          summary: The backlog of {{ $labels.pod }} is older than three quarters of its lease
+          description: The oldest messages exist only on this site's disks. The uplink has not been up for long enough to send them.
+          runbook: docs/operate/alerts.md#concordatsitebacklogold
       - alert: ConcordatSiteBacklogStuck
         expr: |
           concordat_gateway_backlog_age_seconds > 3600
@@ -231,26 +231,26 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: The backlog of {{ $labels.pod }} does not shrink
-          description: The line was up for most of an hour. It carries less than the site writes, or the cluster does not take the reports.
-          runbook: docs/operations.md
+          summary: The backlog of {{ $labels.pod }} is not shrinking
+          description: The uplink was up for most of the last hour. Either the site writes more than it can carry, or the cluster is not accepting the reports.
+          runbook: docs/operate/alerts.md#concordatsitebacklogstuck
       - alert: ConcordatSiteDiskLow
         expr: concordat_gateway_disk_free_bytes < 536870912 and concordat_gateway_line_up
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: The disk of {{ $labels.pod }} has less than 512 MiB free
-          description: At 256 MiB a site refuses new messages. It keeps those that it has accepted.
-          runbook: docs/operations.md
+          description: At 256 MiB a site rejects new messages. Messages that it has already accepted are kept.
+          runbook: docs/operate/alerts.md#concordatsitedisklow
       - alert: ConcordatCertificateEndsWithinLease
-        # Compared with what is left of the lease: both run down together while the site is away.
+        # Compare with the remaining lease, because both count down together while the site is offline.
         expr: concordat_tls_certificate_expiry_timestamp_seconds - time() < ignoring (use) group_left concordat_gateway_lease_remaining_seconds
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: The {{ $labels.use }} certificate of {{ $labels.pod }} ends before its lease
-          description: Renew it before the site leaves. With an expired certificate the gateway can neither serve nor deliver its backlog.
-          runbook: docs/operations.md
+          summary: The {{ $labels.use }} certificate of {{ $labels.pod }} expires before its lease
+          description: Renew it before the site goes offline. With an expired certificate, the gateway can neither serve clients nor deliver its backlog.
+          runbook: docs/operate/alerts.md#concordatcertificateendswithinlease
   - name: concordat-tls
     rules:
       - alert: ConcordatCertificateExpiring
@@ -258,13 +258,13 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: The certificate of {{ $labels.pod }} ends within a week
-          description: It should have been renewed by now. When it ends nobody speaks to the process any more.
-          runbook: docs/operations.md
+          summary: The certificate of {{ $labels.pod }} expires within a week
+          description: It should have been renewed by now. Once it expires, peers and clients cannot connect to the process.
+          runbook: docs/operate/alerts.md#concordatcertificateexpiring
       - alert: ConcordatCertificateRefused
         expr: increase(concordat_tls_reloads_total{result="refused"}[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.pod }} refuses its new certificate, key or CA"
-          description: It goes on with the old ones, until they end.
-          runbook: docs/operations.md
+          summary: "{{ $labels.pod }} rejected its new certificate, key or CA"
+          description: The process keeps using the old files until they expire.
+          runbook: docs/operate/alerts.md#concordatcertificaterefused
