@@ -1,5 +1,5 @@
-//! How messages are put into frames: as tonic's prost codec does, but into a buffer that is made large enough at once. A batch of
-//! entries would otherwise be copied each time that the buffer doubles.
+//! A gRPC codec that works like tonic's prost codec, but reserves the full message size up front. Otherwise a
+//! batch of entries would be copied each time the buffer doubles.
 
 use std::marker::PhantomData;
 
@@ -10,11 +10,11 @@ use tonic::{
 };
 use tonic_prost::{ProstCodec, ProstDecoder};
 
-/// The codec of all messages.
+/// The codec used for all messages.
 #[derive(Debug, Clone)]
 pub struct SizedCodec<T, U>(PhantomData<(T, U)>);
 
-/// Its sending side.
+/// The encoder of that codec.
 #[derive(Debug, Clone)]
 pub struct SizedEncoder<T>(PhantomData<T>);
 

@@ -1,5 +1,5 @@
-//! The wire formats of Concordat, generated from the `.proto` files beside this crate. Every field is documented there.
-//! Only [`convert`] and [`codec`] are written by hand.
+//! Concordat's protobuf messages and gRPC services, generated from the `.proto` files in this crate, which
+//! document the fields. [`convert`] and [`codec`] are not generated.
 #![allow(missing_docs, unreachable_pub, clippy::all)]
 
 #[warn(missing_docs, clippy::all)]
@@ -12,7 +12,7 @@ mod mls_message;
 /// All `.proto` files as one encoded `FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// `concordat.log.v1`: what a group's log holds and what can become of a submission.
+/// `concordat.log.v1`: the entries of a group's log and the outcomes of a submission.
 pub mod log {
     pub mod v1 {
         tonic::include_proto!("concordat.log.v1");
@@ -33,21 +33,21 @@ pub mod gateway {
     }
 }
 
-/// `concordat.raft.v1`: what ordering nodes say to one another.
+/// `concordat.raft.v1`: the protocol between ordering nodes.
 pub mod raft {
     pub mod v1 {
         tonic::include_proto!("concordat.raft.v1");
     }
 }
 
-/// `concordat.relay.v1`: what gateways say to one another.
+/// `concordat.relay.v1`: the protocol between gateways.
 pub mod relay {
     pub mod v1 {
         tonic::include_proto!("concordat.relay.v1");
     }
 }
 
-/// `concordat.mesh.v1`: how gateways bring the items of DiMLS groups to one another.
+/// `concordat.mesh.v1`: replication of DiMLS items between gateways.
 pub mod mesh {
     pub mod v1 {
         tonic::include_proto!("concordat.mesh.v1");

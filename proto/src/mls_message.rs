@@ -1,4 +1,4 @@
-//! The MLS message inside the messages that carry one.
+//! Accessors for the MLS message inside a protobuf message.
 
 use crate::{
     gateway::v1::subscribe_response::Event,
@@ -19,7 +19,7 @@ impl Content {
 }
 
 impl Command {
-    /// The message that this command brings into a group's log.
+    /// Returns the MLS message that this command submits to a group's log.
     pub fn mls_message(&self) -> Option<&[u8]> {
         let Self::Group(submission) = self else { return None };
         submission.content.as_ref()?.mls_message()

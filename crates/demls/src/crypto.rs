@@ -1,16 +1,18 @@
-//! The decorator: an `OpenMlsCrypto` that watches HKDF and puts the DeMLS key schedule in the place of the init secret.
+//! The crypto decorator: an `OpenMlsCrypto` that intercepts HKDF calls and replaces the init secret with the
+//! DeMLS key schedule.
 //!
-//! | OpenMLS does | the decorator does |
+//! | OpenMLS | the decorator |
 //! |---|---|
-//! | expands "epoch" with a context | remembers the output: an epoch secret |
-//! | expands "init" of a remembered epoch secret | starts the epoch's PPRF and hands out a random handle |
-//! | expands "external" of a remembered epoch secret | keeps the external secret and hands out a random handle |
-//! | expands "path" | remembers which path secret the output came from |
-//! | extracts with an init handle as the salt | returns a random placeholder: the new GroupContext is not known yet |
-//! | expands "joiner" of a placeholder | evaluates the PPRF, extracts and expands for real |
+//! | expands "epoch" with a context | records the output as an epoch secret |
+//! | expands "init" of a recorded epoch secret | starts the epoch's PPRF and returns a random handle |
+//! | expands "external" of a recorded epoch secret | keeps the external secret and returns a random handle |
+//! | expands "path" | records which path secret produced the output |
+//! | extracts with an init handle as salt | returns a random placeholder (no new GroupContext yet) |
+//! | expands "joiner" of a placeholder | evaluates the PPRF, then runs the real extract and expand |
 //! | derives a key pair from an external handle | derives it from the external secret |
 //!
-//! One decorator serves one operation. OpenMLS calls it from several threads at once; nothing is kept per thread.
+//! Each operation gets its own decorator. OpenMLS calls it from several threads at once, so it keeps no
+//! thread-local state.
 
 mod openmls_crypto;
 #[cfg(test)]
@@ -50,7 +52,7 @@ pub(crate) enum Role {
     Receiver,
 }
 
-/// Real crypto and randomness under the decorator.
+/// The crypto and randomness provider that the decorator wraps.
 pub trait Backend: OpenMlsCrypto + OpenMlsRand {}
 
 impl<T: OpenMlsCrypto + OpenMlsRand> Backend for T {}

@@ -1,4 +1,4 @@
-//! What DeMLS keeps of one epoch beside the state of OpenMLS.
+//! The per-epoch secrets that DeMLS stores in addition to the OpenMLS state.
 
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
@@ -11,7 +11,7 @@ use super::{
 
 const VERSION: u8 = 1;
 
-/// The secrets of one epoch that OpenMLS knows only by random handles.
+/// The secrets of one epoch, which OpenMLS sees only as random handles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EpochKeys {
     /// Names the state on the wire.
@@ -30,12 +30,12 @@ pub struct EpochKeys {
     pub(crate) parent_input: Option<Secret>,
 }
 
-/// Every secret in it is a [`Secret`] or a [`Pprf`]. The handles are random and open nothing; the authenticator and the name of the epoch
-/// are shown to others.
+/// Every secret field is a [`Secret`] or a [`Pprf`]. The handles are random and reveal nothing, and the
+/// authenticator and the `dmls_epoch` are shared with others anyway.
 impl ZeroizeOnDrop for EpochKeys {}
 
 impl EpochKeys {
-    /// The name of the state on the wire.
+    /// Returns the state's `dmls_epoch`, its identifier on the wire.
     pub fn epoch(&self) -> &DemlsEpoch {
         &self.epoch
     }
@@ -50,17 +50,17 @@ impl EpochKeys {
         self.external_secret.is_some()
     }
 
-    /// Whether this is the outcome of an own commit that has not been settled.
+    /// Returns `true` if this epoch results from an own commit that is not settled yet.
     pub fn is_pending(&self) -> bool {
         self.parent_input.is_some()
     }
 
-    /// For the outcome of an own commit that is not settled: the input at which the parent is to be punctured.
+    /// For an unsettled own commit, returns the input at which the parent's PPRF must be punctured.
     pub fn pending_input(&self) -> Option<&Secret> {
         self.parent_input.as_ref()
     }
 
-    /// Encodes everything. The bytes are as secret as the epoch.
+    /// Encodes the keys. The output contains the epoch's secrets.
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
         let pprf = self.pprf.encode();
         let mut out = SecretBuffer::with_capacity(pprf.len() + 256);
@@ -75,7 +75,7 @@ impl EpochKeys {
         out.into_bytes()
     }
 
-    /// Reads what [`EpochKeys::encode`] wrote.
+    /// Decodes the output of [`EpochKeys::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("epoch keys", bytes);
         match reader.byte()? {

@@ -1,58 +1,61 @@
-//! Everything that can go wrong with a DeMLS group, as the caller should see it.
+//! The error type of DeMLS group operations.
 
 use openmls_traits::types::{Ciphersuite, CryptoError};
 
 use super::{key_schedule::DemlsEpoch, kv::KvError, pprf::PprfError, states::StoreError, wire::DecodeError};
 
-/// Why an operation on a DeMLS group failed. Unless said otherwise, the state it was tried on is as it was before.
+/// An operation on a DeMLS group failed. Unless documented otherwise, the group state is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum DemlsError {
-    /// The commit was already processed in this state, and its init secret deleted. Use the state that it led to.
+    /// The commit was already processed in this state, and its init secret was deleted. Use the resulting
+    /// state.
     #[error(
         "the commit was processed in this state before and cannot be processed again: use the state it led to"
     )]
     AlreadyProcessed,
-    /// A commit without an update path adds no secret to its confirmation. DeMLS groups do not accept such commits.
+    /// The commit has no update path. DeMLS rejects such commits because they add no secret to the commit
+    /// confirmation.
     #[error("the commit has no update path; in a DeMLS group every commit needs one")]
     CommitWithoutPath,
-    /// The path secret that the commit secret is derived from was never seen.
+    /// The path secret from which the commit secret derives was not observed.
     #[error("the commit secret was not derived from a path secret of this commit")]
     PathSecretUnknown,
-    /// The state is only retained: its external secret is gone, so nobody can join at it by an external commit.
+    /// The state is retained only: its external secret was deleted, so it accepts no external commits.
     #[error("this state is only retained and no longer accepts external commits; join at a newer state")]
     NoExternalCommits,
-    /// OpenMLS did something with a placeholder that the key schedule has no place for.
+    /// OpenMLS used a placeholder in a way that the DeMLS key schedule does not support.
     #[error(
         "openmls used a placeholder of the key schedule in an unexpected way ({0}): this version of openmls is not supported"
     )]
     UnexpectedUse(&'static str),
-    /// The state that OpenMLS holds does not belong to the epoch keys beside it.
+    /// The OpenMLS state does not match the epoch keys stored with it.
     #[error("the state of openmls and the epoch keys beside it do not belong together")]
     KeysMismatch,
-    /// The message names another state than the one it was given to.
+    /// The message belongs to a different state.
     #[error("the message belongs to state {got:?}, not to {expected:?}")]
     WrongEpoch {
-        /// The state it was given to.
+        /// The state that was asked to process the message.
         expected: DemlsEpoch,
-        /// The state that it names.
+        /// The state named in the message.
         got: DemlsEpoch,
     },
-    /// No state that is kept has this name.
+    /// No stored state has this `dmls_epoch`.
     #[error("no state with {0:?} is kept")]
     UnknownEpoch(DemlsEpoch),
-    /// The ciphersuite is not one that DeMLS supports here.
+    /// This crate does not support the cipher suite.
     #[error("ciphersuite {0:?} is not supported; expected one of 0x0001, 0x0002, 0x0003")]
     UnsupportedCiphersuite(Ciphersuite),
-    /// The message is one's own. An own commit cannot be processed: use the state that was kept when it was made.
+    /// The message was sent by this member. A member cannot process its own commit; use the state that was
+    /// stored when the commit was created.
     #[error("the message is one's own; for a commit, use the state that was kept when it was made")]
     OwnMessage,
-    /// This member was removed in this state, which is the end of it.
+    /// This member was removed from the group, so the state cannot be used.
     #[error("this member is not part of the group in this state any more")]
     Removed,
-    /// The state handed over is not the outcome of an own commit made in this state.
+    /// The given state is not the result of an own commit created in this state.
     #[error("the state is not the unsettled outcome of an own commit made here")]
     NotPending,
-    /// Bytes from outside could not be decoded.
+    /// The input could not be decoded.
     #[error(transparent)]
     Decode(#[from] DecodeError),
     /// The PPRF could not be evaluated or punctured.
@@ -64,15 +67,15 @@ pub enum DemlsError {
     /// The state could not be read or written.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A value of OpenMLS could not be read or written.
+    /// An OpenMLS value could not be read or written.
     #[error(transparent)]
     Value(#[from] KvError),
-    /// OpenMLS refused the operation.
+    /// OpenMLS rejected the operation.
     #[error("{operation}: {source}")]
     Mls {
-        /// What was being done.
+        /// The operation that failed.
         operation: &'static str,
-        /// The error of OpenMLS.
+        /// The OpenMLS error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }

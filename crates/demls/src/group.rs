@@ -1,4 +1,4 @@
-//! A DeMLS group in one state: what OpenMLS does with an `MlsGroup`, with the DeMLS key schedule underneath.
+//! A DeMLS group in one state: an OpenMLS `MlsGroup` that runs on the DeMLS key schedule.
 
 mod commit;
 mod join;
@@ -28,7 +28,7 @@ use super::{
     state::EpochState,
 };
 
-/// A group in one state. It is all in memory: [`super::BranchStates`] stores it.
+/// A group in one state. It lives in memory; use [`super::BranchStates`] to persist it.
 pub struct DemlsGroup {
     mls: MlsGroup,
     state: EpochState,
@@ -41,7 +41,7 @@ pub struct DemlsGroup {
 }
 
 impl DemlsGroup {
-    /// A new group whose only member is the caller.
+    /// Creates a group with the caller as its only member.
     pub fn create<B: Backend>(
         backend: &B,
         signer: &impl Signer,
@@ -57,7 +57,7 @@ impl DemlsGroup {
         Self::start(backend, mls, values, outcome)
     }
 
-    /// Opens a state that was kept.
+    /// Opens a stored state.
     pub fn open(state: EpochState) -> Result<Self, DemlsError> {
         let mls = MlsGroup::load(&state.values, &state.group_id)?.ok_or(DemlsError::KeysMismatch)?;
         let belongs =
@@ -101,70 +101,70 @@ impl DemlsGroup {
         })
     }
 
-    /// The underlying group, to look at.
+    /// Returns the underlying OpenMLS group for inspection.
     pub fn mls(&self) -> &MlsGroup {
         &self.mls
     }
 
-    /// The members in this state.
+    /// Returns the members in this state.
     pub fn members(&self) -> impl Iterator<Item = Member> + '_ {
         self.mls.members()
     }
 
-    /// The name of the state on the wire. Fails when this member was removed in this state.
+    /// Returns the state's `dmls_epoch`, its identifier on the wire. Fails if this member was removed.
     pub fn epoch(&self) -> Result<&DemlsEpoch, DemlsError> {
         self.state.epoch()
     }
 
-    /// Whether this member is part of the group in this state.
+    /// Returns `true` if this member is still in the group in this state.
     pub fn is_active(&self) -> bool {
         self.mls.is_active()
     }
 
-    /// What is to be stored of this state. A commit that was staged and not merged has left no trace in it.
+    /// Returns the state to persist. It does not reflect a commit that was staged but not merged.
     pub fn state(&mut self) -> Result<&EpochState, DemlsError> {
         self.ready()?;
         Ok(&self.state)
     }
 
-    /// What is to be stored of this state, to [`EpochState::settle`] own commits.
+    /// Returns the state mutably, so that [`EpochState::settle`] can be called for own commits.
     pub fn state_mut(&mut self) -> Result<&mut EpochState, DemlsError> {
         self.ready()?;
         Ok(&mut self.state)
     }
 
-    /// Closes the group: what is to be stored of this state.
+    /// Consumes the group and returns the state to persist.
     pub fn into_state(mut self) -> Result<EpochState, DemlsError> {
         self.ready()?;
         Ok(self.state)
     }
 
-    /// Another configuration, such as another wire format, for this state and those that follow it. It must keep no past epochs: their
-    /// keys belong to their own states.
+    /// Changes the configuration, such as the wire format, for this state and its successors. The
+    /// configuration must not keep past epochs, because their keys belong to their own states.
     pub fn set_configuration(&mut self, config: &MlsGroupJoinConfig) -> Result<(), DemlsError> {
         self.ready()?;
         Ok(self.mls.set_configuration(&self.state.values, config)?)
     }
 
-    /// Commits that are made from this opened state leave the ratchet tree out of their Welcome and their GroupInfo. New members pass it to
-    /// [`DemlsGroup::join`].
+    /// Omits the ratchet tree from the Welcome and GroupInfo of commits created from this instance. New
+    /// members must pass the tree to [`DemlsGroup::join`].
     pub fn leave_tree_out_of_welcomes(&mut self) {
         self.welcomes_lack_tree = true;
     }
 
-    /// The `authenticated_data` of the next message or commit that is made from this opened state.
+    /// Sets the `authenticated_data` of the next message or commit created from this instance.
     pub fn set_authenticated_data(&mut self, data: Vec<u8>) -> Result<(), DemlsError> {
         self.ready()?;
         self.mls.set_aad(data);
         Ok(())
     }
 
-    /// Who has signed the Welcome, if this was returned by [`DemlsGroup::join`].
+    /// Returns the credential of the Welcome's signer, if this instance came from [`DemlsGroup::join`].
     pub fn welcomed_by(&self) -> Option<&Credential> {
         self.welcomed_by.as_ref()
     }
 
-    /// An application message of this state, as a DMLSMessage.
+    /// Encrypts an application message in this state and returns it as a DMLSMessage.
     pub fn send<B: Backend>(
         &mut self,
         backend: &B,
@@ -176,7 +176,7 @@ impl DemlsGroup {
         })
     }
 
-    /// Proposes to add the owner of a KeyPackage. The proposal is queued here too.
+    /// Proposes adding the owner of a KeyPackage. The proposal is also queued locally.
     pub fn propose_add<B: Backend>(
         &mut self,
         backend: &B,
@@ -188,7 +188,7 @@ impl DemlsGroup {
         })
     }
 
-    /// Proposes to remove a member. The proposal is queued here too.
+    /// Proposes removing a member. The proposal is also queued locally.
     pub fn propose_remove<B: Backend>(
         &mut self,
         backend: &B,
@@ -200,7 +200,8 @@ impl DemlsGroup {
         })
     }
 
-    /// Proposes one's own removal, for others to commit. An older proposal of one's own would be in the way of it, and is dropped.
+    /// Proposes this member's own removal, for another member to commit. An earlier own proposal would
+    /// conflict with it and is dropped.
     pub fn propose_leave<B: Backend>(
         &mut self,
         backend: &B,
@@ -214,7 +215,8 @@ impl DemlsGroup {
         })
     }
 
-    /// Proposes an update of one's own leaf, which somebody else may commit. The proposal is queued here too.
+    /// Proposes an update of this member's leaf, which another member may commit. The proposal is also queued
+    /// locally.
     pub fn propose_update<B: Backend, S: Signer>(
         &mut self,
         backend: &B,
@@ -226,7 +228,7 @@ impl DemlsGroup {
         })
     }
 
-    /// Queues a received proposal after it was found acceptable.
+    /// Queues a received proposal that the application has approved.
     pub fn accept_proposal(&mut self, proposal: QueuedProposal) -> Result<(), DemlsError> {
         self.ready()?;
         Ok(self.mls.store_pending_proposal(&self.state.values, proposal)?)
@@ -246,8 +248,8 @@ impl DemlsGroup {
         Ok(())
     }
 
-    /// The GroupInfo of this state, for external commits; it names the state ([`epoch_in`]). Fails with
-    /// [`DemlsError::NoExternalCommits`] once the state is only retained.
+    /// Returns this state's GroupInfo for external commits. It identifies the state (see [`epoch_in`]). Fails
+    /// with [`DemlsError::NoExternalCommits`] once the state is retained only.
     pub fn group_info<B: Backend>(
         &mut self,
         backend: &B,
@@ -263,7 +265,8 @@ impl DemlsGroup {
         checked("the GroupInfo cannot be exported", exported, &mut provider.into_outcome())
     }
 
-    /// An exported secret (RFC 9420 section 8.5). Computed without the decorator: any label is the application's own.
+    /// Exports a secret (RFC 9420 section 8.5). The export bypasses the crypto decorator, so the application
+    /// may use any label.
     pub fn export_secret<B: Backend>(
         &self,
         backend: &B,
@@ -312,7 +315,7 @@ impl DemlsGroup {
     }
 }
 
-/// The name of the state that a GroupInfo of [`DemlsGroup::group_info`] belongs to.
+/// Returns the `dmls_epoch` in a GroupInfo created by [`DemlsGroup::group_info`].
 pub fn epoch_in(group_info: &VerifiableGroupInfo) -> Option<DemlsEpoch> {
     let found = group_info.extensions().iter().find_map(|extension| match extension {
         Extension::Unknown(EPOCH_EXTENSION, UnknownExtension(bytes)) => Some(bytes),

@@ -1,4 +1,4 @@
-//! `ExpandWithLabel` and `DeriveSecret` (RFC 9420 section 8), and the reverse: reading a `KDFLabel`.
+//! `ExpandWithLabel` and `DeriveSecret` (RFC 9420 section 8), and a parser for `KDFLabel`.
 
 use openmls_traits::{
     crypto::OpenMlsCrypto,

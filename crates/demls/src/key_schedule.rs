@@ -1,4 +1,4 @@
-//! What DeMLS changes in the key schedule of RFC 9420 section 8: how the next epoch's init secret comes about.
+//! The DeMLS change to the key schedule of RFC 9420 section 8: how the next epoch's init secret is derived.
 
 use std::fmt;
 
@@ -12,13 +12,13 @@ use super::{
     wire::DecodeError,
 };
 
-/// `dmls_epoch`: names one exact state of a group, on the wire and in the clear. KDF.Nh bytes. It is a claim: it routes messages
-/// and never decides anything.
+/// A `dmls_epoch`: KDF.Nh bytes, sent in the clear, that identify one state of a group. The value is not
+/// trusted and is used only to route messages.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DemlsEpoch(Vec<u8>);
 
 impl DemlsEpoch {
-    /// Takes a claimed `dmls_epoch` of 1 to [`MAX_DMLS_EPOCH_BYTES`] bytes.
+    /// Parses an untrusted `dmls_epoch` of 1 to [`MAX_DMLS_EPOCH_BYTES`] bytes.
     pub fn from_slice(bytes: &[u8]) -> Result<Self, DecodeError> {
         if bytes.is_empty() || bytes.len() > MAX_DMLS_EPOCH_BYTES {
             let reason = format!("expected 1 to {MAX_DMLS_EPOCH_BYTES} bytes, got {}", bytes.len());
@@ -74,8 +74,9 @@ pub fn child_init<C: OpenMlsCrypto>(
     kdf.expand_with_label(commit_confirmation, "child_init", new_group_context, kdf.nh())
 }
 
-/// DeriveFSSecret: evaluates and then punctures. Staging a commit must only evaluate, because a commit that turns out to be invalid
-/// or is never merged would be burnt; so [`super::crypto::DemlsCrypto`] evaluates and the merge punctures.
+/// DeriveFSSecret: evaluates the PPRF, then punctures it. Staging a commit must not puncture, or an invalid
+/// or unmerged commit would use up its input. Therefore [`super::crypto::DemlsCrypto`] only evaluates, and
+/// the merge punctures.
 pub fn derive_fs_secret<C: OpenMlsCrypto>(
     kdf: &Kdf<'_, C>,
     parent: &mut Pprf,

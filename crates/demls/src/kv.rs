@@ -1,8 +1,8 @@
-//! The values that OpenMLS keeps for one state of one group: a namespace of its own, in memory, cheap to copy.
+//! In-memory, cheaply cloned storage for the OpenMLS values of one group state.
 //!
-//! Every state has its own, because OpenMLS names values by group id (and deletes the key pairs of the epoch before a merged one).
-//! Copies share values; a value is zeroized when the last copy lets go of it. What goes to disk, and when, is up to
-//! [`super::states`].
+//! Each state needs its own namespace, because OpenMLS keys values by group id and deletes the previous
+//! epoch's key pairs on a merge. Clones share values, and a value is zeroized when its last reference is
+//! dropped. [`super::states`] decides what is written to disk, and when.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 use super::secret::SecretBuffer;
 
-/// A value of OpenMLS cannot be written or read.
+/// An OpenMLS value could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 #[error("a value of openmls of kind {kind:?} cannot be encoded or decoded: {source}")]
 pub struct KvError {

@@ -1,8 +1,9 @@
-//! DeMLS on the published, unmodified OpenMLS: MLS groups whose members can keep several states side by side without giving up
-//! forward secrecy (draft-kohbrok-mls-dmls, FREEK).
+//! Decentralized MLS (DeMLS) on top of the published, unmodified OpenMLS. A member can keep several states of
+//! one group at the same time without losing forward secrecy (draft-kohbrok-mls-dmls, FREEK).
 //!
-//! [`DemlsGroup`] is a group in one state; [`BranchStates`] keeps the states of a group on disk. docs/internals/demls.md describes the key
-//! schedule, the encodings, what the draft leaves open and the test vectors.
+//! [`DemlsGroup`] is a group in one state, and [`BranchStates`] persists all states of a group.
+//! docs/internals/demls.md describes the key schedule, the encodings, the choices that the draft leaves open,
+//! and the test vectors.
 
 pub mod crypto;
 pub mod epoch_keys;

@@ -1,4 +1,4 @@
-//! `struct { MLSMessage message; opaque dmls_epoch<V>; } DMLSMessage`: how messages of a DeMLS group travel.
+//! The wire format of DeMLS messages: `struct { MLSMessage message; opaque dmls_epoch<V>; } DMLSMessage`.
 
 use openmls::prelude::{
     DeserializeBytes as _, MlsMessageBodyIn, MlsMessageIn, MlsMessageOut, ProtocolMessage,
@@ -38,7 +38,8 @@ impl DemlsMessage {
         out.into_bytes().to_vec()
     }
 
-    /// Reads a DMLSMessage of at most [`MAX_DMLS_MESSAGE_BYTES`]. Only public and private messages are allowed inside.
+    /// Decodes a DMLSMessage of at most [`MAX_DMLS_MESSAGE_BYTES`]. It must contain a PublicMessage or a
+    /// PrivateMessage.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         if bytes.len() > MAX_DMLS_MESSAGE_BYTES {
             let reason = format!("expected at most {MAX_DMLS_MESSAGE_BYTES} bytes, got {}", bytes.len());
@@ -67,12 +68,12 @@ impl DemlsMessage {
         &self.epoch
     }
 
-    /// The message inside.
+    /// Returns the wrapped MLS message.
     pub fn message(&self) -> &ProtocolMessage {
         &self.message
     }
 
-    /// The message inside.
+    /// Consumes the wrapper and returns the MLS message.
     pub fn into_message(self) -> ProtocolMessage {
         self.message
     }

@@ -1,8 +1,9 @@
-//! The puncturable pseudo-random function that makes an epoch's init secrets forward secret.
+//! The puncturable pseudorandom function (PPRF) that makes an epoch's init secrets forward secret.
 //!
-//! A binary tree of depth 8 * Nh. The root is the epoch's `parent_init_secret`; node secrets are derived as in RFC 9420 section 9
-//! (`ExpandWithLabel(node, "tree", "left" / "right", Nh)`); the bits of the input, most significant bit first, choose the path
-//! (0 = left); the output is `DeriveSecret(leaf, "pprf")`. Puncturing keeps the co-path and deletes the path, the root included.
+//! The function is a binary tree of depth 8 * Nh whose root is the epoch's `parent_init_secret`. Node secrets
+//! are derived as in RFC 9420 section 9 (`ExpandWithLabel(node, "tree", "left" / "right", Nh)`). The input
+//! bits select the path, most significant bit first (0 = left), and the output is
+//! `DeriveSecret(leaf, "pprf")`. Puncturing keeps the copath and deletes the path, including the root.
 
 mod encoding;
 #[cfg(test)]
@@ -21,10 +22,10 @@ use super::{
     secret::Secret,
 };
 
-/// Why an input cannot be evaluated or punctured.
+/// An input could not be evaluated or punctured.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PprfError {
-    /// The input was punctured before: its output is gone for good.
+    /// The input was already punctured, so its output is permanently deleted.
     #[error("this input was punctured before: the commit was already processed and its init secret is gone")]
     Punctured,
     /// The input does not have KDF.Nh bytes.
@@ -32,10 +33,10 @@ pub enum PprfError {
     InputLength {
         /// KDF.Nh, in bytes.
         expected: usize,
-        /// What came, in bytes.
+        /// The actual length, in bytes.
         got: usize,
     },
-    /// The function has as many punctures as it may have.
+    /// The function has reached its limit of punctures.
     #[error("{most} commits were already processed in this state, which is as many as one state may have")]
     TooManyPunctures {
         /// [`MAX_PUNCTURES`].
@@ -56,7 +57,7 @@ enum Subtree {
     Inner(Box<[Subtree; 2]>),
 }
 
-/// The function, punctured or not. Secrets are zeroized when they are deleted or dropped.
+/// A PPRF with zero or more punctures. Secrets are zeroized when they are deleted or dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pprf {
     nh: usize,
@@ -85,7 +86,7 @@ pub(crate) struct Copath {
 impl ZeroizeOnDrop for Copath {}
 
 impl Pprf {
-    /// An unpunctured function. `root` has KDF.Nh bytes, between 1 and 255.
+    /// Creates an unpunctured function. `root` must have KDF.Nh bytes, between 1 and 255.
     pub fn new(root: Secret) -> Self {
         assert!((1..=255).contains(&root.len()), "KDF.Nh is at most 64 in any MLS ciphersuite");
         Pprf { nh: root.len(), root: Subtree::Secret(root) }
@@ -96,7 +97,7 @@ impl Pprf {
         self.nh
     }
 
-    /// How many inputs were punctured.
+    /// Returns the number of punctured inputs.
     pub fn punctures(&self) -> usize {
         fn count(node: &Subtree) -> usize {
             match node {
@@ -108,7 +109,7 @@ impl Pprf {
         count(&self.root)
     }
 
-    /// The output for `input`. Changes nothing.
+    /// Returns the output for `input` without puncturing it.
     pub fn evaluate<C: OpenMlsCrypto>(&self, kdf: &Kdf<'_, C>, input: &[u8]) -> Result<Secret, PprfError> {
         self.check_length(input)?;
         let (mut secret, depth) = self.deepest_secret(input)?;
@@ -143,7 +144,8 @@ impl Pprf {
         Ok((secret, Copath { depth, siblings }))
     }
 
-    /// Deletes what is needed to evaluate `input`, and nothing else. On an error nothing has changed.
+    /// Deletes the secrets needed to evaluate `input`; other inputs are unaffected. On error, the function is
+    /// unchanged.
     pub fn puncture<C: OpenMlsCrypto>(&mut self, kdf: &Kdf<'_, C>, input: &[u8]) -> Result<(), PprfError> {
         self.check_length(input)?;
         self.check_room(input)?;

@@ -1,4 +1,5 @@
-//! The provider that OpenMLS is given: the decorated crypto, the real randomness, and the values of one state.
+//! The provider passed to OpenMLS: the crypto decorator, the backend's randomness, and the values of one
+//! state.
 
 use openmls_traits::OpenMlsProvider;
 
@@ -8,7 +9,7 @@ use super::{
     kv::KvStorage,
 };
 
-/// Serves one operation in one state.
+/// An OpenMLS provider for one operation in one state.
 pub struct DemlsProvider<'a, B: Backend> {
     crypto: DemlsCrypto<'a, B>,
     backend: &'a B,

@@ -4,12 +4,12 @@ use std::{fmt, io};
 
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-/// Secret bytes: zeroized on drop, `Debug` shows nothing but the length.
+/// Secret bytes that are zeroized on drop. `Debug` prints only the length.
 #[derive(Clone, PartialEq, Eq, ZeroizeOnDrop)]
 pub struct Secret(Zeroizing<Vec<u8>>);
 
 impl Secret {
-    /// Copies `bytes`. The caller stays responsible for the original.
+    /// Copies `bytes`. The caller remains responsible for erasing the original.
     pub fn from_slice(bytes: &[u8]) -> Self {
         Secret(Zeroizing::new(bytes.to_vec()))
     }
@@ -24,7 +24,7 @@ impl Secret {
         self.0.len()
     }
 
-    /// Whether there are no bytes at all.
+    /// Returns `true` if the secret has no bytes.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -42,12 +42,12 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A growing buffer that leaves no copy of its content behind when it moves to a larger allocation.
+/// A growable buffer that erases its old allocation when it reallocates.
 #[derive(Default, ZeroizeOnDrop)]
 pub struct SecretBuffer(Zeroizing<Vec<u8>>);
 
 impl SecretBuffer {
-    /// An empty one that takes this many bytes without growing.
+    /// Creates an empty buffer with this capacity in bytes.
     pub fn with_capacity(bytes: usize) -> Self {
         SecretBuffer(Zeroizing::new(Vec::with_capacity(bytes)))
     }
@@ -69,7 +69,7 @@ impl SecretBuffer {
         self.extend(&[byte]);
     }
 
-    /// What was written.
+    /// Consumes the buffer and returns its content.
     pub fn into_bytes(mut self) -> Zeroizing<Vec<u8>> {
         std::mem::take(&mut self.0)
     }

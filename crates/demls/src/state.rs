@@ -1,4 +1,4 @@
-//! One state of a group, as it is kept: the values of OpenMLS and the epoch keys that belong to them.
+//! The stored form of one group state: the OpenMLS values and the matching epoch keys.
 
 use openmls::prelude::{GroupId, HashType};
 
@@ -7,7 +7,7 @@ use super::{
     kv::KvStorage, pprf::Copath, secret::Secret,
 };
 
-/// One state of a group, not opened. [`super::DemlsGroup::open`] opens it.
+/// One state of a group in stored form. Open it with [`super::DemlsGroup::open`].
 #[derive(Clone)]
 pub struct EpochState {
     pub(crate) group_id: GroupId,
@@ -17,31 +17,31 @@ pub struct EpochState {
 }
 
 impl EpochState {
-    /// The group.
+    /// Returns the group id.
     pub fn group_id(&self) -> &GroupId {
         &self.group_id
     }
 
-    /// The epoch keys. Fails when this member was removed in this state.
+    /// Returns the epoch keys. Fails if this member was removed.
     pub fn keys(&self) -> Result<&EpochKeys, DemlsError> {
         self.keys.as_ref().ok_or(DemlsError::Removed)
     }
 
-    /// The name of the state on the wire. Fails when this member was removed in this state.
+    /// Returns the state's `dmls_epoch`, its identifier on the wire. Fails if this member was removed.
     pub fn epoch(&self) -> Result<&DemlsEpoch, DemlsError> {
         Ok(&self.keys()?.epoch)
     }
 
-    /// Settles an own commit that was made in this state and accepted: from now on this state is only retained, and the commit
-    /// cannot be derived from it again. Both states must be stored in one step afterwards.
+    /// Finalizes an accepted own commit that was created in this state. This state becomes retained only, and
+    /// the commit's secrets can no longer be derived from it. Afterwards, store both states atomically.
     pub fn settle<B: Backend>(&mut self, backend: &B, next: &mut EpochState) -> Result<(), DemlsError> {
         self.settle_provisionally(backend, next)?;
         self.refuse_external_commits();
         Ok(())
     }
 
-    /// Settles a commit that was accepted on a branch only: another commit, an external one perhaps, may still turn out to
-    /// follow this state.
+    /// Finalizes an own commit that was accepted only on a branch. A different commit, possibly an external
+    /// one, may still win.
     pub fn settle_provisionally<B: Backend>(
         &mut self,
         backend: &B,
@@ -54,7 +54,8 @@ impl EpochState {
         Ok(())
     }
 
-    /// From now on this state is only retained: its external secret goes. Returns whether it was there.
+    /// Makes this state retained only by deleting its external secret. Returns `true` if the secret was
+    /// present.
     pub fn refuse_external_commits(&mut self) -> bool {
         self.keys.as_mut().is_some_and(|keys| keys.external_secret.take().is_some())
     }

@@ -1,8 +1,9 @@
-//! Several states of one group side by side, in a compact encoding that shares what they have in common.
+//! Stores several states of one group in a compact encoding that deduplicates their shared data.
 //!
-//! A state is a list of values of OpenMLS and its epoch keys. Values are packed ([`pack`]), cut into chunks where their content
-//! says so ([`chunks`]), and each chunk is stored once per group however many states use it. A chunk is deleted with the last state
-//! that uses it. Everything that belongs together is written in one batch, so that a crash leaves the states before or after it.
+//! A state consists of OpenMLS values and epoch keys. Values are packed ([`pack`]) and split at
+//! content-defined boundaries ([`chunks`]). Each chunk is stored once per group and is deleted with the last
+//! state that uses it. Every change is written in one batch, so a crash leaves either the old states or the
+//! new ones.
 
 pub mod chunks;
 pub mod pack;
@@ -37,7 +38,7 @@ use super::{
     state::EpochState,
 };
 
-/// The states of one group that are kept, and what they are made of. It holds no secrets itself.
+/// An index of a group's stored states and their chunks. The index itself contains no secrets.
 pub struct BranchStates {
     group_id: GroupId,
     states: BTreeMap<StateId, Known>,
@@ -68,7 +69,7 @@ struct Chunks {
     orphans: BTreeSet<ChunkId>,
 }
 
-/// Changes to the states of a group, to be stored in one step.
+/// A set of changes to a group's states, stored atomically.
 #[derive(Default)]
 pub struct StateChange<'a> {
     puts: Vec<(StateId, Option<StateId>, &'a EpochState)>,
@@ -76,26 +77,26 @@ pub struct StateChange<'a> {
 }
 
 impl<'a> StateChange<'a> {
-    /// Nothing yet.
+    /// Creates an empty change.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Stores a state under its id, new or changed. `parent` is the state that its commit was made in; it is kept as it was when a
-    /// state is stored again with None.
+    /// Inserts or replaces a state. `parent` is the state in which its commit was created. Replacing a state
+    /// with `parent` set to `None` keeps the existing parent.
     pub fn put(mut self, id: StateId, parent: Option<StateId>, state: &'a EpochState) -> Self {
         self.puts.push((id, parent, state));
         self
     }
 
-    /// Deletes a state. Deleting one that is not there is no error.
+    /// Deletes a state. Deleting a missing state is not an error.
     pub fn delete(mut self, id: StateId) -> Self {
         self.deletes.push(id);
         self
     }
 }
 
-/// A change that is ready: write [`Prepared::records`], then hand it to [`BranchStates::apply`].
+/// A prepared change. Write [`Prepared::records`], then pass it to [`BranchStates::apply`].
 pub struct Prepared {
     records: Vec<RecordChange>,
     states: BTreeMap<StateId, Option<Known>>,
@@ -103,14 +104,14 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// What is to be written, in one transaction.
+    /// Returns the records to write in one transaction.
     pub fn records(&self) -> &[RecordChange] {
         &self.records
     }
 }
 
 impl BranchStates {
-    /// Reads which states of a group there are.
+    /// Loads the index of a group's states.
     pub fn open(records: &impl Records, group_id: GroupId) -> Result<Self, StoreError> {
         let mut chunks = Chunks::default();
         let (mut states, mut keys) = (BTreeMap::new(), BTreeMap::new());
@@ -135,27 +136,28 @@ impl BranchStates {
         Ok(BranchStates { group_id, states: known, chunks })
     }
 
-    /// The states that are kept.
+    /// Returns the ids of the stored states.
     pub fn ids(&self) -> impl Iterator<Item = StateId> + '_ {
         self.states.keys().copied()
     }
 
-    /// Whether a state is kept.
+    /// Returns `true` if the state is stored.
     pub fn contains(&self, id: &StateId) -> bool {
         self.states.contains_key(id)
     }
 
-    /// The state that the commit of this state was made in, if it is known.
+    /// Returns the state's parent, or `None` if it is unknown.
     pub fn parent(&self, id: &StateId) -> Option<StateId> {
         self.states.get(id)?.parent
     }
 
-    /// Whether a state is the outcome of an own commit that is not settled.
+    /// Returns `true` if the state results from an own commit that is not settled yet.
     pub fn is_pending(&self, id: &StateId) -> bool {
         self.states.get(id).is_some_and(|state| state.pending)
     }
 
-    /// The state that a message claims to belong to. What comes of it is up to OpenMLS: a claim decides nothing.
+    /// Finds the state for a message's `dmls_epoch`. The value is used only for routing; OpenMLS still
+    /// verifies the message.
     pub fn route(&self, epoch: &DemlsEpoch) -> Option<StateId> {
         self.states.iter().find(|(_, state)| state.epoch.as_ref() == Some(epoch)).map(|(id, _)| *id)
     }
@@ -184,7 +186,7 @@ impl BranchStates {
         Ok(EpochState { group_id: self.group_id.clone(), values: KvStorage::from_entries(values), keys })
     }
 
-    /// Stores a change: all of it, or nothing.
+    /// Stores a change atomically.
     pub fn store(&mut self, records: &mut impl Records, change: StateChange<'_>) -> Result<(), StoreError> {
         let prepared = self.prepare(change)?;
         records.apply(self.group_id.as_slice(), prepared.records())?;
@@ -192,8 +194,8 @@ impl BranchStates {
         Ok(())
     }
 
-    /// Works out what a change means for the records. Nothing changes until [`BranchStates::apply`], and nothing else must be
-    /// prepared before it.
+    /// Computes the record changes for `change`. They take effect with [`BranchStates::apply`]; do not
+    /// prepare another change before that call.
     pub fn prepare(&self, change: StateChange<'_>) -> Result<Prepared, StoreError> {
         let mut work = Work { states: self, chunks: self.chunks.clone(), new: Vec::new(), puts: Vec::new() };
         let mut states: BTreeMap<StateId, Option<Known>> = BTreeMap::new();
@@ -242,7 +244,7 @@ impl BranchStates {
         Ok(Prepared { records, states, chunks: work.chunks })
     }
 
-    /// Takes note that a prepared change was written.
+    /// Updates the index after a prepared change was written.
     pub fn apply(&mut self, prepared: Prepared) {
         for (id, known) in prepared.states {
             match known {

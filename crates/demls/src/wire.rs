@@ -1,19 +1,20 @@
-//! Reading and writing of our own byte formats: fixed fields and the variable-length vectors of RFC 9420 section 2.1.2.
+//! Helpers for this crate's binary formats: fixed fields and the variable-length vectors of RFC 9420 section
+//! 2.1.2.
 
 use super::secret::SecretBuffer;
 
-/// Bytes that were expected to be one of our encodings are not.
+/// The input is not a valid encoding.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} cannot be decoded: {reason}")]
 pub struct DecodeError {
-    /// What was being read.
+    /// The type being decoded.
     pub what: &'static str,
-    /// What is wrong with it: what was expected and what came.
+    /// The problem, with the expected and the actual value.
     pub reason: String,
 }
 
 impl DecodeError {
-    /// What was being read, and what is wrong with it.
+    /// Creates an error from the type being decoded and the problem.
     pub fn new(what: &'static str, reason: impl Into<String>) -> Self {
         DecodeError { what, reason: reason.into() }
     }
@@ -23,7 +24,8 @@ impl DecodeError {
 const MAX_VECTOR_BYTES: usize = (1 << 30) - 1;
 
 impl SecretBuffer {
-    /// Writes a number as RFC 9420 section 2.1.2 writes lengths. Numbers above 2^30 - 1 do not fit; lengths here never reach that.
+    /// Writes a variable-length integer (RFC 9420 section 2.1.2). The maximum is 2^30 - 1, which no length in
+    /// this crate reaches.
     pub fn number(&mut self, value: usize) {
         assert!(value <= MAX_VECTOR_BYTES, "lengths in these formats are bounded far below 2^30");
         match value {
@@ -48,24 +50,24 @@ impl SecretBuffer {
     }
 }
 
-/// Takes fields off the front of a byte string. Every failure names what was being read.
+/// Reads fields from the front of a byte string. Every error names the type being decoded.
 pub struct Reader<'a> {
     what: &'static str,
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    /// Reads `bytes`, which are expected to be `what`.
+    /// Creates a reader for `bytes`. `what` names their type in errors.
     pub fn new(what: &'static str, bytes: &'a [u8]) -> Self {
         Reader { what, rest: bytes }
     }
 
-    /// An error that names what was being read.
+    /// Creates an error that names the type being decoded.
     pub fn error(&self, reason: impl Into<String>) -> DecodeError {
         DecodeError::new(self.what, reason)
     }
 
-    /// Takes this many bytes.
+    /// Reads this many bytes.
     pub fn take(&mut self, bytes: usize) -> Result<&'a [u8], DecodeError> {
         if bytes > self.rest.len() {
             return Err(self.error(format!("expected {bytes} more bytes, got {}", self.rest.len())));
@@ -75,12 +77,12 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// Takes one byte.
+    /// Reads one byte.
     pub fn byte(&mut self) -> Result<u8, DecodeError> {
         Ok(self.take(1)?[0])
     }
 
-    /// Reads a number written as RFC 9420 section 2.1.2 writes lengths, in its shortest form only.
+    /// Reads a variable-length integer (RFC 9420 section 2.1.2). Only the shortest encoding is accepted.
     pub fn number(&mut self) -> Result<usize, DecodeError> {
         let first = self.byte()?;
         let (length, smallest) = match first >> 6 {
@@ -114,12 +116,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether everything was read.
+    /// Returns `true` if no input remains.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// Makes sure that nothing is left.
+    /// Fails if any input remains.
     pub fn finish(self) -> Result<(), DecodeError> {
         match self.rest.len() {
             0 => Ok(()),

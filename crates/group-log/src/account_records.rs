@@ -1,26 +1,28 @@
-//! Account records: a small map that a person's devices share at the service, written by compare-and-swap.
+//! Account records: a small key-value map that a person's devices share through the service, written by
+//! compare-and-swap.
 //!
-//! The service does not look inside. Clients seal what it must not read or forge.
+//! Values are opaque to the service. Clients encrypt and authenticate anything that it must not read or
+//! forge.
 
-/// The longest key, in bytes. The shortest is 1.
+/// Maximum length of a key, in bytes. The minimum is 1.
 pub const MAX_KEY_BYTES: usize = 64;
-/// The longest value, in bytes.
+/// Maximum length of a value, in bytes.
 pub const MAX_VALUE_BYTES: usize = 64 * 1024;
-/// Records of one account.
+/// Maximum number of records per account.
 pub const MAX_RECORDS: u32 = 1024;
-/// Keys and values of one account together, in bytes.
+/// Maximum total size of an account's keys and values, in bytes.
 pub const MAX_BYTES: u32 = 1024 * 1024;
 
-/// What the records of one account take.
+/// The storage used by one account's records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// How many there are.
+    /// Number of records.
     pub records: u32,
     /// Their keys and values, in bytes.
     pub bytes: u32,
 }
 
-/// Why a record is not written.
+/// Why a write was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Denied {
@@ -29,19 +31,19 @@ pub enum Denied {
         "a record has a key of 1 to {MAX_KEY_BYTES} bytes and a value of at most {MAX_VALUE_BYTES}: send less"
     )]
     TooLarge,
-    /// The account is out of room.
+    /// The account has reached its storage limit.
     #[error("an account has at most {MAX_RECORDS} records of {MAX_BYTES} bytes together: delete some")]
     Full,
-    /// Another device has written it.
+    /// Another device has changed the record.
     #[error("the record has changed, and now has version {version}: read it, merge, and write again")]
     Conflict {
-        /// The stored version; 0 if the record is gone.
+        /// The stored version, or 0 if the record does not exist.
         version: u64,
     },
 }
 
-/// Decides about a write, where an empty `value` deletes. `stored` is the record's version and value. Returns the usage afterwards, or
-/// `None` if the record already has this value, as after a lost answer.
+/// Decides a write; an empty `value` deletes the record. `stored` is the record's current version and value.
+/// Returns the new usage, or `None` if the record already has this value, as on a retry.
 pub fn write(
     usage: Usage,
     key: &[u8],

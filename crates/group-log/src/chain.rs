@@ -1,4 +1,4 @@
-//! Checking a log against its hashes: what a client does with everything that it is shown.
+//! Verifies a log against its hashes. Clients do this for every entry that they receive.
 
 use crate::{
     content::{Content, Entry},
@@ -7,15 +7,15 @@ use crate::{
     ids::{ChainHash, StateId},
 };
 
-/// An entry does not follow from what came before it: the log was altered, reordered or cut.
+/// An entry does not follow from the previous ones: the log was altered, reordered or truncated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// The numbers are not contiguous.
+    /// The sequence numbers are not contiguous.
     #[error("expected entry {expected}, got entry {got}: read again from the last entry that fits")]
     Seq {
-        /// The number that must come next.
+        /// The expected sequence number.
         expected: u64,
-        /// The number that came.
+        /// The actual sequence number.
         got: u64,
     },
     /// The chain hash does not follow from the previous one and the entry.
@@ -23,19 +23,19 @@ pub enum ChainError {
     Chain {
         /// The entry.
         seq: u64,
-        /// What its parts give.
+        /// The computed chain hash.
         expected: ChainHash,
-        /// What it states.
+        /// The chain hash stated in the entry.
         got: ChainHash,
     },
-    /// A commit does not lead to the state that it states.
+    /// A commit's state id does not match its content.
     #[error("entry {seq} states {got}, but the state must be {expected}: do not trust this log")]
     State {
         /// The entry.
         seq: u64,
-        /// What its parts give.
+        /// The computed state id.
         expected: StateId,
-        /// What it states.
+        /// The state id stated in the entry.
         got: StateId,
     },
     /// A commit does not end the current epoch.
@@ -52,7 +52,7 @@ pub enum ChainError {
     },
 }
 
-/// Follows a log and checks that every entry follows from the ones before it.
+/// Verifies that each entry of a log follows from the previous ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainVerifier {
     seq: u64,
@@ -61,18 +61,18 @@ pub struct ChainVerifier {
 }
 
 impl ChainVerifier {
-    /// From the beginning of a log.
+    /// Creates a verifier for the beginning of a log.
     pub fn new() -> Self {
         ChainVerifier { seq: 0, chain: ChainHash::START, position: None }
     }
 
-    /// From the entry `seq` with this chain hash. `position` is the epoch and the state after that entry, if known; if it is
-    /// not, states are checked from the next commit on.
+    /// Creates a verifier that resumes after the entry `seq` with this chain hash. `position` is the epoch
+    /// and state after that entry. If it is `None`, states are checked from the next commit on.
     pub fn after(seq: u64, chain: ChainHash, position: Option<(u64, StateId)>) -> Self {
         ChainVerifier { seq, chain, position }
     }
 
-    /// Number of the last entry that was checked.
+    /// Sequence number of the last entry that was checked.
     pub fn seq(&self) -> u64 {
         self.seq
     }
@@ -82,17 +82,18 @@ impl ChainVerifier {
         self.chain
     }
 
-    /// Epoch and state after the last entry that was checked, as far as known.
+    /// Returns the epoch and state after the last checked entry, if known.
     pub fn position(&self) -> Option<(u64, StateId)> {
         self.position
     }
 
-    /// Checks the next entry. After an error nothing has changed.
+    /// Checks the next entry. On error, the verifier is unchanged.
     pub fn push(&mut self, entry: &Entry) -> Result<(), ChainError> {
         self.push_link(&entry.into(), entry.chain)
     }
 
-    /// Checks the next entry, whether a client submitted it or the cluster wrote it. After an error nothing has changed.
+    /// Checks the next entry, which a client or the cluster may have written. On error, the verifier is
+    /// unchanged.
     pub fn push_item(&mut self, entry: &LogEntry) -> Result<(), ChainError> {
         let LogEntry { seq, chain, epoch, state_id, ref author, ref item, .. } = *entry;
         match item {
@@ -131,7 +132,7 @@ impl ChainVerifier {
         Ok(())
     }
 
-    /// Checks a run of entries, and stops at the first that does not fit.
+    /// Checks a series of entries, and stops at the first invalid one.
     pub fn push_all<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) -> Result<(), ChainError> {
         entries.into_iter().try_for_each(|entry| self.push(entry))
     }
@@ -143,7 +144,7 @@ impl Default for ChainVerifier {
     }
 }
 
-/// Recomputes an entry's chain hash and compares. Returns the hash for the next entry.
+/// Recomputes and checks an entry's chain hash. Returns the hash to use for the next entry.
 pub fn verify_entry(previous: &ChainHash, entry: &Entry) -> Result<ChainHash, ChainError> {
     let expected = chain_hash(previous, &entry.into());
     if expected == entry.chain {

@@ -1,23 +1,24 @@
-//! The compact binary form of what is stored: a version byte, then fields. Integers are LEB128, byte strings carry their length.
+//! The compact storage encoding: a version byte, then the fields. Integers are LEB128, and byte strings are
+//! length-prefixed.
 
 use bytes::Bytes;
 
-/// Stored bytes can not be read.
+/// Stored bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Written by a version that this one does not know.
+    /// The data has an unknown format version.
     #[error(
         "{what} has format version {got}, this server reads {expected}: use the version that wrote it, or a newer one"
     )]
     Version {
-        /// What was being read.
+        /// The type being decoded.
         what: &'static str,
-        /// The version that can be read.
+        /// The supported version.
         expected: u8,
-        /// The version that came.
+        /// The version received.
         got: u8,
     },
-    /// The bytes end too early.
+    /// The data is truncated.
     #[error("{field} is cut off: needed {needed} more bytes, {left} are left; the storage is damaged")]
     Truncated {
         /// The field being read.
@@ -27,20 +28,20 @@ pub enum DecodeError {
         /// Bytes that are left.
         left: usize,
     },
-    /// A field has an impossible value.
+    /// A field has an invalid value.
     #[error("{field} must be {expected}, got {got}; the storage is damaged")]
     Value {
         /// The field being read.
         field: &'static str,
-        /// What it must be.
+        /// The expected value.
         expected: &'static str,
-        /// What it is.
+        /// The actual value.
         got: u64,
     },
     /// Bytes follow after the last field.
     #[error("{what} has {left} bytes too many; the storage is damaged")]
     Trailing {
-        /// What was being read.
+        /// The type being decoded.
         what: &'static str,
         /// Bytes that are left.
         left: usize,

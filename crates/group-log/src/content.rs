@@ -1,4 +1,4 @@
-//! What a group's log is made of: kinds, policies, contents, submissions and entries.
+//! The data types of a group's log: kinds, policies, contents, submissions and entries.
 
 use std::fmt;
 
@@ -10,19 +10,20 @@ use crate::{
     turns::Turns,
 };
 
-/// What a group is. Chosen when it is created; it never changes, because gateways that have not heard of a change would fork.
+/// The kind of a group. It is fixed at creation, because gateways that missed a change of kind would fork the
+/// group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GroupKind {
-    /// RFC 9420: ordered by a quorum, or not at all.
+    /// Standard MLS (RFC 9420). Entries are accepted only with a quorum.
     Mls,
-    /// Decentralized MLS: carries on without a quorum and converges afterwards.
+    /// Decentralized MLS. The group stays available without a quorum and converges afterwards.
     Demls,
-    /// Distributed MLS: needs no order.
+    /// Distributed MLS. The group needs no global order.
     Dimls,
 }
 
 impl GroupKind {
-    /// Number in hashes and in storage.
+    /// Returns the tag used in hashes and in storage.
     pub fn tag(self) -> u8 {
         match self {
             GroupKind::Mls => 1,
@@ -31,22 +32,22 @@ impl GroupKind {
         }
     }
 
-    /// Reads [`GroupKind::tag`].
+    /// Decodes the output of [`GroupKind::tag`].
     pub fn from_tag(tag: u8) -> Option<GroupKind> {
         [GroupKind::Mls, GroupKind::Demls, GroupKind::Dimls].into_iter().find(|kind| kind.tag() == tag)
     }
 }
 
-/// Rules that the creator of a group chooses. The default is valid.
+/// Per-group settings, first chosen by the creator. The default value is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Policy {
     /// Application messages are accepted for this many epochs before the current one: 0 to [`MAX_PAST_EPOCHS`].
     pub past_epochs: u32,
-    /// So many of the newest entries are kept, or fewer if the cluster keeps no more: 0 to [`MAX_SEQ`](crate::limits::MAX_SEQ). 0 leaves it
-    /// to the cluster.
+    /// How many of the newest entries to retain, capped by the cluster's maximum: 0 to
+    /// [`MAX_SEQ`](crate::limits::MAX_SEQ). 0 selects the cluster's default.
     pub retain_entries: u64,
-    /// Entries are kept for so many hours, or for a shorter time if the cluster keeps none longer: 0 to [`MAX_RETAIN_HOURS`]. 0 leaves it to
-    /// the cluster.
+    /// How many hours to retain entries, capped by the cluster's maximum: 0 to [`MAX_RETAIN_HOURS`]. 0
+    /// selects the cluster's default.
     pub retain_hours: u32,
 }
 
@@ -62,12 +63,12 @@ impl Policy {
         .find(|(_, max, got)| got > max)
     }
 
-    /// Every value is within its bounds.
+    /// Returns `true` if every value is in range.
     pub fn is_valid(&self) -> bool {
         self.beyond().is_none()
     }
 
-    /// The group has limits of its own as to what is kept.
+    /// Returns `true` if the group sets its own retention limits.
     pub fn has_retention(&self) -> bool {
         self.retain_entries > 0 || self.retain_hours > 0
     }
@@ -79,40 +80,40 @@ impl Default for Policy {
     }
 }
 
-/// A client that a Welcome is for.
+/// A recipient of a Welcome.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WelcomeRecipient {
     /// The client whose KeyPackage was used.
     pub client_id: ClientId,
-    /// The KeyPackage that the Welcome names for it.
+    /// The client's KeyPackage that the Welcome references.
     pub key_package_ref: KeyPackageRef,
 }
 
 /// The first entry of a group.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Create {
-    /// What the group is, for good.
+    /// The group's kind, which never changes.
     pub kind: GroupKind,
-    /// Its first policy.
+    /// The initial policy.
     pub policy: Policy,
     /// MLSMessage with the GroupInfo of the first state (RFC 9420 section 12.4.3).
     pub group_info: Bytes,
 }
 
-/// A commit with everything that belongs to it: visible together or not at all.
+/// A commit with its Welcome and GroupInfo, which are accepted atomically.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Commit {
-    /// MLSMessage with the commit. These bytes alone decide the state it leads to.
+    /// MLSMessage with the commit. The Welcome and the GroupInfo do not affect the resulting state id.
     pub message: Bytes,
-    /// MLSMessage with the Welcome; empty if the commit adds nobody.
+    /// MLSMessage with the Welcome. Empty if the commit adds no members.
     pub welcome: Bytes,
     /// MLSMessage with the GroupInfo after the commit; empty if the committer publishes none.
     pub group_info: Bytes,
-    /// Whom the Welcome is for.
+    /// The recipients of the Welcome.
     pub recipients: Vec<WelcomeRecipient>,
 }
 
-/// What a submission or an entry carries.
+/// The payload of a submission or an entry.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Content {
     /// The first entry of every group.
@@ -131,17 +132,17 @@ pub enum Content {
     },
     /// A change of the group's policy.
     PolicyChange {
-        /// The policy from now on.
+        /// The new policy.
         policy: Policy,
-        /// Who commits when, from now on; nothing: anybody at any time.
+        /// The new turn schedule. `None` lets any member commit at any time.
         turns: Option<Turns>,
     },
-    /// The end of the group.
+    /// Closes the group.
     Close,
 }
 
 impl Content {
-    /// Which kind of content it is.
+    /// Returns the kind of content.
     pub fn kind(&self) -> EntryKind {
         match self {
             Content::Create(_) => EntryKind::Create,
@@ -191,7 +192,8 @@ impl EntryKind {
         EntryKind::Stable,
     ];
 
-    /// Number in hashes and in storage. For what clients submit, the field number in `concordat.log.v1.Content`.
+    /// Returns the tag used in hashes and in storage. For client submissions, it is the field number in
+    /// `concordat.log.v1.Content`.
     pub fn tag(self) -> u8 {
         match self {
             EntryKind::Create => 1,
@@ -206,7 +208,7 @@ impl EntryKind {
         }
     }
 
-    /// Reads [`EntryKind::tag`].
+    /// Decodes the output of [`EntryKind::tag`].
     pub fn from_tag(tag: u8) -> Option<EntryKind> {
         EntryKind::ALL.into_iter().find(|kind| kind.tag() == tag)
     }
@@ -227,42 +229,43 @@ impl EntryKind {
     }
 }
 
-/// Something that a client wants in a group's log.
+/// A client's request to append to a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission {
     /// The group.
     pub group_id: GroupId,
     /// The authenticated submitter.
     pub author: ClientId,
-    /// The epoch that the message states; for a create, the epoch of its GroupInfo.
+    /// The epoch stated in the message. For a create, the epoch of its GroupInfo.
     pub epoch: u64,
-    /// The exact state it was made in, if the submitter tracks states.
+    /// The state in which the message was created, if the submitter tracks states.
     pub parent_state_id: Option<StateId>,
-    /// What it carries.
+    /// The payload.
     pub content: Content,
 }
 
-/// One accepted item of a group's log, whole.
+/// One accepted entry of a group's log, with its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its number, contiguous from 1.
+    /// Sequence number. Entries are numbered from 1 without gaps.
     pub seq: u64,
     /// Hash over the log up to and including this entry.
     pub chain: ChainHash,
-    /// The epoch it was made in. A commit ends this epoch.
+    /// The epoch in which the entry was created. A commit ends this epoch.
     pub epoch: u64,
-    /// For a commit (and the create) the state it leads to, else the state it was made in.
+    /// For a commit or the create, the resulting state. For other entries, the state in which they were
+    /// created.
     pub state_id: StateId,
-    /// The client that submitted it. Absent for what the cluster itself wrote.
+    /// The client that submitted the entry. `None` if the cluster wrote it.
     pub author: Option<ClientId>,
-    /// What it carries.
+    /// The payload.
     pub content: Content,
 }
 
-/// What is kept of an entry beside its payload.
+/// The metadata stored for an entry, without its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Recognises the same submission when it comes again.
+    /// The id by which a retry of the submission is recognized.
     pub id: EntryId,
     /// Kind of content.
     pub kind: EntryKind,
@@ -281,7 +284,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// The entry that this record and its payload make together.
+    /// Combines this record with its payload into an entry.
     pub fn into_entry(self, seq: u64, content: Content) -> Entry {
         Entry {
             seq,
@@ -297,11 +300,11 @@ impl Record {
 /// The commit that ended an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitRef {
-    /// Its number.
+    /// The sequence number.
     pub seq: u64,
-    /// The state it was made in.
+    /// The state in which it was created.
     pub parent: StateId,
-    /// The state it leads to.
+    /// The resulting state.
     pub state_id: StateId,
     /// Chain hash of its entry.
     pub chain: ChainHash,

@@ -1,4 +1,5 @@
-//! Places in a log. A cursor names its chain, so a canonical position and a position on a branch can never be mixed up.
+//! Read positions in a log. A cursor names its chain, so a canonical position cannot be confused with a
+//! position on a branch.
 
 use crate::{
     head::Head,
@@ -6,21 +7,21 @@ use crate::{
     view::{ReadError, View},
 };
 
-/// Everything up to and including this place has been read.
+/// A read position: the reader has every entry up to and including it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cursor {
-    /// A place in the canonical log.
+    /// A position in the canonical log.
     Canonical {
-        /// The last entry read; 0 is the place before the first.
+        /// The last entry read. 0 is the position before the first entry.
         seq: u64,
-        /// Its chain hash, if the reader holds it.
+        /// That entry's chain hash, if the reader has it.
         chain: Option<ChainHash>,
     },
-    /// A place on a branch.
+    /// A position on a branch.
     Branch {
-        /// The state from which the branch departs.
+        /// The state from which the branch forks.
         fork: StateId,
-        /// The branch's state at this place.
+        /// The branch's state at this position.
         state: StateId,
         /// Entries of the branch read so far.
         n: u64,
@@ -28,62 +29,63 @@ pub enum Cursor {
 }
 
 impl Cursor {
-    /// Before the first entry of the canonical log.
+    /// The position before the first entry of the canonical log.
     pub const START: Cursor = Cursor::Canonical { seq: 0, chain: None };
 
-    /// The end of the canonical log as this head has it.
+    /// Returns the cursor at the end of the canonical log, according to this head.
     pub fn at(head: &Head) -> Cursor {
         Cursor::Canonical { seq: head.seq, chain: Some(head.chain) }
     }
 }
 
-/// Reading can not continue from a cursor.
+/// A read cannot resume from a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CursorError {
-    /// Reader and log have seen different entries.
+    /// The reader has seen different entries than the log contains.
     #[error(
         "at entry {seq} the log has chain hash {expected}, the cursor has {got}: the reader has seen another log, \
          compare with other members and start again from the beginning"
     )]
     Mismatch {
-        /// The place.
+        /// The cursor's position.
         seq: u64,
         /// The log's chain hash there.
         expected: ChainHash,
-        /// The reader's.
+        /// The cursor's chain hash.
         got: ChainHash,
     },
-    /// The reader is further than the log.
+    /// The cursor is ahead of the log.
     #[error(
         "the cursor is at entry {got}, but the log here ends at entry {head_seq}: try again later or at another server"
     )]
     Ahead {
         /// The last entry of the log.
         head_seq: u64,
-        /// The cursor's place.
+        /// The cursor's position.
         got: u64,
     },
-    /// What comes after the cursor was given up.
+    /// Retention has deleted the entries after the cursor.
     #[error(
         "the cursor is at entry {got}, but the log here begins with entry {oldest}: come back by an external commit with the newest GroupInfo"
     )]
     Pruned {
-        /// The first entry that is left.
+        /// The oldest retained entry.
         oldest: u64,
-        /// The cursor's place.
+        /// The cursor's position.
         got: u64,
     },
-    /// A place on a branch was asked of the canonical log.
+    /// A branch cursor was used to read the canonical log.
     #[error(
         "the cursor is on the branch from {fork}, not in the canonical log: read that branch, or start from a canonical place"
     )]
     OtherChain {
-        /// Where the branch departs.
+        /// The state from which the branch forks.
         fork: StateId,
     },
 }
 
-/// Checks a cursor against the canonical log. On success the outer result holds the number of the first entry to read next.
+/// Checks a cursor against the canonical log. If it is valid, returns the sequence number of the next entry
+/// to read.
 pub fn check_cursor<V: View>(
     view: &V,
     head: &Head,

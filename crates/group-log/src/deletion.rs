@@ -1,23 +1,25 @@
-//! Who may delete a group, and how many groups a client may have.
+//! Who may delete a group, and how many groups a client may create.
 //!
-//! Deleting takes away entries that other members may not have read. So it is the right of the creator, who may also shorten the group's
-//! retention. Other members get it once the group has been closed for so long that everybody could read it to its end.
+//! Deletion removes entries that other members may not have read. Only the creator, who may also shorten the
+//! group's retention, has permission for it at any time. Other members get the permission once the group has
+//! been closed long enough for every member to read it to the end.
 
 use crate::{ClientId, Head, StateId};
 
-/// Days after the close of a group from which every member may delete it.
+/// Days after a group is closed until any member may delete it.
 pub const CLOSED_DAYS: u64 = 30;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Why a group is not deleted, not created, or not served.
+/// Why a request to delete, create or use a group was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Denied {
-    /// The answer to everything that concerns a deleted group.
+    /// The group was deleted. Every request for it gets this error.
     #[error("the group was deleted with its log: create another one")]
     Deleted,
-    /// A create names the id of a deleted group. Its former members would take the new group for theirs.
+    /// A create reuses the id of a deleted group, whose former members would mistake the new group for
+    /// theirs.
     #[error("a group with this id was deleted, and its id is not given out again: choose another id")]
     IdWasUsed,
     /// The author of a create has too many groups.
@@ -26,16 +28,16 @@ pub enum Denied {
          raise --quota-client-groups"
     )]
     Quota {
-        /// Groups that it may have.
+        /// The client's group quota.
         limit: u32,
     },
-    /// Others may not have read the log.
+    /// The caller is not the creator, and other members may not have read the log yet.
     #[error(
         "only its creator may delete a group, unless it has been closed for {CLOSED_DAYS} days: ask the creator or the operator, or close \
          the group and call again then"
     )]
     NotCreator,
-    /// The client may have been removed since its gateway looked.
+    /// The client may have been removed since its gateway checked.
     #[error("the group has gone on meanwhile, and nothing was deleted: call again")]
     StateChanged,
     /// The client may have been removed on a branch.
@@ -45,18 +47,18 @@ pub enum Denied {
     RemovalsUndecided,
 }
 
-/// What is known of a group beside its head.
+/// The inputs of a deletion decision, in addition to the head.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Facts<'a> {
     /// The author of its first entry.
     pub creator: Option<&'a ClientId>,
     /// When it was closed, in milliseconds since 1970.
     pub closed_at_ms: Option<u64>,
-    /// A DeMLS group collects branches, or owes removals.
+    /// True if a DeMLS group is collecting branches or has owed removals.
     pub has_undecided_removals: bool,
 }
 
-/// Whether a client that is a member in `state` may delete the group at `now_ms`.
+/// Checks whether a client that is a member in `state` may delete the group at `now_ms`.
 pub fn may_delete(
     head: &Head,
     facts: Facts<'_>,
@@ -79,7 +81,7 @@ pub fn may_delete(
     Ok(())
 }
 
-/// Whether a client of whose groups `existing` exist may create another. A `limit` of 0 is none.
+/// Checks whether a client with `existing` groups may create another. A `limit` of 0 means unlimited.
 pub fn may_create(existing: u64, limit: u32) -> Result<(), Denied> {
     if limit > 0 && existing >= limit.into() { Err(Denied::Quota { limit }) } else { Ok(()) }
 }

@@ -1,7 +1,8 @@
-//! What clients and gateways both have to know of a DiMLS group: its setup, its id, and whose Send Group is whose.
+//! The DiMLS definitions shared by clients and gateways: a DGroup's setup and id, and the ids of its Send
+//! Groups.
 //!
-//! A DGroup is named by a hash of its setup, and a Send Group by a hash of the DGroup and its owner. So nothing about them can be
-//! claimed: a gateway that reaches nobody else can still tell whether a message is its author's to send.
+//! A DGroup's id is a hash of its setup, and a Send Group's id is a hash of the DGroup and the owner. Neither
+//! can be forged, so even an isolated gateway can check that a message belongs to its author's Send Group.
 
 use bytes::Bytes;
 
@@ -18,12 +19,12 @@ const VERSION: u8 = 1;
 /// Shortest and longest PSK of a DGroup, in bytes.
 pub const EXPORTER_BYTES: std::ops::RangeInclusive<u16> = 16..=64;
 
-/// Names a DGroup: a hash of its setup.
+/// The id of a DGroup: a hash of its setup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DgroupId(pub [u8; 32]);
 
 impl DgroupId {
-    /// Exactly 32 bytes.
+    /// Returns `None` unless the input is exactly 32 bytes.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(DgroupId)
     }
@@ -43,17 +44,17 @@ impl DgroupId {
     }
 }
 
-/// A setup that cannot be.
+/// A setup is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetupError {
     /// A field is out of bounds.
     #[error("{field} must be {expected}, got {got}")]
     Field {
-        /// Which one.
+        /// The field.
         field: &'static str,
-        /// What it has to be.
+        /// The expected value.
         expected: String,
-        /// What it is.
+        /// The actual value.
         got: String,
     },
     /// The bytes are not a setup.
@@ -61,7 +62,7 @@ pub enum SetupError {
     Encoding(#[from] DecodeError),
 }
 
-/// What the members of a DGroup agree on before it begins (INIT). It never changes.
+/// The parameters that a DGroup's members agree on before it starts (INIT). They never change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
     nonce: [u8; 16],
@@ -71,8 +72,8 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// A setup for these members (in any order), with the ciphersuites allowed in it, the preferred one first, and the length of the
-    /// exported PSKs in bytes. `nonce` tells DGroups of the same members apart.
+    /// Creates a setup from the members in any order, the allowed cipher suites with the preferred one first,
+    /// and the length of the exported PSKs in bytes. `nonce` distinguishes DGroups with the same members.
     pub fn new(
         nonce: [u8; 16],
         members: impl IntoIterator<Item = ClientId>,
@@ -113,7 +114,7 @@ impl Setup {
         Ok(())
     }
 
-    /// One setup has one encoding.
+    /// Encodes the setup. The encoding is canonical.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION).array(&self.nonce).int(self.exporter_bytes.into());
         let writer = writer.int(self.ciphersuites.len() as u64);
@@ -122,7 +123,7 @@ impl Setup {
         self.members.iter().fold(writer, |w, member| w.bytes(member.as_bytes())).finish()
     }
 
-    /// Reads what [`Setup::encode`] wrote, and nothing else.
+    /// Decodes the output of [`Setup::encode`], and rejects any other input.
     pub fn decode(bytes: &[u8]) -> Result<Setup, SetupError> {
         let mut reader = Reader::new("setup of a DGroup", VERSION, bytes)?;
         let nonce = reader.array("nonce")?;
@@ -153,7 +154,7 @@ impl Setup {
         DgroupId(hash("concordat dgroup v1", &[&self.encode()]))
     }
 
-    /// The members, sorted. A member's place here is its number.
+    /// Returns the sorted members. A member's index in this list is its number.
     pub fn members(&self) -> &[ClientId] {
         &self.members
     }

@@ -1,4 +1,5 @@
-//! What a sender says about a message to gateways and members alike, in its `authenticated_data` (RFC 9420 section 6).
+//! Flags that a sender puts in a message's `authenticated_data` (RFC 9420 section 6), where gateways and
+//! members can read them.
 
 use crate::ids::EntryId;
 
@@ -10,16 +11,16 @@ const PREFIX: &[u8] = b"concordat";
 pub struct Flags(u8);
 
 impl Flags {
-    /// An application message that wakes nobody.
+    /// An application message that triggers no push notification.
     pub const QUIET: Flags = Flags(1);
-    /// A handshake that wakes the members, as otherwise only application messages do.
+    /// A handshake message that triggers push notifications. By default only application messages do.
     pub const WAKES: Flags = Flags(2);
-    /// An application message that holds the group's name.
+    /// An application message that contains the group name.
     pub const NAME: Flags = Flags(4);
-    /// A commit that removes devices which the service says are revoked or erased.
+    /// A commit that removes devices that the service reports as revoked or erased.
     pub const REMOVES_GONE: Flags = Flags(8);
 
-    /// Both.
+    /// Returns the union of both sets of flags.
     #[must_use]
     pub const fn with(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
@@ -30,17 +31,18 @@ impl Flags {
         self.0 & flag.0 == flag.0
     }
 
-    /// As `authenticated_data`: empty if none is set.
+    /// Encodes the flags as `authenticated_data`, which is empty if no flag is set.
     pub fn encode(self) -> Vec<u8> {
         if self.0 == 0 { Vec::new() } else { [PREFIX, &[self.0]].concat() }
     }
 
-    /// As the `authenticated_data` of a message that was encrypted before, as the entry `first`.
+    /// Encodes the flags as the `authenticated_data` of a resent message that was first sent as the entry
+    /// `first`.
     pub fn encode_resend(self, first: &EntryId) -> Vec<u8> {
         [PREFIX, &[self.0], first.as_bytes()].concat()
     }
 
-    /// Of an MLSMessage, public or private. Its signature covers them.
+    /// Reads the flags of a public or private MLSMessage. The message's signature covers them.
     pub fn of(message: &[u8]) -> Flags {
         parse(message).map_or(Flags::default(), |(flags, _)| flags)
     }

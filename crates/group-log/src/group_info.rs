@@ -1,7 +1,8 @@
-//! A GroupInfo (RFC 9420 section 12.4.3) with its ratchet tree left out.
+//! Removes and restores the ratchet tree of a GroupInfo (RFC 9420 section 12.4.3).
 //!
-//! The committer signs the whole GroupInfo and then empties its `ratchet_tree` extension. Whoever follows the group's public state puts the
-//! tree back, and has the bytes that were signed. So the tree travels only to those who join.
+//! The committer signs the full GroupInfo and then empties its `ratchet_tree` extension. Any party that
+//! tracks the group's public state can restore the tree and so recover the signed bytes. The tree then needs
+//! to be sent only to joiners.
 
 use std::ops::Range;
 
@@ -11,8 +12,9 @@ use tls_codec::vlen::{read_length, write_length};
 const HEADER: [u8; 4] = [0, 1, 0, 4];
 const RATCHET_TREE: [u8; 2] = [0, 2];
 
-/// The content of the `ratchet_tree` extension, which is empty if the tree was left out; or the tree that follows a GroupInfo without that
-/// extension. Nothing if `message` is no MLSMessage with a GroupInfo, or has neither.
+/// Returns the content of the `ratchet_tree` extension (empty if the tree was omitted), or the tree that
+/// follows a GroupInfo without that extension. Returns `None` if `message` is not an MLSMessage with a
+/// GroupInfo, or has neither.
 pub fn tree(message: &[u8]) -> Option<&[u8]> {
     match find(message) {
         Some(found) => Some(&message[found.tree.content]),
@@ -20,7 +22,8 @@ pub fn tree(message: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The MLSMessage, and the ratchet tree that follows it if its GroupInfo was signed without one (RFC 9420 section 12.4.3.3).
+/// Splits the input into the MLSMessage and, if its GroupInfo was signed without a tree, the ratchet tree
+/// that follows it (RFC 9420 section 12.4.3.3).
 pub fn split(message: &[u8]) -> (&[u8], Option<&[u8]>) {
     let start_of_tree = || {
         let confirmation_tag = Vector::at(message, extensions(message)?.content.end)?;
@@ -38,12 +41,12 @@ pub fn lacks_tree(message: &[u8]) -> bool {
     tree(message).is_some_and(<[u8]>::is_empty)
 }
 
-/// The GroupInfo with its tree left out. Nothing if it has no `ratchet_tree` extension.
+/// Returns the GroupInfo with its tree omitted, or `None` if it has no `ratchet_tree` extension.
 pub fn without_tree(message: &[u8]) -> Option<Vec<u8>> {
     with_tree(message, &[])
 }
 
-/// The GroupInfo with `tree` as the content of its `ratchet_tree` extension. Nothing if it has none.
+/// Returns the GroupInfo with `tree` in its `ratchet_tree` extension, or `None` if it has no such extension.
 pub fn with_tree(message: &[u8], tree: &[u8]) -> Option<Vec<u8>> {
     let Found { extensions, tree: old } = find(message)?;
     let (before, after) = (extensions.content.start..old.start, old.content.end..extensions.content.end);

@@ -1,7 +1,8 @@
-//! Every hash of the rules. Servers and clients compute them alike.
+//! The hashes that the rules use. Servers and clients compute them identically.
 //!
-//! All are SHA-256 over a label and the parts in order. Labels and byte strings are preceded by their length, integers are
-//! 8 bytes, all big-endian; ids and hashes are 32 bytes as they are. So no two different inputs have the same encoding.
+//! Each is SHA-256 over a label followed by the parts in order. Labels and byte strings are length-prefixed,
+//! and integers take 8 bytes, all big-endian. Ids and hashes are their raw 32 bytes. Different inputs
+//! therefore never have the same encoding.
 
 mod lanes;
 mod sha256;
@@ -31,10 +32,11 @@ fn commit_parts<S: Sink>(begin: impl Fn(&str) -> Parts<S>, parent: &StateId, mes
     begin("concordat commit v1").fixed(&parent.0).bytes(message)
 }
 
-/// The id of what a submission carries, given the state it was made in. For a create the state is the one it leads to.
+/// Computes the id of a submission's content, given the state in which it was created. For a create, pass the
+/// resulting state.
 ///
-/// For a commit this is the state that it leads to. The id covers the commit's own bytes only: the same commit with another
-/// Welcome beside it is the same commit.
+/// A commit's id is the id of the resulting state. It covers only the commit's own bytes, so the same commit
+/// with a different Welcome has the same id.
 pub fn entry_id(state: &StateId, content: &Content) -> EntryId {
     EntryId(entry_parts(Parts::new, state, content).finish())
 }
@@ -61,15 +63,15 @@ fn entry_parts<S: Sink>(begin: impl Fn(&str) -> Parts<S>, state: &StateId, conte
 /// The parts of an entry that its chain hash covers.
 #[derive(Clone, Copy, Debug)]
 pub struct ChainLink<'a> {
-    /// Number of the entry.
+    /// Sequence number of the entry.
     pub seq: u64,
-    /// The epoch it was made in.
+    /// The epoch in which it was created.
     pub epoch: u64,
     /// [`Entry::state_id`]
     pub state_id: StateId,
-    /// Who submitted it.
+    /// The submitter.
     pub author: Option<&'a ClientId>,
-    /// What it carries.
+    /// The payload.
     pub content: &'a Content,
 }
 
@@ -111,9 +113,9 @@ fn chain_parts<S: Sink>(
 pub struct Next {
     /// The head that it would follow.
     pub head: Head,
-    /// Who submits it.
+    /// The submitter.
     pub author: ClientId,
-    /// What it carries, made in the head's epoch.
+    /// The payload, created in the head's epoch.
     pub content: Content,
 }
 
@@ -137,8 +139,8 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// Computes the hashes of many entries of different groups together, which is faster than one after the other on processors without
-    /// instructions for it.
+    /// Hashes entries of many groups in one batch. On processors without SHA instructions, this is faster
+    /// than hashing them one by one.
     pub fn of_all(all: &[Next]) -> Vec<Expected> {
         if !sha256::gains_by_gathering(all.len()) {
             return all.iter().map(Expected::of).collect();

@@ -1,4 +1,4 @@
-//! The head of a group: everything that decides whether the next submission is admitted.
+//! The head of a group: the state that decides whether the next submission is accepted.
 
 use crate::{
     codec::{DecodeError, Reader, Writer},
@@ -16,35 +16,35 @@ const WITH_RETENTION: u8 = 2;
 const EPOCH_BOUND: &str = "an epoch of at most 2^62";
 const SEQ_BOUND: &str = "a number of at most 2^62";
 
-/// The newest position of a group. About 80 bytes when stored.
+/// The latest position of a group's log. About 80 bytes when stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// What the group is.
+    /// The group's kind.
     pub kind: GroupKind,
-    /// Its policy now.
+    /// The current policy.
     pub policy: Policy,
     /// The epoch in which the log begins.
     pub first_epoch: u64,
     /// The current epoch.
     pub epoch: u64,
-    /// The exact current state.
+    /// The current state.
     pub state_id: StateId,
-    /// Number of the last entry.
+    /// Sequence number of the last entry.
     pub seq: u64,
     /// Chain hash of the last entry.
     pub chain: ChainHash,
-    /// Number of the entry that closed the group, once it is closed.
+    /// Sequence number of the entry that closed the group, once it is closed.
     pub closed: Option<u64>,
-    /// Number of the entry with the newest GroupInfo.
+    /// Sequence number of the entry with the newest GroupInfo.
     pub group_info_seq: u64,
-    /// The epoch that this GroupInfo describes. Behind `epoch` if the last committers published none.
+    /// The epoch that this GroupInfo describes. It is behind `epoch` if the latest committers published none.
     pub group_info_epoch: u64,
-    /// Whose turn it is to commit, if the group takes turns.
+    /// The current turn, if the group uses turns.
     pub turn: Option<Turn>,
 }
 
 impl Head {
-    /// The group was closed: nothing new is accepted.
+    /// Returns `true` if the group is closed and accepts no new entries.
     pub fn is_closed(&self) -> bool {
         self.closed.is_some()
     }
@@ -54,7 +54,7 @@ impl Head {
         self.epoch.saturating_sub(self.policy.past_epochs.into()).max(self.first_epoch)
     }
 
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         let version = if self.turn.is_some() { VERSION_WITH_TURN } else { VERSION };
         let writer = match self.policy.has_retention() {
@@ -77,7 +77,7 @@ impl Head {
         Turn::encode(self.turn, writer).finish()
     }
 
-    /// Reads [`Head::encode`]. One head has one encoding.
+    /// Decodes the output of [`Head::encode`]. The encoding is canonical.
     pub fn decode(bytes: &[u8]) -> Result<Head, DecodeError> {
         let first = bytes.first().copied().unwrap_or(VERSION);
         let has_retention = (VERSION + WITH_RETENTION..=VERSION_WITH_TURN + WITH_RETENTION).contains(&first);
@@ -123,7 +123,8 @@ impl Head {
 }
 
 impl Record {
-    /// For storage. About 80 bytes and the author; 110 for an application message of a past epoch.
+    /// Encodes the record for storage: about 80 bytes plus the author, or 110 for an application message of a
+    /// past epoch.
     pub fn encode(&self) -> Vec<u8> {
         self.write(Writer::new(VERSION))
     }
@@ -149,7 +150,7 @@ impl Record {
         writer.finish()
     }
 
-    /// Reads [`Record::encode`].
+    /// Decodes the output of [`Record::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
         let mut reader = Reader::new("record", VERSION, bytes)?;
         let tag = reader.byte("kind")?;
@@ -181,7 +182,7 @@ impl Record {
 }
 
 impl CommitRef {
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         Writer::new(VERSION)
             .int(self.seq)
@@ -191,7 +192,7 @@ impl CommitRef {
             .finish()
     }
 
-    /// Reads [`CommitRef::encode`].
+    /// Decodes the output of [`CommitRef::encode`].
     pub fn decode(bytes: &[u8]) -> Result<CommitRef, DecodeError> {
         let mut reader = Reader::new("commit reference", VERSION, bytes)?;
         let seq = reader.int_to("seq", MAX_SEQ, SEQ_BOUND)?;

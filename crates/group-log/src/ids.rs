@@ -1,4 +1,4 @@
-//! Names: of groups, clients, states, entries and places in the hash chain.
+//! Identifiers of groups, clients, states and entries, and chain hashes.
 
 use std::fmt;
 
@@ -10,11 +10,11 @@ use crate::limits::{MAX_CLIENT_ID_BYTES, MAX_GROUP_ID_BYTES, MAX_KEY_PACKAGE_REF
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} must be 1 to {max} bytes long, got {got}")]
 pub struct IdLengthError {
-    /// Which identifier.
+    /// The kind of identifier.
     pub what: &'static str,
-    /// Longest length allowed, in bytes.
+    /// The maximum length, in bytes.
     pub max: usize,
-    /// Length that came, in bytes.
+    /// The actual length, in bytes.
     pub got: usize,
 }
 
@@ -22,9 +22,9 @@ pub struct IdLengthError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} must be 32 bytes long, got {got}")]
 pub struct HashLengthError {
-    /// Which hash.
+    /// The kind of hash.
     pub what: &'static str,
-    /// Length that came, in bytes.
+    /// The actual length, in bytes.
     pub got: usize,
 }
 
@@ -35,7 +35,7 @@ macro_rules! byte_id {
         pub struct $name(Bytes);
 
         impl $name {
-            /// Takes the bytes as they are. Fails when they are empty or too many.
+            /// Creates an id from raw bytes. Fails if they are empty or too long.
             pub fn new(bytes: impl Into<Bytes>) -> Result<Self, IdLengthError> {
                 let bytes = bytes.into();
                 if bytes.is_empty() || bytes.len() > $max {
@@ -84,7 +84,7 @@ byte_id!(
     MAX_GROUP_ID_BYTES
 );
 byte_id!(
-    /// Who submitted something, as the gateway authenticated it: 1 to 128 bytes.
+    /// The id of a client, as authenticated by the gateway: 1 to 128 bytes.
     ClientId,
     "client id",
     MAX_CLIENT_ID_BYTES
@@ -119,7 +119,7 @@ macro_rules! hash_id {
                 &self.0
             }
 
-            /// A copy for the wire.
+            /// Copies the hash into a buffer for the wire.
             pub fn to_bytes(&self) -> Bytes {
                 Bytes::copy_from_slice(&self.0)
             }
@@ -148,17 +148,19 @@ macro_rules! hash_id {
 }
 
 hash_id!(
-    /// Names one exact state of a group: H(parent state id, commit bytes). Computed by servers and clients alike, never claimed.
+    /// Identifies one state of a group: H(parent state id, commit bytes). Servers and clients each compute it
+    /// themselves.
     StateId,
     "state id"
 );
 hash_id!(
-    /// Names what was submitted, so that it is recognised when it comes again. For a commit it is the state the commit leads to.
+    /// Identifies a submission, so that a retry is recognized. For a commit, it is also the id of the
+    /// resulting state.
     EntryId,
     "entry id"
 );
 hash_id!(
-    /// Names a whole log up to one entry: H(previous chain hash, entry).
+    /// Identifies a log up to and including one entry: H(previous chain hash, entry).
     ChainHash,
     "chain hash"
 );
@@ -175,7 +177,7 @@ impl From<StateId> for EntryId {
 }
 
 impl EntryId {
-    /// The state that the commit with this id leads to. Meaningful for commits only.
+    /// Returns the state that results from the commit with this id. Meaningful for commits only.
     pub fn as_state(self) -> StateId {
         StateId(self.0)
     }

@@ -1,5 +1,5 @@
-//! What KeyPackages and leaves say about themselves (RFC 9420 sections 7.2 and 10), whatever their cipher suite, extensions and
-//! credentials are.
+//! Parses the public fields of KeyPackages and leaf nodes (RFC 9420 sections 7.2 and 10), for any cipher
+//! suite, extensions and credentials.
 
 use tls_codec::{Deserialize, Error, VLBytes};
 
@@ -11,7 +11,7 @@ const LAST_RESORT: u16 = 10;
 const APP_DATA_DICTIONARY: u16 = 6;
 const LAST_RESORT_COMPONENT: u16 = 4;
 
-/// What is visible of a KeyPackage. Nothing of it is verified.
+/// The public fields of a KeyPackage. None of them is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPackage {
     /// The MLS version.
@@ -24,11 +24,11 @@ pub struct KeyPackage {
     pub not_before: u64,
     /// The end of its lifetime, in seconds since 1970.
     pub not_after: u64,
-    /// It may be used more than once.
+    /// True if the KeyPackage may be used more than once.
     pub last_resort: bool,
 }
 
-/// What is visible of a leaf. Nothing of it is verified.
+/// The public fields of a leaf node. None of them is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeafNode {
     /// Its credential.
@@ -42,15 +42,16 @@ pub struct LeafNode {
 pub struct Credential {
     /// 1 is `basic`, 2 is `x509`.
     pub kind: u16,
-    /// What its one vector holds: the identity of a basic credential, the certificates of an X.509 one.
+    /// The credential's content: the identity of a basic credential, or the certificates of an X.509
+    /// credential.
     pub content: Vec<u8>,
 }
 
 impl KeyPackage {
-    /// Reads an MLSMessage that is a KeyPackage and nothing else.
+    /// Parses an MLSMessage that contains exactly one KeyPackage.
     ///
     /// # Errors
-    /// It is none.
+    /// Fails if the input is not such a message.
     pub fn read(mut message: &[u8]) -> Result<Self, Error> {
         let rest = &mut message;
         let _message_version = u16::tls_deserialize(rest)?;
@@ -73,10 +74,10 @@ impl KeyPackage {
 }
 
 impl LeafNode {
-    /// Reads the leaf that the bytes begin with, and leaves what follows it.
+    /// Parses the leaf node at the start of `rest`, and advances `rest` past it.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if the input does not start with a leaf node.
     pub fn read(rest: &mut &[u8]) -> Result<Self, Error> {
         let (_encryption_key, _signature_key) = (bytes(rest)?, bytes(rest)?);
         let credential = Credential { kind: u16::tls_deserialize(rest)?, content: bytes(rest)? };

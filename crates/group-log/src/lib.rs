@@ -1,10 +1,13 @@
-//! The rules of a group's log.
+//! The rules that decide what a group's log accepts.
 //!
-//! Pure: no IO, no clock, no randomness, no tasks, no unordered collections. The same code decides in the cluster's replicated state
-//! machine, on a gateway's branch, in a client that checks what it was shown, and in tests that try everything.
+//! The rules are deterministic: they use no I/O, clock, randomness, tasks or unordered collections. The same
+//! code runs in the cluster's replicated state machine, on a gateway's branch, in a client that verifies the
+//! log, and in exhaustive tests. The crate reads one environment variable, `CONCORDAT_SHA_INSTRUCTIONS`,
+//! which selects a SHA-256 implementation and does not affect results.
 //!
-//! A [`Submission`] comes in; [`apply`] reads the group through a [`View`] and gives a [`Decision`] and, for a new entry, the
-//! [`Change`] to store. Losing a race is a decision, not an error; the same bytes again get the same decision again.
+//! [`apply`] takes a [`Submission`], reads the group through a [`View`], and returns a [`Decision`] and, for
+//! a new entry, the [`Change`] to store. Losing a race is a decision, not an error. Resubmitting the same
+//! bytes returns the same decision.
 
 mod chain;
 mod codec;

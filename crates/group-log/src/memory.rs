@@ -1,4 +1,4 @@
-//! The log of one group in memory: for tests, for simulations, and for whatever needs a log without a disk.
+//! An in-memory log of one group, for tests and other code that needs a log without a disk.
 
 use std::{collections::BTreeMap, convert::Infallible};
 
@@ -33,27 +33,27 @@ pub struct MemoryLog {
 }
 
 impl MemoryLog {
-    /// A group that does not exist yet.
+    /// Creates the log of a group that does not exist yet.
     pub fn new() -> Self {
         MemoryLog::default()
     }
 
-    /// What would become of a submission at time 0. For groups that do not take turns.
+    /// Returns the decision for a submission at time 0 without storing it. For groups without turns.
     pub fn admit(&self, submission: &Submission, limits: &Limits) -> Decision {
         self.admit_offer(submission, Offer::default(), limits)
     }
 
-    /// What would become of a submission.
+    /// Returns the decision for a submission without storing it.
     pub fn admit_offer(&self, submission: &Submission, offer: Offer, limits: &Limits) -> Decision {
         admit(self, submission, offer, limits).expect(CONSISTENT)
     }
 
-    /// Decides about a submission at time 0 and keeps it if it is accepted. For groups that do not take turns.
+    /// Decides a submission at time 0 and stores it if it is accepted. For groups without turns.
     pub fn apply(&mut self, submission: &Submission) -> Decision {
         self.apply_offer(submission, Offer::default())
     }
 
-    /// Decides about a submission and keeps it if it is accepted.
+    /// Decides a submission and stores it if it is accepted.
     pub fn apply_offer(&mut self, submission: &Submission, offer: Offer) -> Decision {
         let (decision, change) = apply(self, submission, offer).expect(CONSISTENT);
         if let Some(change) = change {
@@ -62,7 +62,7 @@ impl MemoryLog {
         decision
     }
 
-    /// Decides about a commit whose author has read the log up to the entry `after_void`, which voided another.
+    /// Decides a commit whose author has read the log up to the void entry `after_void`.
     pub fn apply_after(&mut self, submission: &Submission, after_void: u64) -> Result<Decision, NotNamed> {
         if let (Some(reopened), Some(head), Content::Commit(_)) =
             (self.reopened, &self.head, &submission.content)
@@ -72,7 +72,7 @@ impl MemoryLog {
         Ok(self.apply(submission))
     }
 
-    /// Decides about a report that a commit cannot be processed, and keeps what it changes.
+    /// Applies a report that a commit cannot be processed.
     pub fn report(&mut self, report: &Report) -> void::Answer {
         let (answer, effect) = void::report(self, report).expect(CONSISTENT);
         match effect {
@@ -87,12 +87,12 @@ impl MemoryLog {
         answer
     }
 
-    /// What the entry with this number voids, if it does.
+    /// Returns the content of the entry with this sequence number, if it is a void.
     pub fn voided(&self, seq: u64) -> Option<&Voided> {
         self.voided.get(&seq)
     }
 
-    /// Stores what [`apply`] gave.
+    /// Stores a change returned by [`apply`].
     pub fn store(&mut self, change: Change, content: Content) {
         self.contents.insert(change.seq, content);
         self.store_change(change);
@@ -115,7 +115,7 @@ impl MemoryLog {
         self.head = Some(change.head);
     }
 
-    /// Gives up entries up to `upto`, as far as they may go. Returns what is gone then.
+    /// Prunes entries up to `upto`, as far as the rules allow. Returns the new pruned position.
     pub fn prune(&mut self, upto: u64) -> Pruned {
         while let Some(step) = prune(self, upto).expect(CONSISTENT) {
             step.contents.for_each(|seq| drop(self.contents.remove(&seq)));
@@ -125,12 +125,12 @@ impl MemoryLog {
         self.pruned
     }
 
-    /// Entries of which something is kept beside the commits.
+    /// Returns the number of stored entry records, not counting the index of commits.
     pub fn records_len(&self) -> usize {
         self.records.len()
     }
 
-    /// The newest position, or nothing if the group does not exist.
+    /// Returns the head, or `None` if the group does not exist.
     pub fn current(&self) -> Option<&Head> {
         self.head.as_ref()
     }
@@ -153,7 +153,8 @@ impl MemoryLog {
         Ok(self.entries(first, max).collect())
     }
 
-    /// Ids that are kept in order to recognise submissions. At most [`DEDUPE_WINDOW`](crate::limits::DEDUPE_WINDOW).
+    /// Returns the number of ids stored for deduplication. At most
+    /// [`DEDUPE_WINDOW`](crate::limits::DEDUPE_WINDOW).
     pub fn recent_len(&self) -> usize {
         self.recent.len()
     }

@@ -1,6 +1,8 @@
-//! A person's place in one group, as all of its devices share it: whether it is in, and whether it has consented.
+//! A person's participation in one group, shared by all their devices: whether they are a member, and whether
+//! they have consented.
 //!
-//! Nodes keep this for `mls` and `demls` groups, so that a new device finds the person's groups without any old device.
+//! Nodes store this for `mls` and `demls` groups, so a new device can find the person's groups without help
+//! from an old device.
 
 use crate::{
     account::read_id,
@@ -11,13 +13,13 @@ use crate::{
 
 const VERSION: u8 = 1;
 
-/// One stay of a person in a group.
+/// One period of a person's membership in a group, called a stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct Participant {
-    /// Why the stay has ended; `None` while it lasts.
+    /// Why the stay ended, or `None` if it is ongoing.
     pub departure: Option<Departure>,
-    /// Number of the entry that began it; 0 if that is not known.
+    /// Sequence number of the entry that started the stay, or 0 if unknown.
     pub since_seq: u64,
     /// When that entry was accepted, in milliseconds since 1970; 0 if that is not known.
     pub since_ms: u64,
@@ -26,7 +28,8 @@ pub struct Participant {
 }
 
 impl Participant {
-    /// The stay that begins when `author` brings in a device of `person`; `None` if one lasts already. Only the person itself consents.
+    /// Returns the stay that starts when `author` adds a device of `person`, or `None` if a stay is ongoing.
+    /// Only the person's own action counts as consent.
     pub fn enter(
         before: Option<&Participant>,
         person: &ClientId,
@@ -39,27 +42,27 @@ impl Participant {
         (!is_in).then_some(Participant { departure: None, since_seq, since_ms, unanswered })
     }
 
-    /// Ends the stay. The first reason holds.
+    /// Ends the stay. If it has already ended, the first reason is kept.
     #[must_use]
     pub fn depart(self, departure: Departure) -> Participant {
         Participant { departure: self.departure.or(Some(departure)), ..self }
     }
 
-    /// The person accepts the invitation that came with the entry `since_seq`. An answer to an earlier one changes nothing.
+    /// Accepts the invitation made in the entry `since_seq`. Accepting an earlier invitation has no effect.
     #[must_use]
     pub fn accept(self, since_seq: u64) -> Participant {
         let is_answered = since_seq >= self.since_seq && self.departure.is_none();
         Participant { unanswered: self.unanswered.filter(|_| !is_answered), ..self }
     }
 
-    /// The person no longer wants a lost group listed.
+    /// Removes a lost group from the person's list.
     #[must_use]
     pub fn dismiss(self) -> Participant {
         let is_lost = self.departure == Some(Departure::Lost);
         Participant { departure: if is_lost { Some(Departure::Left) } else { self.departure }, ..self }
     }
 
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         let departure = match self.departure {
             None => 0,
@@ -74,7 +77,7 @@ impl Participant {
         }
     }
 
-    /// Reads [`Participant::encode`].
+    /// Decodes the output of [`Participant::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("participant", VERSION, bytes)?;
         let departures = [None, Some(Departure::Left), Some(Departure::Removed), Some(Departure::Lost)];

@@ -1,28 +1,28 @@
-//! People and their devices. A client is a device, and its id says whose: `ann;device=phone`. Any other id is a person's, and that of its
-//! unnamed device.
+//! Person and device ids. A client is a device, and its id names its owner: `ann;device=phone`. An id without
+//! a device name identifies both a person and their unnamed device.
 
 use std::collections::BTreeSet;
 
 use crate::ids::{ClientId, IdLengthError};
 
-/// Stands between a person and the name of a device. Long, so that no id has it by chance.
+/// Separates a person id from a device name. It is long so that no id contains it by accident.
 pub const DEVICE_MARK: &str = ";device=";
-/// The longest name of a device, in bytes.
+/// Maximum length of a name of a device, in bytes.
 pub const MAX_DEVICE_NAME_BYTES: usize = 32;
 
-/// There is no such client id.
+/// A client id cannot be built from this person id and device name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeviceError {
-    /// The device's name.
+    /// The device name is invalid.
     #[error(
         "a device's name has 1 to {MAX_DEVICE_NAME_BYTES} letters, digits, `-`, `_` and `.`: choose another"
     )]
     Name,
-    /// The person's id.
+    /// The person id is invalid.
     #[error("a person's id must not contain `{DEVICE_MARK}`")]
     Person,
-    /// Both together.
+    /// The combined id is too long.
     #[error(transparent)]
     Length(#[from] IdLengthError),
 }
@@ -36,7 +36,7 @@ fn find_mark(id: &[u8]) -> Option<usize> {
     id.windows(DEVICE_MARK.len()).position(|window| window == DEVICE_MARK.as_bytes())
 }
 
-/// The person in a client id, and the name of the device if it has one.
+/// Splits a client id into the person id and the optional device name.
 pub fn split(id: &[u8]) -> (&[u8], Option<&str>) {
     let parts = find_mark(id).map(|at| (&id[..at], &id[at + DEVICE_MARK.len()..]));
     match parts {
@@ -45,12 +45,12 @@ pub fn split(id: &[u8]) -> (&[u8], Option<&str>) {
     }
 }
 
-/// Whose device a client is.
+/// Returns the id of the client's owner.
 pub fn person_of(id: &[u8]) -> &[u8] {
     split(id).0
 }
 
-/// Whether a person's id is like a pattern, in which one `*` stands for any bytes.
+/// Returns `true` if a person id matches a pattern, in which one `*` matches any bytes.
 pub fn is_like(person: &[u8], pattern: &str) -> bool {
     match pattern.split_once('*') {
         Some((first, last)) => {
@@ -77,18 +77,18 @@ pub fn devices_in<'a>(
 }
 
 impl ClientId {
-    /// Whose device this is.
+    /// Returns the id of this device's owner.
     pub fn person(&self) -> ClientId {
         let length = person_of(self.as_bytes()).len();
         ClientId::new(self.to_bytes().slice(..length)).unwrap_or_else(|_| self.clone())
     }
 
-    /// The name of this device; nothing for a person's unnamed one.
+    /// Returns the device name, or `None` for an unnamed device.
     pub fn device(&self) -> Option<&str> {
         split(self.as_bytes()).1
     }
 
-    /// The id of this person's device with a name.
+    /// Returns the id of this person's device with the given name.
     pub fn with_device(&self, name: &str) -> Result<ClientId, DeviceError> {
         if find_mark(self.as_bytes()).is_some() {
             return Err(DeviceError::Person);

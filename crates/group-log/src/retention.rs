@@ -1,15 +1,16 @@
-//! Retention: which entries at the beginning of a log are given up, and what is kept so that no promise is broken.
+//! Retention: which entries are deleted from the start of a log, and what must be kept.
 //!
-//! A leader finds what is [due](Retention::due) by the time of day and proposes a number; [`prune`] decides from the replicated state
-//! alone, so every replica gives up the same. What stays:
+//! The leader uses its clock to find what is [due](Retention::due) and proposes a sequence number. [`prune`]
+//! then decides from the replicated state alone, so every replica deletes the same entries. It always keeps:
 //!
-//! - the entry with the newest GroupInfo and everything after it: whoever is told that its place is gone comes back from there by an
-//!   external commit (RFC 9420 section 12.4.3.2). While that GroupInfo is behind the head, nothing is given up at all;
-//! - which commit ended which epoch, forever, so the same commit again gets the same answer;
-//! - records of the last [`DEDUPE_WINDOW`] entries and of the first, by which submissions are recognised when they come again;
-//! - the chain hash of the last entry given up: what is left is checked against it;
+//! - The entry with the latest GroupInfo and all later entries. A reader whose position was deleted rejoins
+//!   from there with an external commit (RFC 9420 section 12.4.3.2). While that GroupInfo is behind the head,
+//!   nothing is deleted.
+//! - Which commit ended each epoch, so a resubmitted commit always gets the same response.
+//! - The records of the first entry and of the last [`DEDUPE_WINDOW`] entries, which deduplicate retries.
+//! - The chain hash of the last deleted entry, against which the remaining entries are verified.
 //!
-//! Logs of DeMLS groups have rules of their own: [`fork::prune`](crate::fork::prune).
+//! DeMLS groups have their own rules: see [`fork::prune`](crate::fork::prune).
 
 use std::ops::RangeInclusive;
 
@@ -26,23 +27,23 @@ use crate::{
 const VERSION: u8 = 1;
 const SEQ_BOUND: &str = "a number of at most 2^62";
 
-/// How long the entries of each group are kept at least. What is set can only give up more, never what must stay.
+/// How long a group's entries are retained. No setting can delete the entries that must always be kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// So many of a group's newest entries are kept; None for all.
+    /// How many of the newest entries to retain. `None` retains all.
     pub max_entries: Option<u64>,
-    /// Entries are kept for so long, in milliseconds; None for ever.
+    /// How long to retain entries, in milliseconds. `None` retains them forever.
     pub max_age_ms: Option<u64>,
 }
 
-/// What was given up of a log.
+/// How much of a log has been deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pruned {
-    /// The last entry whose content is gone, and that of all before it; 0 if nothing is.
+    /// The content of all entries up to this one is deleted. 0 if nothing is deleted.
     pub seq: u64,
     /// Its chain hash.
     pub chain: ChainHash,
-    /// The last entry whose record is gone, too, and that of all before it but the first's.
+    /// The records of all entries up to this one are deleted too, except the first entry's.
     pub records: u64,
 }
 
@@ -52,21 +53,22 @@ impl Default for Pruned {
     }
 }
 
-/// What one step gives up.
+/// What one pruning step deletes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prune {
-    /// Entries whose content goes. Never empty.
+    /// Entries whose content is deleted. Never empty.
     pub contents: RangeInclusive<u64>,
-    /// Entries whose record goes. May be empty.
+    /// Entries whose record is deleted. May be empty.
     pub records: RangeInclusive<u64>,
-    /// What is gone then.
+    /// The pruned position after this step.
     pub pruned: Pruned,
 }
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
 impl Retention {
-    /// What is kept of a group with this policy: what it chooses, or this if it chooses nothing; but no more than `most`.
+    /// Returns the retention of a group with this policy: the group's own limits, or `self` if it sets none,
+    /// capped at `most`.
     pub fn of_group(&self, policy: &Policy, most: &Retention) -> Retention {
         let chosen = |own: u64| (own > 0).then_some(own);
         let bounded = |kept: Option<u64>, most: Option<u64>| kept.into_iter().chain(most).min();
@@ -77,13 +79,14 @@ impl Retention {
         }
     }
 
-    /// Nothing is ever given up.
+    /// Returns `true` if no entry is ever deleted.
     pub fn is_forever(&self) -> bool {
         self.max_entries.is_none() && self.max_age_ms.is_none()
     }
 
-    /// The last entry to be given up now, if there is one. `made_at` says when an entry came into the log, in milliseconds since
-    /// 1970; it is asked only for entries that are kept now, and only if there is a limit of age: about twenty times.
+    /// Returns the last entry to delete now, if any. `made_at` returns when an entry was accepted, in
+    /// milliseconds since 1970. It is called about twenty times, only for retained entries, and only if there
+    /// is an age limit.
     pub fn due<E>(
         &self,
         head: &Head,
@@ -94,7 +97,7 @@ impl Retention {
         self.due_up_to(prunable(head), head, pruned, now_ms, made_at)
     }
 
-    /// Like [`due`], where `last` is the last entry that may be given up.
+    /// Like [`due`], but `last` is the last entry that may be deleted.
     pub fn due_up_to<E>(
         &self,
         last: u64,
@@ -119,7 +122,7 @@ impl Retention {
     }
 }
 
-/// The last entry that may be given up.
+/// Returns the last entry that may be deleted.
 pub fn prunable(head: &Head) -> u64 {
     let can_come_back = head.group_info_epoch == head.epoch;
     match head.kind {
@@ -128,8 +131,8 @@ pub fn prunable(head: &Head) -> u64 {
     }
 }
 
-/// What is given up of the entries up to `upto`: at most [`MAX_PRUNED_AT_ONCE`] at once. Nothing if there is no such group, or nothing
-/// that may go.
+/// Computes which entries up to `upto` to delete, at most [`MAX_PRUNED_AT_ONCE`] per call. Returns `None` if
+/// the group does not exist or nothing may be deleted.
 pub fn prune<V: View>(view: &V, upto: u64) -> Result<Option<Prune>, ReadError<V::Error>> {
     let Some(head) = view.head()? else { return Ok(None) };
     let before = view.pruned()?;
@@ -149,12 +152,12 @@ pub fn prune<V: View>(view: &V, upto: u64) -> Result<Option<Prune>, ReadError<V:
 }
 
 impl Pruned {
-    /// For storage. About 40 bytes.
+    /// Encodes the value for storage. About 40 bytes.
     pub fn encode(&self) -> Vec<u8> {
         Writer::new(VERSION).int(self.seq).fixed(&self.chain.0).int(self.records).finish()
     }
 
-    /// Reads [`Pruned::encode`].
+    /// Decodes the output of [`Pruned::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Pruned, DecodeError> {
         let mut reader = Reader::new("what was pruned", VERSION, bytes)?;
         let seq = reader.int_to("seq", MAX_SEQ, SEQ_BOUND)?;

@@ -1,7 +1,9 @@
-//! Roles: who may do what in a group. They stand in an extension of the GroupContext, so every state has its own, on every branch, and
-//! all members agree on them. [`membership`] holds each handshake against the roles of the state that it was made in.
+//! Roles and permissions in a group. They are stored in a GroupContext extension, so every state on every
+//! branch has its own, and all members agree on them. [`membership`] checks each handshake against the roles
+//! of the state in which it was created.
 //!
-//! Roles are given to people, and their notions are those of MIMI's room policy: one role each, and one that is "banned".
+//! Roles are assigned to people and follow MIMI's room policy: each person has one role, and "banned" is a
+//! role.
 
 #[cfg(test)]
 mod tests;
@@ -24,32 +26,32 @@ use crate::{
 
 /// The type of the extension, from the range for private use.
 pub const EXTENSION: u16 = 0xf0c3;
-/// Admins and banned people of one group together.
+/// Maximum combined number of admins and banned people in one group.
 pub const MAX_ASSIGNED: usize = 1000;
 
 const VERSION: u8 = 1;
 
-/// What a role may do. Renewing one's keys, leaving, and adding and removing one's own devices need no right.
+/// A permission. Updating one's own keys, leaving, and adding or removing one's own devices need none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Right {
-    /// Add people, or let them in by a GroupInfo.
+    /// Add people, or admit them with a GroupInfo.
     Add,
-    /// Remove people who are no admins.
+    /// Remove people who are not admins.
     Remove,
     /// Change the policy, the name and the other extensions.
     SetPolicy,
     /// Close, reinitialize or delete the group.
     Close,
-    /// Give roles and rights, ban, and remove admins.
+    /// Assign roles and permissions, ban people, and remove admins.
     GiveRoles,
 }
 
 impl Right {
-    /// Each one.
+    /// All permissions.
     pub const ALL: [Right; 5] = [Right::Add, Right::Remove, Right::SetPolicy, Right::Close, Right::GiveRoles];
 
-    /// As commands and packages spell it.
+    /// Returns the name used on the command line and in the client libraries.
     pub fn name(self) -> &'static str {
         match self {
             Right::Add => "add",
@@ -61,22 +63,22 @@ impl Right {
     }
 }
 
-/// A set of rights.
+/// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rights(pub u8);
 
 impl Rights {
-    /// The preset in which members have none.
+    /// The preset in which members have no permissions.
     pub const ADMINS_ONLY: Rights = Rights(0);
-    /// The preset in which members add, remove and change the policy. They remove no admin.
+    /// The preset in which members may add people, remove non-admins and change the policy.
     pub const EVERYBODY: Rights = Rights(0b111);
 
-    /// Whether it has this one.
+    /// Returns `true` if the set contains this permission.
     pub fn has(self, right: Right) -> bool {
         self.0 & 1 << right as u8 != 0
     }
 
-    /// Those that it has.
+    /// Iterates over the permissions in the set.
     pub fn iter(self) -> impl Iterator<Item = Right> {
         Right::ALL.into_iter().filter(move |right| self.has(*right))
     }
@@ -88,15 +90,15 @@ impl FromIterator<Right> for Rights {
     }
 }
 
-/// What a person is to a group with roles.
+/// A person's role in a group with roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Role {
-    /// Nobody can add it.
+    /// Cannot be added to the group.
     Banned = 1,
     /// Has the group's `member_rights`.
     Member = 2,
-    /// Has all rights.
+    /// Has all permissions.
     Admin = 3,
 }
 
@@ -110,19 +112,19 @@ impl Role {
 /// The roles of one state of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roles {
-    /// What those may do who are no admins.
+    /// The permissions of members who are not admins.
     pub member_rights: Rights,
     /// Everybody whose role is not [`Role::Member`].
     assigned: BTreeMap<Bytes, Role>,
 }
 
 impl Roles {
-    /// The role of the person whose device this is.
+    /// Returns the role of the client's owner.
     pub fn role(&self, client: &[u8]) -> Role {
         self.assigned.get(person_of(client)).copied().unwrap_or(Role::Member)
     }
 
-    /// Gives a role to the person whose device this is.
+    /// Assigns a role to the client's owner.
     pub fn assign(&mut self, client: &[u8], role: Role) {
         match role {
             Role::Member => self.assigned.remove(person_of(client)),
@@ -130,12 +132,12 @@ impl Roles {
         };
     }
 
-    /// The admins, or the banned. Members are not listed.
+    /// Returns the admins or the banned people. Ordinary members are not listed.
     pub fn holders(&self, role: Role) -> impl Iterator<Item = &[u8]> {
         self.assigned.iter().filter(move |(_, of)| **of == role).map(|(person, _)| &person[..])
     }
 
-    /// Whether a member may do this.
+    /// Checks whether a member has this permission.
     pub fn check(&self, client: &[u8], right: Right) -> Result<(), Denied> {
         match self.role(client) {
             Role::Admin => Ok(()),
@@ -144,7 +146,8 @@ impl Roles {
         }
     }
 
-    /// The roles that follow when only these clients are members: who has gone is no admin, and without an admin the first of them is one.
+    /// Returns the roles for a group with only these members. People who are no longer members lose the admin
+    /// role. If no admin remains, the first member becomes one.
     #[must_use]
     pub fn among(&self, members: &[Bytes]) -> Roles {
         let people: BTreeSet<_> = members.iter().map(|client| person_of(client)).collect();
@@ -159,7 +162,7 @@ impl Roles {
         roles
     }
 
-    /// The content of the extension.
+    /// Encodes the roles as the content of the extension.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION).byte(self.member_rights.0).int(self.assigned.len() as u64);
         self.assigned
@@ -168,7 +171,8 @@ impl Roles {
             .finish()
     }
 
-    /// Reads the extension. One that cannot be read gives nobody a right or a role, so no commit can lead to it.
+    /// Parses the extension. An invalid extension grants no permissions or roles, so a commit that sets one
+    /// is rejected.
     pub fn read(extension: &[u8]) -> Roles {
         Roles::decode(extension).ok().filter(|roles| roles.encode() == extension).unwrap_or_default()
     }
@@ -186,7 +190,7 @@ impl Roles {
     }
 }
 
-/// What one proposal does. A leaf that names no client is an empty id.
+/// The effect of one proposal. A leaf that identifies no client has an empty id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Act {
@@ -194,50 +198,51 @@ pub enum Act {
     Add(Bytes),
     /// Removes a leaf of this client.
     Remove(Bytes),
-    /// Its sender comes in by an external commit.
+    /// The sender joins with an external commit.
     Join,
     /// Replaces the extensions of the GroupContext.
     SetExtensions {
-        /// The roles among them.
+        /// The roles in the new extensions.
         roles: Option<Roles>,
-        /// Others than the roles and the required capabilities change.
+        /// True if extensions other than the roles and the required capabilities change.
         changes_others: bool,
     },
-    /// Ends the group for a successor.
+    /// Ends the group in favor of a successor.
     ReInit,
-    /// It cannot be verified.
+    /// The proposal cannot be verified.
     Unknown,
 }
 
-/// A commit or a proposal by the names of its clients. [`membership::Handshake`] tells leaves apart, and has all rules.
+/// A commit or a proposal, described by client ids. [`membership::Handshake`] distinguishes individual leaves
+/// and is subject to the full rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Handshake {
-    /// Of the state that it was made in.
+    /// The roles of the state in which the handshake was created.
     pub roles: Option<Roles>,
-    /// The clients of that state's leaves, from left to right. May be left out if there are no acts.
+    /// The clients of that state's leaves, in leaf index order. May be empty if there are no acts.
     pub members: Vec<Bytes>,
-    /// Each with the member that proposed it. The committer stands for what outsiders have proposed.
+    /// Each act with its proposer. Proposals from non-members are attributed to the committer.
     pub acts: Vec<(Bytes, Act)>,
-    /// A proposal by itself leads to no state yet.
+    /// False for a standalone proposal, which produces no new state.
     pub is_commit: bool,
 }
 
-/// Why the roles do not allow something.
+/// Why the roles forbid a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Denied {
-    /// Who proposed it lacks this right.
+    /// The proposer lacks this permission.
     #[error("this takes the right `{}`, which the group's roles do not give to who proposed it: ask an admin", .0.name())]
     Lacks(Right),
     /// A banned person would be a member.
     #[error("a person who is banned from the group would be in it: an admin has to lift the ban first")]
     Banned,
-    /// Not the first member.
+    /// The first roles were not set by the longest-standing member.
     #[error(
         "the first roles are given by the group's longest-standing member, who is its creator unless that has left: ask that one"
     )]
     NotFirstMember,
-    /// The admins do not fit the members.
+    /// The group would have no admin, or an admin who is not a member.
     #[error("a group with roles has at least one admin, and each is a member: make another member an admin")]
     Admins,
     /// See [`Act::Unknown`].
@@ -248,7 +253,7 @@ pub enum Denied {
 }
 
 impl Handshake {
-    /// The clients after it: first those who stay, in their order.
+    /// Returns the clients after the handshake, starting with the remaining members in their current order.
     pub fn members_after(&self) -> Vec<Bytes> {
         let mut removed: BTreeMap<Bytes, usize> = BTreeMap::new();
         let mut added = Vec::new();
@@ -266,8 +271,9 @@ impl Handshake {
         self.members.iter().filter(stays).chain(added).cloned().collect()
     }
 
-    /// Holds it against the roles, by [`membership::decide`]. Anybody may remove a client for which `may_go` holds. This knows names only:
-    /// it takes the leftmost member for the most senior one.
+    /// Checks the handshake against the roles with [`membership::decide`]. Any member may remove a client for
+    /// which `may_go` returns `true`. This method knows only client ids, so it treats the member with the
+    /// lowest leaf index as the most senior.
     pub fn judge(&self, may_go: impl Fn(&[u8]) -> bool) -> Result<(), Denied> {
         let id = |client: &Bytes| ClientId::new(client.clone()).ok();
         let leaf = |client| Leaf {

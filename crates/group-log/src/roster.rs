@@ -1,11 +1,13 @@
-//! The roster: which clients are members of an `mls` group, since which entry, and until which entry they were.
+//! The roster: which clients are or were members of an `mls` group, and between which entries.
 //!
-//! The cluster sees no ratchet tree. The gateway that checks a commit says what it does to the membership ([`RosterChange`]), and that
-//! is applied together with the commit. A change is derived from the state of one epoch, and the commit is accepted in that epoch only, so
-//! the two always fit. A void takes the changes back with their commits.
+//! The cluster does not see the ratchet tree. The gateway that checks a commit reports its membership changes
+//! ([`RosterChange`]), which are applied together with the commit. A change is derived from the state of one
+//! epoch, and the commit is accepted only in that epoch, so the two always match. A void reverts the changes
+//! of the voided commits.
 //!
-//! A commit that comes without a change (from an older gateway, or from one without access control) leaves the roster behind the head.
-//! Such a roster decides nothing. The next change starts it again from the members that its gateway has read from the log.
+//! A commit without a change, from an older gateway or one without access control, leaves the roster behind
+//! the head. A stale roster is not enforced. The next change restarts it from the members that its gateway
+//! has read from the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,15 +19,16 @@ use crate::{
 
 const VERSION: u8 = 1;
 
-/// Whether gateways verify a group's commits. The first commit of a member decides it for good, so that nobody can hide a later one.
+/// Whether gateways verify a group's commits. The first commit by a member fixes this permanently, so a later
+/// commit cannot evade verification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Handshakes {
     /// No member has committed yet.
     #[default]
     Undecided,
-    /// They are public, and verified against the ratchet tree.
+    /// Commits are public and verified against the ratchet tree.
     Verified,
-    /// They are private, or cannot be verified: the membership is the committer's word.
+    /// Commits are private or cannot be verified, so the committer is trusted about the membership.
     Opaque,
 }
 
@@ -42,35 +45,36 @@ pub enum Sender {
     NewMemberCommit,
 }
 
-/// A commit that removed somebody.
+/// A commit that removed a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Removal {
-    /// Number of its entry.
+    /// Sequence number of its entry.
     pub seq: u64,
-    /// The epoch that it leads to. Who was removed has read that epoch's GroupInfo.
+    /// The resulting epoch. The removed member has seen that epoch's GroupInfo.
     pub epoch: u64,
 }
 
-/// What is kept of a group beside a [`Tenure`] for each client.
+/// The per-group part of the roster. Each client also has a [`Tenure`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// The epoch that it describes. Nothing if the commit that started it was voided.
+    /// The epoch that the roster describes. `None` if the commit that started it was voided.
     pub epoch: Option<u64>,
-    /// Number of the newest void before that epoch began; 0 if there is none.
+    /// Sequence number of the newest void before that epoch began; 0 if there is none.
     pub void_seq: u64,
-    /// Number of the entry with which that epoch began.
+    /// Sequence number of the entry with which that epoch began.
     pub seq: u64,
-    /// Number of the entry that last started it. When earlier members came is not known.
+    /// Sequence number of the entry that last started the roster. The join positions of earlier members are
+    /// unknown.
     pub started_seq: u64,
-    /// Number of the last entry that changed who is a member.
+    /// Sequence number of the last entry that changed who is a member.
     pub changed_seq: u64,
     /// How many members there are.
     pub members: u32,
     /// Whether commits are verified.
     pub handshakes: Handshakes,
-    /// Number of the entry that decided that.
+    /// Sequence number of the entry that decided that.
     pub handshakes_seq: u64,
-    /// The newest commit that removed somebody.
+    /// The latest commit that removed a member.
     pub removal: Option<Removal>,
     /// How many clients may ask to be added in one epoch.
     pub join_requests_allowed: u32,
@@ -80,70 +84,71 @@ pub struct Roster {
     pub external_proposals: u32,
 }
 
-/// When a client was a member: the entries by which it came and went, in turn. Only those are kept that a void can still bring back.
+/// A client's membership history: the entries that added and removed it, alternating. Only entries that a
+/// void could make current again are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenure(Vec<u64>);
 
-/// What a commit or a create does to the membership.
+/// The membership changes of a commit or a create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RosterChange {
-    /// The members before it, if its gateway found no roster of that epoch. Empty for a create.
+    /// The members before the commit, if its gateway found no roster for that epoch. Empty for a create.
     pub start: Option<BTreeSet<ClientId>>,
     /// Clients that become members.
     pub added: BTreeSet<ClientId>,
     /// Clients that lose their last leaf.
     pub removed: BTreeSet<ClientId>,
-    /// What the group's handshakes are, if that is not decided yet.
+    /// The group's handshake mode, used if the mode is still undecided.
     pub handshakes: Handshakes,
 }
 
 /// The entry that begins an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
-    /// Its number.
+    /// The sequence number.
     pub seq: u64,
     /// The epoch after it.
     pub epoch: u64,
-    /// Number of the newest void up to and including it; 0 if there is none.
+    /// Sequence number of the newest void up to and including it; 0 if there is none.
     pub void_seq: u64,
 }
 
 /// The stored tenures of one group.
 pub trait RosterView {
-    /// Why something could not be read.
+    /// The error of a failed read.
     type Error;
 
-    /// Of one client; the default if it never was a member.
+    /// Returns a client's tenure, or the default if it was never a member.
     fn tenure(&self, client: &ClientId) -> Result<Tenure, Self::Error>;
 
-    /// Everybody whose tenure goes on. Asked only when a roster starts again.
+    /// Returns all current members. Called only when a roster restarts.
     fn members(&self) -> Result<BTreeSet<ClientId>, Self::Error>;
 }
 
 /// What to store together with an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Update {
-    /// The roster from now on.
+    /// The new roster.
     pub roster: Roster,
     /// The tenures that changed.
     pub tenures: BTreeMap<ClientId, Tenure>,
 }
 
-/// Why the roster keeps an entry out of the log.
+/// Why the roster rejects an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// Its author is no member.
+    /// The author is not a member.
     #[error("this client is not a member of the group: a member has to add it")]
     NotAMember,
-    /// The group takes no more requests to be added.
+    /// The group has reached its limit of join requests.
     #[error(
         "the group takes {limit} requests to join in an epoch: ask a member to add this client, or to allow more (SetJoinRequests)"
     )]
     JoinRequests {
-        /// What the group allows.
+        /// The group's limit per epoch.
         limit: u32,
     },
-    /// External senders have proposed too much.
+    /// External senders have reached their limit of proposals.
     #[error(
         "external senders have made {MAX_EXTERNAL_PROPOSALS} proposals in this epoch: wait for a member to commit"
     )]
@@ -161,12 +166,13 @@ impl RosterChange {
 }
 
 impl Roster {
-    /// Whether it says who is a member in this epoch.
+    /// Returns `true` if the roster is current for this epoch.
     pub fn describes(&self, epoch: u64) -> bool {
         self.epoch == Some(epoch)
     }
 
-    /// Whether a new entry of the epoch that it describes may come into the log. Returns the roster that has counted it.
+    /// Checks whether a new entry may be accepted in the roster's epoch. Returns the roster with updated
+    /// counters.
     pub fn admit(mut self, sender: Sender, author: &Tenure) -> Result<Roster, Denied> {
         match sender {
             Sender::Member if !author.is_member() => return Err(Denied::NotAMember),
@@ -184,18 +190,20 @@ impl Roster {
         Ok(self)
     }
 
-    /// The roster of a group that takes so many requests to join in an epoch, [`MAX_JOIN_REQUESTS`] at most.
+    /// Returns the roster with this limit of join requests per epoch, capped at [`MAX_JOIN_REQUESTS`].
     #[must_use]
     pub fn allowing_join_requests(self, allowed: u32) -> Roster {
         Roster { join_requests_allowed: allowed.min(MAX_JOIN_REQUESTS), ..self }
     }
 
-    /// The removal that voiding the commit `seq` would undo: one made later, by somebody who could use the commit.
+    /// Returns the removal that voiding the commit `seq` would undo: a later one, by a member that could
+    /// process the commit.
     pub fn removal_after(&self, seq: u64) -> Option<Removal> {
         self.removal.filter(|removal| removal.seq > seq)
     }
 
-    /// What a commit or a create changes. Nothing if the roster is behind and the change does not start it again.
+    /// Computes the update for a commit or a create. Returns `None` if the roster is stale and the change
+    /// does not restart it.
     pub fn commit<V: RosterView>(
         self,
         view: &V,
@@ -228,7 +236,8 @@ impl Roster {
         Ok(Ok(Some(update)))
     }
 
-    /// What voiding the commit `commit` and everything after it changes. `changed` are the clients that those commits added or removed.
+    /// Computes the update for voiding `commit` and everything after it. `changed` lists the clients that
+    /// those commits added or removed.
     pub fn void<V: RosterView>(
         self,
         view: &V,
@@ -323,12 +332,12 @@ impl Update {
 }
 
 impl Tenure {
-    /// The client is a member now.
+    /// Returns `true` if the client is currently a member.
     pub fn is_member(&self) -> bool {
         self.0.len() % 2 == 1
     }
 
-    /// The entry by which the client last came in.
+    /// Returns the entry by which the client last joined.
     pub fn since(&self) -> Option<u64> {
         self.0.iter().copied().step_by(2).next_back()
     }
@@ -338,13 +347,13 @@ impl Tenure {
         self.0.last().copied().filter(|_| !self.is_member())
     }
 
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION).int(self.0.len() as u64);
         self.0.iter().fold(writer, |writer, seq| writer.int(*seq)).finish()
     }
 
-    /// Reads [`Tenure::encode`].
+    /// Decodes the output of [`Tenure::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Tenure, DecodeError> {
         let mut reader = Reader::new("tenure", VERSION, bytes)?;
         let count = reader.int_to("changes", bytes.len() as u64, "at most one for each byte")?;
@@ -355,7 +364,7 @@ impl Tenure {
 }
 
 impl Roster {
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         let removal = self.removal.unwrap_or(Removal { seq: 0, epoch: 0 });
         Writer::new(VERSION)
@@ -379,7 +388,7 @@ impl Roster {
             .finish()
     }
 
-    /// Reads [`Roster::encode`].
+    /// Decodes the output of [`Roster::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Roster, DecodeError> {
         let mut reader = Reader::new("roster", VERSION, bytes)?;
         let count = |reader: &mut Reader<'_>, field| {

@@ -1,13 +1,14 @@
-//! Turns: a policy that gives each member its turn to commit, so that commits of a group do not compete.
+//! Turns: a policy under which members commit one after another, so that their commits do not conflict.
 //!
-//! The order of the members is written down in the log. The first of them begins when the policy is accepted. A commit that was made
-//! in turn ends the turn, and the next member's begins; a turn that nobody uses expires, so an absent member costs its group one turn
-//! a round and no more. Commits that only add or remove members may come at any time, and leave the turn as it is: who is a member
-//! must not wait.
+//! The log records the order of the members. The first turn starts when the policy is accepted. A commit made
+//! in turn ends that turn and starts the next member's. An unused turn expires, so an absent member delays
+//! the group by only one turn per round. Commits that only add or remove members are allowed at any time and
+//! do not affect the turn, because membership changes must not wait.
 //!
-//! Time comes in with each command, in milliseconds since 1970, and is part of the replicated log: the leader that proposes it goes by the clock
-//! in the middle of the cluster's nodes. Time that goes back stops the turn for a while; time that is ahead ends turns early. Neither can make
-//! two commits of one epoch accepted, because turns only refuse.
+//! Each command carries a time in milliseconds since 1970, which is part of the replicated log. The proposing
+//! leader uses the median clock of the cluster's nodes. A clock that goes back pauses the turn, and one that
+//! jumps ahead ends turns early. Neither can cause two commits to be accepted for one epoch, because turns
+//! only ever reject commits.
 
 use crate::{
     codec::{DecodeError, Reader, Writer},
@@ -22,7 +23,7 @@ use crate::{
 pub struct Turns {
     /// How long a turn lasts at most, in milliseconds: [`MIN_TURN_MS`] to [`MAX_TURN_MS`].
     pub turn_ms: u32,
-    /// Who commits, the first one first, each once: 1 to [`MAX_TURN_MEMBERS`] clients.
+    /// The clients in commit order, without duplicates: 1 to [`MAX_TURN_MEMBERS`].
     pub order: Vec<ClientId>,
 }
 
@@ -33,19 +34,20 @@ pub struct Turn {
     pub turn_ms: u32,
     /// How many clients take turns, at least 1.
     pub members: u32,
-    /// Place in the order of the client whose turn began at `since_ms`.
+    /// Index in the order of the client whose turn started at `since_ms`.
     pub index: u32,
     /// When it began: a leader's wall clock, in milliseconds since 1970.
     pub since_ms: u64,
 }
 
-/// What the servers say of a submission, beside its bytes.
+/// Context that the servers attach to a submission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
     /// When it was proposed: the leader's wall clock, in milliseconds since 1970.
     pub at_ms: u64,
-    /// A commit with Add and Remove proposals and no others: it may come out of turn. As the gateway saw it; where handshakes are
-    /// private, as the committer says, and every member can see whether that was true.
+    /// True for a commit with only Add and Remove proposals, which may be submitted out of turn. The gateway
+    /// determines this for public handshakes. For private ones it trusts the committer, and every member can
+    /// check the claim.
     pub members_only: bool,
 }
 
@@ -59,7 +61,7 @@ impl Turn {
         Turn { turn_ms: turns.turn_ms, members, index: 0, since_ms: at_ms.min(LAST_MS) }
     }
 
-    /// The turn at a later moment: turns that nobody used have expired.
+    /// Returns the turn at a later time, after unused turns have expired.
     #[must_use]
     pub fn at(self, at_ms: u64) -> Turn {
         let expired = at_ms.min(LAST_MS).saturating_sub(self.since_ms) / u64::from(self.turn_ms);
@@ -67,7 +69,8 @@ impl Turn {
         Turn { index: index as u32, since_ms: self.since_ms + expired * u64::from(self.turn_ms), ..self }
     }
 
-    /// How much longer this turn lasts if nobody commits, in milliseconds, at least 1. For [`Turn::at`] the same moment.
+    /// Returns the time left in this turn if no member commits, in milliseconds (at least 1). Call it on the
+    /// result of [`Turn::at`] for the same time.
     pub fn left_ms(self, at_ms: u64) -> u64 {
         u64::from(self.turn_ms).saturating_sub(at_ms.min(LAST_MS).saturating_sub(self.since_ms)).max(1)
     }

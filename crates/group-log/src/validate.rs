@@ -1,4 +1,4 @@
-//! What can be refused without looking at the group: sizes, bounds and impossible combinations.
+//! Checks that need no group state: sizes, ranges and invalid combinations.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::{
     turns::Turns,
 };
 
-/// Checks a submission by itself.
+/// Validates a submission without reading the group.
 pub fn validate(submission: &Submission, limits: &Limits) -> Result<(), Refusal> {
     let kind = submission.content.kind();
     let limit = highest_epoch(kind);
@@ -53,7 +53,7 @@ fn commit(kind: EntryKind, commit: &Commit, limits: &Limits) -> Result<(), Refus
     at_most("message, welcome, group_info and recipients together", limits.commit_bytes, size(commit))
 }
 
-/// What a commit counts for against [`Limits::commit_bytes`], in bytes.
+/// Returns the size of a commit as counted against [`Limits::commit_bytes`], in bytes.
 pub fn size(commit: &Commit) -> usize {
     let recipients = commit.recipients.iter().map(|to| {
         to.client_id.as_bytes().len() + to.key_package_ref.as_bytes().len() + RECIPIENT_OVERHEAD_BYTES

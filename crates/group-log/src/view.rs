@@ -1,5 +1,6 @@
-//! What the rules read. Each call is one lookup, or a search from the end of the log that costs no more in a longer one, so neither
-//! does a decision.
+//! The storage interface of the rules. Each call is one lookup, or a search from the end of the log whose
+//! cost does not grow with the log's length. The cost of a decision is therefore independent of that length
+//! too.
 
 use crate::{
     content::{CommitRef, Record},
@@ -11,45 +12,48 @@ use crate::{
 
 /// The stored state of one group. Implemented over real storage, and by [`MemoryLog`](crate::MemoryLog).
 pub trait View {
-    /// Why something could not be read.
+    /// The error of a failed read.
     type Error;
 
-    /// The head, or nothing if the group does not exist.
+    /// Returns the head, or `None` if the group does not exist.
     fn head(&self) -> Result<Option<Head>, Self::Error>;
 
-    /// The commit that ended this epoch. Known forever, for every epoch since the log began. May be searched for: how far the epoch lies
-    /// behind the head may count, with its logarithm.
+    /// Returns the commit that ended this epoch. It must remain available for every epoch since the log
+    /// began. An implementation may search for it, at a cost logarithmic in the epoch's distance from the
+    /// head.
     fn commit_ending(&self, epoch: u64) -> Result<Option<CommitRef>, Self::Error>;
 
-    /// Number of the entry with this id, if it is one of those that [`Change::recent_put`](crate::Change::recent_put) stored and
-    /// [`Change::recent_delete`](crate::Change::recent_delete) did not delete.
+    /// Returns the sequence number of the entry with this id, if
+    /// [`Change::recent_put`](crate::Change::recent_put) stored the id and
+    /// [`Change::recent_delete`](crate::Change::recent_delete) has not deleted it.
     fn recent(&self, id: &EntryId) -> Result<Option<u64>, Self::Error>;
 
-    /// The client at this place of the order in which members commit, if there is an order and it is as long:
-    /// [`Change::turn_order`](crate::Change::turn_order).
+    /// Returns the client at this index of [`Change::turn_order`](crate::Change::turn_order), or `None` if
+    /// there is no order or the index is out of range.
     fn turn_holder(&self, index: u32) -> Result<Option<ClientId>, Self::Error>;
 
-    /// What is kept of the entry with this number.
+    /// Returns the record of the entry with this sequence number.
     fn record(&self, seq: u64) -> Result<Option<Record>, Self::Error>;
 
-    /// What was given up of the log. Nothing, unless the storage can do that.
+    /// Returns how much of the log retention has deleted. By default, nothing is deleted.
     fn pruned(&self) -> Result<Pruned, Self::Error> {
         Ok(Pruned::default())
     }
 
-    /// The hashes of the submission, if somebody has computed them already. They are believed if they are for this head.
+    /// Returns the precomputed hashes of the submission, if any. They are trusted if they were computed for
+    /// this head.
     fn expected(&self) -> Option<Expected> {
         None
     }
 }
 
-/// A log could not be read, or contradicts itself. Neither is ever turned into an answer for a client.
+/// A log could not be read, or is inconsistent. Neither error ever becomes a decision for a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError<E> {
     /// The view failed.
     #[error(transparent)]
     View(#[from] E),
-    /// Something that every log of this shape holds is not there: the storage is damaged.
+    /// Required data is missing, so the storage is corrupt.
     #[error("the log is inconsistent: {what} is missing; restore this node from its peers")]
     Missing {
         /// What is missing.

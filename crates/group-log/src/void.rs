@@ -1,19 +1,26 @@
-//! A commit that nobody can use, and the way back from it.
+//! Recovery from a commit that members cannot process.
 //!
-//! Servers hold no secrets, so they cannot check confirmation tags and path secrets: a faulty client can end an epoch with a commit that no
-//! member can process. Members [report] it. When more than half of those who count have done so, and nobody has shown that it can be used,
-//! the log gets an entry that voids the commit and everything after it. The epoch is open again, with the state before the commit.
+//! Servers have no group secrets, so they cannot check confirmation tags or path secrets. A faulty client can
+//! therefore end an epoch with a commit that no member can process. Members [report] such a commit. When more
+//! than half of the eligible members have reported it, and no member has shown that it is usable, the log
+//! gets an entry that voids the commit and everything after it. The group returns to the epoch and state
+//! before the commit.
 //!
-//! - **Each person counts once** who was a member before the commit and is one after it: not its author, not whom it removes or welcomes. The log
-//!   sees no ratchet tree, so the gateway says who counts and how many there are, as it says who an author is. The largest number counts.
-//! - **Shown to be usable** is a commit once anybody has written in an epoch after it, but its author's devices and those welcomed since:
-//!   they need not have processed it. Then nothing is voided any more, and who cannot follow comes back by an external commit.
-//! - **Nothing in the log changes.** The commit stays where it is, and the void is an entry of its own. Members that could not process the
-//!   commit still hold the state that the group is in again. All others, its author first, come back by an external commit.
-//! - **A commit names the void** that it was made after ([`Reopened::admits`]) in every epoch that was reached before. So a voided commit that
-//!   is submitted again is not accepted again, and a server that has not heard of the void knows that it has not.
+//! - **Each eligible person counts once.** A person is eligible if they are a member both before and after
+//!   the commit and are not its author. The log does not see the ratchet tree, so it trusts the gateway about
+//!   who is eligible and how many are, as it does about authorship. The largest reported total is used.
+//! - **An entry in a later epoch shows that the commit is usable.** Entries from the author's devices and
+//!   from members welcomed since do not count, because they need not have processed the commit. A usable
+//!   commit cannot be voided, and a member that cannot process it rejoins with an external commit.
+//! - **The log is never rewritten.** The commit stays in place, and the void is a separate entry. Members
+//!   that could not process the commit still have the restored state. All others, including the author,
+//!   rejoin with an external commit.
+//! - **A commit must reference the latest void** ([`Reopened::admits`]) in every epoch that the group has
+//!   reached before. This keeps a resubmitted voided commit from being accepted again, and lets a server
+//!   detect that it has missed the void.
 //!
-//! Groups of kind `mls` only: logs of other groups are not ordered by a quorum alone, and a DeMLS gateway may go on from a commit anywhere.
+//! Only `mls` groups support voids. Other kinds are not ordered by a quorum alone, and any DeMLS gateway may
+//! already have built on a commit.
 
 use std::collections::BTreeSet;
 
@@ -33,89 +40,90 @@ const VERSION: u8 = 1;
 /// Number in hashes: the field number in `concordat.log.v1.Content`.
 const TAG: u64 = 10;
 
-/// A member says that it cannot process a commit.
+/// A member's report that it cannot process a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Number of the commit: the first entry that the member cannot process.
+    /// Sequence number of the commit: the first entry that the member cannot process.
     pub commit: u64,
-    /// Who says so. The gateway vouches that it counts.
+    /// The reporting member. The gateway has checked that it is eligible.
     pub member: ClientId,
-    /// How many members count, this one included.
+    /// Number of eligible members, including this one.
     pub members: u32,
 }
 
-/// Who has reported a commit.
+/// The reports received for one commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reports {
-    /// The largest number of members that any of them named.
+    /// The largest number of eligible members stated in any report.
     pub members: u32,
-    /// In the order in which they came, each once.
+    /// The reporting members in arrival order, without duplicates.
     pub by: Vec<ClientId>,
 }
 
-/// What an entry carries that voids a commit and everything between the two. Written by the cluster.
+/// The content of a void entry, which voids a commit and all entries between the two. The cluster writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voided {
-    /// Number of the commit.
+    /// Sequence number of the commit.
     pub commit: u64,
-    /// Who could not process it.
+    /// The members that could not process the commit.
     pub by: Vec<ClientId>,
 }
 
-/// The last time that a group went back.
+/// A group's latest void.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reopened {
-    /// Number of the entry that voided a commit.
+    /// Sequence number of the entry that voided a commit.
     pub seq: u64,
     /// Epochs before this one may have been ended by a commit that was voided.
     pub until_epoch: u64,
 }
 
-/// What these rules read beside the rest.
+/// The additional state that the void rules read.
 pub trait VoidView: View {
-    /// What was stored of reports about this commit.
+    /// Returns the stored reports for this commit.
     fn reports(&self, commit: u64) -> Result<Option<Reports>, Self::Error>;
 
-    /// What was stored when the group last went back.
+    /// Returns the group's latest void.
     fn reopened(&self) -> Result<Option<Reopened>, Self::Error>;
 
     /// Whether the entry with this number, which is a create or a commit, carries a GroupInfo.
     fn has_group_info(&self, seq: u64) -> Result<bool, Self::Error>;
 
-    /// Whom the commit with this number welcomed.
+    /// Returns the clients that the commit with this sequence number welcomed.
     fn welcomed(&self, commit: u64) -> Result<Vec<ClientId>, Self::Error>;
 
-    /// Whether people count, and not devices. Older nodes count devices.
+    /// Returns `true` if reports are counted per person. Older nodes count them per device.
     fn counts_people(&self) -> Result<bool, Self::Error> {
         Ok(false)
     }
 
-    /// Whether this client's person came into the group with the entry `seq` or later. Asked only if people count.
+    /// Returns `true` if this client's owner joined the group at the entry `seq` or later. Called only if
+    /// reports are counted per person.
     fn came_since(&self, _client: &ClientId, _seq: u64) -> Result<bool, Self::Error> {
         Ok(false)
     }
 }
 
-/// What became of a report.
+/// The outcome of a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It was counted, now or before.
+    /// The report was counted, by this call or an earlier one.
     Counted {
-        /// Who has reported the commit.
+        /// Number of reports so far.
         reported: u32,
-        /// How many must.
+        /// Number of reports needed.
         needed: u32,
     },
     /// The commit is void.
     Voided {
-        /// Number of the newest entry that voided one.
+        /// Sequence number of the latest void entry.
         seq: u64,
     },
     /// The commit cannot be voided.
     Refused(Objection),
 }
 
-/// What a report changes. To be stored at once, all or nothing.
+/// The changes made by a report. Store them atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// For [`VoidView::reports`].
@@ -127,9 +135,10 @@ pub enum Effect {
 /// The entry that voids a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Void {
-    /// What to store of it, as of any other entry. Its kind there is [`EntryKind::Side`]: what was put aside.
+    /// The change to store, as for any other entry. The stored kind is [`EntryKind::Side`], because a void
+    /// also sets entries aside.
     pub change: Change,
-    /// What it carries.
+    /// The payload.
     pub voided: Voided,
     /// For [`VoidView::reopened`].
     pub reopened: Reopened,
@@ -141,7 +150,7 @@ pub enum Objection {
     /// No group has this id.
     #[error("the group does not exist: check its id")]
     GroupNotFound,
-    /// Only a quorum can say what is void.
+    /// Only groups that are always ordered by a quorum support voids.
     #[error("commits of a group of kind {got:?} cannot be voided: come back by an external commit")]
     WrongKind {
         /// The group's kind.
@@ -150,22 +159,22 @@ pub enum Objection {
     /// The group was closed.
     #[error("the group was closed by entry {closed_seq}: create a new group")]
     GroupClosed {
-        /// Number of the entry that closed it.
+        /// Sequence number of the entry that closed it.
         closed_seq: u64,
     },
     /// There is no such commit.
     #[error("entry {got} is no commit: report the first commit that could not be processed")]
     NotACommit {
-        /// The number that came.
+        /// The reported sequence number.
         got: u64,
     },
-    /// Somebody went on from the commit.
+    /// A member has built on the commit.
     #[error("entry {seq} shows that others can use the commit: come back by an external commit")]
     InUse {
-        /// Number of that entry.
+        /// Sequence number of that entry.
         seq: u64,
     },
-    /// Too much was written since.
+    /// Too many entries follow the commit.
     #[error("{got} entries follow the commit, and at most {limit} may: come back by an external commit")]
     TooLate {
         /// The limit.
@@ -173,25 +182,25 @@ pub enum Objection {
         /// How many there are.
         got: u64,
     },
-    /// Nobody could come back into the state before.
+    /// The previous state has no GroupInfo from which members could rejoin.
     #[error("the log has no GroupInfo of the state before the commit: come back by an external commit")]
     NoGroupInfo,
 }
 
-/// A commit does not name the entry after which it was made.
+/// A commit does not reference the latest void.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the group went back to an earlier state with entry {seq}: read the log up to there, and if the commit was made in the state after it, \
      submit it again with after_void = {seq}"
 )]
 pub struct NotNamed {
-    /// Number of the entry that voided a commit.
+    /// Sequence number of the entry that voided a commit.
     pub seq: u64,
 }
 
 impl Reopened {
-    /// Whether a commit may end the group's current epoch, that names the newest void its author has read. To be asked before
-    /// [`apply`](crate::apply).
+    /// Checks whether a commit may end the current epoch, given the latest void that its author has read.
+    /// Call it before [`apply`](crate::apply).
     pub fn admits(&self, head: &Head, epoch: u64, after_void: u64) -> Result<(), NotNamed> {
         match epoch == head.epoch && epoch < self.until_epoch && after_void != self.seq {
             true => Err(NotNamed { seq: self.seq }),
@@ -200,12 +209,13 @@ impl Reopened {
     }
 }
 
-/// How many of so many members must report a commit: more than half, and never more than [`MAX_REPORTERS`].
+/// Returns the number of reports needed among this many members: more than half, capped at [`MAX_REPORTERS`].
 pub fn needed(members: u32) -> u32 {
     (members / 2 + 1).min(MAX_REPORTERS)
 }
 
-/// What becomes of a report, and what it changes. The same report again gets the same answer, until the log goes on.
+/// Decides a report and returns its changes. Repeating a report returns the same answer until the log
+/// advances.
 pub fn report<V: VoidView>(
     view: &V,
     report: &Report,
@@ -356,13 +366,13 @@ fn void<V: VoidView>(
 }
 
 impl Voided {
-    /// Id of the entry with this number that carries it: H("concordat void v1", seq, fields).
+    /// Computes the id of the void entry with this sequence number: H("concordat void v1", seq, fields).
     pub fn id(&self, seq: u64) -> EntryId {
         EntryId(self.parts(Parts::new("concordat void v1").int(seq)).finish())
     }
 
-    /// The chain hash after an entry that carries it:
-    /// H("concordat chain v1", previous, seq, kind, epoch, state id, no author, every field).
+    /// Computes the chain hash after the void entry: H("concordat chain v1", previous, seq, kind, epoch,
+    /// state id, no author, every field).
     pub fn chain_hash(&self, previous: &ChainHash, seq: u64, epoch: u64, state_id: &StateId) -> ChainHash {
         let parts = Parts::new("concordat chain v1").fixed(&previous.0).int(seq).int(TAG).int(epoch);
         ChainHash(self.parts(parts.fixed(&state_id.0).bytes(&[])).finish())
@@ -375,8 +385,8 @@ impl Voided {
 }
 
 impl ChainVerifier {
-    /// Checks the next entry, which voids a commit: the group is in this epoch and this state again. Whoever holds the state knows whether
-    /// that is true.
+    /// Checks the next entry, a void that returns the group to this epoch and state. Only a member that has
+    /// the state can confirm that claim.
     pub fn push_voided(
         &mut self,
         seq: u64,
@@ -399,13 +409,13 @@ impl ChainVerifier {
 }
 
 impl Reports {
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION).int(self.members.into()).int(self.by.len() as u64);
         self.by.iter().fold(writer, |writer, member| writer.bytes(member.as_bytes())).finish()
     }
 
-    /// Reads [`Reports::encode`].
+    /// Decodes the output of [`Reports::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Reports, DecodeError> {
         let mut reader = Reader::new("reports", VERSION, bytes)?;
         let members = reader.int_to("members", u32::MAX.into(), "a 32-bit number")? as u32;
@@ -424,12 +434,12 @@ impl Reports {
 }
 
 impl Reopened {
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         Writer::new(VERSION).int(self.seq).int(self.until_epoch).finish()
     }
 
-    /// Reads [`Reopened::encode`].
+    /// Decodes the output of [`Reopened::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Reopened, DecodeError> {
         let mut reader = Reader::new("what was opened again", VERSION, bytes)?;
         let seq = reader.int_to("seq", MAX_SEQ, "a number of at most 2^62")?;

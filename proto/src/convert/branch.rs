@@ -1,4 +1,4 @@
-//! Branches: what commits do to the membership, entries that gateways accepted without a quorum, and marks in the log.
+//! Conversions for membership changes, branch entries, and the marks that the cluster writes.
 
 use std::collections::BTreeMap;
 
@@ -26,12 +26,12 @@ pub fn leaf_id(field: &'static str, bytes: &[u8]) -> Result<LeafId, WireError> {
     bytes.try_into().map(LeafId).map_err(|_| WireError { field, expected: "32 bytes", got: length(bytes) })
 }
 
-/// Reads leaf ids, each of 32 bytes. How many there may be is for the rules to say.
+/// Reads leaf ids of 32 bytes each. The rules check their number.
 pub fn leaf_ids(field: &'static str, leaves: &[Bytes]) -> Result<Vec<LeafId>, WireError> {
     leaves.iter().map(|leaf| leaf_id(field, leaf)).collect()
 }
 
-/// Leaf ids for the wire.
+/// Encodes leaf ids for the wire.
 pub fn leaves<'l>(leaves: impl IntoIterator<Item = &'l LeafId>) -> Vec<Bytes> {
     leaves.into_iter().map(|leaf| Bytes::copy_from_slice(&leaf.0)).collect()
 }
@@ -68,12 +68,12 @@ impl TryFrom<&wire::CommitFacts> for CommitFacts {
     }
 }
 
-/// Facts for the wire; absent if there are none.
+/// Encodes commit facts for the wire. Returns `None` if they are empty.
 pub fn facts_out(facts: &CommitFacts) -> Option<wire::CommitFacts> {
     (!facts.is_empty()).then(|| facts.into())
 }
 
-/// Reads facts that may be absent.
+/// Reads optional commit facts.
 pub fn facts_in(facts: Option<&wire::CommitFacts>) -> Result<CommitFacts, WireError> {
     facts.map_or_else(|| Ok(CommitFacts::default()), TryInto::try_into)
 }
@@ -165,8 +165,8 @@ impl From<LogEntry> for wire::Entry {
     }
 }
 
-/// An entry of any group's log, whoever wrote it. `bodies` are the entries that a Side or Late mark names, in its order; a reader that
-/// only checks hashes needs none.
+/// Reads a log entry written by a client or by the cluster. `bodies` are the entries that a Side or Late mark
+/// lists, in that order. A reader that only checks hashes can omit them.
 pub fn log_entry(entry: wire::Entry, bodies: Vec<wire::BranchEntry>) -> Result<LogEntry, WireError> {
     let content = entry.content.ok_or(WireError::missing("entry.content", "what the entry carries"))?;
     Ok(LogEntry {
@@ -194,7 +194,8 @@ pub(super) fn optional_author(author: Bytes) -> Result<Option<ClientId>, WireErr
     if author.is_empty() { Ok(None) } else { client_id("entry.author", author).map(Some) }
 }
 
-/// Bodies in the order in which a mark names them. What it does not name is dropped, what did not come is left out.
+/// Sorts bodies into the order in which a mark lists them. Unlisted bodies are dropped, and missing ones are
+/// skipped.
 pub fn in_order(mark: &Mark, bodies: Vec<BranchEntry>) -> Vec<BranchEntry> {
     let names: &[EntryId] = match mark {
         Mark::Side { ids, .. } | Mark::Late { ids } => ids,

@@ -1,4 +1,4 @@
-//! Commands for one group's replicated state, and what becomes of them.
+//! Conversions for group commands and their outcomes.
 
 use bytes::Bytes;
 use group_log::{
@@ -19,10 +19,10 @@ use crate::{
     relay::v1::sequence_response,
 };
 
-/// What a submitter is asked to wait while branches are brought together, in milliseconds.
+/// The retry delay suggested to a submitter while branches are reconciled, in milliseconds.
 pub const RECONCILING_RETRY_MS: u32 = 100;
 
-/// The fact of a refused registration that says how many registrations of the group have ended.
+/// Metadata key of a rejected registration: the number of the group's registrations that have ended.
 pub const DEPARTURES: &str = "departures";
 
 /// A command, and the group that it is for.
@@ -30,7 +30,7 @@ pub const DEPARTURES: &str = "departures";
 pub struct GroupCommand {
     /// The group.
     pub group_id: GroupId,
-    /// What it is to do.
+    /// The command.
     pub command: Command,
 }
 

@@ -1,4 +1,4 @@
-//! What submissions and entries carry.
+//! Conversions for the payloads of submissions and entries.
 
 use group_log::{
     Commit, Content, Create, GroupKind, KeyPackageRef, Policy, Turns, WelcomeRecipient,
@@ -45,7 +45,8 @@ impl From<Policy> for wire::Policy {
     }
 }
 
-/// An absent value takes its default; turns are read apart. Bounds are checked by the rules, which refuse with the limits.
+/// Absent values get their defaults, and turns are read separately. The rules check the ranges and report the
+/// limits.
 impl From<wire::Policy> for Policy {
     fn from(policy: wire::Policy) -> Self {
         let wire::Policy { past_epochs, turns: _, retain_entries, retain_hours } = policy;
@@ -95,7 +96,7 @@ impl TryFrom<wire::WelcomeRecipient> for WelcomeRecipient {
     }
 }
 
-/// Reads whom a Welcome is for: at most [`MAX_WELCOME_RECIPIENTS`].
+/// Reads the recipients of a Welcome: at most [`MAX_WELCOME_RECIPIENTS`].
 pub fn recipients(recipients: Vec<wire::WelcomeRecipient>) -> Result<Vec<WelcomeRecipient>, WireError> {
     if recipients.len() > MAX_WELCOME_RECIPIENTS {
         let got = recipients.len().to_string();

@@ -1,4 +1,4 @@
-//! Places in a log.
+//! Conversions for cursors.
 
 use bytes::Bytes;
 use group_log::{ChainHash, Cursor};
@@ -56,7 +56,7 @@ pub(super) fn canonical(seq: u64, chain: Option<ChainHash>) -> wire::CanonicalCu
 }
 
 impl wire::CanonicalCursor {
-    /// A canonical place for the wire.
+    /// Creates the wire form of a canonical cursor.
     pub fn new(seq: u64, chain: Option<ChainHash>) -> Self {
         canonical(seq, chain)
     }

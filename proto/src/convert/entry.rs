@@ -89,7 +89,7 @@ impl From<Turn> for wire::Turn {
     }
 }
 
-/// Without the newest void, which is no part of a head to the rules.
+/// Leaves `void_seq` unset, because the rules do not keep it in the head.
 impl From<&Head> for wire::Head {
     fn from(head: &Head) -> Self {
         wire::Head {
@@ -131,7 +131,8 @@ impl TryFrom<wire::Accepted> for Accepted {
 }
 
 impl wire::Superseded {
-    /// The answer with the winning entry. Fails if that entry is no commit, because then the log is not what it must be.
+    /// Creates the response from the winning entry. Fails if that entry is not a commit, which means that the
+    /// log is inconsistent.
     pub fn by(winner: Entry) -> Result<Self, WireError> {
         match winner.content.kind() {
             EntryKind::Commit => Ok(wire::Superseded { winner: Some(winner.into()) }),

@@ -11,17 +11,17 @@ use group_log::{
 use super::{WireError, client_id, refused};
 use crate::log::v1::{self as log, Reason};
 
-/// The fact in the refusal of a message that was encrypted for a leaf which is due.
+/// Metadata key of the error for a message encrypted for a leaf that is due for removal.
 pub const DUE: &str = "due";
 
-/// The refusal of such a message.
+/// Creates the error for a message encrypted for a leaf that is due for removal.
 pub fn encrypted_for_due() -> log::Refused {
     let message = "this message was encrypted for a member that is removed or has to be, and is in no log: sync, remove what \
                    ListGoneMembers names, and encrypt it again";
     refused(Reason::WrongState, message, [(DUE, "true".to_owned())])
 }
 
-/// A stamp for the wire.
+/// Encodes a stamp for the wire.
 pub fn stamp_out(leaf_index: u32, stamped: Option<&Stamped>) -> log::LeafStamp {
     let Some(Stamped { client, stamp }) = stamped else {
         return log::LeafStamp { leaf_index, ..log::LeafStamp::default() };
@@ -45,12 +45,12 @@ fn stamp_in(wire: &log::LeafStamp) -> Result<Stamped, WireError> {
     Ok(Stamped { client, stamp: Stamp { generation: wire.generation, stay, mark } })
 }
 
-/// Stamps from the wire.
+/// Reads stamps from the wire.
 pub fn stamps_in(wire: &[log::LeafStamp]) -> Result<Stamps, WireError> {
     wire.iter().map(|of| Ok((of.leaf_index, stamp_in(of)?))).collect::<Result<_, _>>().map(Stamps)
 }
 
-/// A change for the wire; `None` if it is empty.
+/// Encodes a change for the wire. Returns `None` if it is empty.
 pub fn change_out(change: &Change) -> Option<log::MembershipChange> {
     let stamps = |of: &BTreeMap<u32, Stamped>| of.iter().map(|(at, of)| stamp_out(*at, Some(of))).collect();
     let departed = |wanted: Departure| {
@@ -74,7 +74,7 @@ pub fn change_out(change: &Change) -> Option<log::MembershipChange> {
     })
 }
 
-/// A change from the wire. An absent one changes nothing, and has no stamps.
+/// Reads a change from the wire. An absent change is empty and has no stamps.
 pub fn change_in(wire: Option<&log::MembershipChange>) -> Result<Change, WireError> {
     let mut change = Change::default();
     let Some(wire) = wire else { return Ok(change) };

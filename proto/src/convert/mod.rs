@@ -1,7 +1,7 @@
-//! Between the wire formats and the types of the rules.
+//! Conversions between protobuf messages and the types of the `group-log` rules.
 //!
-//! Towards the wire nothing can fail. From the wire every field is checked once, here, and a [`WireError`] names the one that does not
-//! fit. Bytes are shared, not copied.
+//! Converting to the wire cannot fail. Converting from the wire validates every field once, here, and a
+//! [`WireError`] names the invalid field. Bytes are shared, not copied.
 
 mod branch;
 mod command;
@@ -26,20 +26,20 @@ pub use refusal::{
 };
 pub use void::{AFTER_VOID, report};
 
-/// A message decodes, but a field of it is missing or has an impossible value.
+/// A decoded message has a missing or invalid field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} must be {expected}, got {got}")]
 pub struct WireError {
     /// Path of the field, as in the `.proto` file.
     pub field: &'static str,
-    /// What it must be.
+    /// The expected value.
     pub expected: &'static str,
-    /// What came.
+    /// The actual value.
     pub got: String,
 }
 
 impl WireError {
-    /// A field that must be present is absent.
+    /// Creates the error for a missing required field.
     pub fn missing(field: &'static str, expected: &'static str) -> WireError {
         WireError { field, expected, got: "nothing".into() }
     }
@@ -63,7 +63,7 @@ pub fn state_id(field: &'static str, bytes: &[u8]) -> Result<StateId, WireError>
     StateId::from_slice(bytes).map_err(wrong)
 }
 
-/// Reads a state id that may be absent: 32 bytes or none.
+/// Reads an optional state id: 32 bytes, or empty for `None`.
 pub fn optional_state_id(field: &'static str, bytes: &[u8]) -> Result<Option<StateId>, WireError> {
     if bytes.is_empty() { Ok(None) } else { state_id(field, bytes).map(Some) }
 }

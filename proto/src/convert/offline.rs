@@ -1,4 +1,4 @@
-//! What sites accept for accounts while they are cut off.
+//! Conversions for account changes that a site accepts while it is disconnected.
 
 use group_log::account::{Digest, Offline, OfflineChange, Presented};
 

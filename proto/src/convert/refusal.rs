@@ -1,4 +1,4 @@
-//! Refusals: the reason, one sentence, and the facts for machines.
+//! Builds `Refused` errors: a reason, a message and machine-readable metadata.
 
 use std::collections::HashMap;
 
@@ -7,34 +7,35 @@ use group_log::{CursorError, Refusal, deletion::Denied};
 use super::WireError;
 use crate::log::v1::{Reason, Refused};
 
-/// The fact by which a node refuses a lean commit that has to be a checkpoint.
+/// Metadata key with which a node rejects a lean commit that must be a checkpoint.
 pub const NEEDS_TREE: &str = "needs_tree";
 
-/// The fact by which a device learns that no token lets it in any more.
+/// Metadata key that marks a device as revoked: no token authenticates it any more.
 pub const REVOKED: &str = "revoked";
 
-/// The fact by which a site says that it is cut off, so that trying again at once is no use.
+/// Metadata key that marks a site as disconnected, so an immediate retry will not help.
 pub const CUT_OFF: &str = "cut_off";
 
-/// The fact that says why a group which a site has created by itself ends.
+/// Metadata key that explains why a group that a site created locally has ended.
 pub const NOT_CREATED: &str = "not_created";
 
-/// The fact by which a client that was added on a branch learns that the branch has lost. Its value is one of the next three.
+/// Metadata key that notifies a client that the branch on which it was added has lost. Its value is one of
+/// the next three constants.
 pub const BRANCH_LOST: &str = "branch_lost";
-/// A member is going to add the client again.
+/// A member will add the client again.
 pub const LOST_WAIT: &str = "wait";
-/// The client's person is a participant, so the client may join by an external commit.
+/// The client's owner is a participant, so the client may join with an external commit.
 pub const LOST_JOIN: &str = "join";
-/// The addition does not stand.
+/// The addition was withdrawn.
 pub const LOST_WITHDRAWN: &str = "withdrawn";
 
-/// A device is not let in.
+/// Creates the error for a device that is denied access.
 pub fn shut_out(denied: group_log::account::Denied) -> Refused {
     let fact = (denied == group_log::account::Denied::Revoked).then(|| (REVOKED, "true".to_owned()));
     refused(Reason::Unauthenticated, denied, fact)
 }
 
-/// A refusal from its parts.
+/// Creates an error from a reason, a message and metadata.
 pub fn refused<'a>(
     reason: Reason,
     message: impl ToString,
@@ -96,11 +97,11 @@ pub(super) fn reason_and_facts(refusal: &Refusal) -> (Reason, Vec<(&'static str,
     }
 }
 
-/// The fact that tells a deleted group from one that is only closed.
+/// Metadata key that distinguishes a deleted group from a closed one.
 pub const DELETED_FACT: &str = "deleted";
 
 impl Refused {
-    /// Whether it says that the group was deleted.
+    /// Returns `true` if the error reports that the group was deleted.
     pub fn is_deleted(&self) -> bool {
         self.reason() == Reason::GroupClosed && self.metadata.contains_key(DELETED_FACT)
     }

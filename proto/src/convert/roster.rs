@@ -1,4 +1,4 @@
-//! The roster: what gateways say of a submission's sender and of its effect on the membership.
+//! Conversions for the roster: a submission's sender type and membership changes, as reported by the gateway.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,8 @@ impl From<Sender> for wire::Sender {
 }
 
 impl wire::Sender {
-    /// Nothing if the gateway has not said who sends: it has no access control, or is older than the roster.
+    /// Returns `None` if the gateway did not report the sender, because it has no access control or predates
+    /// rosters.
     pub fn known(self) -> Option<Sender> {
         match self {
             Self::Unspecified => None,

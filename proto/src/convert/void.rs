@@ -1,4 +1,4 @@
-//! Commits that nobody can process: reports, what becomes of them, and the entries that void them.
+//! Conversions for reports of unprocessable commits, their outcomes, and void entries.
 
 use group_log::{
     GroupId,
@@ -11,10 +11,10 @@ use crate::{
     ordering::v1::{CommitReported, ReportCommit, outcome::Outcome},
 };
 
-/// The fact of a refused commit that says which entry it must name.
+/// Metadata key of a rejected commit: the void entry that the commit must reference.
 pub const AFTER_VOID: &str = "after_void";
 
-/// A report, and the group that it is for.
+/// Reads a report and its group id.
 pub fn report(report: ReportCommit) -> Result<(GroupId, Report), WireError> {
     let ReportCommit { group_id: group, client_id: member, commit_seq, members } = report;
     let member = client_id("client_id", member)?;

@@ -1,4 +1,4 @@
-//! The decorator as OpenMLS sees it: what is watched, and what passes through.
+//! The decorator's `OpenMlsCrypto` implementation, which intercepts some calls and forwards the rest.
 
 use openmls::prelude::tls_codec::SecretVLBytes;
 use openmls_traits::{

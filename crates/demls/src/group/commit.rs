@@ -1,4 +1,4 @@
-//! Commits: one's own, and those of others, from staging to merging.
+//! Creating commits, and staging and merging the commits of other members.
 
 use openmls::prelude::{
     CommitBuilder, CreateCommitError, Credential, Initial, MlsGroup, MlsMessageOut, ProcessMessageError,
@@ -20,40 +20,41 @@ use crate::{
     state::EpochState,
 };
 
-/// An own commit. It changes nothing yet: `next` is kept as pending beside the state it was made in, and when the commit is
-/// accepted, [`EpochState::settle`] makes it count. An own commit cannot be processed again, so `next` is the only way there.
+/// A commit created by this member. It has no effect yet: store `next` as pending alongside its parent state,
+/// and call [`EpochState::settle`] once the commit is accepted. A member cannot process its own commit, so
+/// `next` is the only way to reach the new state.
 pub struct OwnCommit {
     /// The commit, as a DMLSMessage.
     pub message: Vec<u8>,
-    /// The Welcome for those it adds.
+    /// The Welcome for the added members.
     pub welcome: Option<MlsMessageOut>,
     /// The GroupInfo of the new state.
     pub group_info: Option<GroupInfo>,
-    /// The state that the commit leads to.
+    /// The state after the commit.
     pub next: DemlsGroup,
 }
 
-/// What a received message was.
+/// The result of processing a received message.
 #[allow(clippy::large_enum_variant)]
 pub enum Processed {
     /// An application message.
     Application {
-        /// Who sent it.
+        /// The sender.
         sender: Sender,
         /// The sender's credential.
         credential: Credential,
-        /// Its content.
+        /// The decrypted content.
         content: Vec<u8>,
-        /// Its authenticated data.
+        /// The message's authenticated data.
         authenticated_data: Vec<u8>,
     },
-    /// A proposal, to be judged and then queued with [`DemlsGroup::accept_proposal`].
+    /// A proposal. Check it, then queue it with [`DemlsGroup::accept_proposal`].
     Proposal(Box<QueuedProposal>),
-    /// A valid commit, to be judged and then merged.
+    /// A valid commit. Check it, then merge it.
     Commit(StagedDemlsCommit),
 }
 
-/// A valid commit that was not merged yet. Dropping it leaves no trace.
+/// A valid commit that has not been merged. Dropping it leaves the group unchanged.
 pub struct StagedDemlsCommit {
     commit: StagedCommit,
     sender: Sender,
@@ -64,27 +65,28 @@ pub struct StagedDemlsCommit {
 }
 
 impl StagedDemlsCommit {
-    /// What the commit would change.
+    /// Returns the changes that the commit would make.
     pub fn commit(&self) -> &StagedCommit {
         &self.commit
     }
 
-    /// Who made it.
+    /// Returns the committer.
     pub fn sender(&self) -> &Sender {
         &self.sender
     }
 }
 
-/// The two states after a merge. They must be stored in one step.
+/// The two states that result from a merge. They must be stored atomically.
 pub struct Merged {
-    /// The state that the commit was made in: punctured, only retained from now on.
+    /// The state in which the commit was created. It is now punctured and retained only.
     pub parent: EpochState,
-    /// The state that the commit leads to.
+    /// The state after the commit.
     pub next: DemlsGroup,
 }
 
 impl DemlsGroup {
-    /// Makes a commit, always with a path. `configure` adds to it what is to be committed beside the queued proposals.
+    /// Creates a commit, always with an update path. It includes the queued proposals and anything that
+    /// `configure` adds.
     pub fn commit<B: Backend>(
         &mut self,
         backend: &B,
@@ -94,8 +96,8 @@ impl DemlsGroup {
         self.commit_those(backend, signer, |_| true, configure)
     }
 
-    /// Makes a commit with those queued proposals only for which `takes` holds. Pre-shared keys are nowhere kept, so proposals that need one
-    /// are dropped.
+    /// Creates a commit with only those queued proposals for which `takes` returns `true`. Pre-shared keys
+    /// are not stored, so proposals that need one are dropped.
     pub fn commit_those<B: Backend>(
         &mut self,
         backend: &B,
@@ -106,7 +108,8 @@ impl DemlsGroup {
         self.try_commit_those(backend, signer, takes, |builder| Ok(configure(builder)))
     }
 
-    /// Like [`commit_those`](Self::commit_those), where `configure` can fail, as proposing extensions can.
+    /// Like [`commit_those`](Self::commit_those), but `configure` can fail, for example when it proposes
+    /// extensions.
     pub fn try_commit_those<B: Backend>(
         &mut self,
         backend: &B,
@@ -181,7 +184,7 @@ impl DemlsGroup {
         Ok(self.next(mls, values, Some(next_keys)))
     }
 
-    /// Processes a message of this state. Refuses messages that name another state, before anything is decrypted.
+    /// Processes a message of this state. A message that names another state is rejected before decryption.
     pub fn process<B: Backend>(
         &mut self,
         backend: &B,
@@ -246,16 +249,16 @@ impl DemlsGroup {
         }
     }
 
-    /// Merges a staged commit. The state it was made in is punctured, so that the commit cannot be derived from it again. When this
-    /// fails, open the stored state again: nothing of it has changed.
+    /// Merges a staged commit, and punctures the parent state so that the commit's secrets cannot be derived
+    /// from it again. On failure, reopen the stored state, which is unchanged.
     pub fn merge<B: Backend>(self, backend: &B, staged: StagedDemlsCommit) -> Result<Merged, DemlsError> {
         let mut merged = self.merge_provisionally(backend, staged)?;
         merged.parent.refuse_external_commits();
         Ok(merged)
     }
 
-    /// Merges a commit on a branch: another commit, an external one perhaps, may still turn out to follow this state, which
-    /// therefore keeps its external secret.
+    /// Merges a commit on a branch. The parent state keeps its external secret, because a different commit,
+    /// possibly an external one, may still win.
     pub fn merge_provisionally<B: Backend>(
         mut self,
         backend: &B,

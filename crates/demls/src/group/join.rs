@@ -1,4 +1,4 @@
-//! Joining: by a Welcome, or by an external commit.
+//! Joining a group with a Welcome or an external commit.
 
 use openmls::prelude::{
     CredentialWithKey, JoinBuilder, KeyPackageBundle, LeafNodeParameters, MlsGroup, MlsGroupJoinConfig,
@@ -17,19 +17,20 @@ use crate::{
     provider::DemlsProvider,
 };
 
-/// An external commit and the state it leads to.
+/// An external commit and the resulting state.
 pub struct ExternalJoin {
-    /// The commit, as a DMLSMessage. To be accepted before `next` means anything.
+    /// The commit, as a DMLSMessage. `next` is valid only after the commit is accepted.
     pub message: Vec<u8>,
     /// The GroupInfo of the new state.
     pub group_info: Option<GroupInfo>,
-    /// The state that the commit leads to.
+    /// The state after the commit.
     pub next: DemlsGroup,
 }
 
 impl DemlsGroup {
-    /// Joins by a Welcome. `key_package` is the bundle that the Welcome was made for; the caller deletes it from its own store,
-    /// in one step with storing the new state, unless it is a last resort.
+    /// Joins a group with a Welcome. `key_package` is the bundle for which the Welcome was created. Unless it
+    /// is a last-resort KeyPackage, the caller must delete it in the same transaction that stores the new
+    /// state.
     pub fn join<B: Backend>(
         backend: &B,
         config: &MlsGroupJoinConfig,
@@ -61,8 +62,8 @@ impl DemlsGroup {
         Ok(DemlsGroup { welcomed_by: Some(signer), ..Self::start(backend, mls, values, outcome)? })
     }
 
-    /// Joins by an external commit. `epoch` names the state of the GroupInfo on the wire and comes with it: a joiner cannot
-    /// compute it. External commits bring their own init secret and bypass the PPRF.
+    /// Joins a group with an external commit. `epoch` is the `dmls_epoch` that came with the GroupInfo; a
+    /// joiner cannot compute it. External commits supply their own init secret and bypass the PPRF.
     #[allow(clippy::too_many_arguments)]
     pub fn join_external<B: Backend>(
         backend: &B,

@@ -1,10 +1,15 @@
-//! The compact encoding of a PPRF: about Nh * (8 * Nh + 1) bytes a puncture.
+//! The compact encoding of a PPRF, which takes about Nh * (8 * Nh + 1) bytes per puncture.
 //!
-//! `version u8 = 1, nh u8, node`. A node is a tag and its content, in preorder:
-//! 0 = a punctured leaf (at full depth only); 1 = a secret (nh bytes); 2 = a fork (left node, right node);
-//! 3 = a chain: `levels u16`, the bits of the path packed most significant first, one co-path secret per level from the top, and
-//! the node where the path ends. A chain stores the path of a puncture once and is always as long as it can be, so that one
-//! function has one encoding.
+//! The format is `version u8 = 1, nh u8, node`. Nodes are written in preorder, each as a tag and its content:
+//!
+//! - 0: a punctured leaf (only at full depth).
+//! - 1: a secret (nh bytes).
+//! - 2: a fork (left node, right node).
+//! - 3: a chain: `levels u16`, the path bits packed most significant first, one copath secret per level from
+//!   the top, and the node at the end of the path.
+//!
+//! A chain stores the path of a puncture once. Chains are always as long as possible, so the encoding is
+//! canonical.
 
 use zeroize::Zeroizing;
 
@@ -22,7 +27,7 @@ const FORK: u8 = 2;
 const CHAIN: u8 = 3;
 
 impl Pprf {
-    /// Encodes the function. The bytes are as secret as the function.
+    /// Encodes the function. The output contains its secrets.
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
         let mut out = SecretBuffer::with_capacity(self.nh * (8 * self.nh + 4) * self.punctures().max(1));
         out.push(VERSION);
@@ -31,7 +36,7 @@ impl Pprf {
         out.into_bytes()
     }
 
-    /// Reads what [`Pprf::encode`] wrote, and nothing else.
+    /// Decodes the output of [`Pprf::encode`], and rejects any other input.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("PPRF", bytes);
         if bytes.len() > MAX_PPRF_BYTES {

@@ -1,13 +1,13 @@
-//! Cutting a value into chunks where its content says so, so that values that are alike share most of their chunks.
+//! Content-defined chunking, which lets similar values share most of their chunks.
 
 use sha2::{Digest, Sha256};
 
 use crate::limits::{CHUNK_AVERAGE_BYTES, CHUNK_MAX_BYTES, CHUNK_MIN_BYTES};
 
-/// Names the content of a chunk.
+/// A hash of a chunk's content.
 pub type ChunkHash = [u8; 32];
 
-/// The hash of a chunk. It is only ever kept in memory.
+/// Hashes a chunk. The hash is never written to storage.
 pub fn hash(chunk: &[u8]) -> ChunkHash {
     Sha256::digest(chunk).into()
 }

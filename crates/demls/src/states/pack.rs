@@ -1,8 +1,9 @@
-//! A compact form of the JSON that OpenMLS' values are encoded as.
+//! A compact form of the JSON in which OpenMLS values are encoded.
 //!
-//! Most of it is byte strings written as `[12,255,0,...]`, three and a half bytes for one. Packed, a byte string is itself, and
-//! everything else is copied. Packing knows nothing about the values, works on any bytes and is undone exactly: a run is
-//! `number = 2 * length + kind` and its bytes; kind 1 is a list of byte values, kind 0 is text as it was.
+//! Most of that JSON is byte strings written as `[12,255,0,...]`, at about 3.5 bytes per byte. Packing stores
+//! those as raw bytes and copies everything else. It is lossless, works on any input and needs no schema.
+//! Each run is `number = 2 * length + kind` followed by its bytes: kind 1 is a list of byte values, and kind
+//! 0 is literal text.
 
 use zeroize::Zeroizing;
 

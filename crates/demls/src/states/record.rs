@@ -1,4 +1,4 @@
-//! How a state is written: its parent, the chunks of its values, and its keys.
+//! The stored encoding of a state: its parent, the chunks of its values, and its keys.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The seam to the storage: named records per group, written in atomic batches.
+//! The storage interface: named records per group, written in atomic batches.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,22 @@ use zeroize::Zeroizing;
 use super::record::ChunkId;
 use crate::wire::DecodeError;
 
-/// Why states cannot be read or stored.
+/// States could not be read or stored.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The storage below failed.
+    /// The storage backend failed.
     #[error("the storage of the group states failed: {0}")]
     Backend(Box<dyn std::error::Error + Send + Sync>),
-    /// What was stored is not what was written.
+    /// The stored data is corrupt.
     #[error("the stored group states are damaged: {0}; restore the file, or join the group again")]
     Damaged(String),
-    /// The state is not kept.
+    /// The state is not stored.
     #[error("state {0} is not kept")]
     UnknownState(StateId),
-    /// More states of a group than are allowed.
+    /// The group has too many states.
     #[error("a group may have at most {most} states side by side; delete those that were settled")]
     TooManyStates {
-        /// How many are allowed.
+        /// The limit.
         most: usize,
     },
 }
@@ -43,11 +43,11 @@ impl From<DecodeError> for StoreError {
 /// The name of a record within its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordName {
-    /// What a state is made of.
+    /// A state's parent and the list of its chunks.
     State(StateId),
     /// The epoch keys of a state.
     Keys(StateId),
-    /// A piece of the values of one or more states.
+    /// A chunk of the values of one or more states.
     Chunk(u32),
 }
 
@@ -64,7 +64,7 @@ pub enum Kind {
 }
 
 impl RecordName {
-    /// The name as a storage can keep it: a kind, and bytes that are unique within it.
+    /// Splits the name into a storage key: a kind, and bytes that are unique within that kind.
     pub fn to_parts(self) -> (Kind, Vec<u8>) {
         match self {
             RecordName::State(id) => (Kind::State, id.as_bytes().to_vec()),
@@ -92,29 +92,29 @@ impl RecordName {
 
 /// A stored record.
 pub struct Record {
-    /// Its name.
+    /// The record's name.
     pub name: RecordName,
-    /// Its content, which may be secret.
+    /// The record's content, which may be secret.
     pub body: Zeroizing<Vec<u8>>,
 }
 
 /// One change in a batch.
 pub enum RecordChange {
-    /// Writes a record, new or in the place of the old one.
+    /// Inserts or replaces a record.
     Put(RecordName, Zeroizing<Vec<u8>>),
-    /// Deletes a record: its bytes must be overwritten, not only unlinked.
+    /// Deletes a record. Its bytes must be overwritten, not just unlinked.
     Delete(RecordName),
 }
 
-/// Where the records are.
+/// A storage backend for records.
 pub trait Records {
-    /// All records of a group.
+    /// Returns all records of a group.
     fn all(&self, group_id: &[u8]) -> Result<Vec<Record>, StoreError>;
 
-    /// One record.
+    /// Returns one record, or `None` if it does not exist.
     fn get(&self, group_id: &[u8], name: RecordName) -> Result<Option<Zeroizing<Vec<u8>>>, StoreError>;
 
-    /// Makes all changes, in order, or none. What was replaced or deleted is overwritten.
+    /// Applies all changes in order, atomically. Replaced and deleted data is overwritten.
     fn apply(&mut self, group_id: &[u8], changes: &[RecordChange]) -> Result<(), StoreError>;
 }
 
@@ -126,12 +126,12 @@ pub(super) fn required(
     records.get(group_id, name)?.ok_or_else(|| StoreError::damaged("a record is missing"))
 }
 
-/// Records in memory, zeroized when they go.
+/// An in-memory store that zeroizes records when they are dropped.
 #[derive(Clone, Default)]
 pub struct MemoryRecords(BTreeMap<(Vec<u8>, RecordName), Zeroizing<Vec<u8>>>);
 
 impl MemoryRecords {
-    /// Every byte that is stored for a group, names left out.
+    /// Returns the total size of a group's records in bytes, excluding their names.
     pub fn bytes(&self, group_id: &[u8]) -> usize {
         self.0.iter().filter(|((group, _), _)| group == group_id).map(|(_, body)| body.len()).sum()
     }

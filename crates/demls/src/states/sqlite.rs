@@ -1,4 +1,4 @@
-//! Records in SQLite, on a connection or inside a transaction of the caller.
+//! A SQLite record store that uses the caller's connection or transaction.
 
 use rusqlite::{Connection, OptionalExtension, params};
 use zeroize::Zeroizing;
@@ -8,20 +8,20 @@ use super::{
     records::{Record, RecordChange, RecordName, Records},
 };
 
-/// Records in the table `demls_records` of a database. On a plain connection a batch is a transaction of its own; inside a
-/// transaction it is part of it, so that states change in one step with whatever else the caller stores.
+/// Stores records in the table `demls_records`. On a plain connection, each batch is its own transaction.
+/// Inside a transaction, the batch is part of it, so states change atomically with the caller's other data.
 ///
-/// The connection must have `secure_delete` on, and a journal that keeps no old pages: TRUNCATE, or a WAL that is cut to nothing
-/// after deletions.
+/// The connection must enable `secure_delete` and use a journal that keeps no old pages: TRUNCATE, or a WAL
+/// that is truncated after deletions.
 pub struct SqliteRecords<'a>(&'a Connection);
 
 impl<'a> SqliteRecords<'a> {
-    /// Records on `db`. [`SqliteRecords::create_table`] must have run on it once.
+    /// Creates a store on `db`. [`SqliteRecords::create_table`] must have been called on the database once.
     pub fn new(db: &'a Connection) -> Self {
         SqliteRecords(db)
     }
 
-    /// Creates the table if it is not there.
+    /// Creates the table if it does not exist.
     pub fn create_table(db: &Connection) -> Result<(), StoreError> {
         db.execute_batch(
             "CREATE TABLE IF NOT EXISTS demls_records (

@@ -1,6 +1,8 @@
-//! Generations tell a device from earlier ones under the same name, and an account from a deleted one under the same person id.
+//! Generations distinguish a device from earlier devices with the same name, and an account from a deleted
+//! account with the same person id.
 //!
-//! An account's counter rises whenever a device is retired. A new device, and a new account, take the counter as their generation.
+//! An account's counter increases whenever a device is retired. A new device or account gets the counter's
+//! current value as its generation.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +12,8 @@ use crate::{
     membership::Life,
 };
 
-/// How long the leaves of a replaced device stay live, in seconds. Without this a running member would remove them, and with them the
-/// person, before the successor has joined.
+/// How long the leaves of a replaced device stay live, in seconds. Without this grace period, an online
+/// member would remove them, and with them the person, before the new device has joined.
 pub const REPLACEMENT_GRACE_SECONDS: u64 = 24 * 60 * 60;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

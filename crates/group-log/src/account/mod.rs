@@ -1,7 +1,8 @@
-//! A person's account: its devices, whom it has blocked, and which devices are shut out.
+//! A person's account: their devices, the people they have blocked, and their revoked devices.
 //!
-//! A token names a person, so a thief could show it under any device's name. Once a device was revoked, a caller is therefore let in only
-//! as a listed device with that device's key, or with a sign-in that came after the revocation.
+//! A token identifies a person, so a thief could present it under any device name. After a revocation, a
+//! caller is therefore admitted only as a listed device with that device's key, or with a sign-in made after
+//! the revocation.
 
 mod generations;
 mod offline;
@@ -25,11 +26,13 @@ use crate::{
     person::person_of,
 };
 
-/// Devices of one person. With one more, the one that registered longest ago is revoked.
+/// Maximum number of devices per person. Registering another revokes the one that was least recently
+/// registered or renewed.
 pub const MAX_DEVICES: usize = 16;
-/// People whom one person can block.
+/// Maximum number of people that one person can block.
 pub const MAX_BLOCKED: usize = 1000;
-/// Revoked devices that are remembered. Older ones are kept out by the time of their sign-in alone.
+/// Maximum number of revoked devices that an account remembers. Older ones are rejected only by their sign-in
+/// time.
 pub const MAX_REVOKED: usize = 64;
 
 const VERSION_WITHOUT_GENERATIONS: u8 = 1;
@@ -37,10 +40,10 @@ const VERSION: u8 = 2;
 /// Of accounts only: version 2, followed by the times of blocks.
 const VERSION_WITH_BLOCK_TIMES: u8 = 3;
 
-/// Stands for an id where the id itself must not be kept.
+/// A substitute for an id that must not be stored.
 pub type Digest = [u8; 16];
 
-/// Of a person or a device.
+/// Returns the digest of a person id or a client id.
 pub fn digest(id: &[u8]) -> Digest {
     key_digest(id, &[])
 }
@@ -55,43 +58,43 @@ fn key_digest(client: &[u8], key: &[u8]) -> Digest {
     digest
 }
 
-/// What a caller shows of its device.
+/// The device credentials that a caller presents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Presented {
     /// The device.
     pub client: ClientId,
-    /// Of its id and its secret.
+    /// A digest of the device's id and secret.
     pub key: Digest,
-    /// When its person signed in, in seconds since 1970. 0 if that is not known.
+    /// When the device's owner signed in, in seconds since 1970. 0 if unknown.
     pub signed_in_at: u64,
 }
 
 impl Presented {
-    /// An unnamed device has no secret.
+    /// Derives the credentials from a device's secret. An unnamed device has no secret.
     pub fn new(client: ClientId, secret: &[u8], signed_in_at: u64) -> Self {
         let key = key_digest(client.as_bytes(), if client.device().is_some() { secret } else { &[] });
         Presented { client, key, signed_in_at }
     }
 }
 
-/// Why an account does not change, or a device is not let in.
+/// Why an account change or a device was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Denied {
-    /// This very device.
+    /// This device was revoked.
     #[error(
         "this device was revoked, or its account was deleted: sign in again with a new state and a device name"
     )]
     Revoked,
-    /// A device that the account does not list.
+    /// The account does not list the device, and the sign-in predates a revocation.
     #[error(
         "a device of this person was revoked after this sign-in, so a new device needs a new one: sign in again"
     )]
     OldSignIn,
-    /// The list is full.
+    /// The block list is full.
     #[error("a person blocks {MAX_BLOCKED} people at most: unblock some")]
     TooManyBlocked,
-    /// It would keep its own devices apart.
+    /// A person tried to block themselves, which would isolate their own devices from each other.
     #[error("nobody blocks itself: name another person")]
     BlocksItself,
 }
@@ -101,12 +104,12 @@ pub enum Denied {
 pub struct Device {
     /// Its id.
     pub client: ClientId,
-    /// When it registered last, in seconds since 1970. Devices do that with each upload of KeyPackages.
+    /// When the device last registered, in seconds since 1970. Each upload of KeyPackages registers it again.
     pub seen_at: u64,
     key: Digest,
 }
 
-/// What the directory keeps of a person who has named a device, blocked somebody, or was erased.
+/// The directory's record of a person who has named a device, blocked another person, or been erased.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Account {
     /// The one that registered last is the last.
@@ -127,10 +130,10 @@ struct Revocations {
     keys: Vec<Digest>,
 }
 
-/// What every gateway knows of an account with revocations. It holds no names.
+/// The part of an account with revocations that every gateway knows. It contains only digests, no ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restriction {
-    /// Whose.
+    /// The digest of the person id.
     pub person: Digest,
     /// Id and key of each.
     devices: Vec<(Digest, Digest)>,
@@ -139,15 +142,16 @@ pub struct Restriction {
 }
 
 impl Account {
-    /// From now on devices have generations, and one that registers under a listed name with another secret replaces the listed one.
-    /// Older nodes know neither, so this waits for their upgrade.
+    /// Enables device generations. From then on, a device that registers under a listed name with a different
+    /// secret replaces the listed one. Older nodes support neither, so call this only after all nodes are
+    /// upgraded.
     pub fn start_generations(&mut self) {
         let has_revoked = self.revocations.is_some();
         self.generations
             .get_or_insert_with(|| Generations::first(has_revoked, has_revoked && self.devices.is_empty()));
     }
 
-    /// The generation of the device under this name, or the one that it would get.
+    /// Returns the generation of the device with this name, or the generation that a new one would get.
     pub fn generation(&self, client: &ClientId) -> u64 {
         match &self.generations {
             Some(generations) if self.lists(client) => generations.of(&digest(client.as_bytes())),
@@ -161,22 +165,22 @@ impl Account {
         self.devices.iter().any(|device| device.client == *client)
     }
 
-    /// Its devices.
+    /// Returns the account's devices.
     pub fn devices(&self) -> &[Device] {
         &self.devices
     }
 
-    /// Whom it has blocked.
+    /// Returns the people that the account has blocked.
     pub fn blocked(&self) -> &BTreeSet<ClientId> {
         &self.blocked
     }
 
-    /// Whether it has blocked the person whose device this is.
+    /// Returns `true` if the account has blocked the client's owner.
     pub fn blocks(&self, client: &[u8]) -> bool {
         self.blocked.iter().any(|person| person.as_bytes() == person_of(client))
     }
 
-    /// Nothing as long as no device was revoked.
+    /// Returns the account's restriction, or `None` if no device was ever revoked.
     pub fn restriction(&self, person: &[u8]) -> Option<Restriction> {
         let mut devices: Vec<_> =
             self.devices.iter().map(|device| (digest(device.client.as_bytes()), device.key)).collect();
@@ -185,14 +189,16 @@ impl Account {
         Some(Restriction { person: digest(person), devices, revocations, generations })
     }
 
-    /// Lists the unnamed device, which has published KeyPackages without registering. After a revocation it has to register like others.
+    /// Lists the unnamed device, which has published KeyPackages without registering. After a revocation, it
+    /// must register like any other device.
     pub fn include_unnamed(&mut self, person: &ClientId) {
         if self.revocations.is_none() && !self.lists(person) {
             self.devices.push(Device { client: person.clone(), seen_at: 0, key: digest(person.as_bytes()) });
         }
     }
 
-    /// Lists a device, or renews it. Returns the devices that give way to it, its own id among them if it replaces one.
+    /// Lists or renews a device. Returns the devices that it displaces, including its own id if it replaces a
+    /// device with the same name.
     pub fn register(&mut self, device: &Presented, now: u64) -> Result<Vec<ClientId>, Denied> {
         if let Some(restriction) = self.restriction(person_of(device.client.as_bytes())) {
             restriction.admits(device)?;
@@ -220,7 +226,7 @@ impl Account {
         Ok(retired)
     }
 
-    /// Shuts a device out. False if it is not listed.
+    /// Revokes a device. Returns `false` if it is not listed.
     pub fn revoke(&mut self, client: &ClientId, now: u64) -> bool {
         let Some(index) = self.devices.iter().position(|device| device.client == *client) else {
             return false;
@@ -232,7 +238,8 @@ impl Account {
         true
     }
 
-    /// Shuts all devices out and forgets all names. A later sign-in begins a new account. Returns the devices, the unnamed one among them.
+    /// Revokes all devices and deletes all ids. A later sign-in starts a new account. Returns the devices,
+    /// including the unnamed one.
     pub fn erase(&mut self, person: &ClientId, now: u64) -> Vec<ClientId> {
         let named = self.devices.iter().map(|device| device.client.clone()).filter(|client| client != person);
         let mut devices: Vec<_> = named.collect();
@@ -250,7 +257,7 @@ impl Account {
         devices
     }
 
-    /// Blocks or unblocks the person whose device `other` is.
+    /// Blocks or unblocks the owner of the client `other`.
     pub fn set_blocked(&mut self, own: &ClientId, other: &ClientId, is_blocked: bool) -> Result<(), Denied> {
         let other = other.person();
         match is_blocked {
@@ -264,7 +271,7 @@ impl Account {
         Ok(())
     }
 
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         let times = self.generations.as_ref().filter(|_| !self.block_times.is_empty());
         let first = times.map(|generations| generations.write(Writer::new(VERSION_WITH_BLOCK_TIMES)));
@@ -283,7 +290,7 @@ impl Account {
         timed.fold(writer, |writer, person| writer.int(self.block_time(person))).finish()
     }
 
-    /// Reads [`Account::encode`].
+    /// Decodes the output of [`Account::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let has_times = bytes.first() == Some(&VERSION_WITH_BLOCK_TIMES);
         let (mut reader, generations) =
@@ -309,7 +316,7 @@ impl Account {
 }
 
 impl Restriction {
-    /// Whether a device of this person is let in.
+    /// Checks whether a device of this person is admitted.
     pub fn admits(&self, device: &Presented) -> Result<(), Denied> {
         if self.revocations.keys.contains(&device.key) {
             return Err(Denied::Revoked);
@@ -332,7 +339,8 @@ impl Restriction {
         self.revocations.at
     }
 
-    /// What has become of this generation of a device at the time `now`, in seconds since 1970. Without generations its name decides.
+    /// Returns the status of this generation of a device at `now`, in seconds since 1970. If generations are
+    /// not enabled, the device name alone decides.
     pub fn life(&self, client: &[u8], generation: u64, now: u64) -> Life {
         let is_listed = !self.is_gone(client);
         match &self.generations {
@@ -348,7 +356,7 @@ impl Restriction {
         (!self.is_gone(client)).then(|| self.generations.as_ref().map_or(0, of))
     }
 
-    /// For gateways that are older than generations, and would skip what they cannot decode.
+    /// Strips the generations for older gateways, which would skip a restriction that they cannot decode.
     #[must_use]
     pub fn without_generations(self) -> Restriction {
         Restriction { generations: None, ..self }
@@ -360,7 +368,7 @@ impl Restriction {
         self.devices.iter().all(|(listed, _)| *listed != id)
     }
 
-    /// For storage, and for gateways.
+    /// Encodes the restriction for storage and for gateways.
     pub fn encode(&self) -> Vec<u8> {
         let writer = begin(self.generations.as_ref()).array(&self.person).int(self.devices.len() as u64);
         self.revocations
@@ -368,7 +376,7 @@ impl Restriction {
             .finish()
     }
 
-    /// Reads [`Restriction::encode`].
+    /// Decodes the output of [`Restriction::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut reader, generations) = open("restriction", VERSION, bytes)?;
         let person = reader.array("person")?;

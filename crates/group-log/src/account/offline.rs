@@ -1,5 +1,6 @@
-//! Changes that a site accepts for an account while it is cut off. The site applies them to its copy, and the directory later applies
-//! them to the account, which may have changed meanwhile. Of two decisions the more restrictive one holds.
+//! Account changes that a site accepts while it is disconnected. The site applies them to its replica. The
+//! directory later applies them to the account, which may have changed in the meantime. In a conflict, the
+//! more restrictive decision wins.
 
 use super::{Account, Denied, Digest, Generations, MAX_DEVICES, Presented, Restriction};
 use crate::ids::ClientId;
@@ -26,18 +27,18 @@ pub enum OfflineChange {
         /// The key of the device that the site knew under its name.
         replaces: Option<Digest>,
     },
-    /// A device is shut out.
+    /// A device is revoked.
     Revoke {
         /// Its id.
         client: ClientId,
-        /// Its key. A later device under the same name stays.
+        /// The device's key. A later device with the same name is not revoked.
         key: Digest,
     },
     /// A person is blocked or unblocked.
     Block {
-        /// Who.
+        /// The person to block or unblock.
         person: ClientId,
-        /// Which of the two.
+        /// True to block, false to unblock.
         is_blocked: bool,
         /// The [`Account::block_time`] that the site knew.
         known_ms: u64,
@@ -46,33 +47,36 @@ pub enum OfflineChange {
     Upload,
 }
 
-/// Why an [`Offline`] change does not hold.
+/// Why an [`Offline`] change is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Conflict {
-    /// It was made for an account that has been deleted since.
+    /// The account was deleted after the change was made.
     #[error("the account was deleted")]
     Erased,
-    /// The directory lists another device under the name. That one stays, and the site's is shut out.
+    /// The directory lists another device with this name. That device stays, and the site's device is
+    /// revoked.
     #[error("another device has registered under this name")]
     NameTaken,
-    /// A site cannot know which device was seen longest ago, so it evicts none.
+    /// The account has too many devices. A site cannot know which one is the least recently seen, so it
+    /// evicts none.
     #[error("a person has {MAX_DEVICES} devices at most: revoke one first")]
     TooManyDevices,
-    /// Only a listed device lifts a block or uploads KeyPackages.
+    /// Only a listed device may lift a block or upload KeyPackages.
     #[error("the device is not listed")]
     NotListed,
     /// The person was blocked again elsewhere.
     #[error("the block was renewed")]
     BlockedAgain,
-    /// The account refuses it as it would at any time.
+    /// The account rejects the change, as it would online.
     #[error(transparent)]
     Denied(#[from] Denied),
 }
 
 impl Account {
-    /// Applies a change to the account of `person` at the time `now`, in seconds since 1970. Returns the devices that it retires. The
-    /// same changes again, in the same order, have the same result, except that a block stays if the device that lifted it was retired since.
+    /// Applies a change to the account of `person` at `now`, in seconds since 1970, and returns the devices
+    /// that it retires. Replaying the same changes in the same order gives the same result, except that a
+    /// block stays if the device that lifted it has since been retired.
     pub fn apply_offline(
         &mut self,
         person: &ClientId,
@@ -150,12 +154,12 @@ impl Account {
         }
     }
 
-    /// Rises whenever the account is deleted.
+    /// Returns a counter that increases whenever the account is deleted.
     pub fn incarnation(&self) -> u64 {
         self.generations.as_ref().map_or(0, Generations::account)
     }
 
-    /// Whether it was deleted, and has had no device since.
+    /// Returns `true` if the account was deleted and has had no device since.
     pub fn is_erased(&self) -> bool {
         self.incarnation() > 0 && self.devices.is_empty()
     }
@@ -165,24 +169,27 @@ impl Account {
         self.devices.iter().find(|device| device.client == *client).map(|device| device.key)
     }
 
-    /// Whether this very device is listed.
+    /// Returns `true` if the device is listed with this key.
     pub fn is_current(&self, device: &Presented) -> bool {
         self.key_of(&device.client) == Some(device.key)
     }
 
-    /// When a person was last blocked, in milliseconds since 1970; 0 if it is not blocked, or the time is not known.
+    /// Returns when a person was last blocked, in milliseconds since 1970. 0 if they are not blocked or the
+    /// time is unknown.
     pub fn block_time(&self, other: &ClientId) -> u64 {
         self.block_times.get(&other.person()).copied().unwrap_or_default()
     }
 
-    /// Notes when a person was blocked. Older nodes cannot decode that, so it waits for their upgrade.
+    /// Records when a person was blocked. Older nodes cannot decode this, so call it only after all nodes are
+    /// upgraded.
     pub fn date_block(&mut self, other: &ClientId, at_ms: u64) {
         if self.blocks(other.as_bytes()) && at_ms > 0 {
             self.block_times.insert(other.person(), at_ms);
         }
     }
 
-    /// What a site keeps of it: the blocks of the people that `keeps` names, and nothing that changes daily.
+    /// Returns the part of the account that a site stores: the blocks of the people selected by `keeps`, and
+    /// no fields that change daily.
     #[must_use]
     pub fn for_site(mut self, keeps: impl Fn(&ClientId) -> bool) -> Account {
         self.start_generations();

@@ -1,4 +1,4 @@
-//! What comes back from a command.
+//! The outcomes of fork commands.
 
 use crate::{
     content::GroupKind,
@@ -8,29 +8,30 @@ use crate::{
     rules::Decision,
 };
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// A submission was decided, as in a group without branches.
     Decided(Decision),
-    /// Branches are being brought together: submit the same bytes again soon. Not an outcome, and never remembered.
+    /// Branches are being reconciled; resubmit the same bytes soon. This answer is not final and is not
+    /// recorded.
     Retry,
-    /// These members must be removed before anything else: make another commit that does it. Not an outcome, and never remembered
-    /// for the bytes that got it.
+    /// The group accepts nothing else until these members are removed; create a commit that removes them.
+    /// This answer is not final and is not recorded for the submitted bytes.
     RemoveFirst {
-        /// Whom the next commit must remove.
+        /// The members that the next commit must remove.
         owed: Vec<LeafId>,
     },
-    /// The submission is in the log, but on a branch that lost. Forever.
+    /// The submission is recorded in the log, but on a branch that lost. This outcome is final.
     OnSide {
-        /// Number of the Side or Late entry that says so.
+        /// Sequence number of the Side or Late entry that lists it.
         seq: u64,
-        /// It was late.
+        /// True if it was reported too late.
         late: bool,
     },
-    /// A report was taken in.
+    /// A report was processed.
     Reported {
-        /// Entries of it that were not known before.
+        /// Number of previously unknown entries in the report.
         new: u64,
         /// The collection that is open now, if any.
         collecting: Option<u64>,
@@ -39,40 +40,40 @@ pub enum Answer {
     Closed {
         /// Entries of branches that are canonical now.
         adopted: u64,
-        /// Entries that went to the side.
+        /// Number of entries on branches that lost.
         sides: u64,
     },
-    /// The collection that was to be closed is not open (any more).
+    /// The collection to close is not open.
     NotOpen,
-    /// The gateway is registered, now or since before.
+    /// The gateway is registered, by this command or an earlier one.
     Registered {
         /// The stable position now.
         stable: u64,
         /// [`Registration::number`](super::Registration::number), which acknowledgements and the release must name.
         registration: u64,
     },
-    /// An acknowledgement, release or eviction was taken in.
+    /// An acknowledgement, release or eviction was processed.
     Gateways {
         /// The stable position now.
         stable: u64,
     },
-    /// The command can not be carried out; nothing changed.
+    /// The command was rejected, and nothing changed.
     Rejected(Rejection),
 }
 
-/// Why a report or a word about gateways was not taken in.
+/// Why a report or a command about a gateway was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// No group has this id.
     #[error("the group does not exist: check its id")]
     GroupNotFound,
-    /// The group has no branches.
+    /// This kind of group does not support branches.
     #[error("only DeMLS groups have branches, and this group is {got:?}: do not report on it")]
     WrongKind {
         /// The group's kind.
         got: GroupKind,
     },
-    /// An entry follows from one that nobody knows: a gap, or a fork point that never was.
+    /// An entry's parent is unknown: the report has a gap, or the fork point never existed.
     #[error(
         "entry {entry} was made in state {parent}, which is neither in the log nor in the report: report its ancestors with it"
     )]
@@ -87,56 +88,56 @@ pub enum Rejection {
     TooMany {
         /// The limit.
         limit: u64,
-        /// What came.
+        /// The actual number.
         got: u64,
     },
-    /// The group holds as many as it may.
+    /// The group has reached a limit.
     #[error("{what}: {got}, the limit is {limit}: try again later")]
     Full {
-        /// Of what.
+        /// What is being counted.
         what: &'static str,
         /// The limit.
         limit: u64,
-        /// What there would be.
+        /// The number that the command would reach.
         got: u64,
     },
-    /// An entry could not have been accepted by anybody.
+    /// No gateway could have accepted the entry.
     #[error("entry {entry} can not be on a branch: {refusal}")]
     Impossible {
         /// The entry.
         entry: EntryId,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
-    /// The gateway has acknowledged what is not there.
+    /// The gateway acknowledged a position beyond the end of the log.
     #[error("position {got} is beyond the last entry {head_seq}: the gateway has followed another log")]
     PositionAhead {
         /// The last entry.
         head_seq: u64,
-        /// The position that came.
+        /// The position received.
         got: u64,
     },
     /// The gateway is not registered.
     #[error("the gateway is not registered, or not any more: register it again")]
     NotRegistered,
-    /// Gateways have departed that the one that registers has not heard of.
+    /// The registering gateway has missed the end of some registrations.
     #[error(
         "{departures} registrations of the group have ended, but {got} were named: register again and name {departures}"
     )]
     Overtaken {
         /// How many have ended.
         departures: u64,
-        /// How many were named.
+        /// The number stated in the command.
         got: u64,
     },
-    /// The gateway may not let go of the group yet.
+    /// The gateway may not release the group yet.
     #[error(
         "the gateway has acknowledged entries up to {got}, and a commit or a branch lies above: acknowledge up to {head_seq} before the release"
     )]
     NotAcknowledged {
         /// The last entry.
         head_seq: u64,
-        /// What was acknowledged.
+        /// The acknowledged position.
         got: u64,
     },
     /// The gateway does not have enough of the log to be registered.
@@ -144,7 +145,7 @@ pub enum Rejection {
     NotFollowed {
         /// The stable position.
         stable: u64,
-        /// The position that came.
+        /// The position received.
         got: u64,
     },
 }

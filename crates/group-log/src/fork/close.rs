@@ -1,4 +1,4 @@
-//! The end of a collection: the best path becomes canonical, everything else goes to the side.
+//! Closing a collection: the best path becomes canonical, and all other branches lose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,12 +21,13 @@ use crate::{
     turns::Offer,
 };
 
-/// Proposed by the leader when every live registered gateway has reported, or the deadline has passed. Never put off again.
+/// The command that closes a collection. The leader proposes it when every live registered gateway has
+/// reported or the deadline has passed. It is never postponed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Close {
     /// [`Collecting::number`](super::Collecting::number)
     pub collection: u64,
-    /// Drawn at random by the leader at this moment, so that nobody could prepare for it.
+    /// A random value that the leader generates at this moment, so that no member can predict it.
     pub nonce: [u8; 32],
 }
 

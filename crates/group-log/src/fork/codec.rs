@@ -22,7 +22,8 @@ const EPOCH: &str = "an epoch of at most 2^62";
 const MAX_OWED: u64 = 1 << 24;
 
 impl ForkState {
-    /// For storage. About 20 bytes, 20 to 36 for each gateway and 32 for each removal that is owed.
+    /// Encodes the value for storage. About 20 bytes, 20 to 36 for each gateway and 32 for each removal that
+    /// is owed.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(STATE_VERSION)
             .int(self.stable)
@@ -47,7 +48,7 @@ impl ForkState {
         writer.finish()
     }
 
-    /// Reads [`ForkState::encode`].
+    /// Decodes the output of [`ForkState::encode`].
     pub fn decode(bytes: &[u8]) -> Result<ForkState, DecodeError> {
         let mut reader = Reader::new("fork state", STATE_VERSION, bytes)?;
         let stable = reader.int_to("stable", MAX_SEQ, SEQ)?;
@@ -100,7 +101,7 @@ fn read_collecting(reader: &mut Reader<'_>) -> Result<Collecting, DecodeError> {
 }
 
 impl Recorded {
-    /// For storage. About 10 bytes.
+    /// Encodes the value for storage. About 10 bytes.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION);
         match *self {
@@ -117,7 +118,7 @@ impl Recorded {
         }
     }
 
-    /// Reads [`Recorded::encode`].
+    /// Decodes the output of [`Recorded::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Recorded, DecodeError> {
         let mut reader = Reader::new("recorded entry", VERSION, bytes)?;
         let flags = reader.byte("flags")?;
@@ -140,7 +141,7 @@ impl Recorded {
 }
 
 impl Candidate {
-    /// For storage. About 100 bytes, and 32 for each leaf that is added or removed.
+    /// Encodes the value for storage. About 100 bytes, and 32 for each leaf that is added or removed.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION)
             .fixed(&self.id.0)
@@ -152,7 +153,7 @@ impl Candidate {
         write_facts(writer, &self.facts).finish()
     }
 
-    /// Reads [`Candidate::encode`].
+    /// Decodes the output of [`Candidate::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Candidate, DecodeError> {
         let mut reader = Reader::new("candidate", VERSION, bytes)?;
         let id = EntryId(reader.fixed("id")?);
@@ -176,12 +177,12 @@ impl Candidate {
 }
 
 impl CommitFacts {
-    /// For storage. 32 bytes for each leaf, and 4.
+    /// Encodes the value for storage. 32 bytes for each leaf, and 4.
     pub fn encode(&self) -> Vec<u8> {
         write_facts(Writer::new(VERSION), self).finish()
     }
 
-    /// Reads [`CommitFacts::encode`].
+    /// Decodes the output of [`CommitFacts::encode`].
     pub fn decode(bytes: &[u8]) -> Result<CommitFacts, DecodeError> {
         let mut reader = Reader::new("facts of a commit", VERSION, bytes)?;
         let facts = read_facts(&mut reader)?;

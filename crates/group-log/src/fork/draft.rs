@@ -1,4 +1,4 @@
-//! One command's changes while they come about: later steps see what earlier ones did.
+//! The uncommitted changes of one command. Later steps see the changes of earlier ones.
 
 use crate::{
     content::{CommitRef, Content, EntryKind, Record},

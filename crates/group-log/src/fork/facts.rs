@@ -1,8 +1,8 @@
-//! What the rules must know about a commit and can not read from its bytes. The caller supplies it.
+//! Information about a commit that the rules need but cannot read from its bytes. The caller supplies it.
 //!
-//! Where handshakes are public (RFC 9420 section 6.2) a gateway derives the facts by following the group's tree. Where they are
-//! private, nothing is known but the authenticated submitter: then facts are empty, no removal is ever owed, and clients enforce
-//! removals themselves.
+//! With public handshakes (RFC 9420 section 6.2), a gateway derives these facts by tracking the group's tree.
+//! With private handshakes, only the authenticated submitter is known. The facts are then empty, no removal
+//! is ever owed, and clients enforce removals themselves.
 
 use std::fmt;
 
@@ -15,8 +15,8 @@ use crate::{
     validate::size as commit_size,
 };
 
-/// One membership of one member: a leaf from the commit that added it to the commit that removes it. Somebody who is removed and
-/// added again has another one.
+/// Identifies one membership: a leaf from the commit that added it to the commit that removes it. A member
+/// that is removed and added again gets a new id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeafId(pub [u8; 32]);
 
@@ -35,7 +35,7 @@ impl fmt::Debug for LeafId {
     }
 }
 
-/// One installation of a gateway with its disk. A wiped or restored disk is another gateway.
+/// Identifies one gateway installation and its disk. A wiped or restored disk counts as a different gateway.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GatewayId(pub [u8; 16]);
 
@@ -47,30 +47,31 @@ impl fmt::Debug for GatewayId {
     }
 }
 
-/// What a commit does to the membership. For a create: `adds` are the first members.
+/// The membership changes of a commit. For a create, `adds` lists the initial members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommitFacts {
-    /// The leaf that made it; absent for an external commit, and where it is not known.
+    /// The committer's leaf. `None` for an external commit, or if unknown.
     pub author: Option<LeafId>,
-    /// Leaves it removes, by its own proposals and by those it refers to.
+    /// Leaves that the commit removes, by inline or referenced proposals.
     pub removes: Vec<LeafId>,
-    /// Leaves it adds, that of an external joiner included.
+    /// Leaves that the commit adds, including an external joiner's.
     pub adds: Vec<LeafId>,
 }
 
 impl CommitFacts {
-    /// Nothing is known, or nothing changes.
+    /// Returns `true` if nothing is known or nothing changes.
     pub fn is_empty(&self) -> bool {
         *self == CommitFacts::default()
     }
 
-    /// What the facts count for against [`MAX_COMMIT_BYTES`], in bytes.
+    /// Returns the size of the facts as counted against [`MAX_COMMIT_BYTES`], in bytes.
     pub fn size(&self) -> usize {
         let leaves = usize::from(self.author.is_some()) + self.removes.len() + self.adds.len();
         leaves * LEAF_BYTES
     }
 
-    /// Checks the bounds, together with what the commit itself counts for: all of it travels in one message.
+    /// Checks the size limits. The facts and the commit are counted together because they are sent in one
+    /// message.
     pub fn validate(&self, content: &Content) -> Result<(), Refusal> {
         for (field, leaves) in [("facts.removes", &self.removes), ("facts.adds", &self.adds)] {
             if leaves.len() > MAX_COMMIT_LEAVES {

@@ -1,5 +1,5 @@
-//! A gateway's own copy of the canonical log. Every entry is checked against what it must follow from; nothing is taken on trust but
-//! the facts about members, which a gateway derives itself.
+//! A gateway's replica of the canonical log. Every entry is verified against the entries before it. Only the
+//! membership facts are taken as given, and the gateway derives those itself.
 
 use std::collections::BTreeMap;
 
@@ -23,30 +23,31 @@ use crate::{
     turns::Offer,
 };
 
-/// One entry of a group's canonical log, whoever wrote it, with what is needed to follow it by the rules. For a reader that only
-/// checks hashes `facts` and `bodies` may be empty.
+/// One entry of a canonical log, written by a client or the cluster, with the data needed to replay it. A
+/// reader that only checks hashes may leave `facts` and `bodies` empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its number.
+    /// The sequence number.
     pub seq: u64,
     /// Hash over the log up to and including this entry.
     pub chain: ChainHash,
-    /// The epoch it was made in.
+    /// The epoch in which it was created.
     pub epoch: u64,
-    /// For a commit (and the create) the state it leads to, else the state it was made in.
+    /// For a commit or the create, the resulting state. For other entries, the state in which they were
+    /// created.
     pub state_id: StateId,
-    /// Who submitted it; nobody for a mark.
+    /// The submitter. `None` for a mark.
     pub author: Option<ClientId>,
-    /// What it carries.
+    /// The payload.
     pub item: Item,
-    /// For a commit or a create, what it does to the membership.
+    /// The membership changes of a commit or a create.
     pub facts: CommitFacts,
     /// The entries that a Side or Late mark names, in its order.
     pub bodies: Vec<BranchEntry>,
 }
 
 impl LogEntry {
-    /// What the cluster wrote, if it did.
+    /// Returns the mark, if the cluster wrote this entry.
     pub fn mark(&self) -> Option<&Mark> {
         match &self.item {
             Item::Mark(mark) => Some(mark),
@@ -54,7 +55,7 @@ impl LogEntry {
         }
     }
 
-    /// The entry as a client submitted it, or nothing if the cluster wrote it.
+    /// Returns the entry as a client submitted it, or `None` if the cluster wrote it.
     pub fn into_entry(self) -> Option<Entry> {
         let LogEntry { seq, chain, epoch, state_id, author, item, .. } = self;
         match item {
@@ -64,20 +65,20 @@ impl LogEntry {
     }
 }
 
-/// What is kept of an entry that retention has deleted.
+/// The remaining metadata of an entry that retention has deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PrunedEntry {
     /// The entry without MLS messages and bodies.
     pub entry: LogEntry,
-    /// The id that it had with them.
+    /// The id of the complete entry.
     pub id: EntryId,
-    /// For a Side or a Late mark, what the log says about the entries that it names, in its order.
+    /// For a Side or Late mark, the log's record of each listed entry, in order.
     pub dead: Vec<Dead>,
 }
 
 impl PrunedEntry {
-    /// Puts one together.
+    /// Creates a pruned entry from its parts.
     pub fn new(entry: LogEntry, id: EntryId, dead: Vec<Dead>) -> Self {
         PrunedEntry { entry, id, dead }
     }
@@ -86,7 +87,7 @@ impl PrunedEntry {
 /// An entry does not follow from the log before it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FollowError {
-    /// A number, an epoch, a state or a hash does not fit.
+    /// A sequence number, epoch, state or hash does not match.
     #[error(transparent)]
     Chain(#[from] ChainError),
     /// The rules would not have accepted it.
@@ -94,10 +95,10 @@ pub enum FollowError {
     Refused {
         /// The entry.
         seq: u64,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
-    /// A mark came without the entries that it names, or with others.
+    /// A mark's bodies are missing or do not match its ids.
     #[error("entry {seq} names {id}, which did not come with it: ask for the entries of this mark again")]
     MissingBody {
         /// The mark.
@@ -105,7 +106,7 @@ pub enum FollowError {
         /// The entry it names.
         id: EntryId,
     },
-    /// A mark names an entry that follows from nothing known.
+    /// A mark lists an entry whose parent is unknown.
     #[error("entry {seq} names {id}, which follows from no known state: do not trust this log")]
     Gap {
         /// The mark.
@@ -121,9 +122,11 @@ pub enum FollowError {
     },
 }
 
-/// Takes in the next entry of the canonical log. Gives what to store, or why the entry does not fit.
+/// Verifies the next entry of the canonical log. Returns the change to store, or the reason why the entry is
+/// invalid.
 ///
-/// What is owed is computed here too; as it is part of the hash, a cluster that computes otherwise is noticed.
+/// This function also recomputes the owed removals. They are part of the hash, so a cluster that computes
+/// them differently is detected.
 pub fn follow<V: ForkView>(
     view: &V,
     group_id: &GroupId,
@@ -136,8 +139,9 @@ pub fn follow<V: ForkView>(
     Ok(check(&draft, entry).map(|()| draft.finish().unwrap_or_default()))
 }
 
-/// Takes in an entry that retention has deleted. What only its payload could prove is believed: its id, its chain hash, what is owed
-/// and what has lost. The first entry that is kept is checked against the last of these hashes.
+/// Processes an entry that retention has deleted. Values that only the payload could prove are trusted: its
+/// id, its chain hash, the owed removals and the entries that lost. The first retained entry is verified
+/// against the last of these hashes.
 pub fn follow_pruned<V: ForkView>(
     view: &V,
     pruned: &PrunedEntry,

@@ -1,4 +1,4 @@
-//! Entries that the cluster itself writes into a group's log, beside what clients submitted.
+//! Marks: entries that the cluster itself writes into a group's log.
 
 use crate::{
     chain::{ChainError, ChainVerifier},
@@ -8,7 +8,7 @@ use crate::{
     ids::{ChainHash, EntryId, StateId},
 };
 
-/// What an entry of the canonical log of a DeMLS group carries.
+/// The payload of an entry in the canonical log of a DeMLS group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     /// What a client submitted, to the cluster or on a branch.
@@ -18,7 +18,7 @@ pub enum Item {
 }
 
 impl Item {
-    /// Which kind of entry it is.
+    /// Returns the kind of entry.
     pub fn kind(&self) -> EntryKind {
         match self {
             Item::Content(content) => content.kind(),
@@ -27,31 +27,34 @@ impl Item {
     }
 }
 
-/// What became of branches, and how far everybody has read.
+/// An entry that records the outcome of branches, or how far all gateways have read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// These entries lost. They stay readable, and nothing may follow them.
+    /// These entries lost. They remain readable, but no new entry may build on them.
     Side {
         /// The entries, parents before children.
         ids: Vec<EntryId>,
-        /// After this entry, members that must be removed before anything else happens, in order.
+        /// The members, in order, that must be removed after this entry before the group accepts anything
+        /// else.
         owed: Vec<LeafId>,
     },
-    /// These entries came so late that the states to read them with may be gone. Their authors send again.
+    /// These entries were reported after the states needed to decrypt them may have been deleted. Their
+    /// authors must send them again.
     Late {
         /// The entries, parents before children.
         ids: Vec<EntryId>,
     },
-    /// Every registered gateway has read up to here and has nothing unreported below: states that do not descend from the state
-    /// after this position can be deleted, and those that were on the side by then.
+    /// Every registered gateway has read up to `position` and has nothing unreported before it. Members can
+    /// delete the states that do not descend from the state after that position, and those on branches that
+    /// had lost by then.
     Stable {
-        /// Number of an earlier entry.
+        /// Sequence number of an earlier entry.
         position: u64,
     },
 }
 
 impl Mark {
-    /// Which kind of entry it is.
+    /// Returns the kind of entry.
     pub fn kind(&self) -> EntryKind {
         match self {
             Mark::Side { .. } => EntryKind::Side,

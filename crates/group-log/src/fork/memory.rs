@@ -1,4 +1,5 @@
-//! The replicated state of one group with its branches, in memory: for tests, simulations, and a gateway's copy of the canonical log.
+//! The replicated state of one group and its branches in memory, for tests, simulations and a gateway's
+//! replica of the canonical log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,12 +38,12 @@ pub struct MemoryFork {
 }
 
 impl MemoryFork {
-    /// A group that does not exist yet.
+    /// Creates the state of a group that does not exist yet.
     pub fn new() -> Self {
         MemoryFork::default()
     }
 
-    /// Decides about a command and keeps what it changes.
+    /// Decides a command and stores its changes.
     pub fn apply(&mut self, command: &Command) -> Answer {
         let (answer, change) = apply(self, command).expect(CONSISTENT);
         if let Some(change) = change {
@@ -51,7 +52,7 @@ impl MemoryFork {
         answer
     }
 
-    /// Stores what [`apply`] gave for this command.
+    /// Stores the change that [`apply`] returned for this command.
     pub fn store(&mut self, command: &Command, change: ForkChange) {
         if let Command::Report(report) = command {
             for (id, &index) in &change.kept {
@@ -97,7 +98,7 @@ impl MemoryFork {
         }
     }
 
-    /// The newest position, or nothing if the group does not exist.
+    /// Returns the head, or `None` if the group does not exist.
     pub fn current(&self) -> Option<&Head> {
         self.head.as_ref()
     }
@@ -107,7 +108,7 @@ impl MemoryFork {
         &self.fork
     }
 
-    /// What the log says about an entry.
+    /// Returns the log's record of an entry.
     pub fn verdict(&self, id: &EntryId) -> Option<Recorded> {
         self.recorded.get(id).copied()
     }
@@ -122,12 +123,13 @@ impl MemoryFork {
         self.items.range(first..).map(|(seq, (record, item))| (*seq, record, item))
     }
 
-    /// An entry that was ever reported.
+    /// Returns a branch entry that was reported at any time.
     pub fn reported(&self, id: &EntryId) -> Option<&BranchEntry> {
         self.reported.get(id)
     }
 
-    /// The entry with this number as a follower needs it. `facts` are those of a commit or create.
+    /// Returns the entry with this sequence number in the form that a replica needs. `facts` apply to a
+    /// commit or a create.
     pub fn log_entry(&self, seq: u64, facts: CommitFacts) -> Option<LogEntry> {
         let (record, item) = self.items.get(&seq)?;
         let Record { chain, epoch, state_id, author, .. } = record.clone();
@@ -140,7 +142,7 @@ impl MemoryFork {
         Some(LogEntry { seq, chain, epoch, state_id, author, item: item.clone(), facts, bodies })
     }
 
-    /// Takes in the next entry of another's log.
+    /// Verifies and stores the next entry of another replica's log.
     pub fn follow(&mut self, group_id: &GroupId, entry: &LogEntry) -> Result<(), FollowError> {
         let change = follow(self, group_id, entry).expect(CONSISTENT)?;
         let bodies = entry.bodies.iter();

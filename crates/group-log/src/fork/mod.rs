@@ -1,8 +1,9 @@
-//! The fork rules: what becomes of a DeMLS group whose gateways lost the quorum and found it again.
+//! The fork rules: how a DeMLS group converges after its gateways lose the quorum and regain it.
 //!
-//! The cluster decides ([`apply`], in Raft order): submissions as in any group, reports of branches, the close of a collection, and
-//! what gateways acknowledge. A gateway keeps branches in a [`BranchTree`] and knows by a [`ModeMachine`] when it may. A group without
-//! a branch is the special case in which nothing but submissions ever happens.
+//! The cluster applies commands in Raft order ([`apply`]): ordinary submissions, reports of branches, the
+//! close of a collection, and acknowledgements from gateways. A gateway stores branches in a [`BranchTree`],
+//! and a [`ModeMachine`] decides when it may fork. A group without branches is the special case in which
+//! every command is a submission.
 
 mod answer;
 mod close;
@@ -45,57 +46,60 @@ pub use view::{Appended, ForkChange, ForkView, Payload};
 use crate::{content::Submission, view::ReadError};
 use draft::Draft;
 
-/// Something for one group's replicated state. All are idempotent: the same bytes again change nothing.
+/// A command for one group's replicated state. All commands are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(
     clippy::large_enum_variant,
     reason = "commands are decoded and applied one by one, never kept in numbers"
 )]
 pub enum Command {
-    /// A client wants something in the log.
+    /// A client submits an entry.
     Submit {
-        /// What it wants. In a DeMLS group `parent_state_id` must be present for whatever was made in a state.
+        /// The submission. In a DeMLS group, `parent_state_id` is required for any content that was created
+        /// in a state.
         submission: Submission,
-        /// For a commit or a create, what it does to the membership.
+        /// The membership changes of a commit or a create.
         facts: CommitFacts,
     },
-    /// A gateway tells of branches.
+    /// A gateway reports branches.
     Report(Report),
     /// The leader ends a collection.
     Close(Close),
     /// A gateway has nothing unreported at or below a position.
     Ack {
-        /// Who.
+        /// The gateway.
         gateway: GatewayId,
-        /// The number that it got when it registered.
+        /// The gateway's registration number.
         registration: u64,
-        /// Number of an entry.
+        /// Sequence number of an entry.
         position: u64,
     },
-    /// A gateway wants to serve the group also without a quorum.
+    /// A gateway registers so that it may serve the group without a quorum.
     Register {
-        /// Who.
+        /// The gateway.
         gateway: GatewayId,
-        /// The log it has, durably, and below which it promised not to fork: a number of an entry.
+        /// Sequence number up to which the gateway has the log on disk. It has promised not to fork below it.
         position: u64,
-        /// [`ForkState::departures`] as far as it has heard: a registration that was overtaken by a departure is refused.
+        /// The value of [`ForkState::departures`] known to the gateway. The registration is rejected if a
+        /// departure has overtaken it.
         departures: u64,
     },
-    /// A gateway lets go of the group: it holds no branch, has acknowledged all there is, and will not fork before it registers again.
+    /// A gateway releases the group. It has no branch, has acknowledged every entry, and will not fork until
+    /// it registers again.
     Release {
-        /// Who.
+        /// The gateway.
         gateway: GatewayId,
-        /// The number that it got when it registered: only that registration ends.
+        /// The gateway's registration number. Only that registration ends.
         registration: u64,
     },
-    /// A gateway is not waited for any longer.
+    /// The cluster stops waiting for a gateway.
     Evict {
-        /// Who.
+        /// The gateway.
         gateway: GatewayId,
     },
 }
 
-/// What becomes of a command, and what to store. After [`Answer::Rejected`] and the like there is nothing to store.
+/// Decides a command and returns the change to store. Answers such as [`Answer::Rejected`] have no change.
 pub fn apply<V: ForkView>(
     view: &V,
     command: &Command,

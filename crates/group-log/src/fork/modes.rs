@@ -1,4 +1,5 @@
-//! When a gateway orders through the cluster, waits, or carries on without a quorum. Pure: the time comes in with the signals.
+//! Decides whether a gateway submits to the cluster, waits, or continues without a quorum. The module reads
+//! no clock; the time is one of its inputs.
 
 use crate::content::GroupKind;
 
@@ -7,34 +8,35 @@ use crate::content::GroupKind;
 pub enum Mode {
     /// The cluster orders the group.
     Ordered,
-    /// The quorum may be lost: nothing is decided either way.
+    /// The quorum may have been lost. The gateway neither orders nor forks.
     Suspect,
-    /// No quorum: a DeMLS group carries on here. Answers are provisional.
+    /// There is no quorum, and a DeMLS group continues at this gateway. Responses are provisional.
     Forked,
-    /// The quorum is back: branches are reported, and none grows.
+    /// The quorum is back. Branches are being reported and accept no new entries.
     Reconciling,
 }
 
-/// What a client gets that submits now.
+/// How a submission is handled in the current mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
     /// Submit it to the cluster.
     Order,
     /// Accept it on a branch.
     Branch,
-    /// Hold it for a moment; it will be one or the other.
+    /// Delay it briefly, until the gateway can order it or accept it on a branch.
     Wait,
-    /// Refuse it with a hint when to try again. A group that did not choose DeMLS never forks.
+    /// Reject it with a suggested retry delay. Only DeMLS groups fork.
     Unavailable,
 }
 
-/// How long to wait, in milliseconds of a monotonic clock.
+/// Timeouts, in milliseconds of a monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ModeTimes {
-    /// Suspicion that leads to a fork, from when the quorum was first missed. What passes until it is missed and this together are longer
-    /// than an election takes.
+    /// How long after the quorum is first missed the gateway forks. Together with the time needed to detect
+    /// the loss, this is longer than an election.
     pub suspect_ms: u64,
-    /// The quorum must have answered for this long before it is trusted again, so that a flapping link does not flap the mode.
+    /// How long the quorum must respond before it is trusted again, so that a flapping link does not flap the
+    /// mode.
     pub steady_ms: u64,
 }
 
@@ -53,19 +55,19 @@ pub struct Signals {
     pub quorum: bool,
     /// The outcome of a submission is unknown.
     pub outcome_unknown: bool,
-    /// The durable copy of the log reaches the position that this gateway promised not to fork below.
+    /// The on-disk replica of the log reaches the position below which this gateway promised not to fork.
     pub view_covers_promise: bool,
-    /// The tree holds entries that the log does not record yet. An ordered gateway that only heard of some reports them without
-    /// leaving its mode.
+    /// The tree has entries that the log does not record yet. A gateway in ordered mode that only received
+    /// such entries from others reports them without changing its mode.
     pub unrecorded: bool,
 }
 
-/// A change of the mode. An event for subscribers, and a metric.
+/// A mode change. It produces an event for subscribers and a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transition {
-    /// Before.
+    /// The previous mode.
     pub from: Mode,
-    /// After.
+    /// The new mode.
     pub to: Mode,
 }
 
@@ -81,17 +83,18 @@ pub struct ModeMachine {
 }
 
 impl ModeMachine {
-    /// After a start nothing is known about the quorum: the group is suspect until it answers.
+    /// Creates the machine. The quorum is unknown at startup, so the group is suspect until the quorum
+    /// responds.
     pub fn new(kind: GroupKind, now_ms: u64) -> Self {
         ModeMachine { kind, mode: Mode::Suspect, missed_since_ms: Some(now_ms), quorum_since_ms: None }
     }
 
-    /// The mode now.
+    /// Returns the current mode.
     pub fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// What a submission gets now.
+    /// Returns how a submission is handled now.
     pub fn service(&self) -> Service {
         match (self.mode, self.kind) {
             (Mode::Ordered, _) => Service::Order,
@@ -101,13 +104,15 @@ impl ModeMachine {
         }
     }
 
-    /// The gateway may acknowledge what it has read: it accepts nothing on a branch, and has nothing unreported.
+    /// Returns `true` if the gateway may acknowledge what it has read: it accepts nothing on a branch and has
+    /// nothing unreported.
     pub fn may_acknowledge(&self, signals: &Signals) -> bool {
         self.mode != Mode::Forked && !signals.unrecorded
     }
 
-    /// Takes in what is known now. To be called whenever a signal changes, and at [`ModeMachine::next_ms`]. One call makes at most
-    /// one transition, so call it until it makes none.
+    /// Updates the mode from the current signals. Call it whenever a signal changes, and at
+    /// [`ModeMachine::next_ms`]. Each call makes at most one transition, so repeat it until it returns
+    /// `None`.
     pub fn observe(&mut self, signals: &Signals, times: &ModeTimes) -> Option<Transition> {
         self.quorum_since_ms = match (signals.quorum, self.quorum_since_ms) {
             (false, _) => None,
@@ -128,7 +133,7 @@ impl ModeMachine {
         Some(Transition { from, to })
     }
 
-    /// When time alone may change the mode.
+    /// Returns the next time at which a timeout may change the mode.
     pub fn next_ms(&self, times: &ModeTimes) -> Option<u64> {
         let suspects =
             self.mode == Mode::Suspect && self.kind == GroupKind::Demls && self.quorum_since_ms.is_none();

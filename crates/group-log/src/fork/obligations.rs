@@ -1,5 +1,5 @@
-//! Removals first: what a losing branch removed must be removed before the group goes on, so that a removed member can not come back
-//! by provoking a split.
+//! Owed removals. A member removed on a branch that lost must be removed again before the group continues.
+//! Otherwise a removed member could return by provoking a partition.
 
 use crate::fork::{
     draft::{Draft, Read},
@@ -8,7 +8,7 @@ use crate::fork::{
     view::ForkView,
 };
 
-/// The commit removes everybody who is owed a removal, and its author is not one of them.
+/// Returns `true` if the commit makes all owed removals and its author is not among the members to remove.
 pub fn covers(fork: &ForkState, facts: &CommitFacts) -> bool {
     fork.owed.iter().all(|leaf| facts.removes.contains(leaf) && facts.author != Some(*leaf))
 }

@@ -1,4 +1,4 @@
-//! Cutting a gateway's backlog into reports that keep its order.
+//! Splits a gateway's backlog into reports, preserving its order.
 
 use crate::{
     fork::{
@@ -8,8 +8,9 @@ use crate::{
     limits::{MAX_REPORT_BYTES, MAX_REPORT_ENTRIES},
 };
 
-/// The entries of one report. Fill it in arrival order, and send the next one only after this one was answered: then the log records
-/// each sender's messages in the order sent, and an answer after its question.
+/// The entries of one report. Add them in arrival order, and send the next report only after this one is
+/// answered. The log then records each sender's messages in the order sent, and a reply after the message
+/// that it answers.
 #[derive(Clone, Debug)]
 pub struct ReportPart {
     entries: Vec<BranchEntry>,

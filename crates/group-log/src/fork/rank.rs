@@ -1,8 +1,9 @@
-//! Which branch wins.
+//! Chooses the winning branch.
 //!
-//! A path is worth as many distinct members of the fork point as committed on it. Among equals a ticket decides, that nobody can
-//! choose: one for each member of the fork point, drawn from a nonce that is known only when the collection is closed. Confirmation
-//! tags or commit hashes would not do, because whoever tries for a second can make his own come out highest.
+//! A path's score is the number of distinct members of the fork point that committed on it. Ties are broken
+//! by a ticket per member, derived from a nonce that is known only when the collection closes, so no member
+//! can influence it. Confirmation tags or commit hashes would not work, because a member could grind a
+//! winning value within a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +14,13 @@ use crate::{
     ids::StateId,
 };
 
-/// How good a path is. The greatest wins; among equals the first in the log.
+/// The rank of a path. The highest rank wins, and ties go to the path that is first in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     /// Distinct members of the fork point who authored commits on the path.
     pub authors: u64,
-    /// The ticket of the first commit's author; none for one that was not a member of the fork point, or is not known.
+    /// The ticket of the first commit's author. `None` if the author is unknown or was not a member of the
+    /// fork point.
     pub ticket: Option<[u8; 32]>,
 }
 

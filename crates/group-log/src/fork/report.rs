@@ -1,4 +1,5 @@
-//! A gateway reports what it accepted, or heard of, without a quorum. Idempotent, in any number and order.
+//! Reports of entries that a gateway accepted or received without a quorum. Reports are idempotent and may
+//! arrive in any order.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +21,14 @@ use crate::{
     turns::Offer,
 };
 
-/// What a gateway knows and the log does not.
+/// Branch entries that a gateway has and the log does not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Who reports.
+    /// The reporting gateway.
     pub gateway: GatewayId,
     /// Entries, parents before children, at most [`MAX_REPORT_ENTRIES`]. Those that are known already are skipped.
     pub entries: Vec<BranchEntry>,
-    /// Nothing is left to report: the gateway need not be waited for.
+    /// True if the gateway has nothing more to report, so the cluster need not wait for it.
     pub complete: bool,
 }
 
@@ -38,9 +39,9 @@ pub(super) struct Ancestry {
     anchor_epoch: u64,
     /// The least number of an entry that calls an ancestor dead.
     dead_since: Option<u64>,
-    /// The epoch it was made in.
+    /// The epoch in which it was created.
     epoch: u64,
-    /// The state it was made in is canonical.
+    /// The state in which it was created is canonical.
     on_canonical: bool,
 }
 

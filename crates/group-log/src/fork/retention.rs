@@ -1,6 +1,8 @@
-//! Retention in a log that has branches. It may begin with the commit that leads to the stable state: no branch can win from before it.
+//! Retention for a log with branches. The retained log may start at the commit that produced the stable
+//! state, because no branch that forks earlier can win.
 //!
-//! Only payloads go. Records stay, so that an entry which is reported after any time is still placed by its parent, and answered as late.
+//! Only payloads are deleted. Records stay, so an entry reported arbitrarily late can still be located by its
+//! parent and answered as late.
 
 use crate::{
     content::GroupKind,
@@ -10,7 +12,7 @@ use crate::{
     rules::record,
 };
 
-/// The last entry that may be given up.
+/// Returns the last entry that may be deleted.
 pub fn prunable<V: ForkView>(view: &V) -> Read<u64, V> {
     let Some(head) = view.head()?.filter(|head| head.kind == GroupKind::Demls) else { return Ok(0) };
     let ended = view.fork()?.stable_epoch.checked_sub(1).filter(|epoch| *epoch >= head.first_epoch);
@@ -18,7 +20,7 @@ pub fn prunable<V: ForkView>(view: &V) -> Read<u64, V> {
     Ok(commit.map_or(0, |commit| commit.seq - 1))
 }
 
-/// What is given up of the entries up to `upto`, after `before`: at most [`MAX_PRUNED_AT_ONCE`] at once.
+/// Computes which entries after `before` and up to `upto` to delete, at most [`MAX_PRUNED_AT_ONCE`] per call.
 pub fn prune<V: ForkView>(view: &V, before: &Pruned, upto: u64) -> Read<Option<Prune>, V> {
     let last = upto.min(prunable(view)?).min(before.seq.saturating_add(MAX_PRUNED_AT_ONCE));
     if last <= before.seq {

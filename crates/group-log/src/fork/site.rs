@@ -1,4 +1,5 @@
-//! Further rules for a site: a gateway that accepts messages provisionally whether or not it reaches the cluster, perhaps for weeks.
+//! Additional rules for a site: a gateway that accepts messages provisionally, possibly for weeks, whether or
+//! not it can reach the cluster.
 
 use std::collections::BTreeSet;
 
@@ -17,10 +18,11 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SiteRefusal {
-    /// The sender has to follow the log or the branch, or to make a removal, first.
+    /// The sender must first catch up with the log or the branch, or commit a removal.
     #[error(transparent)]
     Branch(#[from] BranchRefusal),
-    /// Somebody who could read the message was removed on another branch, which the cluster has not decided about.
+    /// A member that could read the message was removed on another branch, which the cluster has not decided
+    /// yet.
     #[error(
         "a member was removed on another branch: remove that member here too, or wait until the site has reported that branch"
     )]
@@ -28,7 +30,8 @@ pub enum SiteRefusal {
         /// The commit that made the removal.
         commit: EntryId,
     },
-    /// Clients keep a bounded number of states, and every commit on a branch is one more.
+    /// The branch has too many commits. Clients store a limited number of states, and each commit on a branch
+    /// adds one.
     #[error(
         "the branch has {limit} commits, its limit: only removals are accepted until the site has reported it"
     )]
@@ -38,23 +41,24 @@ pub enum SiteRefusal {
     },
 }
 
-/// What a site knows of a group beside its log and its branches.
+/// The inputs of a site's decision, in addition to the group's log and branches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SiteRules {
-    /// No canonical commit that leads beyond this epoch has removed anybody.
+    /// No canonical commit that produces a later epoch has removed a member.
     pub last_removal_epoch: u64,
-    /// A branch of so many commits takes only removals.
+    /// A branch with this many commits accepts only removals.
     pub max_commits: usize,
 }
 
 impl SiteRules {
-    /// See the fields.
+    /// Creates the rules from their two fields.
     pub fn new(last_removal_epoch: u64, max_commits: usize) -> Self {
         Self { last_removal_epoch, max_commits }
     }
 
-    /// [`BranchTree::admit`], and on top of it: no message is accepted that a member can read whose removal is known here.
+    /// Applies [`BranchTree::admit`], and also rejects any message readable by a member whose removal this
+    /// site knows of.
     pub fn admit<V: ForkView>(
         &self,
         tree: &BranchTree,

@@ -1,4 +1,5 @@
-//! Who may still come with something old: registered gateways, what they acknowledge, and the position that follows from it.
+//! Tracks which gateways may still report old entries: their registrations, their acknowledgements, and the
+//! resulting stable position.
 
 use crate::{
     fork::{

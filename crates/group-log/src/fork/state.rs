@@ -1,4 +1,4 @@
-//! The replicated state of a DeMLS group beside its head, and what is kept of each entry of a branch.
+//! The replicated fork state of a DeMLS group, and the records of its branch entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,12 @@ use crate::{
     limits::BRANCH_ENTRY_OVERHEAD_BYTES,
 };
 
-/// Small, and rewritten as a whole with every change. Everything that grows is kept in rows of its own.
+/// The fork state of a group. It is small and is rewritten on every change; growing data is stored in
+/// separate rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForkState {
-    /// Nobody can still come with something made before the state after this entry, unless it was evicted.
+    /// The stable position. Only an evicted gateway can still report an entry created before the state after
+    /// this entry.
     pub stable: u64,
     /// The epoch after the entry `stable`.
     pub stable_epoch: u64,
@@ -21,7 +23,7 @@ pub struct ForkState {
     pub gateways: BTreeMap<GatewayId, Registration>,
     /// Registrations that have ended so far, by release or eviction.
     pub departures: u64,
-    /// Members that must be removed before anything else happens.
+    /// Members that must be removed before the group accepts anything else.
     pub owed: BTreeSet<LeafId>,
     /// Known members at the head.
     pub members: u64,
@@ -36,17 +38,18 @@ pub struct ForkState {
 /// A gateway that is registered for a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Registration {
-    /// [`ForkState::departures`] when it began: no two registrations of one gateway have the same, so what was sent in an earlier one
-    /// and arrives late changes nothing.
+    /// The value of [`ForkState::departures`] when the registration began. It differs between registrations
+    /// of one gateway, so a delayed command from an earlier registration has no effect.
     pub number: u64,
-    /// The position that the gateway has acknowledged since, or the stable one when it began.
+    /// The position that the gateway has acknowledged. Initially, the stable position.
     pub acknowledged: u64,
 }
 
 /// A collection of reports, from the first candidate to the close.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Collecting {
-    /// Counts the collections of this group from 1, so that a close ends the one it was meant for.
+    /// The collection's number within the group, from 1. It ensures that a close ends the intended
+    /// collection.
     pub number: u64,
     /// Gateways that have reported since it began.
     pub reported: BTreeSet<GatewayId>,
@@ -55,8 +58,8 @@ pub struct Collecting {
 }
 
 impl ForkState {
-    /// A collection is open and every one of these gateways, as far as it is registered, has reported: the leader may close it
-    /// without waiting for the deadline.
+    /// Returns `true` if a collection is open and every registered gateway in `live` has reported. The leader
+    /// may then close it before the deadline.
     pub fn ready_to_close<'a>(&self, mut live: impl Iterator<Item = &'a GatewayId>) -> bool {
         self.collecting.as_ref().is_some_and(|collecting| {
             live.all(|gateway| !self.gateways.contains_key(gateway) || collecting.reported.contains(gateway))
@@ -75,8 +78,8 @@ impl ForkState {
             || self.pending_marks.range(acknowledged.saturating_add(1)..).next().is_some()
     }
 
-    /// Registered gateways whose acknowledgement is missing for something in the log to become stable. `head_epoch` is the group's
-    /// epoch, `epoch_after` gives the epoch after an entry.
+    /// Returns the registered gateways whose missing acknowledgement keeps the stable position from
+    /// advancing. `head_epoch` is the group's epoch, and `epoch_after` returns the epoch after an entry.
     pub fn holding_back<E>(
         &self,
         head_epoch: u64,
@@ -92,84 +95,85 @@ impl ForkState {
     }
 }
 
-/// An entry that gateways accepted without a quorum. Its id is computed, never claimed.
+/// An entry that gateways accepted without a quorum. Its id is always computed by the receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BranchEntry {
-    /// The state it was made in.
+    /// The state in which it was created.
     pub parent: StateId,
     /// The authenticated submitter.
     pub author: ClientId,
     /// A commit, a proposal or an application message.
     pub content: Content,
-    /// For a commit, what it does to the membership.
+    /// The membership changes of a commit.
     pub facts: CommitFacts,
 }
 
 impl BranchEntry {
-    /// Its id. For a commit, the state it leads to.
+    /// Returns the entry's id. For a commit, it is also the id of the resulting state.
     pub fn id(&self) -> EntryId {
         entry_id(&self.parent, &self.content)
     }
 
-    /// What it counts for against [`MAX_REPORT_BYTES`](crate::limits::MAX_REPORT_BYTES), in bytes.
+    /// Returns the entry's size as counted against [`MAX_REPORT_BYTES`](crate::limits::MAX_REPORT_BYTES), in
+    /// bytes.
     pub fn size(&self) -> usize {
         content_size(&self.content) + self.facts.size() + BRANCH_ENTRY_OVERHEAD_BYTES
     }
 
-    /// It is a commit.
+    /// Returns `true` if the entry is a commit.
     pub fn is_commit(&self) -> bool {
         self.content.kind() == EntryKind::Commit
     }
 }
 
-/// A reported entry that waits for the close. Its payload is kept apart.
+/// A reported entry that is waiting for the collection to close. Its payload is stored separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// Its id.
     pub id: EntryId,
-    /// Its place among the candidates of this collection, from 0, in the order of the log.
+    /// The candidate's index in this collection, from 0, in log order.
     pub ordinal: u32,
     /// Commit, proposal or application message.
     pub kind: EntryKind,
-    /// The state it was made in.
+    /// The state in which it was created.
     pub parent: StateId,
-    /// The epoch it was made in.
+    /// The epoch in which it was created.
     pub epoch: u64,
     /// The authenticated submitter.
     pub author: ClientId,
-    /// For a commit, what it does to the membership.
+    /// The membership changes of a commit.
     pub facts: CommitFacts,
 }
 
-/// What the log says about an entry.
+/// The log's record of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recorded {
-    /// It is in the canonical chain. Kept for the state of the create, too.
+    /// The entry is in the canonical chain. The state of the create has such a record too.
     Canonical {
-        /// Number of its entry.
+        /// Sequence number of its entry.
         seq: u64,
-        /// For a commit, the epoch it leads to; for others, the epoch they were made in.
+        /// For a commit, the resulting epoch. For other entries, the epoch in which they were created.
         epoch: u64,
-        /// The id is that of a state: a commit's or the create's, not a message's.
+        /// True if the id is also a state id, as for a commit or the create.
         is_state: bool,
     },
-    /// It is on the side, or was late.
+    /// The entry is on a branch that lost, or was reported too late.
     Dead(Dead),
 }
 
-/// An entry that can never become canonical, and nothing that follows it either.
+/// An entry that can never become canonical. Neither can its descendants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dead {
-    /// Number of the entry that says so.
+    /// Sequence number of the mark that lists the entry.
     pub seq: u64,
-    /// It was late.
+    /// True if the entry was reported too late.
     pub late: bool,
     /// The least `seq` of itself and of its dead ancestors.
     pub oldest: u64,
     /// Epoch of its nearest canonical ancestor.
     pub anchor_epoch: u64,
-    /// The epoch it leads to (a commit) or was made in.
+    /// For a commit, the resulting epoch. For other entries, the epoch in which they were created.
     pub epoch: u64,
-    /// It is a commit, so that its id is that of a state.
+    /// True for a commit, whose id is also a state id.
     pub is_state: bool,
 }

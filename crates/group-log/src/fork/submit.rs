@@ -1,5 +1,5 @@
-//! A submission to a DeMLS group that a quorum orders: the ordered rules, and on top of them no commit while branches are being
-//! brought together, and no step before the removals that are owed.
+//! Submissions to a DeMLS group that has a quorum. The ordered rules apply, with two additions: commits wait
+//! while branches are reconciled, and owed removals must come first.
 
 use crate::{
     content::{EntryKind, GroupKind, Submission},

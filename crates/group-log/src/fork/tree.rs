@@ -1,5 +1,6 @@
-//! A gateway's branches of one group: a tree of entries that hangs from the canonical chain. Nothing in it is ever overwritten, or
-//! dropped before the log has it: what this gateway answered for must reach the log, and so must what others may have answered for.
+//! A gateway's branches of one group: a tree of entries rooted in the canonical chain. No entry is
+//! overwritten, or dropped before the log has it, because every entry that this or another gateway may have
+//! confirmed to a client must reach the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ use crate::{
     view::ReadError,
 };
 
-/// The entries that a gateway accepted or heard of, recorded in the log or not.
+/// The branch entries that a gateway has accepted or received, whether or not the log records them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BranchTree {
     entries: BTreeMap<EntryId, BranchEntry>,
@@ -29,10 +30,11 @@ pub struct BranchTree {
     arrivals: Vec<EntryId>,
 }
 
-/// Why an entry is not accepted on a branch here and now. Never a reason for a client to drop a pending commit.
+/// Why this gateway currently rejects an entry on a branch. A client must not drop a pending commit because
+/// of it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BranchRefusal {
-    /// The group has no branches.
+    /// This kind of group does not support branches.
     #[error("a group of kind {got:?} is never continued without a quorum: try again later")]
     WrongKind {
         /// The group's kind.
@@ -41,19 +43,19 @@ pub enum BranchRefusal {
     /// The group was closed.
     #[error("the group was closed by entry {closed_seq}: create a new group")]
     GroupClosed {
-        /// Number of the entry that closed it.
+        /// Sequence number of the entry that closed it.
         closed_seq: u64,
     },
-    /// It can not be on any branch.
+    /// The entry is invalid on any branch.
     #[error(transparent)]
     Impossible(#[from] Refusal),
-    /// This gateway does not know the state it was made in.
+    /// This gateway does not know the entry's parent state.
     #[error("state {parent} is not known here: upload the entries that lead to it first")]
     UnknownParent {
         /// The state.
         parent: StateId,
     },
-    /// It departs from the canonical chain below what this gateway promised.
+    /// The branch forks before the position that this gateway promised.
     #[error(
         "the branch departs at epoch {got}, but this gateway promised to accept nothing before epoch {promised}: follow the log"
     )]
@@ -63,10 +65,10 @@ pub enum BranchRefusal {
         /// Epoch of the nearest canonical ancestor.
         got: u64,
     },
-    /// It follows something that has lost already.
+    /// The entry builds on a branch that has already lost.
     #[error("the branch was put aside by entry {seq}: follow the log")]
     DeadBranch {
-        /// Number of the entry that says so.
+        /// Sequence number of the mark that records the loss.
         seq: u64,
     },
     /// Another commit follows the same state.
@@ -78,13 +80,13 @@ pub enum BranchRefusal {
     /// Removals are owed.
     #[error("{} members must be removed first: make a commit that does it", owed.len())]
     RemoveFirst {
-        /// Whom the next commit must remove.
+        /// The members that the next commit must remove.
         owed: Vec<LeafId>,
     },
     /// The store is full.
     #[error("the branch store holds {limit} {what}, its limit: try again when the quorum is back")]
     Full {
-        /// Of what: entries or bytes.
+        /// What is being counted: entries or bytes.
         what: &'static str,
         /// The limit.
         limit: u64,
@@ -102,7 +104,7 @@ struct Ancestry {
 }
 
 impl BranchTree {
-    /// No branch.
+    /// Creates an empty tree.
     pub fn new() -> Self {
         BranchTree::default()
     }
@@ -126,14 +128,14 @@ impl BranchTree {
         self.entries.len()
     }
 
-    /// There is no entry.
+    /// Returns `true` if the tree has no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Takes in what this gateway accepted, or another gateway or a client brought, whatever has become of it meanwhile. Returns
-    /// whether it is new. Its ancestors must be known, up to the log: an entry that could never be reported would keep this gateway
-    /// from acknowledging anything.
+    /// Inserts an entry that this gateway accepted, or received from another gateway or a client, regardless
+    /// of its outcome. Returns `true` if it is new. Its ancestors must be known back to the log, because an
+    /// entry that can never be reported would block all of this gateway's acknowledgements.
     pub fn insert<V: ForkView>(
         &mut self,
         view: &V,
@@ -154,7 +156,8 @@ impl BranchTree {
         Ok(Ok(true))
     }
 
-    /// Whether [`insert`](Self::insert) would take a new entry. For a gateway that keeps application messages elsewhere.
+    /// Checks whether [`insert`](Self::insert) would accept a new entry. For a gateway that stores
+    /// application messages elsewhere.
     pub fn check<V: ForkView>(
         &self,
         view: &V,
@@ -174,8 +177,8 @@ impl BranchTree {
         Ok(Ok(()))
     }
 
-    /// Drops what the log records at or below its stable position: every gateway and every client has it from there. Returns what
-    /// was dropped.
+    /// Drops and returns the entries that the log records at or below its stable position. Every gateway and
+    /// client gets those from the log.
     pub fn prune<V: ForkView>(&mut self, view: &V) -> Result<Vec<EntryId>, ReadError<V::Error>> {
         let stable = view.fork()?.stable;
         let mut settled = Vec::new();
@@ -200,9 +203,9 @@ impl BranchTree {
         Ok(settled)
     }
 
-    /// Whether this gateway may accept an entry on a branch. `view` is its copy of the canonical log, `promised` the position below
-    /// which it promised not to fork. What it has accepted before is accepted again. After `Ok` the caller inserts it, makes it
-    /// durable, and only then answers.
+    /// Checks whether this gateway may accept an entry on a branch. `view` is its replica of the canonical
+    /// log, and `promised` is the position below which it promised not to fork. A previously accepted entry
+    /// is accepted again. After `Ok`, the caller must insert the entry and make it durable before responding.
     pub fn admit<V: ForkView>(
         &self,
         view: &V,
@@ -306,7 +309,8 @@ impl BranchTree {
         })
     }
 
-    /// Entries that the log does not record. As long as there are any, the gateway does not acknowledge anything.
+    /// Returns the entries that the log does not record. While there are any, the gateway acknowledges
+    /// nothing.
     pub fn unrecorded<V: ForkView>(&self, view: &V) -> Result<Vec<EntryId>, ReadError<V::Error>> {
         let mut unrecorded = Vec::new();
         for id in self.entries.keys() {
@@ -317,8 +321,9 @@ impl BranchTree {
         Ok(unrecorded)
     }
 
-    /// What to report now: every entry that the log does not record, in arrival order, cut by [`ReportPart`]. One report without entries
-    /// if there is nothing: it tells the cluster not to wait for this gateway.
+    /// Returns the reports to send: every entry that the log does not record, in arrival order, split by
+    /// [`ReportPart`]. If there are no such entries, returns one empty report so that the cluster does not
+    /// wait for this gateway.
     pub fn reports<V: ForkView>(
         &self,
         view: &V,

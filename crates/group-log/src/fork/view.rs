@@ -1,4 +1,4 @@
-//! What the fork rules read beside [`View`], and what they change.
+//! The state that the fork rules read in addition to [`View`], and the changes that they produce.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub trait ForkView: View {
     /// The group's fork state; the default if nothing was stored.
     fn fork(&self) -> Result<ForkState, Self::Error>;
 
-    /// What the log says about an entry, or about the state of the create.
+    /// Returns the log's record of an entry, or of the state of the create.
     fn recorded(&self, id: &EntryId) -> Result<Option<Recorded>, Self::Error>;
 
     /// An entry that waits for the close.
@@ -31,24 +31,26 @@ pub trait ForkView: View {
     /// The payload of an entry that waits for the close.
     fn candidate_content(&self, id: &EntryId) -> Result<Option<Content>, Self::Error>;
 
-    /// The leaf is a member at the head.
+    /// Returns `true` if the leaf is a member at the head.
     fn is_member(&self, leaf: &LeafId) -> Result<bool, Self::Error>;
 }
 
-/// What one command changes. To be stored at once, all or nothing.
+/// The changes made by one command. Store them atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForkChange {
     /// New entries of the canonical log, in order.
     pub appended: Vec<Appended>,
-    /// The new fork state, if it is another one.
+    /// The new fork state, if it changed.
     pub fork: Option<ForkState>,
     /// For [`ForkView::recorded`]. Never deleted, never overwritten.
     pub recorded: BTreeMap<EntryId, Recorded>,
-    /// Every candidate is dropped (before new ones are added). Their payloads stay: the log refers to them.
+    /// True if all candidates are dropped before new ones are added. Their payloads stay, because the log
+    /// refers to them.
     pub candidates_cleared: bool,
     /// New candidates.
     pub candidates: Vec<Candidate>,
-    /// Entries of the report whose payload must be kept, each with its position there: all that were not known.
+    /// The previously unknown entries of the report, whose payloads must be stored, each with its index in
+    /// the report.
     pub kept: BTreeMap<EntryId, usize>,
     /// For [`ForkView::is_member`]: leaves that are members now (true) or no longer (false).
     pub members: BTreeMap<LeafId, bool>,
@@ -68,8 +70,8 @@ pub struct Appended {
 pub enum Payload {
     /// In the submission that is being applied.
     Submission,
-    /// In a report, now or earlier: that of the entry with this id.
+    /// In the current or an earlier report, under this entry id.
     Reported(EntryId),
-    /// There is none but this.
+    /// The mark itself is the payload.
     Mark(Mark),
 }

@@ -16,7 +16,8 @@ use ring::digest::{Context, Digest, SHA256};
 
 use super::lanes;
 
-/// The environment variable that is `off` where a process is to hash as if its processor had no instructions for it: for measurements.
+/// Set this environment variable to `off` to hash as if the processor had no SHA instructions. It is meant
+/// for benchmarks.
 pub const INSTRUCTIONS_VARIABLE: &str = "CONCORDAT_SHA_INSTRUCTIONS";
 
 static ARE_OFF: LazyLock<bool> =

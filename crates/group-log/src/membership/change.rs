@@ -16,50 +16,52 @@ const VERSION: u8 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delta {
-    /// Which clients have a leaf.
+    /// The changes to the set of clients that have a leaf.
     pub roster: RosterChange,
-    /// Stamps and participants.
+    /// The changes to stamps and participants.
     pub change: Change,
 }
 
-/// A stamp, and whose leaf it is on.
+/// A stamp and the client that owns its leaf.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamped {
-    /// A stamp counts only for a leaf of this client.
+    /// The stamp applies only to a leaf of this client.
     pub client: ClientId,
     /// The stamp.
     pub stamp: Stamp,
 }
 
-/// Why a person is no participant any more.
+/// Why a person is no longer a participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Departure {
-    /// It has left, or declined.
+    /// The person left or declined the invitation.
     Left,
-    /// It was removed or banned.
+    /// The person was removed or banned.
     Removed,
-    /// Its last device was retired, and that leaf was removed before another device joined.
+    /// The person's last device was retired, and its leaf was removed before another device joined.
     Lost,
 }
 
-/// What an entry changes about stamps and participants. It is stored with the entry, and has what a void needs to take it back.
+/// An entry's changes to stamps and participants. It is stored with the entry and contains what a void needs
+/// to revert it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
-    /// False if the tree was not seen. Then the stamps of clients that come or go no longer count.
+    /// False if the ratchet tree was not available. In that case the stamps of added or removed clients no
+    /// longer apply.
     pub has_stamps: bool,
     /// Leaves that stay in the tree and become due.
     pub marked: BTreeMap<u32, Stamped>,
-    /// Leaves that are removed, each with the stamp that it comes back with if the commit is voided.
+    /// Removed leaves, each with the stamp to restore if the commit is voided.
     pub removed: BTreeMap<u32, Option<Stamped>>,
-    /// Leaves that enter.
+    /// Added leaves.
     pub entered: BTreeMap<u32, Stamped>,
-    /// People who are no participants any more.
+    /// People who are no longer participants.
     pub departed: BTreeMap<ClientId, Departure>,
-    /// The bans that hold if the commit is voided.
+    /// The bans that stay in effect if the commit is voided.
     pub banned: BTreeSet<ClientId>,
-    /// The roles are set, which ends the bans that were held.
+    /// True if the entry sets the roles, which clears the bans kept from voided commits.
     pub sets_roles: bool,
 }
 
@@ -69,7 +71,7 @@ impl Change {
         *self == Change { has_stamps: self.has_stamps, ..Change::default() }
     }
 
-    /// Only what concerns participants.
+    /// Returns only the changes to participants.
     #[must_use]
     pub fn without_stamps(self) -> Change {
         Change { departed: self.departed, ..Change::default() }
@@ -88,7 +90,7 @@ impl Change {
 pub struct Stamps(pub BTreeMap<u32, Stamped>);
 
 impl Stamps {
-    /// The stamp of the leaf at `index`, if that is this client's.
+    /// Returns the stamp of the leaf at `index`, if it belongs to this client.
     pub fn of(&self, index: u32, client: Option<&ClientId>) -> Option<Stamp> {
         self.0.get(&index).filter(|stamped| Some(&stamped.client) == client).map(|stamped| stamped.stamp)
     }
@@ -106,8 +108,8 @@ impl Stamps {
         };
     }
 
-    /// Takes back the changes of voided commits and of the proposals after them, which are given in the order of the log. Leaving and
-    /// removing are not undone: they pass to the leaves that come back.
+    /// Reverts the changes of voided commits and of the proposals after them, given in log order. Departures
+    /// and removals are not undone: they apply to the restored leaves.
     pub fn void(&mut self, changes: &[Change]) {
         let mut departed: BTreeMap<ClientId, Mark> = BTreeMap::new();
         for change in changes.iter().rev() {
@@ -137,8 +139,8 @@ impl Stamps {
         }
     }
 
-    /// A commit on a branch that departs in `fork_epoch` has lost. Everybody whom it removed is due with all leaves, also those that came
-    /// later. A person who was invited anew since the fork is spared.
+    /// Applies a commit that lost on a branch that forks in `fork_epoch`. All leaves of the people it removed
+    /// become due, including leaves added later. A person who was invited again since the fork is exempt.
     pub fn owe(&mut self, lost: &Change, fork_epoch: u64) {
         for Stamped { client, stamp } in self.0.values_mut() {
             if lost.departed.get(&client.person()) == Some(&Departure::Removed)
@@ -149,8 +151,9 @@ impl Stamps {
         }
     }
 
-    /// A commit on a branch has lost, and the leaves at the indices `owed` are owed a removal. Where it has removed only a device, that
-    /// leaf keeps its person's place until it goes, so that the device which replaced it on the branch can be added again.
+    /// Handles a commit that lost on a branch, whose removals of the leaves at the indices `owed` must be
+    /// repeated. If the commit removed only a device, that leaf keeps its owner a participant until it is
+    /// removed. The device that replaced it on the branch can then be added again.
     pub fn keep_places(&mut self, lost: &Change, owed: &[u32]) {
         for index in owed {
             let removed = lost.removed.get(index).and_then(Option::as_ref);
@@ -167,13 +170,13 @@ impl Stamps {
         }
     }
 
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION).int(self.0.len() as u64);
         self.0.iter().fold(writer, |writer, (index, of)| of.write(writer.int((*index).into()))).finish()
     }
 
-    /// Reads [`Stamps::encode`].
+    /// Decodes the output of [`Stamps::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("stamps", VERSION, bytes)?;
         let stamps = list(&mut reader, "stamps", bytes.len(), |reader| {
@@ -185,12 +188,12 @@ impl Stamps {
 }
 
 impl Stamped {
-    /// For storage.
+    /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
         self.write(Writer::new(VERSION)).finish()
     }
 
-    /// Reads [`Stamped::encode`].
+    /// Decodes the output of [`Stamped::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("stamp", VERSION, bytes)?;
         let stamped = Stamped::read(&mut reader)?;

@@ -3,11 +3,11 @@
 use super::Due;
 use crate::roles;
 
-/// Why an event is refused.
+/// Why an event is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Denial {
-    /// The author has no leaf, and no way in.
+    /// The author has no leaf and no way to join.
     #[error("this client is not a member of the group: a member has to add it")]
     Stranger,
     /// A removed member has seen the GroupInfo.
@@ -16,7 +16,7 @@ pub enum Denial {
          the GroupInfo after its next commit"
     )]
     GroupInfoWasSeen,
-    /// The group is closed to requests.
+    /// The group does not accept join requests.
     #[error(
         "this group takes no requests to join: ask a member to add this client, or to allow them (SetJoinRequests)"
     )]
@@ -26,7 +26,7 @@ pub enum Denial {
         "a handshake is submitted by its author only: the identity in the sender's leaf must be the client's id"
     )]
     NotOwn,
-    /// Nothing proves who has made an uploaded handshake.
+    /// The author of an uploaded handshake cannot be proven.
     #[error(
         "the author of an uploaded handshake must be proven by its signature: upload only handshakes that the gateway can verify"
     )]
@@ -39,23 +39,24 @@ pub enum Denial {
     /// A private handshake in a verified group.
     #[error("this group's handshakes are public: send commits and proposals as PublicMessages")]
     Private,
-    /// A tree that the handshake does not explain.
+    /// The ratchet tree has changes that the handshake does not explain.
     #[error(
         "this commit cannot be verified, so it must come with a GroupInfo whose ratchet tree lacks only the leaves that its Remove and \
          SelfRemove proposals name: include the tree, and put removals before proposals of other types"
     )]
     Unexplained,
-    /// Nobody could resync, and gateways could lose the state.
+    /// The commit has no ratchet tree, so members could not resync and gateways could lose the state.
     #[error(
         "a commit of a DeMLS group, or of one with roles, comes with a GroupInfo that has the ratchet tree: include one"
     )]
     NoTree,
-    /// Nobody could resync.
+    /// The GroupInfo lacks an extension that members need to resync.
     #[error(
         "in a group with roles every GroupInfo needs a valid `external_pub` extension, and in a DeMLS group `dmls_epoch`, so that members can resync: include one"
     )]
     NoExternalPub,
-    /// Members on OpenMLS could not process it.
+    /// The roles extension is not a required capability, so members that use OpenMLS could not process the
+    /// commit.
     #[error(
         "the extension of the roles (0xf0c3) must be a required capability: list it in `required_capabilities`"
     )]
@@ -63,17 +64,18 @@ pub enum Denial {
     /// A device would have too many leaves.
     #[error("a client has one leaf: remove its old leaf in the commit that adds a new one")]
     SecondLeaf,
-    /// The Welcome goes to others than the added.
+    /// The Welcome's recipients differ from the added clients.
     #[error(
         "a Welcome goes to those whom the commit adds: name each recipient as the credential of its KeyPackage does"
     )]
     Recipient,
-    /// Also the answer to a blocked person, who must not learn of the block.
+    /// The added client has not published the leaf's signature key. A blocked person gets the same error, so
+    /// that they cannot detect the block.
     #[error(
         "a leaf is added under the name of a client that has not shown its signature key: claim a KeyPackage of that client, and add that"
     )]
     KeyNotShown,
-    /// A due leaf acts.
+    /// The signer's leaf is due for removal.
     #[error("{}", describe(*.0))]
     Due(Due),
     /// An Add would undo a removal in the same commit.
@@ -86,7 +88,7 @@ pub enum Denial {
         "a deleted account of this name still has leaves in the group: a member has to remove them (ListGoneMembers), and then add the new one"
     )]
     FormerAccount,
-    /// The roles forbid it.
+    /// The roles forbid the event.
     #[error(transparent)]
     Roles(#[from] roles::Denied),
 }

@@ -1,4 +1,4 @@
-//! What is decided about, independent of any MLS library.
+//! The events that the membership rules decide, independent of any MLS library.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::{
     roster::Sender,
 };
 
-/// Something that concerns the membership of a group.
+/// An event that affects a group's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
@@ -24,28 +24,31 @@ pub enum Event {
     },
     /// A commit or a proposal.
     Handshake(Handshake),
-    /// A group begins. The state is that of its predecessor if a ReInit has named it, and the default otherwise.
+    /// A group is created. The state is its predecessor's if a ReInit named the group, and the default
+    /// otherwise.
     Create(Create),
     /// A member closes or deletes the group, or changes its policy.
     Call {
         /// The authenticated caller.
         author: ClientId,
-        /// What the call takes in a group with roles.
+        /// The permission that the call requires in a group with roles.
         right: Right,
     },
 }
 
-/// How a handshake has come to the one who decides.
+/// How a handshake reached the party that decides it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Route {
     /// From its authenticated author.
     Submitted,
-    /// From a member who says that the author made it on a branch.
+    /// From a member that claims that the author created it on a branch.
     Uploaded,
-    /// It was accepted on a branch, and cannot be refused any more. A leaf that fails its check is marked as due.
+    /// The handshake was accepted on a branch and can no longer be rejected. A leaf that fails its check is
+    /// marked as due.
     Recorded,
-    /// A member plans it, or reads it in the log. What only the service knows is not checked.
+    /// A member is planning the handshake or reading it from the log. Checks that need the service's data are
+    /// skipped.
     Audited,
 }
 
@@ -53,17 +56,17 @@ pub enum Route {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Handshake {
-    /// Who has submitted it.
+    /// The submitter.
     pub author: ClientId,
-    /// How it has come.
+    /// How the handshake arrived.
     pub route: Route,
-    /// A proposal leads to no state yet.
+    /// False for a standalone proposal, which produces no new state.
     pub is_commit: bool,
     /// Its sender type.
     pub sender: Sender,
     /// What is known of its content.
     pub evidence: Evidence,
-    /// Whom its Welcome goes to.
+    /// The recipients of its Welcome.
     pub recipients: Vec<Recipient>,
     /// Its GroupInfo.
     pub published: Published,
@@ -80,13 +83,13 @@ impl Handshake {
 /// A recipient of a Welcome, as the committer names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recipient {
-    /// Whose inbox gets it.
+    /// The client whose inbox receives the Welcome.
     pub client: ClientId,
     /// The KeyPackageRef.
     pub reference: Bytes,
 }
 
-/// What the GroupInfo of a commit or a create offers to those who resync.
+/// What the GroupInfo of a commit or a create provides for a resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Published {
     /// It has the ratchet tree, or is lean.
@@ -98,33 +101,34 @@ pub struct Published {
 /// How much is known about a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Evidence {
-    /// It was verified against the state that it was made in.
+    /// The handshake was verified against the state in which it was created.
     Verified(Effect),
-    /// It has proposals that only members understand, so its signature is not checked. Its tree differs from the one before as its
-    /// readable proposals say.
+    /// The handshake has proposals that only members understand, so its signature is not checked. Its
+    /// readable proposals explain the changes to the tree.
     Plausible(Effect),
-    /// It has proposals that only members understand, and no tree, or one that the readable proposals do not explain.
+    /// The handshake has proposals that only members understand, and its tree is missing or not explained by
+    /// the readable proposals.
     Unexplained(Claim),
-    /// It is public, and the state has no tree to hold it against.
+    /// The handshake is public, but the state has no tree to verify it against.
     Unchecked {
         /// The members after it.
         claim: Claim,
-        /// The most leaves that its proposals can remove.
+        /// The maximum number of leaves that its proposals can remove.
         removes_at_most: usize,
     },
     /// It is a PrivateMessage.
     Private(Claim),
 }
 
-/// The committer's word: the clients in the tree of its GroupInfo, if that has one.
+/// The committer's unverified claim: the clients in the tree of its GroupInfo, if there is one.
 pub type Claim = Option<BTreeSet<ClientId>>;
 
-/// What a handshake does.
+/// The effect of a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
-    /// Who has signed it.
+    /// The signer.
     pub origin: Origin,
-    /// Its proposals, without those that concern nobody else: Update, PreSharedKey and ExternalInit.
+    /// The proposals, except those that affect no other member: Update, PreSharedKey and ExternalInit.
     pub proposals: Vec<Proposal>,
 }
 
@@ -147,7 +151,7 @@ pub struct NewLeaf {
     pub client: Option<ClientId>,
     /// Its signature key.
     pub key: Bytes,
-    /// Where it lands. By default at the leftmost blank leaf (RFC 9420 section 7.7).
+    /// The leaf index. The default is the leftmost blank leaf (RFC 9420 section 7.7).
     pub index: Option<u32>,
     /// The KeyPackageRef by which the Welcome names it, if that is known.
     pub reference: Option<Bytes>,
@@ -163,20 +167,20 @@ impl NewLeaf {
 /// One proposal of a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// Who needs the right to it.
+    /// The proposer, who needs the permission.
     pub by: Proposer,
-    /// What it does.
+    /// The proposal's effect.
     pub act: Act,
 }
 
-/// Who has made a proposal.
+/// The author of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposer {
     /// The signer of the handshake itself.
     Signer,
     /// The leaf with this index, in an earlier entry.
     Leaf(u32),
-    /// Somebody without a leaf, in an earlier entry. The committer needs the right.
+    /// A non-member, in an earlier entry. The committer needs the permission.
     Outsider,
 }
 
@@ -190,20 +194,20 @@ pub enum Act {
     Remove(u32),
     /// Replaces the extensions of the GroupContext.
     SetExtensions(Extensions),
-    /// Ends the group for a successor.
+    /// Ends the group in favor of a successor.
     ReInit,
-    /// It cannot be verified, in a group that has roles or gets some.
+    /// A proposal that cannot be verified, in a group that has or is getting roles.
     Unknown,
 }
 
 /// The extensions of a GroupContext.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extensions {
-    /// The roles among them.
+    /// The roles in these extensions.
     pub roles: Option<Roles>,
     /// The extension of the roles is a required capability.
     pub requires_roles: bool,
-    /// Anything else differs from the state before, other required capabilities included.
+    /// True if anything else differs from the previous state, including other required capabilities.
     pub changes_others: bool,
 }
 
@@ -221,7 +225,7 @@ pub struct Create {
     pub leaves: Option<BTreeMap<u32, Leaf>>,
     /// Its extensions, if the tree could be verified.
     pub extensions: Extensions,
-    /// Whom its Welcome goes to.
+    /// The recipients of its Welcome.
     pub recipients: Vec<Recipient>,
     /// Its GroupInfo.
     pub published: Published,

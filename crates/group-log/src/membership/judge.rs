@@ -1,4 +1,4 @@
-//! What a state and the accounts say together: which leaves are due, and who is a participant.
+//! Combines a group state with account data to determine which leaves are due and who is a participant.
 
 use std::{
     borrow::Cow,

@@ -1,4 +1,5 @@
-//! An addition on a branch that has lost. Any member with the right to add repeats it, so that the invitee does not wait for its inviter.
+//! Additions on a branch that lost. Any member with permission to add repeats them, so the invitee does not
+//! have to wait for the inviter.
 
 use bytes::Bytes;
 
@@ -13,17 +14,19 @@ use crate::{
 pub struct LostAddition {
     /// The committer.
     pub inviter: ClientId,
-    /// The key that it signed with, if that is known. A later device under its name does not answer for it.
+    /// The committer's signature key, if known. A later device with the same name is not treated as the
+    /// inviter.
     pub inviter_key: Option<Bytes>,
     /// The client.
     pub invitee: ClientId,
-    /// Its person was in the group before that commit.
+    /// True if the invitee's owner was in the group before that commit.
     pub is_new_device: bool,
-    /// The branch has removed it again, or its person has left the group or was removed since the fork.
+    /// True if the branch removed the invitee again, or its owner has left or been removed since the fork.
     pub is_withdrawn: bool,
 }
 
-/// Whether the addition still stands in a state of the log. The commit that repeats it is [decided](super::decide) like any other.
+/// Returns whether the addition is still valid in a state of the log. The commit that repeats it is
+/// [decided](super::decide) like any other.
 pub fn may_repeat(state: &State, accounts: &dyn Accounts, lost: &LostAddition) -> Result<bool, Missing> {
     Judge::with(state, accounts, |judge| {
         let (person, roles) = (lost.invitee.person(), state.roles.as_ref());

@@ -1,14 +1,16 @@
-//! Who is in a group, and who may change that. One function, [`decide`], answers for `mls` and `demls` groups alike: gateways enforce
-//! its answer, nodes store the [`Change`] that it returns, and clients plan and audit commits with it.
+//! Who is in a group, and who may change that. One function, [`decide`], covers both `mls` and `demls`
+//! groups. Gateways enforce its decision, nodes store the [`Change`] that it returns, and clients use it to
+//! plan and audit commits.
 //!
-//! - An **account** belongs to a person id. Its counter rises whenever a device is retired, and a new device takes the counter as its
-//!   **generation** ([`account`](crate::account)).
-//! - A **leaf** gets a [`Stamp`] with its device's generation when it enters the tree. So a new device under an old name does not
-//!   revive the old leaf.
-//! - A leaf is [**due**](Due) once it should no longer be in the tree. Any member may remove it, and it cannot commit, add or vote. All
-//!   other leaves are **live**.
-//! - A person is a **participant** while the tree has a leaf of its current account that has neither left nor been removed. Any current
-//!   device of a participant may join by an external commit, and any member may add it.
+//! - An **account** belongs to a person id. Its counter increases whenever a device is retired, and a new
+//!   device gets the counter's value as its **generation** ([`account`](crate::account)).
+//! - A **leaf** gets a [`Stamp`] with its device's generation when it is added to the tree, so a new device
+//!   with an old name does not revive the old leaf.
+//! - A leaf is [**due**](Due) once it should no longer be in the tree. Any member may remove it, and it
+//!   cannot commit, add or vote. All other leaves are **live**.
+//! - A person is a **participant** while the tree has a leaf of their current account that has neither left
+//!   nor been removed. Any current device of a participant may join with an external commit, and any member
+//!   may add that device.
 
 mod change;
 mod commit;
@@ -44,15 +46,15 @@ use crate::{
 /// The answer of [`decide`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// The event keeps the rules, and has this result.
+    /// The event is allowed and makes these changes.
     Allow(Box<Delta>),
     /// The event breaks a rule.
     Deny(Denial),
-    /// The event cannot be judged yet. This never allows anything.
+    /// The event cannot be decided yet. This must never be treated as permission.
     Unknown(Missing),
 }
 
-/// What a decision needs, and the caller has not supplied.
+/// An input that the decision needs and the caller did not supply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Missing {
@@ -60,7 +62,7 @@ pub enum Missing {
     Tree,
     /// Ask the directory about these keys, and decide again.
     Keys(BTreeSet<KeyQuery>),
-    /// Only the directory can tell, and it is not reached.
+    /// The decision needs the directory, which is unreachable.
     Directory,
 }
 
@@ -75,7 +77,7 @@ impl<D: Into<Denial>> From<D> for Refusal {
     }
 }
 
-/// Decides about an event in a state of a group.
+/// Decides an event in a given state of a group.
 pub fn decide(state: &State, accounts: &dyn Accounts, event: &Event) -> Decision {
     let decided = Judge::with(state, accounts, |judge| match event {
         Event::Request { author, sender } => request(judge, author, *sender).map(|()| Delta::default()),
@@ -90,21 +92,22 @@ pub fn decide(state: &State, accounts: &dyn Accounts, event: &Event) -> Decision
     }
 }
 
-/// What a client may do in a group, beside handshakes.
+/// A client's permissions in a group, apart from handshakes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Standing {
-    /// Its person is a participant, so it may read the head and the GroupInfo in order to join.
+    /// The client's owner is a participant, so the client may read the head and the GroupInfo in order to
+    /// join.
     pub may_join: bool,
-    /// It has a leaf that is not a former account's.
+    /// The client has a leaf that does not belong to a deleted account.
     pub may_read: bool,
-    /// It may send application messages.
+    /// The client may send application messages.
     pub may_send: bool,
-    /// It has a live leaf, so it may report a commit.
+    /// The client has a live leaf, so it may report a commit.
     pub may_vote: bool,
 }
 
-/// The standing of a client. `state` needs only the leaves of its person.
+/// Returns a client's permissions. `state` needs to contain only the leaves of the client's owner.
 pub fn standing(state: &State, accounts: &dyn Accounts, client: &ClientId) -> Result<Standing, Missing> {
     Judge::with(state, accounts, |judge| judge.standing(client))
 }

@@ -9,26 +9,27 @@ use bytes::Bytes;
 
 use crate::{ids::ClientId, roles::Roles, roster::Handshakes};
 
-/// When a participant came into the group. An earlier stay is more senior.
+/// When a participant joined the group. An earlier stay is more senior.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stay {
-    /// The first epoch that it was in.
+    /// The participant's first epoch.
     pub epoch: u64,
-    /// Orders those who came in the same epoch.
+    /// The order among participants who joined in the same epoch.
     pub order: u32,
 }
 
-/// Why a leaf is due, as far as the group's own history says so. A mark is permanent.
+/// Why a leaf is due according to the group's own history. A mark is permanent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Mark {
-    /// Its device has a newer leaf, or a lost branch has replaced it. Voiding the commit that brought the newer one takes this mark back.
+    /// The leaf's device has a newer leaf, or was replaced on a branch that lost. Voiding the commit that
+    /// added the newer leaf clears this mark.
     Superseded = 1,
-    /// It has proposed its own removal, or the last live leaf of its person has.
+    /// The leaf, or its owner's last live leaf, proposed its own removal.
     Left = 2,
-    /// It was removed by a commit that was voided or has lost, or its person was.
+    /// The leaf or its owner was removed by a commit that was voided or lost.
     Removed = 3,
-    /// It was added while the directory was not reached, and has failed the check afterwards.
+    /// The leaf was added while the directory was unreachable, and failed the check afterwards.
     Unproven = 4,
 }
 
@@ -41,12 +42,13 @@ impl Mark {
     }
 }
 
-/// What the service keeps about a leaf. It survives key updates.
+/// The service's record of a leaf. It survives key updates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// The generation of its device when it entered. `None` if the directory was not asked then: its key decides.
+    /// The device's generation when the leaf was added. `None` if the directory was not queried at that time;
+    /// the leaf's key then decides.
     pub generation: Option<u64>,
-    /// Of its participant.
+    /// When the leaf's owner joined the group.
     pub stay: Stay,
     /// Set once it is due.
     pub mark: Option<Mark>,
@@ -87,11 +89,11 @@ pub struct Leaf {
     pub client: Option<ClientId>,
     /// Its signature key.
     pub key: Bytes,
-    /// `None` for a leaf that is older than stamps, and at clients.
+    /// `None` for a leaf that predates stamps, and always on clients.
     pub stamp: Option<Stamp>,
     /// Its removal is owed.
     pub is_owed: bool,
-    /// For clients, which see neither stamps nor accounts: the service has listed it as due.
+    /// True if the service has listed the leaf as due. For clients, which see neither stamps nor accounts.
     pub is_listed_as_due: bool,
 }
 
@@ -107,21 +109,22 @@ impl Leaf {
 pub enum Tree {
     /// Its leaves by index. For a handshake without proposals, the sender's leaf is enough.
     Known(BTreeMap<u32, Leaf>),
-    /// The group does not publish it, so members are judged by name.
+    /// The group does not publish its tree, so members are identified by client id.
     #[default]
     Hidden,
-    /// The group publishes it, and it cannot be rebuilt now.
+    /// The group publishes its tree, but the tree cannot be rebuilt now.
     Lost,
 }
 
-/// The ways in for a person who is no participant.
+/// The ways in which a non-participant can join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Doors {
-    /// Only members were shown the GroupInfo of this epoch. Not so after a removal: it comes with the commit that removes.
+    /// True if only members have seen this epoch's GroupInfo. False after a removal, because the removed
+    /// member receives it with the commit.
     pub group_info_is_secret: bool,
-    /// Members take requests to be added.
+    /// True if the group accepts join requests.
     pub takes_join_requests: bool,
-    /// The author's person was in the group before, with any device.
+    /// True if the author's owner was in the group before, with any device.
     pub was_member: bool,
 }
 
@@ -141,13 +144,13 @@ pub struct State {
     pub members: Arc<BTreeSet<ClientId>>,
     /// Its leaves.
     pub tree: Tree,
-    /// Those in its GroupContext.
+    /// The roles in the GroupContext.
     pub roles: Option<Roles>,
-    /// People who were banned by a commit that was voided. They stay out until the roles are next set.
+    /// People banned by a commit that was voided. They stay banned until the roles are next set.
     pub held_bans: BTreeSet<ClientId>,
     /// Whether its handshakes are verified.
     pub handshakes: Handshakes,
-    /// Its ways in.
+    /// The ways in which a non-participant can join.
     pub doors: Doors,
 }
 
@@ -164,7 +167,7 @@ impl State {
     }
 }
 
-/// What has become of one generation of a device.
+/// The status of one generation of a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Life {
@@ -179,11 +182,11 @@ pub enum Life {
 /// A question to the directory: may `adder` give `client` a leaf with this key?
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyQuery {
-    /// Whose leaf.
+    /// The client that gets the leaf.
     pub client: ClientId,
-    /// Empty to ask about blocks only.
+    /// The signature key, or empty to check only for blocks.
     pub key: Bytes,
-    /// Who adds it.
+    /// The client that adds the leaf.
     pub adder: ClientId,
 }
 
@@ -202,30 +205,30 @@ pub enum Proof {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyCheck {
-    /// The caller can ask, and has not yet.
+    /// The caller can query the directory but has not done so yet.
     NotAsked,
-    /// The caller cannot ask.
+    /// The caller cannot reach the directory.
     Unreachable,
-    /// The client's person has blocked the adder's.
+    /// The client's owner has blocked the adder's owner.
     Blocked,
-    /// The directory knows this.
+    /// The directory answered.
     Answered {
-        /// About the key.
+        /// Whether the key belongs to the device.
         proof: Proof,
-        /// Of the current device under that name.
+        /// The generation of the current device with that name.
         generation: u64,
     },
 }
 
 /// What is known about accounts.
 pub trait Accounts {
-    /// What has become of this generation of a device.
+    /// Returns the status of this generation of a device.
     fn life(&self, client: &ClientId, generation: u64) -> Life;
 
     /// The generation of the current device under this name; `None` if there is none.
     fn generation(&self, client: &ClientId) -> Option<u64>;
 
-    /// What the directory has said.
+    /// Returns the directory's answer to the query.
     fn check(&self, query: &KeyQuery) -> KeyCheck;
 }
 

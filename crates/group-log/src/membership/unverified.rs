@@ -1,4 +1,5 @@
-//! Events without a verified effect on an earlier tree: a group's first state, and commits of which only the committer's word is known.
+//! Events whose effect cannot be verified against an earlier tree: a group's creation, and commits known only
+//! from the committer's claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 

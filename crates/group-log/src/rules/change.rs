@@ -11,14 +11,14 @@ use crate::{
     view::{ReadError, View},
 };
 
-/// What one accepted entry changes. To be stored at once, all or nothing, together with the payload.
+/// The changes made by one accepted entry. Store them atomically, together with the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The new head.
     pub head: Head,
-    /// Number of the new entry: the head's.
+    /// Sequence number of the new entry, which equals the head's.
     pub seq: u64,
-    /// What to keep of the entry.
+    /// The entry's record.
     pub record: Record,
     /// For [`View::commit_ending`]: the epoch that the entry ended. Never deleted.
     pub commit_ending: Option<(u64, CommitRef)>,
@@ -26,29 +26,30 @@ pub struct Change {
     pub recent_put: Option<EntryId>,
     /// For [`View::recent`]: an id that has left the window.
     pub recent_delete: Option<EntryId>,
-    /// For [`View::turn_holder`]: a new order in which members commit, in place of any before. Empty: there is none any more.
+    /// For [`View::turn_holder`]: a new commit order that replaces the previous one. An empty order disables
+    /// turns.
     pub turn_order: Option<Vec<ClientId>>,
-    /// Whom the commit's Welcome is for, each client once, in order.
+    /// The recipients of the commit's Welcome, in order and without duplicates.
     pub welcomes: Vec<WelcomeNote>,
 }
 
 impl Change {
-    /// Says that the commit ends its group, because it has a ReInit proposal (RFC 9420 section 11.2): nothing is accepted after it,
-    /// unless it is voided.
+    /// Marks the commit as ending its group with a ReInit proposal (RFC 9420 section 11.2). Nothing is
+    /// accepted after it unless it is voided.
     #[must_use]
     pub fn ending_group(mut self) -> Change {
         self.head.closed = Some(self.seq);
         self
     }
 
-    /// Says that the commit's GroupInfo is kept beside its entry.
+    /// Records that the commit's GroupInfo is stored next to its entry.
     #[must_use]
     pub fn with_group_info(mut self) -> Change {
         (self.head.group_info_seq, self.head.group_info_epoch) = (self.seq, self.head.epoch);
         self
     }
 
-    /// Says that a Welcome for these recipients is kept beside the entry of the create or commit.
+    /// Records that a Welcome for these recipients is stored next to the entry of the create or commit.
     #[must_use]
     pub fn welcoming(mut self, recipients: &[WelcomeRecipient]) -> Change {
         self.welcomes = welcome_notes(recipients);
@@ -56,7 +57,7 @@ impl Change {
     }
 }
 
-/// One client that a Welcome waits for.
+/// One recipient of a pending Welcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WelcomeNote {
     /// The client.

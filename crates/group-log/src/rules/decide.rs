@@ -1,4 +1,4 @@
-//! What becomes of a submission, read off the group's head and at most two more lookups.
+//! Decides a submission from the group's head and at most two more lookups.
 
 use super::{Accepted, Decision, change::NewEntry};
 use crate::{
@@ -159,7 +159,7 @@ fn decide_other<V: View>(
     Ok(new_entry(Some(head), id, state_id, expected))
 }
 
-/// Number of the entry that already carries this id.
+/// Sequence number of the entry that already carries this id.
 fn known<V: View>(
     view: &V,
     kind: EntryKind,

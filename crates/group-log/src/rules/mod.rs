@@ -1,7 +1,7 @@
-//! The ordered rules: what becomes of a submission, and what it changes.
+//! The rules for ordered groups: the decision for a submission, and the changes that it makes.
 //!
-//! [`admit`] and [`apply`] decide alike. `admit` is for asking before anything is replicated, `apply` for the replicated log; what
-//! `apply` decides is what happened.
+//! [`admit`] and [`apply`] use the same logic. `admit` is a check before replication. `apply` runs on the
+//! replicated log, and its decision is authoritative.
 
 mod change;
 mod decide;
@@ -21,24 +21,24 @@ use crate::{
     view::{ReadError, View},
 };
 
-/// What became of a submission.
+/// The outcome of a submission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// It is in the log. The same bytes again get the same answer.
+    /// The submission is in the log. Resubmitting the same bytes returns the same decision.
     Accepted(Accepted),
-    /// A commit lost its epoch to this entry. Forever.
+    /// Another commit won the epoch. This outcome is final.
     Superseded {
-        /// Number of the commit that ended the epoch.
+        /// Sequence number of the commit that ended the epoch.
         winner_seq: u64,
     },
-    /// It is in no log.
+    /// The submission was rejected and is not in any log.
     Refused(Refusal),
 }
 
-/// Where an accepted submission is.
+/// The log position of an accepted submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Accepted {
-    /// Number of the entry.
+    /// Sequence number of the entry.
     pub seq: u64,
     /// The group's epoch after the entry.
     pub epoch: u64,
@@ -49,13 +49,13 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    /// The answer for an entry that is in the log.
+    /// Builds the response for an entry that is in the log.
     pub fn from_record(seq: u64, record: &Record) -> Accepted {
         Accepted { seq, epoch: record.epoch_after, state_id: record.state_after, chain: record.chain }
     }
 }
 
-/// What would become of the submission now. Changes nothing.
+/// Returns the decision that the submission would get now, without changing anything.
 pub fn admit<V: View>(
     view: &V,
     submission: &Submission,
@@ -71,7 +71,7 @@ pub fn admit<V: View>(
     })
 }
 
-/// What becomes of the submission, and what to store if it is a new entry.
+/// Decides the submission. For a new entry, it also returns the change to store.
 pub fn apply<V: View>(
     view: &V,
     submission: &Submission,

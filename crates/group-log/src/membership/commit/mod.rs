@@ -1,4 +1,5 @@
-//! A handshake whose effect on the tree is known: authenticate each act, check its proposer's right, then check the resulting state.
+//! Decides a handshake whose effect on the tree is known: authenticates each act, checks its proposer's
+//! permission, then checks the resulting state.
 
 mod delta;
 mod rights;

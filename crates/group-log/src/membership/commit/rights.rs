@@ -1,4 +1,4 @@
-//! A handshake against the roles of the state that it was made in.
+//! Checks a handshake against the roles of the state in which it was created.
 
 use bytes::Bytes;
 
