@@ -10,26 +10,31 @@ pub enum DemlsError {
     /// The commit was already processed in this state, and its init secret was deleted. Use the resulting
     /// state.
     #[error(
-        "the commit was processed in this state before and cannot be processed again: use the state it led to"
+        "the commit was already processed in this state and cannot be processed again: use the resulting \
+         state"
     )]
     AlreadyProcessed,
     /// The commit has no update path. DeMLS rejects such commits because they add no secret to the commit
     /// confirmation.
-    #[error("the commit has no update path; in a DeMLS group every commit needs one")]
+    #[error("the commit has no update path, which a DeMLS group requires: create the commit with a path")]
     CommitWithoutPath,
     /// The path secret from which the commit secret derives was not observed.
     #[error("the commit secret was not derived from a path secret of this commit")]
     PathSecretUnknown,
     /// The state is retained only: its external secret was deleted, so it accepts no external commits.
-    #[error("this state is only retained and no longer accepts external commits; join at a newer state")]
+    #[error(
+        "this state's external secret was deleted, so it no longer accepts external commits: join at a \
+         newer state"
+    )]
     NoExternalCommits,
     /// OpenMLS used a placeholder in a way that the DeMLS key schedule does not support.
     #[error(
-        "openmls used a placeholder of the key schedule in an unexpected way ({0}): this version of openmls is not supported"
+        "openmls used a key schedule placeholder in an unexpected way ({0}): this version of openmls is not \
+         supported"
     )]
     UnexpectedUse(&'static str),
     /// The OpenMLS state does not match the epoch keys stored with it.
-    #[error("the state of openmls and the epoch keys beside it do not belong together")]
+    #[error("the openmls state does not match the epoch keys stored with it")]
     KeysMismatch,
     /// The message belongs to a different state.
     #[error("the message belongs to state {got:?}, not to {expected:?}")]
@@ -40,20 +45,23 @@ pub enum DemlsError {
         got: DemlsEpoch,
     },
     /// No stored state has this `dmls_epoch`.
-    #[error("no state with {0:?} is kept")]
+    #[error("no stored state matches {0:?}")]
     UnknownEpoch(DemlsEpoch),
     /// This crate does not support the cipher suite.
     #[error("ciphersuite {0:?} is not supported; expected one of 0x0001, 0x0002, 0x0003")]
     UnsupportedCiphersuite(Ciphersuite),
     /// The message was sent by this member. A member cannot process its own commit; use the state that was
     /// stored when the commit was created.
-    #[error("the message is one's own; for a commit, use the state that was kept when it was made")]
+    #[error(
+        "a member cannot process its own message: for a commit, use the state that was stored when the \
+         commit was created"
+    )]
     OwnMessage,
     /// This member was removed from the group, so the state cannot be used.
-    #[error("this member is not part of the group in this state any more")]
+    #[error("this member was removed from the group in this state")]
     Removed,
     /// The given state is not the result of an own commit created in this state.
-    #[error("the state is not the unsettled outcome of an own commit made here")]
+    #[error("the given state is not the pending result of an own commit created in this state")]
     NotPending,
     /// The input could not be decoded.
     #[error(transparent)]

@@ -17,7 +17,7 @@ use super::secret::SecretBuffer;
 
 /// An OpenMLS value could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
-#[error("a value of openmls of kind {kind:?} cannot be encoded or decoded: {source}")]
+#[error("an openmls value of kind {kind:?} cannot be encoded or decoded: {source}")]
 pub struct KvError {
     kind: Kind,
     source: serde_json::Error,

@@ -26,7 +26,7 @@ use super::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PprfError {
     /// The input was already punctured, so its output is permanently deleted.
-    #[error("this input was punctured before: the commit was already processed and its init secret is gone")]
+    #[error("this input was already punctured: the commit was processed and its init secret was deleted")]
     Punctured,
     /// The input does not have KDF.Nh bytes.
     #[error("expected an input of {expected} bytes (KDF.Nh), got {got}")]
@@ -37,7 +37,7 @@ pub enum PprfError {
         got: usize,
     },
     /// The function has reached its limit of punctures.
-    #[error("{most} commits were already processed in this state, which is as many as one state may have")]
+    #[error("this state has reached its limit of {most} processed commits")]
     TooManyPunctures {
         /// [`MAX_PUNCTURES`].
         most: usize,

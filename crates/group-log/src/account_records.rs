@@ -28,11 +28,15 @@ pub struct Usage {
 pub enum Denied {
     /// The key or the value is out of bounds.
     #[error(
-        "a record has a key of 1 to {MAX_KEY_BYTES} bytes and a value of at most {MAX_VALUE_BYTES}: send less"
+        "a record needs a key of 1 to {MAX_KEY_BYTES} bytes and a value of at most {MAX_VALUE_BYTES} bytes: \
+         change the key or shorten the value"
     )]
     TooLarge,
     /// The account has reached its storage limit.
-    #[error("an account has at most {MAX_RECORDS} records of {MAX_BYTES} bytes together: delete some")]
+    #[error(
+        "an account can store at most {MAX_RECORDS} records and {MAX_BYTES} bytes in total: delete some \
+         records"
+    )]
     Full,
     /// Another device has changed the record.
     #[error("the record has changed, and now has version {version}: read it, merge, and write again")]

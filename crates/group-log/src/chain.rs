@@ -11,7 +11,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     /// The sequence numbers are not contiguous.
-    #[error("expected entry {expected}, got entry {got}: read again from the last entry that fits")]
+    #[error("expected entry {expected}, got entry {got}: read again from the last valid entry")]
     Seq {
         /// The expected sequence number.
         expected: u64,
@@ -19,7 +19,7 @@ pub enum ChainError {
         got: u64,
     },
     /// The chain hash does not follow from the previous one and the entry.
-    #[error("entry {seq} has chain hash {got}, but its contents give {expected}: do not trust this log")]
+    #[error("entry {seq} has chain hash {got}, but its contents hash to {expected}: do not trust this log")]
     Chain {
         /// The entry.
         seq: u64,
@@ -29,7 +29,7 @@ pub enum ChainError {
         got: ChainHash,
     },
     /// A commit's state id does not match its content.
-    #[error("entry {seq} states {got}, but the state must be {expected}: do not trust this log")]
+    #[error("entry {seq} has state id {got}, but it must be {expected}: do not trust this log")]
     State {
         /// The entry.
         seq: u64,

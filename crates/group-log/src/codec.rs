@@ -19,7 +19,7 @@ pub enum DecodeError {
         got: u8,
     },
     /// The data is truncated.
-    #[error("{field} is cut off: needed {needed} more bytes, {left} are left; the storage is damaged")]
+    #[error("{field} is truncated: needed {needed} more bytes, {left} are left; the storage is damaged")]
     Truncated {
         /// The field being read.
         field: &'static str,

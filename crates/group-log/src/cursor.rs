@@ -43,8 +43,8 @@ impl Cursor {
 pub enum CursorError {
     /// The reader has seen different entries than the log contains.
     #[error(
-        "at entry {seq} the log has chain hash {expected}, the cursor has {got}: the reader has seen another log, \
-         compare with other members and start again from the beginning"
+        "at entry {seq} the log has chain hash {expected}, but the cursor has {got}: the reader has seen a \
+         different log; compare with other members and read again from the beginning"
     )]
     Mismatch {
         /// The cursor's position.
@@ -66,7 +66,8 @@ pub enum CursorError {
     },
     /// Retention has deleted the entries after the cursor.
     #[error(
-        "the cursor is at entry {got}, but the log here begins with entry {oldest}: come back by an external commit with the newest GroupInfo"
+        "the cursor is at entry {got}, but the entries before {oldest} were deleted: rejoin with an \
+         external commit from the latest GroupInfo"
     )]
     Pruned {
         /// The oldest retained entry.
@@ -76,7 +77,8 @@ pub enum CursorError {
     },
     /// A branch cursor was used to read the canonical log.
     #[error(
-        "the cursor is on the branch from {fork}, not in the canonical log: read that branch, or start from a canonical place"
+        "the cursor is on the branch from {fork}, not in the canonical log: read that branch, or use a \
+         canonical cursor"
     )]
     OtherChain {
         /// The state from which the branch forks.

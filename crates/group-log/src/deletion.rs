@@ -16,16 +16,16 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 #[non_exhaustive]
 pub enum Denied {
     /// The group was deleted. Every request for it gets this error.
-    #[error("the group was deleted with its log: create another one")]
+    #[error("the group was deleted with its log: create a new group")]
     Deleted,
     /// A create reuses the id of a deleted group, whose former members would mistake the new group for
     /// theirs.
-    #[error("a group with this id was deleted, and its id is not given out again: choose another id")]
+    #[error("a group with this id was deleted, and the id cannot be reused: choose another id")]
     IdWasUsed,
     /// The author of a create has too many groups.
     #[error(
-        "this client has created {limit} groups that still exist, which is its quota: delete some (DeleteGroup), or ask the operator to \
-         raise --quota-client-groups"
+        "this client has reached its quota of {limit} groups: delete some (DeleteGroup), or ask the \
+         operator to raise --quota-client-groups"
     )]
     Quota {
         /// The client's group quota.
@@ -33,16 +33,17 @@ pub enum Denied {
     },
     /// The caller is not the creator, and other members may not have read the log yet.
     #[error(
-        "only its creator may delete a group, unless it has been closed for {CLOSED_DAYS} days: ask the creator or the operator, or close \
-         the group and call again then"
+        "only its creator may delete a group, unless it has been closed for {CLOSED_DAYS} days: ask the \
+         creator or the operator, or close the group and retry after that time"
     )]
     NotCreator,
     /// The client may have been removed since its gateway checked.
-    #[error("the group has gone on meanwhile, and nothing was deleted: call again")]
+    #[error("the group changed during the request and was not deleted: retry")]
     StateChanged,
     /// The client may have been removed on a branch.
     #[error(
-        "the group has branches to bring together or removals to repeat, and nothing was deleted: sync, commit, and call again"
+        "the group has unreconciled branches or pending removals and was not deleted: sync, commit, and \
+         retry"
     )]
     RemovalsUndecided,
 }

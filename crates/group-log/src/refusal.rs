@@ -22,7 +22,8 @@ pub enum Refusal {
     },
     /// The group was closed.
     #[error(
-        "the group ended with entry {closed_seq}: go on in the group that this entry names, if it names one, or create a new group"
+        "the group ended with entry {closed_seq}: continue in the successor group if that entry names one, \
+         or create a new group"
     )]
     GroupClosed {
         /// Sequence number of the entry that closed it.
@@ -30,7 +31,8 @@ pub enum Refusal {
     },
     /// The message is for an epoch that the group has not reached.
     #[error(
-        "the message is for epoch {got}, but the group is at epoch {head_epoch}: read the log, then make it again"
+        "the message is for epoch {got}, but the group is at epoch {head_epoch}: read the log, then create \
+         the message again"
     )]
     EpochAhead {
         /// The group's epoch.
@@ -40,7 +42,8 @@ pub enum Refusal {
     },
     /// The message is for an epoch that is no longer accepted.
     #[error(
-        "the message is for epoch {got}, but only epochs {oldest} to {head_epoch} are accepted: make it again in the current epoch"
+        "the message is for epoch {got}, but only epochs {oldest} to {head_epoch} are accepted: create it \
+         again in the current epoch"
     )]
     EpochTooOld {
         /// The oldest epoch accepted for such a message.
@@ -52,7 +55,8 @@ pub enum Refusal {
     },
     /// The message is for an accepted epoch, but for a different state of it.
     #[error(
-        "the message was made in state {got}, but in that epoch the group is in state {expected}: read the log, then make it again"
+        "the message was created in state {got}, but in that epoch the group is in state {expected}: read \
+         the log, then create the message again"
     )]
     WrongState {
         /// The group's state in that epoch.
@@ -62,8 +66,8 @@ pub enum Refusal {
     },
     /// The commit was submitted during another member's turn.
     #[error(
-        "it is the turn of member {holder} of the order, for {left_ms} ms more at most: submit the same bytes again when yours has \
-         come, or make the commit again if the group has moved on"
+        "it is the turn of member {holder} in the commit order for up to {left_ms} ms: resubmit the same \
+         bytes in your turn, or create a new commit if the epoch has changed"
     )]
     NotYourTurn {
         /// Index in the order of the client whose turn it is.
@@ -76,7 +80,7 @@ pub enum Refusal {
         retry_after_ms: u64,
     },
     /// A field exceeds its size limit.
-    #[error("{field} is {got} long, the limit is {limit}: send less")]
+    #[error("{field} has length {got}, but the limit is {limit}: send less")]
     TooLarge {
         /// The field.
         field: &'static str,

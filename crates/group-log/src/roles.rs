@@ -232,18 +232,22 @@ pub struct Handshake {
 #[non_exhaustive]
 pub enum Denied {
     /// The proposer lacks this permission.
-    #[error("this takes the right `{}`, which the group's roles do not give to who proposed it: ask an admin", .0.name())]
+    #[error("this requires the permission `{}`, which the group's roles do not grant to the proposer: ask an admin", .0.name())]
     Lacks(Right),
     /// A banned person would be a member.
-    #[error("a person who is banned from the group would be in it: an admin has to lift the ban first")]
+    #[error("the change would leave a banned person in the group: an admin has to lift the ban first")]
     Banned,
     /// The first roles were not set by the longest-standing member.
     #[error(
-        "the first roles are given by the group's longest-standing member, who is its creator unless that has left: ask that one"
+        "only the group's longest-standing member (its creator, unless they have left) can set the first \
+         roles: ask that member"
     )]
     NotFirstMember,
     /// The group would have no admin, or an admin who is not a member.
-    #[error("a group with roles has at least one admin, and each is a member: make another member an admin")]
+    #[error(
+        "a group with roles needs at least one admin, and every admin must be a member: make another member \
+         an admin"
+    )]
     Admins,
     /// See [`Act::Unknown`].
     #[error(

@@ -142,7 +142,8 @@ pub enum Denied {
     NotAMember,
     /// The group has reached its limit of join requests.
     #[error(
-        "the group takes {limit} requests to join in an epoch: ask a member to add this client, or to allow more (SetJoinRequests)"
+        "the group accepts at most {limit} join requests per epoch: ask a member to add this client, or to \
+         allow more (SetJoinRequests)"
     )]
     JoinRequests {
         /// The group's limit per epoch.

@@ -151,7 +151,7 @@ pub enum Objection {
     #[error("the group does not exist: check its id")]
     GroupNotFound,
     /// Only groups that are always ordered by a quorum support voids.
-    #[error("commits of a group of kind {got:?} cannot be voided: come back by an external commit")]
+    #[error("commits of a group of kind {got:?} cannot be voided: rejoin with an external commit")]
     WrongKind {
         /// The group's kind.
         got: GroupKind,
@@ -163,19 +163,21 @@ pub enum Objection {
         closed_seq: u64,
     },
     /// There is no such commit.
-    #[error("entry {got} is no commit: report the first commit that could not be processed")]
+    #[error("entry {got} is not a commit: report the first commit that could not be processed")]
     NotACommit {
         /// The reported sequence number.
         got: u64,
     },
     /// A member has built on the commit.
-    #[error("entry {seq} shows that others can use the commit: come back by an external commit")]
+    #[error("entry {seq} shows that other members can process the commit: rejoin with an external commit")]
     InUse {
         /// Sequence number of that entry.
         seq: u64,
     },
     /// Too many entries follow the commit.
-    #[error("{got} entries follow the commit, and at most {limit} may: come back by an external commit")]
+    #[error(
+        "{got} entries follow the commit, but a void allows at most {limit}: rejoin with an external commit"
+    )]
     TooLate {
         /// The limit.
         limit: u64,
@@ -183,15 +185,15 @@ pub enum Objection {
         got: u64,
     },
     /// The previous state has no GroupInfo from which members could rejoin.
-    #[error("the log has no GroupInfo of the state before the commit: come back by an external commit")]
+    #[error("the log has no GroupInfo of the state before the commit: rejoin with an external commit")]
     NoGroupInfo,
 }
 
 /// A commit does not reference the latest void.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the group went back to an earlier state with entry {seq}: read the log up to there, and if the commit was made in the state after it, \
-     submit it again with after_void = {seq}"
+    "entry {seq} returned the group to an earlier state: read the log up to that entry, and if the commit \
+     was created in the resulting state, resubmit it with after_void = {seq}"
 )]
 pub struct NotNamed {
     /// Sequence number of the entry that voided a commit.

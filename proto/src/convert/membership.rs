@@ -16,8 +16,9 @@ pub const DUE: &str = "due";
 
 /// Creates the error for a message encrypted for a leaf that is due for removal.
 pub fn encrypted_for_due() -> log::Refused {
-    let message = "this message was encrypted for a member that is removed or has to be, and is in no log: sync, remove what \
-                   ListGoneMembers names, and encrypt it again";
+    let message = "this message was not accepted because it was encrypted for a member that was removed or \
+                   is due for removal: sync, remove the members that ListGoneMembers returns, and encrypt \
+                   it again";
     refused(Reason::WrongState, message, [(DUE, "true".to_owned())])
 }
 

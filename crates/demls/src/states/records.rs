@@ -12,16 +12,16 @@ use crate::wire::DecodeError;
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The storage backend failed.
-    #[error("the storage of the group states failed: {0}")]
+    #[error("the group state storage failed: {0}")]
     Backend(Box<dyn std::error::Error + Send + Sync>),
     /// The stored data is corrupt.
     #[error("the stored group states are damaged: {0}; restore the file, or join the group again")]
     Damaged(String),
     /// The state is not stored.
-    #[error("state {0} is not kept")]
+    #[error("state {0} is not stored")]
     UnknownState(StateId),
     /// The group has too many states.
-    #[error("a group may have at most {most} states side by side; delete those that were settled")]
+    #[error("a group can store at most {most} states: delete the settled ones")]
     TooManyStates {
         /// The limit.
         most: usize,

@@ -83,19 +83,21 @@ impl Presented {
 pub enum Denied {
     /// This device was revoked.
     #[error(
-        "this device was revoked, or its account was deleted: sign in again with a new state and a device name"
+        "this device was revoked, or its account was deleted: sign in again with a new local database and a \
+         device name"
     )]
     Revoked,
     /// The account does not list the device, and the sign-in predates a revocation.
     #[error(
-        "a device of this person was revoked after this sign-in, so a new device needs a new one: sign in again"
+        "a device of this person was revoked after this sign-in, so a new device needs a fresh sign-in: \
+         sign in again"
     )]
     OldSignIn,
     /// The block list is full.
-    #[error("a person blocks {MAX_BLOCKED} people at most: unblock some")]
+    #[error("a person can block at most {MAX_BLOCKED} people: unblock some")]
     TooManyBlocked,
     /// A person tried to block themselves, which would isolate their own devices from each other.
-    #[error("nobody blocks itself: name another person")]
+    #[error("a person cannot block themselves: name another person")]
     BlocksItself,
 }
 

@@ -60,7 +60,7 @@ pub enum Conflict {
     NameTaken,
     /// The account has too many devices. A site cannot know which one is the least recently seen, so it
     /// evicts none.
-    #[error("a person has {MAX_DEVICES} devices at most: revoke one first")]
+    #[error("a person can have at most {MAX_DEVICES} devices: revoke one first")]
     TooManyDevices,
     /// Only a listed device may lift a block or upload KeyPackages.
     #[error("the device is not listed")]

@@ -75,7 +75,8 @@ pub enum Rejection {
     },
     /// An entry's parent is unknown: the report has a gap, or the fork point never existed.
     #[error(
-        "entry {entry} was made in state {parent}, which is neither in the log nor in the report: report its ancestors with it"
+        "entry {entry} was created in state {parent}, which is neither in the log nor in the report: report \
+         its ancestors with it"
     )]
     Gap {
         /// The entry.
@@ -102,7 +103,7 @@ pub enum Rejection {
         got: u64,
     },
     /// No gateway could have accepted the entry.
-    #[error("entry {entry} can not be on a branch: {refusal}")]
+    #[error("entry {entry} cannot be on a branch: {refusal}")]
     Impossible {
         /// The entry.
         entry: EntryId,
@@ -110,7 +111,7 @@ pub enum Rejection {
         refusal: Refusal,
     },
     /// The gateway acknowledged a position beyond the end of the log.
-    #[error("position {got} is beyond the last entry {head_seq}: the gateway has followed another log")]
+    #[error("position {got} is beyond the last entry {head_seq}: the gateway has followed a different log")]
     PositionAhead {
         /// The last entry.
         head_seq: u64,
@@ -118,11 +119,12 @@ pub enum Rejection {
         got: u64,
     },
     /// The gateway is not registered.
-    #[error("the gateway is not registered, or not any more: register it again")]
+    #[error("the gateway is not registered for the group: register it again")]
     NotRegistered,
     /// The registering gateway has missed the end of some registrations.
     #[error(
-        "{departures} registrations of the group have ended, but {got} were named: register again and name {departures}"
+        "{departures} registrations of the group have ended, but the request states {got}: register again \
+         with departures = {departures}"
     )]
     Overtaken {
         /// How many have ended.
@@ -132,7 +134,8 @@ pub enum Rejection {
     },
     /// The gateway may not release the group yet.
     #[error(
-        "the gateway has acknowledged entries up to {got}, and a commit or a branch lies above: acknowledge up to {head_seq} before the release"
+        "the gateway has acknowledged entries up to {got}, but a commit or a branch follows: acknowledge up \
+         to {head_seq} before the release"
     )]
     NotAcknowledged {
         /// The last entry.

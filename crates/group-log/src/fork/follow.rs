@@ -91,7 +91,7 @@ pub enum FollowError {
     #[error(transparent)]
     Chain(#[from] ChainError),
     /// The rules would not have accepted it.
-    #[error("entry {seq} can not be in this log: {refusal}")]
+    #[error("entry {seq} cannot be in this log: {refusal}")]
     Refused {
         /// The entry.
         seq: u64,
@@ -99,7 +99,10 @@ pub enum FollowError {
         refusal: Refusal,
     },
     /// A mark's bodies are missing or do not match its ids.
-    #[error("entry {seq} names {id}, which did not come with it: ask for the entries of this mark again")]
+    #[error(
+        "entry {seq} lists branch entry {id}, which was not delivered with it: request the entries of this \
+         mark again"
+    )]
     MissingBody {
         /// The mark.
         seq: u64,
@@ -107,7 +110,7 @@ pub enum FollowError {
         id: EntryId,
     },
     /// A mark lists an entry whose parent is unknown.
-    #[error("entry {seq} names {id}, which follows from no known state: do not trust this log")]
+    #[error("entry {seq} lists branch entry {id}, whose parent state is unknown: do not trust this log")]
     Gap {
         /// The mark.
         seq: u64,
@@ -115,7 +118,10 @@ pub enum FollowError {
         id: EntryId,
     },
     /// The group has no branches, or the log does not begin with a create.
-    #[error("entry {seq} can not be followed here: only DeMLS groups, from their create on")]
+    #[error(
+        "entry {seq} cannot be replayed: the log must belong to a DeMLS group and start with its create \
+         entry"
+    )]
     WrongKind {
         /// The entry.
         seq: u64,

@@ -33,7 +33,8 @@ pub enum SiteRefusal {
     /// The branch has too many commits. Clients store a limited number of states, and each commit on a branch
     /// adds one.
     #[error(
-        "the branch has {limit} commits, its limit: only removals are accepted until the site has reported it"
+        "the branch has reached its limit of {limit} commits: only removals are accepted until the site has \
+         reported it"
     )]
     TooManyCommits {
         /// The limit.

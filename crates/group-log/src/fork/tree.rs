@@ -35,7 +35,7 @@ pub struct BranchTree {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BranchRefusal {
     /// This kind of group does not support branches.
-    #[error("a group of kind {got:?} is never continued without a quorum: try again later")]
+    #[error("a group of kind {got:?} is unavailable without a quorum: try again later")]
     WrongKind {
         /// The group's kind.
         got: GroupKind,
@@ -57,7 +57,8 @@ pub enum BranchRefusal {
     },
     /// The branch forks before the position that this gateway promised.
     #[error(
-        "the branch departs at epoch {got}, but this gateway promised to accept nothing before epoch {promised}: follow the log"
+        "the branch forks at epoch {got}, but this gateway accepts no branch before epoch {promised}: \
+         continue from the log"
     )]
     BelowPromise {
         /// Epoch after the position that was promised.
@@ -66,25 +67,27 @@ pub enum BranchRefusal {
         got: u64,
     },
     /// The entry builds on a branch that has already lost.
-    #[error("the branch was put aside by entry {seq}: follow the log")]
+    #[error("entry {seq} records that the branch lost: continue from the log")]
     DeadBranch {
         /// Sequence number of the mark that records the loss.
         seq: u64,
     },
     /// Another commit follows the same state.
-    #[error("commit {child} follows the same state: process it, but keep this commit until the log decides")]
+    #[error(
+        "commit {child} has the same parent state: process it, but keep this commit until the log decides"
+    )]
     NotALeaf {
         /// The other commit.
         child: EntryId,
     },
     /// Removals are owed.
-    #[error("{} members must be removed first: make a commit that does it", owed.len())]
+    #[error("{} members must be removed first: create a commit that removes them", owed.len())]
     RemoveFirst {
         /// The members that the next commit must remove.
         owed: Vec<LeafId>,
     },
     /// The store is full.
-    #[error("the branch store holds {limit} {what}, its limit: try again when the quorum is back")]
+    #[error("the branch store has reached its limit of {limit} {what}: try again when the quorum is back")]
     Full {
         /// What is being counted: entries or bytes.
         what: &'static str,

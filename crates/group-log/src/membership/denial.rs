@@ -12,18 +12,19 @@ pub enum Denial {
     Stranger,
     /// A removed member has seen the GroupInfo.
     #[error(
-        "the last commit removed a member, who has seen this GroupInfo too, so it lets nobody in: ask a member to add this client, or for \
-         the GroupInfo after its next commit"
+        "the last commit removed a member who has seen this GroupInfo too, so it cannot be used to join: \
+         ask a member to add this client, or for the GroupInfo after the next commit"
     )]
     GroupInfoWasSeen,
     /// The group does not accept join requests.
     #[error(
-        "this group takes no requests to join: ask a member to add this client, or to allow them (SetJoinRequests)"
+        "this group does not accept join requests: ask a member to add this client, or to allow them \
+         (SetJoinRequests)"
     )]
     NoJoinRequests,
     /// The signer is not the submitter.
     #[error(
-        "a handshake is submitted by its author only: the identity in the sender's leaf must be the client's id"
+        "only its author may submit a handshake: the identity in the sender's leaf must be the client's id"
     )]
     NotOwn,
     /// The author of an uploaded handshake cannot be proven.
@@ -33,7 +34,8 @@ pub enum Denial {
     UnprovenAuthor,
     /// The creator has no leaf.
     #[error(
-        "whoever creates a group has to be in it, and the call comes from somebody else: show the certificate or token of this client"
+        "the creator of a group must be a member, but the caller is not in the tree: authenticate with the \
+         certificate or token of a member"
     )]
     CreatorOutside,
     /// A private handshake in a verified group.
@@ -47,7 +49,8 @@ pub enum Denial {
     Unexplained,
     /// The commit has no ratchet tree, so members could not resync and gateways could lose the state.
     #[error(
-        "a commit of a DeMLS group, or of one with roles, comes with a GroupInfo that has the ratchet tree: include one"
+        "a commit in a DeMLS group or a group with roles needs a GroupInfo that has the ratchet tree: \
+         include one"
     )]
     NoTree,
     /// The GroupInfo lacks an extension that members need to resync.
@@ -57,22 +60,22 @@ pub enum Denial {
     NoExternalPub,
     /// The roles extension is not a required capability, so members that use OpenMLS could not process the
     /// commit.
-    #[error(
-        "the extension of the roles (0xf0c3) must be a required capability: list it in `required_capabilities`"
-    )]
+    #[error("the roles extension (0xf0c3) must be a required capability: list it in `required_capabilities`")]
     RolesNotRequired,
     /// A device would have too many leaves.
-    #[error("a client has one leaf: remove its old leaf in the commit that adds a new one")]
+    #[error("a client has one leaf at most: remove its old leaf in the commit that adds a new one")]
     SecondLeaf,
     /// The Welcome's recipients differ from the added clients.
     #[error(
-        "a Welcome goes to those whom the commit adds: name each recipient as the credential of its KeyPackage does"
+        "the recipients of a Welcome must be the clients that the commit adds: name each recipient as the \
+         credential of its KeyPackage does"
     )]
     Recipient,
     /// The added client has not published the leaf's signature key. A blocked person gets the same error, so
     /// that they cannot detect the block.
     #[error(
-        "a leaf is added under the name of a client that has not shown its signature key: claim a KeyPackage of that client, and add that"
+        "the commit adds a leaf for a client that has not shown its signature key in a KeyPackage: claim a \
+         KeyPackage of that client and add it instead"
     )]
     KeyNotShown,
     /// The signer's leaf is due for removal.
@@ -85,7 +88,8 @@ pub enum Denial {
     AddsRemoved,
     /// A new account would inherit from a deleted one.
     #[error(
-        "a deleted account of this name still has leaves in the group: a member has to remove them (ListGoneMembers), and then add the new one"
+        "a deleted account with this name still has leaves in the group: a member has to remove them \
+         (ListGoneMembers), and then add the new account"
     )]
     FormerAccount,
     /// The roles forbid the event.
@@ -96,11 +100,13 @@ pub enum Denial {
 fn describe(due: Due) -> &'static str {
     match due {
         Due::Retired | Due::Superseded => {
-            "this is signed by a leaf whose device was revoked or has a newer leaf: leave its proposals out, or join again by an external commit"
+            "the handshake is signed by a leaf whose device was revoked or has a newer leaf: omit its proposals, or rejoin with an external commit"
         }
-        Due::Left => "this is signed by a leaf that has left the group: a member has to add its client again",
+        Due::Left => {
+            "the handshake is signed by a leaf that has left the group: a member has to add its client again"
+        }
         Due::Erased | Due::Removed | Due::Unproven | Due::Owed => {
-            "this is signed by a leaf that is being removed from the group: a member has to add its client again"
+            "the handshake is signed by a leaf that is being removed from the group: a member has to add its client again"
         }
     }
 }
