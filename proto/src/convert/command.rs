@@ -160,7 +160,7 @@ fn read_nonce(nonce: &[u8]) -> Result<[u8; 32], WireError> {
 }
 
 impl From<Answer> for Outcome {
-    /// A superseded commit is answered without the winning entry, which whoever has the log adds.
+    /// The outcome of a superseded commit omits the winning entry. The caller adds it from the log.
     fn from(answer: Answer) -> Self {
         match answer {
             Answer::Decided(Decision::Accepted(accepted)) => Outcome::Accepted(accepted.into()),
