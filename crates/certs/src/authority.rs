@@ -13,10 +13,10 @@ use time::{Duration, OffsetDateTime};
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
     /// A certificate cannot be made of this.
-    #[error("the certificate cannot be made: {0}; check the names")]
+    #[error("cannot create the certificate: {0}; check the names")]
     Make(#[from] rcgen::Error),
     /// A token cannot be signed.
-    #[error("the token cannot be signed: {0}")]
+    #[error("cannot sign the token: {0}")]
     Sign(#[from] jsonwebtoken::errors::Error),
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
@@ -27,13 +27,13 @@ pub enum CertsError {
         source: io::Error,
     },
     /// A name cannot be one in Kubernetes.
-    #[error("{0:?} is no name of Kubernetes: expected lower-case letters, digits and `-`")]
+    #[error("{0:?} is not a valid Kubernetes name: expected lower-case letters, digits and `-`")]
     Name(String),
     /// What is to be revoked is something else.
     #[error("expected a certificate (PEM) to revoke")]
     NoCertificate,
     /// There is a CA already.
-    #[error("{0} exists: choose another folder, or issue more certificates with `concordat-certs issue`")]
+    #[error("{0} exists: choose another directory, or issue more certificates with `concordat-certs issue`")]
     Exists(PathBuf),
 }
 

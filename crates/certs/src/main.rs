@@ -7,9 +7,10 @@ use clap::{Parser, Subcommand};
 use concordat_certs::{Folder, Lifetime, Plan, Release};
 use service_kit::tls::Role;
 
-/// A CA for trying Concordat out with TLS: one command makes certificates for every part.
+/// A certificate authority (CA) for trying out Concordat with TLS. One command creates the certificates for
+/// all components.
 ///
-/// Not for production: the CA's key lies unprotected in the folder.
+/// Not for production: the CA's private key is stored unencrypted in the directory.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {
@@ -19,78 +20,82 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make a CA, certificates for nodes, gateways and an operator, and a key for clients' tokens.
+    /// Create a CA, certificates for nodes, gateways and an operator, and a signing key for client tokens.
     Init {
-        /// The folder; it must not hold a CA yet.
+        /// Output directory. It must not contain a CA yet.
         dir: PathBuf,
-        /// The trust domain: only parts of one domain speak to one another. Lower-case letters, digits, `-`, `.`, `_`.
+        /// Trust domain. Components connect only to others in the same domain. Allowed characters: lower-case
+        /// letters, digits, `-`, `.` and `_`.
         #[arg(long, default_value = "dev.concordat")]
         domain: String,
-        /// Ordering nodes, numbered from 1.
+        /// Number of ordering node certificates to create, numbered from 1.
         #[arg(long, default_value_t = 3)]
         nodes: u64,
-        /// Gateways, numbered from 1.
+        /// Number of gateway certificates to create, numbered from 1.
         #[arg(long, default_value_t = 1)]
         gateways: u64,
-        /// DNS names and IP addresses at which they are reached.
+        /// DNS names and IP addresses of the nodes and gateways, to include in their certificates.
         #[arg(long = "host", value_name = "HOST", default_values_t = [String::from("localhost"), "127.0.0.1".into(), "::1".into()])]
         hosts: Vec<String>,
-        /// How long everything is valid.
+        /// Validity period of the certificates, in days.
         #[arg(long, default_value_t = 30)]
         days: u32,
     },
-    /// Issue one certificate, also in place of an old one (a running process takes it by itself).
+    /// Issue a certificate, or replace an existing one. A running process reloads it automatically.
     Issue {
-        /// The folder that `init` made.
+        /// Directory created by `init`.
         dir: PathBuf,
-        /// Whom for: node/3 (or node/any), gateway/east, operator/ann or client/ID.
+        /// Identity to issue the certificate for: node/3 (or node/any), gateway/east, operator/ann or
+        /// client/ID.
         #[arg(value_parser = role)]
         role: Role,
-        /// DNS names and IP addresses at which it is reached.
+        /// DNS names and IP addresses to include in the certificate.
         #[arg(long = "host", value_name = "HOST", default_values_t = [String::from("localhost"), "127.0.0.1".into(), "::1".into()])]
         hosts: Vec<String>,
-        /// How long it is valid.
+        /// Validity period of the certificate, in days.
         #[arg(long, default_value_t = 30)]
         days: u32,
     },
-    /// Revoke a certificate: appends a revocation list to ca.pem, which running processes take by themselves. Do it before issuing a new one.
+    /// Revoke a certificate by appending a revocation list to ca.pem, which running processes reload
+    /// automatically. Revoke the old certificate before you issue its replacement.
     Revoke {
-        /// The folder that `init` made.
+        /// Directory created by `init`.
         dir: PathBuf,
-        /// Whose: node/3, gateway/east, operator/ann or client/ID.
+        /// Identity whose certificate to revoke: node/3, gateway/east, operator/ann or client/ID.
         #[arg(value_parser = role)]
         role: Role,
     },
-    /// Print the secrets that the Helm chart needs without cert-manager (tls.mode=secrets), with new certificates, for `kubectl apply -f -`.
+    /// Issue new certificates and print them as the Kubernetes Secrets that the Helm chart needs without
+    /// cert-manager (tls.mode=secrets). Pipe the output to `kubectl apply -f -`.
     Secrets {
-        /// The folder that `init` made.
+        /// Directory created by `init`.
         dir: PathBuf,
-        /// The chart's release.
+        /// Name of the Helm release.
         #[arg(long, default_value = "concordat")]
         release: String,
-        /// The release's namespace.
+        /// Namespace of the Helm release.
         #[arg(long, short, default_value = "default")]
         namespace: String,
-        /// The domain of names inside the Kubernetes cluster.
+        /// DNS domain of the Kubernetes cluster.
         #[arg(long, default_value = "cluster.local")]
         cluster_domain: String,
-        /// Further DNS names and IP addresses at which clients reach the gateways.
+        /// Additional DNS names and IP addresses that clients use to reach the gateways.
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
-        /// How long the certificates are valid.
+        /// Validity period of the certificates, in days.
         #[arg(long, default_value_t = 30)]
         days: u32,
     },
-    /// Print a token for a client (JWT, EdDSA).
+    /// Print an access token for a client (a JWT signed with EdDSA).
     Token {
-        /// The folder that `init` made.
+        /// Directory created by `init`.
         dir: PathBuf,
-        /// The client's id.
+        /// Client id to issue the token for.
         client: String,
-        /// The audience that the gateways expect.
+        /// Audience (aud) that the gateways expect.
         #[arg(long, default_value = "concordat")]
         audience: String,
-        /// How long it is valid, in seconds.
+        /// Lifetime of the token, in seconds.
         #[arg(long, default_value_t = 24 * 60 * 60)]
         seconds: u32,
     },
@@ -120,7 +125,10 @@ fn run(command: Command) -> anyhow::Result<()> {
             println!("{0}.pem and {0}.key", path.display());
         }
         Command::Revoke { dir, role } => {
-            println!("{}: give it to every node and gateway", opened(&dir)?.revoke(&role)?.display());
+            println!(
+                "{}: distribute this file to every node and gateway",
+                opened(&dir)?.revoke(&role)?.display()
+            );
         }
         Command::Secrets { dir, release, namespace, cluster_domain, hosts, days } => {
             let release = Release { name: release, namespace, cluster_domain, gateway_hosts: hosts };
@@ -135,11 +143,11 @@ fn run(command: Command) -> anyhow::Result<()> {
 
 fn opened(dir: &std::path::Path) -> anyhow::Result<Folder> {
     Folder::open(dir)
-        .with_context(|| format!("make the folder first with: concordat-certs init {}", dir.display()))
+        .with_context(|| format!("create the directory first with: concordat-certs init {}", dir.display()))
 }
 
 fn role(text: &str) -> Result<Role, String> {
     Role::from_path(text).ok_or_else(|| {
-        "expected node/NUMBER or node/any, gateway/NAME, operator/NAME or client/ID (other bytes than letters, digits, `-`, `.`, `_` as %XX)".into()
+        "expected node/NUMBER or node/any, gateway/NAME, operator/NAME or client/ID (write bytes other than letters, digits, `-`, `.` and `_` as %XX)".into()
     })
 }

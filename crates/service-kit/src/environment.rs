@@ -34,7 +34,7 @@ impl Unknown {
 impl fmt::Display for Unknown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, nearest) = (self.name.escape_debug(), &self.nearest);
-        write!(f, "the variable {name} is unknown and ignored; the nearest known one is {nearest}")
+        write!(f, "ignoring the unknown variable {name}; the closest known one is {nearest}")
     }
 }
 

@@ -51,7 +51,7 @@ impl Health for ReadinessHealth {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let excluded = self.excluded(&request.get_ref().service);
-        let excluded = excluded.ok_or_else(|| Status::not_found("no such service is served here"))?;
+        let excluded = excluded.ok_or_else(|| Status::not_found("unknown service"))?;
         Ok(Response::new(answer(self.readiness.report(excluded).0)))
     }
 

@@ -69,7 +69,7 @@ fn is_outdated(set: &Value, pod: &Value) -> bool {
 /// Makes one call about an object of this pod's namespace, which stands for `{}` in the path. None if there is no such object.
 async fn call(network: &SharedNetwork, method: Method, path: &str) -> io::Result<Option<Value>> {
     let (host, port) = server(|key| env::var(key).ok()).ok_or_else(|| {
-        let message = "this process runs in no pod: KUBERNETES_SERVICE_HOST is not set";
+        let message = "this process is not running in a Kubernetes pod: KUBERNETES_SERVICE_HOST is not set";
         io::Error::new(io::ErrorKind::NotFound, message)
     })?;
     let account = Path::new(ACCOUNT);
@@ -94,7 +94,7 @@ async fn call(network: &SharedNetwork, method: Method, path: &str) -> io::Result
     timeout(LIMIT, asking).await.unwrap_or_else(|_| {
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("the Kubernetes API does not answer within {LIMIT:?}"),
+            format!("the Kubernetes API did not respond within {LIMIT:?}"),
         ))
     })
 }
@@ -193,7 +193,7 @@ async fn ask(
         status => {
             let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
             let kind = if is_refused { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other };
-            return Err(io::Error::new(kind, format!("the Kubernetes API answers {status} to {url}")));
+            return Err(io::Error::new(kind, format!("the Kubernetes API returned {status} for {url}")));
         }
     }
     let body = to_bytes(Body::new(answer.into_body()), ANSWER_BYTES).await.map_err(io::Error::other)?;

@@ -83,7 +83,7 @@ pub fn recorder() -> Result<PrometheusHandle, RecorderError> {
         .and_then(PrometheusBuilder::install_recorder)
         .map_err(|error| RecorderError(error.to_string()))?;
     Collector::default().describe();
-    describe_gauge!(BUILD_INFO, "What the process was built from: version and revision");
+    describe_gauge!(BUILD_INFO, "Version and revision of this build");
     let revision = REVISION.unwrap_or("unknown");
     gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION"), "revision" => revision).set(1.0);
     *installed = Some(handle.clone());

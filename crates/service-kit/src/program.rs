@@ -43,7 +43,7 @@ pub fn run<E: fmt::Display>(name: &str, work: BoxFuture<'static, Result<(), E>>)
     let done = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|error| format!("the system gives no threads: {error}"))
+        .map_err(|error| format!("cannot start threads: {error}"))
         .and_then(|runtime| {
             let done = runtime.block_on(work).map_err(|error| format!("{error:#}"));
             runtime.block_on(traces::flush());

@@ -56,7 +56,7 @@ pub fn heed() -> io::Result<()> {
                 _ = terminate.recv() => { END.send_replace(Some("SIGTERM")); }
                 _ = interrupt.recv() => { END.send_replace(Some("SIGINT")); }
                 _ = hang_up.recv() => {
-                    tracing::info!("SIGHUP received: certificates and keys are read again");
+                    tracing::info!("SIGHUP received: reloading certificates and keys");
                     READ_AGAIN.send_replace(());
                 }
             }
@@ -98,7 +98,7 @@ pub struct Hold {
 
 /// The deadline passed with holders still at work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{holders} parts had not finished when the drain's deadline of {deadline:?} passed")]
+#[error("{holders} tasks were still running when the shutdown deadline of {deadline:?} passed")]
 pub struct Unfinished {
     /// How many still hold the drain.
     pub holders: usize,

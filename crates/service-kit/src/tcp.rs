@@ -128,7 +128,7 @@ async fn accept(listener: &TcpListener) -> Io {
             }
             Err(error) if concerns_one_connection(&error) => {}
             Err(error) => {
-                tracing::warn!(%error, "cannot accept connections; raise the limit of open files if this goes on");
+                tracing::warn!(%error, "cannot accept connections; raise the limit of open files if this persists");
                 sleep(ACCEPT_BACKOFF).await;
             }
         }

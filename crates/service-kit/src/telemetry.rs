@@ -67,10 +67,10 @@ pub enum TelemetryError {
     #[error("{FORMAT_VARIABLE}=`{0}` is not a log format; expected `text` or `json`")]
     Format(String),
     /// Tracing was set up already.
-    #[error("tracing is set up already")]
+    #[error("tracing is already initialized")]
     Twice,
     /// Tracing was not set up by [`init`].
-    #[error("this process has no log of its own")]
+    #[error("this process does not manage its own logging")]
     NotSetUp,
 }
 

@@ -51,7 +51,7 @@ impl Network for ThinLine {
                 while Instant::now() < heard.at() + silence {
                     sleep_until(heard.at() + silence).await;
                 }
-                "the line is silent"
+                "the connection timed out without receiving data"
             };
             Ok(Io::new(Counted { io, received, sent }, peer).ending_when(is_silent))
         }

@@ -145,7 +145,7 @@ async fn a_server_of_something_else_and_none_at_all_are_named() {
             let _ = stream.read_to_end(&mut Vec::new()).await;
         }
     }));
-    says(&told(tcp_network(), &address).await, &[&address, "no server of Concordat"]);
+    says(&told(tcp_network(), &address).await, &[&address, "not a Concordat server"]);
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     says(&told(tcp_network(), &closed).await, &[&closed, "cannot connect"]);
 }

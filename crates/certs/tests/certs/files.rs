@@ -99,8 +99,8 @@ async fn what_is_wrong_with_a_file_is_said_in_words() {
     let ca = authority.certificate();
     let encrypted = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     let cases: [(&str, &str, &str, &str); 6] = [
-        ("", &key, ca, "it holds no certificate"),
-        (&certificate, &certificate, ca, "it holds no private key"),
+        ("", &key, ca, "it contains no certificate"),
+        (&certificate, &certificate, ca, "it contains no private key"),
         (&certificate, &encrypted, ca, "openssl pkey"),
         (&certificate, &key, "# later", "CA file"),
         (&certificate[..200], &key, ca, "-----END CERTIFICATE----- is missing"),

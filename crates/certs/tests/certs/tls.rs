@@ -148,7 +148,7 @@ async fn strangers_are_refused_in_the_handshake() {
 
     let foreign = Party::role(&other, Role::Node(Some(2)));
     let error = server.dial(&foreign.dialer()).await.unwrap_err();
-    assert!(error.to_string().contains("no TLS with"), "it does not take the server either: {error}");
+    assert!(error.to_string().contains("TLS handshake with"), "it does not take the server either: {error}");
 
     // It takes the server, but shows no certificate.
     let anonymous = public_client_network(tcp_network(), Some(&node.files.ca)).unwrap();
@@ -164,10 +164,10 @@ async fn an_expired_certificate_is_not_even_loaded_and_one_that_names_the_wrong_
             .to_string()
     };
     let expired = authority.issue(&Role::Node(Some(1)), &hosts(), Lifetime::expired()).unwrap();
-    assert!(load(&Party::new(&authority, &expired)).contains("does not hold"));
+    assert!(load(&Party::new(&authority, &expired)).contains("failed verification"));
     let other = Authority::new(DOMAIN, Lifetime::days(1)).unwrap();
     let foreign = other.issue(&Role::Node(Some(1)), &hosts(), Lifetime::days(1)).unwrap();
-    assert!(load(&Party::new(&authority, &foreign)).contains("does not hold"));
+    assert!(load(&Party::new(&authority, &foreign)).contains("failed verification"));
     let good = authority.issue(&Role::Node(Some(1)), &hosts(), Lifetime::days(1)).unwrap();
     let mixed = Issued { key: foreign.key, ..good };
     assert!(load(&Party::new(&authority, &mixed)).contains("can not be used with its key"));
@@ -191,7 +191,7 @@ async fn a_server_must_be_a_node_of_the_same_trust_domain_and_the_host_that_was_
             &authority.issue(&Role::Node(Some(1)), &elsewhere_host, Lifetime::days(1)).unwrap(),
         ),
     ];
-    for (case, expected) in wrong.iter().zip(["must be a node", "must be a node", "no TLS with"]) {
+    for (case, expected) in wrong.iter().zip(["must be a node", "must be a node", "TLS handshake with"]) {
         let server = Server::start(&case.dialer()).await;
         let error = server.dial(&gateway.dialer()).await.unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");

@@ -121,7 +121,7 @@ fn of_grpc(response: Response<Body>) -> Result<Response<Body>, Status> {
     match response.status() {
         StatusCode::OK | StatusCode::NOT_FOUND if !kind.starts_with(b"application/grpc") => {
             Err(Status::unimplemented(
-                "a web server answers there, and none of Concordat: check the address and the port",
+                "the address belongs to a web server, not to Concordat: check the address and the port",
             ))
         }
         _ => Ok(response),

@@ -104,7 +104,7 @@ impl http_body::Body for Attempt {
         let this = self.get_mut();
         let mut shared = lock(&this.shared);
         if shared.attempt != this.number {
-            return Poll::Ready(Some(Err(Status::cancelled("the request is sent over another connection"))));
+            return Poll::Ready(Some(Err(Status::cancelled("the request was resent on another connection"))));
         }
         if let Some(data) = shared.taken.as_ref().and_then(|taken| taken.get(this.given)) {
             this.given += 1;

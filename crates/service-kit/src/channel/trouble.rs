@@ -107,7 +107,7 @@ impl Network for Watched {
                 Ok(dialed) => dialed,
                 Err(_) => {
                     trouble.note(format!(
-                        "{address} does not answer: check the address, and what is on the way (firewalls)"
+                        "{address} does not answer: check the address and any firewalls on the way"
                     ));
                     dialing.await
                 }
@@ -149,14 +149,14 @@ impl FirstWords {
                 return Ok(());
             }
             (Ok(()), Some(TLS_ALERT)) => {
-                Err(wrong(format!("{address} speaks TLS: say https://, or leave out --insecure-dev")))
+                Err(wrong(format!("{address} speaks TLS: use https://, or remove --insecure-dev")))
             }
             (Ok(()), Some(_)) => {
-                Err(wrong(format!("{address} is no server of Concordat: check the address and the port")))
+                Err(wrong(format!("{address} is not a Concordat server: check the address and the port")))
             }
             (Ok(()), None) => {
                 self.trouble.note(format!(
-                    "{address} ends connections without a word: check the address and the port"
+                    "{address} closes connections without responding: check the address and the port"
                 ));
                 return Ok(());
             }
@@ -168,8 +168,7 @@ impl FirstWords {
     /// What can not be written before the server's first words was not wanted.
     fn written(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if matches!(written, Poll::Ready(Err(_))) && !self.are_heard {
-            self.trouble
-                .note(format!("{} breaks off connections: check the address and the port", self.address));
+            self.trouble.note(format!("{} drops connections: check the address and the port", self.address));
         }
         written
     }

@@ -90,14 +90,14 @@ impl Proxy {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             if head.len() == ANSWER_BYTES_MAX {
-                return Err(failed(&"its answer has no end"));
+                return Err(failed(&"its response does not end"));
             }
             head.push(io.read_u8().await.map_err(|error| failed(&error))?);
         }
         match String::from_utf8_lossy(&head).split_whitespace().nth(1).and_then(|code| code.parse().ok()) {
             Some(200..300_u16) => Ok(io),
-            Some(407) => Err(failed(&"it wants USER:PASSWORD in HTTPS_PROXY (407)")),
-            Some(status) => Err(failed(&format_args!("it answers {status} for {address}"))),
+            Some(407) => Err(failed(&"it requires USER:PASSWORD in HTTPS_PROXY (407)")),
+            Some(status) => Err(failed(&format_args!("it returned {status} for {address}"))),
             None => Err(failed(&"it does not speak HTTP")),
         }
     }

@@ -19,32 +19,35 @@ macro_rules! settings {
     ($(#[$meta:meta])* pub struct $name:ident { $($own:tt)* }) => {
         $crate::settings! { @all $(#[$meta])* $name
             $($own)*
-            /// Reach an address of another process in another way than it is known by, such as through a forwarded port. Repeat for
-            /// each; separate them by commas in the environment.
+            /// Connect to INSTEAD whenever another process's address is ADDRESS, for example to use a
+            /// forwarded port. Repeatable; comma-separated in the environment.
             #[arg(long, env = "CONCORDAT_RESOLVE", value_delimiter = ',', value_name = "ADDRESS=INSTEAD")]
             pub resolve: Option<Vec<$crate::resolve::Route>>,
-            /// This process's certificate (PEM), with its intermediates. Its SAN URI spiffe://DOMAIN/concordat/ROLE/NAME says who it is.
+            /// Certificate of this process, with any intermediates (PEM). Its SAN URI,
+            /// spiffe://DOMAIN/concordat/ROLE/NAME, identifies the process.
             #[arg(long, env = "CONCORDAT_TLS_CERT", value_name = "FILE")]
             pub tls_cert: Option<std::path::PathBuf>,
-            /// The certificate's key (PEM).
+            /// Private key for --tls-cert (PEM).
             #[arg(long, env = "CONCORDAT_TLS_KEY", value_name = "FILE")]
             pub tls_key: Option<std::path::PathBuf>,
-            /// The CAs whose certificates are taken (PEM).
+            /// Trusted CA certificates (PEM).
             #[arg(long, env = "CONCORDAT_TLS_CA", value_name = "FILE")]
             pub tls_ca: Option<std::path::PathBuf>,
-            /// Certificate revocation lists (PEM or DER). Lists in the file of --tls-ca count too.
+            /// Certificate revocation lists (PEM or DER). Lists in the --tls-ca file also apply.
             #[arg(long, env = "CONCORDAT_TLS_CRL", value_name = "FILE")]
             pub tls_crl: Option<std::path::PathBuf>,
-            /// How often to look whether certificates and keys have changed, in seconds [default: 30].
+            /// Interval between checks for changed certificate and key files, in seconds [default: 30].
             #[arg(long, env = "CONCORDAT_TLS_RELOAD_SECONDS", value_name = "SECONDS")]
             pub tls_reload_seconds: Option<u64>,
-            /// After how long connections are made anew, so that certificates are shown again, in seconds [default: 3600].
+            /// Maximum age of a connection, in seconds. Older connections are replaced, so that certificates
+            /// are verified again [default: 3600].
             #[arg(long, env = "CONCORDAT_TLS_CONNECTION_SECONDS", value_name = "SECONDS")]
             pub tls_connection_seconds: Option<u64>,
-            /// Serve without TLS and believe what callers say about who they are. Loopback only.
+            /// Disable TLS and trust the identity that each caller claims. For development; works on loopback
+            /// addresses only.
             #[arg(long, env = "CONCORDAT_INSECURE_DEV", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
             pub insecure_dev: Option<bool>,
-            /// One JSON object per log line. CONCORDAT_LOG sets the filter.
+            /// Write logs as JSON, one object per line. CONCORDAT_LOG sets the log filter.
             #[arg(long, env = "CONCORDAT_LOG_JSON", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
             pub log_json: Option<bool>,
         }
@@ -90,17 +93,17 @@ macro_rules! settings {
     };
 }
 
-/// The command line of a service: its settings, and where more of them are. Every setting can also be given in the environment, as its
-/// help names it, or in a file: flags stand over the environment, and that over the file.
+/// The command line of a service. Every setting can also be set through the environment variable named in its
+/// help, or in a configuration file. Flags override the environment, which overrides the file.
 #[derive(Debug, Args)]
 pub struct Given<S: Args> {
-    /// A TOML file with settings; its keys are the flags' names with `_` for `-`.
+    /// TOML configuration file. Its keys are the flag names with `_` in place of `-`.
     #[arg(long, env = "CONCORDAT_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Print the settings that are in force, as such a file, and exit.
+    /// Print the effective settings in the format of the configuration file, and exit.
     #[arg(long)]
     pub print_config: bool,
-    /// What is set by flags and the environment.
+    /// Settings from flags and the environment.
     #[command(flatten)]
     pub settings: S,
 }

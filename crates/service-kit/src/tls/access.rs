@@ -45,7 +45,7 @@ impl Gatekeeper {
         let expected = || roles.iter().map(|role| role.name()).collect::<Vec<_>>().join(" or ");
         let Some(identity) = identity else {
             let message =
-                format!("show a certificate of the trust domain {domain} with the role {}", expected());
+                format!("present a certificate of the trust domain {domain} with the role {}", expected());
             return Err(StatusBuilder::new(Code::Unauthenticated, "UNAUTHENTICATED", message).build());
         };
         if identity.domain != domain {
@@ -60,7 +60,7 @@ impl Gatekeeper {
 
 fn denied(what: &str, expected: &str, got: &str) -> Status {
     let message = format!(
-        "expected a certificate with the {what} {expected}, got {got}: use one that was issued for this"
+        "expected a certificate with the {what} {expected}, got {got}: use one that was issued for this purpose"
     );
     StatusBuilder::new(Code::PermissionDenied, "PERMISSION_DENIED", message)
         .fact("expected", expected)

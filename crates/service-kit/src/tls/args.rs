@@ -15,28 +15,31 @@ use crate::{
     limits::{CONNECTION_AGE_SECONDS, TLS_RELOAD_INTERVAL_SECONDS},
 };
 
-/// Certificates, or none for development.
+/// TLS options, or plaintext for development.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct TlsArgs {
-    /// This process's certificate (PEM), with its intermediates. Its SAN URI spiffe://DOMAIN/concordat/ROLE/NAME says who it is.
+    /// Certificate of this process, with any intermediates (PEM). Its SAN URI,
+    /// spiffe://DOMAIN/concordat/ROLE/NAME, identifies the process.
     #[arg(long, env = "CONCORDAT_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
-    /// The certificate's key (PEM).
+    /// Private key for --tls-cert (PEM).
     #[arg(long, env = "CONCORDAT_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
-    /// The CAs whose certificates are taken (PEM).
+    /// Trusted CA certificates (PEM).
     #[arg(long, env = "CONCORDAT_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Certificate revocation lists (PEM or DER). Lists in the file of --tls-ca count too.
+    /// Certificate revocation lists (PEM or DER). Lists in the --tls-ca file also apply.
     #[arg(long, env = "CONCORDAT_TLS_CRL", value_name = "FILE")]
     pub tls_crl: Option<PathBuf>,
-    /// How often to look whether certificate, key or CA have changed.
+    /// Interval between checks for a changed certificate, key or CA file, in seconds.
     #[arg(long, env = "CONCORDAT_TLS_RELOAD_SECONDS", value_name = "SECONDS", default_value_t = TLS_RELOAD_INTERVAL_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
     pub tls_reload_seconds: u64,
-    /// After how long connections are made anew, so that certificates are shown again [default: 3600].
+    /// Maximum age of a connection, in seconds. Older connections are replaced, so that certificates are
+    /// verified again [default: 3600].
     #[arg(long, env = "CONCORDAT_TLS_CONNECTION_SECONDS", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub tls_connection_seconds: Option<u64>,
-    /// Serve without TLS and believe what callers say about who they are. Loopback only.
+    /// Disable TLS and trust the identity that each caller claims. For development; works on loopback
+    /// addresses only.
     #[arg(long, env = "CONCORDAT_INSECURE_DEV", conflicts_with_all = ["tls_cert", "tls_key", "tls_ca"])]
     pub insecure_dev: bool,
 }
@@ -57,9 +60,9 @@ impl TlsArgs {
     /// Nothing or not everything is named, or the files are not usable.
     pub fn security(&self, expected: &str, fits: impl Fn(&Role) -> bool) -> Result<Security, TlsError> {
         match (&self.tls_cert, &self.tls_key, &self.tls_ca) {
-            (Some(_), ..) | (_, Some(_), _) | (.., Some(_)) if self.insecure_dev => {
-                Err(TlsError::Arguments("--insecure-dev does without certificates: leave it out, or them"))
-            }
+            (Some(_), ..) | (_, Some(_), _) | (.., Some(_)) if self.insecure_dev => Err(TlsError::Arguments(
+                "--insecure-dev cannot be combined with certificates: remove either it or the TLS options",
+            )),
             (Some(certificate), Some(key), Some(ca)) => {
                 let files = Files { certificate: certificate.clone(), key: key.clone(), ca: ca.clone() };
                 let credentials = self.load("internal", files)?;
@@ -68,12 +71,12 @@ impl TlsArgs {
             }
             (None, None, None) if self.insecure_dev => Ok(Security::InsecureDev),
             (None, None, None) => Err(TlsError::Arguments(
-                "name --tls-cert, --tls-key and --tls-ca (concordat-certs makes them for trying out), \
-                 or say --insecure-dev for plaintext on loopback",
+                "set --tls-cert, --tls-key and --tls-ca (concordat-certs creates test certificates), or use \
+                 --insecure-dev for plaintext on loopback",
             )),
-            _ => {
-                Err(TlsError::Arguments("--tls-cert, --tls-key and --tls-ca belong together: name all three"))
-            }
+            _ => Err(TlsError::Arguments(
+                "--tls-cert, --tls-key and --tls-ca must be used together: set all three",
+            )),
         }
     }
 

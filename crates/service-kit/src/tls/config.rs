@@ -67,7 +67,7 @@ pub(super) fn build(
     let key = pem::key(&contents.key).map_err(|problem| content("key", &files.key, &problem))?;
     let authorities = certificates("CA file", &files.ca, &contents.ca)?;
     let validity = Validity::of_path(&chain, &authorities)
-        .ok_or_else(|| content("certificate", &files.certificate, "it does not decode"))?;
+        .ok_or_else(|| content("certificate", &files.certificate, "it cannot be decoded"))?;
     let revoked = Arc::clone(&lists.borrow());
     let roots = roots(&files.ca, authorities, &revoked)?;
     let verifier = |optional: bool| {
@@ -84,7 +84,7 @@ pub(super) fn build(
         return Err(TlsError::NotYetValid { path: path(), seconds: begins_at - now });
     }
     if revoked.any_of(&chain) {
-        return Err(unverified("it is revoked; have a new one issued"));
+        return Err(unverified("it is revoked; request a new one"));
     }
     let required = verifier(false)?;
     if identity.is_some() {
@@ -139,7 +139,7 @@ pub(super) fn revoked(ca: (&Path, &[u8]), crl: Option<(&Path, &[u8])>) -> Result
     add("CA file", ca.0, pem::revocation_lists(ca.1))?;
     if let Some((path, bytes)) = crl {
         let lists = pem::revocation_lists(bytes).and_then(|lists| match lists.is_empty() {
-            true => Err("it holds no revocation list; expected -----BEGIN X509 CRL-----".to_owned()),
+            true => Err("it contains no revocation list; expected -----BEGIN X509 CRL-----".to_owned()),
             false => Ok(lists),
         });
         add("CRL file", path, lists)?;
@@ -162,10 +162,9 @@ pub(super) fn anonymous_client(ca: Option<(&Path, &[u8])>) -> Result<ClientConfi
         #[cfg(target_os = "ios")]
         None => {
             let verifier = rustls_platform_verifier::Verifier::new(Arc::clone(builder.crypto_provider()));
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(
-                verifier
-                    .map_err(|_| TlsError::Arguments("the roots of the system cannot be used: name a CA"))?,
-            ))
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier.map_err(|_| {
+                TlsError::Arguments("the system's root certificates cannot be used: specify a CA file")
+            })?))
         }
         #[cfg(not(target_os = "ios"))]
         None => {

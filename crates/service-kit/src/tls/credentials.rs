@@ -98,7 +98,7 @@ impl Credentials {
         let configs = match build(&sources.files, &contents, &lists, now) {
             // There is no older certificate to serve with meanwhile, and peers try again.
             Err(error @ TlsError::NotYetValid { seconds, .. }) if seconds <= CERTIFICATE_EARLY_SECONDS => {
-                tracing::warn!(usage, %error, "peers refuse this process until then");
+                tracing::warn!(usage, %error, "peers will reject this process until its certificate becomes valid");
                 build(&sources.files, &contents, &lists, now + seconds)?
             }
             built => built?,
@@ -246,7 +246,7 @@ impl Reloader {
                 Err(error @ TlsError::NotYetValid { seconds, .. })
                     if seconds <= CERTIFICATE_EARLY_SECONDS =>
                 {
-                    tracing::info!(usage = self.usage, %error, "the old TLS credentials stay in use until then");
+                    tracing::info!(usage = self.usage, %error, "the old TLS credentials stay in use until the new certificate becomes valid");
                 }
                 Err(error) => {
                     metrics::reload(self.usage, "refused");

@@ -45,7 +45,7 @@ pub enum TlsError {
     },
     /// The certificate stands for somebody else.
     #[error(
-        "the certificate {path} must be for {expected}, it is for {got}: give this process a certificate of its own"
+        "the certificate {path} must be for {expected}, but is for {got}: give this process its own certificate"
     )]
     WrongIdentity {
         /// The certificate.
@@ -56,7 +56,7 @@ pub enum TlsError {
         got: String,
     },
     /// The certificate does not hold against one's own CA: expired, revoked, of another CA, or not meant for TLS clients.
-    #[error("the certificate {path} does not hold against the CA file: {problem}")]
+    #[error("the certificate {path} failed verification against the CA file: {problem}")]
     Unverified {
         /// The certificate.
         path: PathBuf,
@@ -65,7 +65,7 @@ pub enum TlsError {
     },
     /// The certificate, or one of its intermediates, begins later.
     #[error(
-        "the certificate {path} is not valid for another {seconds} s: compare this clock with its issuer's"
+        "the certificate {path} is not valid for another {seconds} s: compare this machine's clock with the issuer's"
     )]
     NotYetValid {
         /// The certificate.

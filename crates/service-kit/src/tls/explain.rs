@@ -10,7 +10,7 @@ pub(crate) fn explained(address: &str, error: io::Error) -> io::Error {
         Some(Error::InvalidCertificate(problem)) => certificate(address, problem),
         Some(Error::AlertReceived(alert)) => refusal(address, *alert),
         Some(Error::InvalidMessage(_)) => format!(
-            "{address} does not speak TLS: check the port, or say http:// if it is a server without certificates"
+            "{address} does not speak TLS: check the port, or use http:// if the server has no certificates"
         ),
         Some(other) => other.to_string(),
         None => return error,
@@ -24,20 +24,20 @@ fn certificate(address: &str, problem: &CertificateError) -> String {
     match problem {
         // A signature that does not fit is one of another CA of the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
-            "{whose} is of a CA that is not trusted here: name the file of its CA (--ca, --tls-ca), or check the address"
+            "{whose} was issued by a CA that is not trusted here: specify that CA's file (--ca, --tls-ca), or check the address"
         ),
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            format!("{whose} has expired: it has to be renewed, unless this machine's clock is wrong")
+            format!("{whose} has expired: renew it, or check this machine's clock")
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            format!("{whose} is not valid yet: compare the clocks")
+            format!("{whose} is not valid yet: check the clocks of both machines")
         }
-        CertificateError::Revoked => format!("{whose} is revoked: it needs a new one"),
+        CertificateError::Revoked => format!("{whose} is revoked: the server needs a new one"),
         CertificateError::NotValidForNameContext { presented, .. } => format!(
-            "{whose} is for other names ({}): use one of them, or have one issued for this name",
+            "{whose} is for other names ({}): connect to one of them, or request a certificate for this name",
             presented.join(", ")
         ),
-        other => format!("{whose} is not taken: {}", Error::InvalidCertificate(other.clone())),
+        other => format!("{whose} was rejected: {}", Error::InvalidCertificate(other.clone())),
     }
 }
 
@@ -45,20 +45,22 @@ fn certificate(address: &str, problem: &CertificateError) -> String {
 fn refusal(address: &str, alert: Alert) -> String {
     match alert {
         Alert::UnknownCA | Alert::DecryptError => format!(
-            "{address} refuses this certificate: it is of a CA that is not trusted there; have one issued by the CA of the cluster"
+            "{address} refuses this certificate: it does not trust the issuing CA; request one from the cluster's CA"
         ),
         Alert::CertificateRequired => {
-            format!("{address} asks for a certificate: show one (--cert and --key, --tls-cert and --tls-key)")
+            format!(
+                "{address} asks for a certificate: provide one (--cert and --key, or --tls-cert and --tls-key)"
+            )
         }
         Alert::CertificateExpired => {
             format!("{address} refuses this certificate: it has expired, or is not valid yet; renew it")
         }
         Alert::CertificateRevoked => {
-            format!("{address} refuses this certificate: it is revoked; have a new one issued")
+            format!("{address} refuses this certificate: it is revoked; request a new one")
         }
         Alert::NoApplicationProtocol => {
             format!("{address} does not speak gRPC: check the address and the port")
         }
-        other => format!("{address} refuses this connection ({other:?}): its log says why"),
+        other => format!("{address} refuses this connection ({other:?}): see its log for the reason"),
     }
 }

@@ -49,15 +49,15 @@ pub enum RoleKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     /// Not an X.509 certificate.
-    #[error("expected an X.509 certificate, got bytes that do not decode")]
+    #[error("expected an X.509 certificate, got bytes that cannot be decoded")]
     Undecodable,
     /// Several names.
     #[error("expected one SAN URI spiffe://DOMAIN/concordat/ROLE/NAME, got {0}")]
     Several(usize),
     /// A SAN URI of ours that is not well-formed.
     #[error(
-        "expected a SAN URI spiffe://DOMAIN/concordat/ROLE/NAME with the role node (and a number or `any`), gateway, operator or client; \
-         the certificate's is another"
+        "expected a SAN URI spiffe://DOMAIN/concordat/ROLE/NAME with the role node (and a number or `any`), \
+         gateway, operator or client; the certificate has a different one"
     )]
     Malformed,
 }

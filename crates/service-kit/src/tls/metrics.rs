@@ -11,9 +11,9 @@ pub const DESCRIPTIONS: &[(&str, bool, &str)] = &[
     (
         EXPIRY,
         true,
-        "When the first certificate of the chain in use expires, in seconds since 1970, by use (internal, public)",
+        "Earliest expiry time in the current certificate chain, in Unix seconds, by use (internal, public)",
     ),
-    (RELOADS, false, "Changed credentials that were read again, by use and result (published, refused)"),
+    (RELOADS, false, "Reloads of changed TLS credentials, by use and result (published, refused)"),
     (HANDSHAKES, false, "TLS handshakes of incoming connections, by result (done, refused, timeout, shed)"),
 ];
 

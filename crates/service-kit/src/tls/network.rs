@@ -181,17 +181,16 @@ async fn connect(
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(host.to_owned()).map_err(|_| {
-        io::Error::new(
-            io::ErrorKind::InvalidInput,
-            format!("`{host}` is no name that a certificate can be for"),
-        )
+        io::Error::new(io::ErrorKind::InvalidInput, format!("`{host}` is not a valid server name for TLS"))
     })?;
     let peer = io.peer();
     let stream = timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, io))
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         .map_err(|error| explained(address, error))
-        .map_err(|error| io::Error::new(error.kind(), format!("no TLS with {address}: {error}")))?;
+        .map_err(|error| {
+            io::Error::new(error.kind(), format!("TLS handshake with {address} failed: {error}"))
+        })?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let identity = identity(&chain).map_err(io::Error::other)?;
     Ok((Io::new(stream, peer).with_identity(identity, Revocation::default()), chain))
@@ -248,7 +247,7 @@ async fn accept(io: Io, credentials: Credentials, proof: ClientProof) -> Option<
         Ok(identity) => identity,
         Err(error) => {
             metrics::handshake("refused");
-            tracing::warn!(%error, "a connection was refused: its certificate does not say whom it stands for");
+            tracing::warn!(%error, "a connection was refused: its certificate contains no valid identity");
             return None;
         }
     };
@@ -281,8 +280,8 @@ async fn accept(io: Io, credentials: Credentials, proof: ClientProof) -> Option<
 
 async fn revoked(revocation: Revocation) -> &'static str {
     revocation.revoked().await;
-    tracing::warn!("a connection is closed: the other side's certificate was revoked");
-    "the other side's certificate was revoked"
+    tracing::warn!("closing a connection: the peer's certificate was revoked");
+    "the peer's certificate was revoked"
 }
 
 fn identity(chain: &[CertificateDer<'_>]) -> Result<Option<PeerIdentity>, IdentityError> {
@@ -292,7 +291,7 @@ fn identity(chain: &[CertificateDer<'_>]) -> Result<Option<PeerIdentity>, Identi
 fn wrong_server(address: &str, expected: RoleKind, got: Option<&PeerIdentity>) -> io::Error {
     let got = got.map_or_else(|| "nobody".to_owned(), PeerIdentity::to_string);
     let message = format!(
-        "the server at {address} must be a {} of this trust domain, its certificate is for {got}: check the address",
+        "the server at {address} must be a {} of this trust domain, but its certificate is for {got}: check the address",
         expected.name()
     );
     io::Error::new(io::ErrorKind::PermissionDenied, message)

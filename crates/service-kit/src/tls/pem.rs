@@ -16,7 +16,7 @@ pub(super) fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
             Ok(vec![CertificateDer::from(file.to_vec())])
         }
         none if none.is_empty() => {
-            Err("it holds no certificate; expected -----BEGIN CERTIFICATE-----".into())
+            Err("it contains no certificate; expected -----BEGIN CERTIFICATE-----".into())
         }
         found => Ok(found),
     }
@@ -39,8 +39,8 @@ pub(super) fn key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
         Err(Error::NoItemsFound) => PrivateKeyDer::try_from(file.to_vec()).map_err(|_| {
             let is_encrypted = String::from_utf8_lossy(&lines).contains("ENCRYPTED");
             let problem = match is_encrypted {
-                true => "its key is encrypted; take the passphrase off with: openssl pkey -in KEY -out NEW",
-                false => "it holds no private key; expected -----BEGIN PRIVATE KEY-----",
+                true => "its key is encrypted; remove the passphrase with: openssl pkey -in KEY -out NEW",
+                false => "it contains no private key; expected -----BEGIN PRIVATE KEY-----",
             };
             problem.into()
         }),
@@ -57,7 +57,7 @@ fn damaged(error: &Error) -> String {
     match error {
         Error::MissingSectionEnd { end_marker } => {
             let label = String::from_utf8_lossy(end_marker);
-            format!("it is cut off: -----END {label}----- is missing")
+            format!("it is truncated: -----END {label}----- is missing")
         }
         Error::IllegalSectionStart { .. } => {
             "a line that begins with -----BEGIN does not end with -----".into()

@@ -22,7 +22,7 @@ pub(super) fn tell(certificate: &[u8], error: &Error) {
         Err(_) => ("nobody".to_owned(), "none".to_owned()),
     };
     let whose = PeerIdentity::of_certificate(certificate).ok().flatten();
-    let whose = whose.map_or_else(|| "nobody of a cluster".to_owned(), |identity| identity.to_string());
+    let whose = whose.map_or_else(|| "no Concordat identity".to_owned(), |identity| identity.to_string());
     if CERTIFICATES.is_due(&format!("{issuer} {number}")) {
         // The issuer's name is the stranger's choice: its control characters are escaped.
         tracing::warn!(%whose, ?issuer, number, "a certificate was refused: {error}");
@@ -41,7 +41,7 @@ pub(super) fn tell_handshake(error: &io::Error) {
         Error::AlertReceived(alert) => {
             tracing::warn!(
                 ?alert,
-                "a caller refuses this server's certificate: compare its CA file with this server's certificate"
+                "a caller rejected this server's certificate: check that the caller's CA file matches it"
             );
         }
         error => tracing::info!("a connection was refused: {error}"),
@@ -52,7 +52,7 @@ pub(super) fn tell_handshake(error: &io::Error) {
 pub(super) fn tell_shed() {
     if HANDSHAKES.is_due("shed") {
         tracing::warn!(
-            "new connections are closed: this process is near its limit of open files; raise the hard limit, or add processes"
+            "rejecting new connections: this process is near its limit of open files; raise the hard limit, or add processes"
         );
     }
 }

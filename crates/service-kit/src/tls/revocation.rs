@@ -26,7 +26,7 @@ impl Revoked {
     /// Adds the entries of one list (DER).
     pub(super) fn add(&mut self, list: &[u8]) -> Result<(), String> {
         let (_, list) = CertificateRevocationList::from_der(list)
-            .map_err(|_| "a revocation list in it does not decode".to_owned())?;
+            .map_err(|_| "it contains a revocation list that cannot be decoded".to_owned())?;
         let key = authority_key(list.extensions());
         for entry in list.iter_revoked_certificates() {
             if entry.reason_code().is_none_or(|(_, reason)| reason != ReasonCode::RemoveFromCRL) {

@@ -66,7 +66,7 @@ impl Exporter {
                 if let Err(error) = posted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
                     && self.failures.is_due("export")
                 {
-                    tracing::warn!(collector = self.host(), %error, "spans are dropped");
+                    tracing::warn!(collector = self.host(), %error, "dropping trace spans");
                 }
             }
             if let Some(Queued::Flush(done)) = next {
@@ -92,14 +92,14 @@ impl Exporter {
         request.headers_mut().extend(self.config.headers.clone());
         let (head, body) = self.client.send(request).await?.into_parts();
         if !head.status.is_success() {
-            return Err(io::Error::other(format!("the collector answers {}", head.status)));
+            return Err(io::Error::other(format!("the collector returned {}", head.status)));
         }
         let body = read_body(body, ANSWER_BYTES_MAX).await?;
         let status =
             |headers: &HeaderMap| tonic::Status::from_header_map(headers).map(|status| status.code());
         match body.trailers().and_then(status).or_else(|| status(&head.headers)) {
             None | Some(tonic::Code::Ok) => Ok(()),
-            Some(code) => Err(io::Error::other(format!("the collector answers {code:?}"))),
+            Some(code) => Err(io::Error::other(format!("the collector returned {code:?}"))),
         }
     }
 }

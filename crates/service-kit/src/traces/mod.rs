@@ -110,7 +110,7 @@ fn now_ns() -> u64 {
 /// leaves traces off, as OpenTelemetry prescribes. Needs a tokio runtime.
 pub fn init(service: &str) {
     if let Err(error) = init_from(service, |name| std::env::var(name).ok()) {
-        tracing::error!(%error, "no traces are exported");
+        tracing::error!(%error, "trace export is disabled");
     }
 }
 
