@@ -91,7 +91,7 @@ fn wakeups(push: PushConfig) -> anyhow::Result<WakeupParts> {
     let PushConfig { hosts, ca, vapid } = push;
     if vapid.as_ref().is_some_and(|(_, contact)| contact.contains("localhost") || !contact.contains('.')) {
         tracing::warn!(
-            "Apple's push service refuses a vapid_contact without a public domain: Safari will not be woken"
+            "Apple's push service rejects a vapid_contact without a public domain: Safari will not receive push notifications"
         );
     }
     let vapid = vapid.map(|(key, contact)| Vapid::load(&key, &contact)).transpose()?;
@@ -124,69 +124,75 @@ pub async fn listen(
 pub async fn until_told_to_stop(gateway: &Gateway) -> anyhow::Result<()> {
     tokio::select! {
         name = signal() => tracing::info!(signal = name?, "stopping"),
-        () = gateway.stopping() => anyhow::bail!("the gateway cannot serve any more; its log says why"),
+        () = gateway.stopping() => anyhow::bail!("the gateway can no longer serve; see the earlier log lines for the cause"),
     }
     Ok(())
 }
 
-/// How to run a gateway without a cluster.
+/// Options of a gateway without a cluster.
 #[derive(Debug, Args)]
 pub struct Mesh {
-    /// host:port where clients connect.
+    /// Address to listen on for clients (host:port).
     #[arg(long, env = "CONCORDAT_LISTEN", default_value = "127.0.0.1:7400")]
     pub listen: String,
-    /// host:port of /livez, /readyz and /metrics.
+    /// Address to serve /livez, /readyz and /metrics on (host:port).
     #[arg(long, env = "CONCORDAT_ADMIN_LISTEN", default_value = "127.0.0.1:7401")]
     pub admin_listen: String,
-    /// host:port where other gateways connect.
+    /// Address to listen on for other gateways (host:port).
     #[arg(long, env = "CONCORDAT_MESH_LISTEN", default_value = "127.0.0.1:7403")]
     pub mesh_listen: String,
-    /// host:port where another gateway listens for gateways. Repeat for each. They need not all know one another.
+    /// Address of another gateway to sync with. Repeatable. The gateways do not have to form a full mesh.
     #[arg(long = "peer", env = "CONCORDAT_MESH_PEERS", value_delimiter = ',', value_name = "HOST:PORT")]
     pub peers: Vec<String>,
-    /// Where streams are kept.
+    /// Directory in which DiMLS streams are stored.
     #[arg(long, env = "CONCORDAT_DATA_DIR")]
     pub data_dir: PathBuf,
-    /// Bytes kept of one member's stream. Beyond that its oldest items are dropped.
+    /// Maximum size of one member's stream, in bytes. Above it, the stream's oldest items are deleted.
     #[arg(long, env = "CONCORDAT_MESH_STREAM_BYTES", default_value_t = STREAM_BYTES_MAX)]
     pub stream_bytes: u64,
-    /// Bytes kept of all streams. Beyond that the largest stream loses its oldest items.
+    /// Maximum total size of all streams, in bytes. Above it, the oldest items are deleted from the largest
+    /// stream of the client that stores the most.
     #[arg(long, env = "CONCORDAT_MESH_TOTAL_BYTES", default_value_t = TOTAL_BYTES_MAX)]
     pub total_bytes: u64,
-    /// Reach another gateway's address in another way than it is known by. Repeat for each.
+    /// Connect to INSTEAD whenever another gateway's address is ADDRESS. Repeatable.
     #[arg(long, env = "CONCORDAT_RESOLVE", value_delimiter = ',', value_name = "ADDRESS=INSTEAD")]
     pub resolve: Vec<Route>,
-    /// How this gateway proves who it is, and whom it believes.
+    /// This gateway's certificate, and the CAs that it trusts.
     #[command(flatten)]
     pub tls: TlsArgs,
-    /// Public keys that sign clients' tokens: a JWKS, or PEM. Without it, and without --oidc-issuer, clients need certificates.
+    /// Public keys for verifying client tokens (JWKS or PEM). If neither this nor --oidc-issuer is set,
+    /// clients need certificates.
     #[arg(long, env = "CONCORDAT_TOKEN_KEYS", value_name = "FILE")]
     pub token_keys: Option<PathBuf>,
-    /// The issuer (iss) that tokens of --token-keys must name. Without it, any.
+    /// Issuer (iss) required of tokens verified with --token-keys. If unset, any issuer is accepted.
     #[arg(long, env = "CONCORDAT_TOKEN_ISSUER", value_name = "ISSUER")]
     pub token_issuer: Option<String>,
-    /// The audience (aud) that clients' tokens must be for.
+    /// Audience (aud) that client tokens must have.
     #[arg(long, env = "CONCORDAT_TOKEN_AUDIENCE", value_name = "NAME", default_value = TOKEN_AUDIENCE)]
     pub token_audience: String,
-    /// The claim of a token that is the client's id.
+    /// Token claim that contains the client id.
     #[arg(long, env = "CONCORDAT_TOKEN_CLIENT_CLAIM", value_name = "NAME", default_value = CLIENT_CLAIM)]
     pub token_client_claim: String,
-    /// The claim of a token with the time of the sign-in, in seconds since 1970. Without it `auth_time`, else `iat`.
+    /// Token claim that contains the sign-in time, in Unix seconds. Defaults to `auth_time`, or `iat` if that
+    /// is missing.
     #[arg(long, env = "CONCORDAT_TOKEN_SIGN_IN_CLAIM", value_name = "NAME")]
     pub token_sign_in_claim: Option<String>,
-    /// Take ID tokens as well as access tokens. Google and Dex issue no others that can be verified.
+    /// Accept ID tokens as well as access tokens. Needed for Google and Dex, which issue no other verifiable
+    /// tokens.
     #[arg(long, env = "CONCORDAT_TOKEN_ALLOW_ID_TOKENS")]
     pub token_allow_id_tokens: bool,
-    /// The OpenID Connect provider whose tokens are taken, as its tokens name it in `iss`. Its keys are found and followed.
+    /// OpenID Connect provider whose tokens are accepted, exactly as in their `iss` claim. Its signing keys
+    /// are discovered and refreshed automatically.
     #[arg(long, env = "CONCORDAT_OIDC_ISSUER", value_name = "URL")]
     pub oidc_issuer: Option<String>,
-    /// CAs of that provider (PEM); without it those that the system trusts.
+    /// CA certificates for connections to the OpenID Connect provider (PEM). Defaults to the system's trust
+    /// store.
     #[arg(long, env = "CONCORDAT_OIDC_CA", value_name = "FILE")]
     pub oidc_ca: Option<PathBuf>,
     /// Which clients are asked for a certificate in the TLS handshake.
     #[arg(long, env = "CONCORDAT_CLIENT_CERTIFICATES", value_name = "WHEN", default_value = "auto")]
     pub client_certificates: ClientCertificates,
-    /// Log JSON instead of text. CONCORDAT_LOG sets the filter.
+    /// Write logs as JSON, one object per line. CONCORDAT_LOG sets the log filter.
     #[arg(long, env = "CONCORDAT_LOG_JSON")]
     pub log_json: bool,
 }
@@ -240,7 +246,7 @@ impl Mesh {
         tracing::info!(address = %gateway.address(), mesh = %gateway.mesh_address(), "serving DiMLS groups");
         tokio::select! {
             name = signal() => tracing::info!(signal = name?, "stopping"),
-            () = gateway.stopping() => anyhow::bail!("the gateway cannot serve any more; its log says why"),
+            () = gateway.stopping() => anyhow::bail!("the gateway can no longer serve; see the earlier log lines for the cause"),
         }
         gateway.stop().await;
         Ok(())

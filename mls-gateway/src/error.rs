@@ -48,54 +48,55 @@ pub enum GatewayError {
     Denied(String),
     /// Devices are not woken there.
     #[error(
-        "this gateway posts nothing to that push service; ask its operator to allow it (--push-host), or take another one"
+        "this gateway does not allow that push service; ask its operator to allow it (--push-host), or use another one"
     )]
     PushServiceNotAllowed,
-    #[error("{what} is used up ({limit}); try again after the hinted delay")]
+    #[error("{what} is used up ({limit}); try again after the suggested delay")]
     Quota { what: &'static str, limit: String, retry_after: Duration },
-    #[error("no quorum orders this group now; the message is in no log; try again")]
+    #[error("no quorum is available for this group; the message was not stored; try again")]
     NoQuorum,
     #[error(
-        "no quorum orders this group now, and this gateway was not registered for the group when the quorum was lost, so it may not \
-         accept anything on a branch; the message is in no log; go to a gateway that this group was used at before, or try again"
+        "no quorum is available for this group, and this gateway cannot accept messages on a branch because \
+         it was not registered for the group when the quorum was lost; the message was not stored; use a \
+         gateway that has served this group before, or try again"
     )]
     MayNotFork,
     #[error("no ordering node could answer ({0}); try again")]
     Unreachable(String),
     #[error(
-        "this site is cut off from its cluster, and cannot do this by itself; try again when its line is back"
+        "this site is cut off from its cluster, which this operation needs; try again when the site has reconnected"
     )]
     CutOff,
     /// With the value of the fact [`BRANCH_LOST`].
-    #[error("this client was added on a branch that has lost, {}", if *.0 == LOST_WITHDRAWN {
-        "and the invitation does not stand: ask a member to invite it again"
+    #[error("this client was added on a losing branch, {}", if *.0 == LOST_WITHDRAWN {
+        "and the invitation is no longer valid: ask a member for a new invitation"
     } else {
         "and is about to be added again; try again in a moment"
     })]
     BranchLost(&'static str),
     /// The membership rules lack something, and never allow on a guess.
-    #[error("the gateway cannot judge this now, because {0}; nothing has changed; try again")]
+    #[error("the gateway cannot check this request now, because {0}; nothing has changed; try again")]
     CannotJudge(&'static str),
-    #[error("the outcome is not known; submit the same bytes again to learn it")]
+    #[error("the outcome is unknown; submit the same bytes again to find out")]
     OutcomeUnknown,
     #[error("{what} is at its limit: {limit}; try again later")]
     Overloaded { what: &'static str, limit: String, retry_after: Duration },
-    #[error("this gateway is stopping; go on with another one, from the last cursor")]
+    #[error("this gateway is shutting down; resume from the last cursor at another gateway")]
     Stopping,
-    #[error("the log that a node showed does not fit its hashes ({0}); it was not passed on")]
+    #[error("a node returned a log that does not match its hashes ({0}); it was not forwarded")]
     LogMismatch(String),
-    #[error("branches of this group are being brought together; submit the same bytes again in a moment")]
+    #[error("branches of this group are being merged; submit the same bytes again in a moment")]
     Reconciling,
     #[error("{0}")]
     Storage(String),
     #[error(
-        "this gateway keeps no data, so it serves no DeMLS and no DiMLS groups; start it with --data-dir"
+        "this gateway has no data directory, so it cannot serve DeMLS and DiMLS groups; start it with --data-dir"
     )]
     NoStorage,
     #[error("{0}")]
     NotYours(&'static str),
     #[error(
-        "an ordering node gave an answer that does not fit ({0}); check that all services run the same version"
+        "an ordering node returned an unexpected response ({0}); check that all services run the same version"
     )]
     Protocol(&'static str),
 }

@@ -9,58 +9,66 @@ use crate::mls::MessageKind;
 
 service_kit::metrics! {
     SUBMISSIONS = Counter "concordat_gateway_submissions_total", "Submissions by kind and outcome";
-    ORDERING_SECONDS = Seconds "concordat_gateway_ordering_seconds", "From handing a command to the cluster until its final outcome, retries included";
-    RETRIES = Counter "concordat_gateway_retries_total", "Attempts that had to be repeated, by cause";
-    LEADER_CHANGES = Counter "concordat_gateway_leader_changes_total", "Times that another node was found to lead, by shard";
+    ORDERING_SECONDS = Seconds "concordat_gateway_ordering_seconds", "Time from sending a command to the cluster until its final \
+        outcome, including retries";
+    RETRIES = Counter "concordat_gateway_retries_total", "Retried attempts, by cause";
+    LEADER_CHANGES = Counter "concordat_gateway_leader_changes_total", "Leader changes observed, by shard";
     NODE_IN_FLIGHT = Gauge "concordat_gateway_node_in_flight_submissions", "Unanswered submissions on the stream to a node";
-    NODE_QUEUED = Gauge "concordat_gateway_node_queued_submissions", "Submissions that wait for the stream to a node";
-    BATCH_ENTRIES = Histogram "concordat_gateway_batch_entries", "Submissions in one batch to a node";
+    NODE_QUEUED = Gauge "concordat_gateway_node_queued_submissions", "Submissions queued for the stream to a node";
+    BATCH_ENTRIES = Histogram "concordat_gateway_batch_entries", "Submissions per batch sent to a node";
     VALIDATIONS = Counter "concordat_gateway_validations_total", "Public handshakes validated, by result";
-    VALIDATION_REBUILDS = Counter "concordat_gateway_validation_rebuilds_total", "Public states rebuilt from the newest GroupInfo before a refusal";
-    PUBLIC_STATES = Gauge "concordat_gateway_public_states", "Groups whose public state is kept";
-    PUBLIC_STATES_BYTES = Gauge "concordat_gateway_public_states_size_bytes", "Estimated memory of the public states that are kept, in bytes";
-    SUBSCRIPTIONS = Gauge "concordat_gateway_subscriptions", "Open subscriptions, by what they follow";
+    VALIDATION_REBUILDS = Counter "concordat_gateway_validation_rebuilds_total", "Public states rebuilt from the newest GroupInfo before \
+        rejecting a handshake";
+    PUBLIC_STATES = Gauge "concordat_gateway_public_states", "Groups whose public state is cached";
+    PUBLIC_STATES_BYTES = Gauge "concordat_gateway_public_states_size_bytes", "Estimated memory used by cached public states, in bytes";
+    SUBSCRIPTIONS = Gauge "concordat_gateway_subscriptions", "Open subscriptions, by type";
     FOLLOWED_GROUPS = Gauge "concordat_gateway_followed_groups", "Groups followed upstream";
-    RING_BYTES = Gauge "concordat_gateway_ring_size_bytes", "Recent entries kept for subscribers, in bytes";
-    ENTRIES_DELIVERED = Counter "concordat_gateway_entries_delivered_total", "Entries delivered to subscribers, by where they came from";
-    FOLLOW_SWITCHES = Counter "concordat_gateway_follow_switches_total", "Times that another node was followed, by cause";
-    LOG_MISMATCHES = Counter "concordat_gateway_log_mismatches_total", "Logs that a node showed and that did not fit their hashes";
-    TOKEN_KEYS_RELOADS = Counter "concordat_gateway_token_keys_reloads_total", "Changed token keys that were read again, by result (published, refused)";
-    REFUSALS = Counter "concordat_gateway_access_refusals_total", "Calls refused, by why (unauthenticated, denied, not_a_member, quota)";
-    ROSTERS = Gauge "concordat_gateway_rosters", "Groups whose members are remembered";
-    ROSTER_READS = Counter "concordat_gateway_roster_reads_total", "Times that a group's members were looked up in its log, by need (shown, confirmed)";
+    RING_BYTES = Gauge "concordat_gateway_ring_size_bytes", "Size of recent entries cached for subscribers, in bytes";
+    ENTRIES_DELIVERED = Counter "concordat_gateway_entries_delivered_total", "Entries delivered to subscribers, by source";
+    FOLLOW_SWITCHES = Counter "concordat_gateway_follow_switches_total", "Switches to following another node, by cause";
+    LOG_MISMATCHES = Counter "concordat_gateway_log_mismatches_total", "Logs received from a node that did not match their hashes";
+    TOKEN_KEYS_RELOADS = Counter "concordat_gateway_token_keys_reloads_total", "Reloads of changed token keys, by result (published, refused)";
+    REFUSALS = Counter "concordat_gateway_access_refusals_total", "Rejected calls, by reason (unauthenticated, denied, not_a_member, quota)";
+    ROSTERS = Gauge "concordat_gateway_rosters", "Groups whose member list is cached";
+    ROSTER_READS = Counter "concordat_gateway_roster_reads_total", "Lookups of a group's members in its log, by need (shown, confirmed)";
     MODE = Gauge "concordat_gateway_shard_mode", "Mode of a shard: 1 ordered, 2 suspect, 3 unavailable";
-    MODE_CHANGES = Counter "concordat_gateway_mode_changes_total", "Changes of a shard's mode, by the mode entered";
+    MODE_CHANGES = Counter "concordat_gateway_mode_changes_total", "Shard mode changes, by new mode";
     GROUPS_IN_MODE = Gauge "concordat_gateway_groups", "DeMLS groups served, by mode";
-    GROUPS_RELEASED = Counter "concordat_gateway_groups_released_total", "DeMLS groups that nobody used and that the gateway has let go";
-    GROUP_MODE_CHANGES = Counter "concordat_gateway_group_mode_changes_total", "Changes of a DeMLS group's mode, by the mode entered";
-    OPEN_BRANCHES = Gauge "concordat_gateway_open_branches", "DeMLS groups that are not simply ordered: without a quorum, or with entries that the log lacks";
-    RETAINED_STATES = Gauge "concordat_gateway_retained_states", "States of DeMLS groups that are kept beside their heads: branches may depart from them until the log says Stable";
-    FORKED_SECONDS = Seconds "concordat_gateway_forked_seconds", "How long a DeMLS group carried on without a quorum";
-    BRANCH_ENTRIES = Counter "concordat_gateway_branch_entries_total", "Branch entries accepted, by who has them: here alone, or a second gateway, too";
-    REPORTED = Counter "concordat_gateway_reported_entries_total", "Branch entries that the cluster learnt from this gateway";
-    BACKLOG_ENTRIES = Gauge "concordat_gateway_backlog_entries", "Branch entries that the log does not record yet";
-    BACKLOG_BYTES = Gauge "concordat_gateway_backlog_bytes", "Size of those entries, with 256 bytes of overhead for each";
-    BACKLOG_AGE = Gauge "concordat_gateway_backlog_age_seconds", "How long the oldest of those entries has waited";
-    BACKLOG_DRAIN = Gauge "concordat_gateway_backlog_drain_seconds", "Sites: how long the backlog needs at the rate that was measured last; NaN if none was";
-    PENDING_ACCOUNT_CHANGES = Gauge "concordat_gateway_pending_account_changes", "At a site: changes of accounts that the directory does not have yet";
-    PROVISIONAL_GROUPS = Gauge "concordat_gateway_provisional_groups", "At a site: groups that it has created and the cluster has not yet";
-    LINE_UP = Gauge "concordat_gateway_line_up", "Sites: 1 while the cluster is reached, else 0";
-    LINE_BYTES = Counter "concordat_gateway_line_bytes_total", "Sites: bytes exchanged with nodes, without the overhead of TLS and TCP, by direction (in, out)";
-    LEASE = Gauge "concordat_gateway_lease_seconds", "Sites: how long the gateway may be away, as the nodes cap it";
-    LEASE_REMAINING = Gauge "concordat_gateway_lease_remaining_seconds", "Sites: what is left of the lease if the line stays down";
-    RELAY_LINKS = Gauge "concordat_gateway_relay_links", "Other gateways that are heard";
-    RELAY_REFUSED = Counter "concordat_gateway_relay_refused_total", "What other gateways brought and was refused, by reason";
-    MESH_ITEMS = Counter "concordat_gateway_mesh_items_total", "Items of DiMLS groups that came, by from whom: a client or another gateway";
-    MESH_DROPPED = Counter "concordat_gateway_mesh_dropped_items_total", "Items of DiMLS groups that were dropped at a bound";
-    MESH_SKIPPED = Counter "concordat_gateway_mesh_skipped_streams_total", "Times that a stream went on without items that no gateway had any more";
-    MESH_BYTES = Gauge "concordat_gateway_mesh_stored_bytes", "Items of DiMLS groups that are kept, in bytes";
-    MESH_LINKS = Gauge "concordat_gateway_mesh_links", "Other gateways from which items of DiMLS groups are pulled now";
-    FOREIGN_NODES = Gauge "concordat_gateway_foreign_nodes", "Ordering nodes that answer, belong to another cluster, and are ignored";
+    GROUPS_RELEASED = Counter "concordat_gateway_groups_released_total", "Idle DeMLS groups released by the gateway";
+    GROUP_MODE_CHANGES = Counter "concordat_gateway_group_mode_changes_total", "DeMLS group mode changes, by new mode";
+    OPEN_BRANCHES = Gauge "concordat_gateway_open_branches", "DeMLS groups that have no quorum, or have entries that are not in the log yet";
+    RETAINED_STATES = Gauge "concordat_gateway_retained_states", "DeMLS group states kept in addition to the heads, because \
+        branches can fork from them until the log marks them Stable";
+    FORKED_SECONDS = Seconds "concordat_gateway_forked_seconds", "Time that a DeMLS group ran without a quorum";
+    BRANCH_ENTRIES = Counter "concordat_gateway_branch_entries_total", "Branch entries accepted, by whether only this gateway or \
+        also a second one stores them";
+    REPORTED = Counter "concordat_gateway_reported_entries_total", "Branch entries that this gateway reported to the cluster";
+    BACKLOG_ENTRIES = Gauge "concordat_gateway_backlog_entries", "Branch entries not yet recorded in the log";
+    BACKLOG_BYTES = Gauge "concordat_gateway_backlog_bytes", "Size of the branch entries not yet recorded in the log, \
+        including 256 bytes of overhead each";
+    BACKLOG_AGE = Gauge "concordat_gateway_backlog_age_seconds", "Age of the oldest branch entry not yet recorded in the log";
+    BACKLOG_DRAIN = Gauge "concordat_gateway_backlog_drain_seconds", "Sites: estimated time to send the backlog at the last \
+        measured rate; NaN without a measurement";
+    PENDING_ACCOUNT_CHANGES = Gauge "concordat_gateway_pending_account_changes", "Sites: account changes not yet reported to the directory";
+    PROVISIONAL_GROUPS = Gauge "concordat_gateway_provisional_groups", "Sites: groups created locally that do not exist in the cluster yet";
+    LINE_UP = Gauge "concordat_gateway_line_up", "Sites: 1 if the cluster is reachable, else 0";
+    LINE_BYTES = Counter "concordat_gateway_line_bytes_total", "Sites: bytes exchanged with nodes, excluding TLS and TCP \
+        overhead, by direction (in, out)";
+    LEASE = Gauge "concordat_gateway_lease_seconds", "Sites: how long the gateway may be disconnected, as capped by the nodes";
+    LEASE_REMAINING = Gauge "concordat_gateway_lease_remaining_seconds", "Sites: remaining lease time if the link stays down";
+    RELAY_LINKS = Gauge "concordat_gateway_relay_links", "Other gateways that are reachable";
+    RELAY_REFUSED = Counter "concordat_gateway_relay_refused_total", "Data from other gateways that was rejected, by reason";
+    MESH_ITEMS = Counter "concordat_gateway_mesh_items_total", "DiMLS items received, by source: a client or another gateway";
+    MESH_DROPPED = Counter "concordat_gateway_mesh_dropped_items_total", "DiMLS items deleted because of a size limit";
+    MESH_SKIPPED = Counter "concordat_gateway_mesh_skipped_streams_total", "Times that a stream skipped items that no gateway had any more";
+    MESH_BYTES = Gauge "concordat_gateway_mesh_stored_bytes", "Size of stored DiMLS items, in bytes";
+    MESH_LINKS = Gauge "concordat_gateway_mesh_links", "Other gateways from which DiMLS items are currently pulled";
+    FOREIGN_NODES = Gauge "concordat_gateway_foreign_nodes", "Reachable ordering nodes that are ignored because they belong to another cluster";
     ID_SHARED = Gauge "concordat_gateway_id_shared", "1 while another process uses this gateway's id, else 0";
     DISK_FREE_BYTES = Gauge "concordat_gateway_disk_free_bytes", "Bytes free on the data directory's disk";
     STORAGE_USABLE = Gauge "concordat_gateway_storage_usable", "0 while the disk is full or writes fail, else 1";
-    WAKEUPS = Counter "concordat_gateway_wakeups_total", "Wake-ups of devices, by what became of them (posted, gone, refused, failed, deferred, not_ordered, dropped)";
+    WAKEUPS = Counter "concordat_gateway_wakeups_total", "Push notifications, by outcome (posted, gone, refused, \
+        failed, deferred, not_ordered, dropped)";
 }
 
 /// Registers what comes late or never while all is well, with zero: a counter that first appears with its first event shows no increase,

@@ -37,7 +37,7 @@ pub(crate) fn watch_cluster(
                 |mode: &Mode| *mode == Mode::Ordered || (serves_alone && *mode == Mode::Unavailable);
             if directory.wait_for(is_decided).await.is_ok_and(|mode| *mode != Mode::Ordered) {
                 // First, so that the whole is not ready for a moment.
-                leaders.set_not_ready("no way to the leaders");
+                leaders.set_not_ready("the leaders are unreachable");
             }
             joined.set_ready();
             std::future::pending::<()>().await;
@@ -50,7 +50,7 @@ pub(crate) fn watch_cluster(
                 match &cluster.modes.unavailable()[..] {
                     [] => leaders.set_ready(),
                     shards => {
-                        leaders.set_not_ready(format!("no way to the leaders of the shards {shards:?}"))
+                        leaders.set_not_ready(format!("the leaders of the shards {shards:?} are unreachable"))
                     }
                 }
                 let (survey, uniqueness) = (cluster.binding.survey(now), cluster.clones.uniqueness(now));
@@ -136,7 +136,9 @@ fn storage_problem(space: &io::Result<Space>, write_failure: Option<String>) -> 
             Some(format!("the disk is full ({} KiB are free); enlarge the volume", free >> 10))
         }
         Ok(_) => write_failure.map(|failure| format!("writes fail ({failure}); check the disk")),
-        Err(error) => Some(format!("the data directory cannot be measured ({error}); check the disk")),
+        Err(error) => {
+            Some(format!("cannot measure free space in the data directory ({error}); check the disk"))
+        }
     }
 }
 

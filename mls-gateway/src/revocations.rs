@@ -35,7 +35,9 @@ pub(crate) async fn follow(restrictions: Arc<Restrictions>, reader: Arc<Reader>,
         if page.last > after {
             let read = |bytes: &bytes::Bytes| {
                 Restriction::decode(bytes)
-                    .inspect_err(|error| tracing::error!(%error, "a revocation is passed over"))
+                    .inspect_err(
+                        |error| tracing::error!(%error, "skipping a revocation that cannot be decoded"),
+                    )
                     .ok()
             };
             let newer: Vec<_> = page.restrictions.iter().filter_map(read).collect();

@@ -22,12 +22,12 @@ pub const TOKEN_AUDIENCE: &str = "concordat";
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientCertificates {
-    /// All if the gateway takes no tokens; otherwise only gRPC libraries, and never browsers.
+    /// Ask all clients if tokens are not configured. Otherwise ask only gRPC libraries, never browsers.
     #[default]
     Auto,
-    /// All, browsers too. Their service workers fail on it.
+    /// Ask all clients, including browsers. This breaks requests from service workers.
     Always,
-    /// None: clients need tokens.
+    /// Ask no client. Clients must authenticate with tokens.
     Never,
 }
 

@@ -57,7 +57,7 @@ const HEALTH_SERVICES: health::Services = &[
 /// Why a gateway could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("no ordering node is named; name at least one with --ordering host:port")]
+    #[error("no ordering node is configured; specify at least one with --ordering host:port")]
     NoOrderingNode,
     /// The storage can not be used.
     #[error(transparent)]
@@ -70,7 +70,7 @@ pub enum StartError {
     /// Metrics could not be set up.
     #[error(transparent)]
     Metrics(#[from] RecorderError),
-    #[error("devices cannot be woken: {0}")]
+    #[error("cannot send push notifications: {0}")]
     Wakeups(#[from] TlsError),
     #[error("the reflection service could not be built: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
@@ -499,7 +499,7 @@ async fn scrub(store: Arc<Store>) {
     loop {
         let store = Arc::clone(&store);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.scrub()).await {
-            tracing::warn!(%error, "deleted groups stay in this gateway's files for now");
+            tracing::warn!(%error, "cannot erase deleted groups from this gateway's files yet");
         }
         tokio::time::sleep(SCRUB_INTERVAL).await;
     }
@@ -511,7 +511,7 @@ fn spawn(task: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<(
 
 fn log_end(what: &str, result: io::Result<()>, drain: &Drain) {
     if let Err(error) = result {
-        tracing::error!(%error, "{what} cannot be served any more");
+        tracing::error!(%error, "{what} can no longer be served");
     }
     // Without this part the process makes no sense.
     drain.begin();

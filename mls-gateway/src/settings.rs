@@ -22,144 +22,161 @@ use crate::{
 };
 
 service_kit::settings! {
-    /// Everything that can be set. A key of the file is the flag's name with `_` for `-`.
+    /// All settings. Keys in the configuration file are the flag names with `_` in place of `-`.
     pub struct Settings {
-        /// host:port where clients connect [default: 127.0.0.1:7400].
+        /// Address to listen on for clients [default: 127.0.0.1:7400].
         #[arg(long, env = "CONCORDAT_LISTEN", value_name = "HOST:PORT")]
         pub listen: Option<String>,
-        /// host:port of /livez, /readyz and /metrics [default: 127.0.0.1:7401].
+        /// Address to serve /livez, /readyz and /metrics on [default: 127.0.0.1:7401].
         #[arg(long, env = "CONCORDAT_ADMIN_LISTEN", value_name = "HOST:PORT")]
         pub admin_listen: Option<String>,
-        /// host:port of the ordering API of a node; several are better. Separate them by commas in the environment.
+        /// API addresses of ordering nodes. One is enough, but several are recommended. Comma-separated in
+        /// the environment.
         #[arg(long, env = "CONCORDAT_ORDERING", value_delimiter = ',', num_args = 1.., value_name = "HOST:PORT")]
         pub ordering: Option<Vec<String>>,
-        /// The cluster that this gateway belongs to, as `ordering-service admin status` shows it; nodes of any other are ignored. Without it
-        /// the gateway stays with the first cluster that it served. Naming another one moves it there, as after a restore: it sets its DeMLS
-        /// data aside and takes a new id.
+        /// Id of this gateway's cluster, as shown by `ordering-service admin status`. Nodes of other clusters
+        /// are ignored. Defaults to the first cluster that the gateway served. A different id moves the
+        /// gateway to that cluster, for example after a restore: the gateway sets its DeMLS data aside and
+        /// gets a new gateway id.
         #[arg(long, env = "CONCORDAT_CLUSTER_ID", value_name = "ID")]
         pub cluster_id: Option<String>,
-        /// The site that the gateway stands at, as the nodes' memberships name theirs. Leaders move towards the sites that commits come
-        /// from, and new groups go to shards that are led from here.
+        /// Site of this gateway, using the same site names as the nodes. Leaders move towards the sites that
+        /// commits come from, and new groups are placed on shards that are led from this site.
         #[arg(long, env = "CONCORDAT_SITE", value_name = "NAME")]
         pub site: Option<String>,
-        /// Where the gateway keeps its copy of DeMLS groups, their branches and what it promised. Without it, it serves no DeMLS groups.
+        /// Directory for the gateway's copy of DeMLS groups, their branches, and its promises to the cluster.
+        /// Required to serve DeMLS and DiMLS groups.
         #[arg(long, env = "CONCORDAT_DATA_DIR", value_name = "DIR")]
         pub data_dir: Option<PathBuf>,
-        /// Make this gateway a site, such as a ship: its line to the nodes is slow or metered, and may be down for up to so many days (1 to 365).
-        /// It then accepts every message of a DeMLS group at once and provisionally, and forwards it when it can. Needs --data-dir.
+        /// Run as a site, such as a ship, whose link to the nodes is slow or metered and may be down for up
+        /// to this many days (1 to 365). The gateway accepts every DeMLS message immediately as provisional,
+        /// and forwards it when the link allows. Requires --data-dir.
         #[arg(long, env = "CONCORDAT_AWAY_DAYS", value_name = "DAYS")]
         pub away_days: Option<u32>,
-        /// host:port where other gateways connect. Without it, they are not served.
+        /// Address to listen on for other gateways. If unset, other gateways cannot connect.
         #[arg(long, env = "CONCORDAT_RELAY_LISTEN", value_name = "HOST:PORT")]
         pub relay_listen: Option<String>,
-        /// host:port of the relay of another gateway, which must name this one in turn. Repeat for each; separate them by commas in the
-        /// environment.
+        /// Relay address (--relay-listen) of another gateway, which must also list this gateway. Repeatable;
+        /// comma-separated in the environment.
         #[arg(long, env = "CONCORDAT_RELAY", value_delimiter = ',', value_name = "HOST:PORT")]
         pub relay: Option<Vec<String>>,
-        /// host:port where a gateway without a cluster (`mls-gateway mesh`) listens for gateways: DiMLS groups are brought from there, as they
-        /// are from every --relay. Repeat for each; separate them by commas in the environment.
+        /// Address (--mesh-listen) of a gateway without a cluster (`mls-gateway mesh`). DiMLS groups are
+        /// fetched from it, as they are from every --relay. Repeatable; comma-separated in the environment.
         #[arg(long, env = "CONCORDAT_MESH_PEERS", value_delimiter = ',', value_name = "HOST:PORT")]
         pub mesh_peer: Option<Vec<String>>,
-        /// Bytes kept of one member's stream of a DiMLS group [default: 64 MiB]. Beyond that its oldest items are dropped.
+        /// Maximum size of one member's stream in a DiMLS group, in bytes [default: 64 MiB]. Above it, the
+        /// stream's oldest items are deleted.
         #[arg(long, env = "CONCORDAT_MESH_STREAM_BYTES", value_name = "BYTES")]
         pub mesh_stream_bytes: Option<u64>,
-        /// Bytes kept of all DiMLS groups [default: 8 GiB]. Beyond that the largest stream loses its oldest items.
+        /// Maximum total size of all DiMLS groups, in bytes [default: 8 GiB]. Above it, the oldest items are
+        /// deleted from the largest stream of the client that stores the most.
         #[arg(long, env = "CONCORDAT_MESH_TOTAL_BYTES", value_name = "BYTES")]
         pub mesh_total_bytes: Option<u64>,
-        /// How far apart the ordering nodes are, as they are told it: lan, region or wan [default: lan]. It decides how soon a DeMLS group
-        /// carries on without a quorum.
+        /// Timing profile of the ordering nodes (their --timing): lan, region or wan [default: lan]. It
+        /// determines how soon a DeMLS group continues without a quorum.
         #[arg(long, env = "CONCORDAT_PROFILE", value_name = "PROFILE")]
         pub profile: Option<String>,
-        /// The certificate shown to clients (PEM), if not --tls-cert: one that they trust without knowing the cluster's CA.
+        /// Certificate to present to clients instead of --tls-cert (PEM). Use one that clients trust without
+        /// the cluster's CA.
         #[arg(long, env = "CONCORDAT_CLIENT_TLS_CERT", value_name = "FILE")]
         pub client_tls_cert: Option<PathBuf>,
-        /// That certificate's key (PEM).
+        /// Private key for --client-tls-cert (PEM).
         #[arg(long, env = "CONCORDAT_CLIENT_TLS_KEY", value_name = "FILE")]
         pub client_tls_key: Option<PathBuf>,
         /// Which clients are asked for a certificate in the TLS handshake [default: auto].
         #[arg(long, env = "CONCORDAT_CLIENT_CERTIFICATES", value_name = "WHEN")]
         pub client_certificates: Option<ClientCertificates>,
-        /// The OpenID Connect provider whose tokens are taken, as its tokens name it in `iss`. Its keys are found and followed.
+        /// OpenID Connect provider whose tokens are accepted, exactly as in their `iss` claim. Its signing
+        /// keys are discovered and refreshed automatically.
         #[arg(long, env = "CONCORDAT_OIDC_ISSUER", value_name = "URL")]
         pub oidc_issuer: Option<String>,
-        /// CAs of that provider (PEM); without it those that the system trusts.
+        /// CA certificates for connections to the OpenID Connect provider (PEM). Defaults to the system's
+        /// trust store.
         #[arg(long, env = "CONCORDAT_OIDC_CA", value_name = "FILE")]
         pub oidc_ca: Option<PathBuf>,
-        /// Public keys that sign clients' tokens: a JWKS, or PEM. Without it, and without --oidc-issuer, clients need certificates.
+        /// Public keys for verifying client tokens (JWKS or PEM). If neither this nor --oidc-issuer is set,
+        /// clients need certificates.
         #[arg(long, env = "CONCORDAT_TOKEN_KEYS", value_name = "FILE")]
         pub token_keys: Option<PathBuf>,
-        /// The issuer (iss) that tokens of --token-keys must name. Without it, any.
+        /// Issuer (iss) required of tokens verified with --token-keys. If unset, any issuer is accepted.
         #[arg(long, env = "CONCORDAT_TOKEN_ISSUER", value_name = "ISSUER")]
         pub token_issuer: Option<String>,
-        /// Public keys of a site's own token issuer, which signs people in while the site is cut off: a JWKS, or PEM. They are trusted
-        /// only for the names of --site-token-name.
+        /// Public keys of a site's local token issuer, which signs people in while the site is disconnected
+        /// (JWKS or PEM). They are trusted only for the names in --site-token-name.
         #[arg(long, env = "CONCORDAT_SITE_TOKEN_KEYS", value_name = "FILE")]
         pub site_token_keys: Option<PathBuf>,
-        /// A person whom --site-token-keys may sign in, or a pattern with one `*`, as in *@aurora.example. Repeat for each; separate them
-        /// by commas in the environment.
+        /// A person who may sign in with a token verified by --site-token-keys, or a pattern with one `*`,
+        /// such as *@aurora.example. Repeatable; comma-separated in the environment.
         #[arg(long, env = "CONCORDAT_SITE_TOKEN_NAME", value_delimiter = ',', value_name = "NAME")]
         pub site_token_name: Option<Vec<String>>,
-        /// The claim of a token that is the client's id [default: sub].
+        /// Token claim that contains the client id [default: sub].
         #[arg(long, env = "CONCORDAT_TOKEN_CLIENT_CLAIM", value_name = "NAME")]
         pub token_client_claim: Option<String>,
-        /// The claim of a token with the time of the sign-in, in seconds since 1970. Without it `auth_time`, else `iat`.
+        /// Token claim that contains the sign-in time, in Unix seconds. Defaults to `auth_time`, or `iat` if
+        /// that is missing.
         #[arg(long, env = "CONCORDAT_TOKEN_SIGN_IN_CLAIM", value_name = "NAME")]
         pub token_sign_in_claim: Option<String>,
-        /// Take ID tokens as well as access tokens. Google and Dex issue no others that can be verified.
+        /// Accept ID tokens as well as access tokens. Needed for Google and Dex, which issue no other
+        /// verifiable tokens.
         #[arg(long, env = "CONCORDAT_TOKEN_ALLOW_ID_TOKENS", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         pub token_allow_id_tokens: Option<bool>,
-        /// The audience (aud) that clients' tokens must be for [default: concordat].
+        /// Audience (aud) that client tokens must have [default: concordat].
         #[arg(long, env = "CONCORDAT_TOKEN_AUDIENCE", value_name = "NAME")]
         pub token_audience: Option<String>,
-        /// Where pages in browsers come from that may call, as in https://chat.example; * is any. Repeat for each; separate them by commas in
-        /// the environment. Without it, only pages of the gateway's own address may.
+        /// Origin of web pages that may call this gateway (CORS), such as https://chat.example, or * for any.
+        /// Repeatable; comma-separated in the environment. If unset, only same-origin pages are allowed.
         #[arg(long, env = "CONCORDAT_ALLOW_ORIGIN", value_delimiter = ',', value_name = "ORIGIN")]
         pub allow_origin: Option<Vec<String>>,
-        /// A stream of events that was quiet for so long gets an empty message, so that proxies keep it open; 0 for never [default: 20].
+        /// Send an empty message on an event stream that has been idle for this many seconds, so that proxies
+        /// keep it open; 0 disables heartbeats [default: 20].
         #[arg(long, env = "CONCORDAT_HEARTBEAT_SECONDS", value_name = "SECONDS")]
         pub heartbeat_seconds: Option<u32>,
-        /// Push services on the internet through which devices may be woken: HOST, HOST:PORT, *.DOMAIN, or * for all with a name. Repeat for each;
-        /// separate them by commas in the environment. Without it, and without --push-private-host, no device is woken.
+        /// Public push services that may receive push notifications: HOST, HOST:PORT, *.DOMAIN, or * for any
+        /// host name. Repeatable; comma-separated in the environment. If neither this nor --push-private-host
+        /// is set, push notifications are disabled.
         #[arg(long, env = "CONCORDAT_PUSH_HOST", value_delimiter = ',', value_name = "HOST")]
         pub push_host: Option<Vec<String>>,
-        /// Push services that may have a private address: HOST or HOST:PORT. Repeat for each; separate them by commas in the environment.
+        /// Push services that may have a private IP address: HOST or HOST:PORT. Repeatable; comma-separated
+        /// in the environment.
         #[arg(long, env = "CONCORDAT_PUSH_PRIVATE_HOST", value_delimiter = ',', value_name = "HOST")]
         pub push_private_host: Option<Vec<String>>,
-        /// CAs whose push services are trusted (PEM); without it those that the system trusts.
+        /// CA certificates for connections to push services (PEM). Defaults to the system's trust store.
         #[arg(long, env = "CONCORDAT_PUSH_CA", value_name = "FILE")]
         pub push_ca: Option<PathBuf>,
-        /// The private key by which push services know you (VAPID): PEM, or base64url as tools for Web Push write it. Browsers need one.
+        /// VAPID private key that identifies you to push services: PEM, or base64url as written by Web Push
+        /// tools. Required for push notifications to browsers.
         #[arg(long, env = "CONCORDAT_VAPID_KEY", value_name = "FILE")]
         pub vapid_key: Option<PathBuf>,
-        /// Whom push services turn to if something is wrong: mailto:YOU@EXAMPLE or an https URL. Needed with --vapid-key.
+        /// Contact address that push services can use to report problems: mailto:YOU@EXAMPLE or an https URL.
+        /// Required with --vapid-key.
         #[arg(long, env = "CONCORDAT_VAPID_CONTACT", value_name = "URL")]
         pub vapid_contact: Option<String>,
-        /// Entries that one client may submit a second at this gateway [default: 5000].
+        /// Maximum entries per second that one client may submit at this gateway [default: 5000].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_ENTRIES", value_name = "NUMBER")]
         pub quota_client_entries: Option<u64>,
-        /// Bytes of entries that one client may submit a second [default: 16777216].
+        /// Maximum bytes of entries per second that one client may submit [default: 16777216].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_BYTES", value_name = "NUMBER")]
         pub quota_client_bytes: Option<u64>,
-        /// Entries that one group takes a second [default: 20000].
+        /// Maximum entries per second submitted to one group [default: 20000].
         #[arg(long, env = "CONCORDAT_QUOTA_GROUP_ENTRIES", value_name = "NUMBER")]
         pub quota_group_entries: Option<u64>,
-        /// Bytes of entries that one group takes a second [default: 67108864].
+        /// Maximum bytes of entries per second submitted to one group [default: 67108864].
         #[arg(long, env = "CONCORDAT_QUOTA_GROUP_BYTES", value_name = "NUMBER")]
         pub quota_group_bytes: Option<u64>,
-        /// Calls by which one client may read a second [default: 2000].
+        /// Maximum read calls per second for one client [default: 2000].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_READS", value_name = "NUMBER")]
         pub quota_client_reads: Option<u64>,
-        /// KeyPackages that one client may claim a second [default: 50].
+        /// Maximum KeyPackages per second that one client may claim [default: 50].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_CLAIMS", value_name = "NUMBER")]
         pub quota_client_claims: Option<u64>,
-        /// Streams (subscriptions, submissions, Welcomes) that one client may hold open [default: 1000].
+        /// Maximum open streams (subscriptions, submissions, Welcomes) for one client [default: 1000].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_STREAMS", value_name = "NUMBER")]
         pub quota_client_streams: Option<u64>,
-        /// MLS and DeMLS groups that one client may have created and not deleted, in each data shard. Counted by the cluster: set the
-        /// same at all gateways [default: 100000].
+        /// Maximum MLS and DeMLS groups, per data shard, that one client has created and not deleted. The
+        /// cluster does the counting, so set the same value on all gateways [default: 100000].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_GROUPS", value_name = "NUMBER")]
         pub quota_client_groups: Option<u64>,
-        /// Subscriptions that one group may have open at this gateway [default: 50000].
+        /// Maximum open subscriptions for one group at this gateway [default: 50000].
         #[arg(long, env = "CONCORDAT_QUOTA_GROUP_SUBSCRIPTIONS", value_name = "NUMBER")]
         pub quota_group_subscriptions: Option<u64>,
     }

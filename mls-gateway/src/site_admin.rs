@@ -27,14 +27,14 @@ const SOCKET: &str = "site.sock";
 const REQUEST_BYTES_MAX: u64 = 4096;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How to reach the gateway, and what to ask it.
+/// Options of the `site` command.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   mls-gateway site --data-dir /data pending
   mls-gateway site --data-dir /data devices ann
   mls-gateway site --data-dir /data revoke 'ann;device=phone'")]
 pub struct SiteCommand {
-    /// The data directory of the running gateway.
+    /// Data directory of the running gateway.
     #[arg(long, env = "CONCORDAT_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
     #[command(subcommand)]
@@ -43,16 +43,16 @@ pub struct SiteCommand {
 
 #[derive(Debug, Subcommand, Serialize, Deserialize)]
 enum Request {
-    /// List the changes of accounts and the new groups that the cluster does not have yet.
+    /// List the account changes and new groups that have not been reported to the cluster yet.
     Pending,
-    /// List a person's devices, as far as the site knows them.
+    /// List the devices of a person that this site knows about.
     Devices {
         /// The person's id.
         person: String,
     },
-    /// Shut a device out: at this site at once, and everywhere when the line is back.
+    /// Revoke a device. Takes effect at this site immediately, and everywhere else once the site reconnects.
     Revoke {
-        /// The device's id, as `devices` lists it.
+        /// Device id, as listed by `devices`.
         device: String,
     },
 }
@@ -71,10 +71,14 @@ impl SiteCommand {
             stream.read_to_end(&mut answer).await?;
             io::Result::Ok(serde_json::from_slice::<Result<String, String>>(&answer)?)
         };
-        let answer = timeout(TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into())).with_context(|| {
-            let folder = self.data_dir.display();
-            format!("no gateway answers in {folder}; name the --data-dir of one that runs with --away-days, as its user")
-        })?;
+        let answer =
+            timeout(TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into())).with_context(|| {
+                let folder = self.data_dir.display();
+                format!(
+                    "no gateway answers in {folder}; specify the --data-dir of a gateway running with \
+                --away-days, and run this command as the same user"
+                )
+            })?;
         Ok(io::Write::write_all(&mut io::stdout(), answer.map_err(anyhow::Error::msg)?.as_bytes())?)
     }
 }
@@ -139,17 +143,17 @@ impl Desk {
                 OfflineChange::Register { .. } => "signs in".to_owned(),
                 OfflineChange::Revoke { client, .. } => format!("revokes {}", shown(&client)),
                 // Whom is no business of the operator's.
-                OfflineChange::Block { .. } => format!("changes whom {} blocks", shown(&person)),
+                OfflineChange::Block { .. } => format!("changes the block list of {}", shown(&person)),
                 _ => "uploads KeyPackages".to_owned(),
             };
             _ = writeln!(text, "{}  {by} {what}", httpdate::fmt_http_date(at));
         }
         for group in self.registry.provisional.borrow().iter() {
             let id = group.as_bytes().iter().fold(String::new(), |id, byte| format!("{id}{byte:02x}"));
-            _ = writeln!(text, "group {id} is created at this site only");
+            _ = writeln!(text, "group {id} exists only at this site");
         }
         if text.is_empty() {
-            "nothing waits to be reported, except what /status counts as backlog\n".into()
+            "nothing waits to be reported, apart from the backlog shown in /status\n".into()
         } else {
             text
         }
@@ -171,7 +175,9 @@ impl Desk {
             self.site.revoke(device).await?,
             "this site knows no device {name}; see `mls-gateway site devices`, or use `ordering-service admin revoke`"
         );
-        Ok(format!("{name} is shut out at this site, and will be everywhere once that is reported\n"))
+        Ok(format!(
+            "{name} is revoked at this site, and will be revoked everywhere once this is reported to the cluster\n"
+        ))
     }
 }
 

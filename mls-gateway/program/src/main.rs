@@ -15,25 +15,27 @@ use service_kit::{
 #[global_allocator]
 static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
-/// The public side of Concordat, a delivery service for MLS groups.
+/// The client-facing server of Concordat, a delivery service for MLS groups.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     command: Command,
 }
 
-/// What to do.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Serve clients, in front of a cluster of ordering nodes.
+    /// Run a gateway that serves clients in front of a cluster of ordering nodes.
     Serve(Box<Given<Settings>>),
     /// Run a whole cluster of three nodes and a gateway in this process, on loopback.
     Dev(dev::Dev),
-    /// Serve DiMLS groups alone, without any ordering node, together with other gateways that are reached now and then.
+    /// Run a gateway without a cluster. It serves only DiMLS groups, and syncs with other gateways whenever
+    /// they are reachable.
     Mesh(Box<cli::Mesh>),
-    /// Ask a running gateway with --away-days what waits to be reported, or revoke a device there. Needs no line to the cluster.
+    /// Administer a running site gateway (one with --away-days): list unreported changes, or revoke a device.
+    /// Works without a connection to the cluster.
     Site(site_admin::SiteCommand),
 }
 

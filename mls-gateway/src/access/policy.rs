@@ -11,13 +11,13 @@ use crate::{error::GatewayError, metrics};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PolicyDenial {
     #[error(
-        "only the group's creator may have entries deleted sooner, which others may not have read: send retain_entries and retain_hours \
-         as they are"
+        "only the group's creator may shorten retention, because it deletes entries that others may not \
+         have read: leave retain_entries and retain_hours unchanged"
     )]
     ShorterRetention,
-    #[error("the order of turns names a client that is no member: name the members of this epoch")]
+    #[error("the turn order includes a client that is not a member: list the members of this epoch")]
     TurnOfNobody,
-    #[error("only the group's creator may leave members out of the turns: name all members of this epoch")]
+    #[error("only the group's creator may omit members from the turn order: list all members of this epoch")]
     MemberWithoutTurn,
 }
 

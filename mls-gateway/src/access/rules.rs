@@ -45,7 +45,7 @@ impl Standing {
             (Self::Former(Tenure { until, .. }), Denial::Stranger) if until > 0 => {
                 metrics::refusal("not_a_member");
                 GatewayError::denied(format!(
-                    "this client was removed from the group; it may read the log up to entry {until}, and come back by being added"
+                    "this client was removed from the group; it can read the log up to entry {until}, and must be added again to rejoin"
                 ))
             }
             _ => denial.into(),

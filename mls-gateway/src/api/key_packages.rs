@@ -53,8 +53,8 @@ impl Api {
             let parsed = mls::key_package(&bytes, now)?;
             if parsed.client.is_some_and(|client| client != owner.as_bytes()) {
                 return Err(GatewayError::denied(
-                    "a KeyPackage is uploaded by its owner only, and its credential must name the client's id: show the certificate or token of \
-                     the client that it is for",
+                    "only its owner can upload a KeyPackage, and its credential must contain the client's \
+                     id: authenticate with the certificate or token of that client",
                 ));
             }
             key_packages.push(KeyPackage {
@@ -94,7 +94,7 @@ impl Api {
                 ClaimKeyPackage { client_id: owner.to_bytes(), claim_id, claimer: claimer.to_bytes() };
             match self.directory.submit(command::Command::ClaimKeyPackage(command)).await? {
                 Final::KeyPackageClaimed(claimed) => Ok((claimed.key_package, claimed.one_time_left)),
-                _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+                _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
             }
         };
         let copied = |site: &SiteDirectory| {
@@ -182,7 +182,7 @@ impl Api {
             let Final::KeyPackagesClaimed(KeyPackagesClaimed { claimed, without }) =
                 self.directory.submit(command::Command::ClaimKeyPackages(command)).await?
             else {
-                return Err(GatewayError::Protocol("an outcome that does not belong to the command"));
+                return Err(GatewayError::Protocol("an outcome that does not match the command"));
             };
             let claimed = claimed
                 .into_iter()

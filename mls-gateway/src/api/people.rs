@@ -16,7 +16,8 @@ use crate::{error::GatewayError, identity::while_proven};
 /// A device of the same person.
 fn own_device(caller: &ClientId, id: bytes::Bytes) -> Result<ClientId, GatewayError> {
     let device = convert::client_id("client_id", id).map_err(GatewayError::bad_wire)?;
-    let foreign = || GatewayError::denied("that is another person's device: name one that GetAccount lists");
+    let foreign =
+        || GatewayError::denied("that device belongs to another person: use one that GetAccount lists");
     Some(device).filter(|device| device.person() == caller.person()).ok_or_else(foreign)
 }
 

@@ -66,7 +66,7 @@ impl Api {
     async fn change_wakeups(&self, command: command::Command) -> Result<u32, GatewayError> {
         match self.directory.submit(command).await? {
             Final::WakeupsChanged(changed) => Ok(changed.registered),
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+            _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
         }
     }
 

@@ -238,7 +238,7 @@ impl Api {
             match outcome? {
                 Final::WelcomesAcked(acked) => left = left.saturating_add(acked.left),
                 Final::Refused(refused) => return Err(GatewayError::Refused(refused)),
-                _ => return Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+                _ => return Err(GatewayError::Protocol("an outcome that does not match the command")),
             }
         }
         Ok(AckWelcomesResponse { left })

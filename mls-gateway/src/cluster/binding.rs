@@ -82,7 +82,7 @@ impl Binding {
         let before = nodes.heard.insert(address.to_owned(), heard);
         let is_unbound = self.own.borrow().is_none();
         if is_unbound && let Some(id) = self.choose(&nodes, now) {
-            tracing::info!(cluster = id, "this gateway belongs to this cluster from now on");
+            tracing::info!(cluster = id, "this gateway is now bound to this cluster");
             self.bind(id.to_owned());
             nodes.heard.iter().for_each(|(address, heard)| self.warn_if_foreign(address, heard));
         } else if before.is_none_or(|before| before.cluster != state.cluster_id) {

@@ -70,8 +70,8 @@ impl Clones {
         let mut seen = self.seen.lock();
         if !self.is_recent(seen.any.replace(now), now) {
             tracing::error!(
-                "another gateway runs with the same id: its data directory is a copy of this one's, or the other way round. Branches of \
-                 DeMLS groups can be lost; stop the clone and start it with an empty data directory"
+                "another gateway runs with the same id: one data directory is a copy of the other. Branches \
+                 of DeMLS groups can be lost; stop the clone and start it with an empty data directory"
             );
         }
         if (started_ms, nonce) < self.process {

@@ -202,7 +202,7 @@ impl Task {
                         tracing::info!(
                             node = node.address,
                             cause,
-                            "following ends with this node and goes on with another"
+                            "the subscription to this node ended; switching to another node"
                         );
                     }
                     avoid = Some(node.address.clone());

@@ -158,7 +158,7 @@ impl FollowedGroup {
 
     fn mismatch(&self, node: &mut Seen, detail: String) -> Onward {
         metrics::log_mismatch();
-        tracing::error!(detail, "a node shows a log that does not fit its hashes; it is not passed on");
+        tracing::error!(detail, "a node returned a log that does not match its hashes; it is not forwarded");
         node.mismatches += 1;
         if node.mismatches < MISMATCHES_MAX {
             return Onward::OtherNode;

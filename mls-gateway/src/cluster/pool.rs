@@ -125,7 +125,7 @@ impl Pool {
             return None;
         }
         if nodes.len() >= NODES_MAX {
-            tracing::warn!(address, limit = NODES_MAX, "a node is ignored: too many are known");
+            tracing::warn!(address, limit = NODES_MAX, "ignoring a node: too many nodes are known");
             return None;
         }
         let (mut node, watch) = self.make_node(address)?;
@@ -160,7 +160,7 @@ impl Pool {
         let channel = match self.open(address) {
             Ok(channel) => channel,
             Err(error) => {
-                tracing::warn!(address, %error, "a node is ignored: its address is not usable; expected host:port");
+                tracing::warn!(address, %error, "ignoring a node: its address is not usable; expected host:port");
                 return None;
             }
         };

@@ -403,7 +403,7 @@ impl Reader {
                 }
             }
             if !nodes.is_empty() {
-                return Err(GatewayError::Unreachable("none has told the restrictions".into()));
+                return Err(GatewayError::Unreachable("no node returned the account restrictions".into()));
             }
             let _ = timeout(RETRY_PAUSE_MAX, changes.changed()).await;
         }
@@ -452,14 +452,14 @@ impl Reader {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let deadline = Instant::now() + self.pool.timeouts.read_deadline;
-        let mut last = "none of this gateway's cluster is known".to_owned();
+        let mut last = "no node of this gateway's cluster is known".to_owned();
         // Round after round: an election may be going on, or a connection being made again.
         while Instant::now() < deadline {
             let nodes = self.pool.by_preference();
             if nodes.is_empty() && self.pool.uplink.is_some() {
-                return Err(self
-                    .pool
-                    .cut_off_or(GatewayError::Unreachable("the line of this site is down".into())));
+                return Err(self.pool.cut_off_or(GatewayError::Unreachable(
+                    "this site's link to the cluster is down".into(),
+                )));
             }
             for node in nodes {
                 let limit = self.pool.timeouts.read.min(deadline.saturating_duration_since(Instant::now()));
@@ -469,12 +469,12 @@ impl Reader {
                         return Ok(response.into_inner());
                     }
                     Ok(Err(status)) => status,
-                    Err(_) => Status::deadline_exceeded("no answer in time"),
+                    Err(_) => Status::deadline_exceeded("timed out"),
                 };
                 if let Some(answer) = final_answer(&status) {
                     return Err(answer);
                 }
-                last = format!("the last one said {:?}: {}", status.code(), status.message());
+                last = format!("the last one returned {:?}: {}", status.code(), status.message());
             }
             sleep(RETRY_PAUSE_MAX).await;
         }
@@ -539,7 +539,7 @@ fn entries_after(
 
 /// Makes the answer of a node that does not know a call a final one.
 fn unknown_if_old<T>(answer: Result<T, Status>) -> Result<T, Status> {
-    let message = "some servers of the cluster are older than this call: update them";
+    let message = "some servers of the cluster are too old for this call: upgrade them";
     answer.map_err(|status| match status.code() {
         Code::Unimplemented => GatewayError::Refused(refused(Reason::UnknownCommand, message, [])).into(),
         _ => status,

@@ -87,7 +87,7 @@ impl Resumable<'_> {
             whole.extend_from_slice(&piece);
             if whole.len() as u64 >= total_bytes {
                 return M::decode(Bytes::from(whole))
-                    .map_err(|_| GatewayError::Protocol("pieces that make no entry"));
+                    .map_err(|_| GatewayError::Protocol("chunks that do not form an entry"));
             }
         }
     }
@@ -114,5 +114,5 @@ impl Resumable<'_> {
 }
 
 fn lagging() -> GatewayError {
-    GatewayError::Unreachable("the node lacks an entry that its log names".into())
+    GatewayError::Unreachable("the node is missing an entry that its log refers to".into())
 }

@@ -277,7 +277,7 @@ impl Open {
             tokio::select! {
                 answer = answers.message() => match answer {
                     Ok(Some(answer)) => self.pipeline.change_in_flight(|in_flight| settle(in_flight, answer)),
-                    Ok(None) => return Status::unavailable("the node has ended the stream"),
+                    Ok(None) => return Status::unavailable("the node closed the stream"),
                     Err(status) => return status,
                 },
                 // Nobody waits any more for what was not answered in time; its place is given to others.

@@ -108,7 +108,7 @@ pub(super) async fn keep_connected(pool: Weak<Pool>, addresses: Vec<String>, rng
             }
             let Some(pool) = pool.upgrade() else { return };
             pool.disconnect(&address);
-            tracing::warn!(node = address, "the line to the cluster is down");
+            tracing::warn!(node = address, "the link to the cluster is down");
             if since.elapsed() > SITE_RECONNECT_PAUSE_MAX {
                 backoff.reset();
             }
@@ -160,7 +160,7 @@ impl Connection {
                     uplink.max_away_hours.store(max_away_hours, Ordering::Relaxed);
                     *uplink.down_since.lock() = None;
                     if pool.list(&node) {
-                        tracing::info!(node = node.address, "the line to the cluster is up");
+                        tracing::info!(node = node.address, "the link to the cluster is up");
                     }
                     pool.board().report(&node.address, state, Instant::now());
                 }

@@ -52,7 +52,7 @@ impl Delivery {
         match self.bring(shard, &Command { command: Some(command::Command::DeleteGroup(delete)) }).await? {
             Final::GroupDeleted(_) => Ok(()),
             Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+            _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
         }
     }
 }

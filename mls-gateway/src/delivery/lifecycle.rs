@@ -186,7 +186,7 @@ impl Delivery {
         // Whoever is told that the group exists can go on with it here if the quorum is lost in the next moment. If it takes longer than
         // usual, the group exists all the same.
         if !group.wait_until_it_may_fork(REGISTRATION_TIMEOUT).await {
-            tracing::info!("a new group is not registered for yet");
+            tracing::info!("this gateway is not yet registered for a new group");
         }
         Ok(accepted)
     }
@@ -234,7 +234,7 @@ impl Delivery {
         let id = group_id(id)?;
         match self.rosters.standing(&id, author, Freshness::Current).await {
             Err(error) if error.is_deleted() => {
-                Err(taken("the group id was reserved by a group that is deleted: choose another id"))
+                Err(taken("the group id was reserved by a deleted group: choose another id"))
             }
             Err(error) => Err(error),
             Ok((Standing::Member, _)) => Ordered { id }.state(self).await,
@@ -257,9 +257,9 @@ impl Delivery {
             {
                 Ok(())
             }
-            Ok(_) | Err(GatewayError::GroupNotFound) => Err(taken(
-                "the group that the ReInit proposal names exists already: choose another id for it",
-            )),
+            Ok(_) | Err(GatewayError::GroupNotFound) => {
+                Err(taken("the group named in the ReInit proposal already exists: choose another id for it"))
+            }
             Err(error) if error.is_deleted() => Err(GatewayError::Refused(Denied::IdWasUsed.into())),
             Err(error) => Err(error),
         }
@@ -336,7 +336,7 @@ impl Delivery {
         let _under_way = self.meter.group(group.id(), 0)?;
         group.require_right(self, &author, Right::Add).await?;
         if let Group::Forkable(_) = group {
-            let message = "a DeMLS group takes no requests to join: a member has to add the client";
+            let message = "a DeMLS group does not accept join requests: a member has to add the client";
             return Err(GatewayError::Refused(refused(Reason::WrongKind, message, [])));
         }
         if self.access == Access::Everybody {
@@ -347,7 +347,7 @@ impl Delivery {
         match self.bring(shard, &Command { command: Some(command::Command::SetJoinRequests(set)) }).await? {
             Final::JoinRequestsSet(_) => Ok(SetJoinRequestsResponse {}),
             Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+            _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
         }
     }
 
@@ -403,7 +403,7 @@ impl Delivery {
         match self.bring(DIRECTORY_SHARD, &command).await? {
             Final::GroupAssigned(assigned) if assigned.shard < SHARDS_MAX => Ok(assigned),
             Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+            _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
         }
     }
 

@@ -265,7 +265,7 @@ impl Ordered {
                 return Ok(roster.state(tree));
             }
         }
-        Err(GatewayError::CannotJudge("commits follow one another too fast"))
+        Err(GatewayError::CannotJudge("the group's epoch is changing too quickly"))
     }
 
     /// Brings the caches up to date with a handshake that was accepted, if need be after submitting it again as a checkpoint.
@@ -356,7 +356,7 @@ fn for_client(outcome: Final) -> Result<Outcome, GatewayError> {
     match outcome {
         Final::Accepted(accepted) => Ok(Outcome::Accepted(accepted)),
         Final::Superseded(superseded) => Ok(Outcome::Superseded(superseded)),
-        _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+        _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
     }
 }
 

@@ -118,7 +118,7 @@ impl Delivery {
         match self.bring(shard, &Command { command: Some(command) }).await? {
             Final::AccountChanged(changed) => Ok(changed.number),
             Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+            _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
         }
     }
 

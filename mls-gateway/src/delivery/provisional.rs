@@ -79,7 +79,7 @@ impl Delivery {
             Err(GatewayError::Refused(refused)) => {
                 tracing::warn!(
                     words = refused.message,
-                    "the cluster does not create a group of this site yet"
+                    "the cluster has not yet accepted a group that this site created"
                 );
             }
             Err(error) => tracing::debug!(%error, "a group of this site is not confirmed yet"),
@@ -117,9 +117,9 @@ impl Delivery {
                 _ => "another group has, or has had, its id",
             },
         };
-        tracing::warn!("a group that this site has created ends, because {why}");
+        tracing::warn!("closing a group that this site created, because {why}");
         let message = format!(
-            "this group was created while its site was cut off, and ends because {why}; create a new one"
+            "this group was created while its site was disconnected, and has ended because {why}; create a new one"
         );
         let facts = [(DELETED_FACT, "true".to_owned()), (NOT_CREATED, why.to_owned())];
         registry.refuse(&group, refused(Reason::GroupClosed, message, facts)).await

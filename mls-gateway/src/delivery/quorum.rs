@@ -83,7 +83,7 @@ impl Delivery {
         group_id: &GroupId,
     ) -> Result<Accepted, GatewayError> {
         let Final::Accepted(accepted) = self.order(shard, submission, group_id).await? else {
-            return Err(GatewayError::Protocol("an outcome that does not belong to the command"));
+            return Err(GatewayError::Protocol("an outcome that does not match the command"));
         };
         if let Some(registry) = &self.demls {
             registry.expect(group_id, accepted.seq);

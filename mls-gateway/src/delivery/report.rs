@@ -42,7 +42,8 @@ impl Delivery {
         counting.retain(|client| !due.denies(client, |standing| standing.may_vote));
         if !counting.contains(&member) {
             return Err(GatewayError::denied(
-                "a commit is reported by those who were members before it and still are, but for its author's devices: come back by an external commit",
+                "only clients that were members before a commit and still are can report it, excluding its \
+                 author's devices: rejoin with an external commit",
             ));
         }
         let voters = if by_person { counting.iter().map(ClientId::person).collect() } else { counting };
@@ -65,7 +66,7 @@ impl Delivery {
                 Ok(ReportCommitResponse { void_seq, reported, needed })
             }
             Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-            _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+            _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
         }
     }
 
@@ -98,7 +99,7 @@ impl Delivery {
         if roster.as_ref().is_none_or(|roster| roster.handshakes() != Handshakes::Verified) {
             let shown = self.validator.members(group_id, true, None).await?;
             if !shown.is_from_tree {
-                let message = "commits are only voided where the newest GroupInfo shows who is in the group: come back by an external commit";
+                let message = "a commit can be voided only if the newest GroupInfo shows the group's members: rejoin with an external commit";
                 return Err(GatewayError::Refused(refused(Reason::NotVoidable, message, [])));
             }
             members = shown.members;

@@ -313,7 +313,7 @@ impl Lane<'_> {
                 Ok(())
             }
             Final::Refused(refused) => {
-                tracing::warn!(words = refused.message, "the cluster refuses a report; it is sent again");
+                tracing::warn!(words = refused.message, "the cluster rejected a report; retrying");
                 Err(GatewayError::Refused(refused))
             }
             other => unexpected(other),

@@ -51,12 +51,12 @@ pub enum GroupError {
     Site(SiteRefusal),
     /// There is no room for it. Nothing that was accepted before is affected.
     #[error(
-        "{what} is full ({limit}); try again when this gateway has reported its backlog, or has more room"
+        "{what} is full ({limit}); try again when this gateway has reported its backlog or has more space"
     )]
     Full { what: &'static str, limit: String },
-    #[error("the group is not in forked mode here")]
+    #[error("the group is not in forked mode at this gateway")]
     NotForked,
-    #[error("the gateway has let go of the group: ask again")]
+    #[error("the gateway has released the group: try again")]
     Gone,
     /// The storage failed.
     #[error(transparent)]

@@ -111,7 +111,7 @@ pub(super) async fn release(group: &Group, paths: &Paths, registration: u64) -> 
         Final::Reconciling(_) => Ok(false),
         Final::Refused(refused) if refused.reason() == Reason::NotRegistered => Ok(false),
         Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-        _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+        _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
     }
 }
 

@@ -193,7 +193,7 @@ async fn write_all(
                     Ok(true) => {}
                     Ok(false) => sleep(DUTY_PAUSE).await,
                     Err(error) => {
-                        tracing::warn!(%error, "the beginning of a log that retention has shortened is not taken in");
+                        tracing::warn!(%error, "cannot store the start of a log that retention has truncated");
                         sleep(DUTY_PAUSE).await;
                     }
                 }
@@ -204,13 +204,13 @@ async fn write_all(
             if failed.as_ref().is_some_and(GatewayError::is_deleted) {
                 let Some(registry) = registry.upgrade() else { return };
                 if let Err(error) = registry.deleted(&group.id).await {
-                    tracing::warn!(%error, "the copy of a deleted group stays until the next start");
+                    tracing::warn!(%error, "cannot remove the local copy of a deleted group; it remains until the next start");
                 }
                 return;
             }
             if failed.is_some() {
-                let detail = "every node has another log than this gateway: move its data directory away";
-                tracing::error!(detail, "a group can not be served any more");
+                let detail = "this gateway's copy of the log differs from that of every node: move its data directory away";
+                tracing::error!(detail, "a group can no longer be served");
                 *group.failed.lock() = Some(GatewayError::LogMismatch(detail.into()));
                 group.changed.send_replace(());
                 return;
@@ -233,7 +233,7 @@ async fn write_all(
                 sink.failed(error);
                 continue;
             }
-            tracing::warn!(%error, "entries of a log are not taken in");
+            tracing::warn!(%error, "cannot store log entries");
             if matches!(error, GatewayError::Storage(_)) {
                 suspend_until_writable(&group).await;
                 begin_again(&group, &sink);
@@ -274,7 +274,7 @@ async fn through_another(group: &Group, sink: &Sink, paths: &Paths) {
     let Ok(entries) = with_bodies(page) else { return };
     if !entries.is_empty() {
         if let Err(error) = group.append(&entries).await {
-            tracing::warn!(%error, "entries of a log that another gateway has are not taken in");
+            tracing::warn!(%error, "cannot store log entries received from another gateway");
             return;
         }
         begin_again(group, sink);
@@ -299,7 +299,7 @@ async fn write(group: &Group, paths: &Paths, entries: Vec<pb::Entry>) -> Result<
     tokio::select! {
         biased;
         written = omitted::write(group, &line, entries) => written,
-        () = paths.until_only_another_reaches(group.shard) => Err(GatewayError::Unreachable("the log comes through another gateway".into())),
+        () = paths.until_only_another_reaches(group.shard) => Err(GatewayError::Unreachable("the log is being read through another gateway".into())),
     }
 }
 
@@ -325,7 +325,7 @@ pub(crate) async fn read(
     let page = paths.cluster.reader.page(&group.id, cursor, max, false).await?;
     let entries = with_named(group, paths, page.entries).await?;
     if entries.is_empty() {
-        return Err(GatewayError::Unreachable("the node that was asked is behind".into()));
+        return Err(GatewayError::Unreachable("the queried node is behind".into()));
     }
     // What is shown here was checked when it was copied: it must be the same.
     let mut verifier = ChainVerifier::after(seq, chain, None);

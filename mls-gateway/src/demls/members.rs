@@ -238,7 +238,7 @@ impl Leaves {
     pub fn decode(row: &[u8]) -> Result<Self, StoreError> {
         let (rows, rest) = row.as_chunks::<36>();
         if !rest.is_empty() {
-            return Err(StoreError::damaged("the leaves", "a row is cut off"));
+            return Err(StoreError::damaged("the leaves", "a row is truncated"));
         }
         let leaves = rows.iter().map(|row| {
             let ([a, b, c, d], leaf) = (row.first_chunk::<4>().copied().unwrap_or_default(), &row[4..]);

@@ -56,7 +56,7 @@ impl Registry {
             && let Some(record) = old.rows.record(1)?
         {
             if record.chain.to_bytes() != accepted.chain_hash {
-                let message = "a group with this id exists: choose another id";
+                let message = "a group with this id already exists: choose another id";
                 return Err(GatewayError::Refused(refused(Reason::GroupExists, message, [])));
             }
             // Otherwise the line was cut after the cluster had created it, and before this gateway had registered.

@@ -317,7 +317,7 @@ impl Registry {
         change: impl FnOnce(&GroupRows) -> Result<Promise, StoreError>,
     ) -> Result<Arc<Group>, GatewayError> {
         let mut groups = self.groups.lock();
-        let changed = || GatewayError::Unreachable("the group has changed in this moment".into());
+        let changed = || GatewayError::Unreachable("the group changed concurrently".into());
         if groups.get(id).map(|served| Arc::as_ptr(&served.group))
             != old.as_ref().map(|(old, _)| Arc::as_ptr(old))
         {

@@ -189,7 +189,9 @@ impl Reporter<'_> {
                 Ok(())
             }
             Ok(Final::Refused(refused)) if refused.reason() == Reason::NotRegistered => {
-                tracing::warn!("this gateway was evicted from a group; it registers again when it is asked");
+                tracing::warn!(
+                    "this gateway was evicted from a group; it will register again when the group is next used"
+                );
                 let mut core = self.group.core.lock().await;
                 if self.group.is_site() && matches!(core.promise.seat, Seat::In(_)) {
                     core.is_evicted = true;
@@ -220,7 +222,7 @@ pub(super) fn departures_in(refused: &Refused) -> Option<u64> {
 pub(super) fn unexpected<T>(outcome: Final) -> Result<T, GatewayError> {
     match outcome {
         Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-        _ => Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+        _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
     }
 }
 
@@ -259,7 +261,7 @@ impl From<GroupError> for GatewayError {
             )),
             GroupError::Look(error) => error.into(),
             GroupError::NotForked => GatewayError::NoQuorum,
-            GroupError::Gone => GatewayError::Unreachable("the group was let go in this moment".into()),
+            GroupError::Gone => GatewayError::Unreachable("the group was released concurrently".into()),
             GroupError::Store(error) => error.into(),
         }
     }

@@ -62,7 +62,7 @@ pub(super) async fn keep_pruning(group: &Group, paths: &Paths) {
             && let Ok(answer) = paths.cluster.reader.pruned_entries(&group.id, u64::MAX).await
             && let Err(error) = group.forget_up_to(answer.pruned_seq).await
         {
-            tracing::warn!(%error, "entries that retention has deleted stay in the copy of their log");
+            tracing::warn!(%error, "cannot remove entries that retention has deleted from the local copy of the log");
         }
     }
 }

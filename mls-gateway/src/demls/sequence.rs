@@ -159,7 +159,7 @@ async fn ask(
         // Whoever speaks of another entry does not have this one.
         Outcome::Accepted(accepted) if accepted.entry_id != entry.id().as_bytes()[..] => {
             tracing::warn!(
-                "a gateway says that it has accepted another entry than it was asked to: the next one is asked"
+                "a gateway claims to have accepted a different entry than the one submitted: trying the next gateway"
             );
             metrics::relay_refused("MALFORMED");
             Said::Next

@@ -200,8 +200,9 @@ impl States {
             }
             Some(Checked::Proposal(_)) => {}
             Some(Checked::Commit(staged)) if staged.successor().is_some() => {
-                let problem =
-                    Problem::Unexpected("a DeMLS group has no ReInit: close it, and create another group");
+                let problem = Problem::Unexpected(
+                    "a DeMLS group does not support ReInit: close it and create another group",
+                );
                 return Err(ParseError::new("message", problem).into());
             }
             Some(Checked::Commit(staged)) => {
@@ -233,7 +234,8 @@ impl States {
             let Some(state) = self.kept.get(&handshake.parent) else { return without_state() };
             fresh |= is_new;
             if state.epoch() != message.epoch {
-                let detail = format!("it is for epoch {}, its state is of {}", message.epoch, state.epoch());
+                let detail =
+                    format!("it is for epoch {}, but its state is in epoch {}", message.epoch, state.epoch());
                 return Err(CommitInvalid::new(message.kind, detail).into());
             }
             let unverified = || Ok((state.examine(message.kind, bytes, group_info), None));

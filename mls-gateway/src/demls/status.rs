@@ -170,11 +170,11 @@ fn lease(
     let warnings = [
         (
             lease < away.as_secs(),
-            "the nodes grant a shorter lease than --away-days asks for: raise their --max-away-days",
+            "the nodes grant a shorter lease than --away-days requests: raise their --max-away-days",
         ),
         (
             remaining == 0,
-            "the lease has run out: messages may arrive only when their authors' clients next run",
+            "the lease has run out: messages may not be delivered until their authors' clients next run",
         ),
         (
             remaining > 0 && remaining < lease / 4,

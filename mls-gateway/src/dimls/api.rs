@@ -66,8 +66,8 @@ impl From<StoreError> for GatewayError {
 fn over_quota(what: &str, limit: u64) -> GatewayError {
     metrics::refusal("quota");
     let message = format_args!(
-        "the client's quota of {what} is used up ({limit}); have groups deleted that are not needed any more (DeleteDgroup, by each member \
-         that took part)"
+        "the client's quota of {what} is used up ({limit}); delete groups that are no longer needed (each \
+         member that took part must call DeleteDgroup)"
     );
     GatewayError::Refused(convert::refused(
         Reason::Quota,
@@ -79,7 +79,7 @@ fn over_quota(what: &str, limit: u64) -> GatewayError {
 /// Whether a member in this standing may read and write.
 pub(super) fn may_use((standing, is_deleted): (Standing, bool)) -> Result<(), GatewayError> {
     if standing == Standing::Left {
-        let message = "this client has left the DGroup for good; create another one";
+        let message = "this client has permanently left the DGroup; create another one";
         return Err(GatewayError::Refused(convert::refused(Reason::GroupClosed, message, [])));
     }
     if is_deleted { Err(GatewayError::GroupNotFound) } else { Ok(()) }
@@ -116,7 +116,7 @@ impl DimlsApi {
     /// The name of a DGroup's quotas. Clients do not know the storage's id, so none can give an MLS group this name and use them up.
     fn metered(&self, id: &DgroupId) -> Result<GroupId, GatewayError> {
         let name = [&self.store()?.storage_id()[..], &id.0].concat();
-        GroupId::new(name).map_err(|_| GatewayError::Protocol("a DGroup's id is no group id"))
+        GroupId::new(name).map_err(|_| GatewayError::Protocol("a DGroup's id is not a valid group id"))
     }
 
     /// A DGroup that names the caller, and the caller's standing in it.
@@ -132,7 +132,7 @@ impl DimlsApi {
             (Some(setup), Some(standing)) => Ok((setup, standing)),
             (Some(_), None) => {
                 metrics::refusal("not_a_member");
-                Err(GatewayError::NotYours("only its members use a DGroup"))
+                Err(GatewayError::NotYours("only members of a DGroup can use it"))
             }
             (None, _) => Err(GatewayError::GroupNotFound),
         }
@@ -156,7 +156,7 @@ impl DimlsApi {
         let setup = Setup::decode(&setup)
             .map_err(|e| GatewayError::bad_field("setup", "the setup of a DGroup", e))?;
         if setup.number(&caller).is_none() {
-            return Err(GatewayError::NotYours("only a member brings a DGroup"));
+            return Err(GatewayError::NotYours("only a member of a DGroup can create it"));
         }
         let id = setup.id();
         let create = move |store: &DimlsStore| store.standing(&store.create(&setup, &caller)?, &caller);
@@ -171,7 +171,7 @@ impl DimlsApi {
         let _under_way = self.meter.group(&self.metered(&id)?, bytes)?;
         let mut item = request.item.ok_or_else(|| GatewayError::bad_field("item", "an item", "nothing"))?;
         if !item.owner.is_empty() && item.owner != caller.as_bytes() {
-            return Err(GatewayError::NotYours("only its owner writes in a stream"));
+            return Err(GatewayError::NotYours("only the owner of a stream can write to it"));
         }
         item.owner = caller.to_bytes();
         let item = check(&id, &setup, item)?;
@@ -191,12 +191,12 @@ impl DimlsApi {
             }
             Stored::TooFar { contiguous } => refused(
                 Reason::EpochAhead,
-                "too many items are missing in front of it, or there is no room for it to wait for them; submit those first",
+                "too many earlier items are missing, or there is no space to buffer this item until they arrive; submit those first",
                 [("expected", (contiguous + 1).to_string()), ("got", seq.to_string())],
             ),
             Stored::Conflict => refused(
                 Reason::WrongState,
-                "another item has this number; was the client's state restored from a copy?",
+                "another item already has this number; was the client's state restored from a copy?",
                 [("expected", "the item with this number".into()), ("got", "another one".into())],
             ),
         }
@@ -309,7 +309,7 @@ pub(crate) fn check(dgroup: &DgroupId, setup: &Setup, item: DimlsItem) -> Result
     let owner =
         concordat_proto::convert::client_id("item.owner", item.owner).map_err(GatewayError::bad_wire)?;
     if setup.number(&owner).is_none() {
-        return Err(GatewayError::NotYours("only a member of the DGroup has a stream in it"));
+        return Err(GatewayError::NotYours("only members of the DGroup have a stream in it"));
     }
     if item.seq == 0 || item.seq > MAX_SEQ {
         return Err(GatewayError::bad_field("item.seq", "1 to 2^62", item.seq));
@@ -326,7 +326,7 @@ pub(crate) fn check(dgroup: &DgroupId, setup: &Setup, item: DimlsItem) -> Result
     } else {
         let message = mls::message(&item.message)?;
         if message.group_id != dgroup.send_group(&owner) {
-            return Err(GatewayError::NotYours("only its owner writes in a Send Group"));
+            return Err(GatewayError::NotYours("only the owner of a Send Group can write to it"));
         }
         if let Some(public) = &message.public
             && !matches!(
@@ -334,7 +334,7 @@ pub(crate) fn check(dgroup: &DgroupId, setup: &Setup, item: DimlsItem) -> Result
                 MlsMessageDescription::PublicProtocolMessage { sender: Sender::Member(0), .. }
             )
         {
-            return Err(GatewayError::NotYours("only the owner, at leaf 0, commits in a Send Group"));
+            return Err(GatewayError::NotYours("only the owner, at leaf 0, can commit in a Send Group"));
         }
         message.kind == MessageKind::Commit
     };

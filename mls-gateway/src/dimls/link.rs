@@ -36,7 +36,7 @@ enum LinkEnd {
     Status(#[from] Status),
     #[error("{0}")]
     Pull(#[from] PullError),
-    #[error("the other gateway gave nothing for {FETCH_SILENCE:?}")]
+    #[error("the other gateway sent nothing for {FETCH_SILENCE:?}")]
     Silence,
 }
 
@@ -174,18 +174,18 @@ fn range(wanted: &Wanted) -> Range {
 }
 
 fn dgroup(id: &[u8]) -> Result<DgroupId, PullError> {
-    DgroupId::from_slice(id).ok_or(PullError::Nonsense("an id of another length"))
+    DgroupId::from_slice(id).ok_or(PullError::Nonsense("an id of the wrong length"))
 }
 
 fn dgroup_of(state: DgroupState) -> Result<Dgroup, PullError> {
     let setup =
-        Setup::decode(&state.setup).map_err(|_| PullError::Nonsense("a setup that does not decode"))?;
+        Setup::decode(&state.setup).map_err(|_| PullError::Nonsense("a setup that cannot be decoded"))?;
     let creator = setup.members().iter().find(|member| member.as_bytes() == state.creator).cloned();
     let mut dgroup = Dgroup { creator, ..Dgroup::named(setup) };
     for (numbers, standing) in [(state.joined, Standing::Joined), (state.left, Standing::Left)] {
         for number in numbers {
             let member = dgroup.standings.get_mut(number as usize);
-            *member.ok_or(PullError::Nonsense("the standing of somebody who is no member"))? = standing;
+            *member.ok_or(PullError::Nonsense("a membership status for a non-member"))? = standing;
         }
     }
     Ok(dgroup)

@@ -14,13 +14,15 @@ use super::{
 /// Why streams can not be kept.
 #[derive(Debug, thiserror::Error)]
 pub enum DimlsStartError {
-    #[error("cannot keep data in {path}: {source}; choose another folder with --data-dir")]
+    #[error("cannot keep data in {path}: {source}; choose another directory with --data-dir")]
     Folder { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("the address of a gateway, `{0}`, is not usable; expected host:port")]
     Peer(String),
-    #[error("{got} other gateways are named, the limit is {PEERS_MAX}; a mesh need not be complete")]
+    #[error(
+        "{got} other gateways are configured, but the limit is {PEERS_MAX}; gateways do not have to form a full mesh"
+    )]
     TooManyPeers { got: usize },
 }
 

@@ -56,9 +56,9 @@ pub(crate) enum PullError {
     /// This gateway's storage.
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the other gateway hands out an item that does not belong there: {0}")]
+    #[error("the other gateway sent an item that does not belong in its stream: {0}")]
     Item(#[from] GatewayError),
-    #[error("the other gateway said something that cannot be: {0}")]
+    #[error("the other gateway sent an invalid response: {0}")]
     Nonsense(&'static str),
 }
 
@@ -110,7 +110,7 @@ impl Puller {
         if refused > 0 {
             tracing::warn!(
                 refused,
-                "DiMLS groups of another gateway exceed their creators' quotas or this gateway's, and are not kept"
+                "not storing DiMLS groups from another gateway: they exceed their creators' quotas or this gateway's"
             );
         }
         self.keep_next(&told.items)?;
@@ -172,7 +172,7 @@ impl Puller {
         id: DgroupId,
         item: DimlsItem,
     ) -> Result<Option<(DgroupId, Item)>, PullError> {
-        let setup = self.setup(id)?.ok_or(PullError::Nonsense("items that were not asked for"))?;
+        let setup = self.setup(id)?.ok_or(PullError::Nonsense("items that were not requested"))?;
         match check(&id, &setup, item) {
             Err(GatewayError::Parse(ParseError { problem: Problem::TooMany { .. }, .. })) => Ok(None),
             checked => Ok(Some((id, checked?))),
@@ -189,7 +189,7 @@ impl Puller {
         let conflicts = stored.iter().filter(|stored| **stored == Stored::Conflict).count();
         if conflicts > 0 {
             // An owner that numbers two items alike harms its own Send Group only: some members have the one, some the other.
-            tracing::warn!(conflicts, "an owner gave one number to two items; the first stays");
+            tracing::warn!(conflicts, "an owner used the same number for two items; keeping the first");
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl Puller {
         // One that there was no room for.
         let Some(setup) = self.setup(id)? else { return Ok(None) };
         if setup.number(owner).is_none() {
-            return Err(PullError::Nonsense("a stream of somebody who is no member"));
+            return Err(PullError::Nonsense("a stream of a non-member"));
         }
         let mut ours = self.store.stream(&id, owner)?;
         let key = (id, owner.clone());

@@ -115,7 +115,7 @@ impl MeshGateway {
             tasks.push(spawn(async move {
                 let stop = std::future::pending();
                 if let Err(error) = admin::serve(admin, readiness, recorder, stop).await {
-                    tracing::error!(%error, "the admin endpoints cannot be served any more");
+                    tracing::error!(%error, "the admin endpoints can no longer be served");
                 }
             }));
         }
@@ -211,7 +211,7 @@ fn serve_gateways(
 
 fn ended(what: &str, result: Result<(), tonic::transport::Error>, drain: &Drain) {
     if let Err(error) = result {
-        tracing::error!(%error, "{what} cannot be served any more");
+        tracing::error!(%error, "{what} can no longer be served");
     }
     drain.begin();
 }

@@ -35,19 +35,21 @@ const STATEMENTS_CACHED: usize = 64;
 pub enum StoreError {
     #[error("the storage of DiMLS groups failed: {0}; check the disk under --data-dir")]
     Sqlite(#[from] rusqlite::Error),
-    #[error("the storage of DiMLS groups is damaged: {0}; empty it, the other gateways have what was in it")]
+    #[error(
+        "the storage of DiMLS groups is damaged: {0}; delete it, and the gateway will fetch its contents from the other gateways"
+    )]
     Damaged(&'static str),
     #[error(
         "the storage of DiMLS groups has format {got}, expected {FORMAT} at most; use the version that wrote it, or another --data-dir"
     )]
     Format { got: usize },
     #[error(
-        "this gateway keeps {0} bytes of DiMLS groups, and nothing of it can be dropped; raise the bound, or use another gateway"
+        "this gateway stores {0} bytes of DiMLS groups, none of which can be deleted; raise the limit, or use another gateway"
     )]
     NoRoom(u64),
-    #[error("this gateway keeps {DGROUPS_MAX} DiMLS groups, and takes no more")]
+    #[error("this gateway has reached its limit of {DGROUPS_MAX} DiMLS groups")]
     Full,
-    #[error("its creator has as many DiMLS groups as a client may have")]
+    #[error("its creator has reached the limit of DiMLS groups per client")]
     TooManyDgroups,
 }
 

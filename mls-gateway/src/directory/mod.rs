@@ -30,7 +30,7 @@ use crate::{
     limits::{DIRECTORY_SHARD, READ_DEADLINE, SITE_READ_DEADLINE},
 };
 
-const UNEXPECTED: GatewayError = GatewayError::Protocol("an outcome that does not belong to the command");
+const UNEXPECTED: GatewayError = GatewayError::Protocol("an outcome that does not match the command");
 
 pub(crate) struct Directory {
     pub restrictions: Arc<Restrictions>,

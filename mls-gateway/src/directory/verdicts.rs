@@ -93,7 +93,7 @@ impl Directory {
             };
             answers.extend(self.ask(queries).await?);
         }
-        Err(GatewayError::CannotJudge("the directory of devices is not reached"))
+        Err(GatewayError::CannotJudge("the device directory is unreachable"))
     }
 
     /// Decides about an event. What cannot be judged is an error that says to try again.

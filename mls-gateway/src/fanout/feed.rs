@@ -222,7 +222,7 @@ impl GroupSink for Feed {
     fn caught_up(&self, head: pb::Head) -> Result<(), String> {
         let mut inner = self.inner.lock();
         if inner.chain_at(head.seq).is_some_and(|chain| chain.as_bytes()[..] != head.chain_hash[..]) {
-            return Err(format!("the head at entry {} has another chain hash", head.seq));
+            return Err(format!("the head at entry {} has a different chain hash", head.seq));
         }
         inner.live = true;
         drop(inner);

@@ -204,7 +204,7 @@ fn too_early(signed_in_at: u64, revoked_at: u64) -> Refused {
         _ if wait > SIGN_IN_WAIT_SECONDS_MAX => (format!(", {fresh_login}"), None),
         _ => (
             format!(
-                ", {fresh_login}. If you just did, the provider dates its tokens back: wait {wait} seconds, then sign in again"
+                ", {fresh_login}. If you just did, the provider backdates its tokens: wait {wait} seconds, then sign in again"
             ),
             Some(("wait_seconds", wait.to_string())),
         ),
@@ -222,12 +222,12 @@ impl Authenticator for Devices {
     fn authenticate(&self, caller: Caller<'_>) -> Result<Principal, GatewayError> {
         let mut principal = self.people.authenticate(caller)?;
         let refuse = |why: &dyn std::fmt::Display| {
-            GatewayError::Unauthenticated(format!("the device is not taken: {why}"))
+            GatewayError::Unauthenticated(format!("the device was rejected: {why}"))
         };
         // Where people choose what their tokens say, one could otherwise pass for another's device.
         if principal.expires_at.is_some() && principal.client.device().is_some() {
             return Err(refuse(&format_args!(
-                "a token or certificate names a person; name the device in `{DEVICE_KEY}`"
+                "a token or certificate names a person, not a device; specify the device in `{DEVICE_KEY}`"
             )));
         }
         let mut secret = None;

@@ -32,7 +32,7 @@ pub(super) fn load(
     let bytes = read(path)?;
     let keys = parse(path, &bytes)?;
     if keys.is_empty() {
-        let got = "none that signs with one of these".to_owned();
+        let got = "none for these algorithms".to_owned();
         return Err(TokenKeysError::Content { path: path.to_owned(), got });
     }
     ring.replace(keys);
@@ -61,7 +61,7 @@ async fn reload(ring: Arc<KeyRing>, path: PathBuf, mut seen: Vec<u8>, every: Dur
             Ok(keys) => {
                 match keys.len() {
                     0 => tracing::error!(
-                        "the new token keys hold none for {ALGORITHMS}: all old ones are withdrawn"
+                        "the new token keys include none for {ALGORITHMS}: all old keys are withdrawn"
                     ),
                     count => tracing::info!(count, "new token keys are in use"),
                 }

@@ -158,7 +158,7 @@ struct Jwk {
 }
 
 fn from_jwks(text: &str) -> Result<Vec<Key>, String> {
-    let set: KeySet = serde_json::from_str(text).map_err(|e| format!("JSON that is no JWKS ({e})"))?;
+    let set: KeySet = serde_json::from_str(text).map_err(|e| format!("JSON that is not a JWKS ({e})"))?;
     // What is not understood is passed over (RFC 7517 section 5).
     Ok(set.keys.into_iter().filter_map(|key| from_jwk(serde_json::from_value(key).ok()?)).collect())
 }
@@ -180,10 +180,10 @@ fn from_jwk(jwk: Jwk) -> Option<Key> {
 
 fn from_pem(text: &str) -> Result<Vec<Key>, String> {
     let blocks: Result<Vec<_>, _> = Pem::iter_from_buffer(text::align_pem(text).as_bytes()).collect();
-    let mut blocks = blocks.map_err(|_| "a PEM block that is cut off or damaged")?;
+    let mut blocks = blocks.map_err(|_| "a truncated or damaged PEM block")?;
     blocks.retain(|block| block.label == "PUBLIC KEY");
     if blocks.is_empty() {
-        return Err("text that is no public key".into());
+        return Err("text that is not a public key".into());
     }
     // Keys of other kinds are passed over, as in a JWKS.
     Ok(blocks.iter().filter_map(|block| from_spki(&block.contents)).collect())

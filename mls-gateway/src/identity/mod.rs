@@ -75,10 +75,13 @@ impl Authenticator for TrustMetadata {
     fn authenticate(&self, caller: Caller<'_>) -> Result<Principal, GatewayError> {
         let refuse = |what: &str| {
             GatewayError::Unauthenticated(format!(
-                "{what}; name the client in the metadata key `{CLIENT_KEY}` (1 to 128 bytes)"
+                "{what}; specify the client in the metadata key `{CLIENT_KEY}` (1 to 128 bytes)"
             ))
         };
-        let value = caller.metadata.get_bin(CLIENT_KEY).ok_or_else(|| refuse("the call names no client"))?;
+        let value = caller
+            .metadata
+            .get_bin(CLIENT_KEY)
+            .ok_or_else(|| refuse("the call does not identify a client"))?;
         let bytes = value.to_bytes().map_err(|_| refuse("the client's name is not valid base64"))?;
         let client = ClientId::new(bytes).map_err(|error| refuse(&error.to_string()))?;
         Ok(Principal::unproven(client))
@@ -135,9 +138,9 @@ impl CertificateOrToken {
 
     fn by_token(&self, caller: Caller<'_>) -> Result<Option<Token>, GatewayError> {
         let Some(value) = caller.metadata.get(TOKEN_KEY) else { return Ok(None) };
-        let refuse = |why: &str| GatewayError::Unauthenticated(format!("the token is not taken: {why}"));
+        let refuse = |why: &str| GatewayError::Unauthenticated(format!("the token was rejected: {why}"));
         let Some(tokens) = &self.tokens else {
-            return Err(refuse("this gateway has no keys for tokens; show a client certificate"));
+            return Err(refuse("this gateway has no keys to verify tokens; use a client certificate"));
         };
         let token =
             bearer(value.as_bytes()).ok_or_else(|| refuse("expected `authorization: Bearer TOKEN`"))?;
@@ -158,7 +161,9 @@ impl Authenticator for CertificateOrToken {
         let signed_in_at = token.as_ref().map_or(u64::MAX, |token| token.signed_in_at);
         let (client, expires_at, key_withdrawn) = match (certificate, token) {
             (Some((client, _)), Some(token)) if client != token.client => {
-                return Err(GatewayError::denied("the token is another client's than the certificate"));
+                return Err(GatewayError::denied(
+                    "the token and the certificate belong to different clients",
+                ));
             }
             (Some((client, ends)), Some(token)) => {
                 (client, ends.min(token.expires_at), Some(token.key_withdrawn))
@@ -167,8 +172,9 @@ impl Authenticator for CertificateOrToken {
             (None, Some(token)) => (token.client, token.expires_at, Some(token.key_withdrawn)),
             (None, None) => {
                 return Err(GatewayError::Unauthenticated(
-                    "the call proves nobody: send a token in `authorization: Bearer`, or connect with a client certificate \
-                     (a gateway that takes tokens asks only gRPC libraries for one, unless --client-certificates says otherwise)"
+                    "the call has no credentials: send a token in `authorization: Bearer`, or connect with \
+                     a client certificate (by default, a gateway that accepts tokens requests certificates \
+                     only from gRPC libraries; see --client-certificates)"
                         .into(),
                 ));
             }

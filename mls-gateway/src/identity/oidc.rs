@@ -152,7 +152,7 @@ impl OidcProvider {
                         tracing::error!(
                             issuer = self.issuer,
                             ?error,
-                            "the identity provider gives no keys: {now}"
+                            "cannot fetch the identity provider's keys: {now}"
                         );
                     }
                     backoff.next_delay(&rng)
@@ -178,8 +178,11 @@ impl OidcProvider {
     async fn fetch(&self) -> anyhow::Result<Bytes> {
         let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
         let Discovery { issuer, jwks_uri } = serde_json::from_slice(&self.get(&url).await?)
-            .with_context(|| format!("{url} is no discovery document"))?;
-        ensure!(is_same_issuer(&issuer, &self.issuer), "it calls itself {issuer}: set --oidc-issuer to that");
+            .with_context(|| format!("{url} is not a discovery document"))?;
+        ensure!(
+            is_same_issuer(&issuer, &self.issuer),
+            "it reports its issuer as {issuer}: set --oidc-issuer to that"
+        );
         let is_downgrade = self.issuer.starts_with("https:") && !jwks_uri.starts_with("https:");
         ensure!(is_secure_url(&jwks_uri) && !is_downgrade, "its jwks_uri {jwks_uri} is not https");
         self.get(&jwks_uri).await
@@ -191,7 +194,7 @@ impl OidcProvider {
             .header(header::USER_AGENT, concat!("concordat/", env!("CARGO_PKG_VERSION")))
             .body(Bytes::new())?;
         let response = self.client.send(request).await.with_context(|| url.to_owned())?;
-        ensure!(response.status().is_success(), "{url} answers {}", response.status());
+        ensure!(response.status().is_success(), "{url} returned {}", response.status());
         Ok(read_body(response.into_body(), DOCUMENT_BYTES_MAX)
             .await
             .with_context(|| url.to_owned())?
@@ -222,7 +225,7 @@ impl OidcProvider {
             })
         });
         if let Ok(Err(error)) = writing.await {
-            tracing::warn!(%error, "the identity provider's keys are not kept for a restart");
+            tracing::warn!(%error, "cannot save the identity provider's keys for use after a restart");
         }
     }
 

@@ -81,11 +81,11 @@ impl Principal {
             let what = tokio::select! {
                 biased;
                 () = sleep(Duration::from_millis(left)) => "has expired",
-                () = withdrawn => "was signed with a key that is withdrawn",
+                () = withdrawn => "was signed with a key that has been withdrawn",
                 () = proof.certificate.clone().revoked() => "was revoked",
             };
             GatewayError::Unauthenticated(format!(
-                "the proof that this stream was opened with {what}: open it again with a new one"
+                "the credential that opened this stream {what}: reopen the stream with a new one"
             ))
         }
     }

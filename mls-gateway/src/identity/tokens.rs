@@ -56,9 +56,9 @@ pub(super) struct Token {
 /// Why a token is not taken. The token itself is never repeated.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error("no key of this gateway has signed it")]
+    #[error("it is not signed by any key that this gateway trusts")]
     UnknownKey,
-    #[error("this gateway has not got the keys of its identity provider; try again, or tell its operator")]
+    #[error("this gateway has not got the keys of its identity provider; try again, or contact its operator")]
     NoKeys,
     #[error("{0}")]
     Invalid(String),
@@ -200,7 +200,7 @@ impl TokenKeys {
             _ => return Err(invalid("expected the algorithm EdDSA, ES256, RS256 or PS256")),
         };
         if header.crit.is_some() {
-            return Err(invalid("its header has extensions that must be understood (crit)"));
+            return Err(invalid("its header has unsupported critical extensions (crit)"));
         }
         let lacks_keys = self.has_provider() && self.rings.iter().all(|ring| ring.is_empty());
         let mut result = Err(if lacks_keys { Refusal::NoKeys } else { Refusal::UnknownKey });
@@ -208,7 +208,7 @@ impl TokenKeys {
             if result.is_err()
                 && let Some(key_withdrawn) = ring.verify(algorithm, header.kid.as_deref(), signed, signature)
             {
-                let claims = decode(claims).ok_or_else(|| invalid("its claims are no JSON object"))?;
+                let claims = decode(claims).ok_or_else(|| invalid("its claims are not a JSON object"))?;
                 match Purpose::of(header.typ.as_ref().and_then(Value::as_str), &claims) {
                     Purpose::Access => {}
                     Purpose::Identity if self.takes_id_tokens => {}
@@ -231,9 +231,8 @@ impl TokenKeys {
                     && Arc::ptr_eq(site, ring)
                     && !names.iter().any(|name| is_like(token.client.as_bytes(), name))
                 {
-                    result = Err(invalid(
-                        "the issuer of this site is not trusted for that name (--site-token-name)",
-                    ));
+                    result =
+                        Err(invalid("this site's issuer is not trusted for that name (--site-token-name)"));
                 }
             }
         }
@@ -253,7 +252,7 @@ impl TokenKeys {
             value
                 .as_f64()
                 .map(|seconds| seconds as u64)
-                .ok_or_else(|| invalid(format!("{name} is no number")))
+                .ok_or_else(|| invalid(format!("{name} is not a number")))
         };
         if let Some(issuer) = issuer
             && !need("iss")?.as_str().is_some_and(|got| is_same_issuer(got, issuer))
@@ -270,7 +269,7 @@ impl TokenKeys {
         if claim == "email" && get("email_verified").is_some_and(|is| *is != true && *is != "true") {
             return Err(invalid("its email is not verified"));
         }
-        let name = need(claim)?.as_str().ok_or_else(|| invalid(format!("{claim} is no string")))?;
+        let name = need(claim)?.as_str().ok_or_else(|| invalid(format!("{claim} is not a string")))?;
         Ok(Token {
             client: ClientId::new(name.as_bytes().to_vec())
                 .map_err(|error| invalid(format!("{claim}: {error}")))?,

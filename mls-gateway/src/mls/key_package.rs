@@ -42,7 +42,7 @@ pub fn key_package(bytes: &Bytes, now: u64) -> Result<ParsedKeyPackage, ParseErr
     let valid_at = now.max(read.not_before);
     if read.not_after < valid_at {
         return Err(invalid(format!(
-            "its lifetime is {} to {}, and now it is {now} (seconds since 1970): make a new one, and look at the clock",
+            "its lifetime is {} to {}, but the current time is {now} (Unix seconds): create a new one, and check the clock",
             read.not_before, read.not_after
         )));
     }

@@ -100,7 +100,7 @@ pub enum Problem {
         got: String,
     },
     /// The bytes do not decode.
-    #[error("expected an MLSMessage, got bytes that do not decode ({detail})")]
+    #[error("expected an MLSMessage, got bytes that cannot be decoded ({detail})")]
     Undecodable {
         /// Where decoding failed.
         detail: String,
@@ -355,7 +355,7 @@ impl GroupInfoIn {
     /// Refuses one whose ratchet tree was left out, where that cannot be put back.
     pub(crate) fn require_whole(&self) -> Result<(), ParseError> {
         let problem = Problem::Unexpected(
-            "its ratchet tree is left out, which needs a commit that the gateway can verify: submit the whole GroupInfo",
+            "its ratchet tree is omitted, which is allowed only with a commit that the gateway can verify: submit the whole GroupInfo",
         );
         self.without_tree.as_ref().map_or(Ok(()), |_| Err(ParseError::new("group_info", problem)))
     }

@@ -59,7 +59,7 @@ pub(super) fn observer() -> ExternalClient<Config> {
 
 /// No member could process this handshake.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no member could process this {}: {detail}; catch up with the group's log and make it again", kind.name())]
+#[error("no member could process this {}: {detail}; catch up with the group's log and create it again", kind.name())]
 pub struct CommitInvalid {
     /// A commit or a proposal.
     pub kind: MessageKind,

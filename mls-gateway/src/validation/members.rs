@@ -151,7 +151,7 @@ fn members_in(info: &Bytes) -> Result<Option<BTreeSet<ClientId>>, GatewayError> 
     }
     mls::stored_group_info(info).map(|info| info.members).map_err(|error| {
         GatewayError::denied(format!(
-            "who is in the group cannot be told from its newest GroupInfo ({error}): ask a member to commit with another"
+            "cannot determine the group's members from its newest GroupInfo ({error}): ask a member to commit with a new one"
         ))
     })
 }

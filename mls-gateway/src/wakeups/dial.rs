@@ -33,8 +33,9 @@ async fn dial(hosts: &PushHosts, proxy: Option<Proxy>, address: &str) -> io::Res
     let refused = |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, why);
     let target = format!("https://{address}").parse().ok().and_then(|uri: Uri| hosts.target(&uri));
     let target = target.ok_or_else(|| refused("the push service is not allowed"))?;
-    let mut failure =
-        refused("its name leads to a private address; name it with --push-private-host if that is meant");
+    let mut failure = refused(
+        "its name resolves to a private address; allow it with --push-private-host if that is intended",
+    );
     let is_allowed = |address: &SocketAddr| may_connect(&target, address.ip());
     let resolved = lookup_host((&*target.host, target.port)).await;
     if let Some(proxy) = proxy.filter(|proxy| proxy.is_used_for(address)) {

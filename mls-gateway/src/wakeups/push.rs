@@ -143,7 +143,7 @@ impl Push {
     fn log(&self, host: &str, status: Option<StatusCode>, reason: &str) {
         if self.logged.is_due(&format!("{host} {status:?}")) {
             let status = status.map(|status| status.as_u16());
-            tracing::warn!(host, status, ?reason, "a push service has not taken a wake-up");
+            tracing::warn!(host, status, ?reason, "a push service did not accept a push notification");
         }
     }
 

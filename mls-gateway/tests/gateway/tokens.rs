@@ -293,7 +293,7 @@ async fn the_claim_that_names_the_client_and_the_issuer_can_be_chosen() {
     assert_eq!(ann.unwrap().as_bytes(), b"ann@example.com");
     for (claims, why) in [
         (json!({ "iss": "us" }), "email is missing"),
-        (json!({ "iss": "us", "email": ["a"] }), "no string"),
+        (json!({ "iss": "us", "email": ["a"] }), "not a string"),
         (json!({ "iss": "us", "email": "a", "email_verified": false }), "not verified"),
         (json!({ "iss": "us", "email": "a", "aud": ["other"] }), "audience"),
         (json!({ "iss": "them", "email": "a" }), "issuer"),

@@ -121,7 +121,7 @@ impl Forkable {
     pub(in crate::delivery) async fn position(&self, at: Option<StateId>) -> Result<Position, GatewayError> {
         let handshake_seq = self.copy.handshake_seq().await;
         let state = at.or(self.copy.head()?.map(|head| head.state_id));
-        let state = state.ok_or_else(|| GatewayError::Unreachable("the log was not read yet".into()))?;
+        let state = state.ok_or_else(|| GatewayError::Unreachable("the log has not been read yet".into()))?;
         Ok(Position::Forkable { state, handshake_seq })
     }
 
@@ -142,7 +142,7 @@ impl Forkable {
         state: &StateId,
     ) -> Result<(), GatewayError> {
         if !self.copy.wait_for_state(state, PARENT_TIMEOUT).await? {
-            return Err(GatewayError::CannotJudge("that state of the group is not known here yet"));
+            return Err(GatewayError::CannotJudge("this gateway does not know that state of the group yet"));
         }
         let is_in = self.copy.members(state).await?.is_some_and(|members| members.contains(client));
         if is_in || delivery.access == Access::Everybody { Ok(()) } else { Err(Denial::Stranger.into()) }
@@ -279,7 +279,7 @@ impl Forkable {
             match self.copy.judge((&delivery.directory, reach), (entry, looked), route, doors).await? {
                 // All members race for the removal of a due leaf, which is no longer known as due when one has won.
                 Err(Denial::Roles(Denied::Lacks(_))) if self.has_left_behind(entry)? => {
-                    let message = "the log has gone on from this state: follow it";
+                    let message = "the log has advanced past this state: catch up with it";
                     return Err(GatewayError::Refused(refused(Reason::WrongState, message, [])));
                 }
                 judged => judged?,

@@ -104,7 +104,7 @@ impl Forkable {
         if linearizable {
             self.linearize(delivery).await?;
         }
-        self.copy.head()?.ok_or(GatewayError::Unreachable("the log was not read yet".into()))
+        self.copy.head()?.ok_or(GatewayError::Unreachable("the log has not been read yet".into()))
     }
 
     /// Nobody acts in an epoch as a member of an earlier one.
@@ -174,7 +174,7 @@ impl Forkable {
             return cursor_error(&group_log::CursorError::Ahead { head_seq: answer.head.seq, got: seq });
         }
         GatewayError::Unreachable(
-            "a site does not wait for its line to confirm the end of a log; read without `linearizable`"
+            "a site gateway does not contact the cluster to confirm the end of a log; read without `linearizable`"
                 .into(),
         )
     }

@@ -234,7 +234,7 @@ impl Forkable {
         {
             return Err(gap(
                 "entry",
-                "the sender has read a message that this gateway lacks: upload it first",
+                "the sender has read a message that this gateway does not have: upload it first",
             ));
         }
         submission.facts = facts(&entry, &change);
@@ -338,7 +338,7 @@ impl Forkable {
                 Answered::NeedsTree
             }
             Ok(Final::Refused(refused)) => return Err(GatewayError::Refused(refused)),
-            Ok(_) => return Err(GatewayError::Protocol("an outcome that does not belong to the command")),
+            Ok(_) => return Err(GatewayError::Protocol("an outcome that does not match the command")),
             Err(GatewayError::OutcomeUnknown) => Answered::Unknown,
             // Nothing was proposed: the mode will tell how it goes on.
             Err(error) if error.is_unreached() && group.mode() != Mode::Ordered => {
@@ -395,7 +395,7 @@ impl Forkable {
         if prepared.after_seq > self.copy.log_seq()? && !self.copy.has(&prepared.entry.id())? {
             return Err(gap(
                 "log",
-                "this gateway lacks earlier messages of the sender: commit a key update first",
+                "this gateway is missing earlier messages of the sender: commit a key update first",
             ));
         }
         Ok(())

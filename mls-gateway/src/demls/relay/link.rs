@@ -65,7 +65,7 @@ impl Peer {
             let words = format!("{:?}: {}", status.code(), status.message());
             // A peer that is down says the same over and over.
             if words != last_words {
-                tracing::info!(peer = self.peer, words, "a peer is not heard");
+                tracing::info!(peer = self.peer, words, "a peer is unreachable");
                 last_words = words;
             }
             sleep(RELAY_RECONNECT_PAUSE).await;
@@ -89,9 +89,9 @@ impl Peer {
         let request = self.relay.signed(pb::LinkRequest { hello: Some(hello) });
         let mut client = self.client.clone();
         let opened = timeout(CONNECT_TIMEOUT, client.link(request)).await;
-        let mut messages = opened.map_err(|_| Status::deadline_exceeded("no answer in time"))??.into_inner();
+        let mut messages = opened.map_err(|_| Status::deadline_exceeded("timed out"))??.into_inner();
         let Some(Next::Message(Message::Hello(hello))) = next(&mut messages).await? else {
-            return Err(GatewayError::Protocol("a link begins with a hello").into());
+            return Err(GatewayError::Protocol("a link must begin with a hello").into());
         };
         let neighbour = self.relay.check_peer(&hello.gateway_id, &hello.cluster_id)?;
         Ok((neighbour != self.relay.own).then_some((neighbour, hello, messages)))
@@ -100,7 +100,7 @@ impl Peer {
     /// Listens until the link is cut. Ends well only if there is nobody to listen to.
     async fn listen(&self) -> Result<(), Status> {
         let Some((neighbour, hello, mut messages)) = self.open().await? else { return Ok(()) };
-        tracing::info!(peer = self.peer, gateway = ?neighbour, "a peer is heard");
+        tracing::info!(peer = self.peer, gateway = ?neighbour, "a peer is reachable");
         let link = Link { relay: &self.relay, registry: &self.registry, neighbour };
         if hello.is_site {
             let mut state = self.relay.state.lock();
@@ -147,9 +147,9 @@ impl Peer {
 
     async fn open_again(&self, neighbour: GatewayId) -> Result<Streaming<pb::LinkMessage>, Status> {
         let opened = timeout(RELAY_SILENCE_MAX, self.open()).await;
-        match opened.map_err(|_| Status::unavailable("the peer is silent"))?? {
+        match opened.map_err(|_| Status::unavailable("the peer stopped responding"))?? {
             Some((same, _, messages)) if same == neighbour => Ok(messages),
-            _ => Err(Status::unavailable("another gateway answers in the peer's place")),
+            _ => Err(Status::unavailable("a different gateway answered at the peer's address")),
         }
     }
 }
@@ -166,7 +166,7 @@ async fn next(messages: &mut Streaming<pb::LinkMessage>) -> Result<Option<Next>,
     match timeout(RELAY_SILENCE_MAX, messages.message()).await {
         Ok(Ok(message)) => Ok(message.map(|message| message.message.map_or(Next::Unknown, Next::Message))),
         Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::unavailable("the peer is silent")),
+        Err(_) => Err(Status::unavailable("the peer stopped responding")),
     }
 }
 

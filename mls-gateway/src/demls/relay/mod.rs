@@ -165,7 +165,7 @@ impl Relay {
             self.pass_keys_on(pb::CheckKeysRequest { request, hops_left: RELAY_HOPS_MAX }).await.ok();
         let answer = answer.and_then(|answer| CheckSignatureKeysResponse::decode(answer.response).ok());
         let verdicts = answer.map(|answer| answer.verdicts).filter(|verdicts| verdicts.len() == count);
-        verdicts.ok_or(GatewayError::CannotJudge("no other gateway has asked the directory of devices"))
+        verdicts.ok_or(GatewayError::CannotJudge("no other gateway could query the device directory"))
     }
 
     async fn pass_keys_on(&self, request: pb::CheckKeysRequest) -> Result<pb::CheckKeysResponse, Status> {
@@ -198,7 +198,7 @@ impl Relay {
     fn neighbour(&self, id: Option<GatewayId>) -> Result<Neighbour, Status> {
         let neighbour = id.and_then(|id| self.state.lock().neighbours.get(&id).cloned());
         neighbour
-            .ok_or_else(|| GatewayError::Unreachable("the gateway asked for is not reached".into()).into())
+            .ok_or_else(|| GatewayError::Unreachable("the requested gateway is unreachable".into()).into())
     }
 
     /// A request that says who asks.
@@ -226,7 +226,10 @@ impl Relay {
         match self.cluster.borrow().as_deref() {
             Some(own) if own == cluster => Ok(id),
             Some(own) => Err(foreign(own, cluster).into()),
-            None => Err(GatewayError::Unreachable("this gateway has not met its cluster yet".into()).into()),
+            None => {
+                Err(GatewayError::Unreachable("this gateway has not connected to its cluster yet".into())
+                    .into())
+            }
         }
     }
 }
@@ -248,6 +251,6 @@ async fn within<T>(
 ) -> Result<T, Status> {
     match timeout(limit, call).await {
         Ok(answer) => answer.map(tonic::Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded("no answer in time")),
+        Err(_) => Err(Status::deadline_exceeded("timed out")),
     }
 }

@@ -194,7 +194,7 @@ impl Task {
                 let error = GatewayError::from(error);
                 metrics::relay_refused(crate::error::reason_name(error.reason()));
                 if !matches!(error.reason(), log::Reason::BranchGap | log::Reason::Quota) {
-                    tracing::warn!(%error, "a neighbour has an entry that can not be on a branch; it is not taken in");
+                    tracing::warn!(%error, "ignoring an entry from a neighbouring gateway that is not valid on a branch");
                     self.refused.insert(group.id.clone(), theirs.clone());
                 }
                 return Err(error.into());

@@ -147,9 +147,9 @@ impl RelayApi {
             _ => return Ok(()),
         };
         if speaker[..] == self.relay.own.0 {
-            tracing::warn!("another gateway has spoken in the name of this one: it is refused");
+            tracing::warn!("rejected a command that another gateway sent in this gateway's name");
             return Err(GatewayError::NotYours(
-                "the command speaks for the gateway that it was sent to: a gateway reports and acknowledges for itself only",
+                "the command is in the name of the gateway that received it: a gateway can report and acknowledge only for itself",
             ));
         }
         Ok(())
@@ -210,7 +210,7 @@ impl RelayService for RelayApi {
         let pb::StoreRequest { group_id, entries, after_seq } = request.into_inner();
         let group = self.held(group_id)?;
         if group.log_seq().map_err(GatewayError::from)? < after_seq {
-            let message = "the copy of the log here lacks entries that come before these";
+            let message = "this gateway's copy of the log is missing earlier entries";
             return Err(GatewayError::Refused(convert::refused(log::Reason::BranchGap, message, [])).into());
         }
         let new = async { Ok::<_, GatewayError>(group.take_in(branch_entries(entries)?).await?) };
@@ -297,8 +297,9 @@ impl RelayService for RelayApi {
     ) -> Result<Response<pb::ShareResidentsResponse>, Status> {
         let from = self.check(&request).inspect_err(refused)?;
         let site = self.site.as_ref().filter(|_| self.relay.same_site().contains(&from));
-        let site =
-            site.ok_or(GatewayError::NotYours("only linked gateways of one site share their residents"))?;
+        let site = site.ok_or(GatewayError::NotYours(
+            "only linked gateways of the same site can share their residents",
+        ))?;
         site.merge(request.into_inner().people).await?;
         Ok(Response::new(pb::ShareResidentsResponse {}))
     }
@@ -317,7 +318,7 @@ pub(crate) fn branch_entries(entries: Vec<log::BranchEntry>) -> Result<Vec<Branc
 fn hops(left: u32) -> Result<u32, GatewayError> {
     match left {
         1..=RELAY_HOPS_MAX => Ok(left - 1),
-        0 => Err(GatewayError::Unreachable("the gateway asked for is too many links away".into())),
+        0 => Err(GatewayError::Unreachable("the requested gateway is too many hops away".into())),
         got => Err(GatewayError::bad_field("hops_left", format!("at most {RELAY_HOPS_MAX}"), got)),
     }
 }

@@ -32,7 +32,7 @@ impl GroupRows {
 
     pub(crate) fn lost(&self, client: &ClientId) -> Result<Option<Lost>, StoreError> {
         let Some(row) = self.store.get(&self.key_of(LOST, client))? else { return Ok(None) };
-        let damaged = || StoreError::damaged("the lost additions", "it is cut off");
+        let damaged = || StoreError::damaged("the lost additions", "it is truncated");
         let (flags, rest) = row.split_first().ok_or_else(damaged)?;
         let (commit, inviter) = rest.split_first_chunk().ok_or_else(damaged)?;
         let Some(Recorded::Dead(dead)) = self.recorded(&EntryId(*commit))? else { return Err(damaged()) };

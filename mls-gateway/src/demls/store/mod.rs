@@ -125,7 +125,7 @@ impl Store {
                     from = former,
                     to = cluster_id,
                     former_data = %kept.display(),
-                    "this gateway has moved to another cluster under a new id; evict its former id there"
+                    "this gateway has moved to another cluster under a new id; evict its former id from that cluster"
                 );
             }
             _ => {}
@@ -221,7 +221,7 @@ impl Store {
             })
         };
         self.get(CONTACT)?
-            .map(|row| decode(row).ok_or_else(|| StoreError::damaged("the line", "it is cut off")))
+            .map(|row| decode(row).ok_or_else(|| StoreError::damaged("the line", "it is truncated")))
             .transpose()
     }
 
@@ -321,9 +321,13 @@ pub enum StoreError {
     Database(String),
     #[error("{what}: {detail}; choose another --data-dir")]
     Io { what: String, detail: String },
-    #[error("the data directory holds a database that no gateway made; choose another --data-dir")]
+    #[error(
+        "the data directory contains a database that was not created by a gateway; choose another --data-dir"
+    )]
     NoMarker,
-    #[error("the data has format {got}, this gateway reads {expected}; use the version that wrote it")]
+    #[error(
+        "the data has format {got}, but this gateway reads format {expected}; use the version that wrote it"
+    )]
     Format { expected: u32, got: u32 },
     #[error(
         "the data belongs to cluster {expected}, but the nodes belong to {got}; move the gateway with --cluster-id"
@@ -333,10 +337,10 @@ pub enum StoreError {
         "a row of {what} is damaged ({detail}); move the data directory away, and evict this gateway's id"
     )]
     Damaged { what: &'static str, detail: String },
-    #[error("the copy of the log here begins with entry {oldest}; read what comes before from a node")]
+    #[error("this gateway's copy of the log begins with entry {oldest}; read earlier entries from a node")]
     NotKept { oldest: u64 },
     /// An entry that a node or another gateway showed cannot be decoded.
-    #[error("an entry of the log that was shown is malformed ({0})")]
+    #[error("a received log entry is malformed ({0})")]
     Malformed(String),
     /// The log that was shown does not follow from the one that is stored.
     #[error(transparent)]
@@ -462,7 +466,7 @@ fn named(kind: u8, group: &GroupId, id: &[u8; 32]) -> Vec<u8> {
 }
 
 fn group_of(key: &[u8]) -> Result<GroupId, StoreError> {
-    let damaged = || StoreError::damaged("the groups", "a key is cut off");
+    let damaged = || StoreError::damaged("the groups", "a key is truncated");
     let length = key.get(1..3).and_then(|bytes| bytes.try_into().ok()).map(u16::from_be_bytes);
     let id = key.get(3..3 + usize::from(length.ok_or_else(damaged)?)).ok_or_else(damaged)?;
     GroupId::new(id.to_vec()).map_err(|error| StoreError::damaged("the groups", error))
@@ -518,7 +522,7 @@ impl Promise {
 
     fn decode(row: &[u8]) -> Result<Self, StoreError> {
         let damaged = |detail| StoreError::damaged("the promises", detail);
-        let row: &[u8; 21] = row.try_into().map_err(|_| damaged("it has another length"))?;
+        let row: &[u8; 21] = row.try_into().map_err(|_| damaged("it has the wrong length"))?;
         let [a, b, c, d, rest @ ..] = *row;
         let [p0, p1, p2, p3, p4, p5, p6, p7, tag, number @ ..] = rest;
         let number = u64::from_be_bytes(number);
@@ -541,7 +545,7 @@ fn encode_marker(id: GatewayId, cluster: Option<&str>) -> Vec<u8> {
 }
 
 fn decode_marker(row: &[u8]) -> Result<(u32, GatewayId, Option<String>), StoreError> {
-    let cut_off = || StoreError::damaged("the marker", "it is cut off");
+    let cut_off = || StoreError::damaged("the marker", "it is truncated");
     let (format, rest) = row.split_first_chunk::<4>().ok_or_else(cut_off)?;
     let got = u32::from_be_bytes(*format);
     if !(OLDEST_FORMAT..=FORMAT).contains(&got) {

@@ -56,7 +56,7 @@ impl Queued {
 }
 
 fn cut_off() -> StoreError {
-    StoreError::damaged("the branches", "it is cut off")
+    StoreError::damaged("the branches", "it is truncated")
 }
 
 fn decode_entry(bytes: Bytes) -> Result<BranchEntry, StoreError> {

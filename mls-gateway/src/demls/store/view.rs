@@ -292,7 +292,7 @@ impl View for GroupRows {
     fn recent(&self, id: &EntryId) -> Result<Option<u64>, StoreError> {
         let Some(row) = self.store.get(&self.named(RECENT, &id.0))? else { return Ok(None) };
         let number =
-            row.try_into().map_err(|_| StoreError::damaged("recent entries", "a number is cut off"))?;
+            row.try_into().map_err(|_| StoreError::damaged("recent entries", "a number is truncated"))?;
         Ok(Some(u64::from_be_bytes(number)))
     }
 

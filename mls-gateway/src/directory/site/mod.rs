@@ -216,7 +216,7 @@ impl SiteDirectory {
         if state.has_room_for(&person)
             && let Err(error) = self.put(&mut state, person)
         {
-            tracing::warn!(%error, "a resident is not stored");
+            tracing::warn!(%error, "cannot store a resident of this site");
         }
     }
 
@@ -247,7 +247,7 @@ impl SiteDirectory {
                 Ok(()) | Err(Refusal::NeedsCluster) => return Ok(false),
                 Err(Refusal::Full) => {
                     let message = format!(
-                        "{PENDING_CHANGES_MAX} changes of this account wait at this site; try again when its line is back"
+                        "{PENDING_CHANGES_MAX} changes to this account are pending at this site; try again when the site has reconnected"
                     );
                     return Err(GatewayError::Refused(refused(Reason::Quota, message, [])));
                 }

@@ -84,7 +84,7 @@ impl SiteDirectory {
             Ok(Final::Refused(refused)) if refused.reason() == Reason::PermissionDenied => {
                 tracing::warn!(
                     words = refused.message,
-                    "the cluster refuses what this site has accepted for an account"
+                    "the cluster rejected an account change that this site had accepted"
                 );
             }
             outcome => {

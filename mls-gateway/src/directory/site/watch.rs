@@ -111,7 +111,7 @@ impl SiteDirectory {
     async fn follow(&self, paths: &Paths, backoff: &mut Backoff) -> Result<(), Status> {
         let (_session, mut changes) = (Session(self), self.changed.subscribe());
         let ((requests, sent), mut sweeps) = (mpsc::channel(2), ticker(SCRUB_INTERVAL));
-        let ended = || Status::unavailable("the node has ended the watch");
+        let ended = || Status::unavailable("the node closed the watch");
         self.end_residencies()?;
         requests.try_send(self.first_request()).map_err(|_| ended())?;
         let mut responses = paths.cluster.reader.watch_directory(ReceiverStream::new(sent)).await?;

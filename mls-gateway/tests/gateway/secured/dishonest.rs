@@ -243,7 +243,7 @@ async fn a_member_neither_takes_the_turns_nor_has_the_log_deleted() {
     let short = Policy { retain_entries: 100, ..Policy::default() };
     denied(set("mal", short.clone()).await, "creator");
     set("ann", short).await.unwrap();
-    denied(set("mal", turns(&["nobody"])).await, "no member");
+    denied(set("mal", turns(&["nobody"])).await, "not a member");
     denied(set("mal", turns(&["mal"])).await, "all members");
     set("mal", turns(&["mal", "ann", "bob"])).await.unwrap();
 
@@ -266,7 +266,7 @@ async fn strangers_ask_to_be_added_only_as_often_as_the_group_allows() {
     let remove = ann.commit(&[], &[leaf(&dan)]);
     room.commit(&mut ann, &remove, &mut []).await;
     let ask = |name| Member::new(name).ask_to_join(&room.id, ann.epoch());
-    denied(room.submit("cat", &ask("cat").0).await, "takes no requests");
+    denied(room.submit("cat", &ask("cat").0).await, "does not accept join requests");
     let allow = SetJoinRequestsRequest { group_id: room.id.clone(), per_epoch: 1 };
     room.calls("ann").set_join_requests(allow).await.unwrap();
     denied(room.submit("dan", &ask("dan").0).await, "was removed");

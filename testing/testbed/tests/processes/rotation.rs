@@ -128,7 +128,7 @@ async fn connections_are_replaced_every_second_and_certificates_end_and_no_call_
     assert_eq!(summary.unknown, 0, "a call failed while connections were replaced");
     for gateway in cluster.gateways() {
         let log = std::fs::read_to_string(gateway.service().log_path()).unwrap();
-        assert_eq!(log.matches("a peer is heard").count(), 1, "a link between gateways was cut:\n{log}");
+        assert_eq!(log.matches("a peer is reachable").count(), 1, "a link between gateways was cut:\n{log}");
     }
 }
 
