@@ -85,7 +85,7 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
                 kept = collector.tend(shard, look) => kept,
             };
             if let Err(error) = kept {
-                tracing::warn!(shard = shard.id(), "branches can not be kept: {error}");
+                tracing::warn!(shard = shard.id(), "cannot maintain branches: {error}");
             }
         }
     }
@@ -237,7 +237,7 @@ async fn close(node: &Node, shard: &SharedShard, collection: OpenCollection, cau
         adopted = closed.adopted,
         sides = closed.sides,
         cause,
-        "branches were brought together"
+        "branches were merged"
     );
 }
 

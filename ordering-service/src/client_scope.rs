@@ -94,8 +94,8 @@ impl ClientScope {
     pub(crate) fn check(&self, client: &[u8]) -> Result<(), Refused> {
         match &self.0 {
             Some(rules) if !rules.iter().any(|rule| rule.covers(person_of(client))) => {
-                let message = "this gateway does not speak for this client: use a gateway of the client's operator, or ask the operators \
-                               of the nodes (gateway_clients)";
+                let message = "this gateway is not authorized to act for this client: use a gateway of the \
+                    client's operator, or ask the operators of the nodes (gateway_clients)";
                 Err(refused(Reason::PermissionDenied, message))
             }
             _ => Ok(()),
@@ -107,7 +107,7 @@ impl ClientScope {
         match Spec::of(command).principal {
             Principal::Node => {
                 let message =
-                    "only nodes of the cluster give this command: use the API for operators instead";
+                    "only nodes of the cluster may issue this command: use the operator API instead";
                 Err(refused(Reason::PermissionDenied, message))
             }
             Principal::Gateway => Ok(()),

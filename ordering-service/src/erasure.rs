@@ -31,7 +31,10 @@ pub(crate) async fn forget_departed(node: Arc<Node>, stop: CancellationToken) {
             let Some(shards) = node.shards.get() else { continue };
             for shard in shards.iter().filter(|shard| shard.view().leader == Some(node.identity.node_id)) {
                 if let Err(error) = forget_in(&node, shard).await {
-                    tracing::warn!(shard = shard.id(), "a departed device can not be forgotten: {error}");
+                    tracing::warn!(
+                        shard = shard.id(),
+                        "cannot delete the records of a departed device: {error}"
+                    );
                 }
             }
         }
@@ -94,7 +97,7 @@ pub(crate) async fn scrub(node: Arc<Node>, stop: CancellationToken) {
                 match blocking(move || scrub_step(&of_node, &of_shard, before)).await {
                     Ok(waits) => begun.extend(waits.map(|waits| (shard.id(), waits))),
                     Err(error) => {
-                        tracing::warn!(shard = shard.id(), "what was erased can not leave the disk: {error}")
+                        tracing::warn!(shard = shard.id(), "cannot remove erased data from the disk: {error}")
                     }
                 }
             }

@@ -64,7 +64,7 @@ pub enum ApiError {
     BadField { field: &'static str, expected: String, got: String },
     /// `UNFINISHED`: the change was begun and goes on.
     #[error(
-        "{what} was not finished within {limit:?}; it may still succeed: look at the status, then repeat the call if needed"
+        "{what} did not finish within {limit:?}; it may still succeed: check the status, then repeat the call if needed"
     )]
     Unfinished { what: String, limit: Duration },
 }

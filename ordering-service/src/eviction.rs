@@ -56,7 +56,7 @@ impl Evictions {
             let away = Duration::from_millis(node.clock.now_ms().saturating_sub(seen_at_ms));
             let Some(left) = allowed.checked_sub(away) else {
                 let groups = evict(node, shard, id).await?;
-                tracing::warn!(shard = shard.id(), groups, gateway = ?id, "a gateway was gone for too long: evicted");
+                tracing::warn!(shard = shard.id(), groups, gateway = ?id, "evicted a gateway that was absent for too long");
                 continue;
             };
             if left < allowed / 4 && self.may_warn() {
@@ -98,7 +98,7 @@ impl Evictions {
                     tracing::warn!(
                         ?gateway,
                         epochs,
-                        "a gateway held back too many epochs of a group: evicted from it"
+                        "a gateway held back too many epochs of a group and was evicted from it"
                     );
                 } else if epochs >= limit - limit / 4 && self.may_warn() {
                     tracing::warn!(

@@ -12,39 +12,50 @@ const NODE_ID: &str = "node_id";
 
 service_kit::metrics! {
     SUBMISSIONS_TOTAL = Counter "concordat_ordering_submissions_total", "Submissions answered, by outcome.";
-    ORDERING_SECONDS = Histogram "concordat_ordering_latency_seconds", "Seconds from receiving a submission to its answer.";
-    SUBMISSIONS_UNDER_WAY = Gauge "concordat_ordering_submissions_under_way", "Submissions that are not answered yet.";
-    SUBMISSION_BYTES_UNDER_WAY = Gauge "concordat_ordering_submission_bytes_under_way", "Command bytes of the submissions that are not answered yet.";
-    COMMITS_WAITING = Gauge "concordat_ordering_commits_waiting", "Commits that wait for another commit of the same epoch of their group.";
-    SUBMIT_STREAMS = Gauge "concordat_ordering_submit_streams", "Submit streams that are open.";
-    SUBSCRIBE_STREAMS = Gauge "concordat_ordering_subscribe_streams", "Subscription streams that are open.";
-    SUBSCRIPTIONS = Gauge "concordat_ordering_subscriptions", "Groups and inboxes that are followed.";
+    ORDERING_SECONDS = Histogram "concordat_ordering_latency_seconds", "Seconds from receiving a submission to answering it.";
+    SUBMISSIONS_UNDER_WAY = Gauge "concordat_ordering_submissions_under_way", "Submissions not yet answered.";
+    SUBMISSION_BYTES_UNDER_WAY = Gauge "concordat_ordering_submission_bytes_under_way", "Command bytes of the submissions not yet answered.";
+    COMMITS_WAITING = Gauge "concordat_ordering_commits_waiting", "Commits waiting for another commit for the same epoch of their group.";
+    SUBMIT_STREAMS = Gauge "concordat_ordering_submit_streams", "Open submit streams.";
+    SUBSCRIBE_STREAMS = Gauge "concordat_ordering_subscribe_streams", "Open subscription streams.";
+    SUBSCRIPTIONS = Gauge "concordat_ordering_subscriptions", "Groups and inboxes with subscribers.";
     ENTRIES_SENT_TOTAL = Counter "concordat_ordering_entries_sent_total", "Entries sent to subscribers.";
-    LEADER = Gauge "concordat_raft_leader_node_id", "Node id of a shard's leader as this node knows it; 0 if it knows none.";
+    LEADER = Gauge "concordat_raft_leader_node_id", "Node id of a shard's leader as known to this node; 0 if unknown.";
     TERM = Gauge "concordat_raft_term", "Raft term of a shard.";
-    QUORUM_AGE_SECONDS = Gauge "concordat_raft_quorum_age_seconds", "Seconds since this node had proof that a quorum of a shard answers.";
-    HAS_QUORUM = Gauge "concordat_raft_has_quorum", "1 if a quorum of a shard answers, else 0.";
+    QUORUM_AGE_SECONDS = Gauge "concordat_raft_quorum_age_seconds", "Seconds since this node last confirmed that a shard has a quorum.";
+    HAS_QUORUM = Gauge "concordat_raft_has_quorum", "1 if a shard has a reachable quorum, else 0.";
     APPLY_LAG = Gauge "concordat_raft_apply_lag_count", "Log entries of a shard that are committed, but not applied on this node.";
     LAST_LOG_INDEX = Gauge "concordat_raft_last_log_index", "Index of the last log entry of a shard on this node.";
     PURGED_INDEX = Gauge "concordat_raft_purged_index", "Index of the last log entry of a shard that this node has purged.";
     PEERS_REACHABLE = Gauge "concordat_raft_peers_reachable", "Other nodes that answer pings.";
     PEERS_AWAY = Gauge "concordat_raft_peers_away", "Other members of the cluster that do not answer pings.";
     CLOCK_AHEAD_SECONDS = Gauge "concordat_clock_ahead_seconds", "How far this node's clock is ahead of the cluster's time; negative if it is behind.";
-    COLLECTIONS_OPEN = Gauge "concordat_ordering_collections_open", "Collections of branches that are open in a shard that this node leads.";
-    BRANCH_ENTRIES_WAITING = Gauge "concordat_ordering_branch_entries_waiting", "Branch entries that wait for the close of a collection, in a shard that this node leads.";
-    CLOSES_TOTAL = Counter "concordat_ordering_closes_total", "Collections of branches that this node has ended, by outcome and cause.";
-    GROUPS_OWING = Gauge "concordat_ordering_groups_owing_removals", "Groups of a shard that this node leads in which removals are owed (counted up to 10000).";
+    COLLECTIONS_OPEN = Gauge "concordat_ordering_collections_open", "Open branch collections in a shard that this node leads.";
+    BRANCH_ENTRIES_WAITING = Gauge "concordat_ordering_branch_entries_waiting", "Branch entries waiting for a collection to close, in a shard \
+        that this node leads.";
+    CLOSES_TOTAL = Counter "concordat_ordering_closes_total", "Branch collections ended by this node, by outcome and cause.";
+    GROUPS_OWING = Gauge "concordat_ordering_groups_owing_removals", "Groups with owed removals, in a shard that this node leads (counted up to 10000).";
     GATEWAYS_REGISTERED = Gauge "concordat_ordering_gateways_registered", "Gateways that are registered for groups of a shard that this node leads.";
     GATEWAYS_AWAY = Gauge "concordat_ordering_gateways_away", "Registered gateways that are connected to no node of the cluster.";
-    GATEWAY_EPOCHS_HELD = Gauge "concordat_ordering_gateway_epochs_held", "Most epochs of one group that a site or an absent gateway holds back. At 600 the group evicts it.";
-    GATEWAY_EVICTION_SECONDS = Gauge "concordat_ordering_gateway_eviction_seconds", "Least time until an absent gateway is evicted; +Inf if none is going to be.";
-    GATEWAYS_HOLDING_STABLE = Gauge "concordat_ordering_gateways_holding_stable", "Registered gateways, connected or not, whose acknowledgement keeps something in a group's log from becoming Stable.";
-    PRUNED_TOTAL = Counter "concordat_ordering_entries_pruned_total", "Entries given up by retention, at the proposal of this node.";
-    RETENTION_HELD = Gauge "concordat_ordering_retention_held_groups", "Groups longer than the limit of entries of which nothing may be given up, in a shard that this node leads.";
-    LAST_BACKUP_TIMESTAMP_SECONDS = Gauge "concordat_ordering_last_backup_timestamp_seconds", "When the newest verified backup of this cluster that this node knows of was begun, in seconds since 1970; 0 if it knows none.";
-    LEADER_MOVES_TOTAL = Counter "concordat_raft_leader_moves_total", "Leaderships that this node has moved to where they belong, or failed to, by reason and outcome.";
-    EXPECTED_COMMIT_SECONDS = Gauge "concordat_raft_expected_commit_seconds", "What the network alone makes a commit take in a shard that this node leads, as the mean over where submissions come from.";
-    BEST_COMMIT_SECONDS = Gauge "concordat_raft_best_commit_seconds", "The same with the best voter of the shard as its leader; below the expected one, a move would pay if it is by much and lasts.";
+    GATEWAY_EPOCHS_HELD = Gauge "concordat_ordering_gateway_epochs_held", "Largest number of epochs that a site or an absent gateway \
+        holds back in one group. At 600 the group evicts it.";
+    GATEWAY_EVICTION_SECONDS = Gauge "concordat_ordering_gateway_eviction_seconds", "Time until the next eviction of an absent gateway; +Inf if \
+        none is pending.";
+    GATEWAYS_HOLDING_STABLE = Gauge "concordat_ordering_gateways_holding_stable", "Registered gateways, connected or not, whose missing \
+        acknowledgement keeps entries of a group's log from becoming \
+        Stable.";
+    PRUNED_TOTAL = Counter "concordat_ordering_entries_pruned_total", "Entries deleted by retention, as proposed by this node.";
+    RETENTION_HELD = Gauge "concordat_ordering_retention_held_groups", "Groups over the entry limit in which retention cannot delete \
+        anything, in a shard that this node leads.";
+    LAST_BACKUP_TIMESTAMP_SECONDS = Gauge "concordat_ordering_last_backup_timestamp_seconds", "Start time of the newest verified backup of this cluster \
+        known to this node, in Unix seconds; 0 if there is none.";
+    LEADER_MOVES_TOTAL = Counter "concordat_raft_leader_moves_total", "Leadership transfers attempted by this node for leader \
+        placement, by reason and outcome.";
+    EXPECTED_COMMIT_SECONDS = Gauge "concordat_raft_expected_commit_seconds", "Expected network latency of a commit in a shard that this \
+        node leads, averaged over the origins of submissions.";
+    BEST_COMMIT_SECONDS = Gauge "concordat_raft_best_commit_seconds", "Expected network latency of a commit if the best-placed \
+        voter led the shard. A move pays off if this stays well \
+        below the current expected latency.";
 }
 
 /// Registers the descriptions with the recorder of this process.

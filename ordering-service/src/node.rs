@@ -250,6 +250,6 @@ pub(crate) async fn blocking<T: Send + 'static>(
 ) -> Result<T, ApiError> {
     match tokio::task::spawn_blocking(read).await {
         Ok(result) => result,
-        Err(panic) => Err(ApiError::Precondition(format!("a read failed: {panic}; look at this node's log"))),
+        Err(panic) => Err(ApiError::Precondition(format!("a read failed: {panic}; check this node's log"))),
     }
 }

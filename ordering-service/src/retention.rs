@@ -87,7 +87,10 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
                 Ok(Some(found_limits)) => rest.looked(found_limits),
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::warn!(shard = shard.id(), "what is too old can not be given up: {error}");
+                    tracing::warn!(
+                        shard = shard.id(),
+                        "cannot delete entries that are past their retention: {error}"
+                    );
                 }
             }
         }
@@ -114,7 +117,7 @@ pub(crate) async fn erase(node: Arc<Node>, stop: CancellationToken) {
             match checked.await {
                 Ok(last) => seen.push_back(last),
                 Err(error) => {
-                    tracing::warn!(shard = shard.id(), "deleted entries can not be erased: {error}")
+                    tracing::warn!(shard = shard.id(), "cannot erase deleted entries: {error}")
                 }
             }
             if seen.len() > limits::ERASE_DELAY_CHECKS

@@ -273,7 +273,7 @@ impl Running {
         self.node.drain.cancel();
         self.readiness.part("raft").set_not_ready("stopping");
         if timeout(limits::SHUTDOWN_TIMEOUT, hand_over_all(&self.node)).await.is_err() {
-            tracing::warn!("stopping without having handed over every leadership");
+            tracing::warn!("stopping without having transferred leadership of every shard");
         }
         self.node.stop.cancel();
         self.end.cancel();
@@ -290,7 +290,7 @@ impl Running {
         // What served a connection or read for one ends by itself, in tasks and threads of its own.
         match timeout(limits::SHUTDOWN_TIMEOUT, closed).await {
             Ok(()) => tracing::info!(node = node_id, "stopped"),
-            Err(_) => tracing::warn!(node = node_id, "stopped, but something still uses the data"),
+            Err(_) => tracing::warn!(node = node_id, "stopped, but the storage is still in use"),
         }
     }
 

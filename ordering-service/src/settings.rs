@@ -17,101 +17,113 @@ use crate::{
 };
 
 service_kit::settings! {
-    /// Everything that can be set. A key of the file is the flag's name with `_` for `-`.
+    /// All settings. Keys in the configuration file are the flag names with `_` in place of `-`.
     pub struct Settings {
-        /// This node's number: at least 1, and never used twice in a cluster. Without one it is that of the certificate. If that is for any
-        /// node, a number is drawn at random when the data directory is begun, and kept there: a lost disk comes back as another node.
+        /// Id of this node: at least 1, and never reused within a cluster. Defaults to the id in the
+        /// certificate. With a certificate for any node, a random id is generated and stored when the data
+        /// directory is initialized, so a node that loses its disk returns as a new node.
         #[arg(long, env = "CONCORDAT_NODE_ID")]
         pub node_id: Option<u64>,
-        /// Where the data lives; created if it does not exist.
+        /// Data directory. It is created if it does not exist.
         #[arg(long, env = "CONCORDAT_DATA_DIR", value_name = "DIR")]
         pub data_dir: Option<PathBuf>,
-        /// Where gateways and operators connect [default: 127.0.0.1:7100].
+        /// Address to listen on for gateways and operators [default: 127.0.0.1:7100].
         #[arg(long, env = "CONCORDAT_LISTEN", value_name = "HOST:PORT")]
         pub listen: Option<String>,
-        /// Where the other nodes connect [default: 127.0.0.1:7200].
+        /// Address to listen on for other nodes [default: 127.0.0.1:7200].
         #[arg(long, env = "CONCORDAT_PEER_LISTEN", value_name = "HOST:PORT")]
         pub peer_listen: Option<String>,
-        /// Where /livez, /readyz and /metrics are served (HTTP) [default: 127.0.0.1:7300].
+        /// Address to serve /livez, /readyz and /metrics on, over HTTP [default: 127.0.0.1:7300].
         #[arg(long, env = "CONCORDAT_ADMIN_LISTEN", value_name = "HOST:PORT")]
         pub admin_listen: Option<String>,
-        /// Become a member without an operator: ask one of these nodes (their --peer-listen addresses) until one agrees. A member that
-        /// had this node's peer address before is taken for lost, and removed. Separate them by commas in the environment.
+        /// Join a cluster automatically through these nodes (their --peer-listen addresses), retrying until
+        /// one admits this node. An existing member with this node's peer address is considered lost and is
+        /// removed. Comma-separated in the environment.
         #[arg(long, env = "CONCORDAT_JOIN", value_delimiter = ',', num_args = 1.., value_name = "HOST:PORT")]
         pub join: Option<Vec<String>>,
-        /// With --join: where gateways and operators reach this node [default: as --listen].
+        /// With --join: address at which gateways and operators reach this node [default: as --listen].
         #[arg(long, env = "CONCORDAT_ADVERTISE", value_name = "HOST:PORT")]
         pub advertise: Option<String>,
-        /// With --join: where the other nodes reach this node [default: as --peer-listen].
+        /// With --join: address at which other nodes reach this node [default: as --peer-listen].
         #[arg(long, env = "CONCORDAT_ADVERTISE_PEER", value_name = "HOST:PORT")]
         pub advertise_peer: Option<String>,
-        /// With --join: the place with its own network that this node stands in.
+        /// With --join: the site (a location with its own network) of this node.
         #[arg(long, env = "CONCORDAT_SITE", value_name = "NAME")]
         pub site: Option<String>,
-        /// With --join, in a pod of Kubernetes: the StatefulSet that the pod belongs to. When it is to have fewer pods, the nodes that go leave
-        /// the cluster before they stop.
+        /// With --join, on Kubernetes: the StatefulSet of this pod. When it is scaled down, the surplus nodes
+        /// leave the cluster before they stop.
         #[arg(long, env = "CONCORDAT_STATEFUL_SET", value_name = "NAME")]
         pub stateful_set: Option<String>,
-        /// When told to stop while the quorum depends on this node, keep serving for up to so many seconds, until enough other nodes are
-        /// ready or SIGINT follows. With --stateful-set it does not wait when all nodes are being stopped [default: 0].
+        /// Maximum time to delay shutdown while the quorum depends on this node, in seconds. The node keeps
+        /// serving until enough other nodes are ready or it receives SIGINT. With --stateful-set, there is no
+        /// delay when all nodes are being stopped [default: 0].
         #[arg(long, env = "CONCORDAT_STOP_HOLD_SECONDS", value_name = "SECONDS")]
         pub stop_hold_seconds: Option<u64>,
-        /// How far apart the nodes are: lan (round trips of at most 2 ms), region (30 ms) or wan (200 ms). The same at every node
-        /// [default: lan].
+        /// Timing profile for the round-trip time between nodes: lan (up to 2 ms), region (30 ms) or wan (200
+        /// ms). Must be the same on all nodes [default: lan].
         #[arg(long, env = "CONCORDAT_TIMING")]
         pub timing: Option<Profile>,
-        /// Take a snapshot when a shard's log has grown by so many entries [default: 200000].
+        /// Take a snapshot each time a shard's log has grown by this many entries [default: 200000].
         #[arg(long, env = "CONCORDAT_SNAPSHOT_EVERY", value_name = "ENTRIES")]
         pub snapshot_every: Option<u64>,
-        /// Keep so many entries that a snapshot covers, so that a node that was away briefly catches up without one
-        /// [default: 100000].
+        /// Number of log entries to keep behind a snapshot, so that a node can catch up after a short outage
+        /// without a snapshot transfer [default: 100000].
         #[arg(long, env = "CONCORDAT_KEEP_ENTRIES", value_name = "ENTRIES")]
         pub keep_entries: Option<u64>,
-        /// Keep so many MiB of the database's blocks and filters in memory, 8 to 65536. Set 64 for each million groups, or creating
-        /// groups and restarts become slow [default: 64].
+        /// Size of the database's cache for blocks and filters, in MiB (8 to 65536). Allow 64 per million
+        /// groups; with less, group creation and restarts become slow [default: 64].
         #[arg(long, env = "CONCORDAT_BLOCK_CACHE_MIB", value_name = "MIB")]
         pub block_cache_mib: Option<u64>,
-        /// End a collection of branches after so many milliseconds, whichever gateways have not reported [default: 10000].
+        /// Maximum time to wait for gateways to report their DeMLS branches before the cluster chooses
+        /// between them, in milliseconds [default: 10000].
         #[arg(long, env = "CONCORDAT_COLLECT_MS", value_name = "MS")]
         pub collect_ms: Option<u64>,
-        /// Stop waiting for a gateway that nobody has seen for so many hours; 0 for never. What it still holds comes late [default: 168].
+        /// Evict a gateway that has been absent for this many hours; 0 disables this. Entries that it has not
+        /// reported yet are marked late when they arrive [default: 168].
         #[arg(long, env = "CONCORDAT_EVICT_AFTER_HOURS", value_name = "HOURS")]
         pub evict_after_hours: Option<u64>,
-        /// The longest lease that a site (`mls-gateway serve --away-days`) gets; 0 for none. While a site is away, all members of its groups
-        /// keep old keys, and retention waits. Set the same on all nodes [default: 90].
+        /// Maximum lease granted to a site (`mls-gateway serve --away-days`), in days; 0 grants no leases.
+        /// While a site is disconnected, all members of its groups keep old keys, and retention is delayed.
+        /// Must be the same on all nodes [default: 90].
         #[arg(long, env = "CONCORDAT_MAX_AWAY_DAYS", value_name = "DAYS")]
         pub max_away_days: Option<u32>,
-        /// Keep so many of the newest entries of each group that does not choose itself; 0 for all. Readers whose place is gone come back by
-        /// an external commit [default: 0].
+        /// Number of newest entries to keep in groups that set no retention of their own; 0 keeps all. A
+        /// client whose position in the log was deleted rejoins with an external commit [default: 0].
         #[arg(long, env = "CONCORDAT_RETAIN_ENTRIES", value_name = "ENTRIES")]
         pub retain_entries: Option<u64>,
-        /// Keep the entries of each group that does not choose itself for so many hours; 0 for ever [default: 0].
+        /// Hours to keep entries in groups that set no retention of their own; 0 keeps them forever
+        /// [default: 0].
         #[arg(long, env = "CONCORDAT_RETAIN_HOURS", value_name = "HOURS")]
         pub retain_hours: Option<u64>,
-        /// Keep at most so many of each group's newest entries, whatever it chooses; 0 for no bound [default: 0].
+        /// Maximum number of newest entries to keep per group, regardless of the group's policy; 0 means no
+        /// limit [default: 0].
         #[arg(long, env = "CONCORDAT_RETAIN_ENTRIES_MAX", value_name = "ENTRIES")]
         pub retain_entries_max: Option<u64>,
-        /// Keep each group's entries for at most so many hours, whatever it chooses; 0 for no bound [default: 0].
+        /// Maximum number of hours to keep entries, regardless of the group's policy; 0 means no limit
+        /// [default: 0].
         #[arg(long, env = "CONCORDAT_RETAIN_HOURS_MAX", value_name = "HOURS")]
         pub retain_hours_max: Option<u64>,
-        /// Look for what is not to be kept any longer every so many seconds [default: 60].
+        /// Interval between checks for entries that retention should delete, in seconds [default: 60].
         #[arg(long, env = "CONCORDAT_RETAIN_CHECK_SECONDS", value_name = "SECONDS")]
         pub retain_check_seconds: Option<u64>,
-        /// Whether leaders move to the sites that submissions come from, as far as gateways name theirs: auto or off [default: auto]. The
-        /// same at every node, as is --prefer-leader: those of the node that leads a shard are in force.
+        /// Whether shard leaders move to the sites that submissions come from: auto or off [default: auto].
+        /// Only gateways that set --site count. Set this and --prefer-leader to the same values on all nodes,
+        /// because each shard follows the settings of its current leader.
         #[arg(long, env = "CONCORDAT_LEADER_PLACEMENT", value_name = "MODE")]
         pub leader_placement: Option<LeaderPlacement>,
-        /// The site that the leader of a shard belongs to, wherever submissions come from; shard 0 is the directory. Repeat for each
-        /// shard; separate them by commas in the environment.
+        /// Site that should lead a shard, regardless of where submissions come from. Shard 0 is the
+        /// directory. Repeatable; comma-separated in the environment.
         #[arg(long, env = "CONCORDAT_PREFER_LEADER", value_delimiter = ',', value_name = "SHARD=SITE")]
         pub prefer_leader: Option<Vec<Preference>>,
-        /// Judge every so many milliseconds where leaders belong. A leader moves after 6 such windows in a row in which another place was
-        /// better, and not within 6 windows after its last change [default: 5000].
+        /// Length of the window in which leader placement is evaluated, in milliseconds. A leader moves after
+        /// another location was better for 6 consecutive windows, and not within 6 windows of the last leader
+        /// change [default: 5000].
         #[arg(long, env = "CONCORDAT_PLACEMENT_WINDOW_MS", value_name = "MS")]
         pub placement_window_ms: Option<u64>,
-        /// Let a gateway (by the name in its certificate) speak only for clients whose ids are like CLIENTS, in which one `*` stands for any
-        /// characters: west=*@west.example. Repeat for each; separate them by commas in the environment. Once there is one, gateways that
-        /// none names speak for nobody, unless there is one for the gateway `*`. Set the same at every node.
+        /// Restrict a gateway (by the name in its certificate) to clients whose ids match CLIENTS, where one
+        /// `*` matches any characters: west=*@west.example. Repeatable; comma-separated in the environment.
+        /// If any rule is set, a gateway without a rule cannot act for any client, unless there is a rule for
+        /// the gateway `*`. Must be the same on all nodes.
         #[arg(long, env = "CONCORDAT_GATEWAY_CLIENTS", value_delimiter = ',', value_name = "GATEWAY=CLIENTS")]
         pub gateway_clients: Option<Vec<ScopeRule>>,
     }

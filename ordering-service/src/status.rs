@@ -103,7 +103,7 @@ pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
     }
     if let Some(shard) = node.shards.get().and_then(|shards| without_me(node, shards)) {
         return Some(format!(
-            "this node is no member of shard {}: it was removed, or is not let in yet (`admin add-learner`, then `admin promote`)",
+            "this node is not a member of shard {}: it was removed, or has not been added yet (`admin add-learner`, then `admin promote`)",
             shard.id()
         ));
     }

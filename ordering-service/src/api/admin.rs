@@ -207,7 +207,7 @@ impl Admin for AdminApi {
         self.node.set_drained(!undo);
         tracing::info!(
             "{}",
-            if undo { "no longer drained" } else { "drained: nothing should depend on this node" }
+            if undo { "no longer drained" } else { "drained: this node is ready for maintenance" }
         );
         if !undo {
             hand_over_all(&self.node).await;
@@ -233,7 +233,7 @@ impl Admin for AdminApi {
             },
             other => ApiError::Precondition(other.to_string()),
         })?;
-        tracing::info!(filter, "another log filter is in force");
+        tracing::info!(filter, "the log filter was changed");
         Ok(Response::new(SetLogFilterResponse {}))
     }
 

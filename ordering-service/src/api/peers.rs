@@ -98,7 +98,7 @@ impl Peers for PeersApi {
         if request.node_id != me.node_id || request.disk_id != me.disk_id[..] {
             let got = request.node_id;
             return Err(ApiError::Precondition(format!(
-                "this is node {} on a disk of its own, the request is for node {got} or for a disk that it had before",
+                "this is node {}, but the request is for node {got} or for a disk that this node had before",
                 me.node_id
             ))
             .into());
@@ -398,7 +398,7 @@ async fn receive_snapshot(
     drop(chunks);
     let receiver = writing.await.map_err(|panic| shard.stopped(panic))??;
     if !complete {
-        return Err(shard.stopped("the snapshot was not taken in").into());
+        return Err(shard.stopped("the snapshot was not installed").into());
     }
     let (meta, snapshot) =
         spawn_blocking(move || receiver.finish()).await.map_err(|panic| shard.stopped(panic))??;
@@ -412,7 +412,7 @@ async fn next_part(inbound: &mut SnapshotParts) -> Result<Part, ApiError> {
         Ok(Err(_)) | Err(_) => None,
     };
     let request = message.and_then(|message| message.request);
-    Ok(request.ok_or(wire::Malformed("a snapshot that breaks off"))?)
+    Ok(request.ok_or(wire::Malformed("a truncated snapshot"))?)
 }
 
 /// Writing rows blocks, so it is done by a thread that may.

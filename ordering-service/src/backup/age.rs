@@ -21,7 +21,7 @@ pub(crate) fn load(node: &Node) {
 pub(crate) fn record(node: &Node, backup: &RecordBackupRequest) -> Result<(), ApiError> {
     let own = node.identity.cluster().ok_or(ApiError::NoCluster)?.id;
     if own != backup.cluster_id {
-        return Err(ApiError::Precondition(format!("the backup is of another cluster than this one, {own}")));
+        return Err(ApiError::Precondition(format!("the backup does not belong to this cluster, {own}")));
     }
     let now_ms = node.clock.now_ms();
     // A time in the future was recorded by a wrong clock, and would hide that backups have stopped.

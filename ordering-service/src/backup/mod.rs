@@ -42,13 +42,11 @@ pub enum BackupError {
     Node(#[from] tonic::Status),
     #[error("the node sent nothing for {} s", .0.as_secs())]
     Silent(Duration),
-    #[error("the backup can not be used: {0}")]
+    #[error("the backup cannot be used: {0}")]
     Damaged(String),
-    #[error("{0} exists already: name one that does not")]
+    #[error("{0} exists already: choose a path that does not exist")]
     Exists(String),
-    #[error(
-        "{path} holds the data of {occupant}: stop that node, and say --yes to delete its data in the end"
-    )]
+    #[error("{path} contains the data of {occupant}: stop that node, and add --yes to replace its data")]
     Occupied { path: String, occupant: String },
 }
 

@@ -86,15 +86,15 @@ impl Partial {
                 }
                 (Some(Part::Bytes(bytes)), Some(_)) => match &mut open {
                     Some(file) => file.write(&bytes)?,
-                    None => return damaged("it has bytes that belong to no shard"),
+                    None => return damaged("it contains bytes that belong to no shard"),
                 },
                 (Some(Part::End(_)), Some(manifest)) => {
                     manifest.shards.extend(open.take().map(OpenFile::close).transpose()?);
                     manifest.write(&self.path)?;
                     return sync_folder(&self.path);
                 }
-                (None, _) => return damaged("the node stopped sending before its end"),
-                (Some(_), _) => return damaged("its parts come in another order"),
+                (None, _) => return damaged("the node stopped sending before the end"),
+                (Some(_), _) => return damaged("its parts are out of order"),
             }
         }
     }

@@ -22,7 +22,7 @@ pub fn serve(node: Arc<Node>) -> Result<BackupStream, ApiError> {
     tokio::spawn(async move {
         let sent = tokio::select! {
             sent = send_all(&node, &out) => sent,
-            () = node.stop.cancelled() => Err(Status::unavailable("the node is stopping: back up another node")),
+            () = node.stop.cancelled() => Err(Status::unavailable("the node is shutting down: back up another node")),
         };
         if let Err(status) = sent {
             let _ = out.send_timeout(Err(status), limits::BACKUP_SEND_TIMEOUT).await;
@@ -33,7 +33,7 @@ pub fn serve(node: Arc<Node>) -> Result<BackupStream, ApiError> {
 
 async fn send_all(node: &Node, out: &mpsc::Sender<Result<BackupResponse, Status>>) -> Result<(), Status> {
     let send = async |part| {
-        let gone = |_| Status::cancelled("nobody takes the backup any more");
+        let gone = |_| Status::cancelled("the receiver of the backup has disconnected");
         // While a snapshot is read, nothing leaves the disk: a receiver that hangs must not hold it for ever.
         out.send_timeout(Ok(BackupResponse { part: Some(part) }), limits::BACKUP_SEND_TIMEOUT)
             .await

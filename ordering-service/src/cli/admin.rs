@@ -33,10 +33,11 @@ use super::{
 /// How long one of several servers may take to answer.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An operator's call to a running node.
+/// Options of the `admin` command.
 #[derive(Debug, Args)]
 pub(super) struct Admin {
-    /// host:port of any node's API (its --listen address). Of several, the first one that answers is asked; `backup` tries each in turn.
+    /// API address (--listen) of any node. If several are given, the first node that responds is used;
+    /// `backup` tries each in turn.
     #[arg(
         long,
         env = "CONCORDAT_SERVER",
@@ -53,145 +54,153 @@ pub(super) struct Admin {
 
 #[derive(Debug, Subcommand)]
 enum Call {
-    /// Form a cluster out of empty nodes, once. Name every node, the one that is called among them. If the call breaks off, repeat
-    /// it with the same arguments.
+    /// Form a new cluster from empty nodes. List every node, including the one named by --server. If the
+    /// command is interrupted, run it again with the same arguments.
     Bootstrap {
-        /// A first voter, such as 1=host:7200,host:7100 or 1=host:7200,host:7100,site-a. Without ID= the node is asked for its
-        /// number. Repeat for each node.
+        /// An initial voter, such as 1=host:7200,host:7100 or 1=host:7200,host:7100,site-a. Without ID=, the
+        /// id is fetched from the node. Repeat for each node.
         #[arg(long = "node", required = true, value_name = "[ID=]PEER_ADDR,API_ADDR[,SITE]", value_parser = parse_first_node)]
         nodes: Vec<NodeAddress>,
-        /// Wait so many seconds for the nodes to answer.
+        /// How long to wait for the nodes to respond, in seconds.
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         wait: u64,
-        /// Succeed without changing anything if one of the nodes belongs to a formed cluster already.
+        /// Exit successfully without changes if any of the nodes already belongs to a formed cluster.
         #[arg(long)]
         unless_formed: bool,
-        /// On Kubernetes, with --wait: the StatefulSet that the nodes are pods of. Its pods that do not answer and were made before it was
-        /// last changed are made anew.
+        /// Kubernetes StatefulSet of the nodes, for use with --wait. Pods that do not respond and predate the
+        /// last change to the StatefulSet are recreated.
         #[arg(long, env = "CONCORDAT_STATEFUL_SET", value_name = "NAME")]
         stateful_set: Option<String>,
-        /// Raft groups that the MLS groups are spread over. Can not be changed later.
+        /// Number of Raft groups to spread the MLS groups over. Cannot be changed later.
         #[arg(long, default_value_t = 2)]
         data_shards: u32,
     },
-    /// Copy everything that was accepted so far to a folder on this machine, synced and verified, while the cluster goes on.
+    /// Back up everything accepted so far to a local directory while the cluster keeps running. The backup is
+    /// synced to disk and verified.
     Backup(backup::Destination),
-    /// Show a node's view of the cluster.
+    /// Show one node's view of the cluster.
     Status {
-        /// How to show it.
+        /// Output format.
         #[arg(long, value_enum, default_value_t)]
         output: Output,
     },
-    /// Ask every node, and say what is wrong with any node or shard. Fails if something is.
+    /// Check every node and shard, and list the problems. Exits with an error if there are any.
     Health {
-        /// How to show it.
+        /// Output format.
         #[arg(long, value_enum, default_value_t)]
         output: Output,
     },
-    /// Have nothing depend on a node, before work on its machine: it hands over what it leads, and is not ready, until it is restarted.
+    /// Drain a node before maintenance. The node transfers leadership of its shards and reports not ready
+    /// until it is restarted.
     Drain {
-        /// Its number.
+        /// Id of the node.
         #[arg(value_name = "ID")]
         node_id: u64,
-        /// Let it lead and serve again.
+        /// Undo the drain, so that the node can lead shards and serve again.
         #[arg(long)]
         undo: bool,
     },
-    /// Change how much nodes log, until they are restarted.
+    /// Change the log filter of running nodes. The change lasts until a node restarts.
     Log {
-        /// Such as `info` or `info,ordering_service=debug`. Nothing: what each was started with.
+        /// Log filter, such as `info` or `info,ordering_service=debug`. Omit it to restore the filter that
+        /// each node started with.
         #[arg(value_name = "FILTER", default_value = "")]
         filter: String,
-        /// Only at this node. Repeat for each.
+        /// Change only this node. Repeatable.
         #[arg(long = "node", value_name = "ID")]
         nodes: Vec<u64>,
     },
-    /// Write what somebody who is asked for help needs to know of every node to a folder on this machine.
+    /// Collect a support bundle with diagnostics from every node into a local directory.
     Support {
-        /// The folder; it must not exist yet.
+        /// Output directory. It must not exist yet.
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
     },
-    /// Add an empty node that learns every shard, but does not vote yet. Returns when it has caught up.
+    /// Add an empty node as a learner, which replicates every shard but does not vote. Returns when the node
+    /// has caught up.
     AddLearner {
-        /// The node, such as 4=host:7200,host:7100.
+        /// The node to add, such as 4=host:7200,host:7100.
         #[arg(long = "node", value_name = "ID=PEER_ADDR,API_ADDR[,SITE]", value_parser = parse_node)]
         node: NodeAddress,
-        /// Entries that it may still lack when the call returns.
+        /// Maximum number of entries that the node may still be behind when the command returns.
         #[arg(long, default_value_t = 1000)]
         max_lag: u64,
     },
-    /// Let learners vote, in every shard.
+    /// Promote learners to voters in every shard.
     Promote {
-        /// Their numbers.
+        /// Ids of the learners.
         #[arg(required = true, value_name = "ID")]
         node_ids: Vec<u64>,
     },
-    /// Take a node out of every shard. Refused if the rest could not form a quorum.
+    /// Remove a node from every shard. Fails if the remaining nodes could not form a quorum.
     Remove {
-        /// Its number. It must never be used again.
+        /// Id of the node. It must never be reused.
         #[arg(value_name = "ID")]
         node_id: u64,
     },
-    /// Take every node of a site out of the cluster but the named ones, one after another. Refused where the rest could not form a
-    /// quorum.
+    /// Remove all nodes of a site except those named by --keep, one at a time. A removal fails if the
+    /// remaining nodes could not form a quorum.
     Shrink {
-        /// The peer address of a node that stays. Repeat for each.
+        /// Peer address of a node to keep. Repeatable.
         #[arg(long = "keep", required = true, value_name = "PEER_ADDR")]
         keep: Vec<String>,
-        /// Nodes of other sites stay, too.
+        /// Site to shrink. Nodes of other sites are not removed.
         #[arg(long, value_name = "NAME", default_value = "")]
         site: String,
     },
-    /// List the gateways that are registered for DeMLS groups, and in how many groups each keeps states from being deleted.
+    /// List the gateways registered for DeMLS groups, with the number of groups in which each one blocks the
+    /// deletion of old states.
     Gateways,
-    /// Stop waiting for a gateway that does not come back. Says what it costs, and does it only with --yes.
+    /// Evict a gateway that will not come back, so that groups stop waiting for it. Without --yes, only
+    /// prints the consequences.
     Evict {
-        /// Its id, as `gateways` shows it.
+        /// Gateway id, as listed by `gateways`.
         #[arg(value_name = "GATEWAY", value_parser = parse_gateway)]
         gateway: GatewayId,
-        /// Do it.
+        /// Confirm the eviction.
         #[arg(long)]
         yes: bool,
     },
-    /// Delete an MLS or DeMLS group with its log, for all members and for good. Does it only with --yes.
+    /// Permanently delete an MLS or DeMLS group and its log, for all members. Requires --yes.
     DeleteGroup {
-        /// The group's id, in hexadecimal.
+        /// Group id, in hexadecimal.
         #[arg(value_name = "GROUP", value_parser = parse_group)]
         group: Bytes,
-        /// Do it.
+        /// Confirm the deletion.
         #[arg(long)]
         yes: bool,
     },
     /// List the devices of a person.
     Devices {
-        /// The person's id: what its tokens say.
+        /// The person's id, as it appears in their tokens.
         person: String,
     },
-    /// Shut a lost device out at every gateway, and have its groups remove it. End its session at the identity provider, too.
+    /// Revoke a lost device: every gateway rejects it, and its groups remove it. You should also end its
+    /// session at the identity provider.
     Revoke {
-        /// Its id as `devices` shows it, in quotes: 'ann;device=phone'.
+        /// Device id as listed by `devices`, in quotes: 'ann;device=phone'.
         device: String,
     },
-    /// Erase a person (devices, KeyPackages, inbox, wake-ups and lists; its groups remove it) or a group, for good. Does it only with --yes.
+    /// Permanently erase a person or a group. Erasing a person deletes their devices, KeyPackages, inbox,
+    /// push subscriptions and lists, and their groups remove them. Requires --yes.
     #[command(group = clap::ArgGroup::new("what").required(true))]
     Erase {
-        /// The person's id: what its tokens say.
+        /// Id of the person to erase, as it appears in their tokens.
         #[arg(long, group = "what")]
         person: Option<String>,
-        /// The group's id, in hexadecimal. The same as `delete-group`.
+        /// Id of the group to erase, in hexadecimal. Equivalent to `delete-group`.
         #[arg(long, group = "what", value_parser = parse_group)]
         group: Option<Bytes>,
-        /// Do it.
+        /// Confirm the erasure.
         #[arg(long)]
         yes: bool,
     },
-    /// Hand the leadership of a shard to another voter that is caught up.
+    /// Transfer leadership of a shard to another voter, which must be caught up.
     TransferLeader {
-        /// The shard; 0 is the directory.
+        /// Shard number. Shard 0 is the directory.
         #[arg(long)]
         shard: u32,
-        /// The voter.
+        /// Id of the voter that becomes the leader.
         #[arg(long, value_name = "ID")]
         to: u64,
     },
@@ -273,7 +282,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
                 Output::Json => Output::print(&health)?,
             }
             if !health.healthy {
-                anyhow::bail!("not all is well");
+                anyhow::bail!("the cluster is not healthy");
             }
         }
         Call::Drain { node_id, undo } => drain(&network, &status(&mut client).await?, node_id, undo).await?,
@@ -284,7 +293,9 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         Call::AddLearner { node, max_lag } => {
             let node_id = node.node_id;
             client.add_learner(AddLearnerRequest { node: Some(node), max_lag }).await.map_err(told)?;
-            println!("node {node_id} learns every shard; let it vote with: admin promote {node_id}");
+            println!(
+                "node {node_id} is a learner in every shard; make it a voter with: admin promote {node_id}"
+            );
         }
         Call::Promote { node_ids } => {
             client.promote(PromoteRequest { node_ids }).await.map_err(told)?;
@@ -292,7 +303,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         }
         Call::Remove { node_id } => {
             client.remove(RemoveRequest { node_id }).await.map_err(told)?;
-            println!("node {node_id} is removed; stop it, and never use its number again");
+            println!("node {node_id} is removed; stop it, and never reuse its id");
         }
         Call::Shrink { keep, site } => shrink::run(&mut client, &keep, &site).await?,
         Call::Gateways => {
@@ -314,7 +325,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         Call::DeleteGroup { group, yes } | Call::Erase { group: Some(group), yes, .. } => {
             anyhow::ensure!(
                 yes,
-                "nothing was deleted. The members would lose what they have not read, and the id could not be used again: add --yes to do it"
+                "nothing was deleted. Members would lose their unread messages, and the group id could not be reused: add --yes to confirm"
             );
             client.delete_group(DeleteGroupRequest { group_id: group }).await.map_err(told)?;
             println!("the group is deleted");
@@ -352,8 +363,10 @@ async fn drain(
     let drained = connect(network, &node.address).await?.drain(DrainRequest { undo }).await.map_err(told)?;
     let still_led = drained.into_inner().still_led;
     match (undo, &still_led[..]) {
-        (true, _) => println!("node {node_id} leads and serves again"),
-        (false, []) => println!("node {node_id} leads nothing and is not ready: its machine can be stopped"),
+        (true, _) => println!("node {node_id} is no longer drained"),
+        (false, []) => {
+            println!("node {node_id} leads no shard and reports not ready: its machine can be stopped")
+        }
         (false, led) => anyhow::bail!(
             "node {node_id} still leads the shards {led:?}, because no other voter can take over: see `admin health`"
         ),
@@ -374,14 +387,14 @@ async fn set_log_filter(
     let mut failures = 0;
     for (node_id, (_, answer)) in ask(network, named(status, nodes)?, set).await {
         match answer {
-            Ok(_) => println!("node {node_id} logs by the new filter"),
+            Ok(_) => println!("node {node_id} uses the new log filter"),
             Err(why) => {
                 failures += 1;
                 println!("node {node_id}: {why}");
             }
         }
     }
-    anyhow::ensure!(failures == 0, "{failures} nodes log as before");
+    anyhow::ensure!(failures == 0, "{failures} nodes still use their previous log filter");
     Ok(())
 }
 
@@ -390,11 +403,14 @@ async fn evict(client: &mut AdminClient<Channel>, gateway: GatewayId, yes: bool)
     let listed = client.list_gateways(ListGatewaysRequest {}).await.map_err(told)?.into_inner();
     let found = listed.gateways.into_iter().find(|listed| listed.gateway_id == gateway_id);
     let found = found.with_context(|| {
-        format!("no group knows gateway {}: list those that are known with: admin gateways", hex(&gateway.0))
+        format!(
+            "gateway {} is not registered for any group: list the registered gateways with: admin gateways",
+            hex(&gateway.0)
+        )
     })?;
     println!("{}", table::cost_of_eviction(&found));
     if !yes {
-        anyhow::bail!("nothing was done: say --yes to evict it");
+        anyhow::bail!("nothing was done: add --yes to evict it");
     }
     let evicted = client.evict_gateway(EvictGatewayRequest { gateway_id }).await.map_err(told)?;
     println!("evicted from {} groups", evicted.into_inner().groups);
@@ -423,7 +439,7 @@ pub(super) fn told(status: Status) -> anyhow::Error {
             anyhow::anyhow!("{}; is the node running, and is this its --listen address?", status.message())
         }
         None if status.code() == Code::Unimplemented => anyhow::anyhow!(
-            "the node does not know this call: is it older, or is this not its --listen address?"
+            "the node does not support this call: is it an older version, or is this not its --listen address?"
         ),
         None => anyhow::anyhow!("{} ({:?})", status.message(), status.code()),
     }

@@ -36,18 +36,19 @@ use crate::{
     storage::StorageError,
 };
 
-/// Where a backup goes.
+/// Destination of a backup.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(super) struct Destination {
-    /// The folder; it must not exist yet.
+    /// Directory to write the backup to. It must not exist yet.
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// A folder of backups, such as the root of a volume: each gets a folder in it, named for the moment. What killed runs left there is
-    /// deleted first.
+    /// Parent directory for backups, such as the root of a volume. Each backup gets a timestamped
+    /// subdirectory. Incomplete backups left by killed runs are deleted first.
     #[arg(long, env = "CONCORDAT_BACKUPS", value_name = "DIR")]
     into: Option<PathBuf>,
-    /// With --into: keep so many backups of this cluster, and delete its older ones once the new one is verified.
+    /// With --into: number of backups of this cluster to keep. Older ones are deleted after the new backup is
+    /// verified.
     #[arg(long, env = "CONCORDAT_BACKUPS_KEPT", value_name = "NUMBER", requires = "into", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
 }
@@ -62,8 +63,10 @@ pub(super) async fn run(
         fs::create_dir_all(into).with_context(|| format!("creating {}", into.display()))?;
         for (leftover, removed) in remove_abandoned(into)? {
             match removed {
-                Ok(()) => println!("removed the unfinished {}", leftover.display()),
-                Err(error) => eprintln!("the unfinished {} stays: {error}", leftover.display()),
+                Ok(()) => println!("removed the incomplete backup {}", leftover.display()),
+                Err(error) => {
+                    eprintln!("cannot remove the incomplete backup {}: {error}", leftover.display())
+                }
             }
         }
     }
@@ -82,7 +85,7 @@ pub(super) async fn run(
         let rotated = keep_newest(into, &manifest.cluster_id, keep as usize, &folder)?;
         rotated.deleted.iter().for_each(|gone| println!("deleted {}", gone.display()));
         for other in rotated.others {
-            println!("left alone, being no complete backup of this cluster: {}", other.display());
+            println!("skipped, because it is not a complete backup of this cluster: {}", other.display());
         }
     }
     let bytes: u64 = manifest.shards.iter().map(|file| file.bytes).sum();
@@ -175,13 +178,13 @@ async fn record(
     Ok(())
 }
 
-/// A backup to look into.
+/// Options of the `verify` command.
 #[derive(Debug, Args)]
 pub(super) struct Verify {
-    /// The backup.
+    /// Directory of the backup.
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
-    /// How to show what is in it.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -201,6 +204,7 @@ pub(super) async fn verify(args: Verify) -> anyhow::Result<()> {
 
 async fn checked(folder: &Path) -> anyhow::Result<Contents> {
     let _progress = Progress::start(format!("reading {}", folder.display()), None);
-    let folder = fs::canonicalize(folder).with_context(|| format!("no backup is at {}", folder.display()))?;
+    let folder =
+        fs::canonicalize(folder).with_context(|| format!("no backup found at {}", folder.display()))?;
     Ok(spawn_blocking(move || contents(&folder)).await.context("reading ended early")??)
 }

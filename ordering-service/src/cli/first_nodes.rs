@@ -71,9 +71,9 @@ pub(super) async fn find(
 async fn renew(set: &str, address: &str) {
     let pod = address.split('.').next().unwrap_or_default();
     match kubernetes::renew(&tcp_network(), set, pod).await {
-        Ok(true) => println!("pod {pod} was made before {set} was changed, and is made anew"),
+        Ok(true) => println!("pod {pod} predates the last change to {set}, and is being recreated"),
         Ok(false) => {}
-        Err(error) => eprintln!("cannot see whether pod {pod} has to be made anew: {error}"),
+        Err(error) => eprintln!("cannot determine whether pod {pod} has to be recreated: {error}"),
     }
 }
 

@@ -99,7 +99,7 @@ impl NodeHealth {
         if self.clock_ahead_ms.unsigned_abs() > CLOCK_MS {
             let (seconds, which) =
                 (self.clock_ahead_ms / 1000, if self.clock_ahead_ms > 0 { "ahead" } else { "behind" });
-            complain(format!("its clock is {} s {which}: set it right", seconds.unsigned_abs()));
+            complain(format!("its clock is {} s {which}: synchronize it", seconds.unsigned_abs()));
         }
         // Nodes of before say nothing of their disk.
         if (1..FREE_BYTES).contains(&self.disk_free_bytes) {
@@ -129,7 +129,7 @@ fn judge_shard(id: u32, statuses: &[&GetStatusResponse], problems: &mut Vec<Stri
             for (node, matched) in shard.matched_index.iter().filter(|(node, _)| *node != leader) {
                 let missing = shard.last_log_index.saturating_sub(*matched);
                 if missing > BEHIND && well.remove(node) {
-                    complain(format!("node {node} lacks {missing} entries, and catches up"));
+                    complain(format!("node {node} is {missing} entries behind, and is catching up"));
                 }
             }
         }
@@ -137,7 +137,7 @@ fn judge_shard(id: u32, statuses: &[&GetStatusResponse], problems: &mut Vec<Stri
     for (node, shard) in &views {
         let waiting = shard.committed_index.saturating_sub(shard.applied_index);
         if waiting > BEHIND {
-            complain(format!("node {node} has {waiting} entries to apply: what it is asked for is old"));
+            complain(format!("node {node} has {waiting} entries to apply: its reads are stale"));
         }
     }
     ShardHealth {

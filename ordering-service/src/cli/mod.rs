@@ -21,11 +21,11 @@ use futures::future::BoxFuture;
 
 /// A node of the cluster that orders MLS groups.
 ///
-/// A cluster is three or five nodes (`serve`), formed once (`admin bootstrap`). Afterwards nodes are added with `admin add-learner`
-/// and `admin promote`, and taken out with `admin remove`. Node ids are never used twice, also not after a disk was lost: remove
-/// the node, then add the machine again under a new id.
+/// To create a cluster, start three or five nodes with `serve` and run `admin bootstrap` once. Add nodes
+/// later with `admin add-learner` and `admin promote`, and remove them with `admin remove`. Never reuse a
+/// node id: if a node loses its disk, remove the node and add the machine again under a new id.
 ///
-/// Three nodes on one machine, without certificates (docs/reference/security.md says how to make some):
+/// Example: three nodes on one machine, without TLS (see docs/operate/certificates.md for certificates):
 ///
 ///   ordering-service serve --insecure-dev --node-id 1 --data-dir /tmp/n1 --listen 127.0.0.1:7101 --peer-listen 127.0.0.1:7201 &
 ///   ordering-service serve --insecure-dev --node-id 2 --data-dir /tmp/n2 --listen 127.0.0.1:7102 --peer-listen 127.0.0.1:7202 &
@@ -44,16 +44,19 @@ pub struct Cli {
 enum Command {
     /// Run a node until SIGTERM or SIGINT.
     Serve(Box<serve::Serve>),
-    /// Make the first node of a new cluster out of a backup (see `admin backup`). The other nodes start empty, with --join.
+    /// Restore a backup (see `admin backup`) as the first node of a new cluster. Start the other nodes with
+    /// empty data directories and --join.
     Restore(restore::Restore),
-    /// When the majority of a cluster is gone for good: make a backup, or the first node of a new cluster, out of the data of one stopped
-    /// node. Says what may be missing.
+    /// Recover from the permanent loss of a majority of the nodes. Turns the data of one stopped node into a
+    /// backup or into the first node of a new cluster, and reports what may be missing.
     Recover(recover::Recover),
-    /// Read a backup whole, and say what is in it, without restoring it. Fails if it could not be restored.
+    /// Read a whole backup and summarize its contents without restoring it. Exits with an error if the backup
+    /// could not be restored.
     Verify(backup::Verify),
-    /// Ask a node or a gateway on this machine whether it lives, or is ready; fails if not. For health checks of containers.
+    /// Check the liveness or readiness of a local node or gateway, and exit with an error if the check fails.
+    /// Intended for container health checks.
     Probe(probe::Probe),
-    /// Ask a running node, or change the cluster that it belongs to.
+    /// Inspect or administer a running cluster.
     Admin(admin::Admin),
 }
 

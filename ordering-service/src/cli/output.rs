@@ -5,13 +5,13 @@ use concordat_proto::ordering::v1::{GetStatusResponse, NodeAddress, ShardStatus}
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// How a command shows what it found.
+/// Output format of a command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Output {
-    /// Tables.
+    /// Human-readable tables.
     #[default]
     Text,
-    /// One JSON object. Later versions may add to it.
+    /// One JSON object. Later versions may add fields.
     Json,
 }
 

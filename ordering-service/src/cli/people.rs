@@ -25,7 +25,7 @@ async fn known_devices(client: &mut Admin, person: &str) -> anyhow::Result<Vec<D
     let devices = devices(client, person.as_bytes()).await?;
     anyhow::ensure!(
         !devices.is_empty(),
-        "no device of this person is known: check its id, which is what its tokens say"
+        "this person has no known devices: check that the id matches the one in their tokens"
     );
     Ok(devices)
 }
@@ -58,12 +58,12 @@ pub(super) async fn revoke(client: &mut Admin, device: &str) -> anyhow::Result<(
 pub(super) async fn erase(client: &mut Admin, person: &str, yes: bool) -> anyhow::Result<()> {
     anyhow::ensure!(
         person_of(person.as_bytes()) == person.as_bytes(),
-        "that is a device: `revoke` it, or name its person"
+        "that is a device id: use `revoke` for a device, or specify the person's id"
     );
     let count = known_devices(client, person).await?.len();
     anyhow::ensure!(
         yes,
-        "nothing was erased. This person's {count} devices would be shut out, and its groups would remove it: add --yes to do it"
+        "nothing was erased. This person's {count} devices would be revoked, and their groups would remove them: add --yes to confirm"
     );
     client.erase_person(ErasePersonRequest { person: person.to_owned().into() }).await.map_err(told)?;
     println!("the person is erased, with {count} devices");

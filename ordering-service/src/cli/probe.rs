@@ -15,13 +15,14 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of an answer that are read.
 const ANSWER_BYTES: u64 = 64 * 1024;
 
-/// A question to the admin port of a process on this machine.
+/// Options of the `probe` command.
 #[derive(Debug, Args)]
 pub(super) struct Probe {
-    /// Its --admin-listen address. By default those of a node and of a gateway, of which one has to answer.
+    /// The --admin-listen address of the process. By default, the default addresses of a node and of a
+    /// gateway are tried, and one of them must respond.
     #[arg(long, value_name = "HOST:PORT", default_values = ["127.0.0.1:7300", "127.0.0.1:7401"])]
     at: Vec<String>,
-    /// Ask whether it is ready, not only whether it lives.
+    /// Check readiness instead of liveness.
     #[arg(long)]
     ready: bool,
 }
@@ -31,7 +32,7 @@ pub(super) async fn run(probe: Probe) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for address in &probe.at {
         let asked = timeout(ANSWER_TIMEOUT, ask(address, path)).await;
-        match asked.context("no answer in time").and_then(|answer| answer) {
+        match asked.context("timed out").and_then(|answer| answer) {
             Ok(()) => return Ok(()),
             Err(error) => failures.push(format!("{address}: {error:#}")),
         }

@@ -15,21 +15,22 @@ use crate::backup::{check_vacant, discard, inspect, is_made_of, partial_name, re
 /// Without --to, the backup lies in the new data directory under this name until it is restored.
 const INTERMEDIATE: &str = "recovered";
 
-/// Which node's data, and what to make of it.
+/// Options of the `recover` command.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  ordering-service recover --from /var/lib/concordat                             # only say what this node holds
-  ordering-service recover --from /var/lib/concordat --to /backups/recovered     # a backup, for `restore`
+  ordering-service recover --from /var/lib/concordat                             # only report the node's contents
+  ordering-service recover --from /var/lib/concordat --to /backups/recovered     # write a backup for `restore`
   ordering-service recover --from /var/lib/concordat --data-dir /var/lib/concordat --yes \\
-      --advertise n1.example:7100 --advertise-peer n1.example:7200               # a new cluster in its place")]
+      --advertise n1.example:7100 --advertise-peer n1.example:7200               # create a new cluster in place")]
 pub(super) struct Recover {
-    /// The data directory of the stopped node. It is only read, and may be mounted read-only.
+    /// Data directory of the stopped node. It is only read, so it can be mounted read-only.
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
-    /// Write a backup to this folder, which must not exist yet.
+    /// Write a backup to this directory, which must not exist yet.
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// Make the first node of a new cluster in this data directory. With --yes it may be the one of --from.
+    /// Create the first node of a new cluster in this data directory. With --yes, it can be the same as
+    /// --from.
     #[arg(long, value_name = "DIR", requires_all = ["advertise", "advertise_peer"])]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -60,7 +61,7 @@ pub(super) async fn run(args: Recover) -> anyhow::Result<()> {
         let _progress = Progress::start(reading, None);
         print!("{}", table::salvaged(&inspect(&from).await.with_context(failed)?, 0));
         println!(
-            "nothing was written: name a backup with --to, or the data directory of a new cluster with --data-dir"
+            "nothing was written: use --to to write a backup, or --data-dir to create the first node of a new cluster"
         );
         return Ok(());
     };
@@ -74,7 +75,7 @@ pub(super) async fn run(args: Recover) -> anyhow::Result<()> {
     }
     let Some(data_dir) = data_dir else { return Ok(()) };
     // Through a complete backup, so that no failure on the way destroys the only copy.
-    let kept = || format!("the data are safe in the backup {}: `restore` it", backup.display());
+    let kept = || format!("the data is safe in the backup {}: use `restore` on it", backup.display());
     restore_to(&backup, &data_dir, &node).await.with_context(kept)?;
     if to.is_none() {
         discard(&backup)?;

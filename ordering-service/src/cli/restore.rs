@@ -9,13 +9,14 @@ use service_kit::{rng::Randomness, settings::check_address};
 use super::progress::Progress;
 use crate::{backup::restore, types::NodeInfo};
 
-/// From where to where, and how the node is to be reached.
+/// Options of the `restore` command.
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// The backup.
+    /// Directory of the backup.
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
-    /// The data directory of the new node: a folder, which need not be there, or the root of a volume. Files that are no node's stay.
+    /// Data directory of the new node, which can be the root of a volume. It is created if it does not exist.
+    /// Files that do not belong to a node are left in place.
     #[arg(long, env = "CONCORDAT_DATA_DIR", value_name = "DIR", requires_all = ["advertise", "advertise_peer"])]
     data_dir: PathBuf,
     #[command(flatten)]
@@ -25,19 +26,20 @@ pub(super) struct Restore {
 /// The first node of a new cluster.
 #[derive(Debug, Args)]
 pub(super) struct NewNode {
-    /// The new node's number.
+    /// Id of the new node.
     #[arg(long, env = "CONCORDAT_NODE_ID", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     node_id: u64,
-    /// Where gateways and operators will reach it.
+    /// Address at which gateways and operators will reach the new node.
     #[arg(long, env = "CONCORDAT_ADVERTISE", value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Where the other nodes will reach it.
+    /// Address at which other nodes will reach the new node.
     #[arg(long, env = "CONCORDAT_ADVERTISE_PEER", value_name = "HOST:PORT")]
     advertise_peer: Option<String>,
-    /// The place with its own network that it stands in.
+    /// Site (a location with its own network) of the new node.
     #[arg(long, env = "CONCORDAT_SITE", value_name = "NAME", default_value = "")]
     site: String,
-    /// Delete the data of a node that are there already, once everything is restored beside them.
+    /// Replace existing node data in the data directory. The old data is deleted only after the restore is
+    /// complete.
     #[arg(long)]
     pub(super) yes: bool,
 }
@@ -62,7 +64,7 @@ pub(super) async fn restore_to(backup: &Path, data_dir: &Path, node: &NewNode) -
         .await
         .with_context(|| format!("nothing was restored to {}", data_dir.display()))?;
     println!(
-        "{} holds node {} of the new cluster {}: start it, then start others with empty data directories and --join",
+        "{} now contains node {} of the new cluster {}: start it, then start the other nodes with empty data directories and --join",
         data_dir.display(),
         restored.node_id,
         restored.cluster_id

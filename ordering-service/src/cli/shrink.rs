@@ -17,7 +17,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let status = client.get_status(GetStatusRequest {}).await.map_err(told)?.into_inner();
     if status.cluster_id.is_empty() {
-        bail!("the node belongs to no cluster: nothing can be taken out of it");
+        bail!("the node belongs to no cluster: there is nothing to remove");
     }
     let leaving = leaving(&status, keep, site);
     for node in &leaving {

@@ -28,8 +28,9 @@ pub(super) async fn run(
         Box::pin(async move { Ok(client.examine(ExamineRequest {}).await?.into_inner()) })
     };
     let examined = ask(network, all, examine).await;
-    fs::create_dir(to)
-        .with_context(|| format!("{} can not be created: name a folder that is not there", to.display()))?;
+    fs::create_dir(to).with_context(|| {
+        format!("cannot create {}: choose a directory that does not exist yet", to.display())
+    })?;
     let write = |name: &str, text: &str| {
         let path = to.join(name);
         fs::write(&path, text).with_context(|| format!("writing {}", path.display()))
@@ -51,8 +52,8 @@ pub(super) async fn run(
         write(&format!("{node}-machine.txt"), &found.machine)?;
     }
     println!(
-        "{} holds what is known of {} nodes: no keys, and nothing of groups or clients, but addresses and paths. Look through it, add the \
-         nodes' logs, and pack it: tar czf {0}.tar.gz {0}",
+        "{} contains diagnostics from {} nodes. It includes addresses and paths, but no keys and no group \
+         or client data. Review it, add the nodes' logs, and pack it: tar czf {0}.tar.gz {0}",
         to.display(),
         statuses.len()
     );

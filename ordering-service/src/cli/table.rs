@@ -105,7 +105,7 @@ pub(super) fn backup(manifest: &Manifest, shards: &[Summary]) -> String {
 /// What a stopped node holds, and what it may lack. Its state has an entry of `newest_ms`, if that is known.
 pub(super) fn salvaged(found: &Salvaged, newest_ms: u64) -> String {
     let time = |ms: u64| if ms > 0 { stamp(ms) } else { "unknown".into() };
-    let mut text = format!("node {} of cluster {} holds\n", found.node_id, found.cluster_id);
+    let mut text = format!("node {} of cluster {} contains\n", found.node_id, found.cluster_id);
     let mut rows =
         vec![["shard", "term", "last index", "unconfirmed", "last command", "voters"].map(String::from)];
     rows.extend(found.shards.iter().map(|of| {
@@ -120,16 +120,17 @@ pub(super) fn salvaged(found: &Salvaged, newest_ms: u64) -> String {
         text.push_str("it was the only voter: nothing is missing, unless other voters were added after this state of its disk\n");
     } else {
         text.push_str(&format!(
-            "may be missing: what the other nodes accepted without this one, in each shard after its last command (the newest: {}). \
-             If other disks are left, take the one with the highest term, then the highest last index\n",
+            "may be missing: anything that the other nodes accepted without this one, after the last \
+             command in each shard (the newest: {}). If other disks survive, use the one with the highest \
+             term, then the highest last index\n",
             time(newest_ms)
         ));
     }
     let unconfirmed: u64 = found.shards.iter().map(|shard| shard.unconfirmed).sum();
     if unconfirmed > 0 {
         text.push_str(&format!(
-            "kept: {unconfirmed} log entries that the node did not know to be committed. Their senders may have been told either \
-             that they are accepted or that the outcome is unknown\n"
+            "kept: {unconfirmed} log entries that the node did not know to be committed. Their senders may \
+             have received either an acceptance or an unknown outcome\n"
         ));
     }
     if found.groups_relisted > 0 {
@@ -224,9 +225,10 @@ pub(super) fn cost_of_eviction(gateway: &RegisteredGateway) -> String {
         ""
     };
     format!(
-        "Gateway {} is registered for {} groups, and keeps old states from being deleted in {} of them.\n\
-         Evicted, it blocks nobody any more. What it accepted without a quorum and still holds comes late: members read it only if \
-         they still hold the states, and its authors have to send again.{warning}",
+        "Gateway {} is registered for {} groups, and blocks the deletion of old states in {} of \
+         them.\nAfter eviction, no group waits for it. Anything that it accepted without a quorum and has \
+         not reported comes late: members can read it only if they still have the old states, and its \
+         authors have to send again.{warning}",
         hex(&gateway.gateway_id),
         gateway.groups,
         gateway.holds_back

@@ -55,8 +55,8 @@ pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
         let found = identify(node, node_id, &asking.peer_address).await?;
         if found.about.formed && node.identity.cluster().is_some_and(|own| own.id == found.about.cluster_id) {
             return Err(ApiError::Precondition(format!(
-                "node {node_id} was taken out of this cluster: let it in with admin add-learner and admin promote, or start it with an \
-                 empty data directory"
+                "node {node_id} was removed from this cluster: add it again with admin add-learner and \
+                 admin promote, or start it with an empty data directory"
             )));
         }
     }
@@ -68,7 +68,7 @@ pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
         tracing::warn!(
             lost,
             by = node_id,
-            "another node has a member's peer address: the member is taken for lost"
+            "another node has a member's peer address: removing the member as lost"
         );
         in_every_shard(node, Change::Remove(lost)).await?;
     }
@@ -136,13 +136,13 @@ pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Resu
         Some(known) if known == info => {}
         Some(_) => {
             return refuse(format!(
-                "node {node_id} is in the cluster already, with other addresses or another disk: use a node id that was never used"
+                "node {node_id} is already in the cluster with other addresses or another disk: use a node id that was never used"
             ));
         }
         // A node that was removed may come back with its disk: its votes and its log are its own. Another cluster's may not.
         None if found.about.formed && found.about.cluster_id != cluster.id => {
             return refuse(format!(
-                "node {node_id} holds data of cluster {}: empty its data directory and give it a node id that was never used",
+                "node {node_id} contains data of cluster {}: empty its data directory and give it a node id that was never used",
                 found.about.cluster_id
             ));
         }
@@ -153,7 +153,7 @@ pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Resu
             ));
         }
         None if shards.nodes().len() >= limits::NODES => {
-            return refuse(format!("the cluster has {} nodes already, which is the limit", limits::NODES));
+            return refuse(format!("the cluster already has the maximum of {} nodes", limits::NODES));
         }
         None => {}
     }

@@ -86,8 +86,8 @@ async fn add_learner(shard: &Shard, learner: AddLearner, deadline: Instant) -> R
     match shard.node(node_id) {
         Some(known) if known != info => {
             return Err(ApiError::Precondition(format!(
-                "node {node_id} is in shard {} already, with other addresses or another disk: remove it first, and use a node id \
-                 that was never used",
+                "node {node_id} is already in shard {} with other addresses or another disk: remove it \
+                 first, and use a node id that was never used",
                 shard.id()
             )));
         }
@@ -121,7 +121,7 @@ async fn promote(shard: &Shard, wanted: BTreeSet<NodeId>, deadline: Instant) -> 
     for node_id in &new {
         if membership.get_node(node_id).is_none() {
             return Err(ApiError::Precondition(format!(
-                "node {node_id} is no learner of shard {}: add it with add-learner first",
+                "node {node_id} is not a learner of shard {}: add it with add-learner first",
                 shard.id()
             )));
         }
@@ -129,7 +129,7 @@ async fn promote(shard: &Shard, wanted: BTreeSet<NodeId>, deadline: Instant) -> 
         let lag = lag(shard, *node_id);
         if lag.is_none_or(|lag| lag > limits::LEARNER_LAG_DEFAULT) {
             return Err(ApiError::Precondition(format!(
-                "node {node_id} is not caught up in shard {} (it lacks {} entries, at most {} are allowed): try again later",
+                "node {node_id} is not caught up in shard {} (it is {} entries behind, at most {} are allowed): try again later",
                 shard.id(),
                 lag.map_or("all".into(), |lag| lag.to_string()),
                 limits::LEARNER_LAG_DEFAULT
@@ -210,7 +210,7 @@ async fn write(shard: &Shard, change: MemberChange, deadline: Instant) -> Result
         Ok(true) => Ok(Answer::Done),
         Ok(false) => Ok(Answer::NotLeader),
         Err(why) => Err(ApiError::Precondition(format!(
-            "shard {} can not change its membership now ({why}): try again",
+            "shard {} cannot change its membership now ({why}): try again",
             shard.id()
         ))),
     }

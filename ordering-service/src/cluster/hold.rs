@@ -43,7 +43,7 @@ pub(crate) async fn until_dispensable(node: &Node, interrupt: impl Future) {
     let cause = tokio::select! {
         biased;
         () = hold(node) => return,
-        () = sleep(limit) => "stop_hold_seconds are over",
+        () = sleep(limit) => "stop_hold_seconds has elapsed",
         _ = interrupt => "the wait was interrupted",
     };
     tracing::warn!(?limit, "stopping although the quorum depends on this node: {cause}");
@@ -74,7 +74,7 @@ async fn hold(node: &Node) {
         }
         if !std::mem::replace(&mut is_announced, true) {
             tracing::warn!(
-                "not stopping yet: the quorum depends on this node. It stops when enough other nodes are ready (`admin health` names them)"
+                "not stopping yet: the quorum depends on this node. It will stop when enough other nodes are ready (`admin health` lists them)"
             );
         }
         // The jitter lets one of two nodes go first that were told to stop together.

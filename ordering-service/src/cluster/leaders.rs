@@ -34,10 +34,10 @@ pub(super) async fn hand_over(
         return Ok(Answer::Done);
     }
     let refuse = |why: String| {
-        ApiError::Precondition(format!("node {to} can not take over shard {}: {why}", shard.id()))
+        ApiError::Precondition(format!("node {to} cannot take over shard {}: {why}", shard.id()))
     };
     if !shard.membership().voter_ids().any(|voter| voter == to) {
-        return Err(refuse("it is no voter there; promote it first".into()));
+        return Err(refuse("it is not a voter there; promote it first".into()));
     }
     if !node.reach.reachable(node.timing.alive_within()).contains(&to) {
         return Err(refuse("it does not answer; bring it back first".into()));
@@ -51,7 +51,7 @@ pub(super) async fn hand_over(
         }
         if Instant::now() > catch_up_deadline {
             let lag = lag(shard, to).map_or("all".into(), |lag| lag.to_string());
-            return Err(refuse(format!("it lacks {lag} entries; try again when it has caught up")));
+            return Err(refuse(format!("it is {lag} entries behind; try again when it has caught up")));
         }
         sleep(limits::QUORUM_SAMPLE_INTERVAL).await;
     }

@@ -45,16 +45,16 @@ pub(crate) async fn run(node: Arc<Node>, end: CancellationToken) {
                     tracing::info!(
                         node = gone,
                         wanted,
-                        "taking out a node that Kubernetes does not want any more"
+                        "removing a node because the StatefulSet was scaled down"
                     );
                     if let Err(error) = in_every_shard(&node, Change::Remove(gone)).await {
-                        tracing::warn!(node = gone, "it stays in the cluster for now: {error}");
+                        tracing::warn!(node = gone, "cannot remove the node from the cluster yet: {error}");
                     }
                 }
             }
             Ok(None) => {}
             Err(error) => complaints.complain(&error.to_string(), || {
-                tracing::warn!("cannot ask Kubernetes how many nodes there are to be: {error}");
+                tracing::warn!("cannot get the desired number of nodes from Kubernetes: {error}");
             }),
         }
     }
@@ -68,7 +68,7 @@ pub(crate) async fn leave(node: &Node) {
         Ok(_) => return,
         Err(error) => {
             tracing::warn!(
-                "stopping as a member, because Kubernetes does not say whether this node is wanted: {error}"
+                "stopping without leaving the cluster, because Kubernetes did not report whether this node is still needed: {error}"
             );
             return;
         }
@@ -83,8 +83,11 @@ pub(crate) async fn leave(node: &Node) {
         }
     };
     match timeout(limits::LEAVE_TIMEOUT, leaving).await {
-        Ok(()) => tracing::info!(wanted, "left the cluster, because Kubernetes wants fewer nodes"),
-        Err(_) => tracing::warn!(wanted, "stopping as a member, although Kubernetes wants fewer nodes"),
+        Ok(()) => tracing::info!(wanted, "left the cluster, because the StatefulSet was scaled down"),
+        Err(_) => tracing::warn!(
+            wanted,
+            "stopping without leaving the cluster, although the StatefulSet was scaled down"
+        ),
     }
 }
 
@@ -102,7 +105,7 @@ impl Pods {
         let (set, join) = (node.config.stateful_set.clone()?, node.config.join.as_ref()?);
         let pods = Self::new(set, join.peer_address.clone());
         if pods.is_none() {
-            tracing::warn!(address = %join.peer_address, "advertise_peer is no name of a pod of stateful_set");
+            tracing::warn!(address = %join.peer_address, "advertise_peer is not the name of a pod of stateful_set");
         }
         pods
     }
@@ -131,7 +134,7 @@ impl Pods {
             match self.next(node, wanted) {
                 Step::Done => return Ok(()),
                 Step::Wait(_) => {
-                    return Err(ApiError::Precondition("the rest of its nodes would have no quorum".into()));
+                    return Err(ApiError::Precondition("the remaining nodes would have no quorum".into()));
                 }
                 Step::Remove(id) if id != me => in_every_shard(node, Change::Remove(id)).await?,
                 Step::Remove(_) => break,

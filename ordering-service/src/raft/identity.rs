@@ -26,7 +26,9 @@ pub struct Identity {
 /// Why a peer is not spoken to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stranger {
-    #[error("the message does not say who sent it: both nodes must run the same version of ordering-service")]
+    #[error(
+        "the message does not identify its sender: both nodes must run the same version of ordering-service"
+    )]
     NoHello,
     #[error(
         "node {node_id} belongs to no cluster, but node {from} expects it in cluster {cluster_id}: its disk was wiped or replaced. \
@@ -34,18 +36,19 @@ pub enum Stranger {
     )]
     NotInCluster { node_id: NodeId, from: NodeId, cluster_id: String },
     #[error(
-        "node {node_id} belongs to cluster {expected}, but node {from} speaks for cluster {got}: check the peer addresses"
+        "node {node_id} belongs to cluster {expected}, but node {from} belongs to cluster {got}: check the peer addresses"
     )]
     ForeignCluster { node_id: NodeId, from: NodeId, expected: String, got: String },
     #[error("this is node {expected}, but the message is meant for node {got}: check the peer addresses")]
     WrongNode { expected: NodeId, got: NodeId },
     #[error(
-        "the message is of node {expected}, but the sender's certificate is for node {got}: give each node its own"
+        "the message is from node {expected}, but the sender's certificate is for node {got}: give each node its own certificate"
     )]
     WrongCertificate { expected: NodeId, got: NodeId },
     #[error(
-        "node {node_id} stands on another disk than the cluster's membership names: its data was wiped or replaced, so its votes \
-         can not be trusted. Remove node {node_id}, then add the machine again under a node id that was never used"
+        "node {node_id} runs on another disk than the one recorded in the cluster's membership: its data \
+         was wiped or replaced, so its votes cannot be trusted. Remove node {node_id}, then add the machine \
+         again under a node id that was never used"
     )]
     OtherDisk { node_id: NodeId },
 }

@@ -242,7 +242,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => {
                 if let Err(error) = &sent {
-                    tracing::info!(shard = self.network.shard, "a snapshot was not sent, and is tried again: {error}");
+                    tracing::info!(shard = self.network.shard, "cannot send a snapshot, retrying: {error}");
                 }
                 let vote = sent.map_err(|error| self.error(error, RPCTypes::InstallSnapshot))?;
                 Ok(SnapshotResponse::new(vote))

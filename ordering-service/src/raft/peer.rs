@@ -24,7 +24,7 @@ use crate::{
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum PeerError {
-    #[error("node {node_id} at {address} can not be reached: {message}")]
+    #[error("node {node_id} at {address} cannot be reached: {message}")]
     Unreachable { node_id: NodeId, address: String, message: String },
     #[error("node {node_id} at {address} refuses this node: {message}")]
     Refused { node_id: NodeId, address: String, message: String },

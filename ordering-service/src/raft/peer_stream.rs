@@ -66,7 +66,8 @@ impl PeerStream {
             return Ok(lane);
         }
         let fresh = Link::connect(&peer, limit).await?;
-        let lane = fresh.open_lane(&peer, shard).ok_or_else(|| peer.broken("the stream broke at once"))?;
+        let lane =
+            fresh.open_lane(&peer, shard).ok_or_else(|| peer.broken("the stream failed immediately"))?;
         *link = Some(fresh);
         Ok(lane)
     }

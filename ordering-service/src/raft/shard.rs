@@ -43,7 +43,7 @@ pub(crate) type MemberChange = openraft::ChangeMembers<NodeId, NodeInfo>;
 
 /// The shard's Raft ended; the process is about to end, or its storage failed.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("shard {shard} has stopped on this node ({message}): try another node, and look at this node's log")]
+#[error("shard {shard} has stopped on this node ({message}): try another node, and check this node's log")]
 pub struct Stopped {
     shard: ShardId,
     message: String,

@@ -12,7 +12,7 @@ use crate::{
 
 /// A message of a peer that cannot be: names the field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("malformed message of a peer: {0}")]
+#[error("malformed message from a peer: {0}")]
 pub struct Malformed(pub &'static str);
 
 /// What a leader asks a follower to append.
@@ -87,7 +87,7 @@ pub(crate) fn membership_in(membership: &pb::Membership) -> Result<Membership, M
         return Ok(Membership::default());
     }
     Membership::new(configs, nodes)
-        .map_err(|_| Malformed("a membership without voters, or with a voter that is no node"))
+        .map_err(|_| Malformed("a membership without voters, or with a voter that is not a node"))
 }
 
 pub(crate) fn node_in(node: &pb::Node) -> Result<NodeInfo, Malformed> {

@@ -11,8 +11,8 @@ use crate::types::{NEWEST_RULES, NodeId};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
     #[error(
-        "{path} holds the data of node {found}, but this node is configured as node {configured}: \
-         point the node at its own data directory, or correct its node id"
+        "{path} contains the data of node {found}, but this node is configured as node {configured}: point \
+         the node at its own data directory, or correct its node id"
     )]
     ForeignNode { path: String, found: NodeId, configured: NodeId },
     #[error(
@@ -21,13 +21,15 @@ pub enum StorageError {
     )]
     ForeignCluster { found: String, found_shards: u32, asked: String, asked_shards: u32 },
     #[error(
-        "{path} has storage format {found}, this version reads {supported}: run the version that wrote it. To go on with this version, \
-         remove the node with that one and add it again with an empty data directory, or make a backup with that one and restore it"
+        "{path} has storage format {found}, but this version reads {supported}: run the version that wrote \
+         it. To switch to this version, use the other one to remove the node and add it again with an empty \
+         data directory, or to make a backup that you then restore"
     )]
     Format { path: String, found: u32, supported: u32 },
     #[error(
-        "the cluster's replicated rules are at feature level {found}, and this program knows only levels up to {NEWEST_RULES}: run a newer \
-         version. A downgrade is possible only until all nodes have run the newer one"
+        "the cluster's replicated rules are at feature level {found}, but this program supports only levels \
+         up to {NEWEST_RULES}: run a newer version. A downgrade is possible only until all nodes have run \
+         the newer one"
     )]
     NewerLevel { found: u64 },
     #[error(

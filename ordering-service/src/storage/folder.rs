@@ -24,7 +24,7 @@ pub(crate) fn occupant(directory: &Path) -> Option<String> {
         // It was begun and never used.
         Ok(Some(DiskIdentity { cluster: None, .. })) => None,
         Ok(None) if OWN.iter().all(|name| !directory.join(name).exists()) => None,
-        Ok(None) | Err(_) => Some("a node that can not be told".into()),
+        Ok(None) | Err(_) => Some("an unidentified node".into()),
     }
 }
 
@@ -78,7 +78,7 @@ fn lock(directory: &Path, operation: FlockOperation) -> Result<Option<File>, Sto
     match fcntl_lock(&file, operation) {
         Ok(()) => Ok(Some(file)),
         Err(_) => Err(StorageError::Invalid(format!(
-            "a node runs on the data in {}: stop it first",
+            "a node is running on the data in {}: stop it first",
             directory.display()
         ))),
     }

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use crate::types::ShardId;
 
 service_kit::metrics! {
-    FSYNC_SECONDS = Histogram "concordat_storage_fsync_seconds", "seconds that a sync of the log took";
-    SYNC_BATCH_CHANGES = Histogram "concordat_storage_sync_batch_changes", "changes (appends, votes, ..) that one sync made durable";
-    WRITE_QUEUE_BYTES = Gauge "concordat_storage_write_queue_bytes", "bytes that wait to be written to the log";
-    LOG_CACHE_BYTES = Gauge "concordat_storage_log_cache_bytes", "bytes of log entries in memory, over all shards";
+    FSYNC_SECONDS = Histogram "concordat_storage_fsync_seconds", "duration of a log sync, in seconds";
+    SYNC_BATCH_CHANGES = Histogram "concordat_storage_sync_batch_changes", "changes (appends, votes and others) made durable per sync";
+    WRITE_QUEUE_BYTES = Gauge "concordat_storage_write_queue_bytes", "bytes waiting to be written to the log";
+    LOG_CACHE_BYTES = Gauge "concordat_storage_log_cache_bytes", "bytes of log entries in memory, across all shards";
     DISK_FREE_BYTES = Gauge "concordat_storage_disk_free_bytes", "bytes free on the data directory's disk, when last measured";
     LOG_BYTES = Gauge "concordat_storage_log_bytes", "bytes of the log's segment files";
-    SHARD_BYTES = Gauge "concordat_storage_shard_bytes", "about how many bytes a shard takes on the disk, log and state together";
-    LOG_RECLAIMED_BYTES_TOTAL = Counter "concordat_storage_log_reclaimed_bytes_total", "bytes of the log that were given back to the disk";
+    SHARD_BYTES = Gauge "concordat_storage_shard_bytes", "approximate disk usage of a shard in bytes, including log and state";
+    LOG_RECLAIMED_BYTES_TOTAL = Counter "concordat_storage_log_reclaimed_bytes_total", "bytes of disk space reclaimed from the log";
     APPLY_SECONDS = Histogram "concordat_storage_apply_batch_seconds", "seconds to apply one batch of committed entries, by shard";
     APPLIED_TOTAL = Counter "concordat_storage_commands_applied_total", "commands applied, by shard, command and outcome";
     INBOX_DROPPED_TOTAL = Counter "concordat_storage_inbox_dropped_total", "Welcomes dropped because a client's inbox was full, by shard";

@@ -358,7 +358,7 @@ fn claim(path: &Path, options: &StorageOptions) -> Result<DiskIdentity, StorageE
         }),
         None if path.join("db").exists() || path.join("log").exists() => Err(StorageError::Corrupt {
             what: path.join("marker").display().to_string(),
-            detail: "it is missing beside a database or a log".into(),
+            detail: "it is missing although a database or a log exists".into(),
         }),
         None => {
             let marker =

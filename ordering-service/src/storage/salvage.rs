@@ -67,7 +67,7 @@ impl Salvage {
         let Some(DiskIdentity { node_id, disk_id, cluster: Some(cluster) }) = DiskIdentity::read(data_dir)?
         else {
             return Err(StorageError::Invalid(format!(
-                "{} holds no data of a cluster: name the data directory of a node (it has a file `marker`)",
+                "{} contains no cluster data: specify the data directory of a node (it has a file named `marker`)",
                 data_dir.display()
             )));
         };

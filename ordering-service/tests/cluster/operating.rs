@@ -56,7 +56,7 @@ async fn a_node_that_was_removed_is_not_ready_and_says_so() {
     let stays = removed % 3 + 1;
     cluster.admin(stays).await.remove(RemoveRequest { node_id: removed }).await.unwrap();
     let why = refusal(&cluster, removed).await;
-    assert!(why.contains("no member"), "{why}");
+    assert!(why.contains("not a member"), "{why}");
     assert!(cluster.node(stays).readiness().is_ready());
     cluster.stop().await;
 }

@@ -202,7 +202,7 @@ impl Watch {
     }
 
     async fn send(&self, response: WatchDirectoryResponse) -> Result<(), Status> {
-        self.responses.send(Ok(response)).await.map_err(|_| Status::cancelled("the site is gone"))
+        self.responses.send(Ok(response)).await.map_err(|_| Status::cancelled("the site has disconnected"))
     }
 }
 

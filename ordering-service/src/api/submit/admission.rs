@@ -94,7 +94,7 @@ impl Admission {
     /// Why nothing can be taken now, if so: disks are full, or the storage failed.
     pub(crate) fn closed(&self) -> Option<Outcome> {
         if let Err(error) = self.node.storage.writable() {
-            return Some(overloaded(&format!("this node can not write: {error}")));
+            return Some(overloaded(&format!("this node cannot write: {error}")));
         }
         let message = "there is no quorum without a node whose disk is full: free space or enlarge the disks";
         disk_pressure::quorum_lacks_room(&self.node).then(|| overloaded(message))
@@ -191,12 +191,12 @@ impl Admission {
             // Rare, and large.
             Box::pin(feature_level::raise(&self.node, shard)).await;
             if !feature_level::is_active(shard, ATTACHMENTS) && brings_attachments(&submission) {
-                let busy = overloaded("the shard is not at the feature level of lean commits yet");
+                let busy = overloaded("the shard has not yet reached the feature level for lean commits");
                 return submission.outbox.answer(submission.token, busy);
             }
             if !feature_level::is_active(shard, ENDS_AND_BEGINS) && brings_welcome(&submission) {
-                let message = "some servers of the cluster are older than this call: update them, or create the group alone and add \
-                               the others by a commit";
+                let message = "some servers of the cluster are too old for this call: upgrade them, or \
+                    create the group with one member and add the others in a commit";
                 let refusal = answer(Answer::Refused(refused(Reason::UnknownCommand, message)));
                 return submission.outbox.answer(submission.token, refusal);
             }
@@ -210,7 +210,7 @@ impl Admission {
                 Entered::First(sink, submission) => return self.admit(submission, sink, admitted),
                 Entered::Waits => return,
                 Entered::Full(submission) => {
-                    let full = overloaded("too many commits wait for the same epoch of one group");
+                    let full = overloaded("too many commits are waiting for the same epoch of one group");
                     return submission.outbox.answer(submission.token, full);
                 }
             },
@@ -247,7 +247,7 @@ impl Admission {
             Ok(Some(outcome)) => Look::decided(outcome),
             Ok(None) if self.lacks_needed_tree(shard, group) => {
                 let message =
-                    "retention shortens the log of this group, so each commit has to bring its ratchet tree";
+                    "retention truncates the log of this group, so each commit must include its ratchet tree";
                 Look::refuse(convert::refused(Reason::Malformed, message, [(NEEDS_TREE, "true".to_owned())]))
             }
             Ok(None) => {
@@ -318,7 +318,7 @@ async fn pass_on(leader: Arc<Peer>, submission: Waiting, limit: Duration) {
     let request = SubmitRequest { hello: leader.hello(), shard, command };
     let mut client = leader.bulk();
     let outcome = match leader.ask(limit, client.submit(request)).await {
-        Ok(response) => response.outcome.unwrap_or_else(|| unknown("the leader gave no outcome")),
+        Ok(response) => response.outcome.unwrap_or_else(|| unknown("the leader returned no outcome")),
         Err(error) => unknown(error),
     };
     outbox.answer(token, outcome);
@@ -345,7 +345,8 @@ fn read(command: &Bytes) -> Result<Box<Kind>, Refused> {
     match Command::decode(command.clone()) {
         Ok(Command { command: Some(command) }) => Ok(Box::new(command)),
         Ok(Command { command: None }) => {
-            let message = "this server does not know the command: update it, or submit one that it knows";
+            let message =
+                "this server does not support the command: upgrade it, or submit a supported command";
             Err(refused(Reason::UnknownCommand, message))
         }
         Err(error) => Err(malformed("a command", "an encoded ordering.v1.Command", error)),
@@ -377,7 +378,7 @@ fn shard_for<'a>(shards: &'a Shards, shard: ShardId, command: &Kind) -> Result<&
         ShardKind::Any => format!("0 to {}", shards.data_shards()),
     };
     let message = format!(
-        "this command belongs to shard {expected}, but came for shard {shard}: locate the group first"
+        "this command belongs to shard {expected}, but was sent to shard {shard}: locate the group first"
     );
     let mut refusal = refused(Reason::WrongShard, message);
     refusal.metadata = HashMap::from([("expected".into(), expected), ("got".into(), shard.to_string())]);

@@ -32,10 +32,10 @@ pub(crate) struct NodeLoad {
 impl NodeLoad {
     fn admit(&self, bytes: usize) -> Result<(), &'static str> {
         if self.submissions.load(Ordering::Relaxed) >= limits::NODE_SUBMISSIONS {
-            return Err("too many submissions under way at this node");
+            return Err("too many submissions in flight at this node");
         }
         if self.bytes.load(Ordering::Relaxed) + bytes > limits::NODE_BYTES {
-            return Err("too many command bytes under way at this node");
+            return Err("too many command bytes in flight at this node");
         }
         self.submissions.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -109,10 +109,10 @@ impl Outbox {
             return Err(NotTaken::DuplicateId);
         }
         if state.under_way.len() >= limits::STREAM_SUBMISSIONS {
-            return Err(NotTaken::Full("too many submissions under way on this stream"));
+            return Err(NotTaken::Full("too many submissions in flight on this stream"));
         }
         if state.bytes + bytes > limits::STREAM_BYTES {
-            return Err(NotTaken::Full("too many command bytes under way on this stream"));
+            return Err(NotTaken::Full("too many command bytes in flight on this stream"));
         }
         self.load.admit(bytes).map_err(NotTaken::Full)?;
         state.next_token += 1;
@@ -167,7 +167,7 @@ impl Outbox {
             if !answered {
                 self.answer(
                     token,
-                    unknown("not decided in time: submit the same bytes again to learn what became of it"),
+                    unknown("timed out before a decision: submit the same bytes again to learn the outcome"),
                 );
             }
         }

@@ -125,7 +125,7 @@ impl Subscriber {
         for (id, follow) in &self.follows {
             send(&self.out, *id, vec![follow.ended()]).await?;
         }
-        let message = "this node stops: go on at another node, from the places that were named";
+        let message = "this node is shutting down: resume at another node from the last reported positions";
         let stopping =
             StatusBuilder::new(Code::Unavailable, "NO_QUORUM", message).retry_after(limits::NO_LEADER_RETRY);
         let _ = self.out.send(Err(stopping.build())).await;

@@ -272,7 +272,7 @@ impl Queue {
             self.evict();
         }
         if let (None, Err(error)) = (self.failure(), medium.settle()) {
-            tracing::warn!(%error, "the evidence of synced writes is not synced");
+            tracing::warn!(%error, "cannot sync the record of synced writes");
         }
     }
 

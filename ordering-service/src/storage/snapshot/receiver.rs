@@ -192,7 +192,7 @@ impl Drop for Staged {
         let Staged { state, generation, .. } = self;
         for family in [generation.state_family(state.shard), generation.base_family(state.shard)] {
             if let Err(error) = state.database.drop_family(&family) {
-                tracing::warn!(%error, "a snapshot that is not used stays on the disk until the next start");
+                tracing::warn!(%error, "cannot delete an unused snapshot; it remains on the disk until the next start");
             }
         }
         let _ = &self.keep;

@@ -21,7 +21,7 @@ const LAST_KEY: [u8; MAX_KEY_BYTES + 1] = [0xff; MAX_KEY_BYTES + 1];
 /// A row is the record's version, then its value.
 fn split<'r>(rows: &Rows<'_>, row: &'r [u8]) -> Result<(u64, &'r [u8]), StorageError> {
     let (version, value) =
-        row.split_first_chunk().ok_or_else(|| rows.bad_row("a record", "it is cut off"))?;
+        row.split_first_chunk().ok_or_else(|| rows.bad_row("a record", "it is truncated"))?;
     Ok((u64::from_be_bytes(*version), value))
 }
 

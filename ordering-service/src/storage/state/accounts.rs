@@ -181,7 +181,7 @@ fn bad(error: &WireError) -> Outcome {
 
 fn decode(rows: &Rows<'_>, row: &[u8]) -> Result<(u64, Account), StorageError> {
     let (number, account) =
-        row.split_first_chunk().ok_or_else(|| rows.bad_row("an account", "it is cut off"))?;
+        row.split_first_chunk().ok_or_else(|| rows.bad_row("an account", "it is truncated"))?;
     Ok((
         u64::from_be_bytes(*number),
         Account::decode(account).map_err(|error| rows.bad_row("an account", error))?,

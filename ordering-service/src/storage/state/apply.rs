@@ -132,7 +132,7 @@ fn command(
             return Ok(("unknown", unknown_command(), false));
         }
         Err(_) => {
-            let message = "the command does not decode: send an encoded concordat.ordering.v1.Command";
+            let message = "the command cannot be decoded: send an encoded concordat.ordering.v1.Command";
             return Ok(("malformed", refused(Reason::Malformed, message), false));
         }
     };
@@ -140,7 +140,7 @@ fn command(
     if !shard.includes(batch.state.shard) {
         let message = match shard {
             ShardKind::Directory => "this command is for the directory shard: send it to shard 0",
-            _ => "this command is for a data shard: ask where the group lives, and send it there",
+            _ => "this command is for a data shard: locate the group, and send the command to its shard",
         };
         return Ok((name, refused(Reason::WrongShard, message), false));
     }
@@ -201,7 +201,7 @@ fn use_rules(batch: &mut Batch<'_>, newer: UseRules) -> Result<Answer, StorageEr
 
 /// What every version answers to commands that it does not know, and newer ones before their rules hold.
 pub(super) fn unknown_command() -> Answer {
-    let message = "the command is empty, or of a kind that not every server knows: update the servers";
+    let message = "the command is empty, or of a kind that not every server supports: upgrade the servers";
     refused(Reason::UnknownCommand, message)
 }
 

@@ -81,7 +81,7 @@ impl ShardState {
             self.distrusts_leaders.store(true, Ordering::Relaxed);
             tracing::error!(
                 shard = self.shard,
-                "a leader has sent hashes that are wrong: this node computes all of them from now on; look for faulty memory at the others"
+                "a leader sent incorrect hashes: this node now computes all hashes itself; check the other nodes for faulty memory"
             );
         }
     }

@@ -48,7 +48,7 @@ impl<'a> Payloads<'a> {
                 let entry = self.reported(reported)?;
                 (entry.content, entry.facts, None, self.dated_report(reported.index)?.1)
             }
-            PayloadRef::Pruned => return Err(self.bad("it was given up")),
+            PayloadRef::Pruned => return Err(self.bad("it was deleted by retention")),
             PayloadRef::Mark => {
                 let row = self.rows.get(&RowKey::Mark { group, seq }.encode())?;
                 let row = row.ok_or_else(|| self.rows.bad_row("a mark", "it is missing"))?;

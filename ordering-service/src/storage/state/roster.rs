@@ -266,7 +266,7 @@ fn store(batch: &mut Batch<'_>, group: &[u8], update: Option<Update>) {
 
 /// A commit whose gateway took its epoch for another: that one reads the roster anew.
 fn unchecked() -> Refused {
-    let message = "the gateway's knowledge of the group was behind, and the commit is in no log: submit the same bytes again";
+    let message = "the gateway's view of the group was out of date, and the commit was not stored: submit the same bytes again";
     refused(Reason::OutcomeUnknown, message, [("retry_after_ms", "0".into())])
 }
 
@@ -284,7 +284,7 @@ pub(super) fn set_join_requests(
     let view = GroupRoster { batch, group: &group };
     let Some(roster) = batch.head(&group)?.map(|head| view.of_head(&head)).transpose()?.flatten() else {
         let message =
-            "the cluster keeps this group's members from its next commit on: commit, then call again";
+            "the cluster starts tracking this group's members at its next commit: commit, then call again";
         return Ok(Outcome::Refused(refused(Reason::WrongState, message, [])));
     };
     if !view.tenure(&client)?.is_member() {

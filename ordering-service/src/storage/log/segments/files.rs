@@ -181,7 +181,7 @@ impl Files {
         let (seal, file) = (self.seal(segment), self.load(segment)?);
         let content = scan_closed(&seal, &file)
             .map_err(|error| StorageError::row(self.path(segment, SEGMENT).display(), error))?;
-        tracing::warn!(segment, "the index of a segment is made again");
+        tracing::warn!(segment, "rebuilding the index of a segment");
         let (bytes, lists) = index::encode(&seal, file.len() as u64, &content);
         replace_file(&self.directory, &Files::name(segment, INDEX), &bytes)?;
         self.release(segment);
@@ -193,7 +193,7 @@ impl Files {
         let path = self.path(segment, DEAD);
         match fs::read(&path) {
             Ok(bytes) => Ok(Dead::decode(&self.seal(segment), bytes.into()).unwrap_or_else(|error| {
-                tracing::warn!(%error, file = %path.display(), "rows that were forgotten stay on the disk");
+                tracing::warn!(%error, file = %path.display(), "cannot erase deleted rows from the disk");
                 Dead::default()
             })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Dead::default()),

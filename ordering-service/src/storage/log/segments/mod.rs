@@ -99,7 +99,10 @@ impl SegmentMedium {
             Some((mark, _)) => mark,
             None if writer.number > 0 => {
                 let what = directory.join("synced").display().to_string();
-                return Err(StorageError::Corrupt { what, detail: "it is missing beside a log".into() });
+                return Err(StorageError::Corrupt {
+                    what,
+                    detail: "it is missing although a log exists".into(),
+                });
             }
             None => {
                 SyncWatermark::create(directory)?;
