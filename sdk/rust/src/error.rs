@@ -1,43 +1,44 @@
-//! What can go wrong, and what to do about it.
+//! The client's error type.
 
 use concordat_proto::log::v1::Reason;
 use group_log::ChainError;
 
 use crate::{store::StoreError, transport::CallError};
 
-/// Why an operation failed. What is stored stays consistent; an operation whose outcome is unknown can be resumed.
+/// An error from a client operation. The local database stays consistent, and an operation with an unknown
+/// outcome can be resumed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The state file.
+    /// The state file cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The gateway refused, or could not be reached.
+    /// The gateway rejected the call or was unreachable.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// The log does not fit together.
+    /// The log failed verification.
     #[error("the log was rejected: {0}")]
     Log(#[from] ChainError),
-    /// The gateway answered something that cannot be.
+    /// The gateway's response violates the protocol.
     #[error("the gateway broke the protocol: {0}; compare its version with this client's")]
     Protocol(String),
-    /// OpenMLS refused.
+    /// OpenMLS returned an error.
     #[error("{what} failed: {reason}")]
     Mls {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// What OpenMLS says.
+        /// The error message from OpenMLS.
         reason: String,
     },
-    /// The state file holds no identity.
+    /// The state file contains no identity.
     #[error("the state file holds no identity; make one with `mls-client identity NAME`")]
     NoIdentity,
-    /// This client has no such group.
+    /// The group is unknown to this client.
     #[error("this client has no such group; see `mls-client status` for those that it has")]
     UnknownGroup,
-    /// This client has such a group already.
+    /// This client already has a group with this id.
     #[error("this client has that group already; use it, or choose another group id")]
     GroupExists,
-    /// This client is not a member.
+    /// This client is not a member of the group.
     #[error("this client is not a member of the group: {0}")]
     NotMember(String),
     /// The client cannot follow the group.
@@ -45,26 +46,26 @@ pub enum Error {
         "this client cannot follow the group beyond entry {seq} ({reason}); rejoin the group with `mls-client rejoin`"
     )]
     Stuck {
-        /// The commit's entry.
+        /// The sequence number of the commit's entry.
         seq: u64,
-        /// Why it could not be processed.
+        /// Why the commit could not be processed.
         reason: String,
     },
-    /// The client is leaving.
+    /// The client is leaving the group.
     #[error(
         "this client has asked to leave the group, and only other members can go on; wait for them to commit it"
     )]
     Leaving,
-    /// MLS has no commit that removes its own author.
+    /// MLS does not allow a commit to remove its own author.
     #[error("a member cannot remove itself by a commit; use `leave`")]
     CannotRemoveSelf,
-    /// A KeyPackage is not the one that was asked for.
+    /// A KeyPackage belongs to a different client than the one requested.
     #[error("the KeyPackage is of another client than the one that was asked for; do not trust this gateway")]
     ForeignKeyPackage,
-    /// Others were faster, every time.
+    /// Another member's commit won on every attempt.
     #[error("others committed first {attempts} times in a row; try again when the group is quieter")]
     Contention {
-        /// How often it was tried.
+        /// The number of attempts.
         attempts: u32,
     },
     /// A message is too long.
@@ -72,31 +73,31 @@ pub enum Error {
     TooLong {
         /// The limit, in bytes.
         limit: usize,
-        /// What came, in bytes.
+        /// The message length, in bytes.
         got: usize,
     },
-    /// Too much waits.
+    /// The group's outbox is full.
     #[error(
         "{got} messages of this group wait to be sent, the limit is {limit}; wait until the gateway can be reached"
     )]
     OutboxFull {
-        /// The limit.
+        /// The maximum number of messages.
         limit: usize,
-        /// What waits.
+        /// The number of messages in the outbox.
         got: usize,
     },
-    /// One change of a group is too big.
+    /// A change names too many members, or too many changes are pending.
     #[error("a change may name {limit} members, this one names {got}; split it")]
     IntentTooLarge {
         /// The limit.
         limit: usize,
-        /// What came.
+        /// The number that exceeds the limit.
         got: usize,
     },
-    /// A state of a DeMLS group.
+    /// An operation on the state of a DeMLS group failed.
     #[error(transparent)]
     Demls(Box<crate::demls::DemlsError>),
-    /// A gateway demands that somebody be removed whom no branch removed.
+    /// A gateway demands the removal of a member that no branch removed.
     #[error(
         "the gateway demands that {member} be removed first, but no branch that was read removes it; do not trust this gateway"
     )]
@@ -104,12 +105,12 @@ pub enum Error {
         /// The member, in hex.
         member: String,
     },
-    /// What the group owes comes first.
+    /// Removals from a losing branch must be committed first.
     #[error(
         "members that a lost branch removed have to be removed first, which others do; synchronize, and try again"
     )]
     RemovalsFirst,
-    /// A bad argument.
+    /// An argument is invalid.
     #[error("{0}")]
     Invalid(String),
 }
@@ -122,7 +123,7 @@ impl Error {
         Error::Mls { what: CHECKING_THE_STATE, reason: reason.into() }
     }
 
-    /// A gateway offers a state that nothing links to the one that this client holds.
+    /// Returns whether a gateway offered a group state that cannot be linked to this client's own state.
     pub fn is_foreign_state(&self) -> bool {
         matches!(self, Error::Mls { what: CHECKING_THE_STATE, .. })
     }
@@ -188,7 +189,7 @@ impl Error {
         }
     }
 
-    /// Whether the same operation may succeed later without anybody doing anything else.
+    /// Returns whether a later retry may succeed without any other action.
     pub fn is_temporary(&self) -> bool {
         match self {
             Error::Call(call) => call.is_temporary(),

@@ -1,4 +1,4 @@
-//! What happens in a client's groups.
+//! Events in a client's groups.
 
 use std::fmt;
 
@@ -9,17 +9,17 @@ use crate::{
     transport::Mode,
 };
 
-/// Something that happened in a group. Sent after it was stored.
+/// An event in a group. It is emitted after its effects are stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     /// The group.
     pub group: GroupId,
-    /// What happened.
+    /// The kind of event, with its details.
     pub kind: EventKind,
 }
 
-/// The history of a DeMLS group has changed other than at its end: messages have moved, or new ones stand before known ones. Read the
-/// visible [pages](crate::Client::page) again.
+/// The history of a DeMLS group changed before its end: messages moved, or new messages were inserted before
+/// known ones. Reload the visible [pages](crate::Client::page).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reordered {
@@ -27,167 +27,177 @@ pub struct Reordered {
     pub group: GroupId,
 }
 
-/// What happened.
+/// The kinds of events.
 #[derive(Clone, PartialEq, Eq)]
 pub enum EventKind {
-    /// This client is a member now: it created the group, took in a Welcome, or its external commit was accepted.
+    /// This client became a member: it created the group, processed a Welcome, or its external commit was
+    /// accepted.
     Joined {
-        /// The first epoch that it takes part in.
+        /// The first epoch in which this client is a member.
         epoch: u64,
     },
-    /// An application message of another member was decrypted.
+    /// An application message from another member was decrypted.
     MessageReceived {
-        /// Its number among this client's messages of the group; where nothing forks, that of its entry.
+        /// The message's local sequence number in the group. In a group that cannot fork, this is the
+        /// sequence number of its entry.
         seq: u64,
-        /// Where it is: in the canonical log, on a branch, or on the side.
+        /// Whether the message is in the canonical log, on an undecided branch, or on a branch that lost.
         place: Place,
-        /// The epoch it was sent in.
+        /// The epoch in which the message was sent.
         epoch: u64,
         /// The identity in the sender's credential, which is also the entry's authenticated author.
         sender: Vec<u8>,
-        /// What was said.
+        /// The message content.
         body: Vec<u8>,
     },
-    /// A message of this client is in the log.
+    /// A message from this client is in the log.
     MessageSent {
-        /// Its number among this client's messages of the group; where nothing forks, that of its entry.
+        /// The message's local sequence number in the group. In a group that cannot fork, this is the
+        /// sequence number of its entry.
         seq: u64,
-        /// Where it is: in the canonical log, on a branch, or on the side.
+        /// Whether the message is in the canonical log, on an undecided branch, or on a branch that lost.
         place: Place,
-        /// The epoch it was sent in.
+        /// The epoch in which the message was sent.
         epoch: u64,
-        /// What was said.
+        /// The message content.
         body: Vec<u8>,
     },
-    /// A message of this client was refused for good, and is sent no more.
+    /// A message from this client was rejected permanently and will not be retried.
     MessageRefused {
-        /// What was said.
+        /// The message content.
         body: Vec<u8>,
-        /// Why, with the remedy.
+        /// The cause and the remedy.
         reason: String,
     },
-    /// A message in the log could not be decrypted, or its leaf names another client than the one that submitted it.
+    /// A message in the log could not be decrypted, or its leaf identifies a different client than the one
+    /// that submitted it.
     MessageUnreadable {
-        /// Number of its entry.
+        /// The sequence number of the message's entry.
         seq: u64,
-        /// The epoch it was sent in.
+        /// The epoch in which the message was sent.
         epoch: u64,
-        /// Who submitted it, as the gateway authenticated it.
+        /// The submitter, as authenticated by the gateway.
         author: Vec<u8>,
-        /// Why.
+        /// Why the message is unreadable.
         reason: String,
     },
-    /// A member is in the group that was not in it before.
+    /// A member was added to the group.
     MemberAdded {
-        /// The identity in its credential.
+        /// The identity in the member's credential.
         member: Vec<u8>,
     },
     /// A member is no longer in the group.
     MemberRemoved {
-        /// The identity in its credential.
+        /// The identity in the member's credential.
         member: Vec<u8>,
     },
     /// A commit was accepted.
     EpochChanged {
-        /// Number of the commit's entry.
+        /// The sequence number of the commit's entry.
         seq: u64,
         /// The new epoch.
         epoch: u64,
-        /// The exact new state.
+        /// The id of the new state.
         state_id: StateId,
-        /// The new epoch's authenticator (RFC 9420 section 8.7): equal at all members that agree.
+        /// The new epoch's authenticator (RFC 9420 section 8.7). It is equal for all members in the same
+        /// state.
         authenticator: Vec<u8>,
-        /// Who committed, as the gateway authenticated it.
+        /// The committer, as authenticated by the gateway.
         by: Vec<u8>,
     },
-    /// A commit of this client lost its epoch to another one.
+    /// This client's commit lost its epoch to another commit.
     Superseded {
-        /// Number of the winner's entry.
+        /// The sequence number of the winning commit's entry.
         seq: u64,
-        /// Who committed the winner, as the gateway authenticated it.
+        /// The author of the winning commit, as authenticated by the gateway.
         by: Vec<u8>,
     },
-    /// A gateway without a quorum accepted a commit: this client stands in the state after it, provisionally.
+    /// A gateway without a quorum accepted a commit. This client has provisionally moved to the resulting
+    /// state.
     BranchAdvanced {
         /// The new epoch.
         epoch: u64,
-        /// The exact new state.
+        /// The id of the new state.
         state_id: StateId,
         /// The new epoch's authenticator.
         authenticator: Vec<u8>,
-        /// Who committed, as its gateway authenticated it.
+        /// The committer, as authenticated by their gateway.
         by: Vec<u8>,
     },
-    /// Entries of branches lost, or came too late. Whoever was entitled to them has read them.
+    /// Branch entries lost or were reported too late. The members who were entitled to them have read them.
     PutAside {
-        /// Number of the entry that says so.
+        /// The sequence number of the log entry that records this.
         seq: u64,
-        /// How many.
+        /// The number of affected entries.
         entries: usize,
-        /// They came when the states to read them with may be gone.
+        /// Whether the entries were reported so late that the states needed to decrypt them may have been
+        /// deleted.
         late: bool,
     },
-    /// The branch that this client stood on has lost, and it went back.
+    /// The branch that this client was on lost, and the client rolled back.
     WentBack {
-        /// Where it stood.
+        /// The state before the rollback.
         from: StateId,
-        /// The canonical head; nothing if this client is not a member there and waits to be added again.
+        /// The canonical head, or `None` if this client is not a member there and is waiting to be added
+        /// again.
         to: Option<StateId>,
     },
-    /// Everybody has read up to a position: states that nobody needs any more were deleted.
+    /// States that are no longer needed were deleted, because the log is stable up to a position.
     StatesDeleted {
-        /// Number of an entry.
+        /// The sequence number of that position.
         position: u64,
-        /// How many states were deleted.
+        /// The number of deleted states.
         deleted: usize,
     },
-    /// Somebody has proposed something that waits to be committed.
+    /// A proposal is waiting to be committed.
     Proposed {
-        /// Number of the proposal's entry.
+        /// The sequence number of the proposal's entry.
         seq: u64,
     },
     /// The group's policy changed.
     PolicyChanged {
         /// Application messages are accepted for this many epochs before the current one.
         past_epochs: u32,
-        /// Members take turns to commit, each of so many milliseconds at most; nothing: anybody may commit.
+        /// The maximum length of a turn in milliseconds if members take turns to commit, or `None` if any
+        /// member can commit at any time.
         turn_ms: Option<u32>,
     },
-    /// The gateway serves the group in another way now.
+    /// The mode in which the gateway serves the group changed.
     ModeChanged {
-        /// The way.
+        /// The new mode.
         mode: Mode,
     },
-    /// This client was away for longer than the log is kept, and has come back by an external commit: it never sees these entries.
+    /// This client was offline for longer than the log is retained, and rejoined by an external commit. It
+    /// will never receive these entries.
     EntriesMissed {
-        /// Number of the first.
+        /// The sequence number of the first missed entry.
         first: u64,
-        /// Number of the last.
+        /// The sequence number of the last missed entry.
         last: u64,
     },
-    /// This client is no longer a member. Its secrets of the group are deleted.
+    /// This client is no longer a member. Its secrets for the group were deleted.
     Left {
-        /// How that came.
+        /// How the membership ended.
         reason: LeftReason,
     },
-    /// The group was closed for good.
+    /// The group was closed permanently.
     Closed,
-    /// A commit could not be processed: this client cannot follow the group any further until it rejoins.
+    /// A commit could not be processed. This client cannot follow the group until it rejoins.
     Stuck {
-        /// Number of the commit's entry.
+        /// The sequence number of the commit's entry.
         seq: u64,
-        /// Why.
+        /// Why the commit could not be processed.
         reason: String,
     },
-    /// A Welcome for this client could not be used. Whoever sent it has to invite again.
+    /// A Welcome for this client could not be used. The sender has to invite the client again.
     WelcomeUnusable {
-        /// Why.
+        /// Why the Welcome is unusable.
         reason: String,
     },
-    /// The log does not fit together, or is not the one that was seen before. In the second case, as after a restore, the client resyncs if
-    /// it can; otherwise the group is not followed any further.
+    /// The log failed verification, or differs from the log that this client saw before, for example after a
+    /// restore. In the second case the client resyncs if it can. Otherwise it stops following the group.
     LogRejected {
-        /// What does not fit.
+        /// The inconsistency that was found.
         reason: String,
     },
 }

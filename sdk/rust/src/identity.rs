@@ -18,7 +18,7 @@ use crate::{
     store::{Store, StoreError, StoredIdentity},
 };
 
-/// The ciphersuite of a client that chooses none: MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519 (0x0001).
+/// The default ciphersuite: MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519 (0x0001).
 pub const DEFAULT_CIPHERSUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519;
 
 /// A client's identity. The client id is the identity in its basic credential (RFC 9420 section 5.3).
@@ -30,7 +30,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Makes a new identity and stores it. Fails if the store holds one.
+    /// Creates and stores a new identity. Fails if the store already has one.
     pub fn create(
         store: &mut Store,
         client_id: ClientId,
@@ -49,7 +49,7 @@ impl Identity {
         Ok(Identity { client_id, ciphersuite, signer })
     }
 
-    /// The identity in a store, if one was made.
+    /// Loads the identity from a store, or returns `None` if none was created.
     pub fn load(store: &Store) -> Result<Option<Identity>, Error> {
         let Some(stored) = store.identity()? else { return Ok(None) };
         let damaged = |detail: String| StoreError::damaged("identity", detail);
@@ -60,7 +60,7 @@ impl Identity {
         Ok(Some(Identity { client_id, ciphersuite, signer }))
     }
 
-    /// Names the client to gateways and to other members.
+    /// Returns the id by which gateways and other members know this client.
     pub fn client_id(&self) -> &ClientId {
         &self.client_id
     }
@@ -75,7 +75,8 @@ impl Identity {
         self.signer.public()
     }
 
-    /// What the calls of this client show beside its person's token. Nothing for a person's unnamed device.
+    /// Returns the proof that this client sends with the user's token on each call, or `None` for a person's
+    /// unnamed device.
     pub fn device_proof(&self) -> Option<DeviceProof> {
         let name = self.client_id.device()?;
         // From the private key, so that it is stored, copied and lost together with the device's identity.
@@ -98,12 +99,13 @@ impl Identity {
     }
 }
 
-/// A device's name with a secret by which gateways tell it from its person's other devices: the value of `concordat-device`.
+/// A device name with a secret that lets gateways distinguish the device from the user's other devices. It is
+/// the value of the `concordat-device` header.
 #[derive(Clone)]
 pub struct DeviceProof(Arc<str>);
 
 impl DeviceProof {
-    /// As it is sent.
+    /// Returns the header value.
     pub fn as_str(&self) -> &str {
         &self.0
     }

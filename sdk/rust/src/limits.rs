@@ -1,30 +1,31 @@
-//! Every bound of the client, with its unit.
+//! The client's limits and timeouts.
 
 use std::time::Duration;
 
-/// How often one commit is built again after losing its epoch to somebody else's, in attempts.
+/// Maximum attempts for a commit that keeps losing its epoch to other commits.
 pub const MAX_COMMIT_ATTEMPTS: u32 = 64;
 
-/// How long a client that cannot process a commit waits for others to say the same, before it resynchronizes.
+/// How long a client that cannot process a commit waits for other members to report the same before it
+/// resyncs.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The former name of [`REPORT_TIMEOUT`].
 #[doc(hidden)]
 pub const REPORT_PATIENCE: Duration = REPORT_TIMEOUT;
 
-/// How often it asks meanwhile.
+/// The polling interval during [`REPORT_TIMEOUT`].
 pub const REPORT_PAUSE: Duration = Duration::from_millis(250);
 
-/// Members that one commit may add, remove or both.
+/// Maximum members that one commit can add and remove in total.
 pub const MAX_INTENT_MEMBERS: usize = 256;
 
-/// Intents that wait in one group, or in the account. An invitation or removal counts once for each name.
+/// Maximum pending intents per group, and for the account. An invitation or removal counts once per name.
 pub const MAX_INTENTS: usize = 4 * MAX_DEFERRED_INVITATIONS;
 
-/// Invitations that one call stores at a time.
+/// Maximum invitations that one call stores at a time.
 pub const MAX_DEFERRED_INVITATIONS: usize = 4 * MAX_INTENT_MEMBERS;
 
-/// Failed changes that are kept until the app takes them; the oldest beyond are deleted.
+/// Maximum failed changes kept until the app retrieves them. The oldest are deleted first.
 pub const MAX_FAILED_CHANGES: u32 = 1000;
 
 /// Steps that one attempt may take, such as reading the log and claiming KeyPackages.
@@ -33,25 +34,28 @@ pub(crate) const STEPS_PER_ATTEMPT: u32 = 16;
 /// For so many epochs after its external commit, a device takes the group's name from a member without the right to rename.
 pub(crate) const NAME_WINDOW_EPOCHS: u64 = 8;
 
-/// From so many members on a group is large: a commit's path costs more than 3 kB while the parent nodes of the tree are blank.
+/// The member count from which a group is large. At this size, a commit's path exceeds 3 kB while the tree's
+/// parent nodes are blank.
 pub const LARGE_GROUP_MEMBERS: usize = 32;
 
-/// The first key update in a large group is drawn from a time this long for each member, so that those who join together take turns.
+/// The first key update in a large group happens at a random time within this duration times the member
+/// count, so that members who join together do not all commit at once.
 pub const FIRST_UPDATE_SPREAD: Duration = Duration::from_secs(1);
 
-/// Commits that are tried in order to find the proposals of others that cannot be committed.
+/// Maximum trial commits used to find other members' proposals that cannot be committed.
 pub const PROPOSAL_TRIALS: usize = 32;
 
-/// Entries asked for in one page when catching up.
+/// Entries requested per page when catching up.
 pub const READ_PAGE_ENTRIES: u32 = 256;
 
-/// Entries applied in one transaction.
+/// Entries applied per transaction.
 pub const FOLLOW_BATCH_ENTRIES: usize = 64;
 
-/// Messages of one group that wait to be accepted by the log.
+/// Maximum messages in a group's outbox.
 pub const MAX_OUTBOX_MESSAGES: usize = 1024;
 
-/// Decrypted messages of one group that are kept. Older ones are deleted, except own messages that may have to be sent again.
+/// Maximum decrypted messages kept per group. Older ones are deleted, except this client's own messages that
+/// may have to be resent.
 pub const MAX_STORED_MESSAGES: u64 = 100_000;
 
 /// That bound is enforced once in so many message numbers, because counting reads the whole history.
@@ -63,10 +67,10 @@ pub(crate) const MAX_LATE_MESSAGES: u64 = 2 * MAX_STORED_MESSAGES;
 /// Names of one group that wait for the log's decision. The lowest beyond are dropped.
 pub(crate) const MAX_PROVISIONAL_NAMES: usize = 32;
 
-/// Branch entries that are offered to a gateway, or asked of it, in one call.
+/// Maximum branch entries offered to or requested from a gateway in one call.
 pub const BRANCH_IDS: usize = 1024;
 
-/// Branch entries that a gateway is told not to deliver again.
+/// Maximum branch entries that the client lists as known, so that the gateway does not deliver them again.
 pub const KNOWN_BRANCH_ENTRIES: usize = 4096;
 
 /// The same, once a gateway has given a cursor. These matter only at another gateway.
@@ -75,82 +79,86 @@ pub(crate) const KNOWN_BESIDE_CURSOR: usize = 64;
 /// How often a message is submitted to a gateway that lacks what precedes it, before the client gives up waiting for that.
 pub(crate) const GAP_ATTEMPTS: u32 = 3;
 
-/// Branch entries that are brought to a gateway in one call, in bytes; a single one may be longer.
+/// Maximum bytes of branch entries uploaded in one call. A single entry may exceed this.
 pub const UPLOAD_BRANCH_BYTES: usize = 3 * 1024 * 1024;
 
-/// Longest application message before encryption, in bytes. Leaves room for framing, padding and the signature.
+/// Maximum size of an application message before encryption, in bytes. Leaves room for framing, padding and
+/// the signature.
 pub const MAX_BODY_BYTES: usize = group_log::limits::MAX_MESSAGE_BYTES - 4096;
 
-/// Longest name that a client gives a group, in bytes.
+/// Maximum length of a group name, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
 
-/// Longest answer accepted from a gateway, in bytes: a page of entries, each as large as the log allows at most.
+/// Maximum size of a gateway response, in bytes. It fits a page of entries of the largest size that the log
+/// allows.
 pub const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
 
-/// Events that a receiver may lag behind before it misses some. Messages are kept in the store all the same.
+/// Maximum events that a receiver can lag behind before it misses some. Messages are stored regardless.
 pub const EVENT_QUEUE: usize = 8192;
 
-/// One-time KeyPackages that a client keeps with the gateway.
+/// The number of one-time KeyPackages that a client keeps published.
 pub const ONE_TIME_KEY_PACKAGES: u32 = 20;
 
-/// Clients whose KeyPackages are claimed in one call.
+/// Maximum clients whose KeyPackages are claimed in one call.
 pub const CLAIM_CLIENTS: usize = 100;
 
-/// KeyPackages in one upload.
+/// Maximum KeyPackages per upload.
 pub const UPLOAD_BATCH: usize = 50;
 
-/// Ordering latencies that are kept for reports; the oldest beyond are dropped.
+/// Maximum ordering latency samples kept for reports. The oldest are dropped first.
 pub const LATENCY_SAMPLES: usize = 20_000;
 
-/// Messages of one sender that may arrive late within an epoch and still be decrypted.
+/// Maximum messages from one sender that can arrive out of order within an epoch and still be decrypted.
 pub const OUT_OF_ORDER_MESSAGES: u32 = 64;
 
-/// Messages of one sender that may be missing in front of the next one.
+/// Maximum messages from one sender that can be missing before the next one.
 pub const SKIPPED_MESSAGES: u32 = 2000;
 
-/// Shortest pause before trying again.
+/// Minimum delay before a retry.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
-/// Longest pause before trying again.
+/// Maximum delay before a retry.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Longest pause of who lost to somebody else's commit in a DeMLS group: after a split many members commit at the same time.
+/// Maximum delay after losing to another commit in a DeMLS group, where many members commit at once after a
+/// partition.
 pub const LOSS_PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// How long to wait for a Welcome that the gateway does not have yet.
 pub const WELCOME_WAIT: Duration = Duration::from_millis(300);
 
-/// How long a command waits for another process to let go of the state file.
+/// How long to wait for another process to release the state file.
 pub const STATE_FILE_WAIT: Duration = Duration::from_secs(5);
 
-/// How often a running client looks whether its keys are old.
+/// How often a running client checks whether its keys need rotating.
 pub const UPKEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// How long one call may take before it counts as lost.
+/// Timeout for one call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a group that does not get on may keep the others on the same stream waiting.
+/// How long a stalled group can block the other groups on the same stream.
 pub const LISTEN_STALL: Duration = Duration::from_secs(5);
 
-/// How long a connection attempt may take.
+/// Timeout for one connection attempt.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval between pings that find out whether a silent connection is dead.
+/// Interval between keep-alive pings, which detect a dead idle connection.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Longest pause before the members that see a proposal commit it; each draws its own.
+/// Maximum delay before a member commits a proposal that it has seen. Each member picks a random delay.
 pub const PROPOSAL_COMMIT_DELAY: Duration = Duration::from_millis(800);
 
-/// How long a client whose Welcome is unusable tries to join by an external commit, while other Welcomes wait.
+/// How long a client with an unusable Welcome tries to join by an external commit. Other Welcomes wait during
+/// this time.
 pub const FALLBACK_JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Notices of one group that are kept; the oldest beyond are deleted.
+/// Maximum notices kept per group. The oldest are deleted first.
 pub const MAX_NOTICES: u32 = 1000;
 
-/// Removed members of one group whose keys are remembered; the oldest beyond are forgotten.
+/// Maximum removed members per group whose keys are kept. The oldest are deleted first.
 pub const MAX_FORMER_MEMBERS: usize = 64;
 
-/// Signature keys of others that are remembered; the oldest beyond are forgotten, unless they are verified.
+/// Maximum signature keys of other clients that are kept. The oldest unverified keys are deleted first.
 pub const MAX_KNOWN_KEYS: u32 = 100_000;
 
 /// Groups that stay open in memory between operations.
@@ -181,13 +189,14 @@ pub(crate) const BLOCK_LIST_WAIT: Duration = Duration::from_secs(2);
 /// Pages of a list of groups that are read.
 pub(crate) const OWN_GROUP_PAGES: usize = 1000;
 
-/// How often a running device reads its account without being told of a change, and says that it is in use.
+/// How often a running device polls its account without a change notification, and reports that it is in use.
 pub const OWN_GROUPS_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// How long a message to a DeMLS group waits to learn who was revoked. There may be no quorum to say it.
 pub(crate) const GONE_WAIT: Duration = Duration::from_secs(1);
 
-/// What a transient message may say: the rest of what gateways take is for its signature.
+/// Maximum size of a transient message's body, in bytes. The rest of the gateway's limit is reserved for the
+/// signature.
 pub const MAX_TRANSIENT_BODY_BYTES: usize = group_log::limits::MAX_TRANSIENT_BYTES - 256;
 
 /// Changes of order that a receiver may lag behind.

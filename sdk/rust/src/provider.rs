@@ -17,34 +17,34 @@ use zeroize::Zeroize;
 
 use crate::store::epoch_secrets::{self, EpochSecrets};
 
-/// OpenMLS' key-values. Overwritten with zeros when they go.
+/// OpenMLS's key-value pairs. They are zeroized on drop.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct Values(HashMap<Vec<u8>, Vec<u8>>);
 
 impl Values {
-    /// Adds one key-value.
+    /// Inserts a key-value pair.
     pub fn insert(&mut self, key: Vec<u8>, value: Vec<u8>) {
         if let Some(mut old) = self.0.insert(key, value) {
             old.zeroize();
         }
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         self.0.get(key).map(Vec::as_slice)
     }
 
-    /// All key-values, in no order.
+    /// Iterates over all key-value pairs in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.0.iter().map(|(k, v)| (k.as_slice(), v.as_slice()))
     }
 
-    /// Whether there is nothing.
+    /// Returns whether there are no values.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// What has to be written and deleted to turn `old` into `self`.
+    /// Returns the writes and deletions that turn `old` into `self`.
     pub fn changes_since<'a>(&'a self, old: &'a Values) -> Changes<'a> {
         Changes {
             put: self.iter().filter(|(k, v)| old.get(k) != Some(v)).collect(),
@@ -67,9 +67,9 @@ impl fmt::Debug for Values {
 
 /// The difference between two sets of values.
 pub struct Changes<'a> {
-    /// Keys that are new or have another value.
+    /// Keys that are new or have a changed value.
     pub put: Vec<(&'a [u8], &'a [u8])>,
-    /// Keys that are gone.
+    /// Keys that were deleted.
     pub delete: Vec<&'a [u8]>,
 }
 

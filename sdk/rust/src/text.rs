@@ -1,4 +1,5 @@
-//! Client ids and messages as text that is safe to show: nothing in it can pass for another member's name or line.
+//! Formats client ids and messages for safe display, so that they cannot imitate another member's name or
+//! output line.
 
 use std::fmt::Write as _;
 
@@ -8,8 +9,8 @@ use sha2::{Digest, Sha256};
 /// Begins every line of a message but its first.
 const CONTINUATION: &str = "\n  | ";
 
-/// A client id for display. Invisible characters are written as `\u{feff}`, so that two ids do not look like one. An id that is not
-/// UTF-8, or has control characters, is written in hex.
+/// Formats a client id for display. Invisible characters are escaped, as in `\u{feff}`, so that different ids
+/// look different. An id that is not UTF-8 or contains control characters is shown in hex.
 pub fn name(id: &[u8]) -> String {
     let Some(name) = std::str::from_utf8(id).ok().filter(|name| !name.chars().any(char::is_control)) else {
         return hex::encode(id);
@@ -29,7 +30,8 @@ pub fn name(id: &[u8]) -> String {
     shown
 }
 
-/// The client id that [`name`] shows so, or the name as it is. Hex is not decoded: it may be a name.
+/// Parses a client id as formatted by [`name`]. Any other text is used as the id unchanged. Hex is not
+/// decoded, because it may be a real name.
 pub fn parse_name(shown: &str) -> Result<ClientId, IdLengthError> {
     let (mut id, mut rest) = (String::new(), shown);
     while let Some((before, escaped)) = rest.split_once("\\u{") {
@@ -43,8 +45,8 @@ pub fn parse_name(shown: &str) -> Result<ClientId, IdLengthError> {
     ClientId::new(if name(id.as_bytes()) == shown { id } else { shown.to_owned() })
 }
 
-/// Text for a terminal. Control, invisible and bidirectional formatting characters are escaped, and lines after the first are indented
-/// behind a bar.
+/// Formats text for a terminal. Control, invisible and bidirectional formatting characters are escaped, and
+/// lines after the first are indented and prefixed with a bar.
 pub fn for_terminal(text: &[u8]) -> String {
     let mut shown = String::new();
     for c in String::from_utf8_lossy(text).chars() {
@@ -58,7 +60,7 @@ pub fn for_terminal(text: &[u8]) -> String {
     shown
 }
 
-/// A signature key for people to compare: the first 16 bytes of its SHA-256, in hex.
+/// Returns a fingerprint of a signature key for people to compare: the first 16 bytes of its SHA-256, in hex.
 pub fn fingerprint(signature_key: &[u8]) -> String {
     hex::encode(&Sha256::digest(signature_key)[..16])
 }

@@ -730,42 +730,44 @@ impl Base {
     }
 }
 
-/// A group as a user sees it.
+/// A snapshot of a group, for display to a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupView {
     /// The group.
     pub group: GroupId,
-    /// What it is.
+    /// The kind of group.
     pub kind: GroupKind,
-    /// Its policy.
+    /// The group's policy.
     pub policy: Policy,
-    /// Whether this client takes part.
+    /// This client's membership status.
     pub status: Status,
-    /// Number of the last entry that was applied.
+    /// The sequence number of the last applied entry.
     pub seq: u64,
     /// The MLS epoch after that entry.
     pub epoch: u64,
-    /// The exact state after that entry.
+    /// The id of the state after that entry.
     pub state_id: StateId,
-    /// RFC 9420 section 8.7: equal at all members that agree. Empty if this client is not a member.
+    /// The epoch authenticator (RFC 9420 section 8.7), which is equal for all members in the same state.
+    /// Empty if this client is not a member.
     pub epoch_authenticator: Vec<u8>,
     /// The identities of all members, sorted. Empty if this client is not a member.
     pub members: Vec<Vec<u8>>,
-    /// The epoch that this client joined in.
+    /// The epoch in which this client joined.
     pub joined_epoch: u64,
-    /// A commit of this client waits to be decided.
+    /// Whether this client has a commit whose outcome is not known yet.
     pub commit_pending: bool,
-    /// Something that was proposed waits to be committed.
+    /// Whether a proposal is waiting to be committed.
     pub proposals_pending: bool,
-    /// This client has asked to be removed.
+    /// Whether this client has asked to be removed.
     pub leaving: bool,
-    /// Messages that wait to be in the log.
+    /// The number of messages in the outbox.
     pub outbox: usize,
-    /// The state was reached on a branch: the log says later what becomes of it. Only in DeMLS groups.
+    /// Whether the state is on a branch, so that the log has yet to decide its outcome. DeMLS groups only.
     pub provisional: bool,
-    /// States of the group that this client holds. More than one only in DeMLS groups, until the log says `Stable`.
+    /// The number of group states that this client stores. It exceeds one only in DeMLS groups, until the log
+    /// is marked `Stable`.
     pub retained_states: usize,
-    /// Something is left to be done again after a branch has lost. Only in DeMLS groups.
+    /// Whether changes from a losing branch still have to be repeated. DeMLS groups only.
     pub repairing: bool,
 }
 

@@ -8,40 +8,42 @@ use mls_client::{Policy, Security};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-/// Talk in end-to-end encrypted groups (MLS, RFC 9420) over a Concordat gateway.
+/// Command-line client for end-to-end encrypted groups (MLS, RFC 9420) on a Concordat gateway.
 #[derive(Debug, Parser)]
 #[command(version, after_help = FIRST_CONVERSATION)]
 pub(crate) struct Args {
-    /// The gateway to talk to: https://host:port, or http://host:port for one that runs with --insecure-dev.
+    /// Gateway URL: https://host:port, or http://host:port for a gateway that runs with --insecure-dev.
     #[arg(long, env = "CONCORDAT_GATEWAY", default_value = "http://127.0.0.1:7400", global = true)]
     pub(super) gateway: String,
 
-    /// The file that holds this client's identity, groups and messages [default: mls-client.state in the user's data folder].
+    /// State file: the local database with this client's identity, groups and messages
+    /// [default: mls-client.state in the user's data folder].
     #[arg(long, env = "CONCORDAT_STATE", global = true)]
     state: Option<PathBuf>,
 
-    /// A file with the key that the state is encrypted with: 64 hex digits, as `openssl rand -hex 32` prints them, or 32 bytes. A plain state
-    /// is encrypted at once, and needs the key from then on.
+    /// File with the key that encrypts the state file: 64 hex digits (from `openssl rand -hex 32`) or 32 raw
+    /// bytes. An unencrypted state file is encrypted immediately and requires the key from then on.
     #[arg(long, env = "CONCORDAT_STATE_KEY_FILE", value_name = "FILE", global = true)]
     state_key_file: Option<PathBuf>,
 
-    /// A file with a key, in the same form, that all your devices have. With it they share whom you have verified; the service cannot read that.
+    /// File with an account key that all your devices share, in the same format as the state key. Your
+    /// devices use it to sync which keys you have verified. The service cannot read that data.
     #[arg(long, env = "CONCORDAT_ACCOUNT_KEY_FILE", value_name = "FILE", global = true)]
     account_key_file: Option<PathBuf>,
 
-    /// The CAs whose gateways are trusted (PEM); without it those that the system trusts.
+    /// CA certificates to trust for the gateway (PEM). Defaults to the system's trust store.
     #[arg(long, env = "CONCORDAT_CA", value_name = "FILE", global = true)]
     ca: Option<PathBuf>,
 
-    /// This client's certificate (PEM); its SAN URI names the client.
+    /// Client certificate (PEM). Its SAN URI identifies the client.
     #[arg(long, env = "CONCORDAT_CERT", value_name = "FILE", global = true)]
     cert: Option<PathBuf>,
 
-    /// The certificate's key (PEM).
+    /// Private key of the client certificate (PEM).
     #[arg(long, env = "CONCORDAT_KEY", value_name = "FILE", global = true)]
     key: Option<PathBuf>,
 
-    /// A file with this client's token (JWT).
+    /// File with this client's token (JWT).
     #[arg(long, env = "CONCORDAT_TOKEN_FILE", value_name = "FILE", global = true)]
     token_file: Option<PathBuf>,
 
@@ -50,7 +52,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// What this client shows to gateways, and whom it takes for one.
+    /// Returns the client's credentials and the CAs that it trusts.
     pub(super) fn security(&self) -> anyhow::Result<Security> {
         let certificate = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
@@ -60,12 +62,12 @@ impl Args {
         Ok(Security { ca: self.ca.clone(), certificate, token: self.token_file.clone() })
     }
 
-    /// The key of the state, if one is named.
+    /// Reads the state file's encryption key, if one is configured.
     pub(super) fn state_key(&self) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
         Args::read_key(self.state_key_file.as_deref(), "state")
     }
 
-    /// The key of the account's records, if one is named.
+    /// Reads the key for the account's records, if one is configured.
     pub(super) fn account_key(&self) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
         Args::read_key(self.account_key_file.as_deref(), "account")
     }
@@ -93,7 +95,7 @@ impl Args {
     }
 }
 
-/// What is read of a key file: more than a key with blanks around it.
+/// Maximum bytes read from a key file. Leaves room for whitespace around the key.
 const KEY_FILE_BYTES_MAX: usize = 256;
 
 const FIRST_CONVERSATION: &str = "\
@@ -118,47 +120,51 @@ People have devices, each with a state file of its own. To invite or remove `ann
 
 Something does not work? `mls-client status` says what is wrong and what to do.";
 
-/// What to do.
+/// The subcommands.
 #[derive(Debug, Subcommand, Serialize, Deserialize)]
 pub(super) enum Command {
-    /// Make an identity and let others invite it; again, if the gateway was set up anew. Without a name, show it.
+    /// Create an identity and publish its KeyPackages so that others can invite it. Run it again if the
+    /// gateway was reset. Without a name, show the current identity.
     Identity {
-        /// What others call this client: 1 to 128 bytes, unique at the gateway.
+        /// Name that others use for this client: 1 to 128 bytes, unique at the gateway.
         name: Option<String>,
-        /// Which of this person's devices this is, such as `phone`. It joins the groups that the others are in.
+        /// Name of this device, such as `phone`. The device joins the groups that your other devices are in.
         #[arg(long, value_name = "DEVICE", requires = "name")]
         #[serde(default)]
         device: Option<String>,
     },
-    /// Start a group.
+    /// Create a group.
     Create {
-        /// What the group is, for good.
+        /// Kind of group. It cannot be changed later.
         #[arg(long, value_enum, default_value_t = KindArg::Mls)]
         kind: KindArg,
-        /// With `--kind dimls`: the other members. They are named once, for good. Repeat for each.
+        /// With `--kind dimls`: another member. Repeat the flag for each member. Members cannot be added
+        /// later.
         #[arg(long, value_name = "NAME")]
         with: Vec<String>,
-        /// With `--kind dimls`: the group that goes on in this one, with the members of `--with`. Its members are told.
+        /// With `--kind dimls`: an existing group that the new group replaces, with the members given by
+        /// `--with`. The old group's members are notified.
         #[arg(long, value_name = "GROUP", requires = "with")]
         after: Option<String>,
-        /// What you call the group. Nobody else sees it.
+        /// Local name for the group. Only you see it.
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
         retention: RetentionArgs,
     },
-    /// Use groups of kind `dimls`.
+    /// Work with groups of kind `dimls`.
     Dgroup {
-        /// The beginning of the group's id, if this client is in several.
+        /// Prefix of the group's id. Required if this client is in several such groups.
         #[arg(long)]
         id: Option<String>,
-        /// What to do.
+        /// The operation to run.
         #[command(subcommand)]
         command: DgroupCommand,
     },
-    /// Add people to a group, with all their devices. Who cannot be invited is named, and the others are invited.
+    /// Add people to a group, with all their devices. Anyone who cannot be invited is reported, and the
+    /// others are still added.
     Invite {
-        /// Their names.
+        /// Names of the people to add.
         #[arg(required = true)]
         clients: Vec<String>,
         #[command(flatten)]
@@ -170,218 +176,237 @@ pub(super) enum Command {
         #[arg(long, default_value_t = 2)]
         wait: u64,
     },
-    /// Show who has invited you to what, without accepting it. Until you decline, the others see you as a member.
+    /// List pending invitations and who sent them, without accepting any. Other members see you as a member
+    /// until you decline.
     Invitations {
         /// How long to wait for an invitation, in seconds.
         #[arg(long, default_value_t = 2)]
         wait: u64,
     },
-    /// Accept an invitation that `invitations` lists.
+    /// Accept an invitation listed by `invitations`.
     Accept {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Decline an invitation that `invitations` lists: leave with all your devices, and delete what was said.
+    /// Decline an invitation listed by `invitations`: leave the group with all your devices and delete its
+    /// messages.
     Decline {
         #[command(flatten)]
         group: GroupArg,
     },
     /// Send a message to a group.
     Send {
-        /// What to say; several words are put together.
+        /// Message text. Multiple words are joined with spaces.
         #[arg(required = true)]
         text: Vec<String>,
-        /// Wake nobody's device for it.
+        /// Do not trigger push notifications for this message.
         #[arg(long)]
         #[serde(default)]
         quiet: bool,
-        /// Only to those who `watch` now, as for "is typing": it is stored nowhere, and may be lost.
+        /// Deliver only to members who are running `watch` now, like a typing indicator. The message is not
+        /// stored and may be lost.
         #[arg(long, conflicts_with_all = ["quiet", "queue"])]
         #[serde(default)]
         transient: bool,
-        /// Only store it, which needs no gateway: see `waiting`, `cancel` and `flush`.
+        /// Only add the message to the outbox, without contacting the gateway. See `waiting`, `cancel` and
+        /// `flush`.
         #[arg(long)]
         #[serde(default)]
         queue: bool,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Show a group's newest messages: number, time at which it was accepted (UTC), sender and text.
+    /// Show a group's latest messages: number, time of acceptance (UTC), sender and text.
     History {
-        /// Those before the message with this number.
+        /// Show only messages before the one with this number.
         #[arg(long, value_name = "NUMBER")]
         before: Option<u64>,
-        /// How many.
+        /// Number of messages to show.
         #[arg(long, short = 'n', default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
         count: u32,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// List your messages and changes that are not in the log yet, and changes of your account: `queued`, or `submitted` without an answer so far.
+    /// List your messages and changes that are not in the log yet, including account changes. Each is
+    /// `queued`, or `submitted` and awaiting a response.
     Waiting {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Take back a message or a change that is still queued.
+    /// Cancel a message or a change that is still queued.
     Cancel {
-        /// Its number in `waiting`.
+        /// Number of the message or change, as listed by `waiting`.
         number: u64,
-        /// It is a change of your account, such as a block.
+        /// The number refers to an account change, such as a block.
         #[arg(long, conflicts_with = "id")]
         #[serde(default)]
         account: bool,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Make the changes and send the messages that wait.
+    /// Apply pending changes and send the messages in the outbox.
     Flush {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Show a group's messages, those that were received and those that come, until interrupted.
+    /// Show a group's stored messages, then new ones as they arrive, until interrupted.
     Watch {
         #[command(flatten)]
         group: GroupArg,
-        /// Send each line that is typed.
+        /// Send each line that you type as a message.
         #[arg(long)]
         talk: bool,
-        /// Messages up to this number were shown already, by a process that has ended.
+        /// Number of the last message that an earlier process has already shown.
         #[arg(skip)]
         shown: u64,
     },
-    /// Look whether the gateway and its cluster work: submit a commit to a group of one's own, submit it again, read it back. Needs no
-    /// state file.
+    /// Check that the gateway and its cluster work: submit a commit to a test group, submit it again, and
+    /// read it back. Needs no state file.
     Check {
-        /// What the client is called meanwhile.
+        /// Client name to use for the check.
         #[arg(long, default_value = "concordat-check")]
         name: String,
     },
-    /// Show this client and its groups of all kinds, with their notices (new keys, missed entries), and whether the gateway can be reached.
+    /// Show this client, its groups of all kinds with their notices (new keys, missed entries), and whether
+    /// the gateway is reachable.
     Status,
-    /// Call a group by a name that only you see, and use it with --group.
+    /// Give a group a local name that only you see. You can pass it to --group.
     Name {
-        /// The name; without one, the group is called by its id again.
+        /// The local name. Omit it to remove the name and refer to the group by its id.
         name: Option<String>,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Give a group a name that all members see and no server reads. --group does not take it, since others choose it, too.
+    /// Set the group name that all members see. Servers cannot read it. --group does not accept this name,
+    /// because other members can change it.
     Rename {
-        /// The name; several words are put together.
+        /// The new name. Multiple words are joined with spaces.
         #[arg(required = true)]
         name: Vec<String>,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Show who may do what in a group, or say what members may do who are no admins. The creator gives the first roles, and is the admin then.
+    /// Show a group's roles and permissions, or set the permissions of non-admin members. Only the creator
+    /// can enable roles, and becomes the admin by doing so.
     Roles {
-        /// What members may do.
+        /// Predefined permissions for non-admin members.
         #[arg(long, value_enum)]
         preset: Option<PresetArg>,
-        /// What members may do, right by right, with commas between them. Everybody may always talk, renew keys, leave, and bring own devices.
+        /// Comma-separated permissions for non-admin members. Every member can always send messages, rotate
+        /// keys, leave, and add their own devices.
         #[arg(long, value_enum, value_name = "RIGHTS", value_delimiter = ',', conflicts_with = "preset")]
         members_may: Vec<RightArg>,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Make a person an admin of a group, ban it, or make it an ordinary member again.
+    /// Set a person's role in a group: admin, ordinary member or banned.
     Role {
-        /// Who.
+        /// Name of the person.
         person: String,
-        /// What.
+        /// The new role.
         #[arg(value_enum)]
         role: RoleArg,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Delete a group from the state file, with its messages: one that you have left, or whose gateway is gone.
+    /// Delete a group and its messages from the state file. Use it for a group that you have left or whose
+    /// gateway no longer exists.
     Forget {
         #[command(flatten)]
         group: GroupArg,
-        /// Also if you are a member. Nobody is told, so `leave` first if you can.
+        /// Delete the group even if you are still a member. Other members are not notified, so run `leave`
+        /// first if you can.
         #[arg(long)]
         anyway: bool,
     },
-    /// Delete a group at the service, for all members: one that you created, or that was closed 30 days ago.
+    /// Delete a group from the service, for all members. You must have created it, or it must have been
+    /// closed for 30 days.
     Delete {
         #[command(flatten)]
         group: GroupArg,
-        /// Do it. The others lose what they have not read yet.
+        /// Confirm the deletion. Other members lose the messages that they have not read yet.
         #[arg(long)]
         yes: bool,
     },
-    /// Make sure that members are who you take them for: show their keys, and mark those whose safety numbers you have compared.
+    /// Verify members' identities: show their keys, and mark a key as verified after comparing safety
+    /// numbers.
     Verify {
-        /// Show the safety numbers that you share with this person's devices, or with this device. Without it, list all keys.
+        /// Person or device whose safety numbers to show. Omit it to list all keys.
         member: Option<String>,
-        /// The number that this member is shown for you. If it is the same, the key is marked as verified, in all groups.
+        /// The safety number that this member sees for you. If it matches yours, their key is marked as
+        /// verified in all groups.
         number: Vec<String>,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Renew this client's keys in a group.
+    /// Rotate this client's keys in a group.
     Update {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Remove people from a group with all their devices, or one device by its id.
+    /// Remove people from a group with all their devices, or remove one device by its id.
     Remove {
-        /// Their names.
+        /// Names of the people, or ids of the devices, to remove.
         #[arg(required = true)]
         clients: Vec<String>,
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Leave a group with all your devices: asks the other members to commit the removal.
+    /// Leave a group with all your devices. This asks the other members to commit your removal.
     Leave {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Join a group again by oneself, after losing track of it; or join one whose whole id is known.
+    /// Rejoin a group that this client can no longer follow, without an invitation, or join a group by its
+    /// full id.
     Rejoin {
         #[command(flatten)]
         group: GroupArg,
     },
     /// List your devices.
     Devices,
-    /// Shut a lost device of yours out for good: its calls end at every gateway, and it is removed from its groups.
+    /// Permanently revoke one of your devices, such as a lost one. Every gateway rejects its requests, and it
+    /// is removed from its groups.
     Revoke {
-        /// Its name, such as `phone`, or its id in `devices`.
+        /// Device name, such as `phone`, or device id as listed by `devices`.
         device: String,
     },
-    /// Keep people from inviting you. They are not told, and groups that you share go on. Without names, list who is blocked.
+    /// Block people from inviting you. They are not notified, and groups that you share are not affected.
+    /// Without names, list blocked people.
     Block {
-        /// Their names.
+        /// Names of the people to block.
         people: Vec<String>,
     },
-    /// Let people invite you again.
+    /// Unblock people so that they can invite you again.
     Unblock {
-        /// Their names.
+        /// Names of the people to unblock.
         #[arg(required = true)]
         people: Vec<String>,
     },
-    /// Sign this device out for good: it is revoked and removed from its groups, and its groups and messages are deleted here.
+    /// Permanently sign this device out. It is revoked and removed from its groups, and its local groups and
+    /// messages are deleted.
     SignOut {
-        /// Do it. It cannot be undone.
+        /// Confirm the sign-out. It cannot be undone.
         #[arg(long)]
         yes: bool,
     },
-    /// List the groups that you have lost, because your last device was removed before a new one joined.
+    /// List the groups that you lost because your last device was removed before a new one joined.
     Lost {
-        /// Take them off the list.
+        /// Clear the list.
         #[arg(long)]
         dismiss: bool,
     },
-    /// Delete your account: all your devices are shut out and removed from their groups, and the service forgets what it holds for them.
+    /// Delete your account. All your devices are revoked and removed from their groups, and the service
+    /// deletes the data that it stores for them.
     DeleteAccount {
-        /// Do it. It cannot be undone.
+        /// Confirm the deletion. It cannot be undone.
         #[arg(long)]
         yes: bool,
     },
 }
 
 impl Command {
-    /// Whether it may accept an invitation or set a verified mark.
+    /// Whether the command may accept an invitation or mark a key as verified.
     pub(super) fn concerns_other_devices(&self) -> bool {
         matches!(
             self,
@@ -392,17 +417,17 @@ impl Command {
         )
     }
 
-    /// Whether it goes on until it is interrupted.
+    /// Whether the command runs until it is interrupted.
     pub(super) fn watches(&self) -> bool {
         matches!(self, Command::Watch { .. } | Command::Dgroup { command: DgroupCommand::Watch { .. }, .. })
     }
 
-    /// Whether it sends what is typed.
+    /// Whether the command sends lines from standard input.
     pub(super) fn talks(&self) -> bool {
         matches!(self, Command::Watch { talk: true, .. })
     }
 
-    /// Messages up to `number` are shown: whoever does this command anew begins after them.
+    /// Records that messages up to `number` were shown, so that a restarted command begins after them.
     pub(super) fn go_on_after(&mut self, number: u64) {
         if let Command::Watch { shown, .. }
         | Command::Dgroup { command: DgroupCommand::Watch { shown }, .. } = self
@@ -412,93 +437,97 @@ impl Command {
     }
 }
 
-/// What to do with a group of kind `dimls`.
+/// Subcommands for groups of kind `dimls`.
 #[derive(Debug, Subcommand, Serialize, Deserialize)]
 pub(super) enum DgroupCommand {
-    /// Take part in every such group that names this client.
+    /// Join every `dimls` group that lists this client as a member.
     Join,
-    /// Say something.
+    /// Send a message.
     Send {
-        /// What.
+        /// Message text.
         #[arg(required = true)]
         text: Vec<String>,
     },
-    /// Follow the group: shows what is said, adds who has come, and keeps the keys fresh.
+    /// Follow the group: show messages, add members as they join, and rotate keys.
     Watch {
-        /// Messages up to this number were shown already, by a process that has ended.
+        /// Number of the last message that an earlier process has already shown.
         #[arg(skip)]
         shown: u64,
     },
-    /// Show the group, and how far this client has taken in the Send Group of each member.
+    /// Show the group and how far this client has processed each member's Send Group.
     Status,
-    /// Leave the group for good, and delete it here with its messages. Gateways delete it when all who took part have left.
+    /// Leave the group permanently and delete it locally with its messages. Gateways delete it once all
+    /// participants have left.
     Delete,
 }
 
 /// The kinds of groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub(super) enum KindArg {
-    /// One agreed order; waits while there is no quorum. Choose it for most groups: the smallest updates, one state for all.
+    /// One agreed order of commits; unavailable without a quorum. Suits most groups: updates are smallest,
+    /// and all members share one state.
     Mls,
-    /// Goes on in every part of a partitioned network, and puts itself together again afterwards. Choose it for ships, field networks and
-    /// federations that must not stand still; a removed member may read a little longer in a part that has not heard of it.
+    /// Keeps working on every side of a network partition and merges afterwards. Suits ships, field networks
+    /// and federations that must stay available. A removed member may read a little longer on a side that has
+    /// not seen the removal.
     Demls,
-    /// Needs no order and no quorum at all: every member has a Send Group of its own. Choose it for small groups whose gateways meet
-    /// seldom; an update costs a commit of every member, and the members are named once, with --with.
+    /// Needs no agreed order and no quorum: each member has their own Send Group. Suits small groups whose
+    /// gateways rarely connect. A key update costs one commit from every member, and the members are fixed at
+    /// creation, with --with.
     Dimls,
 }
 
-/// What members may do who are no admins.
+/// Predefined permissions for non-admin members.
 #[derive(Debug, Clone, Copy, clap::ValueEnum, Serialize, Deserialize)]
 pub(super) enum PresetArg {
-    /// Only admins add, remove, rename and close.
+    /// Only admins can add and remove members, and rename and close the group.
     AdminsOnly,
-    /// Everybody adds, renames, and removes who is no admin.
+    /// Every member can add people, rename the group and remove non-admins.
     Everybody,
 }
 
-/// One thing that a role may do.
+/// A permission that a role can have.
 #[derive(Debug, Clone, Copy, clap::ValueEnum, Serialize, Deserialize)]
 pub(super) enum RightArg {
     /// Add people.
     Add,
-    /// Remove people who are no admins.
+    /// Remove people who are not admins.
     Remove,
-    /// Change the policy and the shared name.
+    /// Change the group's policy and name.
     Policy,
     /// Close or delete the group.
     Close,
-    /// Give roles and rights, ban, and remove admins.
+    /// Assign roles and permissions, ban people, and remove admins.
     Roles,
 }
 
-/// What a person is to a group.
+/// A person's role in a group.
 #[derive(Debug, Clone, Copy, clap::ValueEnum, Serialize, Deserialize)]
 pub(super) enum RoleArg {
-    /// May do everything.
+    /// Has all permissions.
     Admin,
-    /// May do what `roles` says.
+    /// Has the permissions listed by `roles`.
     Member,
-    /// Is removed, and nobody can add it.
+    /// Is removed from the group and cannot be added again.
     Banned,
 }
 
-/// How much of the log of a new group is kept. The cluster keeps no more than its operator allows.
+/// Log retention for a new group. The limits set by the cluster's operator still apply.
 #[derive(Debug, clap::Args, Serialize, Deserialize)]
 pub(super) struct RetentionArgs {
-    /// Not for `dimls`: so many of the newest entries of its log are kept. By default as many as the cluster keeps.
+    /// Number of most recent log entries to keep. Defaults to the cluster's limit. Not for `dimls`.
     #[arg(long, value_name = "ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
     retain_entries: Option<u64>,
-    /// Not for `dimls`: entries are kept for so many hours. By default as long as the cluster keeps them.
+    /// Hours to keep log entries. Defaults to the cluster's limit. Not for `dimls`.
     #[arg(long, value_name = "HOURS", value_parser = clap::value_parser!(u32).range(1..))]
     retain_hours: Option<u32>,
 }
 
 impl RetentionArgs {
-    /// The policy of a new group.
+    /// Returns the policy for a new group.
     ///
     /// # Errors
-    /// Retention is chosen for a group that has no log.
+    /// Fails if retention is set for a kind of group that has no log.
     pub(super) fn policy(&self, kind: KindArg) -> anyhow::Result<Policy> {
         let chosen = self.retain_entries.is_some() || self.retain_hours.is_some();
         ensure!(
@@ -511,16 +540,16 @@ impl RetentionArgs {
     }
 }
 
-/// Which group.
+/// Selects a group.
 #[derive(Debug, clap::Args, Serialize, Deserialize)]
 pub(super) struct GroupArg {
-    /// The group's id, the beginning of it, or its name; may be left out if there is only one.
+    /// Group id, id prefix or local name. Optional if there is only one group.
     #[arg(long = "group", short = 'g', value_name = "ID")]
     pub(super) id: Option<String>,
 }
 
 impl Args {
-    /// Where the state file is.
+    /// Returns the path of the state file.
     pub(super) fn state(&self) -> anyhow::Result<PathBuf> {
         if let Some(state) = &self.state {
             return Ok(state.clone());

@@ -14,7 +14,8 @@ use crate::{
 };
 
 impl Client {
-    /// Goes on with the stored changes of the account, such as blocks and revocations. A running client does this by itself.
+    /// Resumes pending account changes, such as blocks and revocations. A running client does this
+    /// automatically.
     pub async fn resume_account(&self) -> Result<(), Error> {
         self.drive_account(None).await
     }

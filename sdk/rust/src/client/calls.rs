@@ -17,7 +17,7 @@ use crate::{
 /// The outcomes so far of each call whose caller is waiting, by group and id. The account's calls have no group.
 pub(super) type Callers = BTreeMap<(Option<GroupId>, u64), Vec<Ended>>;
 
-/// What a change does.
+/// The kind of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangeKind {
@@ -31,11 +31,11 @@ pub enum ChangeKind {
     Ban,
     /// Makes the subject an admin or an ordinary member.
     SetRole,
-    /// Sets the rights of members.
+    /// Sets the permissions of non-admin members.
     SetRights,
-    /// Renews this client's keys, or commits proposals.
+    /// Rotates this client's keys, or commits proposals.
     Update,
-    /// Gives the group the subject as its name.
+    /// Sets the group name to the subject.
     Rename,
     /// Leaves the group.
     Leave,
@@ -43,12 +43,12 @@ pub enum ChangeKind {
     Block,
     /// Unblocks the subject.
     Unblock,
-    /// Revokes the subject, a device.
+    /// Revokes the subject, which is a device.
     Revoke,
 }
 
 impl ChangeKind {
-    /// One word, which is the same in all languages.
+    /// Returns a one-word identifier that is the same in every language binding.
     pub fn as_str(self) -> &'static str {
         match self {
             ChangeKind::Create => "create",
@@ -67,29 +67,29 @@ impl ChangeKind {
     }
 }
 
-/// A change that is stored and not done yet.
+/// A change that is stored locally and has not completed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WaitingChange {
-    /// Its group, or `None` if it changes the account.
+    /// The group, or `None` for an account change.
     pub group: Option<GroupId>,
-    /// Identifies the call within its group. A call that names several people has one change for each.
+    /// Identifies the call within its group. A call that names several people produces one change for each.
     pub id: u64,
-    /// What it does.
+    /// The kind of change.
     pub kind: ChangeKind,
-    /// The person or device as [`text::name`] shows it, the group's new name, or empty.
+    /// The person or device as formatted by [`text::name`], the new group name, or an empty string.
     pub subject: String,
-    /// Whether it can still be cancelled.
+    /// Whether the change can still be cancelled.
     pub state: WaitingState,
 }
 
-/// A stored change that will never be done.
+/// A stored change that has failed permanently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FailedChange {
-    /// The change as it was listed while it waited.
+    /// The change as it was listed while pending.
     pub change: WaitingChange,
-    /// Why it has failed.
+    /// The cause of the failure.
     pub reason: String,
 }
 
@@ -206,10 +206,11 @@ impl Call {
 }
 
 impl Client {
-    /// The stored changes that are not done yet: first the account's, then each group's in the order of their calls.
+    /// Returns the pending changes: first those of the account, then those of each group in call order.
     ///
-    /// Creating, inviting, removing, giving roles, renaming, leaving, blocking and revoking are stored before anything is sent. If such a
-    /// call fails with an error that may pass, a running client or [`resume`](Client::resume) goes on with it.
+    /// Calls that create, invite, remove, assign roles, rename, leave, block or revoke are stored before
+    /// anything is sent. If such a call fails with a temporary error, a running client or
+    /// [`resume`](Client::resume) retries it.
     pub fn waiting_changes(&self) -> Result<Vec<WaitingChange>, Error> {
         let mut waiting = Vec::new();
         for group in [None].into_iter().chain(self.group_ids()?.into_iter().map(Some)) {
@@ -221,8 +222,8 @@ impl Client {
         Ok(waiting)
     }
 
-    /// Takes back the [queued](WaitingState::Queued) changes of a call. Returns whether there were any. Cancelling the creation of a group
-    /// deletes the group.
+    /// Cancels the [queued](WaitingState::Queued) changes of a call, and returns whether there were any.
+    /// Cancelling a group's creation deletes the group.
     pub fn cancel_change(&self, group: Option<&GroupId>, id: u64) -> Result<bool, Error> {
         match group {
             Some(group) => self.with(group, |work| Ok(work.intents.cancel(id))),
@@ -230,8 +231,8 @@ impl Client {
         }
     }
 
-    /// The stored changes that have failed with no caller waiting, each once, also across restarts. Call it whenever
-    /// [`notice_count`](Client::notice_count) changes.
+    /// Returns the stored changes that failed while no caller was waiting for them. Each is returned once,
+    /// even across restarts. Call this whenever [`notice_count`](Client::notice_count) changes.
     pub fn take_failed_changes(&self) -> Result<Vec<FailedChange>, Error> {
         self.with_store(|store| {
             let mut failures = intents::failures(store.db())?;

@@ -30,26 +30,27 @@ use crate::{
     wire,
 };
 
-/// What became of a change.
+/// The outcome of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Committed {
-    /// A commit of this client is in the log.
+    /// This client's commit is in the log.
     Accepted {
-        /// Number of its entry.
+        /// The sequence number of the commit's entry.
         seq: u64,
-        /// The epoch after it.
+        /// The epoch after the commit.
         epoch: u64,
-        /// How often it was built.
+        /// How many times the commit was built.
         attempts: u32,
     },
-    /// A gateway without a quorum accepted a commit of this client. The log says later what became of it. DeMLS groups only.
+    /// A gateway without a quorum accepted this client's commit. The log decides its final outcome later.
+    /// DeMLS groups only.
     Provisional {
-        /// The epoch after it.
+        /// The epoch after the commit.
         epoch: u64,
-        /// How often it was built.
+        /// How many times the commit was built.
         attempts: u32,
     },
-    /// Others had done everything already.
+    /// Other members had already made the whole change.
     NothingToDo,
 }
 
@@ -63,22 +64,24 @@ impl Committed {
 }
 
 impl Client {
-    /// Removes members. A person's id stands for all its devices.
+    /// Removes members. A person's id selects all of their devices.
     ///
-    /// If the gateway cannot answer in time the removal is stored. [`Client::resume`] or a running client makes it later, and no message of
-    /// this client leaves before it.
+    /// If the gateway does not respond in time, the removal stays stored, and [`Client::resume`] or a running
+    /// client retries it. This client sends no message until the removal is committed.
     pub async fn remove(&self, group: &GroupId, members: &[ClientId]) -> Result<Committed, Error> {
         self.commit(group, members.iter().cloned().fold(Change::new(), Change::remove)).await
     }
 
-    /// Renews this client's keys.
+    /// Rotates this client's keys.
     pub async fn update(&self, group: &GroupId) -> Result<Committed, Error> {
         self.commit(group, Change::new().update()).await
     }
 
-    /// Makes a change by one commit, or by several if its people have more devices than fit into one. If another commit is first, the change is built again on it.
+    /// Commits a change. It takes several commits if the people involved have more devices than fit into one.
+    /// If another commit wins the epoch, the change is rebuilt on top of it.
     ///
-    /// If the gateway cannot answer in time the change stays stored, and [`Client::resume`] or a running client goes on with it.
+    /// If the gateway does not respond in time, the change stays stored, and [`Client::resume`] or a running
+    /// client retries it.
     pub async fn commit(&self, group: &GroupId, change: Change) -> Result<Committed, Error> {
         let call = self.with(group, |work| {
             let actions = change.actions();
@@ -91,8 +94,8 @@ impl Client {
         call.finish().await
     }
 
-    /// Goes on with all stored changes of a group, and with what it is owed after a branch has lost. Messages wait for
-    /// [`flush`](Client::flush).
+    /// Resumes all pending changes of a group, including the repairs that are required after a branch has
+    /// lost. To send pending messages, call [`flush`](Client::flush).
     pub async fn resume(&self, group: &GroupId) -> Result<(), Error> {
         self.drive(group, Goal::Changes).await
     }
@@ -308,7 +311,7 @@ fn after_void(error: &CallError) -> Option<u64> {
     error.facts.get(AFTER_VOID).filter(|_| error.reason == Some(Reason::WentBack))?.parse().ok()
 }
 
-/// A change of a group's members, to be made by one commit.
+/// A membership change to be made in one commit.
 ///
 /// ```
 /// # use mls_client::{Change, ClientId};
@@ -319,19 +322,21 @@ fn after_void(error: &CallError) -> Option<u64> {
 pub struct Change(pub(super) Intent);
 
 impl Change {
-    /// No change yet. What other members have proposed is committed along.
+    /// Creates an empty change. Its commit also includes other members' pending proposals.
     pub fn new() -> Self {
         Change(Intent { proposals: true, ..Intent::default() })
     }
 
-    /// Adds a client, or all devices of a person. If it is a member when the commit is made, there is nothing to do.
+    /// Adds a client, or all devices of a person. Has no effect if they are already a member when the commit
+    /// is built.
     #[must_use]
     pub fn invite(self, client: ClientId) -> Self {
         self.invite_with(client, Bytes::new())
     }
 
-    /// Adds a client with a KeyPackage that is at hand: from [`Client::claim_key_package`](super::Client::claim_key_package), or handed
-    /// over by the client itself. So somebody can be added while no quorum is there to claim one from.
+    /// Adds a client using a KeyPackage that you already have, either from
+    /// [`Client::claim_key_package`](super::Client::claim_key_package) or directly from that client. This
+    /// works even when there is no quorum to claim a KeyPackage from.
     #[must_use]
     pub fn invite_with(mut self, client: ClientId, key_package: impl Into<Bytes>) -> Self {
         let key_package = key_package.into().into();
@@ -339,14 +344,16 @@ impl Change {
         self
     }
 
-    /// Removes a member, or all devices of a person. If it is gone when the commit is made, there is nothing to do.
+    /// Removes a member, or all devices of a person. Has no effect if they are no longer a member when the
+    /// commit is built.
     #[must_use]
     pub fn remove(mut self, client: ClientId) -> Self {
         self.0.remove.push((&client).into());
         self
     }
 
-    /// Renews this client's own keys, which heals the group after a compromise of this client (RFC 9420 section 16.6).
+    /// Rotates this client's keys, which restores the group's security after a compromise of this client (RFC
+    /// 9420 section 16.6).
     #[must_use]
     pub fn update(mut self) -> Self {
         self.0.update = true;

@@ -11,19 +11,20 @@ use crate::{
     store::{Status, account, intents},
 };
 
-/// A group that somebody has added this client to, and that its user has neither accepted nor declined.
+/// A group that this client was added to, and that the user has neither accepted nor declined.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Invitation {
     /// The group.
     pub group: GroupId,
-    /// The member that has signed the Welcome. Empty if this client came in without one.
+    /// The member who signed the Welcome. Empty if this client joined without one.
     pub inviter: Vec<u8>,
 }
 
 impl Client {
-    /// The invitations that wait for [`confirm_group`](Client::confirm_group) or [`decline`](Client::decline). Meanwhile this client is a
-    /// member, and keeps what is said.
+    /// Returns the invitations that await [`confirm_group`](Client::confirm_group) or
+    /// [`decline`](Client::decline). While an invitation is pending, this client is already a member and
+    /// stores the group's messages.
     pub fn invitations(&self) -> Result<Vec<Invitation>, Error> {
         let mut waiting = Vec::new();
         for group in self.group_ids()? {
@@ -36,19 +37,20 @@ impl Client {
         Ok(waiting)
     }
 
-    /// The member that has signed the Welcome by which this client came in.
+    /// Returns the member who signed the Welcome that this client joined with.
     pub fn inviter(&self, group: &GroupId) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.record(group)?.inviter.map(|id| id.0))
     }
 
-    /// Whether the user has chosen this group: created it, spoken in it, or accepted it by [`confirm_group`](Client::confirm_group).
-    /// Anybody can add this client to a group of their own.
+    /// Returns whether the user has consented to this group by creating it, sending a message to it, or
+    /// calling [`confirm_group`](Client::confirm_group). Membership alone does not imply consent, because
+    /// anyone can add this client to their own group.
     pub fn is_confirmed(&self, group: &GroupId) -> Result<bool, Error> {
         Ok(!self.record(group)?.unconfirmed)
     }
 
-    /// Notes that the user has accepted the invitation to a group. A running client, or [`resume_account`](Client::resume_account), tells the
-    /// person's other devices.
+    /// Records that the user has accepted the invitation to a group. A running client or
+    /// [`resume_account`](Client::resume_account) syncs this to the person's other devices.
     pub fn confirm_group(&self, group: &GroupId) -> Result<(), Error> {
         let record = self.record(group)?;
         if record.unconfirmed {
@@ -67,7 +69,7 @@ impl Client {
         }
     }
 
-    /// Declines an invitation: [leaves](Client::leave) the group with all devices, and deletes what was said there.
+    /// Declines an invitation: [leaves](Client::leave) the group with all devices and deletes its messages.
     pub async fn decline(&self, group: &GroupId) -> Result<(), Error> {
         // Before, because the caller may not wait for the end; and after, for what has arrived meanwhile.
         self.forget_messages(group, u64::MAX)?;
@@ -75,24 +77,25 @@ impl Client {
         self.forget_messages(group, u64::MAX)
     }
 
-    /// From now on this person can neither invite any of this one's devices nor claim their KeyPackages, and is not told why. Groups that
-    /// both are in go on.
+    /// Blocks a person. They can no longer invite any of this user's devices or claim their KeyPackages, and
+    /// the errors do not reveal the block. Existing shared groups are not affected.
     pub async fn block(&self, person: &ClientId) -> Result<(), Error> {
         self.set_blocked(person, true).await
     }
 
-    /// Ends a [`block`](Client::block).
+    /// Removes a [`block`](Client::block).
     pub async fn unblock(&self, person: &ClientId) -> Result<(), Error> {
         self.set_blocked(person, false).await
     }
 
-    /// Whom this person has blocked, from any of its devices.
+    /// Returns the people that this user has blocked from any of their devices.
     pub async fn blocked(&self) -> Result<Vec<ClientId>, Error> {
         Ok(self.account().await?.blocked.into_iter().map(ClientId::new).collect::<Result<_, _>>()?)
     }
 
-    /// Leaves out the DiMLS groups that name a blocked person. Their gateways work without a quorum, and so cannot enforce blocks. If the
-    /// account cannot be read now, the list that was read last counts.
+    /// Filters out the DiMLS groups that include a blocked person. Gateways serve these groups without a
+    /// quorum, so they cannot enforce blocks. If the account cannot be read, the most recently read block
+    /// list is used.
     pub async fn without_blocked(&self, mut setups: Vec<Setup>) -> Result<Vec<Setup>, Error> {
         if !setups.is_empty() {
             _ = timeout(BLOCK_LIST_WAIT, self.without_retries().account()).await;

@@ -11,30 +11,31 @@ use std::{
 
 use crate::{event::EventKind, limits::LATENCY_SAMPLES};
 
-/// Counters of one client since it was opened.
+/// A client's counters since it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Commits and creates of this client that are in the log.
+    /// This client's commits and group creations that are in the log.
     pub commits_accepted: u64,
-    /// Commits of this client that lost their epoch.
+    /// This client's commits that lost their epoch to another commit.
     pub commits_superseded: u64,
-    /// Commits that were built again on a winner.
+    /// Commits that were rebuilt on top of the winning commit.
     pub commits_rebased: u64,
-    /// Commits that were refused for good.
+    /// Commits that were rejected permanently.
     pub commits_refused: u64,
-    /// Calls that were made again because the gateway could not answer.
+    /// Calls that were retried because the gateway was unavailable.
     pub calls_retried: u64,
-    /// Messages of this client that are in the log.
+    /// This client's messages that are in the log.
     pub messages_sent: u64,
-    /// Messages that were encrypted again because their epoch was too old.
+    /// Messages that were re-encrypted because their epoch was too old.
     pub messages_renewed: u64,
-    /// Messages of others that were decrypted.
+    /// Other members' messages that were decrypted.
     pub messages_received: u64,
     /// Messages that could not be decrypted.
     pub messages_unreadable: u64,
-    /// Streams that were opened again.
+    /// Streams that were reopened.
     pub reconnects: u64,
-    /// From sending a commit to its answer, retries included; the latest [`LATENCY_SAMPLES`] of them.
+    /// Time from sending a commit to its response, including retries. Contains the latest [`LATENCY_SAMPLES`]
+    /// samples.
     pub ordering_latency: Vec<Duration>,
 }
 

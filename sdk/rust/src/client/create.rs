@@ -14,14 +14,14 @@ use crate::{
     work::Work,
 };
 
-/// A group to be created. The default is an MLS group with a random id and the default policy.
+/// Parameters of a new group. The default is an MLS group with a random id and the default policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewGroup {
-    /// Its id; a random one if absent.
+    /// The group id, or `None` for a random one.
     pub id: Option<GroupId>,
-    /// What it is, for good.
+    /// The kind of group. It cannot be changed later.
     pub kind: GroupKind,
-    /// Its first policy.
+    /// The initial policy.
     pub policy: Policy,
 }
 
@@ -31,7 +31,7 @@ impl Default for NewGroup {
     }
 }
 
-/// What a new group begins with.
+/// The initial name, roles and members of a new group.
 ///
 /// ```
 /// # use mls_client::{ClientId, GroupSetup, Rights};
@@ -45,24 +45,24 @@ pub struct GroupSetup {
 }
 
 impl GroupSetup {
-    /// No name, no roles and no other member.
+    /// Creates a setup with no name, no roles and no other members.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The name that all members share.
+    /// Sets the group name that all members see.
     #[must_use]
     pub fn name(self, name: impl Into<String>) -> Self {
         GroupSetup { name: Some(name.into()), ..self }
     }
 
-    /// Roles, with the creator as the admin and these rights for all other members.
+    /// Enables roles, with the creator as admin and these permissions for all other members.
     #[must_use]
     pub fn member_rights(self, rights: Rights) -> Self {
         GroupSetup { rights: Some(rights), ..self }
     }
 
-    /// More people or devices to invite.
+    /// Adds people or devices to invite.
     #[must_use]
     pub fn invite(mut self, members: impl IntoIterator<Item = ClientId>) -> Self {
         self.members.extend(members);
@@ -88,15 +88,17 @@ impl GroupSetup {
 impl Client {
     /// Creates a group with this client as its only member.
     ///
-    /// If the gateway cannot answer, the create stays pending, and [`Client::resume`] or a running client goes on with it.
+    /// If the gateway is unavailable, the creation stays pending, and [`Client::resume`] or a running client
+    /// retries it.
     pub async fn create_group(&self, new: NewGroup) -> Result<GroupId, Error> {
         self.create_group_with(new, GroupSetup::new()).await
     }
 
-    /// Creates a group with its name, roles and members: all of it, or nothing. If a part fails for good, the group is deleted here and at
-    /// the service.
+    /// Creates a group with its name, roles and members, all or nothing. If any part fails permanently, the
+    /// group is deleted locally and from the service.
     ///
-    /// If the gateway cannot answer, all of it stays stored, and [`Client::resume`] or a running client goes on with it.
+    /// If the gateway is unavailable, the whole request stays stored, and [`Client::resume`] or a running
+    /// client retries it.
     pub async fn create_group_with(&self, new: NewGroup, setup: GroupSetup) -> Result<GroupId, Error> {
         let actions = setup.actions()?;
         if new.kind == GroupKind::Dimls {

@@ -12,10 +12,14 @@ use crate::{
 };
 
 impl Client {
-    /// Deletes a group at the service, for all members: they lose what they have not read, and the id cannot be used again. Its creator
-    /// may, while it is a member; other members 30 days after the group was closed.
+    /// Deletes a group from the service, for all members. They lose any messages that they have not read, and
+    /// the id cannot be reused.
     ///
-    /// The group is [closed](Status::Closed) here afterwards. Its messages stay until [`forget_group`](Client::forget_group).
+    /// The creator can delete the group while still a member. Other members can delete it 30 days after it
+    /// was closed. In a group with roles, both also need [`Right::Close`](crate::Right::Close).
+    ///
+    /// Afterwards the group's local status is [closed](Status::Closed). Its messages are kept until
+    /// [`forget_group`](Client::forget_group).
     pub async fn delete_group(&self, group: &GroupId) -> Result<(), Error> {
         // What was said until now can never be read again. Who cannot read it may delete the group all the same.
         if let Err(error) = self.catch_up(group, 0).await {

@@ -13,18 +13,19 @@ use crate::{
     store::{StoreError, account, groups, intents},
 };
 
-/// A device of this client's person.
+/// One of this user's devices.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Device {
-    /// Its client id.
+    /// The device's client id.
     pub id: ClientId,
-    /// When it last ran, published KeyPackages or changed the account, in seconds since 1970; 0 if that is not known.
+    /// When the device last ran, published KeyPackages or changed the account, in seconds since the Unix
+    /// epoch. 0 if unknown.
     pub seen_at: u64,
 }
 
 impl Client {
-    /// The devices of this client's person. One is listed once it has published KeyPackages.
+    /// Returns this user's devices. A device is listed once it has published KeyPackages.
     pub async fn devices(&self) -> Result<Vec<Device>, Error> {
         let devices = self.account().await?.devices.into_iter();
         devices
@@ -32,8 +33,9 @@ impl Client {
             .collect()
     }
 
-    /// Shuts another device of this person out at every gateway, and removes it from the groups that both are in. In its other groups
-    /// the members do that: so [`join_own_groups`](Client::join_own_groups) first.
+    /// Revokes another of this user's devices at every gateway, and removes it from the groups that it shares
+    /// with this client. In its other groups, removal is left to the members, so call
+    /// [`join_own_groups`](Client::join_own_groups) first.
     pub async fn revoke_device(&self, device: &ClientId) -> Result<(), Error> {
         if device.person() != self.id().person() || device == self.id() {
             return Err(Error::Invalid(
@@ -55,17 +57,19 @@ impl Client {
         removed
     }
 
-    /// Signs this device out: it is revoked, the members of its groups remove it, and it forgets all its groups with their messages. Delete
-    /// its state afterwards. If the gateway cannot be reached, the request stays stored and nothing is forgotten yet.
+    /// Signs this device out. The device is revoked, the members of its groups remove it, and all local
+    /// groups and messages are deleted. Delete the state file afterwards. If the gateway is unreachable, the
+    /// request stays stored and nothing is deleted yet.
     ///
-    /// The person stays in its groups through its other devices. Without any, it [loses](Client::lost_groups) each group whose members
-    /// remove this device before a new one joins.
+    /// The user stays in their groups through their other devices. If they have none, they
+    /// [lose](Client::lost_groups) each group whose members remove this device before a new one joins.
     pub async fn sign_out(&self) -> Result<(), Error> {
         self.call_account(Action::Revoke(self.id().into())).await
     }
 
-    /// Deletes this person's account: all its devices are revoked, the service forgets what it holds for them, and the members of their
-    /// groups remove them. This client forgets its groups of all kinds, with their messages; delete its state afterwards.
+    /// Deletes this user's account. All their devices are revoked, the service deletes the data that it
+    /// stores for them, and the members of their groups remove them. This client deletes its local groups of
+    /// all kinds, with their messages. Delete the state file afterwards.
     pub async fn delete_account(&self) -> Result<(), Error> {
         let calls = AtomicU32::new(0);
         let delete = || {

@@ -10,17 +10,18 @@ use crate::{
 };
 
 impl Client {
-    /// This client's identity, for a session of its own.
+    /// Returns this client's identity, for use in a separate DiMLS session.
     pub fn identity(&self) -> Result<Identity, Error> {
         self.with_store(|store| Identity::load(store))?.ok_or(Error::NoIdentity)
     }
 
-    /// Forgets a DiMLS group with its messages. No session of it may be open. Nobody is told.
+    /// Deletes a DiMLS group and its messages locally. The group must have no open session. Other members are
+    /// not notified.
     pub fn forget_dgroup(&self, dgroup: &DgroupId) -> Result<(), Error> {
         Ok(self.with_store(|store| store.forget_dgroup(dgroup))?)
     }
 
-    /// Whether this client has forgotten a DiMLS group.
+    /// Returns whether this client has deleted a DiMLS group locally.
     pub fn has_forgotten(&self, dgroup: &DgroupId) -> Result<bool, RecordsError> {
         Ok(!self.read(dgroup, FORGOTTEN, None, 1)?.is_empty())
     }

@@ -51,7 +51,8 @@ fn until_silent<T: Send + 'static>(items: CallStream<T>, quiet: Duration) -> Cal
 }
 
 impl Client {
-    /// Takes in the Welcomes that wait, and those that come until none has for `quiet`. Returns the groups that were joined.
+    /// Processes pending Welcomes, and new ones until none has arrived for `quiet`. Returns the groups that
+    /// were joined.
     pub async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
         let mut welcomes = self.waiting_welcomes(quiet).await?;
         let mut joined = Vec::new();

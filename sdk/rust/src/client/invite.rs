@@ -13,13 +13,13 @@ use crate::{
     work::Work,
 };
 
-/// What became of an invitation.
+/// The outcome of an invitation.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Invited {
-    /// The commit that added everybody who could be invited; the last one, if they were many.
+    /// The commit that added the clients who could be invited, or the last commit if it took several.
     pub committed: Committed,
-    /// Who could not be invited, and why.
+    /// The clients that could not be invited, with the reasons.
     pub missing: Vec<NotInvited>,
 }
 
@@ -54,21 +54,25 @@ fn is_about_invitee(error: &Error) -> bool {
 pub struct NotInvited {
     /// The client.
     pub client: ClientId,
-    /// Why.
+    /// Why the client could not be invited.
     pub reason: Error,
 }
 
 impl Client {
-    /// Invites clients; a person's id stands for all its devices. Who can be invited is, also if others cannot: the error is then about the first of those. See
-    /// [`invite_available`](Client::invite_available) for all of them.
+    /// Invites clients. A person's id selects all of their devices.
     ///
-    /// If the gateway cannot answer in time the invitation is stored, and [`Client::resume`] or a running client makes it later.
+    /// If some clients cannot be invited, the others are still added, and the error describes the first
+    /// failure. Use [`invite_available`](Client::invite_available) to get all failures.
+    ///
+    /// If the gateway does not respond in time, the invitation stays stored, and [`Client::resume`] or a
+    /// running client retries it.
     pub async fn invite(&self, group: &GroupId, clients: &[ClientId]) -> Result<Committed, Error> {
         let Invited { committed, missing } = self.invite_available(group, clients).await?;
         missing.into_iter().next().map_or(Ok(committed), |missing| Err(missing.reason))
     }
 
-    /// [`invite`](Client::invite), but if one of them cannot be invited, nobody is of the [`MAX_INTENT_MEMBERS`] that share its commit.
+    /// Like [`invite`](Client::invite), but all or nothing for each batch of [`MAX_INTENT_MEMBERS`] clients:
+    /// if one client cannot be invited, none in its batch is.
     pub async fn invite_all(&self, group: &GroupId, clients: &[ClientId]) -> Result<(), Error> {
         if !clients.is_empty() {
             self.invite_in_parts(group, clients, true, |_| {}).await?;
@@ -76,17 +80,19 @@ impl Client {
         Ok(())
     }
 
-    /// Invites those clients that can be invited, and says who cannot.
+    /// Invites the clients that can be invited, and reports the others.
     ///
-    /// A member that has another key by now, because it has a new phone, gets a new leaf in place of the old one; and so does one that never
-    /// came, if its invitation is gone with the old log.
+    /// An existing member whose key has changed, for example on a new phone, gets a new leaf in place of the
+    /// old one. So does a member who never joined and whose invitation was deleted with the old log entries.
     pub async fn invite_available(&self, group: &GroupId, clients: &[ClientId]) -> Result<Invited, Error> {
         self.invite_with_progress(group, clients, |_| {}).await
     }
 
-    /// [`invite_available`](Client::invite_available), which tells after each commit how many of the clients are dealt with. A commit adds
-    /// up to [`MAX_INTENT_MEMBERS`]. Up to
-    /// [`MAX_DEFERRED_INVITATIONS`] are stored at a time; after an error, the same call invites the rest.
+    /// Like [`invite_available`](Client::invite_available), but calls `progress` after each commit with the
+    /// number of clients processed so far.
+    ///
+    /// A commit adds up to [`MAX_INTENT_MEMBERS`] clients, and up to [`MAX_DEFERRED_INVITATIONS`] invitations
+    /// are stored at a time. After an error, repeat the call to invite the rest.
     pub async fn invite_with_progress(
         &self,
         group: &GroupId,
@@ -166,7 +172,7 @@ impl Client {
         }
     }
 
-    /// Notes that clients are to be invited later, by [`invite_awaited`](Client::invite_awaited).
+    /// Records clients for [`invite_awaited`](Client::invite_awaited) to invite later.
     pub fn await_clients(&self, group: &GroupId, clients: &[ClientId]) -> Result<(), Error> {
         self.with(group, |work| {
             let known: Vec<_> = work.intents.rows().iter().filter_map(awaited).cloned().collect();
@@ -188,7 +194,7 @@ impl Client {
         })
     }
 
-    /// Clients that are to be invited to a group once they can be.
+    /// Returns the clients that are recorded to be invited to a group once that is possible.
     pub fn awaited(&self, group: &GroupId) -> Result<Vec<ClientId>, Error> {
         self.record(group)?;
         let stored = self.with_store(|store| intents::read(store.db(), Some(group)))?;
@@ -198,7 +204,7 @@ impl Client {
         Ok(all)
     }
 
-    /// These clients are not to be invited later.
+    /// Removes clients from the list of those to invite later.
     pub fn await_no_more(&self, group: &GroupId, clients: &[ClientId]) -> Result<(), Error> {
         let is_named = |id: &MemberId| clients.iter().any(|client| client.as_bytes() == id.0);
         self.with(group, |work| {
@@ -208,7 +214,7 @@ impl Client {
         })
     }
 
-    /// Invites those who were awaited and can be invited by now. Nothing if nobody is awaited.
+    /// Invites the awaited clients that can now be invited. Returns `None` if no client is awaited.
     pub async fn invite_awaited(&self, group: &GroupId) -> Result<Option<Invited>, Error> {
         if !self.awaited(group)?.is_empty() {
             // Whom the group has removed meanwhile is awaited no more.

@@ -30,18 +30,19 @@ use crate::{
 /// The version of all groups of this client (RFC 9420 section 6).
 const MLS_10: u32 = 1;
 
-/// KeyPackages of this client that the gateway holds.
+/// The number of this client's KeyPackages that the gateway has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyPackageCount {
-    /// Each of them is handed out once.
+    /// One-time KeyPackages. Each can be claimed once.
     pub one_time: u32,
-    /// One that is handed out once nothing else is left.
+    /// Whether there is a last-resort KeyPackage, which is used when no other is left.
     pub last_resort: bool,
 }
 
 impl Client {
-    /// Makes sure that others can add this client: as many one-time KeyPackages as wanted and one of last resort are with the gateway, and
-    /// none of them is old, or of another phone that this client had before.
+    /// Publishes KeyPackages so that others can add this client. Afterwards the gateway has the configured
+    /// number of one-time KeyPackages and a last-resort one, and none of them is outdated or from an earlier
+    /// device with this client id.
     pub async fn publish_key_packages(&self) -> Result<KeyPackageCount, Error> {
         let wanted = self.options().one_time_key_packages;
         // First, so that no keys are made and stored, again and again, while the directory cannot be reached.
@@ -59,19 +60,23 @@ impl Client {
         self.upload(one_time, !status.has_last_resort, false).await
     }
 
-    /// Whether [`publish_key_packages`](Client::publish_key_packages) has succeeded for the keys that this client has now.
+    /// Returns whether [`publish_key_packages`](Client::publish_key_packages) has succeeded for this client's
+    /// current keys.
     pub fn has_published_key_packages(&self) -> Result<bool, Error> {
         Ok(self.with_store(|store| store.key_packages_ms())?.is_some())
     }
 
-    /// Uploads a new KeyPackage of last resort. To be done after the old one was used.
+    /// Uploads a new last-resort KeyPackage. Call this after the previous one was used.
     pub async fn renew_last_resort(&self) -> Result<KeyPackageCount, Error> {
         self.upload(0, true, false).await
     }
 
-    /// Claims a KeyPackage of a client (an MLSMessage) that groups of this client's cipher suite can use. The cluster hands out each of
-    /// them once, so it should be used: with [`Change::invite_with`](super::Change::invite_with), now or when there is no quorum to claim one
-    /// from.
+    /// Claims one of a client's KeyPackages that suits this client's cipher suite, and returns it as an
+    /// MLSMessage.
+    ///
+    /// The cluster returns each KeyPackage only once, so do not discard it. Pass it to
+    /// [`Change::invite_with`](super::Change::invite_with), either now or later when there is no quorum to
+    /// claim one from.
     pub async fn claim_key_package(&self, client: &ClientId) -> Result<Bytes, Error> {
         let claimed = self.claim(&[client.into()], self.me().ciphersuite(), self.rng().bytes(), true).await?;
         claimed.into_values().next().map(Bytes::from).ok_or_else(no_key_package)

@@ -78,11 +78,14 @@ impl SealingKey {
 }
 
 impl Client {
-    /// Shares [verified marks](Client::set_verified) with all devices of this person that are given the same 32 secret bytes, now or later.
-    /// Derive them from something that outlasts every device, such as a recovery phrase, and change them after a theft. They are not stored:
-    /// call this at every start. Without it marks stay on this device.
+    /// Sets the key that syncs [verified marks](Client::set_verified) among this user's devices. Every device
+    /// that is given the same 32 secret bytes, now or later, shares the marks. Without a key, marks stay on
+    /// this device.
     ///
-    /// A running client, or [`resume_account`](Client::resume_account), does the exchange.
+    /// Derive the key from something that outlasts every device, such as a recovery phrase, and change it if
+    /// a device is stolen. The key is not stored, so call this at every start.
+    ///
+    /// A running client or [`resume_account`](Client::resume_account) performs the sync.
     pub fn set_account_key(&self, key: &[u8; 32]) -> Result<(), Error> {
         *lock(&self.inner.sealing_key) = Some(SealingKey::new(key, &self.id().person())?);
         self.share_marks()

@@ -19,24 +19,26 @@ use crate::{
     store::{OutboxItem, Status, outbox::Special},
 };
 
-/// A message that is in the log or, in a DeMLS group without a quorum, on a branch.
+/// A sent message. It is in the log or, in a DeMLS group without a quorum, on a branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sent {
-    /// Its number among this client's messages of the group; where nothing forks, that of its entry.
+    /// The message's local sequence number in the group. In a group that cannot fork, this is the sequence
+    /// number of its entry.
     pub seq: u64,
-    /// The epoch it was sent in.
+    /// The epoch in which the message was sent.
     pub epoch: u64,
 }
 
-/// A message of this client that is not in the log yet.
+/// An outgoing message that is not in the log yet.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WaitingMessage {
-    /// Never used again in this group. It is the [`item`](crate::StoredMessage::item) of the message once that is sent.
+    /// An id that is never reused in this group. Once the message is sent, this is its
+    /// [`item`](crate::StoredMessage::item).
     pub id: u64,
-    /// What it says.
+    /// The message content.
     pub body: Vec<u8>,
-    /// How far it has come.
+    /// The delivery state.
     pub state: WaitingState,
 }
 
@@ -47,31 +49,34 @@ impl std::fmt::Debug for WaitingMessage {
     }
 }
 
-/// How far a waiting message has come.
+/// The delivery state of a pending message or change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WaitingState {
-    /// It has not left this client, and can be cancelled.
+    /// Not sent yet, so it can still be cancelled.
     Queued,
-    /// A gateway may have it.
+    /// Sent, so a gateway may have received it.
     Submitted,
 }
 
 impl Client {
-    /// Sends an application message, after those that wait already. Returns when it is in the log.
+    /// Sends an application message after any that are already in the outbox. Returns once the message is in
+    /// the log.
     ///
-    /// If the gateway cannot answer in time it stays in the outbox, and [`Client::flush`] or a running client goes on with it. A
-    /// message whose epoch has become too old is encrypted again in the current one.
+    /// If the gateway does not respond in time, the message stays in the outbox, and [`Client::flush`] or a
+    /// running client retries it. A message whose epoch has become too old is re-encrypted in the current
+    /// epoch.
     pub async fn send(&self, group: &GroupId, body: impl Into<Vec<u8>>) -> Result<Sent, Error> {
         self.send_as(group, body.into(), None).await
     }
 
-    /// [`send`](Client::send) that wakes nobody's phone: for receipts and reactions.
+    /// Like [`send`](Client::send), but triggers no push notification. Use it for receipts and reactions.
     pub async fn send_quietly(&self, group: &GroupId, body: impl Into<Vec<u8>>) -> Result<Sent, Error> {
         self.send_as(group, body.into(), Some(Special::Quiet)).await
     }
 
-    /// Stores a message for a running client or [`flush`](Client::flush) to send, and returns its id at once.
+    /// Adds a message to the outbox and returns its id immediately. A running client or
+    /// [`flush`](Client::flush) sends it.
     pub fn queue(&self, group: &GroupId, body: Vec<u8>, is_quiet: bool) -> Result<u64, Error> {
         self.enqueue(group, body, is_quiet.then_some(Special::Quiet))
     }
@@ -87,7 +92,7 @@ impl Client {
         Ok(id)
     }
 
-    /// The messages that are not in the log yet, in the order in which they are sent.
+    /// Returns the messages that are not in the log yet, in sending order.
     pub fn waiting(&self, group: &GroupId) -> Result<Vec<WaitingMessage>, Error> {
         let describe = |item: &OutboxItem| {
             let state = if item.message.is_empty() { WaitingState::Queued } else { WaitingState::Submitted };
@@ -96,7 +101,7 @@ impl Client {
         self.with(group, |work| Ok(work.outbox.iter().filter(|item| item.is_said()).map(describe).collect()))
     }
 
-    /// Takes back a message that is still [queued](WaitingState::Queued). Returns whether it was.
+    /// Cancels a message that is still [queued](WaitingState::Queued). Returns whether it was cancelled.
     pub fn cancel(&self, group: &GroupId, id: u64) -> Result<bool, Error> {
         self.with(group, |work| {
             let is_queued =
@@ -118,16 +123,20 @@ impl Client {
         })
     }
 
-    /// Sends everything that waits in the outbox of a group.
+    /// Sends everything in a group's outbox.
     pub async fn flush(&self, group: &GroupId) -> Result<(), Error> {
         self.drive(group, Goal::Messages(None)).await
     }
 
-    /// Asks the other members to remove this client (a member cannot commit its own removal), and returns when that is in the log. A
-    /// running client asks again in each new epoch until it is gone. Whoever is alone in a group closes it, and so does the last one of
-    /// several who all want to leave. The person's other devices are removed first.
+    /// Leaves a group. The user's other devices are removed first.
     ///
-    /// If the gateway cannot answer in time the request stays stored, and [`Client::resume`] or a running client goes on with it.
+    /// A member cannot commit its own removal, so this proposes the removal to the other members and returns
+    /// once the proposal is in the log. A running client repeats the proposal in each new epoch until it is
+    /// removed. The only member of a group closes the group instead, and so does the last of several members
+    /// who are all leaving.
+    ///
+    /// If the gateway does not respond in time, the request stays stored, and [`Client::resume`] or a running
+    /// client retries it.
     pub async fn leave(&self, group: &GroupId) -> Result<(), Error> {
         let was_member = self.record(group)?.takes_part();
         let asked = self.ask_to_leave(group).await;

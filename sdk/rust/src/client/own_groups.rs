@@ -23,18 +23,21 @@ use crate::{
 };
 
 impl Client {
-    /// Joins the groups that this client's person is in, by external commits: no other device need be online, or exist. Returns the new
-    /// ones. One that the person has not accepted is an [invitation](Client::invitations) here too.
+    /// Joins the groups that this user is in, and returns the newly joined ones. It uses external commits, so
+    /// no other device has to be online or even exist. A group that the user has not accepted is an
+    /// [invitation](Client::invitations) on this device too.
     ///
-    /// It also takes over what other devices have accepted, declined, blocked and verified. A running client does all this by itself.
+    /// This also syncs what the user has accepted, declined, blocked and verified on other devices. A running
+    /// client does all of this automatically.
     pub async fn join_own_groups(&self) -> Result<Vec<GroupId>, Error> {
         let joined = self.read_account(true, true).await?;
         self.with_store(|store| store.set_own_groups_ms(self.now_ms()))?;
         Ok(joined)
     }
 
-    /// The groups that this person has lost: its last device there was revoked, and removed before another one joined. Only an invitation
-    /// brings it back. A service that is too old to know lists none.
+    /// Returns the groups that this user has lost: their last device in the group was revoked and removed
+    /// before another one joined. They need a new invitation to return. The list is empty if the service is
+    /// too old to track this.
     pub async fn lost_groups(&self) -> Result<Vec<GroupId>, Error> {
         let listed = self.own_groups().await?.into_iter();
         Ok(listed
@@ -43,7 +46,7 @@ impl Client {
             .collect())
     }
 
-    /// Takes a group off the list of [lost](Client::lost_groups) ones, for all devices.
+    /// Removes a group from the list of [lost](Client::lost_groups) groups, on all devices.
     pub async fn dismiss_lost_group(&self, group: &GroupId) -> Result<(), Error> {
         let request = AnswerGroupRequest { group_id: group.to_bytes(), accept_seq: 0, dismiss: true };
         self.retry(|| self.transport().answer_group(request.clone())).await?;

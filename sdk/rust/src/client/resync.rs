@@ -33,16 +33,19 @@ use crate::{
 };
 
 impl Client {
-    /// Joins a group by an external commit: for a member that cannot follow any more, or for whoever was told the group's id. What can
-    /// still be read is read first. Leaves that this client has in the group from another device are removed.
+    /// Joins a group by an external commit. Use it for a member that can no longer follow the group, or to
+    /// join a group by its id. Entries that are still readable are processed first. Leaves that an earlier
+    /// device with this client id has in the group are removed.
     ///
-    /// A member refuses a GroupInfo that no member whom it knows has signed, itself or in a leaf: [`Error::is_foreign_state`].
+    /// An existing member rejects the GroupInfo unless a member it knows has signed either the GroupInfo or a
+    /// leaf in it. See [`Error::is_foreign_state`].
     pub async fn rejoin(&self, group: &GroupId) -> Result<(), Error> {
         self.join(group, ExternalJoinReason::Requested).await
     }
 
-    /// [`rejoin`](Client::rejoin) with whatever state the gateway offers, for a group whose members have all changed since. Only the
-    /// gateway vouches for who is in it: show the members to the user.
+    /// Like [`rejoin`](Client::rejoin), but accepts any state that the gateway offers. Use it when all
+    /// members of the group have changed. This trusts the gateway about who is in the group, so show the
+    /// member list to the user.
     pub async fn rejoin_unvouched(&self, group: &GroupId) -> Result<(), Error> {
         self.join(group, ExternalJoinReason::Unvouched).await
     }

@@ -47,8 +47,9 @@ impl Knowledge {
 }
 
 impl Client {
-    /// Removes the members of a group that were revoked or erased, whatever the roles say. A client does this by itself before its first
-    /// message to a group, and a running one as soon as it hears of one.
+    /// Removes the members of a group that were revoked or erased, regardless of roles. A client does this
+    /// automatically before its first message to a group, and a running client does it as soon as it learns
+    /// of such a member.
     pub async fn remove_gone(&self, group: &GroupId) -> Result<(), Error> {
         self.hear_of_revoked(group);
         self.drive(group, Goal::NoRevoked).await

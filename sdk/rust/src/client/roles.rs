@@ -14,19 +14,20 @@ use crate::{
 };
 
 impl Client {
-    /// Who may do what in a group. Nothing if it has no roles: then every member may do everything.
+    /// Returns a group's roles and permissions, or `None` if it has no roles. Without roles, every member has
+    /// all permissions.
     pub fn roles(&self, group: &GroupId) -> Result<Option<Roles>, Error> {
         self.look(group, roles::of)
     }
 
-    /// Says what members who are no admins may do: [`Rights::ADMINS_ONLY`], [`Rights::EVERYBODY`], or any other set. A group gets its first
-    /// roles from its first member, who becomes the admin.
+    /// Sets the permissions of non-admin members: [`Rights::ADMINS_ONLY`], [`Rights::EVERYBODY`] or any other
+    /// set. Only a group's first member can enable roles, and becomes the admin by doing so.
     pub async fn set_member_rights(&self, group: &GroupId, rights: Rights) -> Result<(), Error> {
         self.change_roles(group, RoleChange::MemberRights(rights.0)).await
     }
 
-    /// Gives a person a role. Who is banned is removed with all devices, by the same commit. A group without roles gets
-    /// [`Rights::EVERYBODY`], with this client's person as its admin.
+    /// Assigns a role to a person. A ban removes all of their devices in the same commit. If the group has no
+    /// roles yet, it gets [`Rights::EVERYBODY`], with this user as admin.
     pub async fn set_role(&self, group: &GroupId, person: &ClientId, role: Role) -> Result<(), Error> {
         if role == Role::Banned && person.person() == self.id().person() {
             return Err(Error::CannotRemoveSelf);
@@ -34,12 +35,13 @@ impl Client {
         self.change_roles(group, RoleChange::Assign((&person.person()).into(), role as u8)).await
     }
 
-    /// What all members call a group, if this client has been told.
+    /// Returns the group name that all members see, or `None` if this client has not received one.
     pub fn shared_name(&self, group: &GroupId) -> Result<Option<String>, Error> {
         self.with(group, |work| Ok(work.shown_name().map(|name| name.text)))
     }
 
-    /// Gives a group a name that all members share, and no server reads. Where there are roles this takes [`Right::SetPolicy`](crate::Right::SetPolicy).
+    /// Sets the group name that all members see. Servers cannot read it. In a group with roles, this requires
+    /// [`Right::SetPolicy`](crate::Right::SetPolicy).
     pub async fn rename(&self, group: &GroupId, name: &str) -> Result<(), Error> {
         name::check(name)?;
         self.call(group, Action::Rename(name.into())).await?;

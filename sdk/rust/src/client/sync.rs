@@ -22,10 +22,11 @@ use crate::{
 };
 
 impl Client {
-    /// Applies everything that was accepted before the call, and returns the group as it is then. In a DeMLS group without a quorum:
-    /// everything that the gateway knows, branches included; and it is brought what it lacks.
+    /// Applies every entry that was accepted before the call, and returns the resulting view of the group. In
+    /// a DeMLS group without a quorum, it applies everything that the gateway has, including branches, and
+    /// uploads the entries that the gateway lacks.
     ///
-    /// A member that cannot go on from where it is comes back by itself.
+    /// A member that cannot continue from its position resyncs automatically.
     pub async fn sync(&self, group: &GroupId) -> Result<GroupView, Error> {
         match self.catch_up_or_resync(group).await {
             // What is known is shown, with the reason why there is no more.
@@ -35,7 +36,7 @@ impl Client {
         self.group(group)
     }
 
-    /// Ends a group for good, for all members.
+    /// Closes a group permanently, for all members.
     pub async fn close_group(&self, group: &GroupId) -> Result<(), Error> {
         self.sync(group).await?;
         self.submit_close(group).await
@@ -47,7 +48,7 @@ impl Client {
         self.catch_up(group, accepted.seq).await
     }
 
-    /// Changes a group's policy. Whether its members take turns stays as it is.
+    /// Changes a group's policy. The setting for [turns](Client::take_turns) is left unchanged.
     pub async fn set_policy(&self, group: &GroupId, policy: Policy) -> Result<(), Error> {
         self.sync(group).await?;
         // An order that names others than the members is refused.
@@ -56,8 +57,11 @@ impl Client {
         self.submit_policy(group, policy, turns).await
     }
 
-    /// From now on the members of a group commit in turn, each for `turn` at most (10 ms to a day); nothing: anybody at any time.
-    /// Adding and removing members needs no turn, and whoever does that with this library writes the new order into the log.
+    /// Makes the members of a group take turns to commit, each turn lasting at most `turn` (10 ms to one
+    /// day). With `None`, any member can commit at any time.
+    ///
+    /// Adding and removing members does not require a turn. After such a commit, this library writes the new
+    /// order to the log.
     pub async fn take_turns(&self, group: &GroupId, turn: Option<Duration>) -> Result<(), Error> {
         self.sync(group).await?;
         self.submit_turns(group, turn).await

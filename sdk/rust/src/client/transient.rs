@@ -20,15 +20,15 @@ use crate::{
 const LABEL: &str = "concordat transient v1";
 const SALT_BYTES: usize = 16;
 
-/// A transient message of another member.
+/// A transient message from another member.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Transient {
     /// The group.
     pub group: GroupId,
-    /// The identity in the credential of who has signed it.
+    /// The identity in the signer's credential.
     pub sender: Vec<u8>,
-    /// What was said.
+    /// The message content.
     pub body: Vec<u8>,
 }
 
@@ -40,8 +40,11 @@ impl std::fmt::Debug for Transient {
 }
 
 impl Client {
-    /// Says something to the members that are running now, and are in the same epoch. It is stored nowhere, sent once, and may be lost.
-    /// It is dropped while this client has yet to remove a member. Revoked members are removed first.
+    /// Sends a transient message to the members that are running now and are in the same epoch. The message
+    /// is sent once, is not stored, and may be lost.
+    ///
+    /// It is discarded while this client has a pending removal, so that the removed member cannot read it.
+    /// Revoked members are removed first.
     pub async fn send_transient(&self, group: &GroupId, body: &[u8]) -> Result<(), Error> {
         if body.len() > MAX_TRANSIENT_BODY_BYTES {
             return Err(Error::TooLong { limit: MAX_TRANSIENT_BODY_BYTES, got: body.len() });
@@ -80,7 +83,7 @@ impl Client {
         Ok(())
     }
 
-    /// The transient messages that a running client hears from now on.
+    /// Subscribes to the transient messages that a running client receives from now on.
     pub fn transients(&self) -> broadcast::Receiver<Transient> {
         self.inner.transients.subscribe()
     }

@@ -17,15 +17,16 @@ use crate::{
     store::Status,
 };
 
-/// How often a client renews its keys. The default suits people's devices.
+/// How often a client rotates its keys. The default suits personal devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyPolicy {
-    /// The age at which keys are renewed at the latest. Leaves are renewed up to a quarter earlier, each client at another time, so that a
-    /// large group is not flooded. A commit of one's own renews them as well, unless it only adds to a large group.
+    /// The maximum age of keys. Leaves are rotated up to a quarter of this time earlier, at a different
+    /// moment for each client, to avoid a flood of commits in large groups. The client's own commits also
+    /// rotate its keys, except those that only add members to a large group.
     pub renew_after: Duration,
-    /// The lifetime of this client's KeyPackages, well longer than `renew_after`. From 180 days on, the last 90 are left for members who
-    /// read the Add late.
+    /// The lifetime of this client's KeyPackages. It should be much longer than `renew_after`. If it is 180
+    /// days or more, the last 90 days are reserved for members who process the Add late.
     pub key_package_lifetime: Duration,
 }
 
@@ -63,8 +64,9 @@ impl Client {
         }
     }
 
-    /// Renews this client's keys in a group if they are old, or if it has joined a large group a while ago and has not committed yet. A
-    /// running client does this by itself. In a DeMLS group it is put off while the gateway has no quorum.
+    /// Rotates this client's keys in a group if they are old, or if it joined a large group a while ago and
+    /// has not committed since. A running client does this automatically. In a DeMLS group, rotation is
+    /// postponed while the gateway has no quorum.
     pub async fn renew_old_keys(&self, group: &GroupId) -> Result<(), Error> {
         self.renew_keys(group).await.map(drop)
     }

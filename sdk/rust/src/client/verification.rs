@@ -12,29 +12,31 @@ use crate::{
     text,
 };
 
-/// A leaf's name and signature key.
+/// The identity and signature key of a leaf.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberKey {
-    /// The identity in its credential.
+    /// The identity in the leaf's credential.
     pub member: Vec<u8>,
-    /// Its public signature key.
+    /// The leaf's public signature key.
     pub signature_key: Vec<u8>,
-    /// The user has verified it, in whichever group, and no new key has appeared under its name since.
+    /// Whether the user has verified this key, in any group, and no new key has appeared for the identity
+    /// since.
     pub is_verified: bool,
-    /// 60 digits in groups of five. That member is shown the same for this client, if each of them has the other's real key.
+    /// 60 digits in groups of five. The other member sees the same number for this client if each has the
+    /// other's real key.
     pub safety_number: String,
 }
 
 impl MemberKey {
-    /// As its own device shows it.
+    /// Returns the key's fingerprint, as the member's own device displays it.
     pub fn fingerprint(&self) -> String {
         text::fingerprint(&self.signature_key)
     }
 }
 
 impl Client {
-    /// The keys of all other leaves of a group, sorted by name.
+    /// Returns the keys of all other leaves in a group, sorted by identity.
     pub fn member_keys(&self, group: &GroupId) -> Result<Vec<MemberKey>, Error> {
         let (roster, own) =
             (self.look(group, Roster::of)?, (self.id().as_bytes(), self.me().signature_key()));
@@ -53,8 +55,9 @@ impl Client {
         })
     }
 
-    /// Marks a key as verified in all groups, or takes the mark away. Pass the very key that the user has compared: the member may have
-    /// another one by now. A new key under the name takes the mark away, with a [`Notice::KeyChanged`](crate::Notice::KeyChanged).
+    /// Marks a key as verified in all groups, or clears the mark. Pass the exact key that the user compared,
+    /// because the member's key may have changed since. A new key for the same identity clears the mark and
+    /// produces a [`Notice::KeyChanged`](crate::Notice::KeyChanged).
     pub fn set_verified(&self, member: &[u8], signature_key: &[u8], is_verified: bool) -> Result<(), Error> {
         let mark = Mark {
             member: member.into(),
@@ -66,16 +69,17 @@ impl Client {
         self.share_marks()
     }
 
-    /// Whether the user has verified every device that a person has in a group. A new device ends that, with a
-    /// [`Notice::KeyChanged`](crate::Notice::KeyChanged).
+    /// Returns whether the user has verified every device that a person has in a group. A new device makes
+    /// this false and produces a [`Notice::KeyChanged`](crate::Notice::KeyChanged).
     pub fn is_person_verified(&self, group: &GroupId, person: &[u8]) -> Result<bool, Error> {
         let mut keys = self.member_keys(group)?;
         keys.retain(|key| person_of(&key.member) == person_of(person));
         Ok(!keys.is_empty() && keys.iter().all(|key| key.is_verified))
     }
 
-    /// Asks an app's own authentication service about each key of a group that is not verified, and marks those that it vouches for.
-    /// Returns the others. To be called after joining, and when members were added or have new keys.
+    /// Checks each unverified key in a group with the app's own authentication service, and marks the keys
+    /// that it confirms. Returns the keys that remain unverified. Call this after joining, and whenever
+    /// members are added or their keys change.
     pub async fn verify_with(
         &self,
         group: &GroupId,

@@ -10,21 +10,24 @@ use super::Client;
 use crate::error::Error;
 
 impl Client {
-    /// The key with which to subscribe to a push service, if its messages are to be signed: 65 bytes, or none.
+    /// Returns the VAPID public key for subscribing to a push service: 65 bytes, or empty if push
+    /// notifications are not signed.
     pub async fn vapid_public_key(&self) -> Result<Bytes, Error> {
         Ok(self.retry(|| self.transport().list_wakeups()).await?.vapid_public_key)
     }
 
-    /// Has the gateway post to a push service when something arrives while this client does not listen. To be done at every start, because it
-    /// is forgotten after 90 days. Whoever is woken follows its groups ([`Client::sync`]) and looks for invitations
-    /// ([`Client::join_waiting`]).
+    /// Registers a push subscription. The gateway sends a push notification when something arrives while this
+    /// client is not listening.
+    ///
+    /// A registration expires after 90 days, so call this at every start. On a push notification, sync the
+    /// groups ([`Client::sync`]) and check for invitations ([`Client::join_waiting`]).
     pub async fn register_wakeup(&self, subscription: PushSubscription) -> Result<(), Error> {
         let request = RegisterWakeupRequest { subscription: Some(subscription) };
         self.retry(|| self.transport().register_wakeup(request.clone())).await?;
         Ok(())
     }
 
-    /// Ends that for one place, or for all if `endpoint` is empty.
+    /// Removes the push subscription for `endpoint`, or all subscriptions if `endpoint` is empty.
     pub async fn forget_wakeup(&self, endpoint: &str) -> Result<(), Error> {
         let request = ForgetWakeupRequest { endpoint: endpoint.to_owned() };
         self.retry(|| self.transport().forget_wakeup(request.clone())).await?;

@@ -3,47 +3,47 @@
 use super::{graph::Node, records::RecordsError};
 use crate::demls::DecodeError;
 
-/// Why an operation failed.
+/// An error from a DiMLS session.
 #[derive(Debug, thiserror::Error)]
 pub enum DimlsError {
-    /// The storage failed. The session must be opened again.
+    /// The storage failed. Reopen the session.
     #[error(transparent)]
     Records(#[from] RecordsError),
-    /// An earlier operation could not be stored, so memory and disk differ.
+    /// An earlier operation could not be stored, so the state in memory differs from the state on disk.
     #[error("an earlier operation could not be stored; open the session again")]
     Poisoned,
-    /// What was stored is not what was written.
+    /// The stored session is corrupt.
     #[error("the stored session is damaged: {0}; restore the file, or start a new DGroup")]
     Damaged(String),
-    /// No session of this DGroup is stored.
+    /// No session is stored for this DGroup.
     #[error("no session of this DGroup is stored; create it with the DGroup's setup")]
     Unknown,
-    /// A setup that cannot be.
+    /// The DGroup's setup is invalid.
     #[error("the setup of the DGroup is not usable: {0}")]
     Setup(String),
-    /// This client's id is not among the members.
+    /// This client is not one of the DGroup's members.
     #[error("this client is not a member of the DGroup; start one that names it")]
     NotMember,
-    /// Bytes that do not decode.
+    /// The input could not be decoded.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// OpenMLS refused.
+    /// OpenMLS returned an error.
     #[error("{what} failed: {reason}")]
     Mls {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// What OpenMLS says.
+        /// The error message from OpenMLS.
         reason: String,
     },
-    /// Removed members send nothing.
+    /// This client was removed and can no longer send.
     #[error("this client was removed from the DGroup; ask for a new DGroup")]
     Removed,
-    /// Too much waits to be sent.
+    /// The outbox is full.
     #[error("{got} items wait to be sent, the limit is {limit}; wait until a gateway can be reached")]
     OutboxFull {
-        /// The limit.
+        /// The maximum number of items.
         limit: usize,
-        /// What waits.
+        /// The number of items in the outbox.
         got: usize,
     },
     /// A message is too long.
@@ -51,10 +51,10 @@ pub enum DimlsError {
     TooLong {
         /// The limit, in bytes.
         limit: usize,
-        /// What came, in bytes.
+        /// The message length, in bytes.
         got: usize,
     },
-    /// The policy cannot work.
+    /// The policy is invalid.
     #[error("the policy is not usable: {0}")]
     Policy(&'static str),
 }
@@ -62,13 +62,13 @@ pub enum DimlsError {
 const TAKING_PART: &str = "taking part";
 
 impl DimlsError {
-    /// The error for which [`is_other_device`](Self::is_other_device) is true.
+    /// Creates the error for which [`is_other_device`](Self::is_other_device) returns true.
     pub fn other_device() -> Self {
         let reason = "another device takes part in this DiMLS group under this client's name, and the members know that one; go on there, or create a new group with the same members";
         Self::mls(TAKING_PART, reason)
     }
 
-    /// Another device has written, or writes, this client's stream.
+    /// Returns whether another device has written, or is writing, to this client's stream.
     pub fn is_other_device(&self) -> bool {
         matches!(self, DimlsError::Mls { what: TAKING_PART, .. })
     }
@@ -78,40 +78,41 @@ impl DimlsError {
     }
 }
 
-/// Why an item was not taken in. The session is as before; the owner's real item may still come.
+/// The reason why an item was rejected. The session is unchanged, and the owner's genuine item may still
+/// arrive.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
-    /// Its author is not in the DGroup.
+    /// The author is not a member of the DGroup.
     #[error("its author is not a member of the DGroup")]
     Stranger,
-    /// This client's own stream is further than its state: the state was restored from a copy.
+    /// This client's own stream is ahead of its state, because the state was restored from a backup.
     #[error("it is this client's own, but this client never made it: its state was restored from a copy")]
     NotMine,
-    /// It does not decode, or is of a kind that has no place here.
+    /// The item cannot be decoded, or has an unexpected type.
     #[error("it is not a message of DiMLS: {0}")]
     Malformed(String),
-    /// A message in somebody else's Send Group.
+    /// The message is for another member's Send Group.
     #[error("it is for another Send Group than its author's own")]
     ForeignGroup,
-    /// Not the owner of the Send Group.
+    /// The sender is not the owner of the Send Group.
     #[error("expected a message of the owner (leaf 0), got one of {0}")]
     NotOwner(String),
-    /// A key that is not the one this member began with.
+    /// The key differs from the one that this member started with.
     #[error("its signature key or identity is not the one that the member began with")]
     OtherKey,
-    /// An epoch that is over, or a PSK older than one that the owner has already taken in.
+    /// The item is from a past epoch, or uses a PSK older than one that the owner has already imported.
     #[error("it repeats what is past: {0}")]
     Replayed(String),
-    /// What the commit says beside the proposals is not what it does.
+    /// The commit's authenticated data does not match its proposals.
     #[error("the commit does something else than it says: {0}")]
     Lies(&'static str),
-    /// OpenMLS refused.
+    /// OpenMLS rejected the item.
     #[error("openmls refused it: {0}")]
     Mls(String),
-    /// It cannot be read in the state that is held.
+    /// The item cannot be read, because this client is not currently in that Send Group.
     #[error("this client is not in that Send Group now")]
     NotJoined,
-    /// It needs a PSK that this client can never have.
+    /// The item needs a PSK that this client can never obtain.
     #[error("it needs the PSK of epoch {} of member {}, which this client does not have", .0.epoch, .0.owner)]
     NeverHeld(Node),
 }
@@ -124,7 +125,8 @@ impl Rejected {
         Rejected::Replayed(KEYS_USED.into())
     }
 
-    /// It is this client's own message, made by a restored state with keys that were used already.
+    /// Returns whether the item is this client's own message that was not sent, because a restored state
+    /// encrypted it with keys that had already been used.
     pub fn is_not_sent(&self) -> bool {
         matches!(self, Rejected::Replayed(what) if what == KEYS_USED)
     }

@@ -1,4 +1,4 @@
-//! A session at work through a gateway: sends what is in the outbox, takes in what comes, and does what the policy asks for.
+//! Runs a session against a gateway: sends the outbox, processes incoming items and applies the policy.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -23,7 +23,7 @@ use crate::{
     transport::CallError,
 };
 
-/// A session that several tasks use.
+/// A session shared between tasks.
 pub struct Shared<R> {
     session: Mutex<Session<R>>,
     /// There is something to send.
@@ -44,7 +44,7 @@ enum Link {
 }
 
 impl<R: Records> Shared<R> {
-    /// Shares a session.
+    /// Wraps a session for sharing.
     pub fn new(session: Session<R>) -> Arc<Self> {
         Arc::new(Shared {
             own_epoch: watch::Sender::new(session.own_epoch()),
@@ -54,7 +54,7 @@ impl<R: Records> Shared<R> {
         })
     }
 
-    /// Does something with the session. What it puts into the outbox is sent.
+    /// Runs `work` on the session. Anything that it adds to the outbox is sent.
     pub fn with<T>(&self, work: impl FnOnce(&mut Session<R>) -> T) -> T {
         let result = work(&mut self.lock());
         self.note_own_epoch();
@@ -65,7 +65,8 @@ impl<R: Records> Shared<R> {
         result
     }
 
-    /// Waits, for `wait` at most, until [`follow`] has received what the gateway has, or has failed to reach it.
+    /// Waits up to `wait` until [`follow`] has received everything that the gateway has, or has failed to
+    /// reach it.
     pub async fn caught_up(&self, wait: Duration) {
         // Whoever cannot wait any longer goes on with what is known.
         let _ = timeout(wait, self.link.subscribe().wait_for(|link| *link != Link::CatchingUp)).await;
@@ -78,8 +79,10 @@ impl<R: Records> Shared<R> {
         while self.lock().outbox().next().is_some() && link.changed().await.is_ok() {}
     }
 
-    /// Puts a message into the outbox so that everybody who has joined can read it: they are added to the own Send Group first. Waits, for
-    /// `wait` at most, until [`follow`] has caught up and somebody has joined. Returns the message's number in the own stream.
+    /// Adds a message to the outbox and returns its sequence number in this client's stream.
+    ///
+    /// Members who have joined are first added to this client's Send Group so that they can read the message.
+    /// Waits up to `wait` until [`follow`] has caught up and at least one member has joined.
     pub async fn send(&self, body: &[u8], clock: &SharedClock, wait: Duration) -> Result<u64, DimlsError> {
         let (deadline, mut link) = (Instant::now() + wait, self.link.subscribe());
         self.caught_up(wait).await;
@@ -95,7 +98,7 @@ impl<R: Records> Shared<R> {
         }
     }
 
-    /// The session, for one's own use again.
+    /// Unwraps the session.
     pub fn into_session(self) -> Session<R> {
         self.session.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,13 +119,13 @@ impl<R: Records> Shared<R> {
     }
 }
 
-/// Why following ended.
+/// The reason why [`follow`] stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// The session cannot be used any more.
+    /// The session is no longer usable.
     #[error(transparent)]
     Session(#[from] DimlsError),
-    /// The gateway would refuse the same again.
+    /// The gateway rejected this client, and a retry would fail too.
     #[error("the gateway refuses this client: {0}")]
     Refused(CallError),
 }
@@ -141,10 +144,14 @@ fn is_final(error: &CallError) -> bool {
     is_over_quota || (refused && error.reason != Some(Reason::EpochAhead))
 }
 
-/// Follows the DGroup until the session cannot be used any more, the gateway refuses this client, or the future is dropped. A gateway that is
-/// away, or a full disk, is tried again for ever. A state that was restored from a copy is resynchronized.
-/// `pulse` is how often the policy is asked. What happens is told to `events`; whoever does not read them misses nothing that is
-/// not stored.
+/// Follows the DGroup until the session becomes unusable, the gateway rejects this client, or the future is
+/// dropped.
+///
+/// If the gateway is unreachable or the disk is full, it retries indefinitely. A state that was restored from
+/// a backup is resynchronized.
+///
+/// `pulse` is the interval at which the policy is evaluated. Events are sent to `events`. Reading them is
+/// optional, because the session also stores what they report.
 pub async fn follow<R: Records>(
     shared: Arc<Shared<R>>,
     remote: Remote,

@@ -1,38 +1,41 @@
-//! The causal graph: a node is one epoch of one Send Group, an edge a PSK that a commit took from another Send Group. Pure.
+//! The causal graph. A node is one epoch of one Send Group, and an edge is a PSK that a commit imported from
+//! another Send Group. This module does no I/O.
 //!
-//! A commit can be processed once every PSK that it takes is held. The owner takes epochs of one Send Group in rising order only, and
-//! takes what it has entered itself, so the graph has no cycle and old PSKs can be told from those that may still be needed.
+//! A commit can be processed once all of its PSKs are available. An owner imports the epochs of a Send Group
+//! in increasing order, and only epochs that it has entered itself. The graph therefore has no cycles, and
+//! obsolete PSKs can be distinguished from those that may still be needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// A member's number: its place among the sorted members of the DGroup.
+/// A member's index in the DGroup's sorted member list.
 pub type Member = u16;
 
 /// One epoch of one Send Group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Node {
-    /// Whose Send Group.
+    /// The owner of the Send Group.
     pub owner: Member,
-    /// Which epoch of it.
+    /// The epoch of that Send Group.
     pub epoch: u64,
 }
 
-/// What becomes of a commit that takes PSKs.
+/// Whether a commit that imports PSKs can be processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every PSK is held.
+    /// All PSKs are available.
     Ready,
-    /// This one may still come.
+    /// This PSK is missing but may still become available.
     Waits(Node),
-    /// This one can never come: this member has passed that epoch.
+    /// This PSK can never become available, because this member is already past its epoch.
     Never(Node),
-    /// No honest owner takes this one: its own, the same twice, or one older than it took before.
+    /// An honest owner would not import this PSK: it is the owner's own, a duplicate, or older than one
+    /// imported before.
     Refused(Node),
 }
 
-/// What one member knows of one Send Group.
+/// What one member knows about one Send Group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     /// The newest epoch that this member has entered.
@@ -56,17 +59,17 @@ pub struct Graph {
 }
 
 impl Graph {
-    /// A DGroup of `members` members that has just begun.
+    /// Creates the graph for a new DGroup with `members` members.
     pub fn new(members: usize) -> Self {
         Graph { groups: vec![Row::default(); members], held: BTreeSet::new() }
     }
 
-    /// The graph as it was stored.
+    /// Restores a stored graph.
     pub fn from_rows(groups: Vec<Row>, held: impl IntoIterator<Item = Node>) -> Self {
         Graph { groups, held: held.into_iter().collect() }
     }
 
-    /// What is known of one Send Group, to be stored.
+    /// Returns the data to store for one Send Group.
     pub fn row(&self, owner: Member) -> Option<&Row> {
         self.group(owner)
     }
@@ -75,7 +78,7 @@ impl Graph {
         self.groups.get(usize::from(member))
     }
 
-    /// What becomes of a commit of `from` that takes `needs`.
+    /// Decides whether a commit by `from` that imports `needs` can be processed.
     pub fn judge(&self, from: Member, needs: &[Node]) -> Verdict {
         let mut seen = BTreeSet::new();
         let mut waits = None;
@@ -98,8 +101,9 @@ impl Graph {
         waits.map_or(Verdict::Ready, Verdict::Waits)
     }
 
-    /// This member has entered `node`, whose PSK it holds from now on. `update`: the owner brought a new path. `members` is who is in
-    /// the Send Group now, and `took` what the commit took.
+    /// Records that this member has entered `node` and now has its PSK. `update` is true if the commit had a
+    /// path. `members` is the Send Group's new membership, and `took` lists the PSKs that the commit
+    /// imported.
     pub fn enter(&mut self, node: Node, update: bool, members: BTreeSet<Member>, took: &[Node]) {
         let Some(group) = self.groups.get_mut(usize::from(node.owner)) else { return };
         group.entered = Some(node.epoch);
@@ -115,15 +119,17 @@ impl Graph {
         self.held.insert(node);
     }
 
-    /// Nothing of this Send Group will be entered any more, unless this member is added again.
+    /// Records that this member enters no further epochs of this Send Group unless it is added again.
     pub fn leave(&mut self, owner: Member) {
         if let Some(group) = self.groups.get_mut(usize::from(owner)) {
             group.gone = true;
         }
     }
 
-    /// What `me` should take into its own Send Group when `with` are its members afterwards: the newest epoch of every other Send Group
-    /// that holds an UPDATE which `me` has not taken, provided that all of `with` are in that epoch and so can have its PSK.
+    /// Returns the epochs that `me` should import into its own Send Group, whose members will be `with`.
+    ///
+    /// The result has the newest epoch of each other Send Group with an UPDATE that `me` has not imported,
+    /// provided that all of `with` are in that epoch and so can have its PSK.
     pub fn importable(&self, me: Member, with: &BTreeSet<Member>) -> Vec<Node> {
         let Some(own) = self.group(me) else { return Vec::new() };
         let takes = |owner: Member, group: &Row| {
@@ -135,8 +141,8 @@ impl Graph {
         (0..).zip(&self.groups).filter_map(|(owner, group)| takes(owner, group)).collect()
     }
 
-    /// PSKs that nobody can need any more, and those beyond the newest `keep` of each Send Group: every other of `active` has taken that
-    /// epoch or a newer one.
+    /// Returns the PSKs that can be deleted: those for which every other member in `active` has imported the
+    /// same epoch or a newer one, and those beyond the newest `keep` of each Send Group.
     pub fn deletable(&self, active: &BTreeSet<Member>, keep: usize) -> Vec<Node> {
         let mut deletable = Vec::new();
         for (owner, group) in (0..).zip(&self.groups) {
@@ -163,27 +169,27 @@ impl Graph {
         self.held.range(from..=Node { owner, epoch: u64::MAX }).copied()
     }
 
-    /// The PSK of `node` was deleted.
+    /// Records that the PSK of `node` was deleted.
     pub fn forget(&mut self, node: Node) {
         self.held.remove(&node);
     }
 
-    /// The newest epoch of the Send Group of `owner` that this member has entered.
+    /// Returns the newest epoch of `owner`'s Send Group that this member has entered.
     pub fn entered(&self, owner: Member) -> Option<u64> {
         self.group(owner)?.entered
     }
 
-    /// The epoch that the last UPDATE of `owner` began.
+    /// Returns the epoch that `owner`'s last UPDATE started.
     pub fn updated(&self, owner: Member) -> u64 {
         self.group(owner).map_or(0, |group| group.updated)
     }
 
-    /// The newest epoch of the Send Group of `of` that `by` has taken into its own.
+    /// Returns the newest epoch of `of`'s Send Group that `by` has imported into its own.
     pub fn taken(&self, by: Member, of: Member) -> Option<u64> {
         self.group(by)?.taken.get(&of).copied()
     }
 
-    /// Who was in the Send Group of `owner` in the newest epoch that this member has entered.
+    /// Returns the members of `owner`'s Send Group in the newest epoch that this member has entered.
     pub fn members(&self, owner: Member) -> BTreeSet<Member> {
         self.group(owner).map(|group| group.members.clone()).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! The DiMLS groups of a client: each has one session, which is followed as long as the client works.
+//! Manages a client's DiMLS groups. Each group has one session, which is followed while the client runs.
 
 use std::{
     collections::BTreeMap,
@@ -30,27 +30,27 @@ const READERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Events that wait for the app.
 const EVENTS: usize = 1024;
 
-/// Something that happened in a DiMLS group.
+/// An event or a problem in a DiMLS group.
 #[derive(Clone)]
 pub enum Heard {
-    /// What its session tells.
+    /// An event from the group's session.
     Event(Event),
-    /// Why it is not followed now.
+    /// The reason why the group is not currently being followed.
     Problem(String),
 }
 
-/// Why a call of [`Dgroups`] failed.
+/// An error from [`Dgroups`].
 #[derive(Debug, thiserror::Error)]
 pub enum DgroupsError {
-    /// The client, or its gateway.
+    /// An error from the client or its gateway.
     #[error(transparent)]
     Client(#[from] Error),
-    /// A session.
+    /// An error from a session.
     #[error(transparent)]
     Session(#[from] DimlsError),
 }
 
-/// All DiMLS groups of a client, at work. Clones are handles of the same ones.
+/// All running DiMLS groups of a client. Clones share the same groups.
 #[derive(Clone)]
 pub struct Dgroups {
     client: Client,
@@ -66,7 +66,7 @@ struct Dgroup {
 }
 
 impl Dgroups {
-    /// Takes up those that the client is in.
+    /// Opens the DiMLS groups that the client is in and starts following them.
     pub fn open(client: &Client, remote: Remote) -> Result<Self, DgroupsError> {
         remote.set_device(client.identity()?.device_proof());
         let dgroups = Dgroups {
@@ -82,48 +82,50 @@ impl Dgroups {
         Ok(dgroups)
     }
 
-    /// Everything that happens from now on.
+    /// Subscribes to all future events.
     pub fn events(&self) -> broadcast::Receiver<(DgroupId, Heard)> {
         self.events.subscribe()
     }
 
-    /// Names a group whenever this client has committed in it. That changes its [view](Session::view), and is no event.
+    /// Subscribes to this client's own commits, each reported by its group's id. Such a commit changes the
+    /// group's [view](Session::view) but emits no event.
     pub fn own_commits(&self) -> broadcast::Receiver<DgroupId> {
         self.own_commits.subscribe()
     }
 
-    /// The groups.
+    /// Returns the ids of the groups.
     pub fn ids(&self) -> Vec<DgroupId> {
         self.all().keys().copied().collect()
     }
 
-    /// Stores a message, which is sent as soon as there is a way. Returns its number in this client's stream.
+    /// Stores a message, which is sent as soon as a gateway is reachable. Returns its sequence number in this
+    /// client's stream.
     pub async fn send(&self, id: &DgroupId, body: &[u8]) -> Result<u64, DgroupsError> {
         Ok(self.session(id)?.send(body, &SystemClock::shared(), READERS_TIMEOUT).await?)
     }
 
-    /// Renews this client's keys.
+    /// Rotates this client's keys.
     pub fn update(&self, id: &DgroupId) -> Result<(), DgroupsError> {
         self.session(id)?.with(|session| session.update(SystemClock::shared().now_ms()))?;
         Ok(())
     }
 
-    /// Forgets a group with its messages. Nobody is told.
+    /// Deletes a group and its messages locally. Other members are not notified.
     pub async fn forget(&self, id: &DgroupId) -> Result<(), DgroupsError> {
         let dgroup = self.all().remove(id).ok_or(Error::UnknownGroup)?;
         dgroup.task.stop().await;
         Ok(self.client.forget_dgroup(id)?)
     }
 
-    /// [`Client::delete_account`], and the end of all sessions: they would write their groups again. The gateways are told first that this
-    /// client has left its groups, which they cannot be afterwards.
+    /// Calls [`Client::delete_account`] and stops all sessions, which would otherwise store their groups
+    /// again. The client first leaves its groups at the gateways, because it cannot do so afterwards.
     pub async fn delete_account(&self) -> Result<(), DgroupsError> {
         self.remote.leave_all().await;
         self.client.delete_account().await?;
         self.forget_all().await
     }
 
-    /// The same for [`Client::sign_out`].
+    /// Like [`delete_account`](Self::delete_account), but calls [`Client::sign_out`].
     pub async fn sign_out(&self) -> Result<(), DgroupsError> {
         self.remote.leave_all().await;
         self.client.sign_out().await?;
@@ -136,13 +138,13 @@ impl Dgroups {
         Ok(ids.iter().try_for_each(|id| self.client.forget_dgroup(id))?)
     }
 
-    /// The session of one of them.
+    /// Returns the session of a group.
     pub fn session(&self, id: &DgroupId) -> Result<Arc<Shared<Client>>, DgroupsError> {
         let session = self.all().get(id).map(|dgroup| Arc::clone(&dgroup.session));
         session.ok_or_else(|| Error::UnknownGroup.into())
     }
 
-    /// Begins a group of this client and others.
+    /// Creates a group with this client and `others` as members.
     pub fn create(&self, others: Vec<ClientId>) -> Result<DgroupId, DgroupsError> {
         let suite = self.client.identity()?.ciphersuite();
         let members = others.into_iter().chain([self.client.id().clone()]);
@@ -151,7 +153,8 @@ impl Dgroups {
         self.begin(&setup.map_err(|error| DimlsError::Setup(error.to_string()))?)
     }
 
-    /// Begins a group of this client and others, and says in the group `old` that it goes on there.
+    /// Creates a group with this client and `others` as members, and announces it in `old` as that group's
+    /// successor.
     pub async fn create_successor(
         &self,
         old: &DgroupId,
@@ -166,7 +169,7 @@ impl Dgroups {
         }
     }
 
-    /// Takes part in every group that names this client and no blocked person. Returns the new ones.
+    /// Joins every group that includes this client and no blocked person. Returns the newly joined groups.
     pub async fn join(&self) -> Result<Vec<DgroupId>, DgroupsError> {
         let (listed, known) = (self.remote.list().await.map_err(Error::from)?, self.ids());
         let (mut new, mut joined) = (Vec::new(), Vec::new());
@@ -222,7 +225,7 @@ impl Dgroups {
         self.all().insert(id, Dgroup { session, task });
     }
 
-    /// Ends the work, and returns when nothing holds the state file any more.
+    /// Stops all sessions, and returns once they have released the state file.
     pub async fn stop(&self) {
         let all = std::mem::take(&mut *self.all());
         for dgroup in all.into_values() {

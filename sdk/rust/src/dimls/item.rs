@@ -3,21 +3,22 @@
 use bytes::Bytes;
 use group_log::ClientId;
 
-/// One item of a member's stream. Within a stream items count from 1 without a gap; across streams there is no order.
+/// One item in a member's stream. Items in a stream are numbered from 1 without gaps. There is no order
+/// across streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// Whose stream.
+    /// The owner of the stream.
     pub owner: ClientId,
-    /// Its number.
+    /// The item's sequence number in the stream.
     pub seq: u64,
-    /// MLSMessage: the member's first KeyPackage, a commit in its Send Group, or an application message.
+    /// An MLSMessage: the member's first KeyPackage, a commit in their Send Group, or an application message.
     pub message: Bytes,
-    /// With a commit that adds somebody: MLSMessage with the Welcome; else empty.
+    /// An MLSMessage with the Welcome if the item is a commit that adds members, and empty otherwise.
     pub welcome: Bytes,
 }
 
 impl Item {
-    /// What it carries, in bytes.
+    /// Returns the payload size in bytes.
     pub fn bytes(&self) -> usize {
         self.message.len() + self.welcome.len()
     }
@@ -26,14 +27,14 @@ impl Item {
 /// A message that was received and decrypted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DgroupMessage {
-    /// Counts what this member has received, from 1.
+    /// The message's position among all that this member has received, starting at 1.
     pub number: u64,
-    /// Who said it.
+    /// The sender.
     pub sender: ClientId,
-    /// Its number in the sender's stream.
+    /// The sequence number in the sender's stream.
     pub seq: u64,
     /// The epoch of the sender's Send Group.
     pub epoch: u64,
-    /// What was said.
+    /// The message content.
     pub body: Vec<u8>,
 }

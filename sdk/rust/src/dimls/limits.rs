@@ -1,33 +1,34 @@
-//! Every bound of a DiMLS session, with its unit.
+//! The limits of a DiMLS session.
 
-/// Members of one DGroup. Every member holds as many Send Groups.
+/// Maximum members of a DGroup. Every member stores one Send Group per member.
 pub const MAX_MEMBERS: usize = group_log::limits::MAX_DGROUP_MEMBERS;
 
-/// Items of one member that wait for an earlier one, or for a PSK. What does not fit is fetched again from the cursor.
+/// Maximum items buffered per member while they wait for an earlier item or a PSK. Items that do not fit are
+/// fetched again from the cursor.
 pub const WAITING_ITEMS: usize = 512;
 
-/// Bytes of those items.
+/// Maximum total size of those buffered items, in bytes.
 pub const WAITING_BYTES: usize = 8 * 1024 * 1024;
 
-/// PSKs of one Send Group that are kept for commits still to come; the oldest beyond are deleted. A Send Group may so go through that many
-/// epochs while a commit that takes one of them is on its way.
+/// Maximum PSKs kept per Send Group for future commits; the oldest are deleted first. A Send Group can
+/// therefore advance this many epochs while a commit that imports one of them is in transit.
 pub const PSKS_KEPT: usize = 512;
 
-/// How long the next item of a member may wait for a PSK, in milliseconds. After that its Send Group counts as lost, until its owner
-/// replaces this member's leaf.
+/// How long a member's next item may wait for a PSK, in milliseconds. After that, the member's Send Group
+/// counts as lost until its owner replaces this member's leaf.
 pub const WAIT_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// KeyPackages of this member that wait until every owner has used a newer one. The oldest beyond are deleted.
+/// Maximum own KeyPackages kept until every owner has used a newer one. The oldest are deleted first.
 pub const GENERATIONS_KEPT: usize = 64;
 
-/// Items of this member that no gateway has confirmed.
+/// Maximum own items that no gateway has confirmed yet.
 pub const OUTBOX_ITEMS: usize = 4096;
 
-/// Longest application message before encryption, in bytes.
+/// Maximum size of an application message before encryption, in bytes.
 pub const BODY_BYTES: usize = crate::limits::MAX_BODY_BYTES;
 
-/// Received messages that are kept; the oldest beyond are deleted.
+/// Maximum received messages kept. The oldest are deleted first.
 pub const MESSAGES_KEPT: u64 = 100_000;
 
-/// Epochs of the own Send Group by which a restored state may be behind and still resynchronize.
+/// Maximum number of epochs that a restored state can be behind its own Send Group and still resynchronize.
 pub const RESYNC_EPOCHS: u64 = 10_000;

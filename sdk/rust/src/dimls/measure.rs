@@ -1,5 +1,5 @@
-//! What DiMLS costs at a group size, measured on real sessions: for docs/internals/dimls.md and for benchmarks that set it beside other kinds of
-//! groups.
+//! Measures the cost of DiMLS at a given group size, using real sessions. The results are used in
+//! docs/internals/dimls.md and in benchmarks that compare the kinds of groups.
 
 use group_log::{
     ClientId,
@@ -19,66 +19,67 @@ use crate::{
     store::Store,
 };
 
-/// What was measured. Bytes are those of items: messages with their Welcomes.
+/// Measurement results. Sizes are those of items, which include a message and its Welcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Measured {
-    /// Members of the DGroup.
+    /// The number of members in the DGroup.
     pub members: usize,
-    /// An UPDATE: with a path and a new KeyPackage.
+    /// Size of an UPDATE, with a path and a new KeyPackage.
     pub update_bytes: usize,
-    /// Its acknowledgement: without a path, one PSK.
+    /// Size of its acknowledgement, with one PSK and no path.
     pub acknowledge_one_bytes: usize,
-    /// An acknowledgement of the UPDATEs of all others at work (at most three) at once: without a path.
+    /// Size of one acknowledgement of the UPDATEs of all other active members (at most three), with no path.
     pub acknowledge_all_bytes: usize,
-    /// A full replacement of the others at work (at most three): a path, a PSK and a leaf for each; the commit alone.
+    /// Size of the commit that replaces all other active members (at most three): a path, plus a PSK and a
+    /// leaf for each. Excludes the Welcome.
     pub replace_commit_bytes: usize,
-    /// The Welcome of it.
+    /// Size of that commit's Welcome.
     pub replace_welcome_bytes: usize,
-    /// An application message of 32 bytes.
+    /// Size of an application message with a 32-byte body.
     pub message_bytes: usize,
-    /// What the measured member stores, if it follows the Send Groups of `followed` others.
+    /// Bytes that the measured member stores when it follows the Send Groups of `followed` other members.
     pub stored_bytes: usize,
-    /// The part of it that is the member's own Send Group with everybody in it.
+    /// The part of `stored_bytes` used by the member's own Send Group, with all members in it.
     pub stored_own_bytes: usize,
-    /// How many Send Groups of others it follows.
+    /// The number of other members' Send Groups that the measured member follows.
     pub followed: usize,
-    /// Time to take in one UPDATE of another, in microseconds.
+    /// Time to process another member's UPDATE, in microseconds.
     pub receive_update_us: u64,
 }
 
 impl Measured {
-    /// What gateways hand out for one UPDATE, in bytes: it goes to every other member.
+    /// Returns the bytes that gateways deliver for one UPDATE, which goes to every other member.
     pub fn update_fan_out_bytes(&self) -> usize {
         self.update_bytes * (self.members - 1)
     }
 
-    /// What all send until one UPDATE is healed in all Send Groups, in bytes: the UPDATE, and an acknowledgement by every other member.
-    /// Gateways hand out `members - 1` times as much.
+    /// Returns the bytes that members send until one UPDATE has healed all Send Groups: the UPDATE and an
+    /// acknowledgement from every other member. Gateways deliver `members - 1` times as much.
     pub fn heal_one_bytes(&self) -> usize {
         self.update_bytes + (self.members - 1) * self.acknowledge_one_bytes
     }
 
-    /// What a member stores that follows all others, in bytes: the own Send Group as measured, and the measured average of the followed ones
-    /// for each other member.
+    /// Estimates the bytes that a member stores when it follows all others: the measured size of its own Send
+    /// Group, plus the measured average of a followed one for each other member.
     pub fn stored_following_all_bytes(&self) -> usize {
         let each = self.stored_bytes.saturating_sub(self.stored_own_bytes) / self.followed.max(1);
         self.stored_own_bytes + each * (self.members - 1)
     }
 }
 
-/// Why nothing was measured.
+/// The reason why a measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MeasureError {
-    /// The group size.
+    /// The group size is invalid.
     #[error(transparent)]
     Setup(#[from] SetupError),
-    /// A session.
+    /// A session failed.
     #[error(transparent)]
     Session(#[from] DimlsError),
-    /// An identity.
+    /// An identity could not be created.
     #[error(transparent)]
     Client(#[from] Error),
-    /// Something was not taken in that should have been.
+    /// An item was not processed as expected.
     #[error("the measured group does not work: {0}")]
     Broken(String),
 }
@@ -87,7 +88,7 @@ pub enum MeasureError {
 /// up, and what one of them sends or stores does not depend on whether the rest is busy.
 const BUSY: usize = 4;
 
-/// Measures a DGroup of so many members (2 to 256), of whom up to four are at work.
+/// Measures a DGroup with `members` members (2 to 256), of which up to four are active.
 pub fn measure(members: usize) -> Result<Measured, MeasureError> {
     let (mut sessions, mut announced) = (Vec::new(), Vec::new());
     let name = |number: usize| ClientId::new(format!("member-{number:03}"));

@@ -1,9 +1,11 @@
-//! DiMLS on the published, unmodified OpenMLS: every member owns an MLS group, its Send Group, in which only it commits and sends
-//! (draft-xue-distributed-mls). Nobody waits for an agreement, so nothing can fork.
+//! DiMLS (draft-xue-distributed-mls) on the published, unmodified OpenMLS. Every member owns an MLS group,
+//! their Send Group, in which only they commit and send. Members never need to agree on an order, so a group
+//! cannot fork.
 //!
-//! [`Session`] is all Send Groups of one DGroup as one member holds them: bytes in, bytes out, everything durable in one transaction.
-//! [`graph`], [`waiting`], [`policy`] and [`removal`] are its rules, pure. docs/internals/dimls.md says what is taken literally from the draft
-//! and what stands in for it.
+//! A [`Session`] is one member's copy of all Send Groups of a DGroup. It takes bytes in, returns bytes, and
+//! stores each change in one transaction. [`graph`], [`waiting`], [`policy`] and [`removal`] contain its
+//! rules and do no I/O. docs/internals/dimls.md describes which parts follow the draft literally and which
+//! substitute for it.
 
 mod aad;
 mod error;

@@ -1,20 +1,23 @@
-//! When an owner commits: cheap acknowledgements soon, full replacements seldom. Pure. docs/internals/dimls.md has the bytes of each.
+//! Decides when an owner commits: cheap acknowledgements promptly, full replacements rarely. This module does
+//! no I/O. docs/internals/dimls.md lists the size of each kind of commit.
 
 use serde::{Deserialize, Serialize};
 
 use super::error::DimlsError;
 
-/// How often an owner does what. All times in milliseconds.
+/// The intervals at which an owner commits. All times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// How long an UPDATE of another may go without being acknowledged. A longer time takes more of them into one commit.
-    /// An acknowledgement has no path and one PSK for each update: 280 bytes, and 88 for each further one, at any group size.
+    /// The longest delay before another member's UPDATE is acknowledged. A longer delay batches more UPDATEs
+    /// into one commit. An acknowledgement has no path and one PSK per UPDATE: 280 bytes, plus 88 for each
+    /// additional PSK, at any group size.
     pub acknowledge_after_ms: u64,
-    /// How long after the last one the owner makes a full replacement: its own UPDATE, and a fresh leaf for everybody who has published
-    /// a new KeyPackage. About 85 bytes for each member of the group, and some 500 with the Welcome for each one replaced, so seldom. It is also what tells the others that this member is still
-    /// there.
+    /// The interval between full replacements. A full replacement is the owner's own UPDATE plus a fresh leaf
+    /// for every member who has published a new KeyPackage. It costs about 85 bytes per group member, and
+    /// about 500 per replaced member including the Welcome, so it should be rare. It also signals to the
+    /// others that this member is still active.
     pub replace_every_ms: u64,
-    /// How long nothing may be heard of a member before it is removed. At least twice `replace_every_ms`.
+    /// How long a member may be silent before they are removed. Must be at least twice `replace_every_ms`.
     pub offline_after_ms: u64,
 }
 
@@ -30,42 +33,42 @@ impl Default for Policy {
     }
 }
 
-/// What an owner knows when it asks what to do. All times in milliseconds of one clock.
+/// The inputs to an owner's next decision. All times are in milliseconds on the same clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facts {
-    /// Now.
+    /// The current time.
     pub now: u64,
-    /// When it last made a full replacement, or began.
+    /// When the owner last made a full replacement, or started the session.
     pub replaced_at: u64,
-    /// Since when the oldest UPDATE that it could take in has been waiting for it.
+    /// When the oldest importable UPDATE started waiting for an acknowledgement.
     pub unacknowledged_since: Option<u64>,
-    /// Somebody has to be removed.
+    /// Whether a member has to be removed.
     pub removals: bool,
-    /// Somebody is not in the Send Group yet and can be added, or has lost it.
+    /// Whether a member can be added, because they are not in the Send Group yet or have lost track of it.
     pub additions: bool,
-    /// Send Groups were lost, and their owners do not know it yet.
+    /// Whether this member has lost track of Send Groups and has not notified their owners yet.
     pub lost: bool,
-    /// Whether anybody else is in the Send Group.
+    /// Whether the owner is the only member of the Send Group.
     pub alone: bool,
 }
 
-/// What an owner does now.
+/// The owner's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing.
+    /// No action.
     Nothing,
-    /// A commit without a path that adds who is missing, or else takes all PSKs that there are.
+    /// A commit without a path that adds missing members or, if there are none, imports all available PSKs.
     Acknowledge,
-    /// An UPDATE that says which Send Groups were lost, with the KeyPackage that it takes to come back.
+    /// An UPDATE that lists the lost Send Groups and carries the KeyPackage needed to rejoin them.
     Ask,
-    /// A commit with a path that removes who has to go, and takes all PSKs that there are.
+    /// A commit with a path that makes the required removals and imports all available PSKs.
     Remove,
     /// A full replacement.
     Replace,
 }
 
 impl Policy {
-    /// Refuses times that would remove members who do nothing wrong.
+    /// Rejects intervals that would cause well-behaved members to be removed.
     pub fn check(&self) -> Result<(), DimlsError> {
         if self.replace_every_ms == 0 {
             return Err(DimlsError::Policy("replace_every_ms must be above 0"));
@@ -76,7 +79,7 @@ impl Policy {
         Ok(())
     }
 
-    /// What to do now. A removal never waits; a full replacement removes and adds, too.
+    /// Returns the next action. A removal is never delayed. A full replacement also removes and adds members.
     pub fn next(&self, facts: &Facts) -> Step {
         let since = |then: u64| facts.now.saturating_sub(then);
         if !facts.alone && since(facts.replaced_at) >= self.replace_every_ms {

@@ -1,4 +1,4 @@
-//! The seam to the storage: key-values in numbered parts, written in atomic batches.
+//! The storage interface: key-value pairs in numbered parts, written in atomic batches.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,22 @@ use zeroize::Zeroizing;
 
 use crate::store::{Store, StoreError};
 
-/// A part of what a session stores.
+/// Identifies a part of a session's storage.
 pub type Part = u32;
 
 /// The session's own records.
 pub const STATE: Part = 0;
-/// What no gateway has confirmed yet, by number.
+/// Items that no gateway has confirmed yet, by sequence number.
 pub const OUTBOX: Part = 1;
 /// PSKs, by owner and epoch.
 pub const PSKS: Part = 2;
 /// Received messages, by number.
 pub const MESSAGES: Part = 3;
-/// The private parts of KeyPackages.
+/// The private keys of KeyPackages.
 pub const KEY_PACKAGES: Part = 4;
-/// Anything in here: the client has forgotten the DGroup, and does not take part in it again by itself.
+/// If this part is not empty, the client has deleted the DGroup locally and does not rejoin it automatically.
 pub const FORGOTTEN: Part = 5;
-/// OpenMLS' values of the Send Group of member 0; those of the others follow.
+/// OpenMLS's values for the Send Group of member 0. The other members' parts follow consecutively.
 pub const SEND_GROUPS: Part = 16;
 
 /// A key and its value.
@@ -35,26 +35,26 @@ pub type KeyValue = (Vec<u8>, Zeroizing<Vec<u8>>);
 pub struct RecordsError(Box<dyn std::error::Error + Send + Sync>);
 
 impl RecordsError {
-    /// What the storage below says.
+    /// Wraps an error from the underlying storage.
     pub fn new(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         RecordsError(error.into())
     }
 }
 
-/// One change of a batch.
+/// One change in a batch.
 #[derive(Debug)]
 pub struct Change {
-    /// Where.
+    /// The part to change.
     pub part: Part,
-    /// Of which key.
+    /// The key to change.
     pub key: Vec<u8>,
-    /// The value from now on; nothing deletes the key.
+    /// The new value, or `None` to delete the key.
     pub value: Option<Zeroizing<Vec<u8>>>,
 }
 
-/// Where a session keeps what it must not forget.
+/// Durable storage for sessions.
 pub trait Records {
-    /// The key-values of a part in the order of their keys: those after `after`, `most` at most.
+    /// Returns up to `most` key-value pairs of a part in key order, starting after the key `after`.
     fn read(
         &self,
         dgroup: &DgroupId,
@@ -63,19 +63,19 @@ pub trait Records {
         most: usize,
     ) -> Result<Vec<KeyValue>, RecordsError>;
 
-    /// Makes all changes durable, or none.
+    /// Stores all changes durably and atomically.
     fn apply(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError>;
 
-    /// The DGroups that there is a session of.
+    /// Returns the DGroups that have a stored session.
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError>;
 }
 
-/// Records that live as long as the process, for tests and simulations. A clone is a snapshot.
+/// In-memory records for tests and simulations. A clone is a snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryRecords(BTreeMap<(DgroupId, Part, Vec<u8>), Zeroizing<Vec<u8>>>);
 
 impl MemoryRecords {
-    /// What is stored, in bytes, without keys.
+    /// Returns the total size of the stored values in bytes, excluding keys.
     pub fn bytes(&self) -> usize {
         self.0.values().map(|value| value.len()).sum()
     }

@@ -1,4 +1,4 @@
-//! The way to a gateway for DiMLS groups: `concordat.gateway.v1.DimlsGroups`.
+//! The gateway client for DiMLS groups: `concordat.gateway.v1.DimlsGroups`.
 
 use concordat_proto::gateway::v1::{
     CreateDgroupRequest, DeleteDgroupRequest, DimlsItem, DroppedItems, ListDgroupsRequest, StreamPosition,
@@ -24,23 +24,23 @@ use crate::{
     },
 };
 
-/// What a gateway tells.
+/// A message from a gateway's subscription stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// The next item of its stream.
+    /// The next item of a member's stream.
     Item(Item),
-    /// The items of `owner` up to `to` are gone.
+    /// The items of `owner` up to `to` are no longer available.
     Dropped {
-        /// Whose.
+        /// The owner of the stream.
         owner: ClientId,
-        /// The last one that is gone.
+        /// The sequence number of the last unavailable item.
         to: u64,
     },
-    /// Everything that the gateway has was delivered.
+    /// The gateway has delivered everything that it has.
     CaughtUp,
 }
 
-/// A connection to a gateway, made when it is needed and again when it is lost.
+/// A connection to a gateway. It connects on demand and reconnects after a failure.
 #[derive(Clone, Debug)]
 pub struct Remote {
     gateway: DimlsGroupsClient<Channel>,
@@ -48,14 +48,15 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// For `client` to the gateway at `url`, over TCP: `http://host:port` for one that runs with `--insecure-dev`, `https://host:port` for
-    /// all others. Does not connect yet. Needs a tokio runtime.
+    /// Creates a TCP connection for `client` to the gateway at `url`, without connecting yet. Use
+    /// `http://host:port` for a gateway that runs with `--insecure-dev`, and `https://host:port` otherwise.
+    /// Requires a tokio runtime.
     #[cfg(not(target_family = "wasm"))]
     pub fn new(url: &str, client: &ClientId, security: &Security) -> Result<Self, Error> {
         Self::over(tcp_network(), url, client, security)
     }
 
-    /// Like [`new`](Self::new), over another network.
+    /// Like [`new`](Self::new), but over the given network.
     #[cfg(not(target_family = "wasm"))]
     pub fn over(
         network: SharedNetwork,
@@ -66,13 +67,14 @@ impl Remote {
         Line::to(network, url, client, security).map(Self::on)
     }
 
-    /// Through the program that hosts this client.
+    /// Creates a connection that makes its calls through the host program.
     #[cfg(target_family = "wasm")]
     pub fn hosted(host: std::sync::Arc<dyn crate::transport::Host>) -> Self {
         Self::on(Line::through(host))
     }
 
-    /// Which of its person's devices the client is. [`Dgroups::open`](super::groups::Dgroups::open) says so by itself.
+    /// Sets the proof that identifies this client among the user's devices.
+    /// [`Dgroups::open`](super::groups::Dgroups::open) does this automatically.
     pub fn set_device(&self, proof: Option<crate::DeviceProof>) {
         self.line.set_device(proof);
     }
@@ -83,14 +85,14 @@ impl Remote {
         Remote { gateway, line }
     }
 
-    /// Begins a DGroup, or brings it to a gateway that has not heard of it.
+    /// Creates a DGroup, or registers it with a gateway that does not know it yet.
     pub async fn create(&self, setup: &Setup) -> Result<(), CallError> {
         let request = self.line.timed(CreateDgroupRequest { setup: setup.encode().into() })?;
         self.gateway.clone().create_dgroup(request).await?;
         Ok(())
     }
 
-    /// The DGroups that this client is to be in.
+    /// Returns the DGroups that list this client as a member.
     pub async fn list(&self) -> Result<Vec<Setup>, CallError> {
         let listed =
             self.gateway.clone().list_dgroups(self.line.timed(ListDgroupsRequest {})?).await?.into_inner();
@@ -98,13 +100,14 @@ impl Remote {
         Ok(listed.setups.iter().filter_map(|setup| Setup::decode(setup).ok()).collect())
     }
 
-    /// Leaves or declines a DGroup for good. Returns whether that has deleted it: everybody who took part has left.
+    /// Leaves or declines a DGroup permanently. Returns whether this deleted the group because all
+    /// participants have now left.
     pub async fn delete(&self, dgroup: &DgroupId) -> Result<bool, CallError> {
         let request = self.line.timed(DeleteDgroupRequest { dgroup_id: dgroup.to_bytes() })?;
         Ok(self.gateway.clone().delete_dgroup(request).await?.into_inner().deleted)
     }
 
-    /// Leaves every DGroup that names this client, as far as the gateway answers.
+    /// Leaves every DGroup that lists this client. This is best effort and ignores gateway errors.
     pub async fn leave_all(&self) {
         for setup in self.list().await.unwrap_or_default() {
             if let Err(error) = self.delete(&setup.id()).await {
@@ -113,7 +116,8 @@ impl Remote {
         }
     }
 
-    /// Puts an item at its place. Returns up to where the gateway has the stream without a gap.
+    /// Submits an item at its position in the stream. Returns the sequence number up to which the gateway has
+    /// the stream without gaps.
     pub async fn submit(&self, dgroup: &DgroupId, item: &Item) -> Result<u64, CallError> {
         let wire = DimlsItem {
             owner: item.owner.to_bytes(),

@@ -1,7 +1,8 @@
-//! Who has to go, and which old keys may. Pure.
+//! Decides which members must be removed and which old keys can be deleted. This module does no I/O.
 //!
-//! Removals only ever add up: whoever was removed by one owner is removed by all, whatever order they hear of it in. So all Send Groups
-//! come to the same members without any agreement. Coming back takes a new DGroup.
+//! Removals only accumulate: a member removed by one owner is removed by all, in whatever order they learn of
+//! it. All Send Groups therefore converge on the same members without any agreement. A removed member can
+//! only return in a new DGroup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::graph::Member;
 
-/// Everything known about removals.
+/// All known removals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removals {
     /// Who was removed, and by whom first, as far as this member has seen.
@@ -17,7 +18,7 @@ pub struct Removals {
 }
 
 impl Removals {
-    /// The owner `by` has removed `member`. Returns whether that is news.
+    /// Records that the owner `by` has removed `member`. Returns whether the removal was previously unknown.
     pub fn saw(&mut self, member: Member, by: Member) -> bool {
         match self.removed.entry(member) {
             std::collections::btree_map::Entry::Vacant(entry) => {
@@ -28,18 +29,19 @@ impl Removals {
         }
     }
 
-    /// Who removed this member first, if anybody did.
+    /// Returns the owner who first removed this member, if any.
     pub fn by(&self, member: Member) -> Option<Member> {
         self.removed.get(&member).copied()
     }
 
-    /// All members of a DGroup of `members` that nobody has removed.
+    /// Returns the members that have not been removed from a DGroup of size `members`.
     pub fn remaining(&self, members: usize) -> BTreeSet<Member> {
         (0..members as Member).filter(|member| !self.removed.contains_key(member)).collect()
     }
 
-    /// Whom the owner `me` has to remove now: those in its Send Group whom others have removed, and those of whom it has not heard for
-    /// `offline_after_ms`. `heard` is when it last heard of each member.
+    /// Returns the members that the owner `me` must remove from its Send Group now: those that other owners
+    /// have removed, and those that have been silent for `offline_after_ms`. `heard` is the time of the last
+    /// activity seen from each member.
     pub fn owed(
         &self,
         me: Member,
@@ -62,14 +64,16 @@ impl Removals {
     }
 }
 
-/// How much of the time since a member last looked at it counts as its own absence, and so not as the silence of others. Whoever is there
-/// looks more often than it replaces leaves. All times in milliseconds.
+/// Returns how much of the time since `looked_at` counts as this member's own absence rather than as other
+/// members' silence. An active member checks more often than it replaces leaves, so any time beyond
+/// `replace_every_ms` is absence. All times are in milliseconds.
 pub fn own_absence(looked_at: u64, now_ms: u64, replace_every_ms: u64) -> u64 {
     now_ms.saturating_sub(looked_at).saturating_sub(replace_every_ms)
 }
 
-/// Which generations of one's own KeyPackages may be deleted: owners use them in rising order, so a generation is over when every
-/// remaining owner has used it or a newer one. At most `keep` of the newest stay in any case; the newest stays always.
+/// Returns the generations of this member's KeyPackages that can be deleted. Owners use generations in
+/// increasing order, so a generation is spent once every remaining owner has used it or a newer one. At most
+/// `keep` generations are retained, and the newest one always is.
 pub fn spent_generations(
     held: &BTreeSet<u64>,
     used_by_owners: impl Iterator<Item = Option<u64>>,

@@ -1,11 +1,12 @@
-//! A DGroup keeps its members, so with others it goes on in a new one. A member says which in an ordinary message of the old one: that is
-//! signed by a member, and people read it also with clients that do not know it.
+//! Successor groups. Members cannot be added to a DGroup, so a different set of members continues in a new
+//! one. A member announces the successor in an ordinary message in the old group. That message is signed by a
+//! member, and stays readable in clients that do not support successors.
 
 use group_log::dimls::DgroupId;
 
 const BEFORE: &str = "This group goes on in the DiMLS group ";
 
-/// The message that names `successor`.
+/// Returns the message that announces `successor`.
 pub fn announcement(successor: &DgroupId) -> String {
     format!("{BEFORE}{}", hex::encode(successor.0))
 }

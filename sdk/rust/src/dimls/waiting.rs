@@ -1,19 +1,19 @@
-//! What came too early: a bounded buffer that gives one member's items back in its order. Pure.
+//! A bounded reorder buffer that returns one member's items in sequence. This module does no I/O.
 
 use std::collections::BTreeMap;
 
-/// What became of an item that was offered.
+/// The result of offering an item to the buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offered {
-    /// It was taken in before, or lies here already.
+    /// The item was already processed or is already buffered.
     Known,
-    /// It waits for its turn.
+    /// The item was buffered.
     Kept,
-    /// There is no room. It will be fetched again, since the cursor stays where it is.
+    /// The buffer is full. The cursor does not advance, so the item will be fetched again.
     Full,
 }
 
-/// Items of one member, by their numbers.
+/// One member's buffered items, by sequence number.
 #[derive(Clone, Debug)]
 pub struct Waiting<T> {
     items: BTreeMap<u64, (T, usize)>,
@@ -25,12 +25,13 @@ pub struct Waiting<T> {
 }
 
 impl<T> Waiting<T> {
-    /// Room for so many items of so many bytes together. The very next item always has room.
+    /// Creates a buffer for up to `most_items` items with a total of `most_bytes` bytes. The next expected
+    /// item always fits.
     pub fn new(most_items: usize, most_bytes: usize) -> Self {
         Waiting { items: BTreeMap::new(), bytes: 0, most_items, most_bytes, blocked_since: None }
     }
 
-    /// Puts an item by. `next` is the number that is due.
+    /// Buffers an item. `next` is the next expected sequence number.
     pub fn offer(&mut self, seq: u64, item: T, bytes: usize, next: u64) -> Offered {
         if seq < next || self.items.contains_key(&seq) {
             return Offered::Known;
@@ -51,39 +52,40 @@ impl<T> Waiting<T> {
         Offered::Kept
     }
 
-    /// The item with this number, if it is here.
+    /// Returns the item with this sequence number, if it is buffered.
     pub fn get(&self, seq: u64) -> Option<&T> {
         self.items.get(&seq).map(|(item, _)| item)
     }
 
-    /// Takes the item with this number out.
+    /// Removes and returns the item with this sequence number.
     pub fn remove(&mut self, seq: u64) -> Option<T> {
         let (item, bytes) = self.items.remove(&seq)?;
         self.bytes -= bytes;
         Some(item)
     }
 
-    /// The item that is due cannot be taken in. Returns for how long that has been so, in milliseconds.
+    /// Records that the next expected item cannot be processed. Returns how long it has been blocked, in
+    /// milliseconds.
     pub fn blocked(&mut self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(*self.blocked_since.get_or_insert(now_ms))
     }
 
-    /// The item that was due is through.
+    /// Records that the blocked item was processed.
     pub fn unblocked(&mut self) {
         self.blocked_since = None;
     }
 
-    /// How many items wait.
+    /// Returns the number of buffered items.
     pub fn len(&self) -> usize {
         self.items.len()
     }
 
-    /// Whether nothing waits.
+    /// Returns whether the buffer is empty.
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// Forgets everything in front of `next`.
+    /// Discards all items before `next`.
     pub fn skip_to(&mut self, next: u64) {
         while let Some((seq, _)) = self.items.first_key_value().filter(|(seq, _)| **seq < next) {
             let seq = *seq;

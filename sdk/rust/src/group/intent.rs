@@ -14,17 +14,17 @@ use crate::{
     store::{GroupRecord, hexed},
 };
 
-/// What a commit is meant to do. Members are named by client id, not by leaf: a member that came back under another leaf meanwhile is
-/// still the one that was meant.
+/// The intended effect of a commit. Members are identified by client id rather than by leaf, so the intent
+/// still applies to a member who has rejoined with another leaf.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     /// Clients to add, with the KeyPackages that were claimed for them.
     pub add: Vec<Invitee>,
     /// Members to remove.
     pub remove: Vec<MemberId>,
-    /// Renew this client's own keys, even if nothing else is left to do.
+    /// Whether to rotate this client's keys even if there is nothing else to commit.
     pub update: bool,
-    /// Commit what others have proposed, if something waits.
+    /// Whether to commit other members' pending proposals.
     pub proposals: bool,
 }
 
@@ -33,12 +33,12 @@ pub struct Intent {
 pub struct Invitee {
     /// The client.
     pub client_id: MemberId,
-    /// MLSMessage with a KeyPackage of it. Empty until one is claimed.
+    /// An MLSMessage with one of the client's KeyPackages. Empty until one is claimed.
     #[serde(with = "hexed")]
     pub key_package: Vec<u8>,
 }
 
-/// A client id in a record.
+/// A client id as it is stored in a record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemberId(#[serde(with = "hexed")] pub Vec<u8>);

@@ -14,12 +14,13 @@ use super::{
     uint::{Uint, signed},
 };
 
-/// What the log says about an entry.
+/// The log's decision on a branch entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
-    /// Number of the entry that says so; for a canonical one, its own.
+    /// The sequence number of the log entry that records the decision. For a canonical entry, this is its own
+    /// sequence number.
     pub seq: u64,
-    /// It is on the side, or was late.
+    /// Whether the entry's branch lost or was reported too late.
     pub dead: bool,
 }
 

@@ -7,30 +7,31 @@ use rusqlite::ErrorCode;
 /// The state file cannot be used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The file cannot be created or opened. [`key_error`](StoreError::key_error) says whether that is for want of its key.
+    /// The file cannot be created or opened. [`key_error`](StoreError::key_error) reports whether the cause
+    /// is a missing or wrong key.
     #[error("cannot use the state file {path}: {source}; {}", advice(source))]
     File {
-        /// Where it is.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Another process holds the lock.
+    /// Another process has locked the file.
     #[error(
         "the state file {path} is in use by another process; stop it first, or use a state file of its own for each client"
     )]
     InUse {
-        /// Where it is.
+        /// The file's path.
         path: PathBuf,
     },
-    /// The file belongs to something else.
+    /// The file belongs to another application.
     #[error(
         "the file is not a state file of this program (application id {got:#x}, expected {expected:#x}); choose another with --state"
     )]
     Foreign {
-        /// The application id of our files.
+        /// The application id of a state file.
         expected: i32,
-        /// The one of this file.
+        /// The application id of this file.
         got: i32,
     },
     /// The file was written by a newer version of this program.
@@ -38,20 +39,20 @@ pub enum StoreError {
         "the state file has schema version {got}, this program knows up to {known}; use the newer program"
     )]
     NewerSchema {
-        /// Newest version known here.
+        /// The newest schema version that this program supports.
         known: i32,
-        /// Version of the file.
+        /// The file's schema version.
         got: i32,
     },
-    /// A row does not hold what it must.
+    /// The file contains invalid data.
     #[error("the state file is damaged: {what} ({detail}); restore it, or start with a new identity")]
     Damaged {
-        /// Which part.
+        /// The damaged part.
         what: &'static str,
-        /// What is wrong with it.
+        /// A description of the damage.
         detail: String,
     },
-    /// There is an identity already.
+    /// The file already contains an identity.
     #[error("the state file holds an identity already; use it, or choose another file with --state")]
     IdentityExists,
     /// SQLite failed.
@@ -59,14 +60,15 @@ pub enum StoreError {
     Sqlite(rusqlite::Error),
 }
 
-/// Why an encrypted state stays closed. Nothing is lost: it opens with its key.
+/// The reason why an encrypted state file cannot be opened. No data is lost: the file still opens with the
+/// correct key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// It was opened without a key.
+    /// No key was given.
     #[error("it is encrypted, and no key was given")]
     Missing,
-    /// It was opened with another key.
+    /// The wrong key was given.
     #[error("it is encrypted with another key")]
     Wrong,
 }
@@ -91,7 +93,7 @@ fn advice(source: &std::io::Error) -> &'static str {
 }
 
 impl StoreError {
-    /// What is wrong with the key, if that is why the state was not opened.
+    /// Returns the key error, if a missing or wrong key prevented the file from opening.
     pub fn key_error(&self) -> Option<KeyError> {
         match self {
             StoreError::File { source, .. } => KeyError::within(source),

@@ -11,18 +11,18 @@ use crate::{
     intents::{Action, Origin, StoredIntent},
 };
 
-/// Where a client stands in a group that may have branches, and what it owes.
+/// A client's position and pending repairs in a group that can have branches.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForkRecord {
     /// The state that this client acts in; empty if it stands nowhere.
     #[serde(with = "hexed")]
     current: Vec<u8>,
-    /// Up to where the log said `Stable`: number of an entry.
+    /// The sequence number up to which the log is marked `Stable`.
     pub stable: u64,
-    /// Who has to be removed before anything else happens.
+    /// Members that must be removed before any other change.
     pub owed: Vec<OwedRemoval>,
-    /// What this client did on branches that lost, and does again: a view of its intents, filled in by
-    /// [`Store::group_record`](super::Store::group_record).
+    /// The changes that this client made on losing branches and will repeat. This is a view of its intents,
+    /// filled in by [`Store::group_record`](super::Store::group_record).
     #[serde(skip)]
     pub again: Again,
     /// Removals that branch commits made, as this client read them itself. Forgotten with the commit.
@@ -120,28 +120,28 @@ pub(crate) struct Removal {
     pub(crate) was_owed: bool,
 }
 
-/// A member that has to be removed.
+/// A member that must be removed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OwedRemoval {
-    /// Its leaf at the head.
+    /// The member's leaf index at the head.
     pub leaf: u32,
-    /// Who it is.
+    /// The member's client id.
     pub member: MemberId,
 }
 
-/// What was done on a branch that lost, and is to be done again by the same client.
+/// Changes that a client made on a losing branch and has to repeat.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Again {
     /// Clients to add, with fresh KeyPackages.
     pub add: Vec<MemberId>,
     /// Members to remove.
     pub remove: Vec<MemberId>,
-    /// Renew this client's keys.
+    /// Whether to rotate this client's keys.
     pub update: bool,
 }
 
 impl Again {
-    /// Whether there is nothing to do.
+    /// Returns whether there is nothing to repeat.
     pub fn is_empty(&self) -> bool {
         self.add.is_empty() && self.remove.is_empty() && !self.update
     }
@@ -182,7 +182,7 @@ impl ForkRecord {
         self.welcome.iter_mut().for_each(|welcome| welcome.is_only_way_in = false);
     }
 
-    /// The state that this client acts in.
+    /// Returns the state that this client currently operates in.
     pub fn current(&self) -> Option<StateId> {
         StateId::from_slice(&self.current).ok()
     }

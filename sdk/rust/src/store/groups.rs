@@ -11,14 +11,14 @@ use super::{
 };
 use crate::provider::Values;
 
-/// Everything that the file holds of a group, as far as an operation may change it.
+/// The stored data of a group that an operation can change.
 #[derive(Debug, Clone)]
 pub struct StoredGroup {
     /// Cursor, head, status and pending commit.
     pub record: GroupRecord,
-    /// OpenMLS' key-values of the state that is held; empty if none is.
+    /// OpenMLS's key-value pairs for the stored state. Empty if there is no state.
     pub values: Values,
-    /// What waits to be in the log.
+    /// The items that are not in the log yet.
     pub outbox: Vec<OutboxItem>,
     /// What belongs to `values` and is not in them.
     pub(crate) secrets: EpochSecrets,
@@ -56,14 +56,14 @@ impl GroupUpdate<'_> {
 }
 
 impl Store {
-    /// The ids of all groups.
+    /// Returns the ids of all groups.
     pub fn group_ids(&self) -> Result<Vec<GroupId>, StoreError> {
         let mut query = self.db().prepare_cached("SELECT group_id FROM groups ORDER BY group_id")?;
         let rows = query.query_map([], |row| row.get::<_, Vec<u8>>(0))?;
         rows.map(|row| GroupId::new(row?).map_err(|e| StoreError::damaged("group id", e))).collect()
     }
 
-    /// A group's record.
+    /// Returns a group's record.
     pub fn group_record(&self, group: &GroupId) -> Result<Option<GroupRecord>, StoreError> {
         let mut record = read_record(self.db(), group)?;
         if let Some(fork) = record.as_mut().and_then(|record| record.fork.as_mut()) {
@@ -72,14 +72,14 @@ impl Store {
         Ok(record)
     }
 
-    /// A group with the state that it holds.
+    /// Loads a group with its MLS state.
     pub fn load_group(&self, group: &GroupId) -> Result<Option<StoredGroup>, StoreError> {
         let whole =
             |stored: StoredGroup| StoredGroup { values: stored.secrets.join(&stored.values), ..stored };
         Ok(load(self.db(), group)?.map(whole))
     }
 
-    /// Forgets a group with everything that belongs to it.
+    /// Deletes a group and all of its data.
     pub fn delete_group(&mut self, group: &GroupId) -> Result<(), StoreError> {
         self.transaction(|tx| delete(tx, group))
     }
@@ -181,13 +181,13 @@ fn follow_state(
 }
 
 impl Store {
-    /// What a group is called here.
+    /// Returns a group's local name.
     pub fn group_name(&self, group: &GroupId) -> Result<Option<String>, StoreError> {
         let mut query = self.db().prepare_cached("SELECT name FROM group_names WHERE group_id = ?1")?;
         Ok(query.query_row([group.as_bytes()], |row| row.get(0)).optional()?)
     }
 
-    /// Calls a group by another name, or by none.
+    /// Sets a group's local name, or clears it if `name` is `None`.
     pub fn name_group(&mut self, group: &GroupId, name: Option<&str>) -> Result<(), StoreError> {
         self.transaction(|tx| {
             match name {

@@ -10,9 +10,9 @@ use zeroize::Zeroizing;
 
 use crate::provider::Values;
 
-/// The identity as it is stored.
+/// The stored form of an identity.
 pub struct StoredIdentity {
-    /// Names the client to gateways, and is the identity in its credential.
+    /// The id by which gateways know the client, which is also the identity in its credential.
     pub client_id: Vec<u8>,
     /// MLS ciphersuite (RFC 9420 section 17.1).
     pub ciphersuite: u16,
@@ -21,7 +21,7 @@ pub struct StoredIdentity {
 }
 
 impl Store {
-    /// The identity, if one was made.
+    /// Returns the identity, or `None` if none was created.
     pub fn identity(&self) -> Result<Option<StoredIdentity>, StoreError> {
         let row =
             self.db().query_row("SELECT client_id, ciphersuite, signature_key FROM identity", [], |row| {

@@ -10,28 +10,28 @@ use crate::provider::Values;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NamespaceId(pub(super) i64);
 
-/// The namespace of the identity: the private parts of KeyPackages.
+/// The identity's namespace, which contains the private keys of KeyPackages.
 pub const IDENTITY: NamespaceId = NamespaceId(1);
 
 impl Store {
-    /// The namespace of one state of a group, if this file holds it.
+    /// Returns the namespace of a group state, or `None` if that state is not stored.
     pub fn namespace(&self, group: &GroupId, state: &StateId) -> Result<Option<NamespaceId>, StoreError> {
         find(self.db(), group, state)
     }
 
-    /// Every state of a group that this file holds.
+    /// Returns all stored states of a group.
     pub fn states(&self, group: &GroupId) -> Result<Vec<StateId>, StoreError> {
         let mut query = self.db().prepare_cached("SELECT state_id FROM namespaces WHERE group_id = ?1")?;
         let rows = query.query_map([group.as_bytes()], |row| row.get::<_, Vec<u8>>(0))?;
         rows.map(|row| StateId::from_slice(&row?).map_err(|e| StoreError::damaged("state id", e))).collect()
     }
 
-    /// All key-values of a namespace.
+    /// Returns all key-value pairs in a namespace.
     pub fn values(&self, namespace: NamespaceId) -> Result<Values, StoreError> {
         Ok(epoch_secrets::read(self.db(), namespace)?.join(&values(self.db(), namespace)?))
     }
 
-    /// Copies one state of a group under another name: from then on both change on their own.
+    /// Copies a group state to a new state id. The two copies then change independently.
     pub fn copy_state(
         &mut self,
         group: &GroupId,

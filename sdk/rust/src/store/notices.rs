@@ -12,11 +12,13 @@ use super::{
 };
 use crate::{limits::MAX_NOTICES, text};
 
-/// Something that changes who can read a group, or what this client has read of it. Stored with the state that it led to.
+/// A change in who can read a group, or in what this client has read of it. A notice is stored together with
+/// the resulting state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Notice {
-    /// A known client id has a leaf with another signature key: a new device, or somebody who can authenticate under that id.
+    /// A known client id has a leaf with a different signature key. This is either a new device or someone
+    /// else who can authenticate as that id.
     KeyChanged {
         /// The identity in the leaf's credential. May be this client's own.
         #[serde(with = "hexed")]
@@ -25,81 +27,88 @@ pub enum Notice {
         #[serde(with = "hexed")]
         signature_key: Vec<u8>,
     },
-    /// This client resynchronized, and never sees these entries.
+    /// This client resynced and will never receive these entries.
     EntriesMissed {
-        /// Number of the first.
+        /// The sequence number of the first missed entry.
         first: u64,
-        /// Number of the last.
+        /// The sequence number of the last missed entry.
         last: u64,
     },
-    /// The group's policy, which no member signs, makes this client keep old keys longer. That weakens forward secrecy.
+    /// The group's policy now makes this client keep old keys longer, which weakens forward secrecy. The
+    /// policy is not signed by any member.
     KeysKeptLonger {
-        /// Keys of so many past epochs are kept from now on.
+        /// The number of past epochs whose keys are now kept.
         past_epochs: u32,
     },
-    /// A close entry or the group's deletion, which no member signs, made this client delete its keys of the group.
+    /// This client deleted its keys for the group because the group was closed or deleted. Neither action is
+    /// signed by any member.
     Closed {
-        /// Who submitted it, as the gateway says. Empty if the group was deleted.
+        /// The client that closed the group, according to the gateway. Empty if the group was deleted.
         #[serde(with = "hexed")]
         by: Vec<u8>,
     },
-    /// A person who was in the group has one more device in it.
+    /// An existing member has a new device in the group.
     NewDevice {
         /// The device's client id.
         #[serde(with = "hexed")]
         member: Vec<u8>,
     },
-    /// Another member has changed the roles or their rights.
+    /// Another member changed the roles or their permissions.
     RolesChanged,
-    /// The group has another shared name.
+    /// The group name changed.
     Renamed {
-        /// From whom this client has it.
+        /// The member from whom this client received the name.
         #[serde(with = "hexed")]
         by: Vec<u8>,
-        /// The name.
+        /// The new name.
         name: String,
     },
-    /// A name that was given on a branch does not hold: when the log recorded it, its author had lost the right to rename the group.
+    /// A rename on a branch was reverted, because its author no longer had permission to rename the group
+    /// when the log recorded it.
     NameReverted {
-        /// Who had given it.
+        /// The author of the reverted rename.
         #[serde(with = "hexed")]
         by: Vec<u8>,
-        /// The name that the group has again, if it had one.
+        /// The restored name, or `None` if the group had no name.
         name: Option<String>,
     },
-    /// The service has accepted a commit that the roles forbid, which an honest gateway does not. It is in force all the same.
+    /// The service accepted a commit that the roles forbid, which an honest gateway never does. The commit
+    /// takes effect regardless.
     Overstepped {
-        /// Who committed.
+        /// The committer.
         #[serde(with = "hexed")]
         by: Vec<u8>,
-        /// What the roles say.
+        /// The rule that the commit violates.
         reason: String,
     },
-    /// A member without the right to remove has removed a device that, by the service's word, was revoked or erased.
+    /// A member without permission to remove others removed a device that the service reports as revoked or
+    /// erased.
     RemovedAsGone {
-        /// Who committed.
+        /// The committer.
         #[serde(with = "hexed")]
         by: Vec<u8>,
-        /// The device.
+        /// The removed device.
         #[serde(with = "hexed")]
         member: Vec<u8>,
     },
-    /// This client has invited somebody on a branch who was invited on the other side of the partition, too. That invitation holds.
+    /// This client invited a device on a branch, and the device was also invited on the other side of the
+    /// partition. The other invitation takes effect.
     InvitedTwice {
         /// The invited device.
         #[serde(with = "hexed")]
         member: Vec<u8>,
     },
-    /// An invitation on a branch does not hold, because the invitee was removed, banned or revoked meanwhile, or its inviter has lost the
-    /// right to add. Told to the invitee; and to the inviter, unless that gets a [failed change](crate::FailedChange).
+    /// An invitation on a branch was withdrawn, because the invitee has since been removed, banned or
+    /// revoked, or the inviter has lost permission to add members. The invitee receives this notice. So does
+    /// the inviter, unless they get a [failed change](crate::FailedChange) instead.
     InvitationWithdrawn {
         /// The invited device. May be this client.
         #[serde(with = "hexed")]
         member: Vec<u8>,
     },
-    /// The group was created at a site that was cut off, and the cluster has refused it. It is closed.
+    /// The group was created at a disconnected site, and the cluster later rejected it. The group is closed.
     NotCreated {
-        /// Why, as the gateway says.
+        /// The reason given by the gateway.
         reason: String,
     },
 }

@@ -7,20 +7,20 @@ use zeroize::{Zeroize, Zeroizing};
 
 use super::{Store, StoreError, hexed, uint::signed};
 
-/// One thing that waits to be in the log.
+/// An outgoing item that is not in the log yet.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboxItem {
-    /// Its number in the group's outbox, never used again.
+    /// The item's id in the group's outbox. Ids are never reused.
     pub id: u64,
-    /// What it is.
+    /// The kind of item.
     pub kind: OutboxKind,
-    /// The application message in the clear; empty for a proposal.
+    /// The plaintext of the application message. Empty for a proposal.
     #[serde(with = "hexed")]
     pub body: Vec<u8>,
-    /// MLSMessage as it was last made, or empty if it has to be made.
+    /// The most recently built MLSMessage, or empty if it still has to be built.
     #[serde(with = "hexed")]
     pub message: Vec<u8>,
-    /// The epoch it was made in.
+    /// The epoch in which the MLSMessage was built.
     pub epoch: u64,
     #[serde(with = "hexed")]
     state_id: [u8; 32],
@@ -43,12 +43,12 @@ pub(crate) enum Special {
     Name,
 }
 
-/// What waits.
+/// The kinds of outbox items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutboxKind {
     /// An application message.
     Message,
-    /// The proposal that this client be removed.
+    /// A proposal to remove this client.
     Leave,
 }
 
@@ -112,12 +112,12 @@ impl OutboxItem {
         self.first_entry().map_or_else(|| flags.encode(), |first| flags.encode_resend(&first))
     }
 
-    /// Whether it is an application message.
+    /// Returns whether the item is an application message.
     pub fn is_message(&self) -> bool {
         self.kind == OutboxKind::Message
     }
 
-    /// The state it was made in.
+    /// Returns the state in which the MLSMessage was built.
     pub fn state_id(&self) -> StateId {
         StateId(self.state_id)
     }
@@ -145,7 +145,7 @@ impl Drop for OutboxItem {
 }
 
 impl Store {
-    /// How much of a group waits.
+    /// Returns the number of items in a group's outbox.
     pub fn outbox_len(&self, group: &GroupId) -> Result<usize, StoreError> {
         let mut query = self.db().prepare_cached("SELECT count(*) FROM outbox WHERE group_id = ?1")?;
         Ok(query.query_row([group.as_bytes()], |row| row.get::<_, i64>(0))?.try_into().unwrap_or(usize::MAX))

@@ -10,10 +10,10 @@ use crate::{
     name::{ProvisionalName, SharedName},
 };
 
-/// A group of this client.
+/// The stored record of one of this client's groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRecord {
-    /// Whether the client takes part.
+    /// This client's membership status.
     pub status: Status,
     /// [`GroupKind::tag`].
     kind: u8,
@@ -28,7 +28,7 @@ pub struct GroupRecord {
     /// In which order members commit, if they take turns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     turns: Option<TurnsRecord>,
-    /// Number of the last entry that was applied.
+    /// The sequence number of the last applied entry.
     pub seq: u64,
     #[serde(with = "hexed")]
     chain: [u8; 32],
@@ -36,15 +36,15 @@ pub struct GroupRecord {
     pub epoch: u64,
     #[serde(with = "hexed")]
     state_id: [u8; 32],
-    /// The epoch that this client joined in; what was sent before is not for it.
+    /// The epoch in which this client joined. It cannot read messages from earlier epochs.
     pub joined_epoch: u64,
-    /// A commit of this client whose fate is not known yet.
+    /// This client's commit whose outcome is not known yet.
     pub pending: Option<Pending>,
-    /// What became of the last such commit.
+    /// The outcome of the last such commit.
     pub resolved: Option<Resolved>,
-    /// The client has proposed to be removed, and goes on proposing until it is.
+    /// Whether the client has proposed its own removal. It repeats the proposal until it is removed.
     pub leaving: bool,
-    /// Something that was proposed waits to be committed.
+    /// Whether a proposal is waiting to be committed.
     pub proposals_pending: bool,
     /// Number of the next item in the outbox, or of the next call in the queue of intents.
     pub(crate) next_item: u64,
@@ -110,7 +110,7 @@ pub struct GroupRecord {
     /// The id of the group that a ReInit has named to follow this one.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hexed")]
     pub(crate) successor: Vec<u8>,
-    /// DeMLS groups: where this client stands among branches, and what it owes.
+    /// This client's position among the branches and its pending repairs. DeMLS groups only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<ForkRecord>,
 }
@@ -138,70 +138,71 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// Whether the client takes part in a group.
+/// A client's membership status in a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
-    /// A member.
+    /// The client is a member.
     Active,
-    /// Not a member yet: its create or its external commit is pending.
+    /// The client is not a member yet: its group creation or external commit is pending.
     Joining,
-    /// A member on a branch that lost, and nowhere else: a member adds it again. DeMLS groups only.
+    /// The client was a member only on a branch that lost, and is waiting for a member to add it again. DeMLS
+    /// groups only.
     Waiting,
-    /// A member that could not process a commit, and cannot follow any further. Rejoining helps.
+    /// The client is a member but could not process a commit. It must rejoin to follow the group again.
     Stuck {
-        /// The commit's entry.
+        /// The sequence number of the commit's entry.
         seq: u64,
-        /// Why it could not be processed.
+        /// Why the commit could not be processed.
         reason: String,
     },
-    /// No longer a member. Secrets are deleted.
+    /// The client is no longer a member. Its secrets were deleted.
     Left(LeftReason),
-    /// The group was closed. Secrets are deleted.
+    /// The group was closed. Its secrets were deleted.
     Closed,
 }
 
 /// How membership ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeftReason {
-    /// The client wanted to leave.
+    /// The client left voluntarily.
     Left,
-    /// Somebody removed it: the client id of the committer.
+    /// Another member removed the client.
     Removed {
-        /// Who committed the removal, as the gateway authenticated it.
+        /// The committer of the removal, as authenticated by the gateway.
         #[serde(with = "hexed")]
         by: Vec<u8>,
     },
-    /// Somebody removed it while it was away, and the log does not go back that far.
+    /// The client was removed while offline, and the log no longer contains that commit.
     RemovedUnseen,
-    /// The group was never created, or never joined: the attempt was refused.
+    /// The attempt to create or join the group was rejected.
     NeverJoined,
 }
 
-/// A commit that was made and stored, but whose fate is not known yet.
+/// A commit that was built and stored, but whose outcome is not known yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
-    /// What it is.
+    /// The kind of commit.
     pub kind: PendingKind,
-    /// What it does.
+    /// The intended effect of the commit.
     pub intent: Intent,
-    /// MLSMessage with the commit; for a create, empty.
+    /// The MLSMessage with the commit. Empty for a group creation.
     #[serde(with = "hexed")]
     pub message: Vec<u8>,
-    /// MLSMessage with the Welcome, or empty.
+    /// The MLSMessage with the Welcome, or empty.
     #[serde(with = "hexed")]
     pub welcome: Vec<u8>,
-    /// MLSMessage with the GroupInfo of the state after it.
+    /// The MLSMessage with the GroupInfo of the resulting state.
     #[serde(with = "hexed")]
     pub group_info: Vec<u8>,
-    /// Whom the Welcome is for.
+    /// The recipients of the Welcome.
     pub recipients: Vec<Recipient>,
-    /// It adds or removes members and does nothing else.
+    /// Whether the commit only adds or removes members.
     #[serde(default)]
     pub members_only: bool,
     /// When it was made, with new keys for this client's leaf: in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) made_ms: Option<u64>,
-    /// The epoch that it ends; for a create, the one that it begins.
+    /// The epoch that the commit ends or, for a group creation, the first epoch.
     pub epoch: u64,
     #[serde(with = "hexed")]
     parent: [u8; 32],
@@ -209,7 +210,7 @@ pub struct Pending {
     state_id: [u8; 32],
 }
 
-/// What is pending.
+/// The kinds of pending commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PendingKind {
     /// The first entry of a new group.
@@ -220,48 +221,48 @@ pub enum PendingKind {
     ExternalCommit,
 }
 
-/// Whom a Welcome is for.
+/// A recipient of a Welcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recipient {
     /// The client.
     #[serde(with = "hexed")]
     pub client_id: Vec<u8>,
-    /// Its KeyPackage that the Welcome names.
+    /// The reference of the client's KeyPackage that the Welcome uses.
     #[serde(with = "hexed")]
     pub key_package_ref: Vec<u8>,
 }
 
-/// What became of a pending commit.
+/// A formerly pending commit with its outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resolved {
     #[serde(with = "hexed")]
     state_id: [u8; 32],
-    /// Its fate.
+    /// The outcome.
     pub resolution: Resolution,
 }
 
-/// The fate of a pending commit.
+/// The outcome of a pending commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resolution {
-    /// It is in the log.
+    /// The commit is in the log.
     Merged {
-        /// Number of its entry.
+        /// The sequence number of the commit's entry.
         seq: u64,
-        /// The epoch after it.
+        /// The epoch after the commit.
         epoch: u64,
     },
     /// Another commit ended the epoch.
     Superseded {
-        /// Number of the winner's entry.
+        /// The sequence number of the winning commit's entry.
         seq: u64,
     },
-    /// It was accepted on a branch. The log says later what became of it. DeMLS groups only.
+    /// The commit was accepted on a branch. The log decides its final outcome later. DeMLS groups only.
     Provisional {
-        /// The epoch after it.
+        /// The epoch after the commit.
         epoch: u64,
     },
-    /// It is not to be, as far as can be seen now, and what it was meant to do is done by another commit. It is kept until the log
-    /// says `Stable`, because only the log can decide. DeMLS groups only.
+    /// The commit appears to have lost, and another commit carries out its intent. It is kept until the log
+    /// is marked `Stable`, because only the log can decide. DeMLS groups only.
     SetAside,
 }
 
@@ -270,7 +271,7 @@ impl Resolved {
         Resolved { state_id: state.0, resolution }
     }
 
-    /// The state that the commit leads to.
+    /// Returns the state that results from the commit.
     pub fn state_id(&self) -> StateId {
         StateId(self.state_id)
     }
@@ -299,12 +300,12 @@ impl Pending {
         }
     }
 
-    /// The state that it was made in.
+    /// Returns the state in which the commit was built.
     pub fn parent(&self) -> StateId {
         StateId(self.parent)
     }
 
-    /// The state that it leads to.
+    /// Returns the state that results from the commit.
     pub fn state_id(&self) -> StateId {
         StateId(self.state_id)
     }
@@ -364,13 +365,13 @@ impl GroupRecord {
         record
     }
 
-    /// What the group is.
+    /// Returns the kind of group.
     pub fn kind(&self) -> GroupKind {
         // Written from a kind, and checked when it is read.
         GroupKind::from_tag(self.kind).unwrap_or(GroupKind::Mls)
     }
 
-    /// The group's policy after the last entry that was applied.
+    /// Returns the group's policy after the last applied entry.
     pub fn policy(&self) -> Policy {
         let GroupRecord { past_epochs, retain_entries, retain_hours, .. } = *self;
         Policy { past_epochs, retain_entries, retain_hours }
@@ -388,19 +389,20 @@ impl GroupRecord {
         });
     }
 
-    /// In which order members commit, if they take turns. Unknown to a member that joined after the order was set.
+    /// Returns the order in which members commit, if they take turns. A member that joined after the order
+    /// was set does not know it.
     pub fn turns(&self) -> Result<Option<Turns>, IdLengthError> {
         let Some(TurnsRecord { turn_ms, order }) = &self.turns else { return Ok(None) };
         let order = order.iter().map(|client| ClientId::new(client.0.clone()));
         Ok(Some(Turns { turn_ms: *turn_ms, order: order.collect::<Result<_, _>>()? }))
     }
 
-    /// Chain hash of the last entry that was applied.
+    /// Returns the chain hash of the last applied entry.
     pub fn chain(&self) -> ChainHash {
         ChainHash(self.chain)
     }
 
-    /// The state after the last entry that was applied.
+    /// Returns the state after the last applied entry.
     pub fn state_id(&self) -> StateId {
         StateId(self.state_id)
     }

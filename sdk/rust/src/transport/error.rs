@@ -9,24 +9,24 @@ use concordat_proto::{
 use service_kit::status::StatusFacts;
 use tonic::{Code, Status};
 
-/// A call that the gateway refused, or that did not reach it.
+/// An error from a call that the gateway rejected or that did not reach it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.describe())]
 pub struct CallError {
-    /// The gateway's machine-readable reason; absent if the answer did not come from a gateway.
+    /// The gateway's machine-readable reason, or `None` if the response did not come from a gateway.
     pub reason: Option<Reason>,
     /// gRPC status code.
     pub code: Code,
-    /// One sentence for a person.
+    /// A human-readable sentence.
     pub message: String,
-    /// Facts such as `expected` and `got`.
+    /// Error metadata, with keys such as `expected` and `got`.
     pub facts: HashMap<String, String>,
-    /// The gateway hints that trying again after this delay can help.
+    /// The delay after which the gateway suggests a retry.
     pub retry_after: Option<Duration>,
 }
 
 impl CallError {
-    /// A refusal with a reason.
+    /// Creates an error for a call that was rejected with a reason.
     pub fn refused(code: Code, reason: Reason, message: impl Into<String>) -> Self {
         CallError {
             reason: Some(reason),
@@ -37,7 +37,8 @@ impl CallError {
         }
     }
 
-    /// The gateway could not be reached, or the connection was lost: nobody knows whether the call had an effect.
+    /// Creates an error for an unreachable gateway or a lost connection. The call may or may not have taken
+    /// effect.
     pub fn lost(message: impl Into<String>) -> Self {
         CallError {
             reason: None,
@@ -48,7 +49,7 @@ impl CallError {
         }
     }
 
-    /// Whether the same call again may succeed without anybody doing anything else.
+    /// Returns whether a retry of the same call may succeed without any other action.
     pub fn is_temporary(&self) -> bool {
         match self.reason {
             Some(
@@ -77,8 +78,9 @@ impl CallError {
         }
     }
 
-    /// Whether the gateway has looked at what was sent, and refused it for good. Whoever is turned away before that, because its token has
-    /// expired or it came to the wrong door, does not learn what became of what it has sent before.
+    /// Returns whether the gateway examined the request and rejected it permanently. A call that is rejected
+    /// before that, for example because the token has expired or the endpoint is wrong, reveals nothing about
+    /// the outcome of earlier attempts.
     pub fn is_final(&self) -> bool {
         let turned_away = match self.code {
             Code::Unauthenticated | Code::Unimplemented => true,
@@ -88,17 +90,19 @@ impl CallError {
         !turned_away && !self.is_temporary()
     }
 
-    /// Whether the gateway says that the group was deleted.
+    /// Returns whether the gateway reports that the group was deleted.
     pub fn is_deleted(&self) -> bool {
         self.reason == Some(Reason::GroupClosed) && self.facts.contains_key(DELETED_FACT)
     }
 
-    /// Whether the gateway says that this device was revoked, or its account deleted. No other token helps.
+    /// Returns whether the gateway reports that this device was revoked or its account deleted. A new token
+    /// does not help.
     pub fn is_revoked(&self) -> bool {
         self.code == Code::Unauthenticated && self.facts.contains_key(concordat_proto::convert::REVOKED)
     }
 
-    /// Whether a site says that it is cut off from its cluster, and cannot do this by itself. The call can succeed when its line is back.
+    /// Returns whether the site reports that it is disconnected from its cluster and cannot handle the call
+    /// alone. The call can succeed once the link is restored.
     pub fn is_cut_off(&self) -> bool {
         self.facts.contains_key(CUT_OFF)
     }

@@ -43,7 +43,7 @@ use super::{
 };
 use crate::{identity::DeviceProof, limits::MAX_ANSWER_BYTES};
 
-/// One connection to a gateway, made when it is needed and again when it is lost.
+/// A connection to a gateway. It connects on demand and reconnects after a failure.
 #[derive(Debug, Clone)]
 pub struct GrpcTransport {
     gateway: GatewayClient<Channel>,
@@ -53,20 +53,22 @@ pub struct GrpcTransport {
 
 #[cfg(not(target_family = "wasm"))]
 impl GrpcTransport {
-    /// A transport for `client` to the gateway at `url` over TCP. Does not connect yet.
+    /// Creates a TCP transport for `client` to the gateway at `url`, without connecting yet.
     ///
-    /// `http://host:port` (or `host:port`) is plaintext, for gateways that run with `--insecure-dev`: the client is believed.
-    /// `https://host:port` is TLS with gateways that the system trusts; see [`GrpcTransport::secured`] for everything else.
+    /// `http://host:port` (or `host:port`) uses plaintext, for gateways that run with `--insecure-dev` and
+    /// trust the client's claimed id. `https://host:port` uses TLS with the system's trust store. For other
+    /// configurations, see [`GrpcTransport::secured`].
     pub fn new(url: &str, client: &ClientId) -> Result<Self, Error> {
         Self::over(tcp_network(), url, client, &Security::default())
     }
 
-    /// Like [`new`](Self::new), with a CA, a certificate or a token of one's own. Needs a tokio runtime.
+    /// Like [`new`](Self::new), but with a custom CA, a client certificate or a token. Requires a tokio
+    /// runtime.
     pub fn secured(url: &str, client: &ClientId, security: &Security) -> Result<Self, Error> {
         Self::over(tcp_network(), url, client, security)
     }
 
-    /// Like [`secured`](Self::secured), over another network.
+    /// Like [`secured`](Self::secured), but over the given network.
     pub fn over(
         network: SharedNetwork,
         url: &str,
@@ -78,7 +80,7 @@ impl GrpcTransport {
 }
 
 impl GrpcTransport {
-    /// A transport through the program that hosts this client.
+    /// Creates a transport that makes its calls through the host program.
     #[cfg(target_family = "wasm")]
     pub fn hosted(host: std::sync::Arc<dyn super::Host>) -> Self {
         Self::on(Line::through(host))

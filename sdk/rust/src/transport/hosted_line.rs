@@ -23,10 +23,10 @@ use crate::{identity::DeviceProof, limits::CALL_TIMEOUT};
 /// What stands before each message in gRPC: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// Makes gRPC calls.
+/// The host program's interface for making gRPC calls.
 pub trait Host: Send + Sync + 'static {
-    /// Calls `/package.Service/Method` with one encoded message, and returns the encoded answers. Dropping them cancels the call.
-    /// `device` is the value of the header `concordat-device`.
+    /// Calls `/package.Service/Method` with one encoded message, and returns the stream of encoded responses.
+    /// Dropping the stream cancels the call. `device` is the value of the `concordat-device` header.
     fn call(
         &self,
         path: &str,

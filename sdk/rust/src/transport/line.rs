@@ -124,14 +124,15 @@ impl Line {
 /// How often the client's certificate is looked at.
 const RELOAD: Duration = Duration::from_secs(30);
 
-/// What a client shows to a gateway over TLS: a certificate, a token, or both.
+/// The credentials that a client presents to a gateway over TLS: a certificate, a token, or both.
 #[derive(Debug, Clone, Default)]
 pub struct Security {
-    /// The CAs whose gateways are taken (PEM); without it those that the system trusts.
+    /// The CA certificates to trust for gateways (PEM), or `None` for the system's trust store.
     pub ca: Option<PathBuf>,
-    /// The client's certificate and its key (PEM). Needs `ca`.
+    /// The client certificate and its private key (PEM). Requires `ca`.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// A file with the client's token (JWT). Read for every call, so that a new one can be put in its place.
+    /// A file with the client's token (JWT). It is read for every call, so the token can be replaced at any
+    /// time.
     pub token: Option<PathBuf>,
 }
 

@@ -25,7 +25,8 @@ pub(super) struct Plan {
 }
 
 impl<R: Records> Session<R> {
-    /// PROTECT: encrypts a message in the own Send Group. Returns its number in the own stream.
+    /// PROTECT: encrypts a message in this client's Send Group. Returns its sequence number in this client's
+    /// stream.
     pub fn protect(&mut self, body: &[u8]) -> Result<u64, DimlsError> {
         self.check_sending()?;
         if body.len() > BODY_BYTES {
@@ -46,15 +47,15 @@ impl<R: Records> Session<R> {
         })
     }
 
-    /// UPDATE: new keys for this client, and everything of the others that can be taken in by PSKs. Returns its number in the own
-    /// stream.
+    /// UPDATE: rotates this client's keys and imports all available PSKs from other members. Returns the
+    /// commit's sequence number in this client's stream.
     pub fn update(&mut self, now_ms: u64) -> Result<u64, DimlsError> {
         self.check_sending()?;
         self.operate(|session| session.commit(Plan { update: true, ..Plan::default() }, now_ms))
     }
 
-    /// A full replacement: an UPDATE that also gives a fresh leaf to everybody who has published a newer KeyPackage. PSKs follow in the
-    /// next acknowledgement.
+    /// Makes a full replacement: an UPDATE that also gives a fresh leaf to every member who has published a
+    /// newer KeyPackage. PSKs follow in the next acknowledgement.
     pub fn replace(&mut self, now_ms: u64) -> Result<u64, DimlsError> {
         self.check_sending()?;
         self.operate(|session| {
@@ -63,7 +64,8 @@ impl<R: Records> Session<R> {
         })
     }
 
-    /// COMMIT by PSKs alone, without a path: acknowledges all UPDATEs that have been seen. Nothing happens if there are none.
+    /// COMMIT with PSKs only and no path: acknowledges all UPDATEs seen so far. Returns `None` if there are
+    /// none.
     pub fn acknowledge(&mut self, now_ms: u64) -> Result<Option<u64>, DimlsError> {
         self.check_sending()?;
         if self.importable(&self.own_members()).is_empty() {

@@ -42,55 +42,55 @@ use crate::{
     identity::{Identity, KEY_PACKAGE_LIFETIME, capabilities, lifetime},
 };
 
-/// What happened.
+/// An event in a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A message came. It is stored, too.
+    /// A message was received and stored.
     Message(DgroupMessage),
-    /// A Send Group went into another epoch; this client is in it.
+    /// A Send Group advanced to a new epoch, with this client as a member.
     Entered {
-        /// Whose Send Group.
+        /// The owner of the Send Group.
         owner: ClientId,
-        /// Its epoch.
+        /// The new epoch.
         epoch: u64,
-        /// Whether it was an UPDATE.
+        /// Whether the commit was an UPDATE.
         update: bool,
     },
-    /// An owner has removed a member from its Send Group. The others owe the same.
+    /// An owner removed a member from their Send Group. All other owners must do the same.
     Removed {
-        /// Who is gone.
+        /// The removed member.
         member: ClientId,
-        /// Who removed it.
+        /// The owner who removed the member.
         by: ClientId,
     },
-    /// An item was not taken in.
+    /// An item was rejected.
     Rejected {
-        /// Whose item it claims to be.
+        /// The item's claimed owner.
         owner: ClientId,
-        /// Its number.
+        /// The item's sequence number.
         seq: u64,
-        /// Why.
+        /// Why the item was rejected.
         reason: Rejected,
     },
-    /// This client cannot follow the Send Group of `owner` until its leaf there is replaced.
+    /// This client cannot follow `owner`'s Send Group until its leaf there is replaced.
     Lost {
-        /// Whose Send Group.
+        /// The owner of the Send Group.
         owner: ClientId,
     },
-    /// An item waits for the PSK of an epoch that this client has not entered yet.
+    /// An item is waiting for the PSK of an epoch that this client has not entered yet.
     Waiting {
-        /// Whose item.
+        /// The item's owner.
         owner: ClientId,
-        /// Its number.
+        /// The item's sequence number.
         seq: u64,
-        /// Whose epoch.
+        /// The owner of the Send Group that the PSK comes from.
         needs: ClientId,
-        /// Which one.
+        /// The epoch that the PSK comes from.
         epoch: u64,
     },
 }
 
-/// One member's side of one DGroup.
+/// One member's state in one DGroup.
 pub struct Session<R> {
     records: R,
     crypto: Arc<RustCrypto>,
@@ -117,7 +117,8 @@ pub struct Session<R> {
 }
 
 impl<R: Records> Session<R> {
-    /// INIT: begins this client's part of a DGroup. Its first item, the KeyPackage by which the others add it, is in the outbox then.
+    /// INIT: creates this client's session in a DGroup. The outbox then contains its first item, the
+    /// KeyPackage that other members use to add it.
     pub fn create(
         records: R,
         identity: Identity,
@@ -158,7 +159,7 @@ impl<R: Records> Session<R> {
         Ok(session)
     }
 
-    /// Opens what was stored.
+    /// Opens a stored session.
     pub fn open(records: R, identity: Identity, id: &DgroupId) -> Result<Self, DimlsError> {
         let (record, peers, rows) = Self::read_state(&records, id)?;
         let setup = Setup::decode(&record.setup).map_err(|e| DimlsError::Damaged(e.to_string()))?;

@@ -11,7 +11,8 @@ use crate::dimls::{
 };
 
 impl<R: Records> Session<R> {
-    /// Takes in an item, in any order and as often as it comes. What it set free is taken in with it.
+    /// Processes an item, along with any buffered items that it unblocks. Items may arrive in any order and
+    /// more than once.
     pub fn receive(&mut self, item: Item, now_ms: u64) -> Result<Vec<Event>, DimlsError> {
         let rejected =
             |item: &Item, reason| vec![Event::Rejected { owner: item.owner.clone(), seq: item.seq, reason }];
@@ -100,7 +101,8 @@ impl<R: Records> Session<R> {
         self.touched.insert(from);
     }
 
-    /// The items of `owner` up to `to` do not exist any more. Its Send Group cannot be followed until this client's leaf is replaced.
+    /// Skips the items of `owner` up to `to`, which no longer exist. That Send Group cannot be followed until
+    /// this client's leaf is replaced.
     pub fn skip(
         &mut self,
         owner: &group_log::ClientId,

@@ -48,7 +48,8 @@ fn package_of(item: &Item) -> Option<(u64, Vec<u8>)> {
 }
 
 impl<R: Records> Session<R> {
-    /// Whether the own stream has items that this state never made. [`resync`](Session::resync) helps.
+    /// Returns whether this client's stream contains items that this state did not create. If so, call
+    /// [`resync`](Session::resync).
     pub fn is_outdated(&self) -> bool {
         self.ahead.is_some()
     }
@@ -80,9 +81,11 @@ impl<R: Records> Session<R> {
         is_first.then_some(told).into_iter().collect()
     }
 
-    /// Begins the own Send Group again, after the items of the own stream that this state never made. To be called when everything that a
-    /// gateway has was received. Messages in the outbox were encrypted with used keys: they are dropped, and told as
-    /// [`Rejected::is_not_sent`].
+    /// Restarts this client's Send Group after the items in its stream that this state did not create. Call
+    /// this once everything that a gateway has was received.
+    ///
+    /// Messages in the outbox were encrypted with keys that had already been used. They are discarded and
+    /// reported as [`Rejected::is_not_sent`].
     pub fn resync(&mut self, now_ms: u64) -> Result<Vec<Event>, DimlsError> {
         let Some(ahead) = &self.ahead else { return Ok(Vec::new()) };
         // A state that has never had an item confirmed is no copy, unless the key in the stream says so.

@@ -14,8 +14,9 @@ use crate::dimls::{
 };
 
 impl<R: Records> Session<R> {
-    /// Does what the policy asks for now: adds who has come, acknowledges, replaces, removes. To be called now and then; nothing is
-    /// lost by calling it seldom. What is to be sent is in the outbox afterwards.
+    /// Performs the actions that the policy requires now: adds newly joined members, acknowledges, replaces
+    /// and removes. The resulting items are added to the outbox. Call this periodically; calling it rarely
+    /// loses nothing.
     pub fn tick(&mut self, now_ms: u64) -> Result<Vec<Event>, DimlsError> {
         if self.record.removals.by(self.me).is_some() {
             return Ok(Vec::new());
@@ -74,7 +75,7 @@ impl<R: Records> Session<R> {
         Ok(self.own_members().len() > 1)
     }
 
-    /// Another policy from now on.
+    /// Replaces the policy.
     pub fn set_policy(&mut self, policy: Policy) -> Result<(), DimlsError> {
         policy.check()?;
         self.operate(|session| {

@@ -16,39 +16,39 @@ use crate::dimls::{
 pub struct View {
     /// The DGroup.
     pub id: DgroupId,
-    /// Members that nobody has removed.
+    /// The members that have not been removed.
     pub members: Vec<ClientId>,
-    /// Who removed this client, if somebody did.
+    /// The member who removed this client, if any.
     pub removed_by: Option<ClientId>,
-    /// The epoch of the own Send Group.
+    /// The epoch of this client's Send Group.
     pub epoch: u64,
-    /// Every other member.
+    /// All other members.
     pub peers: Vec<PeerView>,
-    /// Items that no gateway has confirmed.
+    /// The number of items that no gateway has confirmed yet.
     pub outbox: usize,
 }
 
-/// One other member as this one sees it. Epochs are those of the Send Groups.
+/// Another member as this client sees them. Epochs refer to Send Groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerView {
-    /// Who.
+    /// The member's client id.
     pub client: ClientId,
-    /// The epoch of its Send Group that this client has entered.
+    /// The newest epoch of the member's Send Group that this client has entered.
     pub entered: Option<u64>,
-    /// The epoch of its last UPDATE.
+    /// The epoch of the member's last UPDATE.
     pub updated: u64,
-    /// The epoch of it that this client has taken into its own Send Group.
+    /// The newest epoch of the member's Send Group that this client has imported into its own.
     pub taken: Option<u64>,
-    /// It is in this client's Send Group.
+    /// Whether the member is in this client's Send Group.
     pub in_own_group: bool,
-    /// Its Send Group cannot be followed until this client's leaf is replaced.
+    /// Whether this client cannot follow the member's Send Group until its leaf there is replaced.
     pub lost: bool,
-    /// Items that wait.
+    /// The number of the member's items that are buffered.
     pub waiting: usize,
 }
 
 impl<R: Records> Session<R> {
-    /// The whole picture.
+    /// Returns a snapshot of the DGroup.
     pub fn view(&self) -> View {
         let own = self.own_members();
         let numbers = 0..self.peers.len() as Member;
@@ -76,55 +76,58 @@ impl<R: Records> Session<R> {
         self.graph.entered(self.me).unwrap_or_default()
     }
 
-    /// The DGroup's id.
+    /// Returns the DGroup's id.
     pub fn id(&self) -> DgroupId {
         self.id
     }
 
-    /// The group that a member has [named](crate::dimls::successor) last to follow this one. Any member can name any group: show who is in it.
+    /// Returns the group that a member most recently [announced](crate::dimls::successor) as this group's
+    /// successor. Any member can announce any group, so show its members to the user.
     pub fn successor(&self) -> Option<DgroupId> {
         self.record.successor.map(DgroupId)
     }
 
-    /// Whose session this is.
+    /// Returns the id of the client that owns this session.
     pub fn client_id(&self) -> &ClientId {
         self.identity.client_id()
     }
 
-    /// What the DGroup began with.
+    /// Returns the setup that the DGroup was created with.
     pub fn setup(&self) -> &Setup {
         &self.setup
     }
 
-    /// How many items this client has made: the number of the last one in its stream.
+    /// Returns how many items this client has created, which is the last sequence number in its stream.
     pub fn made(&self) -> u64 {
         self.record.next_own - 1
     }
 
-    /// The epoch that the last own UPDATE began.
+    /// Returns the epoch that this client's last UPDATE started.
     pub fn own_update(&self) -> u64 {
         self.graph.updated(self.me)
     }
 
-    /// The newest epoch of the Send Group of `of` that `by` has taken into its own, as far as this client has seen.
+    /// Returns the newest epoch of `of`'s Send Group that `by` has imported into its own, as far as this
+    /// client knows.
     pub fn taken(&self, by: &ClientId, of: &ClientId) -> Option<u64> {
         let number = |client| self.setup.number(client).map(|n| n as Member);
         self.graph.taken(number(by)?, number(of)?)
     }
 
-    /// How far every other stream has been taken in: what to ask a gateway for is what comes after.
+    /// Returns how far each other member's stream has been processed. Request the items after these positions
+    /// from a gateway.
     pub fn cursor(&self) -> Vec<(ClientId, u64)> {
         let own = usize::from(self.me);
         let others = self.setup.members().iter().zip(&self.peers).enumerate().filter(|(n, _)| *n != own);
         others.map(|(_, (client, peer))| (client.clone(), peer.next - 1)).collect()
     }
 
-    /// What no gateway has confirmed yet, in order. Sent again, it is the same bytes.
+    /// Returns the items that no gateway has confirmed yet, in order. A retry sends identical bytes.
     pub fn outbox(&self) -> impl Iterator<Item = &Item> {
         self.outbox.values()
     }
 
-    /// A gateway has stored the own items up to `seq`.
+    /// Records that a gateway has stored this client's items up to `seq`.
     pub fn confirmed(&mut self, seq: u64) -> Result<(), DimlsError> {
         let done: Vec<u64> = self.outbox.range(..=seq).map(|(seq, _)| *seq).collect();
         if done.is_empty() {
@@ -139,18 +142,18 @@ impl<R: Records> Session<R> {
         })
     }
 
-    /// Received messages after number `after`, `most` at most.
+    /// Returns up to `most` received messages with numbers greater than `after`.
     pub fn messages(&self, after: u64, most: usize) -> Result<Vec<DgroupMessage>, DimlsError> {
         let stored = self.records.read(&self.id, MESSAGES, Some(&after.to_be_bytes()), most)?;
         stored.iter().map(|(key, value)| record::get_message(key, value)).collect()
     }
 
-    /// Where the session is stored.
+    /// Returns the session's storage.
     pub fn records(&self) -> &R {
         &self.records
     }
 
-    /// Gives the storage back.
+    /// Consumes the session and returns its storage.
     pub fn into_records(self) -> R {
         self.records
     }

@@ -31,19 +31,20 @@ const UNFINISHED: &str = "-encrypting";
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl Store {
-    /// Like [`open`](Store::open), with everything in the file encrypted. `key` is random, and kept where the platform keeps secrets; a
-    /// password is no key. Without it the state is lost.
+    /// Like [`open`](Store::open), but encrypts the whole file. `key` must be random, not a password. Keep it
+    /// in the platform's secret storage, because the state cannot be recovered without it.
     ///
-    /// A plain state at `path` is converted; a crash leaves it plain or encrypted, and whole. Its plain bytes are overwritten, which does
-    /// not reach backups, nor what a flash disk keeps.
+    /// An unencrypted file at `path` is converted. After a crash it is intact, and either unencrypted or
+    /// encrypted. The plaintext is overwritten, but copies may remain in backups and on flash storage.
     ///
     /// # Errors
-    /// With another key than the file's, [`StoreError::key_error`] is [`KeyError::Wrong`], and the file is as it was.
+    /// If `key` is not the file's key, [`StoreError::key_error`] returns [`KeyError::Wrong`] and the file is
+    /// unchanged.
     pub fn open_encrypted(path: &Path, key: &[u8; 32]) -> Result<Store, StoreError> {
         Store::open_encrypted_within(path, key, crate::limits::STATE_FILE_WAIT)
     }
 
-    /// Like [`open_encrypted`](Store::open_encrypted), with another time to wait.
+    /// Like [`open_encrypted`](Store::open_encrypted), but waits up to `wait` for the file's lock.
     pub fn open_encrypted_within(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
         // SQLite looks first: to open and close a plain state here would drop the lock of a `Store` that this process has on it.
         match Store::open_within(path, wait) {
