@@ -19,7 +19,9 @@ pub enum Error {
     #[error("the log was rejected: {0}")]
     Log(#[from] ChainError),
     /// The gateway's response violates the protocol.
-    #[error("the gateway broke the protocol: {0}; compare its version with this client's")]
+    #[error(
+        "the gateway violated the protocol: {0}; check that its version is compatible with this client's"
+    )]
     Protocol(String),
     /// OpenMLS returned an error.
     #[error("{what} failed: {reason}")]
@@ -30,13 +32,13 @@ pub enum Error {
         reason: String,
     },
     /// The state file contains no identity.
-    #[error("the state file holds no identity; make one with `mls-client identity NAME`")]
+    #[error("the state file has no identity; create one with `mls-client identity NAME`")]
     NoIdentity,
     /// The group is unknown to this client.
-    #[error("this client has no such group; see `mls-client status` for those that it has")]
+    #[error("this client has no such group; run `mls-client status` to list its groups")]
     UnknownGroup,
     /// This client already has a group with this id.
-    #[error("this client has that group already; use it, or choose another group id")]
+    #[error("this client already has that group; use it, or choose another group id")]
     GroupExists,
     /// This client is not a member of the group.
     #[error("this client is not a member of the group: {0}")]
@@ -53,23 +55,25 @@ pub enum Error {
     },
     /// The client is leaving the group.
     #[error(
-        "this client has asked to leave the group, and only other members can go on; wait for them to commit it"
+        "this client has asked to leave the group and can no longer act in it; wait for another member to commit the removal"
     )]
     Leaving,
     /// MLS does not allow a commit to remove its own author.
     #[error("a member cannot remove itself by a commit; use `leave`")]
     CannotRemoveSelf,
     /// A KeyPackage belongs to a different client than the one requested.
-    #[error("the KeyPackage is of another client than the one that was asked for; do not trust this gateway")]
+    #[error("the KeyPackage belongs to a different client than the one requested; do not trust this gateway")]
     ForeignKeyPackage,
     /// Another member's commit won on every attempt.
-    #[error("others committed first {attempts} times in a row; try again when the group is quieter")]
+    #[error("other members committed first {attempts} times in a row; retry when the group is less busy")]
     Contention {
         /// The number of attempts.
         attempts: u32,
     },
     /// A message is too long.
-    #[error("the message is {got} bytes long, the limit is {limit}; send less, or a link")]
+    #[error(
+        "the message is {got} bytes long, the limit is {limit}; shorten it, or send a link to the content"
+    )]
     TooLong {
         /// The limit, in bytes.
         limit: usize,
@@ -78,7 +82,7 @@ pub enum Error {
     },
     /// The group's outbox is full.
     #[error(
-        "{got} messages of this group wait to be sent, the limit is {limit}; wait until the gateway can be reached"
+        "the group's outbox is full: it has {got} messages, the limit is {limit}; retry when the gateway is reachable"
     )]
     OutboxFull {
         /// The maximum number of messages.
@@ -87,7 +91,9 @@ pub enum Error {
         got: usize,
     },
     /// A change names too many members, or too many changes are pending.
-    #[error("a change may name {limit} members, this one names {got}; split it")]
+    #[error(
+        "too many members or pending changes: {got}, the limit is {limit}; split the change, or wait for pending ones to complete"
+    )]
     IntentTooLarge {
         /// The limit.
         limit: usize,
@@ -99,16 +105,14 @@ pub enum Error {
     Demls(Box<crate::demls::DemlsError>),
     /// A gateway demands the removal of a member that no branch removed.
     #[error(
-        "the gateway demands that {member} be removed first, but no branch that was read removes it; do not trust this gateway"
+        "the gateway demands that {member} be removed first, but no known branch removes that member; do not trust this gateway"
     )]
     UnfoundedRemoval {
         /// The member, in hex.
         member: String,
     },
     /// Removals from a losing branch must be committed first.
-    #[error(
-        "members that a lost branch removed have to be removed first, which others do; synchronize, and try again"
-    )]
+    #[error("other members must first repeat the removals from a branch that lost; sync the group and retry")]
     RemovalsFirst,
     /// An argument is invalid.
     #[error("{0}")]
@@ -119,7 +123,7 @@ const CHECKING_THE_STATE: &str = "checking the state that the gateway offers";
 
 impl Error {
     pub(crate) fn foreign_state() -> Self {
-        let reason = "no member whom this client knows has signed it, so it may be forged. If all members have changed since, `forget --anyway` the group and ask for an invitation";
+        let reason = "it is not signed by any member that this client knows, so it may be forged. If all members have changed, run `forget --anyway` on the group and ask for an invitation";
         Error::Mls { what: CHECKING_THE_STATE, reason: reason.into() }
     }
 

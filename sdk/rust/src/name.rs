@@ -54,7 +54,7 @@ pub(crate) fn may_name(roles: Option<&Roles>, member: &[u8]) -> bool {
 pub(crate) fn check(name: &str) -> Result<(), Error> {
     if name.trim().is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
         return Err(Error::Invalid(format!(
-            "a group's name is text of 1 to {MAX_NAME_BYTES} bytes without line breaks; choose another"
+            "a group name must be text of 1 to {MAX_NAME_BYTES} bytes without line breaks; choose another"
         )));
     }
     Ok(())

@@ -379,7 +379,7 @@ impl<'a> Work<'a> {
                 group::sent(work, item.id, item.entry_id(), accepted.seq, me.as_bytes());
                 Ok(())
             }
-            _ => Err(Error::Protocol("an answer that no message gets in this group".into())),
+            _ => Err(Error::Protocol("a response that is not valid for a message in this group".into())),
         }
     }
 
@@ -568,7 +568,7 @@ impl Base {
         let why = match &self.record.status {
             Status::Active => return Ok(()),
             Status::Stuck { reason, .. } => reason,
-            Status::Waiting => "the branch that it was added on has lost; a member adds it again",
+            Status::Waiting => "it was added on a branch that lost; wait for a member to add it again",
             Status::Joining => "joining is not finished; synchronize first",
             Status::Left(LeftReason::Removed { .. } | LeftReason::RemovedUnseen) => {
                 "it was removed; ask a member to invite it again"
@@ -795,5 +795,5 @@ pub(crate) fn authenticator(mls: &MlsGroup) -> Vec<u8> {
 
 /// The state that an active member acts in has to be there.
 pub(crate) fn lost() -> Error {
-    StoreError::damaged("state of a group", "it is not there").into()
+    StoreError::damaged("state of a group", "it is missing").into()
 }

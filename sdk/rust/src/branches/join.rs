@@ -133,7 +133,7 @@ fn take_key_package(provider: &Provider, welcome: &Welcome) -> Result<KeyPackage
         }
         return Ok(bundle);
     }
-    Err(failed(&"it is for no KeyPackage that this client holds"))
+    Err(failed(&"it matches none of this client's KeyPackages"))
 }
 
 /// Joins by an external commit: the state after it is held, and pending until the log has the commit. Returns that state, too.

@@ -66,7 +66,7 @@ pub(crate) fn answered(
             (Place::Side { entry: id, seq }, Some(Verdict { seq, dead: true }), late)
         }
         Outcome::Superseded(_) | Outcome::RemoveFirst(_) => {
-            return Err(Error::Protocol("an answer that only commits get".into()));
+            return Err(Error::Protocol("a response that is only valid for a commit".into()));
         }
     };
     // The task that follows the group may have seen the entry first, and queued the next resend under the same number.

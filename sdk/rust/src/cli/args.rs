@@ -57,7 +57,7 @@ impl Args {
         let certificate = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
             (None, None) => None,
-            _ => anyhow::bail!("--cert and --key belong together: name both"),
+            _ => anyhow::bail!("--cert and --key must be used together: pass both"),
         };
         Ok(Security { ca: self.ca.clone(), certificate, token: self.token_file.clone() })
     }
@@ -77,7 +77,7 @@ impl Args {
         let mut read = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX));
         File::open(file)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX as u64).read_to_end(&mut read))
-            .with_context(|| format!("cannot read the {of}'s key in {}", file.display()))?;
+            .with_context(|| format!("cannot read the {of} key from {}", file.display()))?;
         let mut key = Zeroizing::new([0; 32]);
         // 32 printable characters are a password, or half a key.
         if read.len() == key.len()
@@ -87,7 +87,7 @@ impl Args {
         } else {
             ensure!(
                 hex::decode_to_slice(read.trim_ascii(), &mut *key).is_ok(),
-                "{} holds no key: that is 64 hex digits or 32 random bytes; `openssl rand -hex 32` makes one",
+                "{} is not a valid key file: expected 64 hex digits or 32 random bytes; create a key with `openssl rand -hex 32`",
                 file.display()
             );
         }
@@ -107,18 +107,18 @@ A first conversation (start a gateway with `mls-gateway dev`, and use two termin
   ann$ mls-client send 'hello, bob'                  bob$ mls-client watch --talk
   ann$ mls-client watch --talk
 
-Every client needs a state file of its own. Several terminals may use it: commands work while `watch` runs.
-A group is named by its id, by the beginning of it, or by the name that you gave it (`name`); with only one group it need not be named.
-On another day, with a gateway that was set up anew, the same lines work again: `forget` the groups that are gone.
+Each client needs its own state file. Several terminals can share it, so other commands work while `watch` runs.
+Select a group with --group: its id, an id prefix, or the local name set with `name`. With only one group, you can omit it.
+If the gateway was reset, the same commands work again. Use `forget` to delete the groups that no longer exist.
 
-People have devices, each with a state file of its own. To invite or remove `ann` is to do so with all of hers.
-  mls-client identity ann --device phone     `ann;device=phone` gets into ann's groups by itself
-  mls-client devices                         lists them; `revoke phone` shuts a lost one out
-  mls-client invitations                     says who invites you; then `accept` or `decline`
+A person can have several devices, each with its own state file. Inviting or removing `ann` applies to all of her devices.
+  mls-client identity ann --device phone     `ann;device=phone` joins ann's groups automatically
+  mls-client devices                         lists your devices; `revoke phone` revokes a lost one
+  mls-client invitations                     lists pending invitations; then `accept` or `decline`
   mls-client roles --preset admins-only      then `role bob admin`, `role eve banned`
-  mls-client history                         what was said, by whom and when
+  mls-client history                         shows messages with sender and time
 
-Something does not work? `mls-client status` says what is wrong and what to do.";
+If something does not work, `mls-client status` shows the cause and how to fix it.";
 
 /// The subcommands.
 #[derive(Debug, Subcommand, Serialize, Deserialize)]
@@ -532,7 +532,7 @@ impl RetentionArgs {
         let chosen = self.retain_entries.is_some() || self.retain_hours.is_some();
         ensure!(
             kind != KindArg::Dimls || !chosen,
-            "a `dimls` group has no log: leave out --retain-entries and --retain-hours"
+            "a `dimls` group has no log: omit --retain-entries and --retain-hours"
         );
         let (retain_entries, retain_hours) =
             (self.retain_entries.unwrap_or_default(), self.retain_hours.unwrap_or_default());
@@ -558,7 +558,7 @@ impl Args {
         let data = absolute("XDG_DATA_HOME")
             .or_else(|| absolute("HOME").map(|home| home.join(".local/share")))
             .context(
-                "neither XDG_DATA_HOME nor HOME names a folder; say where to keep the state with --state",
+                "neither XDG_DATA_HOME nor HOME is an absolute path; choose a state file with --state",
             )?;
         Ok(data.join("concordat/mls-client.state"))
     }

@@ -102,9 +102,7 @@ impl Client {
     pub async fn create_group_with(&self, new: NewGroup, setup: GroupSetup) -> Result<GroupId, Error> {
         let actions = setup.actions()?;
         if new.kind == GroupKind::Dimls {
-            return Err(Error::Invalid(
-                "this client makes groups of the kinds `mls` and `demls` only".into(),
-            ));
+            return Err(Error::Invalid("this call can only create `mls` and `demls` groups".into()));
         }
         let id = match &new.id {
             Some(id) => id.clone(),

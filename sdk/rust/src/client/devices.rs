@@ -39,7 +39,7 @@ impl Client {
     pub async fn revoke_device(&self, device: &ClientId) -> Result<(), Error> {
         if device.person() != self.id().person() || device == self.id() {
             return Err(Error::Invalid(
-                "only another device of one's own can be revoked: name one that `devices` lists".into(),
+                "you can only revoke another of your own devices; choose one that `devices` lists".into(),
             ));
         }
         self.call_account(Action::Revoke(device.into())).await?;

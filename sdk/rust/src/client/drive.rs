@@ -348,7 +348,7 @@ impl Client {
         let is_wanted = matches!(run.goal, Goal::NoRevoked | Goal::Everything);
         if is_wanted && run.is_revocation_unanswered && self.revoked_members(group) == RevokedMembers::Present
         {
-            return Err(CallError::lost("it does not say in time who was revoked").into());
+            return Err(CallError::lost("the request for revoked members timed out").into());
         }
         Ok(Flow::Done)
     }

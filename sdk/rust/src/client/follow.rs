@@ -99,7 +99,7 @@ impl Client {
         let seq = entries[index].seq;
         entries.truncate(index);
         self.apply_entries(group, entries).await?;
-        let reason = format!("nobody else could process the commit in entry {commit}, so it is void");
+        let reason = format!("no other member could process the commit in entry {commit}, so it was voided");
         Err(Error::Stuck { seq, reason })
     }
 

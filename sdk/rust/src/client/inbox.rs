@@ -171,7 +171,7 @@ impl Client {
                 Err(_) => {
                     // Fails if an outage is the reason, and not the group.
                     self.policy_of(group, GroupKind::Mls).await?;
-                    "the group does not accept it in time".to_owned()
+                    "the group did not accept it in time".to_owned()
                 }
             }
         };

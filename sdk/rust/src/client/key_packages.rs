@@ -185,7 +185,7 @@ impl Client {
 
 /// Nothing is left by which a client could be added.
 pub(super) fn no_key_package() -> Error {
-    let message = "no KeyPackage of this client is left that the group can use: it has to publish some, as it does when it starts";
+    let message = "that client has no KeyPackage left that the group can use; it must publish new ones, which it does at startup";
     CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()
 }
 

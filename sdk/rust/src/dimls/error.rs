@@ -19,10 +19,10 @@ pub enum DimlsError {
     #[error("no session of this DGroup is stored; create it with the DGroup's setup")]
     Unknown,
     /// The DGroup's setup is invalid.
-    #[error("the setup of the DGroup is not usable: {0}")]
+    #[error("the DGroup's setup is invalid: {0}")]
     Setup(String),
     /// This client is not one of the DGroup's members.
-    #[error("this client is not a member of the DGroup; start one that names it")]
+    #[error("this client is not a member of the DGroup; create one that includes it")]
     NotMember,
     /// The input could not be decoded.
     #[error(transparent)]
@@ -39,7 +39,9 @@ pub enum DimlsError {
     #[error("this client was removed from the DGroup; ask for a new DGroup")]
     Removed,
     /// The outbox is full.
-    #[error("{got} items wait to be sent, the limit is {limit}; wait until a gateway can be reached")]
+    #[error(
+        "the outbox is full: it has {got} items, the limit is {limit}; retry when a gateway is reachable"
+    )]
     OutboxFull {
         /// The maximum number of items.
         limit: usize,
@@ -47,7 +49,9 @@ pub enum DimlsError {
         got: usize,
     },
     /// A message is too long.
-    #[error("the message is {got} bytes long, the limit is {limit}; send less, or a link")]
+    #[error(
+        "the message is {got} bytes long, the limit is {limit}; shorten it, or send a link to the content"
+    )]
     TooLong {
         /// The limit, in bytes.
         limit: usize,
@@ -55,7 +59,7 @@ pub enum DimlsError {
         got: usize,
     },
     /// The policy is invalid.
-    #[error("the policy is not usable: {0}")]
+    #[error("the policy is invalid: {0}")]
     Policy(&'static str),
 }
 
@@ -64,7 +68,7 @@ const TAKING_PART: &str = "taking part";
 impl DimlsError {
     /// Creates the error for which [`is_other_device`](Self::is_other_device) returns true.
     pub fn other_device() -> Self {
-        let reason = "another device takes part in this DiMLS group under this client's name, and the members know that one; go on there, or create a new group with the same members";
+        let reason = "another device is already in this DiMLS group under this client's name, and the members know only that device; use that device, or create a new group with the same members";
         Self::mls(TAKING_PART, reason)
     }
 
@@ -86,28 +90,30 @@ pub enum Rejected {
     #[error("its author is not a member of the DGroup")]
     Stranger,
     /// This client's own stream is ahead of its state, because the state was restored from a backup.
-    #[error("it is this client's own, but this client never made it: its state was restored from a copy")]
+    #[error(
+        "it is in this client's stream, but this client never created it: its state was restored from a copy"
+    )]
     NotMine,
     /// The item cannot be decoded, or has an unexpected type.
-    #[error("it is not a message of DiMLS: {0}")]
+    #[error("it is not a DiMLS message: {0}")]
     Malformed(String),
     /// The message is for another member's Send Group.
-    #[error("it is for another Send Group than its author's own")]
+    #[error("it is for a Send Group that its author does not own")]
     ForeignGroup,
     /// The sender is not the owner of the Send Group.
-    #[error("expected a message of the owner (leaf 0), got one of {0}")]
+    #[error("expected a message from the owner (leaf 0), got one from {0}")]
     NotOwner(String),
     /// The key differs from the one that this member started with.
-    #[error("its signature key or identity is not the one that the member began with")]
+    #[error("its signature key or identity differs from the one that the member started with")]
     OtherKey,
     /// The item is from a past epoch, or uses a PSK older than one that the owner has already imported.
-    #[error("it repeats what is past: {0}")]
+    #[error("it is a replay: {0}")]
     Replayed(String),
-    /// The commit's authenticated data does not match its proposals.
-    #[error("the commit does something else than it says: {0}")]
+    /// The commit does not do what its authenticated data declares, or its Welcome does not match it.
+    #[error("the commit does not match what it declares: {0}")]
     Lies(&'static str),
     /// OpenMLS rejected the item.
-    #[error("openmls refused it: {0}")]
+    #[error("OpenMLS rejected it: {0}")]
     Mls(String),
     /// The item cannot be read, because this client is not currently in that Send Group.
     #[error("this client is not in that Send Group now")]

@@ -126,7 +126,7 @@ pub enum FollowError {
     #[error(transparent)]
     Session(#[from] DimlsError),
     /// The gateway rejected this client, and a retry would fail too.
-    #[error("the gateway refuses this client: {0}")]
+    #[error("the gateway rejected this client: {0}")]
     Refused(CallError),
 }
 

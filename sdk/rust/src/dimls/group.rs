@@ -134,7 +134,7 @@ impl SendGroup {
         let id = openmls::prelude::GroupId::from_slice(group_id.as_bytes());
         match MlsGroup::load(space.provider.storage(), &id) {
             Ok(Some(mls)) => Ok(Some(SendGroup { space, mls })),
-            Ok(None) => Err(DimlsError::Damaged("a Send Group is not there".into())),
+            Ok(None) => Err(DimlsError::Damaged("a Send Group is missing".into())),
             Err(e) => Err(DimlsError::Damaged(e.to_string())),
         }
     }

@@ -48,7 +48,7 @@ pub struct Facts {
     pub additions: bool,
     /// Whether this member has lost track of Send Groups and has not notified their owners yet.
     pub lost: bool,
-    /// Whether the owner is the only member of the Send Group.
+    /// Whether the Send Group has no other member, and none can be added.
     pub alone: bool,
 }
 

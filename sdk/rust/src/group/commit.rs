@@ -127,7 +127,7 @@ pub(crate) fn read_key_package(crypto: &impl OpenMlsCrypto, invitee: &Invitee) -
     let bad = |e: &dyn std::fmt::Display| Error::mls("reading a KeyPackage", e);
     let message = MlsMessageIn::tls_deserialize_exact(&invitee.key_package).map_err(|e| bad(&e))?;
     let MlsMessageBodyIn::KeyPackage(key_package) = message.extract() else {
-        return Err(bad(&"it is another kind of message"));
+        return Err(bad(&"it has the wrong message type"));
     };
     let key_package: KeyPackageIn = key_package;
     let key_package = key_package.validate(crypto, ProtocolVersion::Mls10).map_err(|e| bad(&e))?;
@@ -159,16 +159,16 @@ fn misfit(mls: &MlsGroup, key_package: &KeyPackage) -> Option<&'static str> {
         by.capabilities().credentials().contains(&of.credential().credential_type())
     };
     if key_package.ciphersuite() != mls.ciphersuite() {
-        return Some("the group has another cipher suite");
+        return Some("the group uses a different cipher suite");
     }
     if !mls.treesync().full_leaves().all(|(_, member)| takes(member, leaf) && takes(leaf, member)) {
-        return Some("its credential is of a type that not all members take, or the other way round");
+        return Some("not all members support its credential type, or it does not support theirs");
     }
     let required = mls.extensions().required_capabilities().map_or(&[][..], |all| all.extension_types());
     let mut used = mls.extensions().iter().map(Extension::extension_type).chain(required.iter().copied());
     let knows = |wanted| leaf.capabilities().extensions().contains(&wanted);
     used.any(|wanted| matches!(wanted, ExtensionType::Unknown(_)) && !knows(wanted))
-        .then_some("the group uses an extension that it does not know")
+        .then_some("the group uses an extension that it does not support")
 }
 
 pub(crate) fn encode(message: &MlsMessageOut) -> Result<Vec<u8>, Error> {

@@ -124,7 +124,7 @@ fn committed(
             is_external =
                 staged.queued_proposals().any(|of| matches!(of.proposal(), Proposal::ExternalInit(_)));
             successor = staged.queued_proposals().find_map(|of| successor_in(of.proposal()));
-            let mls = work.mls.as_mut().ok_or("the state is not there")?;
+            let mls = work.mls.as_mut().ok_or("the group state is missing")?;
             mls.merge_staged_commit(&work.provider, *staged).map_err(|e| e.to_string())
         })
     };
@@ -202,7 +202,7 @@ fn superseded(work: &mut GroupWork, seq: u64, by: &[u8]) {
 }
 
 fn stage(work: &mut GroupWork, message: &[u8]) -> Result<Box<StagedCommit>, String> {
-    let mls = work.mls.as_mut().ok_or("the state is not there")?;
+    let mls = work.mls.as_mut().ok_or("the group state is missing")?;
     let processed = mls.process_message(&work.provider, parse(message)?).map_err(|e| e.to_string())?;
     let sender = processed.sender().clone();
     match processed.into_content() {
@@ -322,10 +322,10 @@ fn decrypt(
     author: Option<&ClientId>,
     me: &ClientId,
 ) -> Result<Option<Said>, String> {
-    let (mls, message) = (work.mls.as_mut().ok_or("the state is not there")?, parse(message)?);
+    let (mls, message) = (work.mls.as_mut().ok_or("the group state is missing")?, parse(message)?);
     let processed = if message.content_type() == ContentType::Application && message.epoch() == mls.epoch() {
         work.with_message(|mls, provider| mls.process_message(provider, message).map_err(|e| e.to_string()))
-            .ok_or("the state is not there")??
+            .ok_or("the group state is missing")??
     } else {
         mls.process_message(&work.provider, message).map_err(|e| e.to_string())?
     };

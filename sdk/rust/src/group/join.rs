@@ -47,16 +47,14 @@ impl Invitation {
         let message = MlsMessageIn::tls_deserialize_exact(&self.welcome).map_err(|e| failed(&e))?;
         match message.extract() {
             MlsMessageBodyIn::Welcome(welcome) => Ok(welcome),
-            _ => Err(failed(&"it is another kind of message")),
+            _ => Err(failed(&"it has the wrong message type")),
         }
     }
 
     /// Refuses a Welcome that leads elsewhere.
     pub(crate) fn check(&self, joined: &MlsGroup) -> Result<(), Error> {
         if *joined.group_id() != mls_group_id(&self.group) || joined.epoch().as_u64() != self.epoch {
-            return Err(Error::Protocol(
-                "the Welcome leads to another group or epoch than its envelope says".into(),
-            ));
+            return Err(Error::Protocol("the Welcome's group or epoch does not match its envelope".into()));
         }
         Ok(())
     }
@@ -103,10 +101,10 @@ impl External {
         let (message, tree_apart) = group_log::group_info::split(&self.group_info);
         let message = MlsMessageIn::tls_deserialize_exact(message).map_err(|e| failed(&e))?;
         let MlsMessageBodyIn::GroupInfo(group_info) = message.extract() else {
-            return Err(failed(&"the GroupInfo is another kind of message"));
+            return Err(failed(&"the GroupInfo has the wrong message type"));
         };
         if *group_info.group_id() != mls_group_id(&self.group) || group_info.epoch().as_u64() != self.epoch {
-            return Err(Error::Protocol("the GroupInfo is of another group or epoch than the head".into()));
+            return Err(Error::Protocol("the GroupInfo's group or epoch does not match the head".into()));
         }
         let tree = match (group_info.extensions().ratchet_tree(), tree_apart) {
             (Some(extension), _) => extension.ratchet_tree().clone(),
@@ -159,7 +157,7 @@ impl ExternalJoinReason {
             ExternalJoinReason::Resync => has_leaf(tree, |_, signature_key| signature_key == key.as_slice()),
             ExternalJoinReason::Invited => has_leaf(tree, |client, _| client == me.client_id().as_bytes()),
         };
-        if there { Ok(()) } else { Err(Error::NotMember("it was removed while it was away".into())) }
+        if there { Ok(()) } else { Err(Error::NotMember("it was removed while it was offline".into())) }
     }
 }
 

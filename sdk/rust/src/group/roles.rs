@@ -121,7 +121,7 @@ pub(crate) fn check_change(mls: &MlsGroup, change: &RoleChange, me: &[u8]) -> Re
     if let Some((_, leaf)) = mls.treesync().full_leaves().find(|(index, leaf)| *index != own && is_old(leaf))
     {
         return Err(Error::Invalid(format!(
-            "{} does not know roles: it has to upgrade its client and renew its keys, or be removed",
+            "{} does not support roles: they must upgrade their client and rotate their keys, or be removed",
             text::name(client_id_of(leaf.credential()))
         )));
     }
@@ -130,7 +130,7 @@ pub(crate) fn check_change(mls: &MlsGroup, change: &RoleChange, me: &[u8]) -> Re
     }
     if next.holders(Role::Banned).chain(next.holders(Role::Admin)).count() > MAX_ASSIGNED {
         return Err(Error::Invalid(format!(
-            "a group has {MAX_ASSIGNED} admins and banned people at most: lift a ban"
+            "a group can have at most {MAX_ASSIGNED} admins and banned people; lift a ban first"
         )));
     }
     let members = members(mls).into_iter().filter(|(_, id)| next.role(id) != Role::Banned);

@@ -18,7 +18,7 @@ pub enum StoreError {
     },
     /// Another process has locked the file.
     #[error(
-        "the state file {path} is in use by another process; stop it first, or use a state file of its own for each client"
+        "the state file {path} is in use by another process; stop that process, or give each client its own state file"
     )]
     InUse {
         /// The file's path.
@@ -36,7 +36,7 @@ pub enum StoreError {
     },
     /// The file was written by a newer version of this program.
     #[error(
-        "the state file has schema version {got}, this program knows up to {known}; use the newer program"
+        "the state file has schema version {got}, but this program supports only up to {known}; upgrade the program"
     )]
     NewerSchema {
         /// The newest schema version that this program supports.
@@ -53,7 +53,7 @@ pub enum StoreError {
         detail: String,
     },
     /// The file already contains an identity.
-    #[error("the state file holds an identity already; use it, or choose another file with --state")]
+    #[error("the state file already has an identity; use it, or choose another file with --state")]
     IdentityExists,
     /// SQLite failed.
     #[error("the state file cannot be read or written: {0}; check the disk and its free space")]
@@ -87,7 +87,7 @@ impl KeyError {
 
 fn advice(source: &std::io::Error) -> &'static str {
     match KeyError::within(source) {
-        Some(_) => "give the key that it was encrypted with",
+        Some(_) => "provide the key that it was encrypted with",
         None => "choose another with --state",
     }
 }

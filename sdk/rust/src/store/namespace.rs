@@ -39,7 +39,7 @@ impl Store {
         to: &StateId,
     ) -> Result<NamespaceId, StoreError> {
         self.transaction(|tx| {
-            let source = find(tx, group, from)?.ok_or_else(|| StoreError::damaged("state to copy", "it is not there"))?;
+            let source = find(tx, group, from)?.ok_or_else(|| StoreError::damaged("state to copy", "it is missing"))?;
             let copy = obtain(tx, group, to)?;
             tx.execute(
                 "INSERT INTO key_values (namespace, key, value) SELECT ?2, key, value FROM key_values WHERE namespace = ?1",

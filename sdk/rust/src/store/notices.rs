@@ -118,59 +118,68 @@ impl fmt::Display for Notice {
         match self {
             Notice::KeyChanged { member, signature_key } => write!(
                 f,
-                "{} has a new key, {}: a new device, or somebody else under that name",
+                "{} has a new key, {}: either a new device, or someone else using that name",
                 text::name(member),
                 text::fingerprint(signature_key)
             ),
             Notice::EntriesMissed { first, last } => write!(
                 f,
-                "you were away for too long, or could not follow the group: entries {first} to {last} are gone"
+                "you were away for too long or could not follow the group, and missed entries {first} to {last}"
             ),
             Notice::KeysKeptLonger { past_epochs } => write!(
                 f,
-                "by the group's policy, keys of {past_epochs} past epochs are kept: a stolen device reveals more"
+                "the group's policy now keeps the keys of {past_epochs} past epochs, so a stolen device reveals more messages"
             ),
             Notice::NewDevice { member } => write!(f, "{} is a new device of a member", text::name(member)),
             Notice::RolesChanged => f.write_str("the group's roles have changed"),
-            Notice::Renamed { by, name } => write!(f, "{} calls the group {name:?}", text::name(by)),
+            Notice::Renamed { by, name } => {
+                write!(f, "the group name is now {name:?} (received from {})", text::name(by))
+            }
             Notice::NameReverted { by, name } => {
-                write!(f, "{} may no longer rename the group, which ", text::name(by))?;
+                write!(f, "{} no longer has permission to rename the group, so it ", text::name(by))?;
                 match name {
                     Some(name) => write!(f, "is called {name:?} again"),
-                    None => f.write_str("has no name again"),
+                    None => f.write_str("is unnamed again"),
                 }
             }
             Notice::Overstepped { by, reason } => write!(
                 f,
-                "the gateway let {} break the group's roles ({reason}): look at who is in the group",
+                "the gateway accepted a change by {} that the group's roles forbid ({reason}): check the member list",
                 text::name(by)
             ),
             Notice::RemovedAsGone { by, member } => write!(
                 f,
-                "{} removed {} on the gateway's word that it has to go",
+                "{} removed {}, which the gateway reports as revoked or erased",
                 text::name(by),
                 text::name(member)
             ),
             Notice::InvitedTwice { member } => {
                 write!(
                     f,
-                    "{} was invited on both sides of a partition, and is a member once",
+                    "{} was invited on both sides of a partition; only one invitation takes effect",
                     text::name(member)
                 )
             }
             Notice::InvitationWithdrawn { member } => write!(
                 f,
-                "the invitation of {} during a partition does not hold, because of a decision on the other side",
+                "the invitation of {} during a partition was withdrawn, because of a change on the other side",
                 text::name(member)
             ),
             Notice::NotCreated { reason } => {
-                write!(f, "the group was created while its site was cut off, and is closed: {reason:?}")
+                write!(
+                    f,
+                    "the group was created while its site was disconnected, and is closed because the cluster rejected it: {reason:?}"
+                )
             }
             Notice::Closed { by } if by.is_empty() => {
-                f.write_str("the gateway says that the group was deleted; its keys are deleted here, too")
+                f.write_str("the gateway reports that the group was deleted; its local keys were deleted too")
             }
             Notice::Closed { by } => {
-                write!(f, "the gateway says that {} closed the group; its keys are deleted", text::name(by))
+                write!(
+                    f,
+                    "the gateway reports that {} closed the group; its local keys were deleted",
+                    text::name(by)
+                )
             }
         }
     }

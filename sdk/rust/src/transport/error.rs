@@ -117,7 +117,7 @@ impl CallError {
             Some(reason) => format!("{} ({})", self.message, short(reason)),
             None if self.code == Code::Unavailable => {
                 format!(
-                    "the gateway cannot be reached: {}; is it running, and is --gateway right?",
+                    "the gateway cannot be reached: {}; check that it is running and that --gateway is correct",
                     self.message
                 )
             }

@@ -103,7 +103,10 @@ fn lean(request: &SubmitRequest) -> Option<SubmitRequest> {
 }
 
 fn missing(what: &str) -> CallError {
-    CallError::from(Status::new(Code::DataLoss, format!("the answer lacks `{what}`; compare versions")))
+    CallError::from(Status::new(
+        Code::DataLoss,
+        format!("the response lacks `{what}`; check that the gateway's version is compatible"),
+    ))
 }
 
 /// A call whose answer is one field that must be there.

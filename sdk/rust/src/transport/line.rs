@@ -71,7 +71,7 @@ impl Line {
             _ => return Err(invalid("only https and http are supported".into())),
         };
         if !secure && (security.token.is_some() || security.certificate.is_some()) {
-            return Err(invalid("a token or a certificate is only shown over TLS".into()));
+            return Err(invalid("a token or a certificate is only sent over TLS".into()));
         }
         // The connector encrypts, so to tonic it is a plain connection.
         let plain = whole.replacen("https://", "http://", 1);
@@ -147,7 +147,7 @@ impl Security {
                 Ok(TlsNetwork::public_client(network, credentials.map_err(unusable)?))
             }
             (Some(_), None) => Err(Error::Invalid(
-                "a client certificate needs the CA of the gateways, too: name it (--ca)".into(),
+                "a client certificate also requires the gateway's CA: pass it with --ca".into(),
             )),
             (None, ca) => public_client_network(network, ca.as_deref()).map_err(unusable),
         }
@@ -162,7 +162,7 @@ impl Security {
         };
         let token = fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
         let mut value = MetadataValue::try_from(format!("Bearer {}", token.trim()))
-            .map_err(|_| refuse("it holds no token".into()))?;
+            .map_err(|_| refuse("it contains no token".into()))?;
         value.set_sensitive(true);
         Ok(Some(value))
     }

@@ -69,11 +69,11 @@ pub trait Transport: Send + Sync + 'static {
     /// Subscribes to several groups on one stream. If this is not supported, the client opens one
     /// subscription per group.
     fn listen(&self, _request: ListenRequest) -> Call<'_, CallStream<ListenResponse>> {
-        ready(Err(Status::unimplemented("this transport does not know Listen").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support Listen").into())).boxed()
     }
     /// Changes the groups that an open [`listen`](Transport::listen) call follows.
     fn change_listen(&self, _request: ChangeListenRequest) -> Call<'_, ChangeListenResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ChangeListen").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ChangeListen").into())).boxed()
     }
     /// Reads one page of a group's log.
     fn read_entries(&self, request: ReadEntriesRequest) -> Call<'_, ReadEntriesResponse>;
@@ -100,18 +100,18 @@ pub trait Transport: Send + Sync + 'static {
     }
     /// Returns the ratchet tree after a commit, for a Welcome that omits it.
     fn get_ratchet_tree(&self, _: GetRatchetTreeRequest) -> Call<'_, GetRatchetTreeResponse> {
-        ready(Err(Status::unimplemented("this transport does not know GetRatchetTree").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support GetRatchetTree").into())).boxed()
     }
     /// Reports that a commit cannot be processed. If the transport does not support this, the client recovers
     /// by an external commit.
     fn report_commit(&self, _request: ReportCommitRequest) -> Call<'_, ReportCommitResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ReportCommit").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ReportCommit").into())).boxed()
     }
     /// Closes a group.
     fn close_group(&self, request: CloseGroupRequest) -> Call<'_, Accepted>;
     /// Deletes a group and its log.
     fn delete_group(&self, _: DeleteGroupRequest) -> Call<'_, DeleteGroupResponse> {
-        ready(Err(Status::unimplemented("this transport does not know DeleteGroup").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support DeleteGroup").into())).boxed()
     }
     /// Changes a group's policy.
     fn set_policy(&self, request: SetPolicyRequest) -> Call<'_, Accepted>;
@@ -122,7 +122,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Claims one KeyPackage that suits a group from each of several clients. Older gateways respond that the
     /// call is unimplemented.
     fn claim_key_packages(&self, _: ClaimKeyPackagesRequest) -> Call<'_, ClaimKeyPackagesResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ClaimKeyPackages").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ClaimKeyPackages").into())).boxed()
     }
     /// Returns how many of this client's KeyPackages are left.
     fn key_package_status(&self) -> Call<'_, GetKeyPackageStatusResponse>;
@@ -132,73 +132,73 @@ pub trait Transport: Send + Sync + 'static {
     fn ack_welcomes(&self, request: AckWelcomesRequest) -> Call<'_, u32>;
     /// Registers a push subscription.
     fn register_wakeup(&self, _: RegisterWakeupRequest) -> Call<'_, RegisterWakeupResponse> {
-        ready(Err(Status::unimplemented("this transport does not know RegisterWakeup").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support RegisterWakeup").into())).boxed()
     }
     /// Lists the client's push subscriptions.
     fn list_wakeups(&self) -> Call<'_, ListWakeupsResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ListWakeups").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ListWakeups").into())).boxed()
     }
     /// Removes a push subscription.
     fn forget_wakeup(&self, _: ForgetWakeupRequest) -> Call<'_, ForgetWakeupResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ForgetWakeup").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ForgetWakeup").into())).boxed()
     }
     /// Sets the proof that identifies this client among the user's devices, to be sent with every call. A
     /// transport that wraps another must forward this method too.
     fn set_device(&self, _: Option<DeviceProof>) {}
     /// Returns the caller's devices and the people that they have blocked.
     fn get_account(&self, _: GetAccountRequest) -> Call<'_, GetAccountResponse> {
-        ready(Err(Status::unimplemented("this transport does not know GetAccount").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support GetAccount").into())).boxed()
     }
     /// Lists the devices of the given people.
     fn list_devices(&self, _: ListDevicesRequest) -> Call<'_, ListDevicesResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ListDevices").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ListDevices").into())).boxed()
     }
     /// Lists the groups of one of the caller's devices.
     fn list_groups_of_device(&self, _: ListGroupsOfDeviceRequest) -> Call<'_, ListGroupsOfDeviceResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ListGroupsOfDevice").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ListGroupsOfDevice").into())).boxed()
     }
     /// Revokes one of the caller's devices.
     fn revoke_device(&self, _: RevokeDeviceRequest) -> Call<'_, RevokeDeviceResponse> {
-        ready(Err(Status::unimplemented("this transport does not know RevokeDevice").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support RevokeDevice").into())).boxed()
     }
     /// Blocks or unblocks a person.
     fn set_blocked(&self, _: SetBlockedRequest) -> Call<'_, SetBlockedResponse> {
-        ready(Err(Status::unimplemented("this transport does not know SetBlocked").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support SetBlocked").into())).boxed()
     }
     /// Deletes the caller's account.
     fn delete_account(&self, _: DeleteAccountRequest) -> Call<'_, DeleteAccountResponse> {
-        ready(Err(Status::unimplemented("this transport does not know DeleteAccount").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support DeleteAccount").into())).boxed()
     }
     /// Lists the groups that the caller is or was in.
     fn list_own_groups(&self, _: ListOwnGroupsRequest) -> Call<'_, ListOwnGroupsResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ListOwnGroups").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ListOwnGroups").into())).boxed()
     }
     /// Accepts an invitation for all devices, or dismisses a lost group.
     fn answer_group(&self, _: AnswerGroupRequest) -> Call<'_, AnswerGroupResponse> {
-        ready(Err(Status::unimplemented("this transport does not know AnswerGroup").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support AnswerGroup").into())).boxed()
     }
     /// Reads the records that the caller's devices share.
     fn read_records(&self, _: ReadRecordsRequest) -> Call<'_, ReadRecordsResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ReadRecords").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ReadRecords").into())).boxed()
     }
     /// Writes a shared record if it has the expected version.
     fn write_record(&self, _: WriteRecordRequest) -> Call<'_, WriteRecordResponse> {
-        ready(Err(Status::unimplemented("this transport does not know WriteRecord").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support WriteRecord").into())).boxed()
     }
     /// Reports that this device is in use.
     fn renew_device(&self, _: RenewDeviceRequest) -> Call<'_, RenewDeviceResponse> {
-        ready(Err(Status::unimplemented("this transport does not know RenewDevice").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support RenewDevice").into())).boxed()
     }
     /// Lists the leaves of a group that are due for removal.
     fn list_gone_members(&self, _: ListGoneMembersRequest) -> Call<'_, ListGoneMembersResponse> {
-        ready(Err(Status::unimplemented("this transport does not know ListGoneMembers").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support ListGoneMembers").into())).boxed()
     }
     /// Sends a transient message to the group members that are listening now.
     fn send_transient(&self, _: SendTransientRequest) -> Call<'_, SendTransientResponse> {
-        ready(Err(Status::unimplemented("this transport does not know SendTransient").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support SendTransient").into())).boxed()
     }
     /// Subscribes to Welcomes, transient messages and notifications of members that are due for removal.
     fn watch_inbox(&self, _: WatchInboxRequest) -> Call<'_, CallStream<WatchInboxResponse>> {
-        ready(Err(Status::unimplemented("this transport does not know WatchInbox").into())).boxed()
+        ready(Err(Status::unimplemented("this transport does not support WatchInbox").into())).boxed()
     }
 }

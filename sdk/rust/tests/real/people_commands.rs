@@ -89,7 +89,7 @@ async fn a_team(kind: &str) {
         () = typing => {}
     }
     laptop.run(&["rename", "Crew"]).await;
-    read_until(&mut noted, r#"calls the group "Crew""#).await;
+    read_until(&mut noted, r#"group name is now "Crew""#).await;
     watch.kill().await.unwrap();
     assert!(!bob.run(&["history"]).await.contains("typing"));
 
@@ -156,7 +156,7 @@ async fn a_state_is_encrypted_with_the_first_key_and_needs_it_from_then_on() {
         fs::write(service.folder.join(name), key).unwrap();
         format!("--state-key-file={}", service.folder.join(name).display())
     });
-    has(&ann.fail(&["status", &short]).await, "holds no key");
+    has(&ann.fail(&["status", &short]).await, "is not a valid key file");
 
     let mut watch = ann.spawn(&["watch", &right]);
     let mut shown = lines(watch.stdout.take());

@@ -77,7 +77,7 @@ impl<R: Records> Session<R> {
             ContentType::Commit => self.committed(from, item),
             ContentType::Application => self.said(from, item, epoch),
             ContentType::Proposal => {
-                Err(Rejected::Malformed("owners do not propose, they commit".into()).into())
+                Err(Rejected::Malformed("expected a commit from the owner, got a proposal".into()).into())
             }
         }
     }
@@ -90,7 +90,7 @@ impl<R: Records> Session<R> {
     fn announced(&mut self, from: Member, message: &[u8]) -> Result<Outcome, Fail> {
         let number = usize::from(from);
         if !self.peers[number].signature_key.0.is_empty() {
-            return Err(Rejected::Replayed("a second first KeyPackage".into()).into());
+            return Err(Rejected::Replayed("a duplicate initial KeyPackage".into()).into());
         }
         let (key, _) = self.read_package(from, message)?;
         self.peers[number].signature_key = HexBytes(key);
@@ -182,7 +182,7 @@ impl<R: Records> Session<R> {
                 ProcessedMessageContent::StagedCommitMessage(staged) if staged.self_removed() => {
                     Ok(Outcome::Never(Rejected::NeverHeld(need)))
                 }
-                _ => Err(Rejected::Lies("it takes other PSKs than it says").into()),
+                _ => Err(Rejected::Lies("it imports PSKs other than the declared ones").into()),
             },
         }
     }
@@ -310,20 +310,20 @@ fn check(staged: &StagedCommit, ids: &[Vec<u8>], data: &CommitData) -> Result<()
         let id = bytes.and_then(|bytes| PreSharedKeyId::tls_deserialize_exact(&bytes));
         match id.as_ref().map(PreSharedKeyId::psk) {
             Ok(Psk::External(external)) => taken.push(external.psk_id().to_vec()),
-            _ => return Err(Rejected::Lies("it takes a PSK of another kind")),
+            _ => return Err(Rejected::Lies("it imports a PSK of an unexpected type")),
         }
     }
     taken.sort();
     let mut said = ids.to_vec();
     said.sort();
     if taken != said {
-        return Err(Rejected::Lies("it takes other PSKs than it says"));
+        return Err(Rejected::Lies("it imports PSKs other than the declared ones"));
     }
     if staged.add_proposals().count() != data.adds.len() {
-        return Err(Rejected::Lies("it adds others than it says"));
+        return Err(Rejected::Lies("it adds members other than the declared ones"));
     }
     if staged.update_proposals().next().is_some() {
-        return Err(Rejected::Lies("it updates somebody else's leaf"));
+        return Err(Rejected::Lies("it updates another member's leaf"));
     }
     if staged.update_path_leaf_node().is_none() && data.key_package.is_some() {
         return Err(Rejected::Lies("an UPDATE without a path"));

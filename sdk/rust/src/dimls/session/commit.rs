@@ -90,7 +90,7 @@ impl<R: Records> Session<R> {
 
     /// Commits in the own Send Group, and puts the commit into the outbox.
     pub(super) fn commit(&mut self, plan: Plan, now_ms: u64) -> Result<u64, DimlsError> {
-        let failed = |e: &dyn std::fmt::Display| DimlsError::mls("committing in the own Send Group", e);
+        let failed = |e: &dyn std::fmt::Display| DimlsError::mls("committing in this client's Send Group", e);
         let before = self.own_members();
         let after: BTreeSet<Member> =
             before.union(&plan.add).copied().filter(|m| !plan.remove.contains(m)).collect();
@@ -179,7 +179,7 @@ impl<R: Records> Session<R> {
     pub(super) fn entered_own(&mut self, update: bool, took: &[Node]) -> Result<(), DimlsError> {
         let me = self.me;
         self.entered(me, update, took)
-            .map_err(|rejected| DimlsError::Damaged(format!("the own Send Group: {rejected}")))
+            .map_err(|rejected| DimlsError::Damaged(format!("this client's Send Group: {rejected}")))
             .and_then(|done| done)
     }
 
@@ -230,11 +230,11 @@ impl<R: Records> Session<R> {
         let bad = |e: &dyn std::fmt::Display| Rejected::Malformed(format!("the KeyPackage: {e}"));
         let about = group_log::key_package::KeyPackage::read(message).map_err(|e| bad(&e))?;
         if about.cipher_suite != u16::from(self.ciphersuite) || !about.last_resort {
-            return Err(bad(&"expected a last resort of the DGroup's ciphersuite"));
+            return Err(bad(&"expected a last-resort KeyPackage with the DGroup's ciphersuite"));
         }
         let message = MlsMessageIn::tls_deserialize_exact(message).map_err(|e| bad(&e))?;
         let MlsMessageBodyIn::KeyPackage(package) = message.extract() else {
-            return Err(bad(&"it is another kind of message"));
+            return Err(bad(&"it has the wrong message type"));
         };
         let of = package.unverified_credential();
         let package = match package.validate(&*self.crypto, ProtocolVersion::Mls10) {

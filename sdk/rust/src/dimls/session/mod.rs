@@ -128,7 +128,9 @@ impl<R: Records> Session<R> {
     ) -> Result<Self, DimlsError> {
         let id = setup.id();
         if !records.read(&id, STATE, None, 1)?.is_empty() {
-            return Err(DimlsError::Setup("this client has a session of it already; open that one".into()));
+            return Err(DimlsError::Setup(
+                "this client already has a session for it; open that session".into(),
+            ));
         }
         let record = Record {
             setup: setup.encode(),
@@ -164,7 +166,7 @@ impl<R: Records> Session<R> {
         let (record, peers, rows) = Self::read_state(&records, id)?;
         let setup = Setup::decode(&record.setup).map_err(|e| DimlsError::Damaged(e.to_string()))?;
         if rows.len() != setup.members().len() {
-            return Err(DimlsError::Damaged("the record of a member is not there".into()));
+            return Err(DimlsError::Damaged("a member's record is missing".into()));
         }
         let mut session = Self::assemble(records, identity, setup, record, peers, Graph::new(0))?;
         session.read_keys(rows)?;
@@ -233,7 +235,7 @@ impl<R: Records> Session<R> {
         let ciphersuite = identity.ciphersuite();
         if setup.ciphersuites().first() != Some(&u16::from(ciphersuite)) {
             return Err(DimlsError::Setup(format!(
-                "its ciphersuite is {:#06x}, this client's is {:#06x}; use an identity with the former",
+                "its ciphersuite is {:#06x}, this client's is {:#06x}; use an identity with the DGroup's ciphersuite",
                 setup.ciphersuites().first().copied().unwrap_or_default(),
                 u16::from(ciphersuite)
             )));
@@ -270,7 +272,7 @@ impl<R: Records> Session<R> {
         for member in std::mem::take(&mut self.touched) {
             let number = usize::from(member);
             let row =
-                self.graph.row(member).ok_or_else(|| DimlsError::Damaged("a member is not there".into()))?;
+                self.graph.row(member).ok_or_else(|| DimlsError::Damaged("a member is missing".into()))?;
             changes.push(record::put_peer(member, &self.peers[number], row)?);
             if let Some(group) = &mut self.groups[number] {
                 changes.extend(group.space.changes(SEND_GROUPS + u32::from(member)));

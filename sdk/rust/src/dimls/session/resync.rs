@@ -144,7 +144,7 @@ impl<R: Records> Session<R> {
 
     /// Takes everybody else out of the own Send Group, and moves it to `epoch` at least, by commits that nobody is sent. Returns its epoch.
     fn skip_epochs(&mut self, epoch: u64) -> Result<u64, DimlsError> {
-        let failed = |e: &dyn std::fmt::Display| DimlsError::mls("beginning the own Send Group again", e);
+        let failed = |e: &dyn std::fmt::Display| DimlsError::mls("restarting this client's Send Group", e);
         let group = self.groups[usize::from(self.me)].as_mut().ok_or(DimlsError::Unknown)?;
         let (mls, provider) = (&mut group.mls, &group.space.provider);
         loop {

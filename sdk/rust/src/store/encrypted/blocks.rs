@@ -71,7 +71,7 @@ fn only_nonce() -> Nonce {
 }
 
 fn failed(_: ring::error::Unspecified) -> io::Error {
-    io::Error::other("encrypting has failed, or the system gives no randomness")
+    io::Error::other("encryption failed, or the system's random number generator is unavailable")
 }
 
 /// A file of sealed blocks.
@@ -133,7 +133,7 @@ impl Blocks {
     pub(super) fn write(&self, number: u64, block: &[u8; BLOCK_BYTES]) -> io::Result<()> {
         // The first page is all zeros where it only fills a hole.
         if number == 0 && block[0] != 0 && self.kept + usize::from(block[RESERVED_AT]) < BLOCK_BYTES {
-            return Err(io::Error::other("SQLite keeps no room in its pages for their encryption"));
+            return Err(io::Error::other("SQLite does not reserve space in its pages for encryption"));
         }
         let mut room = [0; SEALED_BYTES];
         let sealed = &mut room[..self.kept + OVERHEAD_BYTES];
