@@ -86,8 +86,8 @@ features: ready ## Compile the feature sets that apps use, each without the rest
 	$(CARGO) check --locked -p concordat-apps
 
 .PHONY: references
-references: programs ## Write docs/reference/api-reference.md and docs/reference/settings.md again, from the .proto files and the programs
-	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --test processes references::
+references: programs ## Generate the pages on the gRPC API, the settings and the errors, and the TypeScript types of the client
+	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --lib --test processes references::
 
 .PHONY: nightly
 nightly: ## Everything that is too slow for every change: new seeds, planted bugs, feature sets, lints of WebAssembly, the mesh, all packages, Kubernetes, installation, fuzzing, a rolling upgrade; hours

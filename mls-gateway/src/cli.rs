@@ -231,7 +231,7 @@ impl Mesh {
         let parts = MeshParts {
             dimls: DimlsParts {
                 bounds: Bounds { stream_bytes: self.stream_bytes, total_bytes: self.total_bytes },
-                peers: addresses("mesh_peer", Some(self.peers))?,
+                peers: addresses("peers", Some(self.peers))?,
                 ..DimlsParts::new(self.data_dir)
             },
             incoming,

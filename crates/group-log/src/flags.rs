@@ -19,6 +19,8 @@ impl Flags {
     pub const NAME: Flags = Flags(4);
     /// A commit that removes devices that the service reports as revoked or erased.
     pub const REMOVES_GONE: Flags = Flags(8);
+    /// An application message in the MIMI content format.
+    pub const CONTENT: Flags = Flags(16);
 
     /// Returns the union of both sets of flags.
     #[must_use]

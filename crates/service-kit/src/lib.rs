@@ -34,7 +34,7 @@ pub mod metrics;
 pub mod net;
 #[cfg(not(target_family = "wasm"))]
 mod open_files;
-#[cfg(feature = "server")]
+#[cfg(all(feature = "outbound", not(target_family = "wasm")))]
 pub mod outbound;
 #[cfg(feature = "server")]
 pub mod program;

@@ -23,7 +23,11 @@ const LAST_THREADS: Duration = Duration::from_secs(3);
 
 /// Reads the command line. What is wrong with it is said in the form that it asks for log lines.
 pub fn parsed<C: Parser>() -> C {
-    environment::inspect(&C::command());
+    let command = C::command();
+    environment::inspect(&command);
+    if let Ok(matches) = command.clone().try_get_matches() {
+        crate::settings::sources::remember(&command, &matches);
+    }
     C::try_parse().unwrap_or_else(|error| {
         let flag = env::args_os().any(|arg| arg == "--log-json" || arg == "--log-json=true");
         let said = |variable: &str, value: &str| env::var(variable).is_ok_and(|set| set == value);

@@ -1,5 +1,6 @@
 //! A whole cluster and a gateway in one process, on loopback: the embedded default for one machine.
 
+mod attachments;
 mod page;
 mod sites;
 
@@ -74,7 +75,7 @@ impl Dev {
             folder: folder.path().to_owned(),
             file: self.page_file.unwrap_or_else(|| page::BUILT.into()),
         };
-        let page = Page::start(page_incoming, stage);
+        let page = Page::start(page_incoming, stage).context("cannot make the folder for attachments")?;
         println!("{}", greeting(&gateway, &cluster, &folder, &page));
         let told = until_told_to_stop(&gateway).await;
         page.stop().await;
@@ -96,6 +97,7 @@ fn greeting(gateway: &Gateway, cluster: &DevCluster, folder: &Folder, page: &Pag
          ordering nodes {nodes}\n\
          data           {data}\n\
          page           {}: {advice}\n\
+         attachments    {}/attachments\n\
          \n\
          Talk over it, in two more terminals:\n\
          \x20 export CONCORDAT_GATEWAY=http://{address}\n\
@@ -106,7 +108,7 @@ fn greeting(gateway: &Gateway, cluster: &DevCluster, folder: &Folder, page: &Pag
          \x20 mls-client send 'hello, bob'                  mls-client watch --talk\n\
          \n\
          Ctrl-C stops everything.",
-        page.address
+        page.address, page.address
     )
 }
 

@@ -147,9 +147,9 @@ impl People for Api {
     ) -> Result<Response<Self::WatchInboxStream>, Status> {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
-        let pb::WatchInboxRequest { cursor, with_account } = request.into_inner();
+        let pb::WatchInboxRequest { cursor, with_account, with_reach } = request.into_inner();
         let (account, versions) = with_account.then(|| watch::channel(0)).unzip();
-        let response = |event| pb::WatchInboxResponse { event, account_version: 0 };
+        let response = |event| pb::WatchInboxResponse { event, ..Default::default() };
         let welcomes = self
             .watch(who.client.clone(), cursor, account)?
             .map_ok(move |found| response(found.welcome.map(Event::Welcome)));
@@ -159,10 +159,13 @@ impl People for Api {
             let mut versions = versions?;
             versions.changed().await.ok()?;
             let account_version = *versions.borrow_and_update();
-            Some((Ok(pb::WatchInboxResponse { event: None, account_version }), Some(versions)))
+            Some((Ok(pb::WatchInboxResponse { account_version, ..Default::default() }), Some(versions)))
         });
+        let reach = stream::iter(with_reach.then(|| self.cluster.reach())).flatten();
+        let reach =
+            reach.map(|reach| Ok(pb::WatchInboxResponse { reach: reach.into(), ..Default::default() }));
         // Welcomes end with an error, and the call with that.
-        let events = stream::select(welcomes, stream::select(signals, versions));
+        let events = stream::select(welcomes, stream::select(signals, stream::select(versions, reach)));
         Ok(Response::new(while_proven(&who, Self::holding(Box::pin(events), held))))
     }
 }

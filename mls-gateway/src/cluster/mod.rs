@@ -23,8 +23,10 @@ mod uplink;
 use std::sync::Arc;
 
 pub(crate) use clones::Uniqueness;
+use concordat_proto::gateway::v1::Reach;
 pub(crate) use follow::{FollowGuard, InboxSink, Upstream};
 pub(crate) use followed::{FollowedGroup, GroupSink};
+use futures::{Stream, stream};
 use group_log::fork::GatewayId;
 pub(crate) use locate::{Locator, choose_shard};
 pub(crate) use pool::Pool;
@@ -130,6 +132,15 @@ impl Cluster {
             Mode::Unavailable => Err(self.no_quorum()),
             Mode::Ordered | Mode::Suspect { .. } => Ok(()),
         }
+    }
+
+    /// Whether this gateway reaches the quorum of shard 0, which every cluster has: now, and whenever that changes.
+    pub(crate) fn reach(&self) -> impl Stream<Item = Reach> + Send + use<> {
+        stream::unfold((self.modes.watch(0), Reach::Unspecified), |(mut modes, last)| async move {
+            let reach = |mode: &Mode| if *mode == Mode::Unavailable { Reach::CutOff } else { Reach::Cluster };
+            let now = reach(&*modes.wait_for(|mode| reach(mode) != last).await.ok()?);
+            Some((now, (modes, now)))
+        })
     }
 
     /// The error for what needs a quorum that is not reached.

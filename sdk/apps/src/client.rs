@@ -1,51 +1,73 @@
 //! One device of a person, with its groups.
 
-use std::{collections::BTreeSet, env, path::Path, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex as StdMutex},
+};
 
-use mls_client::{GroupId, GroupKind, GroupSetup, NewGroup, WaitingState, dimls::DgroupId};
-use tokio::sync::{Mutex, broadcast::error::RecvError};
+use mls_client::{
+    Reordered, Transient,
+    app::{
+        self, App, Connect, ConnectionState, Conversation, Error, Events, GroupKind, Invitations, MemberKey,
+        NewGroup, QueuedChange,
+    },
+    text::name,
+};
+use tokio::sync::{
+    Mutex, OnceCell,
+    broadcast::{Receiver, error::RecvError},
+};
 use zeroize::Zeroizing;
 
 use crate::{
     error::ConcordatError,
-    event::{self, Event},
-    group::{Group, Id, MemberKey},
-    open::{Core, Receivers, Reorderings, Transients, client_id, client_ids, name_of, own_id, work},
-    people::{Device, Invitation, Preset, TransientMessage, WaitingChange, split},
+    event::{Event, EventStream},
+    group::{Group, convert},
+    open::{Core, lock, work},
+    people::{Device, Invitation, Preset, TransientMessage, WaitingChange},
 };
 
-/// The gateway of `mls-gateway dev`.
-const GATEWAY: &str = "http://127.0.0.1:7400";
-
-/// One client: one device, one state file. It works until it is stopped.
+/// One device of a person, with its state file. It sends and receives in the background until it is stopped.
 #[derive(uniffi::Object)]
 pub struct Client {
     core: Arc<Core>,
-    receivers: Mutex<Receivers>,
-    transients: Mutex<Transients>,
+    /// The events since `connect`, for the first subscriber.
+    first_events: StdMutex<Option<Events>>,
+    common_events: OnceCell<Arc<EventStream>>,
+    transients: Mutex<Receiver<Transient>>,
     /// With the groups that have changed and were not returned yet.
-    reorderings: Mutex<(Reorderings, BTreeSet<GroupId>)>,
+    reorderings: Mutex<(Receiver<Reordered>, BTreeSet<mls_client::GroupId>)>,
+}
+
+fn kind(is_demls: bool) -> GroupKind {
+    if is_demls { GroupKind::Demls } else { GroupKind::Mls }
 }
 
 impl Client {
-    async fn create_ordered(&self, kind: GroupKind, setup: GroupSetup) -> Result<Arc<Group>, ConcordatError> {
-        let new = NewGroup { kind, ..NewGroup::default() };
-        let id =
-            self.core.run(async move |open| Ok(open.client.create_group_with(new, setup).await?)).await?;
-        Ok(Group::new(&self.core, Id::Ordered(id)))
+    async fn one<F>(&self, call: impl FnOnce(App) -> F) -> Result<Arc<Group>, ConcordatError>
+    where
+        F: Future<Output = Result<app::Group, Error>> + Send + 'static,
+    {
+        Ok(Group::new(&self.core, &self.core.run(call).await?))
+    }
+
+    async fn many<F>(&self, call: impl FnOnce(App) -> F) -> Result<Vec<Arc<Group>>, ConcordatError>
+    where
+        F: Future<Output = Result<Vec<app::Group>, Error>> + Send + 'static,
+    {
+        Ok(self.core.run(call).await?.iter().map(|group| Group::new(&self.core, group)).collect())
     }
 }
 
 #[uniffi::export]
 impl Client {
-    /// Takes up the client whose state is in the file `state`, or makes a new one there, and begins to work. The file holds private keys.
+    /// Opens the state file `state`, or creates it, and starts to send and receive. The file holds private keys and messages.
     ///
-    /// `id` names the person: it is what its token says. `gateway` is the gateway's address. Default: what CONCORDAT_GATEWAY says, or that of
-    /// `mls-gateway dev`. `ca` is a file with the authority (PEM) that the gateway's certificate is from, if it is none that every machine
-    /// knows.
+    /// `id` is the person, as the token names them. `gateway` is the gateway's address; the default is CONCORDAT_GATEWAY, or else that of
+    /// `mls-gateway dev`. `ca` names a PEM file with the CAs to trust, in place of those of the system.
     ///
-    /// `device` says which of the person's devices this is, such as `phone`: the client's id is then `ann;device=phone`, and it joins the groups
-    /// that the others are in. `state_key` is 32 random bytes that the state is encrypted with; a plain state is converted.
+    /// `device` names this device, such as `phone`. Its client id is then `ann;device=phone`, and it joins the person's groups by itself.
+    /// `state_key` is 32 random bytes that encrypt the state. A plain state is converted.
     #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None))]
     pub async fn connect(
         id: String,
@@ -56,19 +78,19 @@ impl Client {
         device: Option<String>,
         state_key: Option<Vec<u8>>,
     ) -> Result<Arc<Self>, ConcordatError> {
-        let gateway =
-            gateway.or_else(|| env::var("CONCORDAT_GATEWAY").ok()).unwrap_or_else(|| GATEWAY.into());
-        let (id, state_key) = (own_id(&id, device.as_deref())?, state_key.map(Zeroizing::new));
+        let mut options = Connect::new(id, state);
+        (options.device, options.state_key, options.security.ca) =
+            (device, state_key.map(Zeroizing::new), ca.map(Into::into));
+        options.gateway = gateway.unwrap_or(options.gateway);
+        options.settings.invitations = Invitations::List;
         work(async move {
-            let (ca, token) = (ca.map(Into::into), token.as_deref());
-            let key = state_key.as_ref().map(|key| key.as_slice());
-            let (core, receivers, transients, reorderings) =
-                Core::open(id, Path::new(&state), key, &gateway, ca, token).await?;
+            let (core, app, events) = Core::open(options, token).await?;
             Ok(Arc::new(Client {
                 core,
-                receivers: Mutex::new(receivers),
-                transients: Mutex::new(transients),
-                reorderings: Mutex::new((reorderings, BTreeSet::new())),
+                first_events: StdMutex::new(Some(events)),
+                common_events: OnceCell::new(),
+                transients: Mutex::new(app.client().transients()),
+                reorderings: Mutex::new((app.client().reorderings(), BTreeSet::new())),
             }))
         })
         .await
@@ -76,31 +98,50 @@ impl Client {
 
     /// This client's id.
     pub fn id(&self) -> String {
-        name_of(self.core.id().as_bytes())
+        name(self.core.id().as_bytes())
     }
 
-    /// Whose device this client is.
+    /// The person whose device this client is.
     pub fn person(&self) -> String {
-        name_of(self.core.id().person().as_bytes())
+        name(self.core.id().person().as_bytes())
     }
 
-    /// Shows this token from now on. To be called before the last one ends.
+    /// Replaces the token. Call it before the last one expires.
     pub fn set_token(&self, token: String) -> Result<(), ConcordatError> {
         self.core.set_token(&token)
     }
 
-    /// Begins an MLS group with this client as its only member.
+    /// The state of the connection. A client that was stopped is offline.
+    pub fn connection(&self) -> ConnectionState {
+        self.core.app().map_or(ConnectionState::Offline, |app| app.connection())
+    }
+
+    /// The handle of the group with this id, in hex. Its calls fail if this client does not know the group.
+    pub fn group(&self, id: String) -> Result<Arc<Group>, ConcordatError> {
+        Group::with_id(&self.core, &id)
+    }
+
+    /// Subscribes to all events. The first subscription begins at `connect`, and a later one at this call. Use `events` instead.
+    pub fn subscribe(&self) -> Result<Arc<EventStream>, ConcordatError> {
+        let first = lock(&self.first_events).take();
+        Ok(Arc::new(EventStream::new(
+            &self.core,
+            first.map_or_else(|| self.core.app().map(|app| app.events()), Ok)?,
+        )))
+    }
+
+    /// Creates an MLS group with this client as its only member.
     pub async fn create(&self) -> Result<Arc<Group>, ConcordatError> {
-        self.create_ordered(GroupKind::Mls, GroupSetup::new()).await
+        self.create_with(Vec::new(), None, None, false).await
     }
 
-    /// Begins a DeMLS group: it goes on in every part of a partitioned network, and comes together again.
+    /// Creates a DeMLS group, which continues on every side of a network partition.
     pub async fn create_demls(&self) -> Result<Arc<Group>, ConcordatError> {
-        self.create_ordered(GroupKind::Demls, GroupSetup::new()).await
+        self.create_with(Vec::new(), None, None, true).await
     }
 
-    /// Begins an MLS or DeMLS group with its members, name and roles: all of it, or nothing. If the gateway cannot be reached, all of it is
-    /// stored and done later.
+    /// Creates an MLS or DeMLS group with its members, name and roles, or leaves nothing behind. If the gateway is unreachable, the call
+    /// fails and the group is created later.
     #[uniffi::method(default(name = None, preset = None, is_demls = false))]
     pub async fn create_with(
         &self,
@@ -109,181 +150,173 @@ impl Client {
         preset: Option<Preset>,
         is_demls: bool,
     ) -> Result<Arc<Group>, ConcordatError> {
-        let setup = GroupSetup::new().invite(client_ids(&members)?);
-        let setup = name.into_iter().fold(setup, GroupSetup::name);
-        let setup = preset.map(Into::into).into_iter().fold(setup, GroupSetup::member_rights);
-        self.create_ordered(if is_demls { GroupKind::Demls } else { GroupKind::Mls }, setup).await
+        let new = NewGroup { kind: kind(is_demls), id: None, members, name, rights: preset.map(Into::into) };
+        self.one(async move |app| app.create(new).await).await
     }
 
-    /// The changes that are stored and not done yet, because the gateway could not be reached. One that fails later is a `Problem` event.
-    pub async fn waiting_changes(&self) -> Result<Vec<WaitingChange>, ConcordatError> {
-        let waiting = self.core.run(async move |open| Ok(open.client.waiting_changes()?)).await?;
-        let describe = |change: mls_client::WaitingChange| WaitingChange {
-            group: change.group.map(|group| Group::new(&self.core, Id::Ordered(group))),
-            id: change.id,
-            kind: change.kind.as_str().into(),
-            subject: change.subject,
-            is_submitted: change.state != WaitingState::Queued,
-        };
-        Ok(waiting.into_iter().map(describe).collect())
-    }
-
-    /// Takes back a waiting change, with all others of its call that are not submitted yet. Returns whether there were any.
-    pub async fn cancel_change(&self, change: WaitingChange) -> Result<bool, ConcordatError> {
-        let group = change.group.map(|group| group.logged()).transpose()?;
-        self.core.run(async move |open| Ok(open.client.cancel_change(group.as_ref(), change.id)?)).await
-    }
-
-    /// Begins a DiMLS group with these clients: it needs no order and no quorum, and keeps its members. They come in with `join_dimls`, and read
-    /// what is said after that.
+    /// Creates a DiMLS group with these other devices. It needs no quorum, and its members are fixed. They join with `join_dimls`.
     pub async fn create_dimls(&self, others: Vec<String>) -> Result<Arc<Group>, ConcordatError> {
-        let others = client_ids(&others)?;
-        let id = self.core.run(async move |open| Ok(open.dgroups.create(others)?)).await?;
-        Ok(Group::new(&self.core, Id::Dimls(id)))
+        self.one(async move |app| {
+            app.create(NewGroup { kind: GroupKind::Dimls, members: others, ..NewGroup::default() }).await
+        })
+        .await
     }
 
-    /// Takes part in every DiMLS group that names this client. Returns those that are new.
+    /// The direct conversation with a person. It is created if there is none, and an invitation to it is accepted.
+    #[uniffi::method(default(is_demls = false))]
+    pub async fn direct(&self, person: String, is_demls: bool) -> Result<Arc<Group>, ConcordatError> {
+        self.one(async move |app| app.direct(&person, kind(is_demls)).await).await
+    }
+
+    /// Joins every DiMLS group that names this client. Returns the new ones.
     pub async fn join_dimls(&self) -> Result<Vec<Arc<Group>>, ConcordatError> {
-        let new = self.core.run(async move |open| Ok(open.dgroups.join().await?)).await?;
-        Ok(new.into_iter().map(|id| Group::new(&self.core, Id::Dimls(id))).collect())
+        self.many(async move |app| app.join_dimls().await).await
     }
 
-    /// Joins a group by its id, without an invitation. The gateway has to let this client see the group.
+    /// Joins a group by its id, without an invitation. The group has to allow that.
     pub async fn join(&self, id: String) -> Result<Arc<Group>, ConcordatError> {
-        let unknown =
-            || ConcordatError::Invalid(format!("`{id}` is not the id of a group; it is written in hex"));
-        let group = hex::decode(&id).ok().and_then(|id| GroupId::new(id).ok()).ok_or_else(unknown)?;
-        let joined = group.clone();
-        self.core.run(async move |open| Ok(open.client.rejoin(&joined).await?)).await?;
-        Ok(Group::new(&self.core, Id::Ordered(group)))
+        let group = self.group(id)?;
+        group.rejoin(false).await.map(|()| group)
     }
 
-    /// All groups that this client knows, also those that it has left.
+    /// Joins the groups that this person is in, and returns the new ones. A device with a name does this by itself.
+    pub async fn join_own_groups(&self) -> Result<Vec<Arc<Group>>, ConcordatError> {
+        self.many(async move |app| app.join_own_groups().await).await
+    }
+
+    /// All groups that this client knows, including invitations and groups that it has left.
     pub async fn groups(&self) -> Result<Vec<Arc<Group>>, ConcordatError> {
-        let (ordered, dimls): (Vec<GroupId>, Vec<DgroupId>) = self
-            .core
-            .run(async move |open| {
-                let ordered = open.client.groups()?.into_iter().map(|view| view.group).collect();
-                Ok((ordered, open.dgroups.ids()))
-            })
-            .await?;
-        let all = ordered.into_iter().map(Id::Ordered).chain(dimls.into_iter().map(Id::Dimls));
-        Ok(all.map(|id| Group::new(&self.core, id)).collect())
+        self.many(async move |app| app.groups()).await
     }
 
-    /// Marks a key as verified in all groups, or takes the mark away. So does a new key under its name, which is told as a problem.
-    #[uniffi::method(default(is_verified = true))]
-    pub async fn set_verified(&self, key: MemberKey, is_verified: bool) -> Result<(), ConcordatError> {
-        let member = client_id(&key.member)?;
+    /// All conversations with their last messages and unread counts, the most recent first.
+    pub async fn conversations(&self) -> Result<Vec<Conversation>, ConcordatError> {
+        self.core.run(async move |app| app.conversations()).await
+    }
+
+    /// Processes the waiting invitations and reads all groups to their end.
+    pub async fn sync(&self) -> Result<(), ConcordatError> {
+        self.core.run(async move |app| app.sync().await).await
+    }
+
+    /// Exports the timelines of these groups, or of all, for another device of this person. `key` is 32 random bytes.
+    #[uniffi::method(default(groups = None))]
+    pub async fn export_history(
+        &self,
+        key: Vec<u8>,
+        groups: Option<Vec<Arc<Group>>>,
+    ) -> Result<Vec<u8>, ConcordatError> {
+        let key = Zeroizing::new(key);
+        let handles =
+            |app: &App| groups.map(|groups| Vec::from_iter(groups.iter().map(|group| group.of(app))));
+        self.core.run(async move |app| app.export_history(&key, handles(&app).as_deref())).await
+    }
+
+    /// Adds the messages of an archive to the timelines. Returns how many were new.
+    pub async fn import_history(&self, archive: Vec<u8>, key: Vec<u8>) -> Result<u64, ConcordatError> {
+        self.core.run(async move |app| app.import_history(&archive, &Zeroizing::new(key))).await
+    }
+
+    /// The changes that are stored and have not completed, because the gateway was unreachable.
+    pub async fn waiting_changes(&self) -> Result<Vec<WaitingChange>, ConcordatError> {
+        let describe = |change: QueuedChange| {
+            let group = change.group_id.map(|id| self.group(id)).transpose()?;
+            Ok(WaitingChange {
+                group,
+                id: change.id,
+                kind: change.kind,
+                subject: change.subject,
+                is_submitted: change.state != "queued",
+            })
+        };
+        self.core.run(async move |app| app.waiting_changes()).await?.into_iter().map(describe).collect()
+    }
+
+    /// Cancels a change, with all others of its call that are still queued. Returns whether there were any.
+    pub async fn cancel_change(&self, change: WaitingChange) -> Result<bool, ConcordatError> {
         self.core
-            .run(async move |open| {
-                Ok(open.client.set_verified(member.as_bytes(), &key.signature_key, is_verified)?)
+            .run(async move |app| {
+                app.cancel_change(change.group.map(|group| group.id()).as_deref(), change.id)
             })
             .await
     }
 
-    /// The invitations that wait for `accept` or `decline`. Meanwhile this client is a member, and keeps what is said. To speak in a group is to
-    /// accept it.
+    /// Marks a key as verified in all groups, or removes the mark. A new key under the same client id removes it too.
+    #[uniffi::method(default(is_verified = true))]
+    pub async fn set_verified(&self, key: MemberKey, is_verified: bool) -> Result<(), ConcordatError> {
+        self.core.run(async move |app| app.set_verified(&key.member, &key.signature_key, is_verified)).await
+    }
+
+    /// The invitations that wait for `accept` or `decline`. Meanwhile this client is a member and receives messages. Sending one accepts.
     pub async fn invitations(&self) -> Result<Vec<Invitation>, ConcordatError> {
-        let waiting = self.core.run(async move |open| Ok(open.client.invitations()?)).await?;
-        let describe = |invitation: mls_client::Invitation| Invitation {
-            inviter: (!invitation.inviter.is_empty()).then(|| name_of(&invitation.inviter)),
-            group: Group::new(&self.core, Id::Ordered(invitation.group)),
+        let core = Arc::clone(&self.core);
+        let describe = move |group: app::Group| {
+            Ok(Invitation { inviter: group.state()?.inviter, group: Group::new(&core, &group) })
         };
-        Ok(waiting.into_iter().map(describe).collect())
+        self.core.run(async move |app| app.invitations()?.into_iter().map(describe).collect()).await
     }
 
-    /// The devices of this client's person.
+    /// This person's devices.
     pub async fn devices(&self) -> Result<Vec<Device>, ConcordatError> {
-        let devices = self.core.run(async move |open| Ok(open.client.devices().await?)).await?;
-        let describe = |device: mls_client::Device| Device {
-            id: name_of(device.id.as_bytes()),
-            name: device.id.device().map(str::to_owned),
-            seen_at: device.seen_at,
-            is_this: device.id == *self.core.id(),
-        };
-        Ok(devices.into_iter().map(describe).collect())
+        self.core.run(async move |app| app.devices().await.map(convert)).await
     }
 
-    /// Shuts another device of this person out for good, and removes it from its groups. `id` is what `devices` lists.
+    /// Revokes another device of this person for good, and removes it from its groups. `id` is its name or its client id.
     pub async fn revoke_device(&self, id: String) -> Result<(), ConcordatError> {
-        let id = client_id(&id)?;
-        self.core.run(async move |open| Ok(open.client.revoke_device(&id).await?)).await
+        self.core.run(async move |app| app.revoke_device(&id).await).await
     }
 
-    /// Joins the groups that this person is in, and returns the new ones. A device with a name does so by itself.
-    pub async fn join_own_groups(&self) -> Result<Vec<Arc<Group>>, ConcordatError> {
-        let new = self.core.run(async move |open| Ok(open.client.join_own_groups().await?)).await?;
-        Ok(new.into_iter().map(|id| Group::new(&self.core, Id::Ordered(id))).collect())
-    }
-
-    /// Keeps a person from inviting this one. It is not told, and groups that both are in go on.
+    /// Keeps a person from inviting this one. They are not notified, and groups that both are in continue.
     pub async fn block(&self, person: String) -> Result<(), ConcordatError> {
-        let person = client_id(&person)?;
-        self.core.run(async move |open| Ok(open.client.block(&person).await?)).await
+        self.core.run(async move |app| app.set_blocked(&person, true).await).await
     }
 
-    /// Ends a `block`.
+    /// Lifts a block.
     pub async fn unblock(&self, person: String) -> Result<(), ConcordatError> {
-        let person = client_id(&person)?;
-        self.core.run(async move |open| Ok(open.client.unblock(&person).await?)).await
+        self.core.run(async move |app| app.set_blocked(&person, false).await).await
     }
 
-    /// Whom this person has blocked, from any of its devices.
+    /// The people whom this person has blocked, on any device.
     pub async fn blocked(&self) -> Result<Vec<String>, ConcordatError> {
-        let blocked = self.core.run(async move |open| Ok(open.client.blocked().await?)).await?;
-        Ok(blocked.iter().map(|person| name_of(person.as_bytes())).collect())
+        self.core.run(async move |app| app.blocked().await).await
     }
 
-    /// Signs this device out for good: it is shut out and removed from its groups, and forgets them. Then `stop`, and delete the state file.
+    /// Revokes this device and deletes its groups. Call `stop` afterwards, and delete the state file.
     pub async fn sign_out(&self) -> Result<(), ConcordatError> {
-        self.core.run(async move |open| Ok(open.dgroups.sign_out().await?)).await
+        self.core.run(async move |app| app.sign_out().await).await
     }
 
-    /// The ids of the groups that this person has lost, because its last device was removed before a new one joined.
+    /// The ids of the groups that removed this person's last device before a new one had joined.
     pub async fn lost_groups(&self) -> Result<Vec<String>, ConcordatError> {
-        let lost = self.core.run(async move |open| Ok(open.client.lost_groups().await?)).await?;
-        Ok(lost.iter().map(hex::encode).collect())
+        self.core.run(async move |app| app.lost_groups().await).await
     }
 
     /// Takes a group off that list, for all devices.
     pub async fn dismiss_lost_group(&self, id: String) -> Result<(), ConcordatError> {
-        let group = hex::decode(&id).ok().and_then(|bytes| GroupId::new(bytes).ok());
-        let group = group.ok_or_else(|| {
-            ConcordatError::Invalid(format!("{id} is no id of a group: pass one that `lost_groups` lists"))
-        })?;
-        self.core.run(async move |open| Ok(open.client.dismiss_lost_group(&group).await?)).await
+        self.core.run(async move |app| app.dismiss_lost_group(&id).await).await
     }
 
-    /// Shares verified marks with all devices of this person that are given the same 32 secret bytes. The service cannot read them. The key is
-    /// not stored: call this at every start.
+    /// Gives this device the 32 secret bytes that all of this person's devices have. They then share verified keys, and encrypt their read
+    /// positions. The key is not stored: pass it at every start.
     pub async fn set_account_key(&self, key: Vec<u8>) -> Result<(), ConcordatError> {
-        let key = Zeroizing::new(key);
-        let wrong =
-            |_| ConcordatError::Invalid(format!("an account's key is 32 random bytes, not {}", key.len()));
-        let key = Zeroizing::new(<[u8; 32]>::try_from(&key[..]).map_err(wrong)?);
-        self.core.run(async move |open| Ok(open.client.set_account_key(&key)?)).await
+        self.core.run(async move |app| app.set_account_key(&Zeroizing::new(key))).await
     }
 
-    /// Deletes this person's account: all its devices are shut out and removed from their groups, and the service forgets what it holds for
-    /// them. Then `stop`, and delete the state file.
+    /// Revokes all devices of this person, and deletes their data at the service. Call `stop` afterwards, and delete the state file.
     pub async fn delete_account(&self) -> Result<(), ConcordatError> {
-        self.core.run(async move |open| Ok(open.dgroups.delete_account().await?)).await
+        self.core.run(async move |app| app.delete_account().await).await
     }
 
-    /// Waits for the next transient message, and returns nothing once this client is stopped. An app that is slow misses the oldest.
+    /// Waits for the next transient message. There is none once the client has stopped. A slow app misses the oldest. `events` has them too.
     pub async fn next_transient(&self) -> Option<TransientMessage> {
         let mut transients = self.transients.lock().await;
         loop {
             match self.core.stopped.run_until_cancelled(transients.recv()).await? {
                 Ok(heard) => {
-                    return Some(TransientMessage {
-                        group: Group::new(&self.core, Id::Ordered(heard.group)),
-                        sender: name_of(&heard.sender),
-                        person: split(&heard.sender).0,
-                        text: String::from_utf8_lossy(&heard.body).into_owned(),
-                        data: heard.body,
-                    });
+                    return Some(TransientMessage::new(
+                        Group::new(&self.core, &self.core.app().ok()?.handle((&heard.group).into())),
+                        heard,
+                    ));
                 }
                 Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => return None,
@@ -291,63 +324,35 @@ impl Client {
         }
     }
 
-    /// Waits until the history of a DeMLS group has changed other than at its end, and returns that group: load its visible messages again
-    /// with `page`. Returns no group once this client is stopped.
+    /// Waits until the timeline of a DeMLS group has changed other than at its end, and returns that group. There is none once the client has
+    /// stopped. `events` reports this too.
     pub async fn next_reordered(&self) -> Option<Arc<Group>> {
         let (reorderings, changed) = &mut *self.reorderings.lock().await;
         while changed.is_empty() || !reorderings.is_empty() {
             match self.core.stopped.run_until_cancelled(reorderings.recv()).await? {
                 Ok(moved) => changed.extend([moved.group]),
                 // Any group may have been among them.
-                Err(RecvError::Lagged(_)) => changed.extend(self.core.group_ids()),
+                Err(RecvError::Lagged(_)) => {
+                    changed.extend(self.core.app().ok()?.client().group_ids().unwrap_or_default())
+                }
                 Err(RecvError::Closed) => return None,
             }
         }
-        changed.pop_first().map(|group| Group::new(&self.core, Id::Ordered(group)))
+        Some(Group::new(&self.core, &self.core.app().ok()?.handle((&changed.pop_first()?).into())))
     }
 
-    /// Waits for what happens next, and returns nothing once this client is stopped. Whoever stops waiting misses nothing.
+    /// Waits for the next of the most common events. There is none once the client has stopped. Cancelling the call loses no event.
     pub async fn next_event(&self) -> Option<Event> {
-        let mut receivers = self.receivers.lock().await;
-        let Receivers { ordered, unordered, notices, notice_count, revocation } = &mut *receivers;
-        loop {
-            if let Some((group, text)) = notices.pop_front() {
-                let group = group.map(|group| Group::new(&self.core, Id::Ordered(group)));
-                return Some(Event::Problem { group, text });
-            }
-            let event = tokio::select! {
-                heard = ordered.recv() => heard.map(|heard| {
-                    let event = event::ordered(&self.core, heard);
-                    if !matches!(event, Some(Event::Message { .. })) {
-                        notices.extend(self.core.take_new_notices());
-                    }
-                    event
-                }),
-                heard = unordered.recv() => heard.map(|(id, heard)| event::unordered(&self.core, id, heard)),
-                Ok(()) = notice_count.changed(), if ordered.is_empty() => {
-                    // Notices follow the events that they came with.
-                    match ordered.is_empty() {
-                        true => notices.extend(self.core.take_new_notices()),
-                        false => notice_count.mark_changed(),
-                    }
-                    Ok(None)
-                }
-                Ok(()) = revocation.changed() => {
-                    Ok(revocation.borrow().as_ref().map(|refusal| Event::Problem { group: None, text: refusal.to_string() }))
-                }
-                () = self.core.stopped.cancelled() => return None,
-            };
-            match event {
-                Ok(Some(event)) => return Some(event),
-                Ok(None) => {}
-                Err(RecvError::Lagged(events)) => return Some(Event::Lagged { events }),
-                Err(RecvError::Closed) => return None,
-            }
-        }
+        Event::next(self.common_events.get_or_try_init(async || self.subscribe()).await.ok()?).await
     }
 
-    /// Stops, and lets go of the state file. What is unfinished goes on when the client connects again.
+    /// Stops the client and releases the state file. Queued messages and changes are sent after the next `connect`.
     pub async fn stop(&self) -> Result<(), ConcordatError> {
         Arc::clone(&self.core).stop().await
+    }
+
+    /// Like `stop`, for code that cannot wait asynchronously. Kotlin's `close` calls it.
+    pub fn stop_blocking(&self) {
+        self.core.stop_blocking();
     }
 }

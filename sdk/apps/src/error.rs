@@ -1,23 +1,18 @@
-//! Why a call failed, as an app has to know it.
+//! Why a call failed, as a class of exception.
 
-use mls_client::{
-    CallError, Error,
-    dimls::{DimlsError, groups::DgroupsError},
-    store::StoreError,
-};
-use tonic::Code;
+use mls_client::app::{Error, ErrorReason};
 
-/// Why a call failed. The text says what to do about it.
+/// Why a call failed. The text gives the cause and the remedy, and `reason` is more exact than the class.
 #[derive(Debug, thiserror::Error, uniffi::Error)]
 #[uniffi(flat_error)]
 pub enum ConcordatError {
-    /// The gateway or its cluster cannot be reached now. What was begun is stored, and goes on by itself.
+    /// The gateway, its cluster or an attachment store is unreachable. Queued messages and changes are sent later.
     #[error("{0}")]
     Unavailable(String),
-    /// The gateway does not take the token: give the client a new one. None helps a device that was revoked, which the text says.
+    /// The gateway rejects the token: give the client a new one. No token helps a device that was revoked.
     #[error("{0}")]
     Unauthenticated(String),
-    /// The gateway refuses this for good.
+    /// The gateway or the group's roles permanently reject the call.
     #[error("{0}")]
     Refused(String),
     /// This client is not in the group.
@@ -26,67 +21,50 @@ pub enum ConcordatError {
     /// The state file cannot be used, or its key is missing or wrong.
     #[error("{0}")]
     State(String),
-    /// An argument that cannot be.
+    /// An argument is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The client was stopped.
-    #[error("this client was stopped; connect again")]
+    #[error("this client was stopped; connect again (CANCELED)")]
     Stopped,
-    /// Something else went wrong.
+    /// Something else has failed.
     #[error("{0}")]
     Failed(String),
 }
 
 impl From<Error> for ConcordatError {
     fn from(error: Error) -> Self {
+        use ErrorReason as Reason;
         let text = error.to_string();
-        match error {
-            Error::Call(error) => error.into(),
-            error if error.is_temporary() => Self::Unavailable(text),
-            Error::NotMember(_) | Error::UnknownGroup | Error::Leaving => Self::NotMember(text),
-            Error::Store(_) => Self::State(text),
-            Error::Invalid(_) | Error::IntentTooLarge { .. } | Error::CannotRemoveSelf => Self::Invalid(text),
+        match error.reason {
+            Reason::Unauthenticated | Reason::DeviceRevoked => Self::Unauthenticated(text),
+            _ if error.is_temporary => Self::Unavailable(text),
+            _ if error.is_from_call => Self::Refused(text),
+            Reason::PermissionDenied => Self::Refused(text),
+            Reason::NotAMember | Reason::Leaving => Self::NotMember(text),
+            Reason::StateInUse
+            | Reason::StateUnknown
+            | Reason::StateDamaged
+            | Reason::StateUnwritable
+            | Reason::StateKeyMissing
+            | Reason::StateKeyWrong => Self::State(text),
+            Reason::Malformed
+            | Reason::TooLarge
+            | Reason::WrongKind
+            | Reason::CannotRemoveSelf
+            | Reason::Member
+            | Reason::UnknownDevice
+            | Reason::UnknownMessage
+            | Reason::AttachmentInvalid
+            | Reason::ArchiveInvalid => Self::Invalid(text),
             _ => Self::Failed(text),
         }
     }
 }
 
-impl From<CallError> for ConcordatError {
-    fn from(error: CallError) -> Self {
-        let text = error.to_string();
-        match error.code {
-            Code::Unauthenticated => Self::Unauthenticated(text),
-            _ if error.is_temporary() => Self::Unavailable(text),
-            _ => Self::Refused(text),
-        }
-    }
-}
-
-impl From<StoreError> for ConcordatError {
-    fn from(error: StoreError) -> Self {
-        Self::State(error.to_string())
-    }
-}
-
-impl From<DgroupsError> for ConcordatError {
-    fn from(error: DgroupsError) -> Self {
-        match error {
-            DgroupsError::Client(error) => error.into(),
-            DgroupsError::Session(error) => error.into(),
-        }
-    }
-}
-
-impl From<DimlsError> for ConcordatError {
-    fn from(error: DimlsError) -> Self {
-        let text = error.to_string();
-        match error {
-            DimlsError::Removed | DimlsError::NotMember => Self::NotMember(text),
-            error if error.is_other_device() => Self::NotMember(text),
-            DimlsError::Records(_) | DimlsError::Damaged(_) => Self::State(text),
-            DimlsError::TooLong { .. } | DimlsError::Setup(_) => Self::Invalid(text),
-            DimlsError::OutboxFull { .. } => Self::Unavailable(text),
-            _ => Self::Failed(text),
-        }
-    }
+/// The reason at the end of an error's text. The property `reason` of an error calls this.
+#[uniffi::export]
+pub fn reason_of(text: String) -> ErrorReason {
+    let name = text.strip_suffix(')').and_then(|text| text.rsplit_once('('));
+    name.and_then(|(_, name)| ErrorReason::parse(name)).unwrap_or(ErrorReason::Internal)
 }

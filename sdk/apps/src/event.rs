@@ -1,77 +1,111 @@
-//! What a client tells its app.
+//! The events of a client.
 
 use std::sync::Arc;
 
 use mls_client::{
-    EventKind, LeftReason, Mode, Place, StoredMessage,
-    dimls::{self, DgroupId, groups::Heard},
+    app::{self, EventKind, Events, GroupStatus},
+    text::name,
 };
+use tokio::sync::Mutex;
 
 use crate::{
-    group::{ChatMessage, Group, Id, received, stored},
-    open::{Core, name_of},
+    group::{ChatMessage, Group},
+    open::Core,
 };
 
-/// Something that happened. It was stored before it is told.
+/// Something that has happened, as `Client.events` yields it.
+#[derive(uniffi::Record)]
+pub struct ClientEvent {
+    /// The group, unless the event concerns the whole client.
+    pub group: Option<Arc<Group>>,
+    /// What has happened.
+    pub kind: EventKind,
+}
+
+/// A subscription to the events of a client. `Client.events` wraps it for `async for` in Python, and as a `Flow` in Kotlin.
+#[derive(uniffi::Object)]
+pub struct EventStream {
+    core: Arc<Core>,
+    events: Mutex<Events>,
+}
+
+impl EventStream {
+    pub(crate) fn new(core: &Arc<Core>, events: Events) -> Self {
+        EventStream { core: Arc::clone(core), events: Mutex::new(events) }
+    }
+}
+
+#[uniffi::export]
+impl EventStream {
+    /// Waits for the next event. There is none once the client has stopped. Cancelling the call loses no event.
+    pub async fn next(&self) -> Option<ClientEvent> {
+        let app::Event { group, kind, .. } =
+            self.core.stopped.run_until_cancelled(self.events.lock().await.next()).await??;
+        Some(ClientEvent { group: group.map(|group| Group::new(&self.core, &group)), kind })
+    }
+}
+
+/// The most common events, as `Client.next_event` returns them. `Client.events` has all, with more fields.
+// It gets no more variants, because Kotlin programs match on it exhaustively.
 #[derive(uniffi::Enum)]
 pub enum Event {
-    /// This client is in the group now.
+    /// This client has become a member.
     Joined {
         /// The group.
         group: Arc<Group>,
     },
-    /// Somebody has said something; this client, too.
+    /// A message has arrived, or one of this device was sent.
     Message {
         /// The group.
         group: Arc<Group>,
-        /// What.
+        /// The message.
         message: ChatMessage,
     },
-    /// A commit began a new epoch. In a DiMLS group, one of the Send Group of its author.
+    /// A commit has begun a new epoch. In a DiMLS group, it is one of its author's Send Group.
     Epoch {
         /// The group.
         group: Arc<Group>,
         /// The new epoch.
         epoch: u64,
-        /// Who committed.
+        /// The committer.
         by: String,
     },
-    /// Somebody was added.
+    /// A device has joined the group.
     Added {
         /// The group.
         group: Arc<Group>,
-        /// Who.
+        /// Its client id.
         member: String,
     },
-    /// Somebody else was removed.
+    /// Another device is no longer in the group.
     Removed {
         /// The group.
         group: Arc<Group>,
-        /// Who.
+        /// Its client id.
         member: String,
     },
-    /// A commit of this client lost its epoch to another one. It is built again.
+    /// A commit of this client has lost its epoch to another one, and is built again.
     Superseded {
         /// The group.
         group: Arc<Group>,
-        /// Who was faster.
+        /// The other committer.
         by: String,
     },
-    /// A quorum orders the group again, or it does not. A DeMLS group goes on all the same.
+    /// A DeMLS group continues without a quorum, or has one again.
     Quorum {
         /// The group.
         group: Arc<Group>,
-        /// Whether one does.
+        /// Whether it has one.
         is_there: bool,
     },
-    /// This client is no longer in the group. Its keys of the group are deleted.
+    /// This client is no longer a member, and has deleted the group's keys.
     Left {
         /// The group.
         group: Arc<Group>,
-        /// Who removed it. Nothing if it left by itself, the group was closed, or nobody can tell.
+        /// The member who has removed this client, if one has and that is known.
         by: Option<String>,
     },
-    /// This client was away for longer than the log is kept, and never sees these entries.
+    /// This client has resynced, and never reads these entries.
     Missed {
         /// The group.
         group: Arc<Group>,
@@ -80,143 +114,84 @@ pub enum Event {
         /// The number of the last.
         last: u64,
     },
-    /// Something that a person may want to know of, such as each of a group's `notices`, or a stored change that has failed. The client goes on.
+    /// Something that the user should see: a notice about keys or devices, or a failure in the background.
     Problem {
-        /// The group, if it is about one.
+        /// The group, if it concerns one.
         group: Option<Arc<Group>>,
-        /// What, and what helps.
+        /// The cause and the remedy.
         text: String,
     },
-    /// The app was slow to take events, and these are gone. Messages are not: `messages` has them all.
+    /// The app has read events too slowly, and some were dropped. No message is lost.
     Lagged {
         /// How many.
         events: u64,
     },
 }
 
-/// Something that changes who can read a group, or what this client has read of it.
+impl Event {
+    fn of(core: &Arc<Core>, ClientEvent { group, kind }: ClientEvent) -> Option<Event> {
+        Some(match kind {
+            EventKind::Joined => Event::Joined { group: group? },
+            EventKind::Message { message, .. } => Event::Message { group: group?, message: message.into() },
+            // In a DiMLS group a removal is no epoch.
+            EventKind::Commit { epoch, by, .. } if epoch > 0 => Event::Epoch { group: group?, epoch, by },
+            EventKind::MemberAdded { member } => Event::Added { group: group?, member },
+            EventKind::MemberRemoved { member } => Event::Removed { group: group?, member },
+            EventKind::Superseded { by, .. } => Event::Superseded { group: group?, by },
+            EventKind::Quorum { is_there } => Event::Quorum { group: group?, is_there },
+            EventKind::Left { reason, by } => Event::Left {
+                group: group?,
+                by: Some(by).filter(|by| reason == GroupStatus::Removed && !by.is_empty()),
+            },
+            EventKind::Missed { first, last } => Event::Missed { group: group?, first, last },
+            EventKind::Notice { message } => Event::Problem { group, text: message },
+            EventKind::Problem { error } | EventKind::Unreadable { error, .. } => {
+                Event::Problem { group, text: error.message }
+            }
+            EventKind::ChangeFailed { change, error } => Event::Problem {
+                group: change.group_id.and_then(|id| Group::with_id(core, &id).ok()),
+                text: error.message,
+            },
+            EventKind::Lagged { events } => Event::Lagged { events },
+            _ => return None,
+        })
+    }
+
+    pub(crate) async fn next(stream: &EventStream) -> Option<Event> {
+        loop {
+            if let Some(event) = Event::of(&stream.core, stream.next().await?) {
+                return Some(event);
+            }
+        }
+    }
+}
+
+/// Something that affects who can read a group, or what this client has read of it.
 #[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
 pub struct Notice {
     /// One sentence for the user.
     pub text: String,
-    /// The member who has a new signature key, if that is what has happened. May be this client.
+    /// The member who has a new signature key, if the notice is about that. It may be this client.
     pub new_key_of: Option<String>,
-    /// The id of a member's new device, if that is what has happened.
+    /// The client id of a member's new device, if the notice is about that.
     #[uniffi(default = None)]
     pub new_device: Option<String>,
-    /// The group's new shared name, if that is what has happened.
+    /// The group's new name, if the notice is about that.
     #[uniffi(default = None)]
     pub new_name: Option<String>,
 }
 
 impl From<mls_client::Notice> for Notice {
     fn from(notice: mls_client::Notice) -> Self {
-        let new_key_of = match &notice {
-            mls_client::Notice::KeyChanged { member, .. } => Some(name_of(member)),
-            _ => None,
-        };
-        let (new_device, new_name) = match &notice {
-            mls_client::Notice::NewDevice { member } => (Some(name_of(member)), None),
-            mls_client::Notice::Renamed { name, .. } => (None, Some(name.clone())),
-            mls_client::Notice::NameReverted { name, .. } => (None, name.clone()),
-            _ => (None, None),
-        };
-        Notice { text: notice.to_string(), new_key_of, new_device, new_name }
+        let plain = Notice { text: notice.to_string(), new_key_of: None, new_device: None, new_name: None };
+        match notice {
+            mls_client::Notice::KeyChanged { member, .. } => {
+                Notice { new_key_of: Some(name(&member)), ..plain }
+            }
+            mls_client::Notice::NewDevice { member } => Notice { new_device: Some(name(&member)), ..plain },
+            mls_client::Notice::Renamed { name, .. } => Notice { new_name: Some(name), ..plain },
+            mls_client::Notice::NameReverted { name, .. } => Notice { new_name: name, ..plain },
+            _ => plain,
+        }
     }
-}
-
-/// What is told of something in a group that has an order; nothing for what only the client itself needs.
-pub(crate) fn ordered(core: &Arc<Core>, event: mls_client::Event) -> Option<Event> {
-    let group = Group::new(core, Id::Ordered(event.group.clone()));
-    let me = core.id();
-    let said = |seq, place: Place, epoch, sender, body| {
-        stored(
-            StoredMessage { seq, place, epoch, sender, item: None, body },
-            core.accepted_ms(&event.group, seq),
-            core.message_id(&event.group, seq),
-            me,
-        )
-    };
-    Some(match event.kind {
-        EventKind::Joined { .. } => Event::Joined { group },
-        EventKind::MessageReceived { seq, place, epoch, sender, body } => {
-            Event::Message { group, message: said(seq, place, epoch, sender, body) }
-        }
-        EventKind::MessageSent { seq, place, epoch, body } => {
-            Event::Message { group, message: said(seq, place, epoch, me.as_bytes().to_vec(), body) }
-        }
-        EventKind::EpochChanged { epoch, by, .. } | EventKind::BranchAdvanced { epoch, by, .. } => {
-            Event::Epoch { group, epoch, by: name_of(&by) }
-        }
-        EventKind::MemberAdded { member } => Event::Added { group, member: name_of(&member) },
-        EventKind::MemberRemoved { member } => Event::Removed { group, member: name_of(&member) },
-        EventKind::Superseded { by, .. } => Event::Superseded { group, by: name_of(&by) },
-        EventKind::ModeChanged { mode } => match mode {
-            Mode::Ordered => Event::Quorum { group, is_there: true },
-            Mode::Forked => Event::Quorum { group, is_there: false },
-            Mode::Suspect | Mode::Reconciling | Mode::Unspecified => return None,
-        },
-        EventKind::Left { reason: LeftReason::Removed { by } } => {
-            Event::Left { group, by: Some(name_of(&by)) }
-        }
-        EventKind::Left { .. } | EventKind::Closed => Event::Left { group, by: None },
-        EventKind::EntriesMissed { first, last } => Event::Missed { group, first, last },
-        kind @ (EventKind::MessageRefused { .. }
-        | EventKind::MessageUnreadable { .. }
-        | EventKind::Stuck { .. }
-        | EventKind::WelcomeUnusable { .. }
-        | EventKind::LogRejected { .. }) => Event::Problem { group: Some(group), text: problem(kind) },
-        EventKind::PutAside { .. }
-        | EventKind::WentBack { .. }
-        | EventKind::StatesDeleted { .. }
-        | EventKind::Proposed { .. }
-        | EventKind::PolicyChanged { .. } => return None,
-    })
-}
-
-fn problem(kind: EventKind) -> String {
-    match kind {
-        EventKind::MessageRefused { reason, .. } => {
-            format!("a message was refused, and is not sent: {reason}")
-        }
-        EventKind::MessageUnreadable { author, reason, .. } => {
-            format!("a message of {} cannot be read: {reason}", name_of(&author))
-        }
-        EventKind::Stuck { reason, .. } => format!("the group cannot be followed: {reason}"),
-        EventKind::WelcomeUnusable { reason } => {
-            format!("an invitation cannot be used, and is needed again: {reason}")
-        }
-        EventKind::LogRejected { reason } => format!("the gateway shows a log that cannot be: {reason}"),
-        other => format!("{other:?}"),
-    }
-}
-
-/// What is told of something in a DiMLS group.
-pub(crate) fn unordered(core: &Arc<Core>, id: DgroupId, heard: Heard) -> Option<Event> {
-    let group = Group::new(core, Id::Dimls(id));
-    let name = |client: &mls_client::ClientId| name_of(client.as_bytes());
-    let event = match heard {
-        Heard::Problem(text) => return Some(Event::Problem { group: Some(group), text }),
-        Heard::Event(event) => event,
-    };
-    Some(match event {
-        dimls::Event::Message(message) => Event::Message { group, message: received(message, core.id()) },
-        dimls::Event::Entered { owner, epoch, .. } => Event::Epoch { group, epoch, by: name(&owner) },
-        dimls::Event::Removed { member, by } if member == *core.id() => {
-            Event::Left { group, by: Some(name(&by)) }
-        }
-        dimls::Event::Removed { member, .. } => Event::Removed { group, member: name(&member) },
-        dimls::Event::Lost { owner } => {
-            let text = format!(
-                "{} cannot be read until it has added this client again, which it is asked for",
-                name(&owner)
-            );
-            Event::Problem { group: Some(group), text }
-        }
-        dimls::Event::Rejected { owner, reason, .. } => {
-            let text = format!("something of {} was rejected: {reason}", name(&owner));
-            Event::Problem { group: Some(group), text }
-        }
-        dimls::Event::Waiting { .. } => return None,
-    })
 }

@@ -1,134 +1,104 @@
-//! A group, whatever its kind.
+//! A group of any kind.
 
-use std::sync::Arc;
+use std::{
+    fmt,
+    hash::{Hash, Hasher},
+    sync::Arc,
+};
 
 use mls_client::{
-    ClientId, GroupId, GroupView, MessageId, Place, Rights, Status, StoredMessage,
-    dimls::{DgroupId, DgroupMessage, View},
+    AnyGroupId,
+    app::{self, App, Error, GroupKind, GroupStatus, MemberKey, MessageInfo},
 };
 
 use crate::{
     error::ConcordatError,
     event::Notice,
-    open::{Core, client_id, client_ids, name_of},
-    people::{Preset, Right, Role, Roles, WaitingMessage, split},
+    open::Core,
+    people::{Preset, Right, Role, Roles, WaitingMessage},
 };
-
-/// What a group is, for good.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, uniffi::Enum)]
-pub enum GroupKind {
-    /// One agreed order. Without a quorum it stands still.
-    Mls,
-    /// One agreed order. Without a quorum it goes on in every part of the network, and comes together again.
-    Demls,
-    /// No order and no quorum: for networks that are never whole. Its members are named when it begins.
-    Dimls,
-}
 
 /// A group as this client has it.
 #[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
 pub struct GroupState {
-    /// What it is.
+    /// Its kind.
     pub kind: GroupKind,
-    /// Whether this client is in it.
+    /// Whether this client is a member.
     pub is_member: bool,
-    /// The MLS epoch. In a DiMLS group that of this client's own Send Group.
+    /// The MLS epoch. In a DiMLS group, that of this client's own Send Group.
     pub epoch: u64,
-    /// Who is in it. In a DiMLS group, who reads what this client says from now on.
+    /// The client ids of the members. In a DiMLS group, those who can read this client's next message.
     pub members: Vec<String>,
-    /// The state was reached without a quorum: it is decided later what becomes of it. DeMLS groups only.
+    /// Whether this state of a DeMLS group was reached without a quorum.
     pub is_provisional: bool,
-    /// Messages that wait to be sent.
+    /// How many items wait in the outbox.
     pub waiting: u64,
-    /// Equal at all members that agree. Empty in a DiMLS group, where nobody has to.
+    /// Equal at all members that agree on the epoch. Empty in a DiMLS group.
     pub authenticator: Vec<u8>,
 }
 
-/// The signature key of another member.
-#[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
-pub struct MemberKey {
-    /// Whose.
-    pub member: String,
-    /// The key itself: what an app's own authentication service is asked about.
-    pub signature_key: Vec<u8>,
-    /// For people to compare.
-    pub fingerprint: String,
-    /// That member is shown the same for this client, if each of them has the other's real key.
-    pub safety_number: String,
-    /// It was verified, and no new key has appeared under its name since.
-    pub is_verified: bool,
-}
-
-/// A message, decrypted.
+/// A message as it has arrived, without later edits and reactions.
 #[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
 pub struct ChatMessage {
-    /// Counts this client's messages of the group; with gaps.
+    /// Its number on this device. It rises from message to message, with gaps.
     pub number: u64,
-    /// The epoch it was sent in.
+    /// The epoch in which it was sent.
     pub epoch: u64,
-    /// Who signed it.
+    /// The client id of the device that has sent it.
     pub sender: String,
-    /// It is from this client, or from another device of its person.
+    /// Whether this client's person is the author.
     pub is_own: bool,
-    /// What was said.
+    /// The bytes as they were sent. For a post, they are MIMI content.
     pub data: Vec<u8>,
-    /// `data` as text.
+    /// The text of a post, or the bytes of a plain message as UTF-8.
     pub text: String,
-    /// It was sent without a quorum, and its place is not decided yet. DeMLS groups only.
+    /// Whether a gateway without a quorum has accepted it.
     pub is_provisional: bool,
-    /// Whose device the sender is.
+    /// The author.
     #[uniffi(default = "")]
     pub person: String,
-    /// The name of that device, if it has one.
+    /// The name of the sending device, if it has one.
     #[uniffi(default = None)]
     pub device: Option<String>,
-    /// When the log accepted it, in milliseconds since 1970. An own or provisional message learns that later; DiMLS groups have no log.
+    /// When the service accepted it, in milliseconds since 1970, once this client has read that in the log. A DiMLS group has no log.
     #[uniffi(default = None)]
     pub accepted_ms: Option<u64>,
-    /// In `messages` and `page`, the id under which this client's own message has waited.
+    /// For a message of this device: the number that it had in the outbox.
     #[uniffi(default = None)]
     pub waiting_id: Option<u64>,
-    /// In hex, and the same at all members. Absent in DiMLS groups, and for some messages that an older version stored.
+    /// Its id in the timeline. Some messages that an older version has stored have none.
     #[uniffi(default = None)]
     pub message_id: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Id {
-    Ordered(GroupId),
-    Dimls(DgroupId),
-}
-
-/// A group of a client.
+/// A handle of a group. Two handles of the same group of the same client are equal.
 #[derive(uniffi::Object)]
+#[uniffi::export(Debug, Eq, Hash)]
 pub struct Group {
     core: Arc<Core>,
-    id: Id,
+    id: AnyGroupId,
 }
 
 impl Group {
-    pub(crate) fn new(core: &Arc<Core>, id: Id) -> Arc<Self> {
-        Arc::new(Group { core: Arc::clone(core), id })
+    /// It does not keep `group`, which would keep the state file locked after the client has stopped.
+    pub(crate) fn new(core: &Arc<Core>, group: &app::Group) -> Arc<Self> {
+        Arc::new(Group { core: Arc::clone(core), id: group.id().clone() })
     }
 
-    /// The id of a group that can be changed by commits of any member.
-    fn ordered(&self) -> Result<GroupId, ConcordatError> {
-        match &self.id {
-            Id::Ordered(id) => Ok(id.clone()),
-            Id::Dimls(_) => Err(ConcordatError::Invalid(
-                "a DiMLS group keeps the members that it began with; begin a successor".into(),
-            )),
-        }
+    pub(crate) fn with_id(core: &Arc<Core>, id: &str) -> Result<Arc<Self>, ConcordatError> {
+        Ok(Group::new(core, &core.app()?.group(id)?))
     }
 
-    /// The id of a group that has a log.
-    pub(crate) fn logged(&self) -> Result<GroupId, ConcordatError> {
-        self.ordered().map_err(|_| ConcordatError::Invalid("only MLS and DeMLS groups can do this".into()))
+    pub(crate) fn of(&self, app: &App) -> app::Group {
+        app.handle(self.id.clone())
     }
 
-    async fn set_rights(&self, rights: Rights) -> Result<(), ConcordatError> {
-        let id = self.logged()?;
-        self.core.run(async move |open| Ok(open.client.set_member_rights(&id, rights).await?)).await
+    pub(crate) async fn run<T, F>(&self, call: impl FnOnce(app::Group) -> F) -> Result<T, ConcordatError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        self.core.run(|app| call(self.of(&app))).await
     }
 }
 
@@ -136,369 +106,246 @@ impl Group {
 impl Group {
     /// Its id, in hex.
     pub fn id(&self) -> String {
-        match &self.id {
-            Id::Ordered(id) => hex::encode(id.as_bytes()),
-            Id::Dimls(id) => hex::encode(id.0),
-        }
+        self.id.to_string()
     }
 
-    /// What this client knows of it.
+    /// What this client knows of the group.
     pub async fn state(&self) -> Result<GroupState, ConcordatError> {
-        let id = self.id.clone();
-        self.core
-            .run(async move |open| match id {
-                Id::Ordered(id) => Ok(ordered_state(open.client.group(&id)?)),
-                Id::Dimls(id) => Ok(dimls_state(
-                    open.dgroups.session(&id)?.with(|session| session.view()),
-                    open.client.id(),
-                )),
-            })
-            .await
+        self.run(async move |group| group.state().map(Into::into)).await
     }
 
-    /// Adds people, with all their devices. Those who can be added are, also if others cannot: the error is then about the first of those.
+    /// Adds people with all their devices. Those who can be added are, and the error is about the first of the others.
     pub async fn invite(&self, clients: Vec<String>) -> Result<(), ConcordatError> {
-        let (id, clients) = (self.ordered()?, client_ids(&clients)?);
-        self.core
-            .run(async move |open| {
-                open.client.invite(&id, &clients).await?;
-                Ok(())
-            })
-            .await
+        self.run(async move |group| group.invite_available(&clients).await).await
     }
 
-    /// Removes people with all their devices, or one device by its id.
+    /// Removes people with all their devices, or single devices by their client ids.
     pub async fn remove(&self, clients: Vec<String>) -> Result<(), ConcordatError> {
-        let (id, clients) = (self.ordered()?, client_ids(&clients)?);
-        self.core
-            .run(async move |open| {
-                open.client.remove(&id, &clients).await?;
-                Ok(())
-            })
-            .await
+        self.run(async move |group| group.remove(&clients).await).await
     }
 
-    /// Begins a DiMLS group with these clients, and says in this one that it goes on there.
+    /// Creates a DiMLS group with these other devices, and announces it in this one.
     pub async fn create_successor(&self, others: Vec<String>) -> Result<Arc<Group>, ConcordatError> {
-        let Id::Dimls(old) = self.id else {
-            return Err(ConcordatError::Invalid(
-                "only a DiMLS group needs a successor; invite and remove".into(),
-            ));
-        };
-        let others = client_ids(&others)?;
-        let new =
-            self.core.run(async move |open| Ok(open.dgroups.create_successor(&old, others).await?)).await?;
-        Ok(Group::new(&self.core, Id::Dimls(new)))
+        let core = Arc::clone(&self.core);
+        self.run(async move |group| Ok(Group::new(&core, &group.create_successor(&others).await?))).await
     }
 
-    /// The id of the group that follows this one, if a member has named one.
+    /// The id of the group that succeeds this one, if a member has named one.
     pub async fn successor(&self) -> Result<Option<String>, ConcordatError> {
-        let id = self.id.clone();
-        self.core
-            .run(async move |open| {
-                Ok(match id {
-                    Id::Ordered(id) => open.client.successor(&id)?.map(|next| hex::encode(next.as_bytes())),
-                    Id::Dimls(id) => open
-                        .dgroups
-                        .session(&id)?
-                        .with(|session| session.successor())
-                        .map(|next| hex::encode(next.0)),
-                })
-            })
-            .await
+        self.run(async move |group| Ok(group.state()?.next)).await
     }
 
-    /// Renews this client's keys.
+    /// Replaces this client's keys, which heals the group if they were stolen.
     pub async fn update(&self) -> Result<(), ConcordatError> {
-        let id = self.id.clone();
-        self.core
-            .run(async move |open| {
-                match id {
-                    Id::Ordered(id) => {
-                        open.client.update(&id).await?;
-                    }
-                    Id::Dimls(id) => open.dgroups.update(&id)?,
-                }
-                Ok(())
-            })
-            .await
+        self.run(async move |group| group.update().await).await
     }
 
-    /// Asks the others to remove this client, after removing its person's other devices.
+    /// Asks the other members to remove this person with all devices. The last member closes the group.
     pub async fn leave(&self) -> Result<(), ConcordatError> {
-        let id = self.ordered()?;
-        self.core.run(async move |open| Ok(open.client.leave(&id).await?)).await
+        self.run(async move |group| group.leave().await).await
     }
 
-    /// Deletes the group at the service, for all members: they lose what they have not read. Its creator may; other members 30 days after
-    /// it was closed. Its messages stay on this device.
+    /// Deletes the group at the service, for all members. Its creator may do that, and other members 30 days after it was closed. Its
+    /// messages stay on this device until `forget`.
     pub async fn delete(&self) -> Result<(), ConcordatError> {
-        let id = self.ordered()?;
-        self.core.run(async move |open| Ok(open.client.delete_group(&id).await?)).await
+        self.run(async move |group| group.delete().await).await
     }
 
-    /// Says something. Returns when it is in the log; in a DiMLS group, when it is stored: it is sent as soon as there is a way.
-    /// Who has not joined never reads it.
+    /// Deletes the group and its messages from this device. An MLS or DeMLS group has to be left first.
+    pub async fn forget(&self) -> Result<(), ConcordatError> {
+        self.run(async move |group| group.forget().await).await
+    }
+
+    /// Joins again by an external commit, for a member who cannot follow the log any more. It fails with `FOREIGN_STATE` if no known member
+    /// has signed the state that the gateway offers, unless `trust_gateway` is set.
+    #[uniffi::method(default(trust_gateway = false))]
+    pub async fn rejoin(&self, trust_gateway: bool) -> Result<(), ConcordatError> {
+        self.run(async move |group| group.rejoin(trust_gateway).await).await
+    }
+
+    /// Sends plain text, and returns when the service has accepted it. In a DiMLS group it returns when the text is stored. `post` sends a
+    /// message that can be a reply, expire or carry files.
     pub async fn send(&self, text: String) -> Result<(), ConcordatError> {
         self.send_data(text.into_bytes()).await
     }
 
     /// Like `send`, with bytes.
     pub async fn send_data(&self, data: Vec<u8>) -> Result<(), ConcordatError> {
-        let id = self.id.clone();
-        self.core
-            .run(async move |open| {
-                match id {
-                    Id::Ordered(id) => {
-                        open.client.send(&id, data).await?;
-                    }
-                    Id::Dimls(id) => {
-                        open.dgroups.send(&id, &data).await?;
-                    }
-                }
-                Ok(())
-            })
-            .await
+        self.run(async move |group| group.send(data).await.map(drop)).await
     }
 
-    /// Stored messages after the one with the number `after`, at most `most`. In a DiMLS group only those of others.
+    /// Up to `most` messages after the one with the number `after`, in the order of their arrival. A DiMLS group lists only those of others.
     #[uniffi::method(default(after = 0, most = 100))]
     pub async fn messages(&self, after: u64, most: u32) -> Result<Vec<ChatMessage>, ConcordatError> {
-        let (id, most) = (self.id.clone(), most as usize);
-        self.core
-            .run(async move |open| {
-                Ok(match id {
-                    Id::Ordered(id) => dated(&open.client, &id, open.client.messages(&id, after, most)?)?,
-                    Id::Dimls(id) => {
-                        let said =
-                            open.dgroups.session(&id)?.with(|session| session.messages(after, most))?;
-                        said.into_iter().map(|said| received(said, open.client.id())).collect()
-                    }
-                })
-            })
-            .await
+        self.run(async move |group| group.messages(after, most as usize).map(convert)).await
     }
 
-    /// The last `most` messages before the one with the number `before`, or of all, oldest first. They are in the order of the log, which is
-    /// the same at all members. Provisional ones come last.
+    /// The last `most` messages before the one with the number `before`, in the order of the log and as they were sent. `timeline` has them
+    /// with their edits and reactions.
     #[uniffi::method(default(before = None, most = 50))]
     pub async fn page(&self, before: Option<u64>, most: u32) -> Result<Vec<ChatMessage>, ConcordatError> {
-        let id = self.logged()?;
-        self.core
-            .run(async move |open| dated(&open.client, &id, open.client.page(&id, before, most as usize)?))
-            .await
+        self.run(async move |group| group.page(before, most as usize).map(convert)).await
     }
 
-    /// Like `send_data`, and wakes nobody's device: for receipts and reactions.
+    /// Like `send_data`, without a push notification.
     pub async fn send_quietly(&self, data: Vec<u8>) -> Result<(), ConcordatError> {
-        let id = self.logged()?;
-        self.core.run(async move |open| Ok(open.client.send_quietly(&id, data).await.map(drop)?)).await
+        self.run(async move |group| group.send_quietly(data).await.map(drop)).await
     }
 
-    /// Says something to the members that are connected now, who get it from `next_transient`. It is stored nowhere, and may be lost.
+    /// Sends bytes to the members who are online now, such as a typing indicator. They are not stored, and may be lost.
     pub async fn send_transient(&self, data: Vec<u8>) -> Result<(), ConcordatError> {
-        let id = self.logged()?;
-        self.core.run(async move |open| Ok(open.client.send_transient(&id, &data).await?)).await
+        self.run(async move |group| group.send_transient(&data).await).await
     }
 
-    /// Stores a message, and returns its id at once. It is sent as soon as there is a way.
+    /// Puts bytes into the outbox, and returns their number there at once.
     #[uniffi::method(default(is_quiet = false))]
     pub async fn queue(&self, data: Vec<u8>, is_quiet: bool) -> Result<u64, ConcordatError> {
-        let id = self.logged()?;
-        self.core.run(async move |open| Ok(open.client.queue(&id, data, is_quiet)?)).await
+        self.run(async move |group| group.queue(data, is_quiet)).await
     }
 
-    /// This client's messages that are not in the log yet, in the order in which they are sent.
+    /// The messages in the outbox, oldest first.
     pub async fn waiting(&self) -> Result<Vec<WaitingMessage>, ConcordatError> {
-        let id = self.logged()?;
-        self.core
-            .run(async move |open| Ok(open.client.waiting(&id)?.into_iter().map(Into::into).collect()))
-            .await
+        self.run(async move |group| group.waiting().map(convert)).await
     }
 
-    /// Takes back a waiting message that is not submitted yet. Returns whether there was one.
+    /// Takes a message out of the outbox, unless it was submitted. Returns whether it did.
     pub async fn cancel(&self, id: u64) -> Result<bool, ConcordatError> {
-        let group = self.logged()?;
-        self.core.run(async move |open| Ok(open.client.cancel(&group, id)?)).await
+        self.run(async move |group| group.cancel(id)).await
     }
 
-    /// What all members call it. Any of them may have chosen that, so it does not tell which group this is.
+    /// Waits until the outbox is empty.
+    pub async fn flush(&self) -> Result<(), ConcordatError> {
+        self.run(async move |group| group.flush().await).await
+    }
+
+    /// The name that the members share. Any of them may have chosen it, so it does not identify the group.
     pub async fn name(&self) -> Result<Option<String>, ConcordatError> {
-        let Id::Ordered(id) = self.id.clone() else { return Ok(None) };
-        self.core.run(async move |open| Ok(open.client.shared_name(&id)?)).await
+        self.run(async move |group| Ok(group.state()?.name)).await
     }
 
-    /// Gives it a name that all members share, and no server reads.
+    /// Gives the group a name that all members share, and no server can read.
     pub async fn rename(&self, name: String) -> Result<(), ConcordatError> {
-        let id = self.logged()?;
-        self.core.run(async move |open| Ok(open.client.rename(&id, &name).await?)).await
+        self.run(async move |group| group.rename(&name).await).await
     }
 
-    /// Who may do what. Nothing if it has no roles: then every member may do everything.
+    /// The roles. A group without any lets every member do everything.
     pub async fn roles(&self) -> Result<Option<Roles>, ConcordatError> {
-        let Id::Ordered(id) = self.id.clone() else { return Ok(None) };
-        self.core.run(async move |open| Ok(open.client.roles(&id)?.map(Into::into))).await
+        let id = self.id.clone();
+        let roles = async move |app: App| match id {
+            AnyGroupId::Logged(id) => Ok(app.client().roles(&id)?.map(Into::into)),
+            AnyGroupId::Dimls(_) => Ok(None),
+        };
+        self.core.run(roles).await
     }
 
-    /// Says what members may do who are no admins. A group gets its first roles from its creator, who becomes the admin. What they forbid
-    /// fails as `Refused`.
+    /// Sets the permissions of members who are not admins. A group without roles gets this person as its admin. A call that the roles
+    /// forbid fails as `Refused`.
     pub async fn set_preset(&self, preset: Preset) -> Result<(), ConcordatError> {
-        self.set_rights(preset.into()).await
+        self.run(async move |group| group.set_rights(preset.into()).await).await
     }
 
-    /// Says right by right what members may do who are no admins.
+    /// Like `set_preset`, with single permissions.
     pub async fn set_member_rights(&self, rights: Vec<Right>) -> Result<(), ConcordatError> {
-        self.set_rights(rights.into_iter().map(mls_client::Right::from).collect()).await
+        self.run(async move |group| {
+            group.set_rights(rights.into_iter().map(mls_client::Right::from).collect()).await
+        })
+        .await
     }
 
-    /// Gives a person a role. Who is banned is removed with all devices.
+    /// Gives a person a role. A banned person is removed with all devices.
     pub async fn set_role(&self, person: String, role: Role) -> Result<(), ConcordatError> {
-        let (id, person) = (self.logged()?, client_id(&person)?);
-        self.core.run(async move |open| Ok(open.client.set_role(&id, &person, role.into()).await?)).await
+        self.run(async move |group| group.set_role(&person, role.into()).await).await
     }
 
     /// The member who has invited this client, if one has.
     pub async fn inviter(&self) -> Result<Option<String>, ConcordatError> {
-        let Id::Ordered(id) = self.id.clone() else { return Ok(None) };
-        self.core.run(async move |open| Ok(open.client.inviter(&id)?.map(|inviter| name_of(&inviter)))).await
+        self.run(async move |group| Ok(group.state()?.inviter)).await
     }
 
-    /// Accepts the invitation to it.
+    /// Accepts the invitation, for all of this person's devices.
     pub async fn accept(&self) -> Result<(), ConcordatError> {
-        let id = self.logged()?;
-        self.core.run(async move |open| Ok(open.client.confirm_group(&id)?)).await
+        self.run(async move |group| group.accept()).await
     }
 
-    /// Declines the invitation to it: leaves with all devices, and deletes what was said.
+    /// Declines the invitation: leaves the group with all devices, and deletes its messages.
     pub async fn decline(&self) -> Result<(), ConcordatError> {
-        let id = self.logged()?;
-        self.core.run(async move |open| Ok(open.client.decline(&id).await?)).await
+        self.run(async move |group| group.decline().await).await
     }
 
-    /// What the user should know of this group, oldest first: new keys and devices, new roles and names, missed entries, and what unsigned entries did.
-    /// None in a DiMLS group, whose members keep their keys.
+    /// The stored notices, oldest first: new keys and devices, new roles and names, and missed entries. A DiMLS group has none.
     pub async fn notices(&self) -> Result<Vec<Notice>, ConcordatError> {
-        let Id::Ordered(id) = self.id.clone() else { return Ok(Vec::new()) };
-        self.core
-            .run(async move |open| Ok(open.client.notices(&id)?.into_iter().map(Into::into).collect()))
-            .await
+        self.run(async move |group| group.notices().map(convert)).await
     }
 
-    /// The keys of the other members of an MLS or DeMLS group.
+    /// The signature keys of the other members of an MLS or DeMLS group.
     pub async fn keys(&self) -> Result<Vec<MemberKey>, ConcordatError> {
-        let id = self.ordered()?;
-        let describe = |key: mls_client::MemberKey| MemberKey {
-            member: name_of(&key.member),
-            fingerprint: key.fingerprint(),
-            signature_key: key.signature_key,
-            safety_number: key.safety_number,
-            is_verified: key.is_verified,
-        };
-        self.core
-            .run(async move |open| Ok(open.client.member_keys(&id)?.into_iter().map(describe).collect()))
-            .await
+        self.run(async move |group| group.keys()).await
     }
 
-    /// Whether every device that a person has in this group is verified.
+    /// Whether all devices that a person has in this group are verified.
     pub async fn is_verified(&self, person: String) -> Result<bool, ConcordatError> {
-        let (id, person) = (self.ordered()?, client_id(&person)?);
-        self.core.run(async move |open| Ok(open.client.is_person_verified(&id, person.as_bytes())?)).await
+        self.run(async move |group| group.is_verified(&person)).await
     }
 
-    /// Reads everything that was in the log when this was called.
+    /// Reads everything that the service had accepted before the call.
     pub async fn sync(&self) -> Result<(), ConcordatError> {
-        let id = self.ordered()?;
-        self.core
-            .run(async move |open| {
-                open.client.sync(&id).await?;
-                Ok(())
-            })
-            .await
+        self.run(async move |group| group.sync().await).await
     }
 }
 
-fn ordered_state(view: GroupView) -> GroupState {
-    GroupState {
-        kind: if view.kind == mls_client::GroupKind::Demls { GroupKind::Demls } else { GroupKind::Mls },
-        is_member: view.status == Status::Active,
-        epoch: view.epoch,
-        members: view.members.iter().map(|member| name_of(member)).collect(),
-        is_provisional: view.provisional,
-        waiting: view.outbox as u64,
-        authenticator: view.epoch_authenticator,
+pub(crate) fn convert<T>(all: Vec<impl Into<T>>) -> Vec<T> {
+    all.into_iter().map(Into::into).collect()
+}
+
+impl PartialEq for Group {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id && Arc::ptr_eq(&self.core, &other.core)
     }
 }
 
-fn dimls_state(view: View, me: &ClientId) -> GroupState {
-    let others = view.peers.iter().filter(|peer| peer.in_own_group).map(|peer| &peer.client);
-    let mut members: Vec<_> = others.chain([me]).map(|client| name_of(client.as_bytes())).collect();
-    members.sort();
-    GroupState {
-        kind: GroupKind::Dimls,
-        is_member: view.removed_by.is_none(),
-        epoch: view.epoch,
-        members,
-        is_provisional: false,
-        waiting: view.outbox as u64,
-        authenticator: Vec::new(),
+impl Eq for Group {}
+
+impl Hash for Group {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.id.hash(state);
     }
 }
 
-fn dated(
-    client: &mls_client::Client,
-    group: &GroupId,
-    said: Vec<StoredMessage>,
-) -> Result<Vec<ChatMessage>, ConcordatError> {
-    let date = |message: StoredMessage| {
-        let accepted_ms = client.accepted_ms(group, message.seq)?;
-        let id = client.message_id(group, message.seq)?;
-        Ok(stored(message, accepted_ms, id, client.id()))
-    };
-    said.into_iter().map(date).collect()
-}
-
-/// By the ids themselves: two of them can be shown alike.
-fn is_own(sender: &[u8], me: &ClientId) -> bool {
-    ClientId::new(sender.to_vec()).is_ok_and(|sender| sender.person() == me.person())
-}
-
-pub(crate) fn stored(
-    message: StoredMessage,
-    accepted_ms: Option<u64>,
-    id: Option<MessageId>,
-    me: &ClientId,
-) -> ChatMessage {
-    let (person, device) = split(&message.sender);
-    ChatMessage {
-        person,
-        device,
-        accepted_ms,
-        waiting_id: message.item,
-        message_id: id.map(|id| id.to_string()),
-        number: message.seq,
-        epoch: message.epoch,
-        is_own: is_own(&message.sender, me),
-        sender: name_of(&message.sender),
-        text: String::from_utf8_lossy(&message.body).into_owned(),
-        data: message.body,
-        is_provisional: matches!(message.place, Place::Branch { .. }),
+impl fmt::Debug for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Group({})", self.id)
     }
 }
 
-pub(crate) fn received(message: DgroupMessage, me: &ClientId) -> ChatMessage {
-    let (person, device) = split(message.sender.as_bytes());
-    ChatMessage {
-        person,
-        device,
-        accepted_ms: None,
-        waiting_id: None,
-        message_id: None,
-        number: message.number,
-        epoch: message.epoch,
-        sender: name_of(message.sender.as_bytes()),
-        is_own: is_own(message.sender.as_bytes(), me),
-        text: String::from_utf8_lossy(&message.body).into_owned(),
-        data: message.body,
-        is_provisional: false,
+impl From<app::GroupState> for GroupState {
+    fn from(state: app::GroupState) -> Self {
+        GroupState {
+            kind: state.kind,
+            is_member: state.status == GroupStatus::Member,
+            epoch: state.epoch,
+            members: state.members,
+            is_provisional: state.is_provisional,
+            waiting: state.outbox,
+            authenticator: state.authenticator.into(),
+        }
+    }
+}
+
+impl From<MessageInfo> for ChatMessage {
+    fn from(message: MessageInfo) -> Self {
+        ChatMessage {
+            number: message.seq,
+            epoch: message.epoch,
+            sender: message.sender,
+            is_own: message.is_own,
+            data: message.data.into(),
+            text: message.text,
+            is_provisional: message.is_provisional,
+            person: message.person,
+            device: message.device,
+            accepted_ms: message.accepted_at,
+            waiting_id: message.id,
+            message_id: message.message_id,
+        }
     }
 }

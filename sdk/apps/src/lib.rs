@@ -1,20 +1,24 @@
 //! `mls-client` for apps in Kotlin, Python and Swift: MLS, DeMLS and DiMLS groups with one way to use them.
 //!
-//! UniFFI makes the code of each language from what is exported here, and its documentation from these comments. No call blocks the thread
-//! that makes it. A call that is given up goes on: what it wanted is stored.
+//! It converts the types of `mls_client::app`. UniFFI generates the code of each language from what is exported here, and its documentation
+//! from these comments. No call blocks its thread. Cancelling a call does not stop the operation.
 
+mod attachments;
 mod client;
 mod error;
 mod event;
 mod group;
 mod open;
 mod people;
+mod shared;
+mod timeline;
 
 pub use self::{
+    attachments::{AttachmentStore, EncryptedFile, Progress, decrypt_attachment, encrypt_attachment},
     client::Client,
-    error::ConcordatError,
-    event::{Event, Notice},
-    group::{ChatMessage, Group, GroupKind, GroupState, MemberKey},
+    error::{ConcordatError, reason_of},
+    event::{ClientEvent, Event, EventStream, Notice},
+    group::{ChatMessage, Group, GroupState},
     open::shut_down,
     people::{
         Device, Invitation, Preset, Right, Role, Roles, TransientMessage, WaitingChange, WaitingMessage,

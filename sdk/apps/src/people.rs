@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use mls_client::{ClientId, Rights};
+use mls_client::{ClientId, Rights, Transient, app, text::name};
 
-use crate::{group::Group, open::name_of};
+use crate::group::Group;
 
 /// A device of this client's person.
 #[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
 pub struct Device {
     /// Its client id, such as `ann;device=phone`.
     pub id: String,
-    /// Its name, such as `phone`. Nothing for the one whose id is its person's.
+    /// Its name, such as `phone`, unless it is the person's unnamed device.
     pub name: Option<String>,
     /// When it last published KeyPackages or changed the account, in seconds since 1970; 0 if that is not known.
     pub seen_at: u64,
-    /// It is this client.
+    /// Whether it is this client.
     pub is_this: bool,
 }
 
@@ -24,37 +24,37 @@ pub struct Device {
 pub struct Invitation {
     /// The group.
     pub group: Arc<Group>,
-    /// The member who has signed it, if one has.
+    /// The member who has invited this client, if one has.
     pub inviter: Option<String>,
 }
 
-/// What a person is to a group with roles.
+/// The role of a person in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, uniffi::Enum)]
 pub enum Role {
-    /// May do everything.
+    /// Has all permissions.
     Admin,
     /// Has the group's `member_rights`.
     Member,
-    /// Is removed, and nobody can add it.
+    /// Is removed, and cannot be added.
     Banned,
 }
 
-/// Something that a role may do. Everybody may talk, renew its keys, leave, and add and remove its own devices.
+/// A permission. Every member may send messages, replace their keys, leave, and add and remove their own devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, uniffi::Enum)]
 pub enum Right {
     /// Add people.
     Add,
-    /// Remove people who are no admins.
+    /// Remove people who are not admins.
     Remove,
     /// Change the policy and the shared name.
     SetPolicy,
     /// Close or delete the group.
     Close,
-    /// Give roles and rights, ban, and remove admins.
+    /// Give roles and permissions, ban, and remove admins.
     GiveRoles,
 }
 
-/// Rights for members who are no admins.
+/// Permissions for members who are not admins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, uniffi::Enum)]
 pub enum Preset {
     /// None.
@@ -74,16 +74,16 @@ pub struct Roles {
     pub member_rights: Vec<Right>,
 }
 
-/// An own message that is not in the log yet.
+/// A message in the outbox.
 #[derive(Debug, Clone, PartialEq, Eq, uniffi::Record)]
 pub struct WaitingMessage {
     /// What `queue` has returned, and `cancel` takes.
     pub id: u64,
-    /// What is said.
+    /// The bytes.
     pub data: Vec<u8>,
     /// `data` as text.
     pub text: String,
-    /// A gateway may have it, so it cannot be cancelled.
+    /// Whether a gateway may have it, so that it cannot be cancelled.
     pub is_submitted: bool,
 }
 
@@ -98,30 +98,42 @@ pub struct WaitingChange {
     pub kind: String,
     /// The person or device, the group's new name, or empty.
     pub subject: String,
-    /// A gateway may have it, so it cannot be cancelled.
+    /// Whether a gateway may have it, so that it cannot be cancelled.
     pub is_submitted: bool,
 }
 
-/// A message that is stored nowhere, such as "is typing".
-#[derive(uniffi::Record)]
+/// A message that is not stored, such as a typing indicator.
+#[derive(PartialEq, Eq, uniffi::Record)]
 pub struct TransientMessage {
     /// The group.
     pub group: Arc<Group>,
-    /// The device that has signed it.
+    /// The client id of the device that has sent it.
     pub sender: String,
-    /// Whose device that is.
+    /// The author.
     pub person: String,
-    /// What was said.
+    /// The bytes.
     pub data: Vec<u8>,
     /// `data` as text.
     pub text: String,
 }
 
-/// The person in a client id, and the name of the device.
-pub(crate) fn split(id: &[u8]) -> (String, Option<String>) {
-    match ClientId::new(id.to_vec()) {
-        Ok(id) => (name_of(id.person().as_bytes()), id.device().map(str::to_owned)),
-        Err(_) => (name_of(id), None),
+impl TransientMessage {
+    pub(crate) fn new(group: Arc<Group>, Transient { sender, body, .. }: Transient) -> Self {
+        let person =
+            ClientId::new(sender.clone()).map_or_else(|_| name(&sender), |id| name(id.person().as_bytes()));
+        TransientMessage {
+            group,
+            sender: name(&sender),
+            person,
+            text: String::from_utf8_lossy(&body).into(),
+            data: body,
+        }
+    }
+}
+
+impl From<app::Device> for Device {
+    fn from(app::Device { id, name, is_this, seen_at }: app::Device) -> Self {
+        Device { id, name, seen_at: seen_at / 1000, is_this }
     }
 }
 
@@ -158,7 +170,7 @@ impl From<Preset> for Rights {
 
 impl From<mls_client::Roles> for Roles {
     fn from(roles: mls_client::Roles) -> Self {
-        let holders = |role: Role| roles.holders(role.into()).map(name_of).collect();
+        let holders = |role: Role| roles.holders(role.into()).map(name).collect();
         let all = [Right::Add, Right::Remove, Right::SetPolicy, Right::Close, Right::GiveRoles];
         Roles {
             admins: holders(Role::Admin),
@@ -168,13 +180,8 @@ impl From<mls_client::Roles> for Roles {
     }
 }
 
-impl From<mls_client::WaitingMessage> for WaitingMessage {
-    fn from(message: mls_client::WaitingMessage) -> Self {
-        WaitingMessage {
-            id: message.id,
-            text: String::from_utf8_lossy(&message.body).into_owned(),
-            is_submitted: !matches!(message.state, mls_client::WaitingState::Queued),
-            data: message.body,
-        }
+impl From<app::QueuedMessage> for WaitingMessage {
+    fn from(app::QueuedMessage { id, data, text, state }: app::QueuedMessage) -> Self {
+        WaitingMessage { id, data: data.into(), text, is_submitted: state != "queued" }
     }
 }

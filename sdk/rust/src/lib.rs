@@ -1,11 +1,13 @@
 //! A client of Concordat: MLS groups (RFC 9420, on OpenMLS) that follow one agreed log.
 //!
-//! A [`Client`] keeps its state in one file, reaches a gateway through a [`Transport`], and makes three promises on top of what the
-//! log promises:
-//! - nothing is sent before it is stored, so a crash or a lost answer never leaves it outside its group;
-//! - entries are applied strictly in order and checked against the log's hash chain;
-//! - a change is stored before anything else happens, and then is either done or [reported as failed](Client::take_failed_changes),
-//!   whatever restarts, lost commits and resyncs come in between.
+//! Apps start with [`app`], which has groups of all kinds, timelines, conversations and one stream of events.
+//!
+//! Below it is [`Client`], which exposes the protocol. It keeps its state in one SQLite file, reaches a gateway through a [`Transport`],
+//! and guarantees three things:
+//! - Nothing is sent before it is stored, so a crash or a lost response never leaves the client outside its group.
+//! - Entries are applied strictly in order, and checked against the log's hash chain.
+//! - A change is stored first, and is then either made or [reported as failed](Client::take_failed_changes), across restarts, lost commits
+//!   and resyncs.
 //!
 //! # Many clients in one process
 //! ```no_run
@@ -47,8 +49,14 @@
 //! # Ok(()) }
 //! ```
 
+// The protocol of sdk/web is compiled in a test, which generates its TypeScript types.
+#[cfg(test)]
+extern crate self as mls_client;
+
+pub mod app;
 mod branches;
 pub mod client;
+pub mod content;
 pub mod dimls;
 pub mod error;
 pub mod event;
@@ -59,6 +67,7 @@ pub mod store;
 pub mod text;
 pub mod transport;
 
+mod any_group;
 mod changes;
 mod draft;
 mod group;
@@ -68,10 +77,12 @@ mod message_id;
 mod name;
 mod open;
 mod provider;
+mod timeline;
 mod wire;
 mod work;
 
 pub use ::demls;
+pub use any_group::AnyGroupId;
 pub use client::{
     Change, ChangeKind, Client, Committed, Counters, Device, FailedChange, GroupSetup, Invitation, Invited,
     KeyPackageCount, KeyPolicy, MemberKey, NewGroup, NotInvited, Options, Running, Sent, Transient,

@@ -216,3 +216,25 @@ pub(crate) const LOST_BRANCH_WAIT: Duration = Duration::from_secs(15);
 
 /// For how long a member adds no new devices of others after such a commit was refused.
 pub(crate) const NEW_DEVICES_PAUSE: Duration = Duration::from_secs(60);
+/// Longest reaction, in bytes of UTF-8.
+pub const MAX_REACTION_BYTES: usize = 64;
+/// Unread messages of one conversation that are counted.
+pub const MAX_UNREAD_COUNT: u32 = 1000;
+/// Items in one page of a timeline.
+pub const MAX_PAGE_ITEMS: usize = 1000;
+/// Largest attachment, in bytes. It is held in memory, because no plaintext is released before all of it is verified.
+pub const MAX_ATTACHMENT_BYTES: usize = 32 * 1024 * 1024;
+/// How long an upload or download may make no progress.
+pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Largest history archive, in bytes.
+pub const MAX_ARCHIVE_BYTES: usize = 256 * 1024 * 1024;
+/// Longest lifetime of an expiring message that this client sends. Other implementations may discard longer ones.
+pub const MAX_EXPIRY: Duration = Duration::from_secs(365 * 86_400);
+/// Longest time between two looks at the clock while a message waits to expire.
+pub(crate) const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Changes of a group's admins that are remembered, to judge deletions that arrive late.
+pub(crate) const MAX_ADMIN_HISTORY: u32 = 256;
+/// Shortest time between two exchanges of read positions.
+pub(crate) const READ_POSITION_PAUSE: Duration = Duration::from_secs(1);
+/// Groups in one of the 16 account records with read positions. The one that was read longest ago is dropped.
+pub(crate) const READ_POSITIONS_PER_RECORD: usize = 256;

@@ -20,6 +20,14 @@ impl MessageId {
         hash.update(first_entry.as_bytes());
         MessageId(hash.finalize().into())
     }
+
+    /// For a plain message that has no entry, but a number in its sender's DiMLS stream or outbox.
+    pub(crate) fn of_number(place: &[u8], sender: &[u8], number: u64) -> Self {
+        MessageId::new(
+            sender,
+            &EntryId(Sha256::new_with_prefix(place).chain_update(number.to_be_bytes()).finalize().into()),
+        )
+    }
 }
 
 /// In hex.

@@ -18,6 +18,7 @@ use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
 
 use crate::{
+    AnyGroupId,
     branches::{self, BranchWork, Followed},
     client::Committed,
     error::Error,
@@ -30,8 +31,8 @@ use crate::{
     provider::{Provider, Values},
     store::{
         GroupRecord, IDENTITY, LeftReason, NewMessage, Notice, OutboxItem, OutboxKind, Pending, PendingKind,
-        Position, Resolution, Resolved, Resync, Status, StoreError, groups, intents, messages, namespace,
-        notices, outbox::Special,
+        Position, Resolution, Resolved, Resync, Status, StoreError, admins, groups, intents, messages,
+        namespace, notices, outbox::Special, timeline,
     },
     wire,
 };
@@ -64,6 +65,8 @@ pub(crate) struct Base {
     pub(crate) new_leaves: Vec<group::MemberKey>,
     /// Entries that this operation has applied, and when they were accepted.
     times: Vec<(u64, u64)>,
+    /// The admins' devices after some of these entries.
+    pub(crate) admins: Vec<(u64, Vec<Vec<u8>>)>,
 }
 
 /// What there is to tell after an operation.
@@ -221,6 +224,10 @@ impl<'a> Work<'a> {
     /// Writes what has changed, and returns what the next operation can go on with once the transaction is committed.
     pub(crate) fn suspend(mut self, db: &Connection) -> Result<(Saved, Option<Open>), Error> {
         self.remember_keys(db)?;
+        self.remember_peer(db)?;
+        if !self.record.has_admin_history {
+            self.note_admins()?;
+        }
         self.tell_name();
         match self {
             Work::Single(work) => {
@@ -241,12 +248,18 @@ impl<'a> Work<'a> {
         if followed.entry.seq <= self.record.seq || !self.record.takes_part() {
             return Ok(());
         }
-        let (notices, events) = (self.notices.len(), self.events.len());
+        let (notices, events, head) = (self.notices.len(), self.events.len(), self.record.state_id());
+        if !self.record.has_admin_history {
+            self.note_admins()?;
+        }
         match self {
             Work::Single(work) => group::apply(work, &followed.entry, me)?,
             Work::Branching(work) => branches::apply(work, followed, me)?,
         }
         self.heed_own_devices(notices, events, me);
+        if self.record.state_id() != head {
+            self.note_admins()?;
+        }
         if followed.accepted_ms > 0 {
             self.times.push((followed.entry.seq, followed.accepted_ms));
         }
@@ -446,6 +459,7 @@ impl Base {
             notices: Vec::new(),
             new_leaves: Vec::new(),
             times: Vec::new(),
+            admins: Vec::new(),
         }
     }
 
@@ -697,6 +711,11 @@ impl Base {
         }
         for notice in &self.notices {
             notices::write(db, &self.group, notice, self.record.seq)?;
+        }
+        if changed || !self.events.is_empty() || !self.admins.is_empty() {
+            let group = AnyGroupId::from(&self.group);
+            self.admins.into_iter().try_for_each(|(seq, devices)| admins::write(db, &group, seq, devices))?;
+            timeline::catch_up(db, &group, self.record.seq)?;
         }
         let group = self.group;
         let events = self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect();

@@ -13,14 +13,15 @@ import type { Store } from "./store.js"
 export * from "./index.js"
 export { IndexedDbStore }
 
+/** The options of `connect`. */
 export interface ConnectOptions extends ClientOptions {
   /** Where the client keeps its state: the name of a database, or any {@link Store}. It holds the client's private keys. Tabs that name the same database share one client. */
   readonly state: string | Store
-  /** The gateway's address. Default: where the page is from. */
+  /** The gateway's address. Default: the page's origin. */
   readonly gateway?: string
 }
 
-/** Takes up the client whose state this is, or makes a new one, and begins to work. */
+/** Opens the state, or creates it, and starts to send and receive. A new client can be invited when this returns. */
 export async function connect(options: ConnectOptions): Promise<Client> {
   const { gateway = location.origin, id, token, state } = options
   const transport = createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)] })
@@ -30,13 +31,16 @@ export async function connect(options: ConnectOptions): Promise<Client> {
     .then((store) => isOfFormat1(store, options))
     .finally(() => unlocked.close())
   if (isAlone) return Client.open(await IndexedDbStore.open(state), transport, options)
-  const lead = async (tell: Tell) => {
+  const lead = async (tell: Tell, abandoned: AbortSignal) => {
     const store = await IndexedDbStore.openUnlocked(state)
+    // Another tab may have the lock from then on.
+    abandoned.addEventListener("abort", () => store.close())
+    if (abandoned.aborted) await store.close()
     const sealed = await seal(store, options.stateKey).catch(async (error) => {
       await store.close()
       throw error
     })
-    return Host.open(sealed, transport, options, tell)
+    return Host.open(sealed, transport, options, tell, abandoned)
   }
   return Client.onCore(options, (tell) => share(state, options, tell, lead))
 }

@@ -1,12 +1,23 @@
 // Bytes, text and numbers.
 
+import { wrongType } from "./arguments.js"
+
 export type Bytes = Uint8Array<ArrayBuffer>
 
 const encoder = new TextEncoder()
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 
 export const utf8 = (text: string): Bytes => encoder.encode(text)
-export const toBytes = (data: string | Uint8Array): Bytes => (typeof data === "string" ? utf8(data) : new Uint8Array(data))
+
+/** A copy of text or bytes. `new Uint8Array` would turn any other value into no bytes, or into zeros. */
+export function toBytes(data: string | Uint8Array): Bytes {
+  if (typeof data === "string") return utf8(data)
+  const given: unknown = data
+  if (ArrayBuffer.isView(given)) return new Uint8Array(new Uint8Array(given.buffer, given.byteOffset, given.byteLength))
+  if (given instanceof ArrayBuffer) return new Uint8Array(given.slice(0))
+  if (Array.isArray(given) && given.every((byte) => Number.isInteger(byte) && byte >= 0 && byte < 256)) return new Uint8Array(given)
+  throw wrongType("the data", "a string or a Uint8Array", given)
+}
 
 export const hex = (bytes: Uint8Array): string => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")
 

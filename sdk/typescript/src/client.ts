@@ -3,15 +3,21 @@ import { fromBinary } from "@bufbuild/protobuf"
 import type { Transport } from "@connectrpc/connect"
 import { IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
 import { core } from "../wasm/index.js"
+import { optionalText, text } from "./arguments.js"
+import { AttachmentStore, encrypt, type FileOptions } from "./attachments.js"
+import { toBytes } from "./bytes.js"
 import { Groups } from "./core/groups.js"
 import { Host } from "./core/host.js"
-import type { Core, Request, Tell } from "./core/protocol.js"
+import type { Core, Tell } from "./core/protocol.js"
+import type { Attachment, ConnectionState, Conversation, EncryptedFile, Request } from "./core/types.js"
 import { ConcordatError, needsCore } from "./error.js"
 import { type EventName, type Events, type Listener, Listeners, type Told } from "./events.js"
+import type { Token } from "./gateway.js"
 import type { Group, MemberSignatureKey, NewGroup, WaitingChange } from "./group.js"
 import type { ClientOptions } from "./options.js"
 import { clientIdOf, type Device, deviceOf, personOf } from "./people.js"
 import { seal } from "./sealed-store.js"
+import type { Snapshot } from "./snapshot.js"
 import type { Store } from "./store.js"
 
 /** What `PushSubscription.toJSON()` of a browser returns. */
@@ -54,6 +60,7 @@ function fromBase64Url(text = ""): Uint8Array<ArrayBuffer> {
   }
 }
 
+/** One device of a person, with its groups. `connect` returns one. */
 export class Client {
   readonly #backend: Backend
   readonly #listeners = new Listeners()
@@ -63,7 +70,7 @@ export class Client {
     backend.tell = (event) => this.tell(event)
   }
 
-  /** Takes up the client in `store`, or makes a new one there, and begins to work. A new one is ready to be invited when this returns. */
+  /** Like `connect`, with a store and a transport of your own. */
   static async open(given: Store, transport: Transport, options: ClientOptions, closed = new AbortController()): Promise<Client> {
     let store = given
     try {
@@ -93,14 +100,19 @@ export class Client {
     return this.#backend.id
   }
 
-  /** Whose device this client is. */
+  /** The person whose device this client is. */
   get person(): string {
     return personOf(this.id)
   }
 
-  /** Its name among that person's devices. */
+  /** The name of this device, if it has one. */
   get device(): string | undefined {
     return deviceOf(this.id)
+  }
+
+  /** The state of the connection. The `connection` event reports its changes. */
+  get connection(): ConnectionState {
+    return this.#needCore("connection").connection
   }
 
   /** With `invitations: "ask"`: the groups that wait to be accepted or declined. */
@@ -108,21 +120,33 @@ export class Client {
     return this.#backend instanceof Groups ? this.#backend.invitations : []
   }
 
-  /** All groups that this client knows, also those that it has left; but no invitations. */
+  /** All groups that this client knows, including those that it has left, but no invitations. It is the same array until the list changes. */
   get groups(): Group[] {
     return this.#backend.groups
   }
 
+  /** The group or invitation with this id. */
   group(id: string): Group | undefined {
     return this.#backend.group(id.toLowerCase())
   }
 
-  /** Calls `listener` for each such event from now on. Returns what ends that. */
+  /** Calls `listener` for every event with this name. Returns a function that unsubscribes. */
   on<N extends EventName>(name: N, listener: Listener<N>): () => void {
     return this.#listeners.on(name, listener)
   }
 
-  /** The next such event. */
+  /**
+   * Calls `listener` when a group or the connection has changed. Returns a function that unsubscribes. With it, React's
+   * `useSyncExternalStore` can read `connection`, `groups`, `invitations` and the fields of a group.
+   */
+  readonly subscribe = (listener: () => void): (() => void) => {
+    const stops = [this.on("changed", () => listener()), this.on("connection", () => listener())]
+    return () => {
+      for (const stop of stops) stop()
+    }
+  }
+
+  /** Waits for the next event with this name. */
   once<N extends EventName>(name: N): Promise<Events[N]> {
     return new Promise((resolve) => {
       const stop = this.on(name, (event) => {
@@ -132,34 +156,74 @@ export class Client {
     })
   }
 
-  /** Begins a group: by default an MLS group with this client as its only member. It gets its name, roles and members, or is not created. */
+  /** Creates a group with its name, roles and members, or leaves nothing behind. The default is an MLS group with this client alone. */
   async create(group: NewGroup = {}): Promise<Group> {
     if ((group.kind ?? "mls") !== "mls" || group.id || group.members || group.after || group.name !== undefined || group.rights !== undefined)
       this.#needCore("create() with options")
     return this.#backend.create(group)
   }
 
-  /** Joins a group by its id, without an invitation: by an external commit. The gateway has to let this client see the group. */
+  /** The direct conversation with a person. It is created if there is none, and an invitation to it is accepted. `kind` applies to a new one. */
+  async direct(person: string, { kind = "mls" }: { readonly kind?: "mls" | "demls" } = {}): Promise<Group> {
+    return this.#needCore("direct()").one({ type: "direct", person: text(person, "a name"), kind })
+  }
+
+  /** All conversations with their last messages and unread counts, the most recent first. Invitations are among them. */
+  async conversations(): Promise<Conversation[]> {
+    return this.#ask("conversations()", { type: "conversations", groups: undefined })
+  }
+
+  /** The same list as a snapshot that stays current. Every call returns the same object. */
+  watchConversations(): Snapshot<readonly Conversation[]> {
+    return this.#needCore("watchConversations()").conversations.snapshot
+  }
+
+  /** The store at `url`, which takes `PUT` and `GET` of `url/HASH`. `token` is sent as a bearer token. */
+  attachmentStore(url: string, { token }: { readonly token?: Token } = {}): AttachmentStore {
+    return new AttachmentStore((request) => this.#ask("attachmentStore()", request), text(url, "the address of a store"), token)
+  }
+
+  /** Encrypts a file under a new key, for an app that uploads it by itself. */
+  encryptAttachment(file: Uint8Array | Blob, options: FileOptions = {}): Promise<EncryptedFile> {
+    return encrypt((request) => this.#ask("encryptAttachment()", request), file, options)
+  }
+
+  /** Verifies and decrypts a file that an app has downloaded by itself. */
+  async decryptAttachment(attachment: Attachment, ciphertext: Uint8Array): Promise<Uint8Array<ArrayBuffer>> {
+    return this.#ask("decryptAttachment()", { type: "decryptAttachment", attachment, ciphertext: toBytes(ciphertext) })
+  }
+
+  /** Exports the timelines of these groups, or of all, for another device of this person. `key` is 32 random bytes. */
+  async exportHistory(key: Uint8Array, groups?: readonly Group[]): Promise<Uint8Array<ArrayBuffer>> {
+    return this.#ask("exportHistory()", { type: "exportHistory", key: toBytes(key), groups: groups?.map(({ id }) => id) })
+  }
+
+  /** Adds the messages of an archive to the timelines. Returns how many were new. */
+  async importHistory(archive: Uint8Array, key: Uint8Array): Promise<number> {
+    return this.#ask("importHistory()", { type: "importHistory", archive: toBytes(archive), key: toBytes(key) })
+  }
+
+  /** Joins a group by its id, with an external commit and no invitation. The group has to allow that. */
   join(id: string): Promise<Group> {
     return this.#backend.join(id)
   }
 
-  /** Takes part in every DiMLS group that names this client. Returns those that are new. */
+  /** Joins every DiMLS group that names this client. Returns the new ones. */
   async joinDimls(): Promise<Group[]> {
     return this.#needCore("joinDimls()").joinAll("joinDimls")
   }
 
-  /** Joins the groups that this person is in now, and returns those that are new. A device with a name also does that by itself. */
+  /** Joins the groups that this person is in, and returns the new ones. A device with a name does this by itself. */
   async joinOwnGroups(): Promise<Group[]> {
     return this.#needCore("joinOwnGroups()").joinAll("joinOwnGroups")
   }
 
-  /** The changes that are stored and not done yet, because the gateway could not be reached. One that fails later fires `changeFailed`. */
+  /** The changes that are stored and have not completed, because the gateway was unreachable. One that fails later emits `changeFailed`. */
   async waitingChanges(): Promise<WaitingChange[]> {
     return this.#ask("waitingChanges()", { type: "waitingChanges" })
   }
 
-  /** Takes back a waiting change, with all others of its call that are `queued`. Returns whether there were any. */
+  /** Cancels a waiting change, with all others of its call that are `queued`. Returns whether there were any. */
   async cancelChange({ groupId, id }: WaitingChange): Promise<boolean> {
     if (!Number.isSafeInteger(id) || id < 0) throw new ConcordatError("MALFORMED", `${id} is no id of a change: pass what waitingChanges() lists`)
     return this.#ask("cancelChange()", { type: "cancelChange", group: groupId, id })
@@ -170,7 +234,7 @@ export class Client {
     return this.#ask("devices()", { type: "devices" })
   }
 
-  /** Shuts one of them out for good, and takes it out of its groups. Its calls fail with `DEVICE_REVOKED`. A string is a device's name. */
+  /** Revokes another device of this person for good, and removes it from its groups. Its calls fail with `DEVICE_REVOKED`. A string is a device's name. */
   async revokeDevice(device: Device | string): Promise<void> {
     const find = async (name: string) => {
       try {
@@ -181,31 +245,32 @@ export class Client {
         throw error
       }
     }
-    const client = typeof device === "string" ? await find(device) : String(device.id)
+    const client = typeof device === "string" ? await find(device) : optionalText(device?.id, "the id of a device")
     if (!client) throw new ConcordatError("UNKNOWN_DEVICE", `${this.person} has no device named ${device}: see devices()`)
     await this.#ask("revokeDevice()", { type: "revokeDevice", client })
   }
 
-  /** That person can no longer invite this one, and is not told. */
+  /** Keeps a person from inviting this one. They are not notified. */
   async block(person: string): Promise<void> {
-    await this.#ask("block()", { type: "setBlocked", person: String(person), isBlocked: true })
+    await this.#ask("block()", { type: "setBlocked", person: text(person, "a name"), isBlocked: true })
   }
 
+  /** Lifts a block. */
   async unblock(person: string): Promise<void> {
-    await this.#ask("unblock()", { type: "setBlocked", person: String(person), isBlocked: false })
+    await this.#ask("unblock()", { type: "setBlocked", person: text(person, "a name"), isBlocked: false })
   }
 
-  /** Whom this person has blocked, on whichever device. */
+  /** The people whom this person has blocked, on any device. */
   async blocked(): Promise<string[]> {
     return this.#ask("blocked()", { type: "blocked" })
   }
 
-  /** Signs this device out for good: it is revoked, its groups remove it, and it forgets them. Close the client then, and delete its state. */
+  /** Revokes this device and deletes its groups. Close the client afterwards, and delete its state. */
   async signOut(): Promise<void> {
     await this.#ask("signOut()", { type: "signOut" })
   }
 
-  /** The ids of the groups that this person has lost, because its last device was removed before a new one joined. */
+  /** The ids of the groups that removed this person's last device before a new one had joined. */
   async lostGroups(): Promise<string[]> {
     return this.#ask("lostGroups()", { type: "lostGroups" })
   }
@@ -215,7 +280,7 @@ export class Client {
     await this.#ask("dismissLostGroup()", { type: "dismissLostGroup", group: String(id) })
   }
 
-  /** Revokes all devices of this person, and deletes what the service has of it. Its groups remove it. Close the client then, and delete its state. */
+  /** Revokes all devices of this person, and deletes their data at the service. Close the client afterwards, and delete its state. */
   async deleteAccount(): Promise<void> {
     await this.#ask("deleteAccount()", { type: "deleteAccount" })
   }
@@ -231,7 +296,7 @@ export class Client {
     return keys.length > 0 && keys.every((key) => key.isVerified)
   }
 
-  /** Marks a key as verified in all groups, or takes the mark away. So does a new key under its name, with the event `keyChanged`. */
+  /** Marks a key as verified in all groups, or removes the mark. A new key under the same client id removes it too, and emits `keyChanged`. */
   async setVerified({ member, signatureKey }: MemberSignatureKey, isVerified = true): Promise<void> {
     await this.#ask("setVerified()", { type: "setVerified", member, signatureKey, isVerified })
   }
@@ -247,28 +312,28 @@ export class Client {
     return unverified
   }
 
-  /** Takes in the invitations that wait, and reads all groups to their end: what a service worker does when it is woken. */
+  /** Processes the waiting invitations and reads all groups to their end. A service worker calls it for a push notification. */
   async sync(): Promise<void> {
     await this.#ask("sync()", { type: "syncAll" })
   }
 
-  /** The `applicationServerKey` with which to subscribe to a push service. Empty if the gateway does not sign its wake-ups. */
+  /** The `applicationServerKey` with which to subscribe to a push service. Empty if the gateway does not sign its push notifications. */
   async wakeupKey(): Promise<Uint8Array<ArrayBuffer>> {
     return this.#ask("wakeupKey()", { type: "wakeupKey" })
   }
 
-  /** Has the gateway post to a push service when something arrives while this client does not listen. Repeat it at every start. */
+  /** Asks for a push notification when something arrives while this client is not connected. Call it at every start. */
   async registerWakeup({ endpoint = "", keys }: PushSubscription): Promise<void> {
     const [publicKey, authSecret] = [fromBase64Url(keys?.p256dh), fromBase64Url(keys?.auth)]
     await this.#ask("registerWakeup()", { type: "registerWakeup", endpoint, publicKey, authSecret })
   }
 
-  /** Ends that for one endpoint, or for all. */
+  /** Ends the push notifications to one endpoint, or to all. */
   async forgetWakeup(endpoint = ""): Promise<void> {
     await this.#ask("forgetWakeup()", { type: "forgetWakeup", endpoint })
   }
 
-  /** Stops, and lets go of the state. What is unfinished goes on when the client is opened again. */
+  /** Stops the client and releases its state. Queued messages and changes are sent after the next `connect`. */
   close(): Promise<void> {
     return this.#backend.close()
   }

@@ -1,19 +1,21 @@
-// Errors that a program can decide by.
+// The errors of this package.
 import { Code, ConnectError } from "@connectrpc/connect"
 import { ErrorInfoSchema, RetryInfoSchema } from "../gen/google/rpc/error_details_pb.js"
+import type { ErrorReason } from "./core/types.js"
 
-/** What a gateway refused, or what this client cannot do. Decide by `reason`, show `message` to a person. */
+/** The error of every call that fails. Branch on `reason`, and show `message` to a person. */
 export class ConcordatError extends Error {
   override readonly name = "ConcordatError"
 
   constructor(
-    /** A reason of docs/reference/api.md, or one of this package's own. */
-    readonly reason: string,
+    /** Why the call has failed. A call that has not reached a gateway may have the name of a gRPC status code instead. */
+    readonly reason: ErrorReason | (string & {}),
     message: string,
+    /** The gateway's metadata of the error. */
     readonly facts: Readonly<Record<string, string>> = {},
-    /** The same request may succeed later. */
+    /** Whether the same call may succeed later. */
     readonly isTemporary = false,
-    /** Not before so many milliseconds. */
+    /** How long to wait before a retry. */
     readonly retryAfterMs = 0,
     options?: ErrorOptions,
   ) {

@@ -1,117 +1,98 @@
-// What a client tells its program. Everything was stored before it is told.
+// The events of a client. Everything is stored before its event is emitted.
+import type { KeyChange as CoreKeyChange, EventKind, MessageInfo } from "./core/types.js"
 import type { ConcordatError } from "./error.js"
 import type { Group, WaitingChange } from "./group.js"
+import { notify } from "./snapshot.js"
 
-export interface ChatMessage {
-  /** Rises from message to message. In an MLS group it is the number in the log, unless the cluster was restored from a backup. */
-  readonly seq: number
-  readonly epoch: number
-  /** The client that signed and submitted it. */
-  readonly sender: string
-  /** Whose device that is. */
-  readonly person: string
-  /** The name of that device; nothing for a person's unnamed one. */
-  readonly device?: string | undefined
-  /** It is from this person, on whichever device. */
-  readonly isOwn: boolean
-  /**
-   * When the service says that it accepted it, in milliseconds since 1970. Nothing until this client has read it in the log, which may be after
-   * the event for its own messages and for provisional ones; and nothing in a DiMLS group.
-   */
-  readonly acceptedAt?: number | undefined
-  /** Of a message of this client: the id under which it waited. */
-  readonly id?: number | undefined
-  /** In hex, and the same at all members. `undefined` in a DiMLS group, on ts-mls, and for some messages that an older version stored. */
-  readonly messageId?: string | undefined
-  readonly data: Uint8Array
-  /** The data as UTF-8. */
-  readonly text: string
-  /** It was sent without a quorum, in a DeMLS group: its place is decided later (event `settled`). It is not lost either way. */
-  readonly isProvisional?: boolean
+type Optional = "device" | "acceptedAt" | "id" | "messageId" | "isProvisional" | "isQuiet"
+
+/** A message as it has arrived, without later edits and reactions. `group.timeline()` has messages with those applied. */
+export interface ChatMessage extends Readonly<Omit<MessageInfo, Optional>>, Readonly<Partial<Pick<MessageInfo, Optional>>> {}
+
+/** A known client id has another signature key: a new device, or somebody who can authenticate under that id. */
+export interface KeyChange extends Readonly<CoreKeyChange> {}
+
+/** The fields of an event of the core, with its group. */
+type InGroup<N extends EventKind["type"], Except extends string = never> = Readonly<Omit<Extract<EventKind, { type: N }>, "type" | Except>> & {
+  readonly group: Group
 }
 
-/** A known name has another signature key: a new device, or somebody who can authenticate under that name. */
-export interface KeyChange {
-  /** May be this client's own name. */
-  readonly member: string
-  readonly signatureKey: Uint8Array
-  /** The entry by which this client learned of it. */
-  readonly seq: number
-}
-
+/** The events by their names. */
 export interface Events {
-  /** A message is in the log: somebody's, or one of this client's own. */
+  /** Something in this group has changed, or in any group if there is none. Load what is visible again. */
+  changed: { readonly group: Group | undefined }
+  /** The state of the connection has changed. */
+  connection: Omit<InGroup<"connection">, "group">
+  /** A post or a plain message has arrived, or one of this device was sent. */
   message: ChatMessage & { readonly group: Group }
-  /** This client is a member now. */
-  joined: { readonly group: Group }
-  /** With `invitations: "ask"`: this person has invited. Until `group.accept()`, only `renamed` and `left` are told of it: its name follows soon. */
-  invited: { readonly group: Group; readonly inviter: string }
-  /** What a member has sent with `sendTransient`. It is not stored. */
-  transient: Pick<ChatMessage, "sender" | "person" | "device" | "isOwn" | "data" | "text"> & { readonly group: Group }
-  /** A person who was in the group has one more device in it. To be shown to the user. */
-  newDevice: { readonly group: Group; readonly member: string; readonly person: string; readonly device: string | undefined }
-  /** `group.roles` has them. */
-  rolesChanged: { readonly group: Group }
-  /**
-   * The client `by` has given the group this name. If the log rejects a name that `by` gave without a quorum, this fires again with the former
-   * name, which is empty if there was none.
-   */
-  renamed: { readonly group: Group; readonly by: string; readonly name: string }
-  /** A commit that the roles forbid got into the log: the service has not enforced them. To be shown to the user. */
-  overstepped: { readonly group: Group; readonly by: string; readonly reason: string }
-  /** The client `by` has removed a member without the right to, because the service says that it was revoked or erased. */
-  removedAsGone: { readonly group: Group; readonly by: string; readonly member: string }
-  /** Something that was done at a site that was cut off has met a decision from elsewhere. `message` is to be shown to the user. */
-  conflict: {
-    readonly group: Group
-    readonly reason: "invitedTwice" | "invitationWithdrawn" | "notCreated"
-    /** The invited device, or empty. */
-    readonly member: string
-    readonly message: string
-  }
-  /** A commit began a new epoch. */
-  commit: {
-    readonly group: Group
-    readonly seq: number
-    readonly epoch: number
-    /** Who submitted it, as the gateway authenticated it. */
-    readonly by: string
+  /** A message was edited or deleted, has expired, or has other reactions. */
+  itemChanged: InGroup<"itemChanged">
+  /** This client has become a member. */
+  joined: InGroup<"joined">
+  /** With `invitations: "ask"`: a person has invited this one. Until `group.accept()`, the group emits only `changed`, `renamed` and `left`. */
+  invited: InGroup<"invited">
+  /** A member has called `sendTransient`. The message is not stored. */
+  transient: InGroup<"transient">
+  /** A device has joined the group. */
+  memberAdded: InGroup<"memberAdded">
+  /** Another device is no longer in the group. */
+  memberRemoved: InGroup<"memberRemoved">
+  /** A member has one more device in the group. Show it to the user. */
+  newDevice: InGroup<"newDevice">
+  /** Another member has changed `group.roles`. */
+  rolesChanged: InGroup<"rolesChanged">
+  /** The group has another name. If the log rejects a name that was given without a quorum, this fires again with the former name. */
+  renamed: InGroup<"renamed">
+  /** One sentence for the user about something that affects who can read the group. Most notices have a typed event too. */
+  notice: InGroup<"notice">
+  /** The service has accepted a commit that the roles forbid. Show it to the user. */
+  overstepped: InGroup<"overstepped">
+  /** A member without the permission has removed a device that the service reports as revoked or erased. */
+  removedAsGone: InGroup<"removedAsGone">
+  /** A decision at a site that was cut off conflicts with one from elsewhere. Show `message` to the user. */
+  conflict: InGroup<"conflict", "reason"> & { readonly reason: "invitedTwice" | "invitationWithdrawn" | "notCreated" }
+  /** A commit has begun a new epoch. A provisional one has the `seq` 0. It fires again if the log takes it, and otherwise `wentBack` follows. */
+  commit: InGroup<"commit", "added" | "removed" | "state" | "isProvisional"> & {
     readonly added: readonly string[]
     readonly removed: readonly string[]
-    /** Names the new state, in hex: in a DeMLS group several may have one epoch. */
+    /** The id of the new state, in hex. In a DeMLS group several states may have the same epoch. */
     readonly state?: string
-    /** Accepted without a quorum, so its `seq` is 0. It is told again if the log takes it; otherwise `wentBack` follows. */
+    /** Whether a gateway without a quorum has accepted it. */
     readonly isProvisional?: boolean
   }
-  /** The log has decided about a provisional message. */
-  settled: { readonly group: Group; readonly seq: number }
-  /** The history of a DeMLS group has changed other than at its end. Load the visible messages again with `group.page()`. */
-  reordered: { readonly group: Group }
-  /** The branch that this client stood on has lost. Its messages stay, and its changes are made again. */
-  wentBack: { readonly group: Group; readonly from: string; readonly to: string | undefined }
-  /** A DeMLS group goes on without a quorum, or has one again. */
-  quorum: { readonly group: Group; readonly isThere: boolean }
-  /** To be shown to the user. `group.keyChanges` has it later, too. */
+  /** The log has placed a provisional message. */
+  settled: InGroup<"settled">
+  /** The timeline of a DeMLS group has changed other than at its end. Load the visible messages again. */
+  reordered: InGroup<"reordered">
+  /** This client's branch has lost. Its messages stay, and its changes are made again. */
+  wentBack: InGroup<"wentBack">
+  /** A DeMLS group continues without a quorum, or has one again. */
+  quorum: InGroup<"quorum">
+  /** A known client id has another signature key. Show it to the user. `group.keyChanges` keeps it. */
   keyChanged: KeyChange & { readonly group: Group }
   /** The group's policy, which no member signs, makes this client keep the keys of more past epochs. That weakens forward secrecy. */
-  keysKeptLonger: { readonly group: Group; readonly pastEpochs: number }
-  /** A commit of this client lost its epoch to another one. It is being built again. */
-  superseded: { readonly group: Group; readonly seq: number; readonly by: string }
-  /** This client is no longer a member, or the group was closed or deleted. The keys of the group are deleted. */
-  left: { readonly group: Group; readonly reason: "left" | "removed" | "closed"; readonly by: string }
-  /** These entries were given up by the servers, or cannot be read: the client has come back by an external commit and never sees them. */
-  missed: { readonly group: Group; readonly first: number; readonly last: number }
-  /** A message in the log could not be decrypted, or its leaf names another client than the one that submitted it. The group goes on. */
-  unreadable: { readonly group: Group; readonly seq: number; readonly author: string; readonly error: ConcordatError }
-  /** A stored change will never be done. It fires only if no call is waiting to fail with the reason, also after a restart. */
+  keysKeptLonger: InGroup<"keysKeptLonger">
+  /** A commit of this client has lost its epoch to another one, and is built again. */
+  superseded: InGroup<"superseded">
+  /** This client is no longer a member, or the group was closed or deleted. The group's keys are deleted. */
+  left: InGroup<"left", "reason"> & { readonly reason: "left" | "removed" | "closed" }
+  /** The group and its messages were deleted from this device. */
+  forgotten: InGroup<"forgotten">
+  /** This client has resynced by an external commit, and never reads these entries. */
+  missed: InGroup<"missed">
+  /** A message cannot be decrypted, or its sender is not authentic. The group continues. */
+  unreadable: InGroup<"unreadable", "error"> & { readonly error: ConcordatError }
+  /** A queued change has permanently failed, and no call was waiting for it. This also fires after a restart. */
   changeFailed: { readonly change: WaitingChange; readonly error: ConcordatError }
-  /** Something that the client goes on trying, or that a person should know of. */
+  /** Something has failed in the background. The client retries what can be retried. */
   problem: { readonly group?: Group; readonly error: ConcordatError }
 }
 
+/** The name of an event. */
 export type EventName = keyof Events
+/** A function that receives the events with one name. */
 export type Listener<N extends EventName> = (event: Events[N]) => void
-/** An event with its name, for whoever makes several at once. */
+/** An event with its name. */
 export type Told = { [N in EventName]: readonly [N, Events[N]] }[EventName]
 
 export class Listeners {
@@ -124,15 +105,6 @@ export class Listeners {
   }
 
   tell([name, event]: Told): void {
-    for (const listener of this.#all.get(name) ?? []) {
-      try {
-        ;(listener as (event: unknown) => void)(event)
-      } catch (error) {
-        // A fault of the program: shown as one, and not taken for one of the client.
-        queueMicrotask(() => {
-          throw error
-        })
-      }
-    }
+    for (const listener of this.#all.get(name) ?? []) notify(() => (listener as (event: unknown) => void)(event))
   }
 }

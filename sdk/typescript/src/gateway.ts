@@ -2,7 +2,7 @@
 import type { Interceptor } from "@connectrpc/connect"
 import { toBytes } from "./bytes.js"
 
-/** Proves who calls: a JWT, or what returns a valid one whenever it is asked. */
+/** A JWT, or a function that returns a valid one for every call. */
 export type Token = string | (() => string | Promise<string>)
 
 const FIRST_PAUSE_MS = 50

@@ -1,152 +1,185 @@
+import type { Attachment, GroupKind, MemberKey, QueuedChange, QueuedMessage, TimelineItem, TimelinePage } from "./core/types.js"
 import type { ChatMessage, KeyChange } from "./events.js"
 import type { Rights, Role, Roles } from "./people.js"
+import type { Snapshot } from "./snapshot.js"
 
-/**
- * `mls`: one agreed order; without a quorum it stands still. `demls`: the same, but it goes on in every part of a partitioned network, and comes
- * together again. `dimls`: no order and no quorum; its members are named when it begins.
- */
-export type GroupKind = "mls" | "demls" | "dimls"
+export type { GroupKind }
 
+/** Whether this client is in a group. */
 export type GroupStatus = "joining" | "member" | "left" | "removed" | "closed"
 
 /** The signature key of another member. */
-export interface MemberSignatureKey {
-  readonly member: string
-  readonly signatureKey: Uint8Array
-  /** For people to compare. */
-  readonly fingerprint: string
-  /** That member is shown the same for this client, if each of them has the other's real key. */
-  readonly safetyNumber: string
-  /** It was verified, and no new key has appeared under its name since. */
-  readonly isVerified: boolean
-}
+export interface MemberSignatureKey extends Readonly<MemberKey> {}
 
+/** The options of `client.create`. */
 export interface NewGroup {
   /** Default: `mls`. */
   readonly kind?: GroupKind
-  /** In hex. Default: a random one. A DiMLS group gets its id from its members. */
+  /** In hex. Default: a random one. The id of a DiMLS group is derived from its members. */
   readonly id?: string
-  /** Who is invited at once. The only way into a DiMLS group: they come in with `joinDimls`. */
+  /** The people to invite at once. A DiMLS group has no other members, and they join with `joinDimls`. */
   readonly members?: readonly string[]
-  /** The id of a DiMLS group that goes on in this one, with these members. Its members are told by a message, and by `next`. */
+  /** The id of a DiMLS group that this one succeeds. Its members receive a message, and find the new id in `next`. */
   readonly after?: string
-  /** The name that its members share. */
+  /** The name that the members share. */
   readonly name?: string
-  /** Gives it roles before anybody is invited: this person is its admin, and other members have these rights. */
+  /** Sets roles before anybody is invited: this person is the admin, and the other members have these permissions. */
   readonly rights?: Rights
 }
 
+/** The options of `send` and `queue`. */
 export interface SendOptions {
-  /** Wakes no device: for receipts and the like. */
+  /** Sends no push notification, and the message is never unread. */
   readonly quiet?: boolean
 }
 
+/** The options of `post`. */
+export interface PostOptions {
+  /** The id of the message that this one replies to. */
+  readonly replyTo?: string | undefined
+  /** The id of the first message of a thread. */
+  readonly thread?: string | undefined
+  /** All members delete the message after this time. */
+  readonly expiresInMs?: number | undefined
+  /** Files that were uploaded before. */
+  readonly attachments?: readonly Attachment[] | undefined
+}
+
+/** Which part of a timeline to load. */
+export interface TimelineOptions {
+  /** The id of the oldest message that is already loaded. Default: the page ends with the newest message. */
+  readonly before?: string | undefined
+  /** Default: 50. At most 1000. */
+  readonly limit?: number | undefined
+  /** Loads only the replies in this thread. */
+  readonly thread?: string | undefined
+}
+
+/** The newest messages of a timeline, at first 50 of them. */
+export interface TimelineSnapshot extends Snapshot<TimelinePage> {
+  /** Extends the snapshot by 50 older messages, while it has a subscriber. */
+  readonly loadOlder: () => Promise<void>
+}
+
+/** The options of `page`. */
 export interface Page {
-  /** The `seq` of the oldest message that is shown already. Default: the page ends with the newest one. */
+  /** The `seq` of the oldest message that is already loaded. Default: the page ends with the newest message. */
   readonly before?: number | undefined
   /** Default: 50. */
   readonly limit?: number
 }
 
-/** A message of this client that is not in the log yet. */
-export interface WaitingMessage {
-  /** The message has the same `id` once it is. */
-  readonly id: number
-  readonly data: Uint8Array
-  readonly text: string
-  /** `submitted`: a gateway may have it, so it cannot be cancelled. */
-  readonly state: "queued" | "submitted"
-}
+/** A message in the outbox. It keeps its `id` when it is sent. */
+export interface WaitingMessage extends Readonly<QueuedMessage> {}
 
-/** A change that is stored and not done yet. */
-export interface WaitingChange {
-  /** `undefined` if it changes the account. */
-  readonly groupId: string | undefined
-  /** Identifies the call within its group. A call that names several people has one change for each. */
-  readonly id: number
+/** A change that is stored and has not completed. */
+export interface WaitingChange extends Readonly<QueuedChange> {
+  /** What it changes. */
   readonly kind: "create" | "invite" | "remove" | "ban" | "role" | "rights" | "update" | "rename" | "leave" | "block" | "unblock" | "revoke"
-  /** The person or device, the group's new name, or empty. */
-  readonly subject: string
-  /** `submitted`: a gateway may have it, so it cannot be cancelled. */
+  /** `submitted` if a gateway may have it, so that it cannot be cancelled. */
   readonly state: "queued" | "submitted"
 }
 
-/** A group that this client is in, gets into, or was in. */
+/** A group that this client is in, is joining, or was in. Its lists stay the same arrays until they change. */
 export interface Group {
   /** Its id, in hex. */
   readonly id: string
+  /** Its kind, which never changes. */
   readonly kind: GroupKind
+  /** Whether this client is a member. */
   readonly status: GroupStatus
-  /** In a DiMLS group, that of this client's own Send Group. */
+  /** The MLS epoch. In a DiMLS group, that of this client's own Send Group. */
   readonly epoch: number
-  /** Number of the last entry of the log that was applied. */
+  /** The number of the last entry that was applied. */
   readonly seq: number
-  /** The id of the group that follows, if this one has ended for another one. This client comes into that by itself; into a DiMLS group by `joinDimls`. */
+  /** The id of the group that succeeds this one. This client joins it by itself, or with `joinDimls` if it is a DiMLS group. */
   readonly next: string | undefined
-  /** The clients in it, sorted. In a DiMLS group, who reads what this client says from now on. */
+  /** The client ids of the members, sorted. In a DiMLS group, those who can read this client's next message. */
   readonly members: string[]
-  /** Equal at all members that agree about everything up to this epoch (RFC 9420 section 8.7). Empty if this client is no member. */
+  /** Equal at all members that agree on the epoch (RFC 9420 section 8.7). Empty if this client is not a member. */
   readonly authenticator: Uint8Array
-  /** The newest signature keys that have appeared under known names, oldest first. */
+  /** The new signature keys that have appeared under known client ids, oldest first. */
   readonly keyChanges: KeyChange[]
-  /** This client's state of a DeMLS group was reached without a quorum. */
+  /** Whether this client's state of a DeMLS group was reached without a quorum. */
   readonly isProvisional: boolean
-
-  /** Whose devices its members are, sorted. */
+  /** The people whose devices are members, sorted. */
   readonly people: string[]
-  /** The name that its members share. No server reads it. */
+  /** The name that the members share. No server can read it. */
   readonly name: string | undefined
-  /** Nothing until `setRights` or `setRole` gives it some, so every member may do everything; and nothing if this client is no member. */
+  /** The other person, if this is a direct conversation. */
+  readonly peer: string | undefined
+  /** The roles, if the group has any and this client is a member. Without roles, every member may do everything. */
   readonly roles: Roles | undefined
-  /** The person who added this client. */
+  /** The person who has invited this client. */
   readonly inviter: string | undefined
-  /** It waits for `accept` or `decline`. */
+  /** Whether it waits for `accept` or `decline`. */
   readonly isInvitation: boolean
 
-  /** Accepts an invitation; the event `joined` follows. So does sending a message, from any own device. What was said meanwhile is in `messages`. */
+  /** Puts a message into the outbox, and returns its id. The timeline shows it at once, and `flush` waits until it is sent. */
+  post(text: string, options?: PostOptions): Promise<string>
+  /** Adds a reaction of this person to a message. */
+  react(id: string, emoji: string): Promise<void>
+  /** Takes a reaction of this person back. */
+  unreact(id: string, emoji: string): Promise<void>
+  /** Replaces the text of one of this person's messages. Its attachments stay. */
+  edit(id: string, text: string): Promise<void>
+  /** Deletes a message for all members. Its author and the admins can do that. */
+  deleteMessage(id: string): Promise<void>
+  /** A page of messages with their edits and reactions, in the order of the log. Provisional messages and the outbox come last. */
+  timeline(options?: TimelineOptions): Promise<TimelinePage>
+  /** The timeline, or one thread, as a snapshot that stays current. Every call with the same thread returns the same object. */
+  watchTimeline(options?: Pick<TimelineOptions, "thread">): TimelineSnapshot
+  /** The message with this id, unless it has expired or is not on this device. */
+  item(id: string): Promise<TimelineItem | undefined>
+  /** Marks the messages up to the one with this id as read, or all of them. This person's other devices follow. */
+  markRead(upTo?: string): Promise<void>
+  /** Waits until the outbox is empty. */
+  flush(): Promise<void>
+
+  /** Accepts an invitation, and the `joined` event follows. Sending a message from any of this person's devices accepts it too. */
   accept(): Promise<void>
   /** Declines an invitation, which takes this person out of the group. */
   decline(): Promise<void>
-  /** Gives it a name, for all members. */
+  /** Gives the group a name, for all members. */
   rename(name: string): Promise<void>
-  /** Says what members may do who are no admins. A group gets its first roles from its first member, who becomes the admin. */
+  /** Sets the permissions of members who are not admins. A group gets its first roles from its first member, who becomes the admin. */
   setRights(rights: Rights): Promise<void>
-  /** Gives a person a role. Who is banned is removed, too. A group without roles gets the rights `everybody` first. */
+  /** Gives a person a role. A banned person is removed too. A group without roles first gets the permissions `everybody`. */
   setRole(person: string, role: Role): Promise<void>
-  /** Adds people with all their devices, or single clients. Whoever is a member already stays one; with a new device under the old name, the new one takes the place of the old. */
+  /** Adds people with all their devices, or single devices by their client ids. A new device replaces a member with the same client id. */
   invite(...clients: string[]): Promise<void>
-  /** Removes people with all their devices, or single clients. */
+  /** Removes people with all their devices, or single devices by their client ids. */
   remove(...clients: string[]): Promise<void>
-  /** Renews this client's keys, which heals the group if somebody has stolen them (RFC 9420 section 16.6). */
+  /** Replaces this client's keys, which heals the group if they were stolen (RFC 9420 section 16.6). */
   update(): Promise<void>
-  /** Sends a message, and returns its `seq`. If the gateway cannot answer in time, the message stays and is sent later. */
+  /** Sends plain bytes or text, and returns the message's `seq`. If the call times out, the message stays in the outbox and is sent later. */
   send(data: string | Uint8Array, options?: SendOptions): Promise<number>
-  /** Stores a message to be sent, and returns its `id` without waiting for a gateway. */
+  /** Puts plain bytes or text into the outbox, and returns their number there at once. */
   queue(data: string | Uint8Array, options?: SendOptions): Promise<number>
-  /** This client's messages that are not in the log yet, oldest first. */
+  /** The messages in the outbox, oldest first. */
   waiting(): Promise<WaitingMessage[]>
-  /** Takes back a message that is `queued`. Returns whether that was in time. */
+  /** Takes a message out of the outbox, unless it was submitted. Returns whether it did. */
   cancel(id: number): Promise<boolean>
-  /** Sends something that reaches only the members who listen now, such as "is typing". It is encrypted, not stored, and may be lost. */
+  /** Sends something to the members who are online now, such as a typing indicator. It is encrypted, is not stored, and may be lost. */
   sendTransient(data: string | Uint8Array): Promise<void>
-  /** The last messages before one, oldest first, in the order of the log: it is the same at all members. Provisional ones come last. */
+  /** A page of messages as they were sent, oldest first and in the order of the log. Provisional messages come last. */
   page(page?: Page): Promise<ChatMessage[]>
-  /** Asks the other members to remove this person, with all devices, which the first of them to notice does. The last member closes the group. */
+  /** Asks the other members to remove this person with all devices. The last member closes the group. */
   leave(): Promise<void>
   /**
-   * Deletes the group at the service, for all members: they lose what they have not read. Its creator may; other members 30 days after it
-   * was closed. Its messages stay here until `forget`.
+   * Deletes the group at the service, for all members, who lose what they have not received. Its creator may do that, and other members 30
+   * days after it was closed. Its messages stay on this device until `forget`.
    */
   delete(): Promise<void>
-  /** Decrypted messages whose `seq` is higher than `after`. One's own are among them, except in a DiMLS group. */
+  /** The messages whose `seq` is above `after`, in the order of their arrival. A DiMLS group lists only those of others. */
   messages(after?: number): Promise<ChatMessage[]>
-  /** Applies everything that was accepted before the call. */
+  /** Reads everything that the service had accepted before the call. */
   sync(): Promise<void>
   /**
-   * Joins again by an external commit, for whoever cannot follow any more. Fails with FOREIGN_STATE if no member that this client knows has
-   * signed the state that the gateway offers: if all members have changed since, `trustGateway` takes it all the same.
+   * Joins again by an external commit, for a member who cannot follow the log any more. It fails with `FOREIGN_STATE` if no known member has
+   * signed the state that the gateway offers, unless `trustGateway` is set.
    */
   rejoin(options?: { trustGateway?: boolean }): Promise<void>
-  /** Deletes what this client still has of a group that it is no member of any more, or of a DiMLS group, messages included. */
+  /** Deletes the group and its messages from this device. An MLS or DeMLS group has to be left first. */
   forget(): Promise<void>
 }

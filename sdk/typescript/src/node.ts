@@ -12,19 +12,21 @@ export { FileStore }
 
 const PING_MS = 30_000
 
+/** The options of `connect`. */
 export interface ConnectOptions extends ClientOptions {
   /** Where the client keeps its state: the name of a file, or any {@link Store}. It holds the client's private keys. */
   readonly state: string | Store
-  /** The gateway's address. Default: what CONCORDAT_GATEWAY says, or that of `mls-gateway dev`: http://127.0.0.1:7400. */
+  /** The gateway's address. Default: CONCORDAT_GATEWAY, or else that of `mls-gateway dev`: http://127.0.0.1:7400. */
   readonly gateway?: string
-  /** The certificate (PEM) of the authority that the gateway's certificate is from, if it is none that every machine knows. */
+  /** The CA certificates (PEM) to trust, in place of those of the system. */
   readonly ca?: string | Uint8Array
-  /** The client's own certificate and key (PEM), for a client that shows one instead of a token. */
+  /** The client certificate (PEM), for mutual TLS in place of a token. */
   readonly cert?: string | Uint8Array
+  /** Its private key (PEM). */
   readonly key?: string | Uint8Array
 }
 
-/** Takes up the client whose state this is, or makes a new one, and begins to work. */
+/** Opens the state, or creates it, and starts to send and receive. A new client can be invited when this returns. */
 export async function connect(options: ConnectOptions): Promise<Client> {
   const { gateway = process.env.CONCORDAT_GATEWAY ?? "http://127.0.0.1:7400", id, token, state } = options
   const pem = ({ ca, cert, key }: ConnectOptions) =>

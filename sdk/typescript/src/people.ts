@@ -1,40 +1,36 @@
 // People, their devices, and their roles. A client is a device, and its id says whose: `ann;device=phone`.
 import { idOf, nameOf, utf8 } from "./bytes.js"
+import type { Device as CoreDevice } from "./core/types.js"
 import { ConcordatError } from "./error.js"
 import type { ClientOptions } from "./options.js"
 
 const MARK = ";device="
 const DEVICE_NAME = /^[\w.-]{1,32}$/
 
-/** One of a person's devices. */
-export interface Device {
-  /** Its client id. */
-  readonly id: string
-  /** Nothing for the one that connects without `device`. */
-  readonly name: string | undefined
-  /** It is this client. */
-  readonly isThis: boolean
-  /** When it last published keys or changed the account, in milliseconds since 1970; 0 if that is not known. */
-  readonly seenAt: number
-}
+/** A device of this client's person. */
+export interface Device extends Readonly<CoreDevice> {}
 
-/** An admin has all rights, a member the group's `memberRights`. Nobody can add who is banned. */
+/** An admin has all permissions, and a member the group's `memberRights`. A banned person cannot be added. */
 export type Role = "admin" | "member" | "banned"
 
 /**
- * `add` people; `remove` people who are no admins; change the `policy` and the name; `close` or delete the group; give `roles` and rights, ban,
- * and remove admins. Renewing one's keys, leaving, and adding and removing one's own devices need no right.
+ * `add` people; `remove` people who are not admins; change the `policy` and the name; `close` or delete the group; assign `roles`, ban,
+ * and remove admins. A key update, leaving, and adding or removing one's own devices need no permission.
  */
 export type Right = "add" | "remove" | "policy" | "close" | "roles"
 
 const PRESETS = { adminsOnly: [], everybody: ["add", "remove", "policy"] } as const
 
-/** What members may do who are no admins. With `adminsOnly` nothing; with `everybody` they add, remove and change the policy. */
+/** The permissions of members who are not admins. `adminsOnly` is none, and `everybody` is `add`, `remove` and `policy`. */
 export type Rights = keyof typeof PRESETS | readonly Right[]
 
+/** Who may do what in a group. */
 export interface Roles {
+  /** The people who have all permissions. */
   readonly admins: readonly string[]
+  /** The people who cannot be added. */
   readonly banned: readonly string[]
+  /** The permissions of the other members. */
   readonly memberRights: readonly Right[]
 }
 
@@ -44,14 +40,14 @@ export function rightsOf(rights: Rights): readonly string[] {
   throw new ConcordatError("MALFORMED", `there is no preset ${JSON.stringify(rights)}: choose "adminsOnly", "everybody" or a list of rights`)
 }
 
-/** The name of the device that a client id stands for; nothing for a person's unnamed one. */
+/** The device name in a client id, or `undefined` for a person's unnamed device. */
 export function deviceOf(client: string): string | undefined {
   const at = client.indexOf(MARK)
   const name = client.slice(at + MARK.length)
   return at > 0 && DEVICE_NAME.test(name) ? name : undefined
 }
 
-/** Whose device a client is. */
+/** The person in a client id. */
 export function personOf(client: string): string {
   const device = deviceOf(client)
   // A space at the end of a name is shown in another way than one in its middle.

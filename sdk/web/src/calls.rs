@@ -17,7 +17,10 @@ use futures::{
 use mls_client::transport::Host;
 use tonic::Status;
 
-use crate::{failure::Failure, output, protocol::Output};
+use crate::{
+    output,
+    protocol::{CallFailure, Output},
+};
 
 type Answer = Result<Bytes, Status>;
 
@@ -60,7 +63,7 @@ pub(crate) fn answer(call: u32, answer: Answer) {
     CALLS.with_borrow(|calls| calls.open.get(&call).map(|sender| sender.unbounded_send(answer)));
 }
 
-pub(crate) fn end(call: u32, failure: Option<Failure>) {
+pub(crate) fn end(call: u32, failure: Option<CallFailure>) {
     if let Some(failure) = failure {
         answer(call, Err(failure.into()));
     }

@@ -1,34 +1,39 @@
 //! `mls-client` in WebAssembly. One instance of the module is one client, and has one function: [`step`].
 //!
 //! It does no IO. Its host (`sdk/typescript/src/core/host.ts`) stores the blocks that a step has written, and only then makes the step's
-//! calls and tells its events. So nothing is sent or told before it is stored, although storage is asynchronous there.
+//! calls and emits its events. So nothing is sent or emitted before it is stored, although storage is asynchronous there.
 #![cfg(target_family = "wasm")]
 
 mod calls;
 mod failure;
 mod file;
-mod people;
+mod open;
 mod protocol;
 mod requests;
-mod telling;
 
-use std::{cell::RefCell, rc::Rc};
+use std::cell::RefCell;
 
-use mls_client::runtime;
-use serde::Serialize;
+use mls_client::{
+    app::{Error, ErrorReason},
+    runtime,
+};
+use serde::{Deserialize, Serialize};
 use wasm_bindgen::prelude::*;
 
 use self::{
-    failure::Failure,
+    open::Open,
     protocol::{Input, Output, Reply, Step},
-    requests::Open,
-    telling::EventMapper,
 };
 
 thread_local! {
-    static CLIENT: RefCell<Option<(Rc<Open>, EventMapper)>> = const { RefCell::new(None) };
+    static CLIENT: RefCell<Option<Open>> = const { RefCell::new(None) };
     /// Of the step that is under way.
     static OUTPUTS: RefCell<Vec<Output>> = RefCell::default();
+}
+
+#[derive(Deserialize)]
+struct Numbered {
+    number: u32,
 }
 
 fn output(output: Output) {
@@ -37,12 +42,21 @@ fn output(output: Output) {
 
 /// Takes what has come, and works until everything waits or the host is due its turn. Returns what is to be stored and done.
 #[wasm_bindgen]
-pub fn step(inputs: JsValue) -> Result<JsValue, JsValue> {
-    serde_wasm_bindgen::from_value::<Vec<Input>>(inputs)?.into_iter().for_each(take);
+pub fn step(inputs: Vec<JsValue>) -> Result<JsValue, JsValue> {
+    for input in inputs {
+        match serde_wasm_bindgen::from_value(input.clone()) {
+            Ok(input) => take(input),
+            // An argument of the wrong type fails its request, and not the client.
+            Err(error) => {
+                let Numbered { number } = serde_wasm_bindgen::from_value(input)?;
+                reply(number, Err(Error::malformed(format!("an argument has the wrong type: {error}"))));
+            }
+        }
+    }
     let timer = runtime::run();
-    // Whoever gets a reply has seen the views and events that led to it.
+    // A caller that gets a reply has seen the views and events that led to it.
     let after = OUTPUTS.take();
-    CLIENT.with_borrow_mut(|client| client.iter_mut().for_each(|(open, teller)| teller.tell(open)));
+    CLIENT.with_borrow_mut(|client| client.iter_mut().for_each(Open::emit_events));
     let mut outputs = OUTPUTS.take();
     outputs.extend(after.into_iter().chain(calls::consumed()));
     let (blocks, erases) = file::take_changes();
@@ -57,27 +71,29 @@ fn take(input: Input) {
             // Otherwise the host would learn only that something was unreachable.
             std::panic::set_hook(Box::new(|panic| wasm_bindgen::throw_str(&panic.to_string())));
             let opened = Open::new(file, settings).map(|open| {
-                let teller = EventMapper::new(&open);
-                CLIENT.set(Some((Rc::new(open), teller)));
+                CLIENT.set(Some(open));
                 Reply::Done
             });
             reply(number, opened);
         }
         Input::Request { number, request } => {
-            let Some(open) = CLIENT.with_borrow(|client| client.as_ref().map(|(open, _)| Rc::clone(open)))
-            else {
-                return reply(number, Err(Failure::new("INTERNAL", "no client is open")));
+            let open =
+                CLIENT.with_borrow(|open| open.as_ref().map(|open| (open.app.clone(), open.kept_messages)));
+            let Some((app, kept_messages)) = open else {
+                return reply(number, Err(Error::new(ErrorReason::Internal, "no client is open")));
             };
-            runtime::spawn(async move { reply(number, open.answer(request).await) });
+            runtime::spawn(
+                async move { reply(number, requests::answer(&app, kept_messages, request).await) },
+            );
         }
         Input::Answer { call, message } => calls::answer(call, Ok(message)),
         Input::End { call, failure } => calls::end(call, failure),
     }
 }
 
-fn reply(number: u32, reply: Result<Reply, Failure>) {
+fn reply(number: u32, reply: Result<Reply, Error>) {
     output(match reply {
         Ok(value) => Output::Reply { number, value },
-        Err(failure) => Output::Failed { number, failure },
+        Err(error) => Output::Failed { number, failure: error.into() },
     });
 }

@@ -1,14 +1,16 @@
-//! What the core and its host say to one another. `sdk/typescript/src/core/protocol.ts` has the same types.
-//!
-//! Groups are named in hex, and clients as [`mls_client::text::name`] shows them. Numbers are JavaScript's, so that none that a stranger
-//! has chosen fails to be converted.
+//! The messages between the core and its host. `make references` generates `sdk/typescript/src/core/types.ts` from this file.
+
+use std::collections::HashMap;
 
 use bytes::Bytes;
+use mls_client::app::{
+    Attachment, ConnectionState, Conversation, Device, EncryptedFile, EventKind, GroupKind, GroupState,
+    MemberKey, MessageInfo, QueuedChange, QueuedMessage, TimelineItem, TimelinePage,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::Failure;
-
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(tag = "type", rename_all = "camelCase")]
 pub(crate) enum Input {
     /// The first one. `file` is all blocks that were stored.
@@ -28,11 +30,12 @@ pub(crate) enum Input {
     },
     End {
         call: u32,
-        failure: Option<Failure>,
+        failure: Option<CallFailure>,
     },
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Settings {
     pub(crate) id: Bytes,
@@ -46,6 +49,7 @@ pub(crate) struct Settings {
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(crate) enum Request {
     /// Begins the work in the background.
@@ -54,7 +58,7 @@ pub(crate) enum Request {
     Trim,
     Groups,
     Create {
-        kind: Kind,
+        kind: GroupKind,
         id: Option<String>,
         members: Vec<String>,
         name: Option<String>,
@@ -63,6 +67,36 @@ pub(crate) enum Request {
     CreateSuccessor {
         after: String,
         members: Vec<String>,
+    },
+    Direct {
+        person: String,
+        kind: GroupKind,
+    },
+    Connection,
+    /// Those that these groups belong to, or all.
+    Conversations {
+        groups: Option<Vec<String>>,
+    },
+    EncryptAttachment {
+        data: Bytes,
+        filename: String,
+        content_type: String,
+    },
+    DecryptAttachment {
+        attachment: Attachment,
+        ciphertext: Bytes,
+    },
+    StoreAddress {
+        store: String,
+        attachment: Attachment,
+    },
+    ExportHistory {
+        key: Bytes,
+        groups: Option<Vec<String>>,
+    },
+    ImportHistory {
+        archive: Bytes,
+        key: Bytes,
     },
     JoinDimls,
     SyncAll,
@@ -108,14 +142,25 @@ pub(crate) enum Request {
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(crate) enum Action {
-    Join { trust_gateway: bool },
-    Invite { clients: Vec<String> },
-    Remove { clients: Vec<String> },
+    Join {
+        trust_gateway: bool,
+    },
+    Invite {
+        clients: Vec<String>,
+    },
+    Remove {
+        clients: Vec<String>,
+    },
     Update,
-    Send { data: Bytes },
-    Messages { after: u64 },
+    Send {
+        data: Bytes,
+    },
+    Messages {
+        after: u64,
+    },
     Keys,
     Sync,
     Leave,
@@ -123,26 +168,72 @@ pub(crate) enum Action {
     Forget,
     Accept,
     Decline,
-    Rename { name: String },
-    SetRights { rights: Vec<String> },
-    SetRole { person: String, role: String },
-    Page { before: Option<u64>, limit: u32 },
-    SendQuietly { data: Bytes },
-    SendTransient { data: Bytes },
-    Queue { data: Bytes, is_quiet: bool },
+    Rename {
+        name: String,
+    },
+    SetRights {
+        rights: Vec<String>,
+    },
+    SetRole {
+        person: String,
+        role: String,
+    },
+    Page {
+        before: Option<u64>,
+        limit: u32,
+    },
+    SendQuietly {
+        data: Bytes,
+    },
+    SendTransient {
+        data: Bytes,
+    },
+    Queue {
+        data: Bytes,
+        is_quiet: bool,
+    },
     Waiting,
-    Cancel { id: u64 },
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
-    Mls,
-    Demls,
-    Dimls,
+    Cancel {
+        id: u64,
+    },
+    Flush,
+    Post {
+        text: String,
+        reply_to: Option<String>,
+        thread: Option<String>,
+        expires_in_ms: Option<u64>,
+        attachments: Vec<Attachment>,
+    },
+    React {
+        id: String,
+        emoji: String,
+    },
+    Unreact {
+        id: String,
+        emoji: String,
+    },
+    Edit {
+        id: String,
+        text: String,
+    },
+    DeleteMessage {
+        id: String,
+    },
+    Timeline {
+        before: Option<String>,
+        limit: u32,
+        thread: Option<String>,
+    },
+    Item {
+        id: String,
+    },
+    MarkRead {
+        up_to: Option<String>,
+    },
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Step {
     /// Of the state file, by their number.
@@ -155,6 +246,7 @@ pub(crate) struct Step {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(crate) enum Output {
     Call {
@@ -175,21 +267,19 @@ pub(crate) enum Output {
     },
     Reply {
         number: u32,
+        #[cfg_attr(test, ts(type = "unknown"))]
         value: Reply,
     },
     Failed {
         number: u32,
-        failure: Failure,
+        failure: ErrorInfo,
     },
     View {
-        view: View,
-    },
-    Forgotten {
-        group: String,
+        view: GroupState,
     },
     Event {
         group: Option<String>,
-        event: Event,
+        event: EventKind,
     },
 }
 
@@ -197,193 +287,45 @@ pub(crate) enum Output {
 #[serde(untagged)]
 pub(crate) enum Reply {
     Done,
-    Number(f64),
-    Bytes(Bytes),
-    Groups(Vec<String>),
-    Views(Vec<View>),
-    Messages(Vec<Message>),
-    Keys(Vec<Key>),
+    Number(u64),
     Flag(bool),
-    People(Vec<String>),
+    Text(String),
+    Texts(Vec<String>),
+    Bytes(Bytes),
+    Views(Vec<GroupState>),
+    Messages(Vec<MessageInfo>),
+    Keys(Vec<MemberKey>),
     Devices(Vec<Device>),
-    Waiting(Vec<Waiting>),
-    Changes(Vec<Change>),
+    Waiting(Vec<QueuedMessage>),
+    Changes(Vec<QueuedChange>),
+    Connection(ConnectionState),
+    Conversations(Vec<Conversation>),
+    Page(TimelinePage),
+    Item(Option<TimelineItem>),
+    File(EncryptedFile),
 }
 
-#[derive(Serialize)]
+/// The fields of a `ConcordatError`.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Device {
-    pub(crate) id: String,
-    pub(crate) name: Option<String>,
-    pub(crate) is_this: bool,
-    /// In milliseconds since 1970.
-    pub(crate) seen_at: f64,
+pub(crate) struct ErrorInfo {
+    pub(crate) reason: String,
+    pub(crate) message: String,
+    #[cfg_attr(test, ts(type = "Readonly<Record<string, string>>"))]
+    pub(crate) facts: HashMap<String, String>,
+    pub(crate) is_temporary: bool,
+    pub(crate) retry_after_ms: f64,
 }
 
-#[derive(Serialize)]
+/// Why a call of the host has failed.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Change {
-    pub(crate) group_id: Option<String>,
-    pub(crate) id: f64,
-    pub(crate) kind: &'static str,
-    pub(crate) subject: String,
-    pub(crate) state: &'static str,
-}
-
-#[derive(Serialize)]
-pub(crate) struct Waiting {
-    pub(crate) id: f64,
-    pub(crate) data: Bytes,
-    pub(crate) state: &'static str,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Roles {
-    pub(crate) admins: Vec<String>,
-    pub(crate) banned: Vec<String>,
-    pub(crate) member_rights: Vec<&'static str>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Key {
-    pub(crate) member: String,
-    pub(crate) signature_key: Bytes,
-    pub(crate) fingerprint: String,
-    pub(crate) safety_number: String,
-    pub(crate) is_verified: bool,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct View {
-    pub(crate) id: String,
-    pub(crate) kind: Kind,
-    pub(crate) status: &'static str,
-    pub(crate) epoch: f64,
-    pub(crate) seq: f64,
-    pub(crate) next: Option<String>,
-    pub(crate) members: Vec<String>,
-    pub(crate) authenticator: Bytes,
-    pub(crate) key_changes: Vec<KeyChange>,
-    pub(crate) name: Option<String>,
-    pub(crate) roles: Option<Roles>,
-    pub(crate) inviter: Option<String>,
-    /// The program asks for consent, and has not given it.
-    pub(crate) is_unaccepted: bool,
-    /// Nor has it declined.
-    pub(crate) is_invitation: bool,
-    pub(crate) is_provisional: bool,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct KeyChange {
-    pub(crate) member: String,
-    pub(crate) signature_key: Bytes,
-    pub(crate) seq: f64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Message {
-    pub(crate) seq: f64,
-    pub(crate) epoch: f64,
-    pub(crate) sender: String,
-    pub(crate) is_own: bool,
-    pub(crate) id: Option<f64>,
-    pub(crate) message_id: Option<String>,
-    pub(crate) accepted_at: Option<f64>,
-    pub(crate) data: Bytes,
-    pub(crate) is_provisional: bool,
-}
-
-#[derive(Serialize)]
-#[serde(tag = "name", rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub(crate) enum Event {
-    /// `entry`: its number in the log, if it has one. The group is at least there, and no view says so.
-    Message {
-        message: Message,
-        entry: Option<f64>,
-    },
-    Settled {
-        seq: f64,
-    },
-    Reordered,
-    Joined,
-    Invited {
-        inviter: String,
-    },
-    Transient {
-        sender: String,
-        is_own: bool,
-        data: Bytes,
-    },
-    NewDevice {
-        member: String,
-    },
-    RolesChanged,
-    /// The tag has taken `name`.
-    Renamed {
-        by: String,
-        to: String,
-    },
-    Overstepped {
-        by: String,
-        reason: String,
-    },
-    RemovedAsGone {
-        by: String,
-        member: String,
-    },
-    Conflict {
-        reason: &'static str,
-        member: String,
-        message: String,
-    },
-    Commit {
-        seq: f64,
-        epoch: f64,
-        by: String,
-        added: Vec<String>,
-        removed: Vec<String>,
-        state: String,
-        is_provisional: bool,
-    },
-    WentBack {
-        from: String,
-        to: Option<String>,
-    },
-    Quorum {
-        is_there: bool,
-    },
-    KeyChanged(KeyChange),
-    KeysKeptLonger {
-        past_epochs: u32,
-    },
-    Superseded {
-        seq: f64,
-        by: String,
-    },
-    Left {
-        reason: &'static str,
-        by: String,
-    },
-    Missed {
-        first: f64,
-        last: f64,
-    },
-    Unreadable {
-        seq: f64,
-        author: String,
-        failure: Failure,
-    },
-    ChangeFailed {
-        change: Change,
-        failure: Failure,
-    },
-    Problem {
-        failure: Failure,
-    },
+pub(crate) struct CallFailure {
+    pub(crate) error: ErrorInfo,
+    /// The gRPC status code.
+    pub(crate) code: i32,
+    /// Whether the reason is the gateway's own, and not derived from the code.
+    pub(crate) is_from_gateway: bool,
 }

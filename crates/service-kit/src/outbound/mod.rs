@@ -1,8 +1,9 @@
-//! HTTP requests to servers outside the cluster: push services, identity providers, trace collectors.
+//! HTTP requests to servers outside the cluster: push services, identity providers, trace collectors, attachment stores.
 
 mod proxy;
 
 use std::{
+    convert::Infallible,
     error::Error,
     io, iter,
     path::Path,
@@ -13,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response, Uri, uri::Scheme};
-use http_body_util::{BodyExt, Collected, Full, Limited};
+use http_body_util::{BodyExt, Collected, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
@@ -32,7 +33,7 @@ use crate::{
 
 /// Speaks HTTP/1.1 and HTTP/2, over TLS 1.2 or 1.3 for `https` URLs. It follows no redirect and has no timeout of its own.
 #[derive(Debug, Clone)]
-pub struct HttpClient(Client<HttpsConnector<Dialer>, Full<Bytes>>);
+pub struct HttpClient(Client<HttpsConnector<Dialer>, UnsyncBoxBody<Bytes, Infallible>>);
 
 impl HttpClient {
     /// Dials through `network`, and trusts the CAs in the file `ca` (PEM), or else those that the system trusts. Keeps up to `idle_max`
@@ -68,7 +69,18 @@ impl HttpClient {
     /// # Errors
     /// No answer came. The text has every cause, and never the URL's path.
     pub async fn send(&self, request: Request<Bytes>) -> io::Result<Response<Incoming>> {
-        self.0.request(request.map(Full::new)).await.map_err(|error| with_causes(&error))
+        self.send_body(request.map(Full::new)).await
+    }
+
+    /// Like [`send`](Self::send), for a body that is produced while it is sent.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub async fn send_body<B>(&self, request: Request<B>) -> io::Result<Response<Incoming>>
+    where
+        B: http_body::Body<Data = Bytes, Error = Infallible> + Send + 'static,
+    {
+        self.0.request(request.map(BodyExt::boxed_unsync)).await.map_err(|error| with_causes(&error))
     }
 }
 

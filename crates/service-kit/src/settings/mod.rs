@@ -4,14 +4,14 @@
 //! Names are the same everywhere: `data_dir` in the file is `--data-dir` and `CONCORDAT_DATA_DIR`.
 
 mod common;
-
-pub use common::{Given, address, addresses, need, positive};
+pub(crate) mod sources;
 
 use std::{
     fmt,
     path::{Path, PathBuf},
 };
 
+pub use common::{Given, address, addresses, need, positive};
 use figment::{
     Figment,
     providers::{Format, Serialized, Toml},
@@ -35,11 +35,7 @@ pub enum SettingsError {
     #[error("{0}")]
     Key(String),
     /// A value that makes no sense.
-    #[error(
-        "{key} must be {expected}, got {got}; set it with --{}, {}, or in the file",
-        flag(key),
-        variable(key)
-    )]
+    #[error("{key} must be {expected}, got {got}; set it with {}", sources::of(key))]
     Value {
         /// The key in the file.
         key: &'static str,
@@ -51,14 +47,6 @@ pub enum SettingsError {
     /// Settings could not be printed.
     #[error("cannot print the settings: {0}")]
     Print(#[from] toml::ser::Error),
-}
-
-fn flag(key: &str) -> String {
-    key.replace('_', "-")
-}
-
-fn variable(key: &str) -> String {
-    format!("CONCORDAT_{}", key.to_uppercase())
 }
 
 impl SettingsError {

@@ -91,7 +91,8 @@ pub(super) async fn listen(network: &SharedNetwork, address: Option<&str>) -> an
 }
 
 impl Page {
-    pub(super) fn start(incoming: Incoming, stage: Stage) -> Self {
+    pub(super) fn start(incoming: Incoming, stage: Stage) -> std::io::Result<Self> {
+        let attachments = super::attachments::router(stage.folder.join("attachments"))?;
         let address = format!("http://{}", incoming.local_addr());
         let group = hex::encode(Randomness::from_os().bytes::<16>());
         let shown = Arc::new(Shown {
@@ -108,13 +109,14 @@ impl Page {
             .route("/told", post(tell).layer(DefaultBodyLimit::max(TOLD_BYTES)))
             .route("/link", put(heal).delete(cut))
             .layer(middleware::from_fn(own_address_only))
-            .with_state(Arc::clone(&shown));
+            .with_state(Arc::clone(&shown))
+            .merge(attachments);
         let served = AbortOnDropHandle::new(tokio::spawn(async move {
             if let Err(error) = axum::serve(incoming, router).await {
                 tracing::warn!(%error, "the page cannot be served any more");
             }
         }));
-        Self { address, shown, served }
+        Ok(Self { address, shown, served })
     }
 
     pub(super) fn is_built(&self) -> bool {
@@ -144,9 +146,11 @@ async fn own_address_only(request: Request, next: Next) -> Response {
 /// The port is not compared: a tunnel may forward another one.
 fn is_own(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else { return false };
-    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-    matches!(name, "127.0.0.1" | "localhost" | "[::1]")
-        && headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
+    is_loopback(host) && headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
+}
+
+pub(super) fn is_loopback(host: &str) -> bool {
+    matches!(host.rsplit_once(':').map_or(host, |(name, _)| name), "127.0.0.1" | "localhost" | "[::1]")
 }
 
 type Refused = (StatusCode, String);

@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     event::EventKind,
     store::{
-        NewMessage, OutboxItem, Place, Rank, Status, StoredMessage, history,
+        NewMessage, Place, Rank, Status, StoredMessage, history,
         late::{self, LateMessage},
         messages,
     },
@@ -75,8 +75,19 @@ impl BranchWork<'_> {
         self.is_reordered |= history::next(self.db, &self.group, (rank, seq))?.is_some();
         let sender = made.author.map(|author| author.as_bytes().to_vec()).unwrap_or_default();
         let message = StoredMessage { seq, place, epoch, sender, item, body };
-        let new =
-            NewMessage { message, id, rank, first_entry: item.map(|_| made.first_entry()), accepted_ms };
+        let flags = if let Content::Application { message } = made.content {
+            flags::Flags::of(message)
+        } else {
+            Default::default()
+        };
+        let new = NewMessage {
+            message,
+            id,
+            rank,
+            flags,
+            first_entry: item.map(|_| made.first_entry()),
+            accepted_ms,
+        };
         messages::write(self.db, &self.group, std::slice::from_ref(&new))?;
         let StoredMessage { sender, body, .. } = new.message;
         self.events.push(match item {
@@ -117,9 +128,9 @@ impl BranchWork<'_> {
         if self.record.status == Status::Active
             && !self.record.leaving
             && !is_busy
-            && let Some((first, body)) = messages::take_resend(self.db, &self.group)?
+            && let Some(item) = messages::take_resend(self.db, &self.group)?
         {
-            self.outbox.insert(0, OutboxItem::resend(first, body));
+            self.outbox.insert(0, item);
         }
         Ok(())
     }

@@ -13,8 +13,9 @@ use rusqlite::Connection;
 
 use crate::{
     demls::{
-        BranchStates, DemlsError, DemlsGroup, EpochState, limits::MAX_STATES_PER_GROUP,
-        states::SqliteRecords, states::StateChange,
+        BranchStates, DemlsError, DemlsGroup, EpochState,
+        limits::MAX_STATES_PER_GROUP,
+        states::{SqliteRecords, StateChange},
     },
     error::Error,
     group::{Roster, join_config},
@@ -169,6 +170,14 @@ impl<'a> BranchWork<'a> {
         let seen = look(opened.mls());
         self.last.set(Some((*state, opened)));
         Ok(seen)
+    }
+
+    pub(crate) fn look_if_held<T>(
+        &self,
+        state: &StateId,
+        look: impl FnOnce(&MlsGroup) -> T,
+    ) -> Result<Option<T>, Error> {
+        self.states.contains(state).then(|| self.look_at(state, look)).transpose()
     }
 
     pub(super) fn read(&self, state: &StateId) -> Result<EpochState, Error> {

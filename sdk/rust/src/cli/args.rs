@@ -64,16 +64,15 @@ impl Args {
 
     /// Reads the state file's encryption key, if one is configured.
     pub(super) fn state_key(&self) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
-        Args::read_key(self.state_key_file.as_deref(), "state")
+        self.state_key_file.as_deref().map(|file| Args::key_in(file, "state")).transpose()
     }
 
     /// Reads the key for the account's records, if one is configured.
     pub(super) fn account_key(&self) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
-        Args::read_key(self.account_key_file.as_deref(), "account")
+        self.account_key_file.as_deref().map(|file| Args::key_in(file, "account")).transpose()
     }
 
-    fn read_key(file: Option<&std::path::Path>, of: &str) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
-        let Some(file) = file else { return Ok(None) };
+    pub(super) fn key_in(file: &std::path::Path, of: &str) -> anyhow::Result<Zeroizing<[u8; 32]>> {
         let mut read = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX));
         File::open(file)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX as u64).read_to_end(&mut read))
@@ -91,7 +90,7 @@ impl Args {
                 file.display()
             );
         }
-        Ok(Some(key))
+        Ok(key)
     }
 }
 
@@ -227,6 +226,8 @@ pub(super) enum Command {
         #[command(flatten)]
         group: GroupArg,
     },
+    #[command(flatten)]
+    Timeline(super::timeline::TimelineCommand),
     /// List your messages and changes that are not in the log yet, including account changes. Each is
     /// `queued`, or `submitted` and awaiting a response.
     Waiting {

@@ -6,8 +6,8 @@ use anyhow::{Context, anyhow, bail};
 use concordat_proto::log::v1::Reason;
 use group_log::person::person_of;
 use mls_client::{
-    Committed, Error, EventKind, GroupId, GroupKind, Invited, KeyPackageCount, NewGroup, Place, Policy,
-    Randomness, Status, dimls::Records, limits::WELCOME_WAIT, text::fingerprint,
+    AnyGroupId, Committed, Error, EventKind, GroupId, GroupKind, Invited, KeyPackageCount, NewGroup, Place,
+    Policy, Randomness, Status, dimls::Records, limits::WELCOME_WAIT, text::fingerprint,
 };
 use tokio::time::timeout;
 use tonic::Code;
@@ -15,7 +15,7 @@ use tonic::Code;
 use super::{
     args::{GroupArg, KindArg},
     dimls, people, roles,
-    session::{Group, Session, client_ids, own_id},
+    session::{Session, client_ids, own_id},
     show,
 };
 
@@ -87,7 +87,7 @@ pub(super) async fn create(
     session.screen.say(hex::encode(&group));
     session.screen.note("The group exists, with you in it. Add somebody with `invite NAME`.");
     if name.is_some() {
-        session.give_name(&Group::Logged(group), name)?;
+        session.give_name(&AnyGroupId::Logged(group), name)?;
     }
     Ok(())
 }
@@ -164,7 +164,7 @@ pub(super) async fn remove(session: &Session, names: &[String], group: &GroupArg
 }
 
 pub(super) async fn update(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
-    if let Group::Dimls(id) = session.group(group.id.as_deref()).await? {
+    if let AnyGroupId::Dimls(id) = session.group(group.id.as_deref()).await? {
         return dimls::update(session, &id).await;
     }
     let group = session.logged(group.id.as_deref(), "update").await?;
@@ -248,11 +248,11 @@ pub(super) async fn send(
     group: &GroupArg,
 ) -> anyhow::Result<()> {
     let group = match session.group(group.id.as_deref()).await? {
-        Group::Logged(group) => group,
-        Group::Dimls(_) if is_quiet => {
+        AnyGroupId::Logged(group) => group,
+        AnyGroupId::Dimls(_) if is_quiet => {
             bail!("a group of kind `dimls` has no quiet messages: leave out --quiet")
         }
-        Group::Dimls(id) => return dimls::send(session, &id, text).await,
+        AnyGroupId::Dimls(id) => return dimls::send(session, &id, text).await,
     };
     session.reach_for(&group).await?;
     session.client.sync(&group).await?;
@@ -280,7 +280,7 @@ pub(super) async fn send(
 }
 
 pub(super) async fn leave(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
-    if let Group::Dimls(_) = session.group(group.id.as_deref()).await? {
+    if let AnyGroupId::Dimls(_) = session.group(group.id.as_deref()).await? {
         bail!("a group of kind `dimls` is left with `dgroup delete`, which deletes its messages here, too");
     }
     let group = session.logged(group.id.as_deref(), "leave").await?;
@@ -295,8 +295,8 @@ pub(super) async fn leave(session: &Session, group: &GroupArg) -> anyhow::Result
 pub(super) async fn rejoin(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
     session.reach().await?;
     let group = match (session.group(group.id.as_deref()).await, &group.id) {
-        (Ok(Group::Logged(group)), _) => group,
-        (Ok(Group::Dimls(_)), _) => {
+        (Ok(AnyGroupId::Logged(group)), _) => group,
+        (Ok(AnyGroupId::Dimls(_)), _) => {
             bail!("nobody rejoins a group of kind `dimls`: the others add you again while you `watch`")
         }
         // A group that this client does not know yet, by its whole id.

@@ -1,13 +1,9 @@
 //! Groups as this client keeps them: what it calls them, forgetting them, and deleting them for everybody.
 
 use anyhow::bail;
-use mls_client::{Status, dimls::Records};
+use mls_client::{AnyGroupId, Status, dimls::Records};
 
-use super::{
-    args::GroupArg,
-    dimls,
-    session::{Group, Session},
-};
+use super::{args::GroupArg, session::Session};
 
 /// Calls a group by a name.
 pub(super) async fn name(session: &Session, name: Option<&str>, group: &GroupArg) -> anyhow::Result<()> {
@@ -22,7 +18,7 @@ pub(super) async fn forget(session: &Session, group: &GroupArg, anyway: bool) ->
     let group = to_delete(session, group).await?;
     let called = session.called(&group)?;
     match &group {
-        Group::Logged(id) => {
+        AnyGroupId::Logged(id) => {
             let is_member = !matches!(session.client.group(id)?.status, Status::Left(_) | Status::Closed);
             if is_member && !anyway {
                 session.reach().await?;
@@ -32,10 +28,10 @@ pub(super) async fn forget(session: &Session, group: &GroupArg, anyway: bool) ->
             }
             session.client.abandon_group(id)?;
         }
-        Group::Dimls(_) if !anyway => bail!(
+        AnyGroupId::Dimls(_) if !anyway => bail!(
             "you do not come back into a forgotten group of kind `dimls`: leave it with `dgroup delete`, or forget {called} with --anyway"
         ),
-        Group::Dimls(id) => dimls::forget(session, id).await?,
+        AnyGroupId::Dimls(id) => session.app.dgroups().forget(id).await?,
     }
     session.screen.say(format_args!("The group {called} and its messages are deleted here."));
     Ok(())
@@ -45,7 +41,7 @@ pub(super) async fn forget(session: &Session, group: &GroupArg, anyway: bool) ->
 pub(super) async fn delete(session: &Session, group: &GroupArg, yes: bool) -> anyhow::Result<()> {
     let group = to_delete(session, group).await?;
     let called = session.called(&group)?;
-    let Group::Logged(id) = &group else {
+    let AnyGroupId::Logged(id) = &group else {
         bail!("a group of kind `dimls` is deleted when all members have left it: use `dgroup delete`");
     };
     if !yes {
@@ -62,10 +58,10 @@ pub(super) async fn delete(session: &Session, group: &GroupArg, yes: bool) -> an
 }
 
 /// What is deleted for good is named, unless there is only one.
-async fn to_delete(session: &Session, group: &GroupArg) -> anyhow::Result<Group> {
+async fn to_delete(session: &Session, group: &GroupArg) -> anyhow::Result<AnyGroupId> {
     match group.id.as_deref() {
         None if session.client.groups()?.len() == 1 && session.client.dgroups()?.is_empty() => {
-            Ok(Group::Logged(session.client.groups()?.remove(0).group))
+            Ok(AnyGroupId::Logged(session.client.groups()?.remove(0).group))
         }
         wanted => session.group(wanted).await,
     }

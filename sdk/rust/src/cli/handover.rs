@@ -71,7 +71,7 @@ pub(super) async fn serve_during(
         Err(error) => {
             tracing::debug!(%error, "other processes cannot use the state file meanwhile");
             let done = own.await;
-            session.stop().await;
+            session.app.stop().await;
             return done;
         }
     };
@@ -95,7 +95,7 @@ pub(super) async fn serve_during(
     session.ends.cancel();
     let _ = timeout(SHUTDOWN_TIMEOUT, async { while commands.join_next().await.is_some() {} }).await;
     commands.shutdown().await;
-    session.stop().await;
+    session.app.stop().await;
     done
 }
 

@@ -1,7 +1,7 @@
 //! What was said, what waits to be said, and other ways to say it.
 
 use anyhow::ensure;
-use mls_client::{Place, WaitingChange, WaitingState};
+use mls_client::{WaitingChange, WaitingState};
 
 use super::{args::GroupArg, session::Session, show};
 
@@ -23,20 +23,22 @@ pub(super) async fn history(
             screen.note(format_args!("What follows is what was known last: {error}"));
         }
     }
-    let mut page = client.page(&group, before, count.saturating_add(1))?;
+    let group = session.app.handle((&group).into());
+    let mut page = group.page(before, count.saturating_add(1))?;
     if page.len() > count {
         page.remove(0);
         screen.note(format_args!("Older ones: add `--before {}`.", page[0].seq));
     }
     for message in &page {
-        let time = match client.accepted_ms(&group, message.seq)? {
-            None if matches!(message.place, Place::Branch { .. }) => "provisional".into(),
+        let time = match message.accepted_at {
+            None if message.is_provisional => "provisional".into(),
             time => show::time(time),
         };
-        let who =
-            if message.item.is_some() { "you".into() } else { show::speaker(&message.sender, client.id()) };
-        let text = String::from_utf8_lossy(&message.body);
-        screen.say(format_args!("{:>6}  {time:<20}  {who}: {text}", message.seq));
+        screen.say(format_args!(
+            "{:>6}  {time:<20}  {}",
+            message.seq,
+            show::message(session, &group, message)
+        ));
     }
     Ok(())
 }
@@ -83,14 +85,15 @@ pub(super) async fn waiting(session: &Session, group: &GroupArg) -> anyhow::Resu
         Err(_) if group.id.is_none() && !of_account.is_empty() => return Ok(()),
         group => group?,
     };
-    let line = |change: &WaitingChange| (change.id, change.state, format!("* {change}"));
+    let line = |change: &WaitingChange| (change.id, state(change.state), format!("* {change}"));
     let mut lines: Vec<_> =
         of_groups.iter().filter(|change| change.group.as_ref() == Some(&group)).map(line).collect();
-    let messages = session.client.waiting(&group)?.into_iter();
-    lines.extend(messages.map(|of| (of.id, of.state, String::from_utf8_lossy(&of.body).into_owned())));
+    lines.extend(
+        session.app.handle((&group).into()).waiting()?.into_iter().map(|of| (of.id, of.state, of.text)),
+    );
     lines.sort_by_key(|(id, ..)| *id);
-    for (id, of, text) in &lines {
-        session.screen.say(format_args!("{id:>6}  {:<9}  {text}", state(*of)));
+    for (id, state, text) in &lines {
+        session.screen.say(format_args!("{id:>6}  {state:<9}  {text}"));
     }
     if lines.is_empty() {
         session.screen.say("No message waits.");

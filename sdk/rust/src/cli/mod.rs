@@ -12,6 +12,7 @@ mod roles;
 mod screen;
 mod session;
 mod show;
+mod timeline;
 mod verify;
 mod watch;
 
@@ -145,6 +146,7 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         }
         Command::Send { text, group, quiet, .. } => commands::send(session, text, *quiet, group).await,
         Command::History { before, count, group } => messages::history(session, *before, *count, group).await,
+        Command::Timeline(command) => timeline::perform(command, session).await,
         Command::Waiting { group } => messages::waiting(session, group).await,
         Command::Cancel { number, account: true, .. } => messages::cancel_in_account(session, *number),
         Command::Cancel { number, group, .. } => messages::cancel(session, *number, group).await,

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures::future::try_join_all;
-use mls_client::{ClientId, GroupId};
+use mls_client::{AnyGroupId, ClientId, GroupId};
 use tokio::time::timeout;
 
 use super::{
     args::GroupArg,
     commands::{join_waiting, publish},
-    session::{Group, Session, client_ids},
+    session::{Session, client_ids},
     show,
 };
 
@@ -114,7 +114,7 @@ pub(super) async fn sign_out(session: &Session, yes: bool) -> anyhow::Result<()>
         session.name()
     );
     if session.reach().await.is_ok() {
-        leave_dgroups(session).await?;
+        leave_dgroups(session).await;
     }
     session.change(None, session.client.sign_out()).await?;
     session.screen.say(format_args!(
@@ -126,10 +126,9 @@ pub(super) async fn sign_out(session: &Session, yes: bool) -> anyhow::Result<()>
 }
 
 /// The gateways of DiMLS groups cannot be told once this client is shut out, and open sessions would write their groups again.
-async fn leave_dgroups(session: &Session) -> anyhow::Result<()> {
-    session.dgroups.stop().await;
-    session.remote()?.leave_all().await;
-    Ok(())
+async fn leave_dgroups(session: &Session) {
+    session.app.dgroups().stop().await;
+    session.app.dgroups().remote().leave_all().await;
 }
 
 /// Deletes the account of this client's person.
@@ -137,7 +136,7 @@ pub(super) async fn delete_account(session: &Session, yes: bool) -> anyhow::Resu
     let person = show::name(session.client.id().person().as_bytes());
     ensure!(yes, "nothing was deleted. All devices of {person} would lose all groups: add --yes to do it");
     session.reach().await?;
-    leave_dgroups(session).await?;
+    leave_dgroups(session).await;
     session.client.delete_account().await?;
     session.screen.say(format_args!(
         "The account of {person} is deleted. Delete the state file {} and those of your other devices.",
@@ -223,7 +222,7 @@ async fn invitation(session: &Session, group: &GroupArg) -> anyhow::Result<Group
     let mut waiting: Vec<_> = session.client.invitations()?.into_iter().map(|one| one.group).collect();
     if let Some(wanted) = group.id.as_deref() {
         let wanted = session.group(Some(wanted)).await?;
-        waiting.retain(|group| matches!(&wanted, Group::Logged(wanted) if wanted == group));
+        waiting.retain(|group| matches!(&wanted, AnyGroupId::Logged(wanted) if wanted == group));
     }
     match waiting.len() {
         1 => Ok(waiting.remove(0)),

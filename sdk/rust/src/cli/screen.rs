@@ -77,6 +77,15 @@ impl Screen {
         bar
     }
 
+    /// Shows the progress of an upload or download, if a person watches this process.
+    pub(super) fn transfer(&self) -> impl FnMut(u64, u64) + use<> {
+        let bar = if matches!(self, Screen::Own) { ProgressBar::no_length() } else { ProgressBar::hidden() };
+        move |done, total| {
+            bar.set_length(total);
+            bar.set_position(done);
+        }
+    }
+
     /// Messages up to number `shown` are shown.
     pub(super) fn shown(&self, shown: u64) {
         self.tell(&Told::Shown(shown));

@@ -5,7 +5,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex as StdMutex, MutexGuard, OnceLock, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,8 +14,9 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use concordat_proto::{gateway::v1::OfferBranchEntriesRequest, log::v1::Reason};
 use futures::{FutureExt, future::join_all};
 use mls_client::{
-    CallError, Client, ClientId, Error, GroupId, GroupKind, GroupView, GrpcTransport, Identity, Options,
-    Randomness, Running, Security, Status, Store, SystemClock,
+    AnyGroupId, CallError, Client, ClientId, Error, GroupId, GroupKind, GroupView, GrpcTransport, Identity,
+    Options, Randomness, Security, Status, Store, SystemClock,
+    app::{App, Invitations, Settings},
     dimls::{DgroupId, Records, remote::Remote},
     transport::{Call, Transport},
 };
@@ -31,7 +32,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use super::{args::Args, dimls::Dgroups, screen::Screen, show};
+use super::{args::Args, screen::Screen, show};
 
 /// How long a command goes on trying to reach a gateway that it has reached before.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,38 +49,22 @@ pub(super) type Typed = Arc<Mutex<mpsc::Receiver<String>>>;
 /// A client that is open. Clones share it.
 #[derive(Clone)]
 pub(super) struct Session {
+    pub(super) app: App,
+    /// The layer below `app`. Most commands report details of the protocol, which only this has.
     pub(super) client: Client,
     pub(super) gateway: String,
-    pub(super) security: Security,
     pub(super) state: PathBuf,
-    /// DiMLS groups that this process follows.
-    pub(super) dgroups: Dgroups,
     pub(super) screen: Screen,
     /// For `--talk`.
     pub(super) typed: Option<Typed>,
     /// This process has done its own command, and others have to go on by themselves.
     pub(super) ends: CancellationToken,
-    /// The client at work, once somebody has needed that.
-    running: Arc<OnceLock<StdMutex<Option<Running>>>>,
     transport: Arc<GrpcTransport>,
 }
 
-/// A group that was named.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Group {
-    /// It has a log: kinds `mls` and `demls`.
-    Logged(GroupId),
-    Dimls(DgroupId),
-}
-
-impl Group {
-    /// Its id, by which it has a name.
-    pub(super) fn id(&self) -> anyhow::Result<GroupId> {
-        Ok(match self {
-            Group::Logged(group) => group.clone(),
-            Group::Dimls(id) => GroupId::new(id.0.to_vec())?,
-        })
-    }
+/// The id under which a group of any kind has its local name.
+pub(super) fn local_id(group: &AnyGroupId) -> anyhow::Result<GroupId> {
+    Ok(GroupId::new(group.as_bytes().to_vec())?)
 }
 
 impl Session {
@@ -94,16 +79,16 @@ impl Session {
         if let Some(key) = args.account_key()? {
             client.set_account_key(&key)?;
         }
+        let mut settings = Settings::default();
+        settings.invitations = Invitations::List;
         Ok(Session {
+            app: App::new(client.clone(), Remote::new(&args.gateway, client.id(), &security)?, settings)?,
             client,
             gateway: args.gateway.clone(),
-            security,
             state: state.to_owned(),
-            dgroups: Dgroups::default(),
             screen: Screen::Own,
             typed: None,
             ends: CancellationToken::new(),
-            running: Arc::default(),
             transport,
         })
     }
@@ -111,20 +96,6 @@ impl Session {
     /// This session's client, for another command.
     pub(super) fn at(self, screen: Screen, typed: Option<Typed>) -> Session {
         Session { screen, typed, ..self }
-    }
-
-    /// From now on the client follows its groups, until [`stop`](Session::stop).
-    pub(super) fn start(&self) {
-        self.running.get_or_init(|| StdMutex::new(Some(self.client.start())));
-    }
-
-    /// Ends what works in the background.
-    pub(super) async fn stop(&self) {
-        let running = self.running.get().and_then(|running| lock(running).take());
-        if let Some(running) = running {
-            running.stop().await;
-        }
-        self.dgroups.stop().await;
     }
 
     /// This client's name.
@@ -253,7 +224,7 @@ impl Session {
     }
 
     /// The group that is meant: named, or the only one that this client is in.
-    pub(super) async fn group(&self, wanted: Option<&str>) -> anyhow::Result<Group> {
+    pub(super) async fn group(&self, wanted: Option<&str>) -> anyhow::Result<AnyGroupId> {
         if let Some(wanted) = wanted {
             return self.named(wanted);
         }
@@ -276,20 +247,22 @@ impl Session {
                         && self.client.is_confirmed(&view.group).unwrap_or(true)
                 };
                 if !self.client.is_confirmed(one)? && self.client.groups()?.iter().any(has_ended) {
-                    let called = self.called(&Group::Logged(one.clone()))?;
+                    let called = self.called(&AnyGroupId::Logged(one.clone()))?;
                     bail!(
                         "the only group that this client is in now is one that somebody added it to; if you mean that one, say --group {called} (see `status`)"
                     );
                 }
-                Ok(Group::Logged(one.clone()))
+                Ok(AnyGroupId::Logged(one.clone()))
             }
-            ([], [one]) => Ok(Group::Dimls(*one)),
+            ([], [one]) => Ok(AnyGroupId::Dimls(*one)),
             ([], []) => bail!(
                 "this client is in no group; start one with `create`, or take in an invitation with `join`"
             ),
             _ => {
-                let groups =
-                    current.into_iter().map(Group::Logged).chain(dgroups.into_iter().map(Group::Dimls));
+                let groups = current
+                    .into_iter()
+                    .map(AnyGroupId::Logged)
+                    .chain(dgroups.into_iter().map(AnyGroupId::Dimls));
                 let names = groups.map(|group| self.called(&group)).collect::<anyhow::Result<Vec<_>>>()?;
                 bail!(
                     "this client is in {} groups; say which with --group (see `status`): {}",
@@ -301,12 +274,12 @@ impl Session {
     }
 
     /// A group by its name, its id or the beginning of that.
-    fn named(&self, wanted: &str) -> anyhow::Result<Group> {
-        let logged = self.client.groups()?.into_iter().map(|view| Group::Logged(view.group));
-        let dgroups = Records::dgroups(&self.client)?.into_iter().map(Group::Dimls);
+    fn named(&self, wanted: &str) -> anyhow::Result<AnyGroupId> {
+        let logged = self.client.groups()?.into_iter().map(|view| AnyGroupId::Logged(view.group));
+        let dgroups = Records::dgroups(&self.client)?.into_iter().map(AnyGroupId::Dimls);
         let (mut matching, start) = (Vec::new(), wanted.to_lowercase());
         for group in logged.chain(dgroups) {
-            let id = group.id()?;
+            let id = local_id(&group)?;
             if self.client.group_name(&id)?.as_deref() == Some(wanted) {
                 return Ok(group);
             }
@@ -325,7 +298,7 @@ impl Session {
     pub(super) fn dgroup(&self, wanted: Option<&str>) -> anyhow::Result<DgroupId> {
         if let Some(wanted) = wanted {
             return match self.named(wanted) {
-                Ok(Group::Dimls(id)) => Ok(id),
+                Ok(AnyGroupId::Dimls(id)) => Ok(id),
                 _ => bail!("this client has no such DiMLS group; take part in one with `dgroup join`"),
             };
         }
@@ -341,8 +314,8 @@ impl Session {
     /// The group that is meant, if it has a log. What is done to it, `what`, has no meaning in DiMLS groups.
     pub(super) async fn logged(&self, wanted: Option<&str>, what: &str) -> anyhow::Result<GroupId> {
         match self.group(wanted).await? {
-            Group::Logged(group) => Ok(group),
-            Group::Dimls(_) => bail!(
+            AnyGroupId::Logged(group) => Ok(group),
+            AnyGroupId::Dimls(_) => bail!(
                 "nobody can {what} a group of kind `dimls`: its members are named once, for good; create another with `create --kind dimls --with NAME`"
             ),
         }
@@ -351,23 +324,16 @@ impl Session {
     /// The group that is meant, with or without a gateway. What is done to it, `what`, takes a log.
     pub(super) async fn with_log(&self, wanted: Option<&str>, what: &str) -> anyhow::Result<GroupId> {
         match self.group(wanted).await? {
-            Group::Logged(group) => Ok(group),
-            Group::Dimls(_) => {
+            AnyGroupId::Logged(group) => Ok(group),
+            AnyGroupId::Dimls(_) => {
                 bail!("nobody can {what} a group of kind `dimls`: that takes `mls` or `demls`")
             }
         }
     }
 
-    /// The gateway as groups of kind `dimls` use it.
-    pub(super) fn remote(&self) -> anyhow::Result<Remote> {
-        let remote = Remote::new(&self.gateway, self.client.id(), &self.security)?;
-        remote.set_device(self.client.identity()?.device_proof());
-        Ok(remote)
-    }
-
     /// What a person calls a group: its name, or the beginning of its id.
-    pub(super) fn called(&self, group: &Group) -> anyhow::Result<String> {
-        let id = group.id()?;
+    pub(super) fn called(&self, group: &AnyGroupId) -> anyhow::Result<String> {
+        let id = local_id(group)?;
         let short = || hex::encode(&id).chars().take(8).collect();
         Ok(self.client.group_name(&id)?.unwrap_or_else(short))
     }
@@ -375,13 +341,14 @@ impl Session {
     /// Shows the notices and failed changes that no command has shown yet.
     pub(super) fn show_new_notices(&self) -> anyhow::Result<()> {
         for (group, notice) in self.client.take_new_notices()? {
-            self.screen.note(format_args!("* {notice} (group {})", self.called(&Group::Logged(group))?));
+            self.screen.note(format_args!("* {notice} (group {})", self.called(&AnyGroupId::Logged(group))?));
         }
         for failed in self.client.take_failed_changes()? {
             match &failed.change.group {
-                Some(group) => self
-                    .screen
-                    .note(format_args!("* {failed} (group {})", self.called(&Group::Logged(group.clone()))?)),
+                Some(group) => self.screen.note(format_args!(
+                    "* {failed} (group {})",
+                    self.called(&AnyGroupId::Logged(group.clone()))?
+                )),
                 None => self.screen.note(format_args!("* {failed}")),
             }
         }
@@ -389,18 +356,14 @@ impl Session {
     }
 
     /// Gives a group a name that no other group has.
-    pub(super) fn give_name(&self, group: &Group, name: Option<&str>) -> anyhow::Result<()> {
+    pub(super) fn give_name(&self, group: &AnyGroupId, name: Option<&str>) -> anyhow::Result<()> {
         if let Some(name) = name
             && self.named(name).is_ok_and(|other| other != *group)
         {
             bail!("another group is called that, or its id begins so; choose another name");
         }
-        Ok(self.client.name_group(&group.id()?, name)?)
+        Ok(self.client.name_group(&local_id(group)?, name)?)
     }
-}
-
-pub(super) fn lock<T>(mutex: &StdMutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether a gateway has answered, though perhaps not what was hoped for.

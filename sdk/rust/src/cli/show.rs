@@ -2,10 +2,15 @@
 
 use concordat_proto::log::v1::Reason;
 use group_log::person::{DEVICE_MARK, split};
-use mls_client::{ClientId, Error, GroupId, GroupKind, GroupView, LeftReason, Status, transport::Mode};
+use mls_client::{
+    ClientId, Error, GroupId, GroupKind, GroupView, LeftReason, Status,
+    app::{Group, MessageInfo},
+    text::parse_name,
+    transport::Mode,
+};
 use time::OffsetDateTime;
 
-use super::screen::Screen;
+use super::{screen::Screen, session::Session};
 
 /// A client's name. One that could pass for this client, for the program or for several names is quoted.
 pub(super) fn name(id: &[u8]) -> String {
@@ -25,6 +30,27 @@ pub(super) fn speaker(id: &[u8], me: &ClientId) -> String {
         }
         _ => name(id),
     }
+}
+
+/// A name as the layer for apps shows it, quoted like any other.
+pub(super) fn person(shown: &str) -> String {
+    name(parse_name(shown).as_ref().map_or(shown.as_bytes(), ClientId::as_bytes))
+}
+
+/// The sender and the text of a message. A post that was edited, or that has more than text, is shown as in the timeline.
+pub(super) fn message(session: &Session, group: &Group, message: &MessageInfo) -> String {
+    let item = message.message_id.as_ref().and_then(|id| group.item(id).ok()?);
+    if let Some(item) =
+        item.filter(|item| item.is_edited || item.reply_to.is_some() || !item.attachments.is_empty())
+    {
+        return super::timeline::describe(&item);
+    }
+    let who = match parse_name(&message.sender) {
+        _ if message.id.is_some() => "you".into(),
+        Ok(sender) => speaker(sender.as_bytes(), session.client.id()),
+        Err(_) => person(&message.sender),
+    };
+    format!("{who}: {}", message.text)
 }
 
 /// Milliseconds since 1970 as RFC 3339 has them, in UTC and to the second.

@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use mls_client::{Client, Event, EventKind, GroupId, LeftReason, Status, StoredMessage};
+use mls_client::{
+    AnyGroupId, Client, Event, EventKind, GroupId, LeftReason, Status, app,
+    content::{self, Content},
+};
 use tokio::{
     sync::{Notify, broadcast::error::RecvError},
     time::{Instant, sleep},
@@ -17,7 +20,7 @@ use super::{
     commands, dimls,
     handover::next_line,
     screen::{Screen, interrupted},
-    session::{Group, Session},
+    session::Session,
     show,
 };
 
@@ -43,8 +46,8 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
         screen.note("Each line is sent. End with Ctrl-D.");
     }
     let group = match session.group(group.id.as_deref()).await? {
-        Group::Logged(group) => group,
-        Group::Dimls(id) => return dimls::watch(session, &id, shown).await,
+        AnyGroupId::Logged(group) => group,
+        AnyGroupId::Dimls(id) => return dimls::watch(session, &id, shown).await,
     };
     let (mut events, mut transients, mut notices) =
         (client.events(), client.transients(), client.notice_count());
@@ -52,9 +55,10 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
     let mut revocation = client.revocation();
     // The session may have learnt it for an earlier command.
     revocation.mark_changed();
-    let mut shown = show_messages(screen, client, &group, shown)?;
+    let handle = session.app.handle((&group).into());
+    let mut shown = show_messages(session, &handle, shown)?;
     show_notices(session);
-    session.start();
+    session.app.run();
     let mut talking = pin!(talk(session, &group));
     let mut inviting = pin!(invite_awaited(session, &group));
     let (troubled, mut trouble) = (Notify::new(), None);
@@ -68,8 +72,10 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
                 }
                 Ok(event) if event.group == group => {
                     match event.kind {
-                        EventKind::MessageReceived { .. } | EventKind::MessageSent { .. } => {
-                            shown = show_messages(screen, client, &group, shown)?;
+                        EventKind::MessageSent { .. } => shown = show_messages(session, &handle, shown)?,
+                        EventKind::MessageReceived { body, sender, .. } => {
+                            show_change(session, &handle, &body, &sender);
+                            shown = show_messages(session, &handle, shown)?;
                         }
                         EventKind::Joined { .. } if trouble.take().is_some() => screen.note("* you are in the group again"),
                         // The client may come back from these, and every attempt may report them again.
@@ -87,7 +93,7 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
                     screen.note(format_args!("* you were added to another group, {}", hex::encode(&event.group)));
                     show_inviter(session, &event.group);
                 },
-                Err(RecvError::Lagged(_)) => shown = show_messages(screen, client, &group, shown)?,
+                Err(RecvError::Lagged(_)) => shown = show_messages(session, &handle, shown)?,
                 Err(RecvError::Closed) => break,
             },
             heard = transients.recv() => if let Ok(heard) = heard && heard.group == group {
@@ -117,7 +123,7 @@ pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> an
         }
     }
     // What was sent last.
-    show_messages(screen, client, &group, shown)?;
+    show_messages(session, &handle, shown)?;
     Ok(())
 }
 
@@ -179,18 +185,32 @@ async fn invite_awaited(session: &Session, group: &GroupId) {
 }
 
 /// Shows the messages after entry `shown`. Returns the last entry that was shown.
-fn show_messages(screen: &Screen, client: &Client, group: &GroupId, mut shown: u64) -> anyhow::Result<u64> {
+pub(super) fn show_messages(session: &Session, group: &app::Group, mut shown: u64) -> anyhow::Result<u64> {
     loop {
-        let page = client.messages(group, shown, PAGE)?;
-        for StoredMessage { seq, sender, item, body, .. } in &page {
-            let who = if item.is_some() { "you".into() } else { show::speaker(sender, client.id()) };
-            screen.say(format_args!("{who}: {}", String::from_utf8_lossy(body)));
-            shown = *seq;
+        let page = group.messages(shown, PAGE)?;
+        for message in &page {
+            session.screen.say(show::message(session, group, message));
+            shown = message.seq;
         }
-        screen.shown(shown);
+        session.screen.shown(shown);
         if page.len() < PAGE {
             return Ok(shown);
         }
+    }
+}
+
+/// Shows the message that a reaction, edit or deletion is about, as it is now.
+pub(super) fn show_change(session: &Session, group: &app::Group, body: &[u8], sender: &[u8]) {
+    let Ok(content) = Content::decode(body) else { return };
+    let id = content::message_id(
+        &content::sender_uri(sender),
+        &content::room_uri(group.id()),
+        body,
+        &content.salt,
+    )
+    .to_string();
+    if let Some(item) = group.item(&id).ok().flatten().filter(|item| item.id != id) {
+        session.screen.note(format_args!("* changed: {}", super::timeline::describe(&item)));
     }
 }
 

@@ -139,6 +139,7 @@ impl Client {
             }
         }
         self.transaction(|db| Ok(groups::delete(db, group)?))?;
+        self.announce(group, super::Scope::State);
         self.inner.notices.send_modify(|count| *count += 1);
         Ok(Flow::Done)
     }

@@ -86,11 +86,17 @@ impl Client {
 
     pub(super) fn forget_everything(&self) -> Result<(), Error> {
         let all = self.group_ids()?;
+        let archived = self.with_store(|store| crate::store::conversations::archived(store.db()))?;
         self.transaction(|db| {
             all.iter().try_for_each(|group| groups::delete(db, group))?;
             account::forget_all(db)?;
             Ok(intents::forget_all(db)?)
         })?;
+        all.iter()
+            .map(Into::into)
+            .chain(archived)
+            .for_each(|group| self.announce(group, super::Scope::State));
+        self.note_signed_out();
         let dgroups = self.dgroups().map_err(|error| StoreError::damaged("DiMLS groups", error))?;
         dgroups.iter().try_for_each(|dgroup| self.forget_dgroup(dgroup))
     }

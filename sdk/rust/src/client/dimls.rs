@@ -2,9 +2,10 @@
 
 use group_log::dimls::DgroupId;
 
-use super::Client;
+use super::{Client, Scope};
 use crate::{
-    dimls::records::{Change, FORGOTTEN, KeyValue, Part, Records, RecordsError},
+    AnyGroupId,
+    dimls::records::{Change, FORGOTTEN, KeyValue, Part, Records, RecordsError, TimelineMessage},
     error::Error,
     identity::Identity,
 };
@@ -18,7 +19,9 @@ impl Client {
     /// Deletes a DiMLS group and its messages locally. The group must have no open session. Other members are
     /// not notified.
     pub fn forget_dgroup(&self, dgroup: &DgroupId) -> Result<(), Error> {
-        Ok(self.with_store(|store| store.forget_dgroup(dgroup))?)
+        self.with_store(|store| store.forget_dgroup(dgroup))?;
+        self.announce(AnyGroupId::Dimls(*dgroup), Scope::State);
+        Ok(())
     }
 
     /// Returns whether this client has deleted a DiMLS group locally.
@@ -40,6 +43,22 @@ impl Records for Client {
 
     fn apply(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError> {
         self.with_store(|store| store.apply(dgroup, changes))
+    }
+
+    fn apply_with_messages(
+        &mut self,
+        dgroup: &DgroupId,
+        changes: &[Change],
+        messages: &[TimelineMessage],
+    ) -> Result<(), RecordsError> {
+        if messages.is_empty() {
+            return self.apply(dgroup, changes);
+        }
+        self.with_store(|store| {
+            store.apply_with_messages(dgroup, changes, messages).inspect(|()| self.note_next_expiry(store))
+        })?;
+        self.announce(AnyGroupId::Dimls(*dgroup), Scope::Timeline);
+        Ok(())
     }
 
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError> {

@@ -51,29 +51,39 @@ impl SealingKey {
     }
 
     fn seal(&self, record: &str, marks: &[Mark], nonce: [u8; NONCE_BYTES]) -> Result<Vec<u8>, Error> {
-        let failed = |e: &dyn std::fmt::Display| Error::mls("sealing a record", e);
-        let plain = serde_json::to_vec(marks).map_err(|e| failed(&e))?;
+        self.seal_bytes(
+            record,
+            &serde_json::to_vec(marks).map_err(|e| Error::mls("sealing a record", e))?,
+            nonce,
+        )
+    }
+
+    pub(super) fn seal_bytes(
+        &self,
+        record: &str,
+        plain: &[u8],
+        nonce: [u8; NONCE_BYTES],
+    ) -> Result<Vec<u8>, Error> {
         let sealed = RustCrypto::default().aead_encrypt(
             AeadType::Aes256Gcm,
             &self.0,
-            &plain,
+            plain,
             &nonce,
             record.as_bytes(),
         );
-        Ok([&[FORMAT][..], &nonce[..], &sealed.map_err(|e| failed(&e))?].concat())
+        Ok([&[FORMAT][..], &nonce[..], &sealed.map_err(|e| Error::mls("sealing a record", e))?].concat())
+    }
+
+    fn open(&self, record: &str, value: &[u8]) -> Option<Vec<Mark>> {
+        serde_json::from_slice(&self.open_bytes(record, value)?).ok()
     }
 
     /// `None` unless it was sealed with this key, under this name.
-    fn open(&self, record: &str, value: &[u8]) -> Option<Vec<Mark>> {
+    pub(super) fn open_bytes(&self, record: &str, value: &[u8]) -> Option<Vec<u8>> {
         let (nonce, sealed) = value.strip_prefix(&[FORMAT])?.split_at_checked(NONCE_BYTES)?;
-        let plain = RustCrypto::default().aead_decrypt(
-            AeadType::Aes256Gcm,
-            &self.0,
-            sealed,
-            nonce,
-            record.as_bytes(),
-        );
-        serde_json::from_slice(&plain.ok()?).ok()
+        RustCrypto::default()
+            .aead_decrypt(AeadType::Aes256Gcm, &self.0, sealed, nonce, record.as_bytes())
+            .ok()
     }
 }
 
@@ -88,6 +98,7 @@ impl Client {
     /// A running client or [`resume_account`](Client::resume_account) performs the sync.
     pub fn set_account_key(&self, key: &[u8; 32]) -> Result<(), Error> {
         *lock(&self.inner.sealing_key) = Some(SealingKey::new(key, &self.id().person())?);
+        self.note_read();
         self.share_marks()
     }
 

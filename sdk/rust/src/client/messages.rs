@@ -82,7 +82,12 @@ impl Client {
     }
 
     /// Speaking in a group accepts its invitation.
-    fn enqueue(&self, group: &GroupId, body: Vec<u8>, special: Option<Special>) -> Result<u64, Error> {
+    pub(super) fn enqueue(
+        &self,
+        group: &GroupId,
+        body: Vec<u8>,
+        special: Option<Special>,
+    ) -> Result<u64, Error> {
         let (accepted_at, id) = self.with(group, |work| {
             Ok((work.record.unconfirmed.then_some(work.record.seq), work.enqueue(body, special)?))
         })?;

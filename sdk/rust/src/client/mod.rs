@@ -3,6 +3,7 @@
 mod account;
 mod calls;
 mod commits;
+mod connection;
 mod consent;
 mod counters;
 mod create;
@@ -21,12 +22,14 @@ mod messages;
 mod new_devices;
 mod own_groups;
 mod prepare;
+mod read_positions;
 mod resync;
 mod retry;
 mod revoked;
 mod roles;
 mod run;
 mod sync;
+mod timeline;
 mod transient;
 mod upkeep;
 mod upload;
@@ -67,8 +70,13 @@ pub use self::{
     upkeep::KeyPolicy,
     verification::MemberKey,
 };
+pub(crate) use self::{
+    connection::Connection as ConnectionStatus,
+    timeline::{GroupChange, Scope},
+};
 use crate::{
     MessageId,
+    app::ConnectionState,
     branches::BranchWork,
     error::Error,
     event::{Event, EventKind, Reordered},
@@ -80,6 +88,7 @@ use crate::{
     open::OpenGroups,
     runtime,
     store::{self, GroupRecord, Notice, Store, StoredMessage, groups},
+    timeline::Kind,
     transport::{CallError, Transport},
     work::{GroupView, Saved, Work},
 };
@@ -140,6 +149,12 @@ struct Inner {
     events: broadcast::Sender<Event>,
     transients: broadcast::Sender<Transient>,
     reorderings: broadcast::Sender<Reordered>,
+    group_changes: broadcast::Sender<GroupChange>,
+    connection: watch::Sender<ConnectionStatus>,
+    /// When the next message expires, in milliseconds since 1970.
+    next_expiry: watch::Sender<Option<u64>>,
+    /// The user has read messages.
+    has_read: Notify,
     /// Counts operations that may have stored notices.
     notices: watch::Sender<u64>,
     /// The refusal by which this client has learnt that it is revoked.
@@ -197,6 +212,7 @@ impl Client {
         let identity = Identity::load(&store)?.ok_or(Error::NoIdentity)?;
         let unchecked = Mutex::new(store.group_ids()?.into_iter().collect());
         transport.set_device(identity.device_proof());
+        let next_expiry = watch::Sender::new(store::timeline::next_expiry(store.db())?);
         let inner = Inner {
             store: Mutex::new(store),
             open: Mutex::default(),
@@ -210,6 +226,10 @@ impl Client {
             events: broadcast::channel(EVENT_QUEUE).0,
             transients: broadcast::channel(TRANSIENT_QUEUE).0,
             reorderings: broadcast::channel(REORDERED_QUEUE).0,
+            group_changes: broadcast::channel(EVENT_QUEUE).0,
+            connection: watch::Sender::new(ConnectionStatus::new(ConnectionState::Connecting)),
+            next_expiry,
+            has_read: Notify::new(),
             notices: watch::Sender::new(0),
             revocation: watch::Sender::new(None),
             tally: Tally::default(),
@@ -223,7 +243,11 @@ impl Client {
             unchecked,
             replaced_key_packages: AtomicBool::new(false),
         };
-        Ok(Client { inner: Arc::new(inner), is_stepping: false })
+        let client = Client { inner: Arc::new(inner), is_stepping: false };
+        if let Err(error) = client.erase_expired() {
+            tracing::debug!(%error, "expired messages are not erased yet");
+        }
+        Ok(client)
     }
 
     /// Names this client.
@@ -276,7 +300,7 @@ impl Client {
         before_seq: Option<u64>,
         max: usize,
     ) -> Result<Vec<StoredMessage>, Error> {
-        Ok(self.with_store(|store| store.page(group, before_seq.unwrap_or(u64::MAX), max))?)
+        Ok(self.with_store(|store| store.page(group, before_seq.unwrap_or(u64::MAX), max, Kind::Ignored))?)
     }
 
     /// The id of the message with this number, which is the same at all members. A message that an older version stored may have none.
@@ -297,12 +321,14 @@ impl Client {
 
     /// Deletes decrypted messages of a group up to and including the one with the number `up_to_seq`.
     pub fn forget_messages(&self, group: &GroupId, up_to_seq: u64) -> Result<(), Error> {
-        Ok(self.with_store(|store| store.forget_messages(group, up_to_seq))?)
+        self.with_store(|store| store.forget_messages(group, up_to_seq))?;
+        self.announce(group, Scope::Timeline);
+        Ok(())
     }
 
     /// Deletes the decrypted messages of a group but the newest `kept`. Own messages that may have to be sent again stay. Returns how many.
     pub fn keep_messages(&self, group: &GroupId, kept: u64) -> Result<usize, Error> {
-        Ok(self.with_store(|store| store.keep_messages(group, kept))?)
+        Ok(self.with_store(|store| store.keep_messages(&group.into(), kept))?)
     }
 
     /// The group that follows, if this one was ended for it by a ReInit (RFC 9420 section 11.2).
@@ -347,7 +373,9 @@ impl Client {
         self.transaction(|db| {
             store::account::note_forgotten(db, group, seq)?;
             Ok(groups::delete(db, group)?)
-        })
+        })?;
+        self.announce(group, Scope::State);
+        Ok(())
     }
 
     /// What this client calls a group. Nobody else sees it.
@@ -365,7 +393,7 @@ impl Client {
         &self.inner.options
     }
 
-    fn rng(&self) -> &Randomness {
+    pub(crate) fn rng(&self) -> &Randomness {
         &self.inner.rng
     }
 
@@ -373,7 +401,7 @@ impl Client {
         &self.inner.keys
     }
 
-    fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.inner.clock.now_ms()
     }
 
@@ -393,7 +421,7 @@ impl Client {
         Arc::clone(lock(&self.inner.groups).entry(group.clone()).or_default())
     }
 
-    fn record(&self, group: &GroupId) -> Result<GroupRecord, Error> {
+    pub(crate) fn record(&self, group: &GroupId) -> Result<GroupRecord, Error> {
         self.with_store(|store| groups::read_record(store.db(), group))?.ok_or(Error::UnknownGroup)
     }
 
@@ -403,14 +431,16 @@ impl Client {
             store.transaction(|db| {
                 let mut record = groups::read_record(db, group)?.ok_or(Error::UnknownGroup)?;
                 change(&mut record);
-                Ok(groups::write_record(db, group, &record)?)
+                Ok::<_, Error>(groups::write_record(db, group, &record)?)
             })
-        })
+        })?;
+        self.announce(group, Scope::State);
+        Ok(())
     }
 
     /// Works on the store. Disk and cryptography take their time, so other tasks get a thread of their own meanwhile where there are
     /// several.
-    fn with_store<T>(&self, work: impl FnOnce(&mut Store) -> T) -> T {
+    pub(crate) fn with_store<T>(&self, work: impl FnOnce(&mut Store) -> T) -> T {
         runtime::block(|| work(&mut lock(&self.inner.store)))
     }
 
@@ -433,6 +463,9 @@ impl Client {
                 Ok::<_, Error>((result, loaded.suspend(db)?))
             })?;
             self.hand_over(Some(group), std::mem::take(&mut saved.ended));
+            if saved.changed || !saved.events.is_empty() {
+                self.note_next_expiry(store);
+            }
             if let Some(open) = open {
                 groups.put(group.clone(), open);
             }
@@ -481,6 +514,7 @@ impl Client {
             Ok::<_, Error>((result, saved))
         })?;
         self.publish_saved(group, saved);
+        self.announce(group, Scope::State);
         Ok(result)
     }
 
@@ -500,6 +534,7 @@ impl Client {
         }
         if changed || !events.is_empty() {
             self.publish(group, events);
+            self.announce(group, Scope::Timeline);
         }
         if is_reordered {
             // Nobody has to listen.

@@ -118,7 +118,7 @@ impl Client {
     }
 
     /// For how long this handle repeats a call that fails.
-    pub(super) fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         if self.is_stepping { Duration::ZERO } else { self.options().patience }
     }
 

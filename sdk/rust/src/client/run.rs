@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use concordat_proto::gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response::Event as InboxEvent};
-use futures::{StreamExt, TryStreamExt, future::ready};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::ready};
 use group_log::{ChainError, GroupId};
 use service_kit::backoff::Backoff;
 use tokio::sync::{Notify, watch};
@@ -92,7 +92,8 @@ impl Client {
             self.keep_key_packages(&used),
             self.run_account(),
             self.follow_account(),
-            self.keep_device_fresh()
+            self.keep_device_fresh(),
+            self.keep_erasing_expired()
         );
     }
 
@@ -134,6 +135,7 @@ impl Client {
     pub(super) fn note_failure(&self, error: Error, what: &str) {
         match error {
             Error::Call(error) if error.is_revoked() => {
+                self.note_signed_out();
                 self.inner.revocation.send_if_modified(|known| known.replace(error).is_none());
             }
             error => tracing::debug!(%error, "{what}; trying again"),
@@ -142,17 +144,26 @@ impl Client {
 
     async fn receive(&self, backoff: &mut Backoff, used: &Notify) -> Result<(), Error> {
         let watch = async {
-            let request = WatchInboxRequest { cursor: None, with_account: true };
-            let (inbox, versions) = (
-                self.retry(|| self.transport().watch_inbox(request.clone())).await?,
-                self.inner.account_version.clone(),
-            );
-            let events = inbox.try_filter_map(move |item| {
-                if item.account_version != 0 {
-                    versions.send_replace(Some(item.account_version));
+            let request = WatchInboxRequest { cursor: None, with_account: true, with_reach: true };
+            let open = || {
+                self.transport()
+                    .watch_inbox(request.clone())
+                    .inspect_err(|error| self.note_failed_attempt(error))
+                    .boxed()
+            };
+            let (inbox, client, mut has_answered) = (self.retry(open).await?, self.clone(), false);
+            let inbox = inbox.inspect(move |item| match item {
+                Ok(item) => {
+                    has_answered = true;
+                    client.note_inbox_item(item);
+                    if item.account_version != 0 {
+                        client.inner.account_version.send_replace(Some(item.account_version));
+                    }
                 }
-                ready(Ok(item.event))
+                Err(error) if !has_answered => client.note_failed_attempt(error),
+                Err(_) => {}
             });
+            let events = inbox.try_filter_map(|item| ready(Ok(item.event)));
             self.take_from(events.boxed(), backoff, used).await
         };
         match watch.await {

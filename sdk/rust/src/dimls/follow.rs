@@ -7,6 +7,7 @@ use std::{
 
 use concordat_proto::log::v1::Reason;
 use futures::{StreamExt, stream::BoxStream};
+use group_log::flags::Flags;
 use service_kit::{backoff::Backoff, clock::SharedClock, rng::Randomness};
 use tokio::sync::{Notify, mpsc, watch};
 use tonic::Code;
@@ -84,6 +85,16 @@ impl<R: Records> Shared<R> {
     /// Members who have joined are first added to this client's Send Group so that they can read the message.
     /// Waits up to `wait` until [`follow`] has caught up and at least one member has joined.
     pub async fn send(&self, body: &[u8], clock: &SharedClock, wait: Duration) -> Result<u64, DimlsError> {
+        self.send_with(body, Flags::default(), clock, wait).await
+    }
+
+    pub(crate) async fn send_with(
+        &self,
+        body: &[u8],
+        flags: Flags,
+        clock: &SharedClock,
+        wait: Duration,
+    ) -> Result<u64, DimlsError> {
         let (deadline, mut link) = (Instant::now() + wait, self.link.subscribe());
         self.caught_up(wait).await;
         loop {
@@ -93,7 +104,7 @@ impl<R: Records> Shared<R> {
                 false => session.add_readers(clock.now_ms()),
             })?;
             if has_readers || !is_live || !matches!(timeout_at(deadline, link.changed()).await, Ok(Ok(()))) {
-                return self.with(|session| session.protect(body));
+                return self.with(|session| session.protect_with(body, flags));
             }
         }
     }

@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
-use group_log::ClientId;
+use group_log::{ClientId, flags::Flags};
 use service_kit::{clock::SystemClock, rng::Randomness};
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::{broadcast, mpsc, watch};
 
 use super::{
     DgroupId, DimlsError, Event, Policy, Records, Session, Setup,
@@ -17,7 +17,7 @@ use super::{
     successor::announcement,
 };
 use crate::{
-    Client, Error,
+    CallError, Client, Error,
     runtime::{Task, sleep, timeout},
 };
 
@@ -55,31 +55,70 @@ pub enum DgroupsError {
 pub struct Dgroups {
     client: Client,
     remote: Remote,
-    all: Arc<Mutex<BTreeMap<DgroupId, Dgroup>>>,
+    /// `None` for a group that is not followed yet.
+    all: Arc<Mutex<BTreeMap<DgroupId, Option<Dgroup>>>>,
     events: broadcast::Sender<(DgroupId, Heard)>,
     own_commits: broadcast::Sender<DgroupId>,
 }
 
 struct Dgroup {
     session: Arc<Shared<Client>>,
+    /// Why it is not followed now.
+    problem: watch::Receiver<Option<String>>,
     task: Task,
 }
 
 impl Dgroups {
     /// Opens the DiMLS groups that the client is in and starts following them.
     pub fn open(client: &Client, remote: Remote) -> Result<Self, DgroupsError> {
+        let dgroups = Dgroups::idle(client, remote)?;
+        dgroups.follow_all()?;
+        Ok(dgroups)
+    }
+
+    /// Like [`open`](Self::open), but follows each group only once its [`session`](Self::session) is used.
+    pub fn idle(client: &Client, remote: Remote) -> Result<Self, DgroupsError> {
         remote.set_device(client.identity()?.device_proof());
-        let dgroups = Dgroups {
+        let ids = Records::dgroups(client).map_err(DimlsError::from)?;
+        Ok(Dgroups {
             client: client.clone(),
             remote,
-            all: Arc::default(),
+            all: Arc::new(Mutex::new(ids.into_iter().map(|id| (id, None)).collect())),
             events: broadcast::Sender::new(EVENTS),
             own_commits: broadcast::Sender::new(EVENTS),
-        };
-        for id in Records::dgroups(client).map_err(DimlsError::from)? {
-            dgroups.follow(Session::open(client.clone(), client.identity()?, &id)?);
-        }
-        Ok(dgroups)
+        })
+    }
+
+    pub(crate) fn follow_all(&self) -> Result<(), DgroupsError> {
+        self.ids().iter().try_for_each(|id| self.session(id).map(drop))
+    }
+
+    pub(crate) fn has(&self, id: &DgroupId) -> bool {
+        self.all().contains_key(id)
+    }
+
+    /// Returns the gateway of these groups.
+    pub fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    /// Watches why a group is not being followed: the gateway rejects this client, or the session has failed.
+    pub fn problem(&self, id: &DgroupId) -> Result<watch::Receiver<Option<String>>, DgroupsError> {
+        self.with(id, |dgroup| dgroup.problem.clone())
+    }
+
+    /// Waits up to `wait` until a gateway has confirmed everything in a group's outbox.
+    pub async fn flush(&self, id: &DgroupId, wait: Duration) -> Result<(), DgroupsError> {
+        let unsent = |_| Error::from(CallError::lost("the outbox is not sent yet")).into();
+        timeout(wait, self.session(id)?.flushed()).await.map_err(unsent)
+    }
+
+    /// Like [`send`](Self::send), for MIMI content.
+    pub(crate) async fn send_content(&self, id: &DgroupId, content: &[u8]) -> Result<u64, DgroupsError> {
+        Ok(self
+            .session(id)?
+            .send_with(content, Flags::CONTENT, &SystemClock::shared(), READERS_TIMEOUT)
+            .await?)
     }
 
     /// Subscribes to all future events.
@@ -113,7 +152,9 @@ impl Dgroups {
     /// Deletes a group and its messages locally. Other members are not notified.
     pub async fn forget(&self, id: &DgroupId) -> Result<(), DgroupsError> {
         let dgroup = self.all().remove(id).ok_or(Error::UnknownGroup)?;
-        dgroup.task.stop().await;
+        if let Some(dgroup) = dgroup {
+            dgroup.task.stop().await;
+        }
         Ok(self.client.forget_dgroup(id)?)
     }
 
@@ -140,8 +181,16 @@ impl Dgroups {
 
     /// Returns the session of a group.
     pub fn session(&self, id: &DgroupId) -> Result<Arc<Shared<Client>>, DgroupsError> {
-        let session = self.all().get(id).map(|dgroup| Arc::clone(&dgroup.session));
-        session.ok_or_else(|| Error::UnknownGroup.into())
+        self.with(id, |dgroup| Arc::clone(&dgroup.session))
+    }
+
+    fn with<T>(&self, id: &DgroupId, look: impl FnOnce(&Dgroup) -> T) -> Result<T, DgroupsError> {
+        Ok(look(match self.all().get_mut(id).ok_or(Error::UnknownGroup)? {
+            Some(dgroup) => dgroup,
+            idle => {
+                idle.insert(self.follow(Session::open(self.client.clone(), self.client.identity()?, id)?))
+            }
+        }))
     }
 
     /// Creates a group with this client and `others` as members.
@@ -202,13 +251,16 @@ impl Dgroups {
     fn begin(&self, setup: &Setup) -> Result<DgroupId, DgroupsError> {
         let (client, now) = (self.client.clone(), SystemClock::shared().now_ms());
         let identity = client.identity()?;
-        self.follow(Session::create(client, identity, setup, Policy::default(), now)?);
+        let dgroup = self.follow(Session::create(client, identity, setup, Policy::default(), now)?);
+        self.all().insert(setup.id(), Some(dgroup));
         Ok(setup.id())
     }
 
-    fn follow(&self, session: Session<Client>) {
+    fn follow(&self, session: Session<Client>) -> Dgroup {
         let (id, session) = (session.id(), Shared::new(session));
-        let following = follow_always(id, Arc::clone(&session), self.remote.clone(), self.events.clone());
+        let (problems, problem) = watch::channel(None);
+        let following =
+            follow_always(id, Arc::clone(&session), self.remote.clone(), self.events.clone(), problems);
         let (mut epoch, own_commits) = (session.own_epoch.subscribe(), self.own_commits.clone());
         let task = Task::spawn(async move {
             let telling = async {
@@ -222,18 +274,18 @@ impl Dgroups {
                 () = telling => {}
             }
         });
-        self.all().insert(id, Dgroup { session, task });
+        Dgroup { session, problem, task }
     }
 
     /// Stops all sessions, and returns once they have released the state file.
     pub async fn stop(&self) {
         let all = std::mem::take(&mut *self.all());
-        for dgroup in all.into_values() {
+        for dgroup in all.into_values().flatten() {
             dgroup.task.stop().await;
         }
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<DgroupId, Dgroup>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<DgroupId, Option<Dgroup>>> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -244,6 +296,7 @@ async fn follow_always(
     session: Arc<Shared<Client>>,
     remote: Remote,
     events: broadcast::Sender<(DgroupId, Heard)>,
+    problem: watch::Sender<Option<String>>,
 ) {
     // Nobody has to listen.
     let tell = |heard| drop(events.send((id, heard)));
@@ -258,9 +311,11 @@ async fn follow_always(
         let (ended, ()) = tokio::join!(following, telling);
         let Err(error) = ended else { return };
         tell(Heard::Problem(error.to_string()));
+        problem.send_replace(Some(error.to_string()));
         if matches!(error, FollowError::Session(_)) {
             return;
         }
         sleep(REFUSED_PAUSE).await;
+        problem.send_replace(None);
     }
 }

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use group_log::ClientId;
 
+use crate::MessageId;
+
 /// One item in a member's stream. Items in a stream are numbered from 1 without gaps. There is no order
 /// across streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,4 +39,11 @@ pub struct DgroupMessage {
     pub epoch: u64,
     /// The message content.
     pub body: Vec<u8>,
+}
+
+impl DgroupMessage {
+    /// The id that it has at all members, unless it is MIMI content.
+    pub(crate) fn plain_id(&self) -> MessageId {
+        MessageId::of_number(b"dimls", self.sender.as_bytes(), self.seq)
+    }
 }

@@ -2,11 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use group_log::dimls::DgroupId;
-use rusqlite::params;
+use group_log::{dimls::DgroupId, flags::Flags};
+use rusqlite::{Connection, params};
 use zeroize::Zeroizing;
 
-use crate::store::{Store, StoreError};
+use super::{DgroupMessage, record};
+use crate::{
+    AnyGroupId,
+    store::{
+        Place, Store, StoreError, conversations, messages, pages,
+        timeline::{self, NewRow},
+    },
+};
 
 /// Identifies a part of a session's storage.
 pub type Part = u32;
@@ -52,6 +59,15 @@ pub struct Change {
     pub value: Option<Zeroizing<Vec<u8>>>,
 }
 
+/// A message that was sent or received.
+#[non_exhaustive]
+pub struct TimelineMessage {
+    /// An own message has the number 0.
+    pub message: DgroupMessage,
+    /// What its sender says about it.
+    pub flags: Flags,
+}
+
 /// Durable storage for sessions.
 pub trait Records {
     /// Returns up to `most` key-value pairs of a part in key order, starting after the key `after`.
@@ -65,6 +81,16 @@ pub trait Records {
 
     /// Stores all changes durably and atomically.
     fn apply(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError>;
+
+    /// [`apply`](Records::apply) for a batch that has sent or received messages. A storage with a timeline adds them in the same transaction.
+    fn apply_with_messages(
+        &mut self,
+        dgroup: &DgroupId,
+        changes: &[Change],
+        _: &[TimelineMessage],
+    ) -> Result<(), RecordsError> {
+        self.apply(dgroup, changes)
+    }
 
     /// Returns the DGroups that have a stored session.
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError>;
@@ -126,7 +152,7 @@ impl Records for Store {
         after: Option<&[u8]>,
         most: usize,
     ) -> Result<Vec<KeyValue>, RecordsError> {
-        if !has_table(self).map_err(RecordsError::new)? {
+        if !has_table(self.db()).map_err(RecordsError::new)? {
             return Ok(Vec::new());
         }
         let read = || -> Result<Vec<KeyValue>, rusqlite::Error> {
@@ -144,6 +170,15 @@ impl Records for Store {
     }
 
     fn apply(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError> {
+        self.apply_with_messages(dgroup, changes, &[])
+    }
+
+    fn apply_with_messages(
+        &mut self,
+        dgroup: &DgroupId,
+        changes: &[Change],
+        messages: &[TimelineMessage],
+    ) -> Result<(), RecordsError> {
         let write = |tx: &rusqlite::Transaction<'_>| -> Result<(), StoreError> {
             tx.execute_batch(
                 "CREATE TABLE IF NOT EXISTS dimls_records (
@@ -166,13 +201,14 @@ impl Records for Store {
                     None => delete.execute(params![dgroup.0, part, key])?,
                 };
             }
-            Ok(())
+            messages.iter().try_for_each(|new| add_to_timeline(tx, dgroup, new))?;
+            conversations::catch_up(tx, &AnyGroupId::Dimls(*dgroup))
         };
         self.transaction(write).map_err(RecordsError::new)
     }
 
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError> {
-        if !has_table(self).map_err(RecordsError::new)? {
+        if !has_table(self.db()).map_err(RecordsError::new)? {
             return Ok(Vec::new());
         }
         let read = || -> Result<Vec<Vec<u8>>, rusqlite::Error> {
@@ -190,7 +226,7 @@ impl Store {
     /// Forgets a DGroup with everything that belongs to it, except that it was forgotten: a second session under the same name would make
     /// items that others have already.
     pub(crate) fn forget_dgroup(&mut self, dgroup: &DgroupId) -> Result<(), StoreError> {
-        if !has_table(self)? {
+        if !has_table(self.db())? {
             return Ok(());
         }
         self.transaction(|tx| {
@@ -200,13 +236,76 @@ impl Store {
                 params![dgroup.0, FORGOTTEN],
             )?;
             tx.execute("DELETE FROM group_names WHERE group_id = ?1", [dgroup.0])?;
-            Ok(())
+            timeline::forget(tx, &AnyGroupId::Dimls(*dgroup))
         })
     }
 }
 
-fn has_table(store: &Store) -> Result<bool, rusqlite::Error> {
-    store.db().query_row(
+fn add_to_timeline(
+    db: &Connection,
+    dgroup: &DgroupId,
+    TimelineMessage { message, flags }: &TimelineMessage,
+) -> Result<(), StoreError> {
+    let (group, sender) = (AnyGroupId::Dimls(*dgroup), message.sender.as_bytes());
+    let (id, before) = (message.plain_id(), pages::numbers(db, &group)?.1.max(0));
+    let row = NewRow {
+        header: timeline::header(&group, sender, &message.body, *flags, id),
+        number: before + 1,
+        position: before + 1,
+        epoch: timeline::clamp(message.epoch),
+        sender,
+        body: &message.body,
+        is_quiet: flags.has(Flags::QUIET),
+        message_id: Some(id),
+        place: Place::Canonical { seq: message.number },
+        item: None,
+        first_entry: None,
+        accepted_ms: None,
+        imported: None,
+    };
+    timeline::insert(db, &group, &row)?;
+    messages::trim(db, &group, before.unsigned_abs(), before.unsigned_abs() + 1)
+}
+
+/// Deletes the session's own copy of a received message.
+pub(crate) fn erase_message(db: &Connection, dgroup: &DgroupId, number: u64) -> Result<(), StoreError> {
+    let delete = "DELETE FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key = ?3";
+    db.prepare_cached(delete)?.execute(params![dgroup.0, MESSAGES, number.to_be_bytes()])?;
+    Ok(())
+}
+
+/// Deletes the session's copies of the messages that the timeline no longer has: a later deletion would not find them.
+pub(crate) fn erase_trimmed_messages(db: &Connection, dgroup: &DgroupId) -> Result<(), StoreError> {
+    let oldest = "SELECT coalesce(min(log_seq), 9223372036854775807) FROM messages WHERE group_id = ?1 AND log_seq > 0";
+    let oldest: i64 = db.query_row(oldest, [AnyGroupId::Dimls(*dgroup).key()], |row| row.get(0))?;
+    if has_table(db)? {
+        db.execute(
+            "DELETE FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key < ?3",
+            params![dgroup.0, MESSAGES, oldest.to_be_bytes()],
+        )?;
+    }
+    Ok(())
+}
+
+/// Gives the DiMLS groups of a file older than version 11 their timelines, with everything read.
+pub(crate) fn copy_messages_to_timeline(db: &Connection) -> Result<(), StoreError> {
+    if !has_table(db)? {
+        return Ok(());
+    }
+    let mut query =
+        db.prepare("SELECT dgroup, key, value FROM dimls_records WHERE part = ?1 ORDER BY dgroup, key")?;
+    let mut rows = query.query([MESSAGES])?;
+    while let Some(row) = rows.next()? {
+        let message = record::get_message(&row.get::<_, Vec<u8>>(1)?, &row.get::<_, Vec<u8>>(2)?);
+        let message = message.map_err(|e| StoreError::damaged("a DiMLS message", e))?;
+        add_to_timeline(db, &DgroupId(row.get(0)?), &TimelineMessage { message, flags: Flags::default() })?;
+    }
+    db.execute("UPDATE messages SET is_unread = 0, stored_ms = 0 WHERE is_unread", [])?;
+    Ok(())
+}
+
+fn has_table(db: &Connection) -> Result<bool, rusqlite::Error> {
+    db.query_row(
         "SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'dimls_records')",
         [],
         |row| row.get(0),

@@ -7,10 +7,12 @@ use group_log::{
     fork::{Item, LogEntry},
     hash::entry_id,
 };
-use openmls::prelude::tls_codec::Deserialize;
 use openmls::{
     group::PastEpochDeletionPolicy,
-    prelude::{ContentType, MlsMessageIn, ProcessedMessageContent, Proposal, ProtocolMessage, StagedCommit},
+    prelude::{
+        ContentType, MlsMessageIn, ProcessedMessageContent, Proposal, ProtocolMessage, StagedCommit,
+        tls_codec::Deserialize,
+    },
 };
 use openmls_traits::OpenMlsProvider;
 
@@ -276,7 +278,7 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) 
             work.confirm_epoch(epoch, &sender, me);
             let kept =
                 StoredMessage { seq, place, epoch, sender: sender.clone(), item: None, body: body.clone() };
-            send::keep(work, &id, kept);
+            send::keep(work, &id, Flags::of(message), kept);
             work.events.push(EventKind::MessageReceived { seq, place, epoch, sender, body });
         }
         // Known ones are in the outbox, or were answered.

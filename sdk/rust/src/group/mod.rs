@@ -12,6 +12,7 @@ mod plan;
 pub(crate) mod roles;
 mod roster;
 mod send;
+mod timeline;
 mod work;
 
 pub use self::intent::{Intent, Invitee, MemberId};

@@ -1,6 +1,6 @@
 //! Application messages and proposals: what waits to be in the log.
 
-use group_log::EntryId;
+use group_log::{EntryId, flags::Flags};
 use openmls::prelude::Sender;
 use openmls_traits::OpenMlsProvider;
 
@@ -56,13 +56,18 @@ pub(crate) fn sent(work: &mut GroupWork, id: u64, entry: EntryId, seq: u64, me: 
         let (place, epoch, body) = (Place::Canonical { seq }, item.epoch, item.body.clone());
         let seq = work.record.message_number(seq);
         let sender = me.to_vec();
-        keep(work, &entry, StoredMessage { seq, place, epoch, sender, item: Some(id), body: body.clone() });
+        keep(
+            work,
+            &entry,
+            item.flags(),
+            StoredMessage { seq, place, epoch, sender, item: Some(id), body: body.clone() },
+        );
         work.events.push(EventKind::MessageSent { seq, place, epoch, body });
     }
 }
 
 /// Adds the message in `entry` to the history.
-pub(super) fn keep(work: &mut GroupWork, entry: &EntryId, message: StoredMessage) {
+pub(super) fn keep(work: &mut GroupWork, entry: &EntryId, flags: Flags, message: StoredMessage) {
     let (id, rank) = (MessageId::new(&message.sender, entry), Rank::at(message.seq, 0));
-    work.messages.push(NewMessage { message, id, rank, first_entry: None, accepted_ms: None });
+    work.messages.push(NewMessage { message, id, rank, flags, first_entry: None, accepted_ms: None });
 }

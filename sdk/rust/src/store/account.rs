@@ -61,6 +61,7 @@ pub(crate) fn forgotten_at(db: &Connection, group: &GroupId) -> Result<Option<u6
 /// Deletes all that is about the account and other people.
 pub(crate) fn forget_all(db: &Connection) -> Result<(), StoreError> {
     Ok(db.execute_batch(
-        "DELETE FROM blocked; DELETE FROM forgotten_groups; DELETE FROM known_keys; UPDATE identity SET account_version = NULL;",
+        "DELETE FROM blocked; DELETE FROM forgotten_groups; DELETE FROM known_keys; DELETE FROM messages; DELETE FROM conversations;
+         UPDATE identity SET account_version = NULL, erasures = erasures + 1;",
     )?)
 }

@@ -94,7 +94,6 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
         "groups",
         "outbox",
         "intents",
-        "messages",
         "demls_records",
         "branch_entries",
         "late_messages",
@@ -103,6 +102,7 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     ] {
         db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.as_bytes()])?;
     }
+    super::timeline::forget(db, &group.into())?;
     super::known_keys::forget_group(db, group)
 }
 

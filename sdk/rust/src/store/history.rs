@@ -9,7 +9,7 @@ use super::{
     Place, Store, StoreError, StoredMessage,
     uint::{Uint, signed},
 };
-use crate::MessageId;
+use crate::{MessageId, timeline::Kind};
 
 /// Ranks for one entry of the log: more than a mark has ids.
 const SLOTS: i64 = 2048;
@@ -41,12 +41,13 @@ impl Rank {
 type Key = (Rank, u64);
 
 impl Store {
-    /// The last `max` messages of a group's history before the one with the number `before_seq`, in order.
+    /// The last `max` messages of a group's history before the one with the number `before_seq`, in order, of the kinds up to `kind`.
     pub(crate) fn page(
         &self,
         group: &GroupId,
         before_seq: u64,
         max: usize,
+        kind: Kind,
     ) -> Result<Vec<StoredMessage>, StoreError> {
         // That message may have been deleted; the next one stands in for it.
         let mut query = self.db().prepare_cached(
@@ -56,9 +57,9 @@ impl Store {
         let end = query.query_row(before, |row| Ok((row.get(0)?, row.get(1)?))).optional()?;
         let (position, seq): (i64, i64) = end.unwrap_or((i64::MAX, i64::MAX));
         let mut page = self.select_messages(
-            "INDEXED BY messages_by_position WHERE group_id = ?1 AND (position, seq) < (?2, ?3)
+            "INDEXED BY messages_by_position WHERE group_id = ?1 AND (position, seq) < (?2, ?3) AND seq > 0 AND erased = 0 AND kind <= ?5
              ORDER BY position DESC, seq DESC LIMIT ?4",
-            params![group.as_bytes(), position, seq, i64::try_from(max).unwrap_or(i64::MAX)],
+            params![group.as_bytes(), position, seq, i64::try_from(max).unwrap_or(i64::MAX), kind as u8],
         )?;
         page.reverse();
         Ok(page)
@@ -77,7 +78,7 @@ pub(crate) fn find(db: &Connection, group: &GroupId, id: &MessageId) -> Result<O
 pub(crate) fn next(db: &Connection, group: &GroupId, (rank, seq): Key) -> Result<Option<Key>, StoreError> {
     let mut query = db.prepare_cached(
         "SELECT position, seq FROM messages INDEXED BY messages_by_position
-         WHERE group_id = ?1 AND (position, seq) > (?2, ?3) ORDER BY position, seq LIMIT 1",
+         WHERE group_id = ?1 AND (position, seq) > (?2, ?3) AND seq > 0 ORDER BY position, seq LIMIT 1",
     )?;
     Ok(query.query_row(params![group.as_bytes(), rank.0, signed(seq)?], key).optional()?)
 }
@@ -142,7 +143,7 @@ pub(crate) fn senders_after(
 ) -> Result<BTreeSet<(Vec<u8>, u64)>, StoreError> {
     let mut query = db.prepare_cached(
         "SELECT DISTINCT sender, epoch FROM messages INDEXED BY messages_by_position
-         WHERE group_id = ?1 AND position > ?2 AND position < ?3",
+         WHERE group_id = ?1 AND position > ?2 AND position < ?3 AND seq > 0",
     )?;
     let range = params![group.as_bytes(), rank.0, Rank::UNDECIDED.0];
     let rows = query.query_map(range, |row| Ok((row.get(0)?, row.get::<_, Uint>(1)?.0)))?;

@@ -1,15 +1,19 @@
 //! Decrypted application messages.
 
-use group_log::{EntryId, GroupId};
+use group_log::{EntryId, GroupId, flags::Flags};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
-    Rank, Store, StoreError,
+    OutboxItem, Rank, Store, StoreError,
+    outbox::Special,
+    pages,
+    timeline::{self, NewRow},
     uint::{Uint, signed},
 };
 use crate::{
-    MessageId,
+    AnyGroupId, MessageId,
     limits::{MAX_STORED_MESSAGES, TRIM_INTERVAL},
+    timeline::Kind,
 };
 
 /// An application message of a group, in the clear.
@@ -34,6 +38,7 @@ pub(crate) struct NewMessage {
     pub(crate) message: StoredMessage,
     pub(crate) id: MessageId,
     pub(crate) rank: Rank,
+    pub(crate) flags: Flags,
     /// For an own message that may have to be sent again: the entry that it was first encrypted as.
     pub(crate) first_entry: Option<EntryId>,
     /// Only if the entry that dates it was applied earlier.
@@ -102,18 +107,29 @@ impl Store {
         after_seq: u64,
         max: usize,
     ) -> Result<Vec<StoredMessage>, StoreError> {
+        self.messages_up_to_kind(group, after_seq, max, Kind::Ignored)
+    }
+
+    pub(crate) fn messages_up_to_kind(
+        &self,
+        group: &GroupId,
+        after_seq: u64,
+        max: usize,
+        kind: Kind,
+    ) -> Result<Vec<StoredMessage>, StoreError> {
         let (after, max) =
             (i64::try_from(after_seq).unwrap_or(i64::MAX), i64::try_from(max).unwrap_or(i64::MAX));
         self.select_messages(
-            "WHERE group_id = ?1 AND seq > ?2 ORDER BY seq LIMIT ?3",
-            params![group.as_bytes(), after, max],
+            "WHERE group_id = ?1 AND seq > ?2 AND erased = 0 AND kind <= ?4 ORDER BY seq LIMIT ?3",
+            params![group.as_bytes(), after, max, kind as u8],
         )
     }
 
     /// The id of the message with this number, if it has one.
     pub(crate) fn message_id(&self, group: &GroupId, seq: u64) -> Result<Option<MessageId>, StoreError> {
-        let mut query =
-            self.db().prepare_cached("SELECT message_id FROM messages WHERE group_id = ?1 AND seq = ?2")?;
+        let mut query = self.db().prepare_cached(
+            "SELECT iif(kind = 0, message_id, item_id) FROM messages WHERE group_id = ?1 AND seq = ?2",
+        )?;
         let id = query.query_row(params![group.as_bytes(), signed(seq)?], |row| row.get::<_, Option<_>>(0));
         Ok(id.optional()?.flatten().map(MessageId))
     }
@@ -124,8 +140,8 @@ impl Store {
         group: &GroupId,
         id: &MessageId,
     ) -> Result<Option<StoredMessage>, StoreError> {
-        let which = "INDEXED BY messages_by_id WHERE group_id = ?1 AND message_id = ?2 LIMIT 1";
-        Ok(self.select_messages(which, params![group.as_bytes(), id.0])?.pop())
+        let which = format!("WHERE {} AND seq > 0 AND erased = 0 LIMIT 1", timeline::WITH_ID);
+        Ok(self.select_messages(&which, params![group.as_bytes(), id.0])?.pop())
     }
 
     /// When the log accepted the message with this number, if that is known.
@@ -139,7 +155,7 @@ impl Store {
 
     pub(super) fn select_messages(
         &self,
-        which: &'static str,
+        which: &str,
         params: impl Params,
     ) -> Result<Vec<StoredMessage>, StoreError> {
         let mut query = self.db().prepare_cached(&format!(
@@ -169,7 +185,7 @@ impl Store {
     }
 
     /// Deletes the messages of a group but the newest `kept`, and own ones that may have to be sent again. Returns how many.
-    pub(crate) fn keep_messages(&mut self, group: &GroupId, kept: u64) -> Result<usize, StoreError> {
+    pub(crate) fn keep_messages(&mut self, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
         self.transaction(|tx| keep_newest(tx, group, kept))
     }
 
@@ -181,7 +197,7 @@ impl Store {
                 "DELETE FROM messages WHERE group_id = ?1 AND seq <= ?2",
                 params![group.as_bytes(), up_to],
             )?;
-            Ok(())
+            timeline::count_erasure(tx)
         })
     }
 }
@@ -198,78 +214,80 @@ pub(crate) fn date(db: &Connection, group: &GroupId, seq: u64, accepted_ms: u64)
 /// Marks an own message as one to be sent again.
 pub(crate) fn mark_for_resend(db: &Connection, group: &GroupId, id: &MessageId) -> Result<(), StoreError> {
     let mut update = db.prepare_cached(
-        "UPDATE messages INDEXED BY messages_by_id SET resend = 1 WHERE group_id = ?1 AND message_id = ?2 AND first_entry IS NOT NULL",
+        "UPDATE messages INDEXED BY messages_by_id SET resend = 1 WHERE group_id = ?1 AND message_id = ?2 AND first_entry IS NOT NULL AND erased = 0",
     )?;
     update.execute(params![group.as_bytes(), id.0])?;
     Ok(())
 }
 
-/// Unmarks the oldest message that is to be sent again. Returns its first entry and its body.
-pub(crate) fn take_resend(
-    db: &Connection,
-    group: &GroupId,
-) -> Result<Option<(EntryId, Vec<u8>)>, StoreError> {
+/// Unmarks the oldest message that is to be sent again. Returns the outbox item that repeats it.
+pub(crate) fn take_resend(db: &Connection, group: &GroupId) -> Result<Option<OutboxItem>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT seq, first_entry, body FROM messages INDEXED BY messages_to_resend WHERE group_id = ?1 AND resend ORDER BY seq LIMIT 1",
+        "SELECT seq, first_entry, body, kind != 0, is_quiet FROM messages INDEXED BY messages_to_resend WHERE group_id = ?1 AND resend ORDER BY seq LIMIT 1",
     )?;
-    let oldest =
-        query.query_row([group.as_bytes()], |row| Ok((row.get::<_, i64>(0)?, row.get(1)?, row.get(2)?)));
-    let Some((seq, first, body)) = oldest.optional()? else { return Ok(None) };
+    let oldest = query.query_row([group.as_bytes()], |row| {
+        let item =
+            OutboxItem::resend(EntryId(row.get(1)?), row.get(2)?, Special::of(row.get(3)?, row.get(4)?));
+        Ok((row.get::<_, i64>(0)?, item))
+    });
+    let Some((seq, item)) = oldest.optional()? else { return Ok(None) };
     let mut update = db.prepare_cached("UPDATE messages SET resend = 0 WHERE group_id = ?1 AND seq = ?2")?;
     update.execute(params![group.as_bytes(), seq])?;
-    Ok(Some((EntryId(first), body)))
+    Ok(Some(item))
 }
 
 /// Adds messages, and deletes the oldest beyond the bound.
 pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[NewMessage]) -> Result<(), StoreError> {
     let Some(newest) = messages.iter().map(|new| new.message.seq).max() else { return Ok(()) };
-    let mut query = db.prepare_cached("SELECT max(seq) FROM messages WHERE group_id = ?1")?;
-    let before =
-        query.query_row([group.as_bytes()], |row| row.get::<_, Option<Uint>>(0))?.map_or(0, u64::from);
-    let mut insert = db.prepare_cached(
-        "INSERT OR IGNORE INTO messages
-             (group_id, seq, epoch, sender, item, body, place, log_seq, entry_id, message_id, position, first_entry, accepted_ms)
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
-    )?;
-    for NewMessage { message: m, id, rank, first_entry, accepted_ms } in messages {
-        let (place, seq, entry) = m.place.columns();
-        let (item, seq) = (m.item.map(signed).transpose()?, seq.map(signed).transpose()?);
-        insert.execute(params![
-            group.as_bytes(),
-            signed(m.seq)?,
-            signed(m.epoch)?,
-            m.sender,
-            item,
-            m.body,
-            place,
-            seq,
-            entry,
-            id.0,
-            rank.0,
-            first_entry.map(|first| first.0),
-            accepted_ms.map(signed).transpose()?,
-        ])?;
+    let group = AnyGroupId::from(group);
+    let before = pages::numbers(db, &group)?.1.max(0).unsigned_abs();
+    for NewMessage { message: m, id, rank, flags, first_entry, accepted_ms } in messages {
+        let row = NewRow {
+            header: timeline::header(&group, &m.sender, &m.body, *flags, *id),
+            number: signed(m.seq)?,
+            position: rank.0,
+            epoch: signed(m.epoch)?,
+            sender: &m.sender,
+            body: &m.body,
+            is_quiet: flags.has(Flags::QUIET),
+            message_id: Some(*id),
+            place: m.place,
+            item: m.item.map(signed).transpose()?,
+            first_entry: first_entry.map(|first| first.0),
+            accepted_ms: accepted_ms.map(signed).transpose()?,
+            imported: None,
+        };
+        timeline::insert(db, &group, &row)?;
     }
+    trim(db, &group, before, newest)
+}
+
+/// Enforces the bound on stored messages, after the highest number has risen from `before` to `newest`.
+pub(crate) fn trim(db: &Connection, group: &AnyGroupId, before: u64, newest: u64) -> Result<(), StoreError> {
     if newest / TRIM_INTERVAL > before / TRIM_INTERVAL {
         keep_newest(db, group, MAX_STORED_MESSAGES)?;
     }
     Ok(())
 }
 
-fn keep_newest(db: &Connection, group: &GroupId, kept: u64) -> Result<usize, StoreError> {
+pub(crate) fn keep_newest(db: &Connection, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
     // Counting would read them all.
-    let mut span = db.prepare_cached(
-        "SELECT (SELECT max(seq) FROM messages WHERE group_id = ?1) - (SELECT min(seq) FROM messages WHERE group_id = ?1)",
-    )?;
-    let span: Option<Uint> = span.query_row([group.as_bytes()], |row| row.get(0))?;
-    if span.is_none_or(|Uint(span)| span < kept) {
+    let (lowest, highest) = pages::numbers(db, group)?;
+    if highest.abs_diff(lowest) < kept {
         return Ok(0);
     }
     let mut delete = db.prepare_cached(
         "DELETE FROM messages WHERE group_id = ?1 AND NOT resend AND NOT (place = 1 AND item IS NOT NULL) AND seq <=
-            (SELECT seq FROM messages WHERE group_id = ?1 ORDER BY seq DESC LIMIT 1 OFFSET ?2)",
+         (SELECT seq FROM messages WHERE group_id = ?1 ORDER BY seq DESC LIMIT 1 OFFSET ?2)",
     )?;
-    Ok(delete.execute(params![group.as_bytes(), signed(kept)?])?)
+    let deleted = delete.execute(params![group.key(), signed(kept)?])?;
+    if deleted > 0 {
+        if let AnyGroupId::Dimls(dgroup) = group {
+            crate::dimls::records::erase_trimmed_messages(db, dgroup)?;
+        }
+        timeline::count_erasure(db)?;
+    }
+    Ok(deleted)
 }
 
 /// Gives ids to the messages of a file older than version 8, as far as their entries are known. Undecided ones need them to be settled.
@@ -280,7 +298,8 @@ pub(super) fn add_missing_ids(db: &Connection) -> Result<(), StoreError> {
         let id = MessageId::new(&row.get::<_, Vec<u8>>(2)?, &EntryId(row.get(3)?));
         Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, i64>(1)?, id))
     })?;
-    let mut update = db.prepare("UPDATE messages SET message_id = ?3 WHERE group_id = ?1 AND seq = ?2")?;
+    let mut update =
+        db.prepare("UPDATE messages SET message_id = ?3, item_id = NULL WHERE group_id = ?1 AND seq = ?2")?;
     for (group, seq, id) in rows.collect::<Result<Vec<_>, _>>()? {
         update.execute(params![group, seq, id.0])?;
     }

@@ -8,7 +8,9 @@
 //! What is deleted is gone: pages are overwritten (`secure_delete`), and the rollback journal is cut to nothing at every commit.
 
 pub(crate) mod account;
+pub(crate) mod admins;
 pub(crate) mod branch_entries;
+pub(crate) mod conversations;
 #[cfg(unix)]
 mod encrypted;
 pub(crate) mod epoch_secrets;
@@ -25,10 +27,12 @@ pub(crate) mod messages;
 pub(crate) mod namespace;
 pub(crate) mod notices;
 pub(crate) mod outbox;
+pub(crate) mod pages;
 mod records;
 mod schema;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timeline;
 mod uint;
 mod version_9;
 
@@ -90,7 +94,7 @@ impl Store {
     fn prepare(mut db: Connection, wait: Duration) -> Result<Store, StoreError> {
         db.busy_timeout(wait)?;
         // Reading one message of a DeMLS group uses more statements than the default of 16.
-        db.set_prepared_statement_cache_capacity(64);
+        db.set_prepared_statement_cache_capacity(128);
         // Exclusive from the first access on, so that two processes never work on one state.
         db.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
         db.pragma_update(None, "journal_mode", "TRUNCATE")?;

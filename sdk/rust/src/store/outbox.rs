@@ -5,7 +5,7 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::{Store, StoreError, hexed, uint::signed};
+use super::{Store, StoreError, hexed, timeline, uint::signed};
 
 /// An outgoing item that is not in the log yet.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +41,21 @@ pub(crate) enum Special {
     Quiet,
     /// It holds the group's name, and is no message to the user.
     Name,
+    /// Its body is MIMI content.
+    Content,
+    /// Both `Quiet` and `Content`.
+    QuietContent,
+}
+
+impl Special {
+    pub(crate) fn of(is_content: bool, is_quiet: bool) -> Option<Special> {
+        match (is_content, is_quiet) {
+            (false, false) => None,
+            (false, true) => Some(Special::Quiet),
+            (true, false) => Some(Special::Content),
+            (true, true) => Some(Special::QuietContent),
+        }
+    }
 }
 
 /// The kinds of outbox items.
@@ -59,9 +74,9 @@ impl OutboxItem {
     }
 
     /// Repeats a message that is in the history already.
-    pub(crate) fn resend(first: EntryId, body: Vec<u8>) -> Self {
+    pub(crate) fn resend(first: EntryId, body: Vec<u8>, special: Option<Special>) -> Self {
         let mut item = OutboxItem::new(RESEND, OutboxKind::Message, body);
-        item.first_entry = first.0.to_vec();
+        (item.first_entry, item.special) = (first.0.to_vec(), special);
         item
     }
 
@@ -103,12 +118,24 @@ impl OutboxItem {
         }
     }
 
-    pub(crate) fn authenticated_data(&self) -> Vec<u8> {
-        let flags = match self.special {
+    pub(crate) fn flags(&self) -> Flags {
+        match self.special {
             None => Flags::default(),
             Some(Special::Quiet) => Flags::QUIET,
             Some(Special::Name) => Flags::QUIET.with(Flags::NAME),
-        };
+            Some(Special::Content) => Flags::CONTENT,
+            Some(Special::QuietContent) => Flags::QUIET.with(Flags::CONTENT),
+        }
+    }
+
+    /// When a queued message expires, in the form of the column.
+    fn expiry(&self) -> Option<i64> {
+        let is_queued = self.is_said() && self.message.is_empty() && self.flags().has(Flags::CONTENT);
+        is_queued.then(|| crate::content::Content::decode(&self.body).ok()?.expires)?.map(timeline::expiry)
+    }
+
+    pub(crate) fn authenticated_data(&self) -> Vec<u8> {
+        let flags = self.flags();
         self.first_entry().map_or_else(|| flags.encode(), |first| flags.encode_resend(&first))
     }
 
@@ -175,9 +202,9 @@ pub(crate) fn write(
     for item in new.iter().filter(|item| !old.contains(item)) {
         let bytes = Zeroizing::new(serde_json::to_vec(item).map_err(|e| StoreError::damaged("outbox", e))?);
         db.execute(
-            "INSERT INTO outbox (group_id, id, item) VALUES (?1, ?2, ?3)
-             ON CONFLICT (group_id, id) DO UPDATE SET item = excluded.item",
-            params![group.as_bytes(), signed(item.id)?, *bytes],
+            "INSERT INTO outbox (group_id, id, item, expires_ms) VALUES (?1, ?2, ?3, ?4)
+             ON CONFLICT (group_id, id) DO UPDATE SET item = excluded.item, expires_ms = excluded.expires_ms",
+            params![group.as_bytes(), signed(item.id)?, *bytes, item.expiry()],
         )?;
     }
     Ok(())

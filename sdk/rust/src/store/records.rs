@@ -107,6 +107,9 @@ pub struct GroupRecord {
     /// The keys of the members are among the known ones: only new ones have to be added.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_known_keys: bool,
+    /// The admins at the head of the log are stored: only commits change them from now on.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_admin_history: bool,
     /// The id of the group that a ReInit has named to follow this one.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hexed")]
     pub(crate) successor: Vec<u8>,
@@ -358,6 +361,7 @@ impl GroupRecord {
             newest_member_epoch: 0,
             awaits_name: false,
             has_known_keys: false,
+            has_admin_history: false,
             successor: Vec::new(),
             fork: None,
         };

@@ -8,7 +8,7 @@ use super::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 10] = [
+const VERSIONS: [&str; 11] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -214,6 +214,49 @@ const VERSIONS: [&str; 10] = [
 ",
     // Records name the Welcomes and additions of branches. An earlier client would drop them, and use a Welcome twice.
     "",
+    "
+    -- The timeline (store::timeline). The rows of a DiMLS group have its id as text, and imported messages have negative numbers.
+    ALTER TABLE messages ADD COLUMN item_id BLOB;
+    ALTER TABLE messages ADD COLUMN kind INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE messages ADD COLUMN target BLOB;
+    ALTER TABLE messages ADD COLUMN thread BLOB;
+    ALTER TABLE messages ADD COLUMN expires_ms INTEGER;
+    ALTER TABLE messages ADD COLUMN erased INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE messages ADD COLUMN by_admin INTEGER;
+    ALTER TABLE messages ADD COLUMN is_quiet INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE messages ADD COLUMN is_unread INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE messages ADD COLUMN stored_ms INTEGER NOT NULL DEFAULT 0;
+    UPDATE messages SET item_id = randomblob(32) WHERE message_id IS NULL;
+    CREATE INDEX messages_by_item ON messages (group_id, item_id) WHERE item_id IS NOT NULL;
+    CREATE INDEX messages_by_target ON messages (group_id, target, kind) WHERE target IS NOT NULL;
+    CREATE INDEX messages_by_thread ON messages (group_id, thread, position, seq) WHERE thread IS NOT NULL;
+    CREATE INDEX expiring_messages ON messages (expires_ms, is_unread) WHERE expires_ms IS NOT NULL;
+    CREATE INDEX unread_messages ON messages (group_id, position, seq) WHERE is_unread;
+    CREATE INDEX undecided_deletions ON messages (group_id, log_seq) WHERE kind = 4 AND by_admin IS NULL;
+    -- Set only while the message can still be taken back.
+    ALTER TABLE outbox ADD COLUMN expires_ms INTEGER;
+    CREATE INDEX expiring_items ON outbox (expires_ms) WHERE expires_ms IS NOT NULL;
+    ALTER TABLE identity ADD COLUMN erasures INTEGER NOT NULL DEFAULT 0;
+    -- The admins' devices from the entry `seq` on, as JSON (store::admins).
+    CREATE TABLE admins (
+        group_id BLOB NOT NULL,
+        seq INTEGER NOT NULL,
+        devices BLOB NOT NULL,
+        PRIMARY KEY (group_id, seq)
+    ) WITHOUT ROWID;
+    -- See store::conversations. `read_id`: a message that another device has read, and that has not arrived here.
+    CREATE TABLE conversations (
+        group_id BLOB PRIMARY KEY,
+        since_ms INTEGER NOT NULL,
+        peer BLOB,
+        pair INTEGER NOT NULL DEFAULT 0,
+        archived_kind INTEGER,
+        archived_name TEXT,
+        read_id BLOB,
+        is_unshared INTEGER NOT NULL DEFAULT 0
+    ) WITHOUT ROWID;
+    CREATE INDEX conversations_by_peer ON conversations (peer) WHERE peer IS NOT NULL;
+    ",
 ];
 
 /// Brings the file to the newest version.
@@ -234,6 +277,9 @@ pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
     }
     if version < 8 {
         super::messages::add_missing_ids(&tx)?;
+    }
+    if version < 11 {
+        crate::dimls::records::copy_messages_to_timeline(&tx)?;
     }
     if version < 9 {
         super::version_9::move_intents(&tx)?;

@@ -10,6 +10,7 @@ use crate::{
     group::RoleChange,
     intents::{Action, State, Target},
     provider::Values,
+    timeline::Kind,
     work::Work,
 };
 
@@ -288,7 +289,7 @@ fn files_of_versions_7_and_8_keep_undecided_messages_in_their_order_and_with_ids
         fs::write(&path, sample).unwrap();
         let store = Store::open(&path).unwrap();
         let (db, group) = (store.db(), store.group_ids().unwrap().remove(0));
-        let page = store.page(&group, u64::MAX, 7).unwrap();
+        let page = store.page(&group, u64::MAX, 7, Kind::Ignored).unwrap();
         let texts: Vec<_> = page.iter().map(|message| str::from_utf8(&message.body).unwrap()).collect();
         assert_eq!(texts, ["ahoy", "at-sea-1", "at-sea-2", "at-sea-3", "at-sea-4", "at-sea-5", "at-sea-6"]);
         let undecided = branch_entries::undecided(db, &group, 0, 10).unwrap();
@@ -299,7 +300,8 @@ fn files_of_versions_7_and_8_keep_undecided_messages_in_their_order_and_with_ids
             assert_eq!(store.find_message(&group, &id).unwrap().as_ref(), Some(message));
             assert_eq!(history::find(db, &group, &id).unwrap(), Some((Rank::UNDECIDED, message.seq)));
             messages::mark_for_resend(db, &group, &id).unwrap();
-            assert_eq!(messages::take_resend(db, &group).unwrap(), Some((entry.id, message.body.clone())));
+            let again = messages::take_resend(db, &group).unwrap().unwrap();
+            assert_eq!((again.first_entry(), &again.body), (Some(entry.id), &message.body));
         }
     }
 }
@@ -347,6 +349,7 @@ fn no_step_in_the_life_of_a_provisional_message_grows_with_their_number() {
                 message,
                 id: MessageId(id.0),
                 rank: Rank::UNDECIDED,
+                flags: Default::default(),
                 first_entry: Some(id),
                 accepted_ms: None,
             };
@@ -358,7 +361,7 @@ fn no_step_in_the_life_of_a_provisional_message_grows_with_their_number() {
         say(db, others + 1).unwrap();
         history::next(db, group, (Rank::UNDECIDED, others + 1)).unwrap();
         store.sent_message(group, others + 1).unwrap();
-        store.page(group, middle, 10).unwrap();
+        store.page(group, middle, 10, Kind::Ignored).unwrap();
         branch_entries::commits(db, group).unwrap();
         branch_entries::undecided(db, group, middle, 10).unwrap();
         branch_entries::newest_undecided(db, group, 10).unwrap();

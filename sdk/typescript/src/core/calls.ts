@@ -7,7 +7,8 @@ import { People } from "../../gen/concordat/gateway/v1/people_pb.js"
 import { ErrorInfoSchema } from "../../gen/google/rpc/error_details_pb.js"
 import { type ConcordatError, DEVICE_REVOKED, toConcordatError } from "../error.js"
 import { SILENCE_MS } from "../gateway.js"
-import { type Call, type Input, toFailure } from "./protocol.js"
+import { type Call, toInfo } from "./protocol.js"
+import type { Input } from "./types.js"
 
 /** Messages of one stream that the core has been given and has not read. */
 const WINDOW = 64
@@ -25,6 +26,9 @@ export class Calls {
   readonly #running = new Map<number, Running>()
   /** Settles when the gateway has answered the newest `Listen` that can be changed. */
   #listening: Promise<unknown> = Promise.resolve()
+  #newest = 0
+  /** The newest call when a token was rejected, until a later call is answered. */
+  #beforeRenewal: number | undefined
 
   constructor(
     private readonly transport: Transport,
@@ -38,14 +42,15 @@ export class Calls {
   async make(call: Call): Promise<void> {
     const running: Running = { stop: new AbortController(), unread: 0 }
     this.#running.set(call.call, running)
+    this.#newest = call.call
     try {
       await this.#receive(call, running)
-      if (this.#running.delete(call.call)) this.give({ type: "end", call: call.call })
+      if (this.#running.delete(call.call)) this.give({ type: "end", call: call.call, failure: undefined })
     } catch (cause) {
       if (!this.#running.delete(call.call)) return
       const error = toConcordatError(ConnectError.from(cause))
       const isTold = call.path === `/${Gateway.typeName}/${Gateway.method.subscribe.name}` && TOLD_BY_CORE.includes(error.reason)
-      if (call.timeoutMs === undefined && !isTold) this.report(error)
+      if (!this.#isRenewal(call.call, error) && call.timeoutMs === undefined && !isTold) this.report(error)
       this.fail(call.call, error)
     }
   }
@@ -56,7 +61,7 @@ export class Calls {
     const code = status?.code ?? Code.Unavailable
     const retryAfterMs = code === Code.Unauthenticated && this.renewsToken && error.reason !== DEVICE_REVOKED ? TOKEN_PAUSE_MS : error.retryAfterMs
     const isFromGateway = status !== undefined && status.findDetails(ErrorInfoSchema).length > 0
-    this.give({ type: "end", call, failure: { ...toFailure(error), retryAfterMs, code, isFromGateway } })
+    this.give({ type: "end", call, failure: { error: { ...toInfo(error), retryAfterMs }, code, isFromGateway } })
   }
 
   consumed(call: number, messages: number): void {
@@ -77,6 +82,18 @@ export class Calls {
     for (const call of this.#running.keys()) this.cancel(call)
   }
 
+  /** Every stream ends when its token expires. That is a problem only if the next token is rejected too. */
+  #isRenewal(call: number, { reason }: ConcordatError): boolean {
+    if (reason !== "UNAUTHENTICATED" || !this.renewsToken) return false
+    this.#beforeRenewal ??= this.#newest
+    return call <= this.#beforeRenewal
+  }
+
+  #answer(call: number, message: Uint8Array): void {
+    if (call > (this.#beforeRenewal ?? call)) this.#beforeRenewal = undefined
+    this.give({ type: "answer", call, message })
+  }
+
   async #receive({ call, path, message, timeoutMs, device }: Call, running: Running): Promise<void> {
     const method = [...Gateway.methods, ...DimlsGroups.methods, ...People.methods].find(({ parent, name }) => path === `/${parent.typeName}/${name}`)
     if (!method) throw new ConnectError(`there is no call ${path}`, Code.Unimplemented)
@@ -86,7 +103,7 @@ export class Calls {
     if (method === Gateway.method.changeListen) await this.#listening
     if (method.methodKind === "unary") {
       const answer = await this.transport.unary({ ...method, methodKind: "unary" }, signal, timeoutMs, header, request)
-      return this.give({ type: "answer", call, message: toBinary(method.output, answer.message) })
+      return this.#answer(call, toBinary(method.output, answer.message))
     }
     const requests = (async function* () {
       yield request
@@ -98,7 +115,7 @@ export class Calls {
       if (isMessage(request, ListenRequestSchema) && request.listenId.length > 0) this.#listening = answers.catch(() => {})
       for await (const answer of (await answers).message) {
         clearTimeout(timer)
-        this.give({ type: "answer", call, message: toBinary(method.output, answer) })
+        this.#answer(call, toBinary(method.output, answer))
         running.unread++
         while (running.unread >= WINDOW && !signal.aborted) {
           await new Promise<void>((resolve) => {

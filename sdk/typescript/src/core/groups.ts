@@ -1,27 +1,32 @@
-// The core's groups as a program has them: objects that mirror its views, so that they can be read without waiting.
+// The core's groups and events, as a program has them.
+import { names, optionalText } from "../arguments.js"
 import { fromHex, hex, nameOf, toBytes } from "../bytes.js"
 import { ConcordatError, toConcordatError } from "../error.js"
-import type { ChatMessage, Told } from "../events.js"
-import type { Group, GroupStatus, NewGroup, Page, SendOptions, WaitingMessage } from "../group.js"
-import { deviceOf, peopleAmong, personOf, type Rights, type Role, rightsOf } from "../people.js"
-import { type Action, type Core, type Message, type News, type Request, type Tell, toError, type View } from "./protocol.js"
-
-const decoder = new TextDecoder()
-const whose = (client: string) => ({ person: personOf(client), device: deviceOf(client) })
-const withText = (message: Message): ChatMessage => ({ ...message, ...whose(message.sender), text: decoder.decode(message.data) })
-/** The core takes whole numbers only. */
-const whole = (number: number, most = Number.MAX_SAFE_INTEGER) => Math.min(Math.max(Math.floor(number) || 0, 0), most)
+import type { Told } from "../events.js"
+import type { Group, NewGroup } from "../group.js"
+import { rightsOf } from "../people.js"
+import { stable } from "../snapshot.js"
+import { CoreGroup } from "./group.js"
+import { type Core, type News, type Tell, toError } from "./protocol.js"
+import type { ConnectionState, Conversation, EventKind, GroupState, Request } from "./types.js"
+import { WatchedConversations } from "./watching.js"
 
 export class Groups {
   readonly id: string
   tell: (event: Told) => void = () => {}
+  connection: ConnectionState = "connecting"
+  readonly conversations: WatchedConversations
   readonly #groups = new Map<string, CoreGroup>()
+  readonly #listed = stable<Group>()
+  readonly #invitations = stable<Group>()
   #core!: Core
+  #isClosed = false
   /** Events wait until the program that has opened the client could listen. */
   #early: Told[] | undefined = []
 
   private constructor(id: string) {
     this.id = nameOf(toBytes(id))
+    this.conversations = new WatchedConversations((groups) => this.request<Conversation[]>({ type: "conversations", groups }), this.report)
   }
 
   static async open(id: string, open: (tell: Tell) => Promise<Core>): Promise<Groups> {
@@ -36,11 +41,12 @@ export class Groups {
   }
 
   get groups(): Group[] {
-    return [...this.#groups.values()].filter(({ view }) => !view.isUnaccepted || (view.status !== "member" && view.status !== "joining"))
+    const isListed = ({ view }: CoreGroup) => !view.isUnaccepted || (view.status !== "member" && view.status !== "joining")
+    return this.#listed([...this.#groups.values()].filter(isListed))
   }
 
   get invitations(): Group[] {
-    return [...this.#groups.values()].filter(({ isInvitation }) => isInvitation)
+    return this.#invitations([...this.#groups.values()].filter(({ isInvitation }) => isInvitation))
   }
 
   group(id: string): Group | undefined {
@@ -49,17 +55,21 @@ export class Groups {
 
   async create({ kind = "mls", id, members = [], after, name, rights }: NewGroup): Promise<Group> {
     if (after && (name !== undefined || rights !== undefined)) throw new ConcordatError("WRONG_KIND", "a DiMLS group has no name and no roles")
-    const furnishing = { name: name === undefined ? name : String(name), rights: rights === undefined ? rights : rightsOf(rights) }
-    const [created = ""] = await this.request<string[]>(
-      after ? { type: "createSuccessor", after, members } : { type: "create", kind, id, members, ...furnishing },
-    )
-    return this.#known(created)
+    if (after) return this.one({ type: "createSuccessor", after, members: names(members) })
+    const given = { name: optionalText(name, "`name`"), rights: rights === undefined ? rights : [...rightsOf(rights)] }
+    return this.one({ type: "create", kind, id, members: names(members), ...given })
   }
 
   async join(id: string): Promise<Group> {
     const group = hex(fromHex(id))
     await this.request({ type: "inGroup", group, action: { type: "join", trustGateway: false } })
     return this.#known(group)
+  }
+
+  /** Makes a request that returns one group. */
+  async one(request: Request): Promise<Group> {
+    const [id = ""] = await this.request<string[]>(request)
+    return this.#known(id)
   }
 
   async joinAll(type: "joinDimls" | "joinOwnGroups"): Promise<Group[]> {
@@ -73,15 +83,22 @@ export class Groups {
   }
 
   close(): Promise<void> {
+    this.#isClosed = true
+    this.connection = "offline"
     return this.#core.close()
   }
 
+  readonly report = (cause: unknown): void => {
+    if (!this.#isClosed) this.#say(["problem", { error: toConcordatError(cause) }])
+  }
+
   async #start(): Promise<void> {
-    const views = (await this.#core.request({ type: "groups" })) as View[]
+    const views = (await this.#core.request({ type: "groups" })) as GroupState[]
     const ids = new Set(views.map(({ id }) => id))
     for (const id of this.#groups.keys()) if (!ids.has(id)) this.#groups.delete(id)
     for (const view of views) this.#take({ type: "view", view })
     await this.#core.request({ type: "start" })
+    this.#setConnection((await this.#core.request({ type: "connection" })) as ConnectionState)
   }
 
   #known(id: string): CoreGroup {
@@ -89,33 +106,58 @@ export class Groups {
   }
 
   #take(news: News): void {
-    if (news.type === "restarted") {
-      this.#start().catch((cause) => this.#say(["problem", { error: toConcordatError(cause) }]))
-    } else if (news.type === "view") {
+    if (news.type === "event") this.#convert(news.group === undefined ? undefined : this.#known(news.group), news.event)
+    else if (news.type === "problem") this.#say(["problem", { error: toError(news.error) }])
+    else if (news.type === "restarted") this.#start().then(() => this.#noteChange(undefined), this.report)
+    else {
       const group = this.#known(news.view.id)
       group.view = news.view
       if (news.view.status === "refused") this.#groups.delete(group.id)
       else this.#groups.set(group.id, group)
-    } else if (news.type === "forgotten") {
-      this.#groups.delete(news.group)
-    } else if (news.event.name === "message") {
-      const group = this.#known(news.group ?? "")
-      group.view = { ...group.view, seq: Math.max(group.seq, news.event.entry ?? 0) }
-      this.#say(["message", { group, ...withText(news.event.message) }])
-    } else if (news.event.name === "transient") {
-      const { name, ...said } = news.event
-      this.#say([name, { group: this.#known(news.group ?? ""), ...said, ...whose(said.sender), text: decoder.decode(said.data) }])
-    } else if (news.event.name === "invited") {
-      this.#say(["invited", { group: this.#known(news.group ?? ""), inviter: personOf(news.event.inviter) }])
-    } else if (news.event.name === "newDevice") {
-      this.#say(["newDevice", { group: this.#known(news.group ?? ""), member: news.event.member, ...whose(news.event.member) }])
-    } else if (news.event.name === "renamed") {
-      this.#say(["renamed", { group: this.#known(news.group ?? ""), by: news.event.by, name: news.event.to }])
-    } else {
-      const { name, failure, ...facts } = news.event
-      const group = news.group === undefined ? {} : { group: this.#known(news.group) }
-      this.#say([name, { ...group, ...facts, ...(failure && { error: toError(failure) }) }] as Told)
     }
+  }
+
+  #convert(group: CoreGroup | undefined, event: EventKind): void {
+    switch (event.type) {
+      case "changed":
+        this.#noteChange(group)
+        return
+      case "connection":
+        this.#setConnection(event.state)
+        return
+      case "lagged":
+        this.report(new ConcordatError("LAGGED", `${event.events} events were dropped: load the conversations and timelines again`))
+        return
+      case "message":
+        if (!group) return
+        group.view = { ...group.view, seq: Math.max(group.seq, event.entry ?? 0) }
+        this.#say(["message", { group, ...event.message }])
+        return
+      case "forgotten":
+        this.#groups.delete(group?.id ?? "")
+        this.#noteChange(group)
+        break
+      case "left":
+        // The call that has tried to create or join the group fails instead.
+        if (event.reason === "refused") return
+    }
+    const { type, ...fields } = event
+    const error = "error" in event && new ConcordatError(event.error.reason, event.error.message)
+    this.#say([type, { ...(group && { group }), ...fields, ...(error && { error }) }] as Told)
+  }
+
+  #noteChange(group: CoreGroup | undefined): void {
+    this.conversations.note(group?.id)
+    // The groups of a direct conversation share their timeline.
+    const affected = group && group.peer === undefined ? [] : [...this.#groups.values()].filter(({ peer }) => !group || peer === group.peer)
+    for (const one of new Set([group, ...affected])) one?.refresh()
+    this.#say(["changed", { group }])
+  }
+
+  #setConnection(state: ConnectionState): void {
+    if (state === this.connection || this.#isClosed) return
+    this.connection = state
+    this.#say(["connection", { state }])
   }
 
   #say(event: Told): void {
@@ -127,171 +169,5 @@ export class Groups {
     const early = this.#early ?? []
     this.#early = undefined
     for (const event of early) this.tell(event)
-  }
-}
-
-class CoreGroup implements Group {
-  readonly id: string
-  readonly #groups: Groups
-  view: View
-
-  constructor(groups: Groups, id: string) {
-    this.#groups = groups
-    this.id = id
-    const nothing = { epoch: 0, seq: 0, next: undefined, members: [], authenticator: new Uint8Array(), keyChanges: [], isProvisional: false }
-    this.view = {
-      id,
-      kind: "mls",
-      status: "joining",
-      ...nothing,
-      name: undefined,
-      roles: undefined,
-      inviter: undefined,
-      isInvitation: false,
-      isUnaccepted: false,
-    }
-  }
-
-  get kind() {
-    return this.view.kind
-  }
-
-  get status(): GroupStatus {
-    return this.view.status === "refused" ? "left" : this.view.status
-  }
-
-  get epoch() {
-    return this.view.epoch
-  }
-
-  get seq() {
-    return this.view.seq
-  }
-
-  get next() {
-    return this.view.next
-  }
-
-  get members() {
-    return [...this.view.members]
-  }
-
-  get authenticator() {
-    return this.view.authenticator
-  }
-
-  get keyChanges() {
-    return [...this.view.keyChanges]
-  }
-
-  get isProvisional() {
-    return this.view.isProvisional
-  }
-
-  get people() {
-    return peopleAmong(this.view.members)
-  }
-
-  get name() {
-    return this.view.name
-  }
-
-  get roles() {
-    return this.view.roles
-  }
-
-  get inviter() {
-    return this.view.inviter && personOf(this.view.inviter)
-  }
-
-  get isInvitation() {
-    return this.view.isInvitation
-  }
-
-  accept(): Promise<void> {
-    return this.#do({ type: "accept" })
-  }
-
-  decline(): Promise<void> {
-    return this.#do({ type: "decline" })
-  }
-
-  rename(name: string): Promise<void> {
-    return this.#do({ type: "rename", name: String(name) })
-  }
-
-  async setRights(rights: Rights): Promise<void> {
-    await this.#do({ type: "setRights", rights: rightsOf(rights) })
-  }
-
-  setRole(person: string, role: Role): Promise<void> {
-    return this.#do({ type: "setRole", person: String(person), role: String(role) })
-  }
-
-  async invite(...clients: string[]): Promise<void> {
-    await this.#do({ type: "invite", clients: clients.map(String) })
-  }
-
-  async remove(...clients: string[]): Promise<void> {
-    await this.#do({ type: "remove", clients: clients.map(String) })
-  }
-
-  update(): Promise<void> {
-    return this.#do({ type: "update" })
-  }
-
-  async send(data: string | Uint8Array, { quiet }: SendOptions = {}): Promise<number> {
-    return this.#do({ type: quiet ? "sendQuietly" : "send", data: toBytes(data) })
-  }
-
-  async sendTransient(data: string | Uint8Array): Promise<void> {
-    await this.#do({ type: "sendTransient", data: toBytes(data) })
-  }
-
-  async queue(data: string | Uint8Array, { quiet }: SendOptions = {}): Promise<number> {
-    return this.#do({ type: "queue", data: toBytes(data), isQuiet: Boolean(quiet) })
-  }
-
-  async waiting(): Promise<WaitingMessage[]> {
-    const waiting = await this.#do<Omit<WaitingMessage, "text">[]>({ type: "waiting" })
-    return waiting.map((message) => ({ ...message, text: decoder.decode(message.data) }))
-  }
-
-  async cancel(id: number): Promise<boolean> {
-    if (id !== whole(id)) throw new ConcordatError("MALFORMED", `${id} is no id of a message: pass what queue() returned`)
-    return this.#do({ type: "cancel", id })
-  }
-
-  async page({ before, limit = 50 }: Page = {}): Promise<ChatMessage[]> {
-    const page = { before: before === undefined ? before : whole(before), limit: whole(limit, 2 ** 31) }
-    return (await this.#do<Message[]>({ type: "page", ...page })).map(withText)
-  }
-
-  leave(): Promise<void> {
-    return this.#do({ type: "leave" })
-  }
-
-  delete(): Promise<void> {
-    return this.#do({ type: "delete" })
-  }
-
-  async messages(after = 0): Promise<ChatMessage[]> {
-    return (await this.#do<Message[]>({ type: "messages", after: whole(after) })).map(withText)
-  }
-
-  sync(): Promise<void> {
-    return this.#do({ type: "sync" })
-  }
-
-  rejoin({ trustGateway = false } = {}): Promise<void> {
-    return this.#do({ type: "join", trustGateway })
-  }
-
-  forget(): Promise<void> {
-    return this.#do({ type: "forget" })
-  }
-
-  #do<T>(action: Action): Promise<T> {
-    return this.#groups.request({ type: "inGroup", group: this.id, action })
   }
 }

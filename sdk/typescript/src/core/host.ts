@@ -12,7 +12,8 @@ import { clientIdOf } from "../people.js"
 import type { Store } from "../store.js"
 import { Calls } from "./calls.js"
 import { type Instance, instantiate } from "./instance.js"
-import { type Core, closedError, type Input, type Output, problem, type Request, type Step, type Tell, toError } from "./protocol.js"
+import { type Core, closedError, problem, type Step, type Tell, toError } from "./protocol.js"
+import type { Input, Output, Request } from "./types.js"
 
 const FORMAT = 2
 const BLOCK = "block/"
@@ -45,10 +46,12 @@ export class Host implements Core {
     this.#calls = new Calls(transport, typeof token === "function", (input) => this.#give(input), report)
   }
 
-  /** Takes the store over, and closes it also if this fails. */
-  static async open(store: Store, transport: Transport, options: ClientOptions, tell: Tell): Promise<Host> {
+  /** Takes the store over, and closes it also if this fails. `abandoned` stops the core at once, as a crash would. */
+  static async open(store: Store, transport: Transport, options: ClientOptions, tell: Tell, abandoned?: AbortSignal): Promise<Host> {
     const host = new Host(store, transport, options, tell)
+    abandoned?.addEventListener("abort", () => host.#stop(closedError()))
     try {
+      abandoned?.throwIfAborted()
       await host.#open(options)
       return host
     } catch (error) {
@@ -64,7 +67,7 @@ export class Host implements Core {
     const identity = stored ? fromBinary(IdentitySchema, stored) : create(IdentitySchema, { format: FORMAT, clientId: id, engine: "openmls" })
     const refuse = (why: string) => new ConcordatError("STATE_UNKNOWN", `this state ${why}`)
     if (identity.format !== FORMAT) throw refuse(`has format ${identity.format}, and this version reads up to ${FORMAT}: use a newer one`)
-    if (!isEqual(identity.clientId, id)) throw refuse(`is that of ${nameOf(identity.clientId)}, not of ${nameOf(id)}`)
+    if (!isEqual(identity.clientId, id)) throw refuse(`is that of ${nameOf(identity.clientId)}, not of ${nameOf(id)}: choose another state`)
     const blocks = await this.#store.list(BLOCK)
     if (blocks.some(([key], number) => key !== keyOf(number)) || (stored && blocks.length === 0)) {
       throw new ConcordatError("STATE_DAMAGED", "a part of this state is missing: restore it from a copy, or begin with a new one")
@@ -118,7 +121,7 @@ export class Host implements Core {
   #take(step: Step): void {
     if (this.#stopped.signal.aborted) return
     if ("crash" in step) {
-      const error = new ConcordatError("INTERNAL", `the client has crashed (${step.crash}); its state is whole: close it, and connect again`)
+      const error = new ConcordatError("INTERNAL", `the client has crashed (${step.crash}); its state is intact: close it, and connect again`)
       this.#tell(problem(error))
       return void this.#stop(error)
     }
@@ -151,8 +154,9 @@ export class Host implements Core {
 
   /** Nobody is kept waiting for a store that fails. Returns what is still to be told once it works again. */
   #refuse(outputs: Output[], cause: unknown): Output[] {
-    const message = `the state cannot be written: ${toConcordatError(cause).message}; check the disk and its free space`
-    const error = new ConcordatError(STATE_UNWRITABLE, message, {}, true, 0, { cause })
+    const found = toConcordatError(cause)
+    const message = `the state cannot be written: ${found.message}; check the disk and its free space`
+    const error = found.reason === "STATE_DAMAGED" ? found : new ConcordatError(STATE_UNWRITABLE, message, {}, true, 0, { cause })
     this.#tell(problem(error))
     this.#rejectAll(error)
     return outputs.filter((output) => {

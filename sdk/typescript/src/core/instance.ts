@@ -1,7 +1,8 @@
 // One instance of the WebAssembly module: in a worker where there are workers, so that the page's thread never waits for cryptography.
 import { core } from "../../wasm/index.js"
 import { compile } from "./compile.js"
-import type { Input, Step } from "./protocol.js"
+import type { Step } from "./protocol.js"
+import type { Input } from "./types.js"
 
 export interface Instance {
   step(inputs: Input[]): void

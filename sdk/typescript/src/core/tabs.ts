@@ -1,10 +1,11 @@
 // Several tabs on one state. The one that holds the state's Web Lock runs the core, and the others ask it over a BroadcastChannel. When it is
-// gone the browser gives the lock to the next.
+// closed or frozen, the browser gives the lock to the next.
 import { ConcordatError, toConcordatError } from "../error.js"
 import { lockOf } from "../indexeddb-store.js"
 import type { ClientOptions } from "../options.js"
 import { clientIdOf } from "../people.js"
-import { type Core, closedError, type Failure, type News, problem, type Request, type Tell, toError, toFailure } from "./protocol.js"
+import { type Core, closedError, type News, problem, type Tell, toError, toInfo } from "./protocol.js"
+import type { ErrorInfo, Request } from "./types.js"
 
 type Letter =
   | { type: "whoLeads" }
@@ -12,7 +13,7 @@ type Letter =
   | { type: "request"; id: string; leader: string; request: Request }
   /** From here on it may have an effect. */
   | { type: "taken"; id: string }
-  | { type: "reply"; id: string; value?: unknown; failure?: Failure }
+  | { type: "reply"; id: string; value?: unknown; failure?: ErrorInfo }
   | { type: "news"; news: News }
 
 interface Asked {
@@ -26,57 +27,96 @@ interface Asked {
 /** So long is waited for the leading tab, which may have a large state to load. */
 const LEADER_WAIT_MS = 30_000
 
+/** Part of the channel's name, so that tabs with incompatible versions of this package do not hear each other. */
+const PROTOCOL = 2
+const REPEATABLE_ACTIONS = "messages page waiting keys sync update accept sendTransient flush timeline item markRead".split(" ")
+
 const isRepeatable = (request: Request) =>
   request.type === "inGroup"
-    ? ["messages", "page", "waiting", "keys", "sync", "update", "accept", "sendTransient"].includes(request.action.type)
+    ? REPEATABLE_ACTIONS.includes(request.action.type)
     : !request.type.startsWith("create") && request.type !== "deleteAccount"
 
-export async function share(state: string, options: ClientOptions, tell: Tell, open: (tell: Tell) => Promise<Core>): Promise<Core> {
+/** Opens the core. When `abandoned` fires, the core has to stop writing before the handler returns. */
+type Open = (tell: Tell, abandoned: AbortSignal) => Promise<Core>
+
+export async function share(state: string, options: ClientOptions, tell: Tell, open: Open): Promise<Core> {
   return new Tab(state, options, tell, open)
 }
 
 class Tab implements Core {
-  readonly #me = crypto.randomUUID()
   readonly #channel: BroadcastChannel
   readonly #closed = new AbortController()
   readonly #asked = new Map<string, Asked>()
-  readonly #ended: Promise<void>
+  /** It changes with every request for the lock, so that a tab that leads again is a new leader. */
+  #me = ""
+  /** Ends the request for the lock, and this tab's lead. `undefined` while the page is frozen. */
+  #term: AbortController | undefined
+  /** Settles when this tab has released the lock. */
+  #released: Promise<void> | undefined
   /** If this tab leads. */
   #core: Core | undefined
   #leader: string | undefined
-  #hasLock = false
 
   constructor(
     private readonly state: string,
     private readonly options: ClientOptions,
     private readonly tell: Tell,
-    open: (tell: Tell) => Promise<Core>,
+    private readonly open: Open,
   ) {
-    this.#channel = new BroadcastChannel(lockOf(state))
+    this.#channel = new BroadcastChannel(`${lockOf(state)} ${PROTOCOL}`)
     this.#channel.onmessage = ({ data }) => this.#read(data)
-    this.#channel.postMessage({ type: "whoLeads" })
-    const { signal } = this.#closed
-    const closed = new Promise((resolve) => signal.addEventListener("abort", resolve))
-    const lead = async () => {
-      if (signal.aborted) return
-      this.#hasLock = true
-      this.#core = await open((news) => this.#post({ type: "news", news }))
-      this.#announce()
-      await closed
-      await this.#core.close()
+    this.#closed.signal.addEventListener("abort", () => this.#core || this.#suspend())
+    if (typeof document !== "undefined") {
+      // A frozen page would keep the lock, or get it, and shut out the other tabs and the service worker.
+      const options = { signal: this.#closed.signal, capture: true }
+      for (const name of ["freeze", "pagehide"]) addEventListener(name, () => this.#suspend(), options)
+      for (const name of ["resume", "pageshow"]) addEventListener(name, () => this.#requestLock(), options)
     }
-    this.#ended = navigator.locks.request(lockOf(state), { signal }, lead).catch((cause) => {
+    this.#requestLock()
+  }
+
+  #requestLock(): void {
+    if (this.#term) return
+    this.#term = new AbortController()
+    this.#me = crypto.randomUUID()
+    this.#channel.postMessage({ type: "whoLeads" })
+    const { signal } = this.#term
+    const aborted = (signal: AbortSignal) => new Promise((resolve) => signal.addEventListener("abort", resolve))
+    const lead = async () => {
+      const core = await this.open((news) => signal.aborted || this.#post({ type: "news", news }), signal)
       if (signal.aborted) return
-      tell(problem(toConcordatError(cause)))
+      this.#core = core
+      this.#announce()
+      await aborted(this.#closed.signal)
+      await core.close()
+    }
+    const hold = async () => {
+      if (signal.aborted) return
+      this.#released = requested
+      await Promise.race([lead(), aborted(signal)])
+    }
+    const requested: Promise<void> = navigator.locks.request(lockOf(this.state), { signal }, hold).catch((cause) => {
+      if (signal.aborted || this.#closed.signal.aborted) return
+      this.tell(problem(toConcordatError(cause)))
       this.#fail(toConcordatError(cause))
     })
+  }
+
+  #suspend(): void {
+    this.#term?.abort()
+    this.#term = undefined
+    this.#core = undefined
+    this.#me = ""
   }
 
   request(request: Request): Promise<unknown> {
     return new Promise((resolve, reject) => {
       this.#closed.signal.throwIfAborted()
       const id = crypto.randomUUID()
-      const unheard = new ConcordatError("STATE_IN_USE", `another tab holds the state ${this.state} and does not answer: close that tab`)
+      const unheard = new ConcordatError(
+        "STATE_IN_USE",
+        `another tab holds the state ${this.state} and does not answer, or runs another version: close or reload that tab`,
+      )
       const timer = setTimeout(() => this.#settle(id)?.reject(unheard), LEADER_WAIT_MS)
       this.#asked.set(id, { request, isTaken: false, timer, resolve, reject })
       if (this.#leader) this.#post({ type: "request", id, leader: this.#leader, request })
@@ -85,8 +125,8 @@ class Tab implements Core {
 
   async close(): Promise<void> {
     this.#fail(closedError())
-    // A request for the lock that is aborted just after it was made may stay pending for as long as another tab leads.
-    if (this.#hasLock) await this.#ended
+    // A request for the lock that is aborted just after it was made may stay pending, so only one that was granted is awaited.
+    await this.#released
     this.#channel.close()
   }
 
@@ -121,10 +161,12 @@ class Tab implements Core {
   }
 
   #serve(id: string, request: Request): void {
+    const core = this.#core
+    const reply = (letter: Letter) => core === this.#core && this.#post(letter)
     this.#post({ type: "taken", id })
-    this.#core?.request(request).then(
-      (value) => this.#post({ type: "reply", id, value }),
-      (cause) => this.#post({ type: "reply", id, failure: toFailure(toConcordatError(cause)) }),
+    core?.request(request).then(
+      (value) => reply({ type: "reply", id, value }),
+      (cause) => reply({ type: "reply", id, failure: toInfo(toConcordatError(cause)) }),
     )
   }
 
@@ -145,7 +187,7 @@ class Tab implements Core {
     for (const [id, { request, isTaken }] of [...this.#asked]) {
       if (!isTaken || isRepeatable(request)) this.#post({ type: "request", id, leader, request })
       else {
-        const message = "the tab that was doing this has gone. If it had stored it, it is done all the same: look before you repeat it"
+        const message = "the tab that handled this call was closed or frozen, and the call may have taken effect: check before you repeat it"
         this.#settle(id)?.reject(new ConcordatError("OUTCOME_UNKNOWN", message, {}, true))
       }
     }

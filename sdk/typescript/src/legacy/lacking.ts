@@ -5,6 +5,7 @@ const refusing = (what: string) => (): Promise<never> => Promise.reject(needsCor
 
 export class Lacking {
   readonly name = undefined
+  readonly peer = undefined
   readonly roles = undefined
   readonly inviter = undefined
   readonly isInvitation = false
@@ -18,4 +19,17 @@ export class Lacking {
   readonly cancel = refusing("cancel()")
   readonly sendTransient = refusing("sendTransient()")
   readonly page = refusing("page()")
+  readonly post = refusing("post()")
+  readonly react = refusing("react()")
+  readonly unreact = refusing("unreact()")
+  readonly edit = refusing("edit()")
+  readonly deleteMessage = refusing("deleteMessage()")
+  readonly timeline = refusing("timeline()")
+  readonly item = refusing("item()")
+  readonly markRead = refusing("markRead()")
+  readonly flush = refusing("flush()")
+
+  watchTimeline(): never {
+    throw needsCore("watchTimeline()")
+  }
 }

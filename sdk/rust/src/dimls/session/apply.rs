@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use openmls::{
     group::{ProcessMessageError, StageCommitError, ValidationError},
-    prelude::tls_codec::{Deserialize, Serialize},
     prelude::{
         ContentType, KeyPackageVerifyError, MlsMessageBodyIn, MlsMessageIn, ProcessedMessageContent, Sender,
         StagedCommit,
+        tls_codec::{Deserialize, Serialize},
     },
     schedule::{PreSharedKeyId, Psk},
 };
@@ -291,7 +291,7 @@ impl<R: Records> Session<R> {
         match body {
             // A removed member has nothing to say any more, wherever its messages come from.
             Ok(_) if self.record.removals.by(from).is_some() => Ok(Outcome::Done(Vec::new())),
-            Ok(body) => Ok(Outcome::Done(vec![self.message(from, item.seq, epoch, body)?])),
+            Ok(body) => Ok(Outcome::Done(vec![self.message(from, item, epoch, body)?])),
             Err(rejected) => {
                 // A forged message must not use up the key of the real one.
                 group.restore(values)?;

@@ -2,16 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use openmls::prelude::{KeyPackage, KeyPackageVerifyError, LeafNodeIndex, ProtocolVersion};
-use openmls::prelude::{MlsMessageBodyIn, MlsMessageIn, tls_codec::Deserialize};
+use group_log::flags::Flags;
+use openmls::prelude::{
+    KeyPackage, KeyPackageVerifyError, LeafNodeIndex, MlsMessageBodyIn, MlsMessageIn, ProtocolVersion,
+    tls_codec::Deserialize,
+};
 use openmls_traits::OpenMlsProvider;
 
 use super::{Member, Node, Records, Session, record};
 use crate::dimls::{
+    DgroupMessage,
     aad::CommitData,
     error::{DimlsError, Rejected},
     limits::{BODY_BYTES, PSKS_KEPT},
     psk,
+    records::TimelineMessage,
 };
 
 /// What a commit is to do, beside taking all PSKs that it can.
@@ -28,6 +33,10 @@ impl<R: Records> Session<R> {
     /// PROTECT: encrypts a message in this client's Send Group. Returns its sequence number in this client's
     /// stream.
     pub fn protect(&mut self, body: &[u8]) -> Result<u64, DimlsError> {
+        self.protect_with(body, Flags::default())
+    }
+
+    pub(crate) fn protect_with(&mut self, body: &[u8], flags: Flags) -> Result<u64, DimlsError> {
         self.check_sending()?;
         if body.len() > BODY_BYTES {
             return Err(DimlsError::TooLong { limit: BODY_BYTES, got: body.len() });
@@ -36,6 +45,8 @@ impl<R: Records> Session<R> {
             session.touched.insert(session.me);
             let me = usize::from(session.me);
             let group = session.groups[me].as_mut().ok_or(DimlsError::Unknown)?;
+            let epoch = group.mls.epoch().as_u64();
+            group.mls.set_aad(flags.encode());
             let message = group
                 .mls
                 .create_message(&group.space.provider, session.identity.signer(), body)
@@ -43,7 +54,10 @@ impl<R: Records> Session<R> {
                 .to_bytes()
                 .map_err(|e| DimlsError::mls("encoding a message", e))?;
             session.note_successor(body);
-            session.push(message, Vec::new())
+            let (seq, sender) = (session.push(message, Vec::new())?, session.identity.client_id().clone());
+            let message = DgroupMessage { number: 0, sender, seq, epoch, body: body.into() };
+            session.messages.push(TimelineMessage { message, flags });
+            Ok(seq)
         })
     }
 

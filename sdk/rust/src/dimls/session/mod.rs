@@ -19,6 +19,7 @@ use std::{
 use group_log::{
     ClientId, GroupId,
     dimls::{DgroupId, Setup},
+    flags::Flags,
 };
 use openmls::prelude::{Ciphersuite, KeyPackage};
 use openmls_rust_crypto::RustCrypto;
@@ -33,7 +34,7 @@ use super::{
     limits::{OUTBOX_ITEMS, WAITING_BYTES, WAITING_ITEMS},
     policy::Policy,
     record::{self, Peer, PeerRow, Record, SESSION},
-    records::{Change, KEY_PACKAGES, OUTBOX, PSKS, Records, SEND_GROUPS, STATE},
+    records::{Change, KEY_PACKAGES, OUTBOX, PSKS, Records, SEND_GROUPS, STATE, TimelineMessage},
     removal::Removals,
     waiting::Waiting,
 };
@@ -111,6 +112,7 @@ pub struct Session<R> {
     touched: BTreeSet<Member>,
     /// Changes that are not stored yet, beside those of touched members and Send Groups.
     changes: Vec<Change>,
+    messages: Vec<TimelineMessage>,
     poisoned: bool,
     /// What the own stream has beyond this state.
     ahead: Option<resync::Ahead>,
@@ -183,6 +185,7 @@ impl<R: Records> Session<R> {
         self.read_keys(rows)?;
         self.touched.clear();
         self.changes.clear();
+        self.messages.clear();
         self.poisoned = false;
         Ok(())
     }
@@ -259,6 +262,7 @@ impl<R: Records> Session<R> {
             waiting: (0..members).map(|_| Waiting::new(WAITING_ITEMS, WAITING_BYTES)).collect(),
             touched: BTreeSet::new(),
             changes: Vec::new(),
+            messages: Vec::new(),
             poisoned: false,
             ahead: None,
             setup,
@@ -279,7 +283,10 @@ impl<R: Records> Session<R> {
             }
         }
         changes.extend(self.keys.changes(KEY_PACKAGES));
-        self.records.apply(&self.id, &changes).inspect_err(|_| self.poisoned = true)?;
+        let messages = std::mem::take(&mut self.messages);
+        self.records
+            .apply_with_messages(&self.id, &changes, &messages)
+            .inspect_err(|_| self.poisoned = true)?;
         Ok(())
     }
 
@@ -361,12 +368,13 @@ impl<R: Records> Session<R> {
         self.record.successor = super::successor::announced(message).map(|id| id.0).or(self.record.successor);
     }
 
-    fn message(&mut self, from: Member, seq: u64, epoch: u64, body: Vec<u8>) -> Result<Event, DimlsError> {
+    fn message(&mut self, from: Member, item: &Item, epoch: u64, body: Vec<u8>) -> Result<Event, DimlsError> {
         self.note_successor(&body);
         self.record.messages += 1;
         let number = self.record.messages;
-        let message = DgroupMessage { number, sender: self.client(from).clone(), seq, epoch, body };
+        let message = DgroupMessage { number, sender: self.client(from).clone(), seq: item.seq, epoch, body };
         self.changes.push(record::put_message(&message)?);
+        self.messages.push(TimelineMessage { message: message.clone(), flags: Flags::of(&item.message) });
         if let Some(old) = number.checked_sub(super::limits::MESSAGES_KEPT) {
             self.changes.push(record::delete(super::records::MESSAGES, old));
         }

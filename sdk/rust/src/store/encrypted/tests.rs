@@ -141,7 +141,13 @@ fn states_of_formats_1_and_2_open_and_are_of_format_2_then() {
         assert_eq!(Store::open_encrypted(&path, &[8; 32]).unwrap_err().key_error(), Some(KeyError::Wrong));
         for _ in 0..2 {
             let store = Store::open_encrypted(&path, KEY).unwrap();
-            assert_eq!(store.page(&store.group_ids().unwrap()[0], u64::MAX, 9).unwrap()[0].body, b"hello");
+            assert_eq!(
+                store
+                    .page(&store.group_ids().unwrap()[0], u64::MAX, 9, crate::timeline::Kind::Ignored)
+                    .unwrap()[0]
+                    .body,
+                b"hello"
+            );
             assert_eq!(fs::read(&path).unwrap()[MAGIC.len()], 2);
         }
     }

@@ -1,0 +1,12 @@
+//! Exports the records and enums of `mls_client::app` as they are. Here their definitions expand to conversions, and declare no second type.
+
+use bytes::Bytes;
+use mls_client::app::{
+    Attachment, ConnectionState, Conversation, Delivery, ErrorReason, EventKind, Failure, GroupKind,
+    GroupStatus, MemberKey, MessageInfo, QueuedChange, Quote, Reaction, TimelineItem, TimelinePage,
+};
+
+uniffi::custom_type!(Bytes, Vec<u8>, { remote, try_lift: |bytes| Ok(bytes.into()), lower: |bytes| bytes.into() });
+
+include!("../../rust/src/app/reasons.rs");
+include!("../../rust/src/app/records.rs");

@@ -1,0 +1,134 @@
+//! Opening an app on a state file.
+
+use std::{
+    env, fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use zeroize::Zeroizing;
+
+use super::{App, Error, ErrorReason, Events, Settings, account::secret};
+use crate::{
+    Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
+    dimls::remote::Remote,
+    runtime::{block, timeout},
+    text::name,
+};
+
+/// The gateway of `mls-gateway dev`.
+pub const DEV_GATEWAY: &str = "http://127.0.0.1:7400";
+/// How long a client that has run before waits for the gateway, to report a wrong token at once.
+const FIRST_CONTACT: Duration = Duration::from_secs(3);
+
+/// How to open an [`App`]. Begin with [`Connect::new`], and set the other fields.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Connect {
+    /// The person, as the token or certificate names them.
+    pub person: String,
+    /// The name of this device, such as `phone`. A device with a name joins the person's groups by itself.
+    pub device: Option<String>,
+    /// The file with this device's keys and messages. It is created if it does not exist.
+    pub state: PathBuf,
+    /// 32 random bytes that encrypt the state. A plain state is converted.
+    pub state_key: Option<Zeroizing<Vec<u8>>>,
+    /// The address of the gateway. The default is `CONCORDAT_GATEWAY`, or else [`DEV_GATEWAY`].
+    pub gateway: String,
+    /// The CAs to trust, and the token or certificate.
+    pub security: Security,
+    /// How the app behaves.
+    pub settings: Settings,
+}
+
+impl Connect {
+    /// The defaults for a person and a state file.
+    pub fn new(person: impl Into<String>, state: impl Into<PathBuf>) -> Self {
+        Connect {
+            person: person.into(),
+            device: None,
+            state: state.into(),
+            state_key: None,
+            gateway: env::var("CONCORDAT_GATEWAY").unwrap_or_else(|_| DEV_GATEWAY.into()),
+            security: Security::default(),
+            settings: Settings::default(),
+        }
+    }
+
+    /// Opens the state, and checks that it is this device's. Returns whether it is new.
+    pub fn open_store(&self) -> Result<(Store, bool), Error> {
+        let id = ClientId::new(self.person.clone()).map_err(Error::malformed)?;
+        let id =
+            self.device.iter().try_fold(id, |id, device| id.with_device(device)).map_err(Error::malformed)?;
+        let mut store =
+            open(&self.state, self.state_key.as_ref().map(|key| secret("a state key", key)).transpose()?)?;
+        let Some(identity) = Identity::load(&store)? else {
+            Identity::create(&mut store, id, DEFAULT_CIPHERSUITE)?;
+            return Ok((store, true));
+        };
+        if *identity.client_id() != id {
+            let (owner, id, path) =
+                (name(identity.client_id().as_bytes()), name(id.as_bytes()), self.state.display());
+            return Err(Error::new(
+                ErrorReason::StateUnknown,
+                format!("the state {path} is that of {owner}, not of {id}; choose another file"),
+            ));
+        }
+        Ok((store, false))
+    }
+}
+
+fn open(path: &Path, key: Option<&[u8; 32]>) -> Result<Store, Error> {
+    Ok(match key {
+        None => Store::open(path)?,
+        #[cfg(unix)]
+        Some(key) => Store::open_encrypted(path, key)?,
+        #[cfg(not(unix))]
+        Some(_) => {
+            return Err(Error::new(
+                ErrorReason::Unsupported,
+                "an encrypted state needs a Unix system; pass no state key",
+            ));
+        }
+    })
+}
+
+impl App {
+    /// Opens or creates the state, and starts to work in the background. The events begin with the first one. Needs a tokio runtime.
+    pub async fn connect(options: Connect) -> Result<(App, Events), Error> {
+        let opened = block(|| options.open_store())?;
+        App::connect_over(opened, options).await
+    }
+
+    /// Like [`connect`](App::connect), with the result of [`Connect::open_store`]. In between, the caller holds the state's lock.
+    pub async fn connect_over(
+        (store, is_new): (Store, bool),
+        options: Connect,
+    ) -> Result<(App, Events), Error> {
+        let Connect { gateway, security, settings, .. } = options;
+        let id = Identity::load(&store)?.ok_or(crate::Error::NoIdentity)?.client_id().clone();
+        let transport = Arc::new(GrpcTransport::secured(&gateway, &id, &security)?);
+        let client = Client::new(store, transport, Options::default(), Randomness::from_os())?;
+        if is_new {
+            client.publish_key_packages().await?;
+        } else if let Ok(Err(error)) = timeout(FIRST_CONTACT, client.publish_key_packages()).await
+            && !error.is_temporary()
+        {
+            return Err(error.into());
+        }
+        let app = App::new(client, Remote::new(&gateway, &id, &security)?, settings)?;
+        let events = app.events();
+        app.resume()?;
+        Ok((app, events))
+    }
+}
+
+impl fmt::Debug for Connect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connect")
+            .field("person", &self.person)
+            .field("state", &self.state)
+            .finish_non_exhaustive()
+    }
+}

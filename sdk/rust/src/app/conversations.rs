@@ -1,0 +1,174 @@
+//! The list of conversations, which loads no MLS group, and direct conversations.
+
+use std::collections::BTreeSet;
+
+use group_log::GroupId;
+use rusqlite::Connection;
+
+use super::{
+    App, Conversation, Error, Group, GroupKind, GroupStatus, Invitations, NewGroup, client_id, safe,
+    timeline::{Timeline, WITHOUT_REACTIONS},
+};
+use crate::{
+    AnyGroupId, Status,
+    intents::Action,
+    limits::MAX_UNREAD_COUNT,
+    store::{StoreError, conversations, groups, intents, outbox, pages::Range},
+    text::name,
+    timeline::direct::{self, Pair},
+    work::Base,
+};
+
+/// What the list shows of one group, apart from its messages.
+struct Head {
+    kind: GroupKind,
+    status: GroupStatus,
+    name: Option<String>,
+    is_unaccepted: bool,
+}
+
+impl App {
+    /// All conversations, with the most recent first. Invitations and groups that this client has left are among them.
+    pub fn conversations(&self) -> Result<Vec<Conversation>, Error> {
+        self.conversations_of(&self.groups()?)
+    }
+
+    /// The conversations that these groups belong to, with the most recent first.
+    pub fn conversations_of(&self, groups: &[Group]) -> Result<Vec<Conversation>, Error> {
+        self.client().erase_expired()?;
+        let (mut all, mut listed) = (Vec::new(), BTreeSet::new());
+        for group in groups.iter().filter(|group| !self.is_shadowed(&group.id)) {
+            // The session locks the store by itself.
+            let dimls = if matches!(group.id, AnyGroupId::Dimls(_)) && group.is_held() {
+                Some(group.state()?.status)
+            } else {
+                None
+            };
+            if !listed.contains(&group.id) {
+                all.extend(self.client().with_store(|store| {
+                    let parts = conversations::parts(store.db(), &group.id)?;
+                    listed.extend(parts.iter().cloned());
+                    self.conversation(store.db(), parts, dimls)
+                })?);
+            }
+        }
+        all.sort_by(|a, b| (b.time, &a.group_id).cmp(&(a.time, &b.group_id)));
+        Ok(all)
+    }
+
+    /// The direct conversation with a person. It is created if there is none, and an invitation to it is accepted. `kind` is `Mls` or `Demls`,
+    /// and applies only to a new one.
+    pub async fn direct(&self, person: &str, kind: GroupKind) -> Result<Group, Error> {
+        const NOT_DIRECT: &str = "cannot be a direct conversation";
+        let (client, peer) = (self.client(), client_id(person)?.person());
+        if kind == GroupKind::Dimls {
+            return Err(Error::needs_log(NOT_DIRECT));
+        }
+        if self.is_own(peer.as_bytes()) {
+            return Err(Error::malformed(
+                "a direct conversation needs another person; create a group for notes",
+            ));
+        }
+        let last = client
+            .with_store(|store| conversations::with_peer(store.db(), peer.as_bytes()))?
+            .pop()
+            .map(|id| self.handle(id));
+        let group = match last {
+            Some(group) if group.is_complete_pair()? => {
+                if client.record(group.logged(NOT_DIRECT)?)?.status == Status::Joining {
+                    client.resume(group.logged(NOT_DIRECT)?).await?;
+                }
+                group
+            }
+            _ => {
+                let id = Some(hex::encode(direct::id(
+                    client.rng().bytes(),
+                    client.id().as_bytes(),
+                    peer.as_bytes(),
+                )));
+                self.create(NewGroup {
+                    kind,
+                    id,
+                    members: vec![name(peer.as_bytes())],
+                    ..NewGroup::default()
+                })
+                .await?
+            }
+        };
+        group.accept()?;
+        Ok(group)
+    }
+
+    fn conversation(
+        &self,
+        db: &Connection,
+        parts: Vec<AnyGroupId>,
+        dimls: Option<GroupStatus>,
+    ) -> Result<Option<Conversation>, StoreError> {
+        let Some(main) = parts.last() else { return Ok(None) };
+        let summary = conversations::read(db, main)?;
+        let held = match main {
+            AnyGroupId::Logged(id) => self.head(db, id)?,
+            AnyGroupId::Dimls(_) => {
+                dimls.map(|status| Head { kind: GroupKind::Dimls, status, name: None, is_unaccepted: false })
+            }
+        };
+        let archived = summary.archived.map(|(kind, name)| {
+            let kind = crate::GroupKind::from_tag(kind).map_or(GroupKind::Mls, Into::into);
+            Head { kind, status: GroupStatus::Left, name, is_unaccepted: false }
+        });
+        let Some(head) = held.or(archived) else { return Ok(None) };
+        let is_invitation = head.is_unaccepted && head.status == GroupStatus::Member;
+        // A declined invitation leaves nothing to show, unless there was an earlier conversation with that person.
+        if head.status == GroupStatus::Refused || (head.is_unaccepted && !is_invitation && parts.len() == 1) {
+            return Ok(None);
+        }
+        let (mut unread, mut last_message) = (0, None);
+        if !is_invitation {
+            let timeline = Timeline::new(self, db, parts.clone())?;
+            let last = timeline.page(Range { with_quiet: false, ..Range::newest(1) }, None)?.pop();
+            last_message = last.map(|last| timeline.item(&last, WITHOUT_REACTIONS)).transpose()?;
+            unread = parts
+                .iter()
+                .map(|part| conversations::unread(db, part))
+                .sum::<Result<u32, _>>()?
+                .min(MAX_UNREAD_COUNT);
+        }
+        Ok(Some(Conversation {
+            group_id: main.to_string(),
+            group_ids: parts.iter().map(ToString::to_string).collect(),
+            kind: head.kind,
+            status: head.status,
+            name: head.name,
+            peer: summary.peer.map(|(peer, _)| name(&peer)),
+            is_invitation,
+            unread,
+            time: last_message.as_ref().map_or(safe(summary.since_ms), |last| last.time),
+            last_message,
+        }))
+    }
+
+    fn head(&self, db: &Connection, id: &GroupId) -> Result<Option<Head>, StoreError> {
+        let Some(record) = groups::read_record(db, id)? else { return Ok(None) };
+        let is_unaccepted = record.unconfirmed && self.0.settings.invitations != Invitations::Accept;
+        let is_declined =
+            is_unaccepted && intents::read(db, Some(id))?.iter().any(|intent| intent.action == Action::Leave);
+        let (kind, status) =
+            (record.kind().into(), if is_declined { GroupStatus::Left } else { (&record.status).into() });
+        let name = Base::new(id.clone(), record, outbox::read(db, id)?).shown_name().map(|name| name.text);
+        Ok(Some(Head { kind, status, name, is_unaccepted }))
+    }
+}
+
+impl Group {
+    fn is_complete_pair(&self) -> Result<bool, Error> {
+        Ok(self.summary()?.peer.is_some_and(|(_, pair)| pair == Pair::Complete))
+    }
+
+    /// Whether the user has already accepted another group of this direct conversation, and both people are still in that.
+    pub(super) fn continues_accepted_conversation(&self) -> bool {
+        let is_accepted =
+            |part: &Group| part != self && !part.is_unaccepted() && part.is_complete_pair().unwrap_or(false);
+        self.parts().is_ok_and(|parts| parts.iter().any(is_accepted))
+    }
+}

@@ -1,0 +1,372 @@
+//! A group of any kind: its state, its members and its end.
+
+use std::fmt;
+
+use group_log::{
+    GroupId,
+    person::person_of,
+    roles::{Rights, Role},
+};
+
+use super::{
+    App, Error, ErrorReason, GroupKind, GroupState, GroupStatus, Invitations, KeyChange, MemberKey,
+    client_id, client_ids, safe,
+};
+use crate::{
+    AnyGroupId, Notice, Status,
+    limits::CALL_TIMEOUT,
+    store::{
+        conversations::{self, Summary},
+        timeline,
+    },
+    text::name,
+};
+
+const FIXED_MEMBERS: &str =
+    "keeps the members that it was created with (it can only get a successor, or be forgotten)";
+
+/// A handle of a group. Two handles of the same group of the same app are equal.
+#[derive(Clone)]
+pub struct Group {
+    pub(super) app: App,
+    pub(super) id: AnyGroupId,
+}
+
+impl Group {
+    /// Its id. `to_string` gives it in hex.
+    pub fn id(&self) -> &AnyGroupId {
+        &self.id
+    }
+
+    /// What this client knows of the group. The cost grows with the number of members.
+    pub fn state(&self) -> Result<GroupState, Error> {
+        let (client, summary) = (self.app.client(), self.summary()?);
+        let mut state = GroupState {
+            id: self.id.to_string(),
+            kind: GroupKind::Dimls,
+            status: GroupStatus::Member,
+            epoch: 0,
+            seq: 0,
+            next: None,
+            members: Vec::new(),
+            authenticator: Default::default(),
+            key_changes: Vec::new(),
+            name: None,
+            roles: None,
+            inviter: None,
+            peer: summary.peer.map(|(peer, _)| name(&peer)),
+            is_unaccepted: false,
+            is_invitation: false,
+            is_provisional: false,
+            outbox: 0,
+        };
+        match (&self.id, summary.archived) {
+            (_, Some((kind, name))) if !self.is_held() => {
+                state.kind = crate::GroupKind::from_tag(kind).map_or(GroupKind::Mls, Into::into);
+                (state.status, state.name) = (GroupStatus::Left, name);
+            }
+            (AnyGroupId::Logged(id), _) => {
+                let view = client.group(id)?;
+                (state.kind, state.status, state.is_provisional) =
+                    (view.kind.into(), (&view.status).into(), view.provisional);
+                (state.epoch, state.seq, state.outbox) =
+                    (safe(view.epoch), safe(view.seq), view.outbox as u64);
+                state.next = client.successor(id)?.map(hex::encode);
+                state.members = view.members.iter().map(|member| name(member)).collect();
+                state.name = client.shared_name(id)?;
+                // Only a member has the state that holds them.
+                state.roles = client.roles(id).ok().flatten().map(Into::into);
+                state.inviter = client.inviter(id)?.map(|inviter| name(&inviter));
+                state.is_unaccepted = self.is_unaccepted();
+                state.is_invitation = state.is_unaccepted && view.status == Status::Active && !view.leaving;
+                state.authenticator = view.epoch_authenticator.into();
+                state.key_changes = client.notices_with_seq(id)?.into_iter().filter_map(key_change).collect();
+            }
+            (AnyGroupId::Dimls(id), _) => {
+                let (view, next) =
+                    self.app.dgroups().session(id)?.with(|session| (session.view(), session.successor()));
+                state.next = next.map(|next| hex::encode(next.0));
+                state.status =
+                    if view.removed_by.is_some() { GroupStatus::Removed } else { GroupStatus::Member };
+                (state.epoch, state.outbox) = (safe(view.epoch), view.outbox as u64);
+                let readers = view.peers.iter().filter(|peer| peer.in_own_group).map(|peer| &peer.client);
+                state.members = readers.chain([client.id()]).map(|client| name(client.as_bytes())).collect();
+            }
+        }
+        state.members.sort();
+        state.members.dedup();
+        Ok(state)
+    }
+
+    /// Adds people with all their devices, or single devices. If one of them cannot be added, none is.
+    pub async fn invite(&self, people: &[impl AsRef<str>]) -> Result<(), Error> {
+        let people = self.invitees(people)?;
+        self.changing(self.app.client().invite_all(self.logged(FIXED_MEMBERS)?, &people)).await
+    }
+
+    /// Like [`invite`](Group::invite), but adds those who can be added. The error is about the first of the others.
+    pub async fn invite_available(&self, people: &[impl AsRef<str>]) -> Result<(), Error> {
+        let people = self.invitees(people)?;
+        self.changing(self.app.client().invite(self.logged(FIXED_MEMBERS)?, &people)).await
+    }
+
+    fn invitees(&self, people: &[impl AsRef<str>]) -> Result<Vec<crate::ClientId>, Error> {
+        let (people, peer) = (client_ids(people)?, self.summary()?.peer);
+        if peer.is_some_and(|(peer, _)| {
+            people.iter().any(|id| person_of(id.as_bytes()) != peer && !self.app.is_own(id.as_bytes()))
+        }) {
+            return Err(Error::new(
+                ErrorReason::WrongKind,
+                "a direct conversation has two people; create a group for more",
+            ));
+        }
+        Ok(people)
+    }
+
+    /// Removes people with all their devices, or single devices.
+    pub async fn remove(&self, people: &[impl AsRef<str>]) -> Result<(), Error> {
+        let (people, client) = (&client_ids(people)?, self.app.client());
+        self.in_each_part(FIXED_MEMBERS, |id| async move { client.remove(&id, people).await.map(drop) }).await
+    }
+
+    /// Replaces this client's keys, which heals the group if they were stolen.
+    pub async fn update(&self) -> Result<(), Error> {
+        match &self.id {
+            AnyGroupId::Logged(id) => self.changing(self.app.client().update(id)).await,
+            AnyGroupId::Dimls(id) => {
+                Ok(self.app.dgroups().update(id).inspect(|()| self.app.announce_state(&self.id))?)
+            }
+        }
+    }
+
+    /// Gives the group a name that all members share, and no server can read.
+    pub async fn rename(&self, name: &str) -> Result<(), Error> {
+        self.changing(self.app.client().rename(self.logged("has no name")?, name)).await
+    }
+
+    /// Sets the permissions of members who are not admins. A group without roles gets this person as its admin.
+    pub async fn set_rights(&self, rights: Rights) -> Result<(), Error> {
+        self.changing(self.app.client().set_member_rights(self.with_roles()?, rights)).await
+    }
+
+    /// Gives a person a role. A banned person is removed with all devices.
+    pub async fn set_role(&self, person: &str, role: Role) -> Result<(), Error> {
+        self.changing(self.app.client().set_role(self.with_roles()?, &client_id(person)?, role)).await
+    }
+
+    fn with_roles(&self) -> Result<&GroupId, Error> {
+        if self.summary()?.peer.is_some() {
+            return Err(Error::new(
+                ErrorReason::WrongKind,
+                "a direct conversation has no roles; leave it, or block the person",
+            ));
+        }
+        self.logged("has no roles")
+    }
+
+    /// Accepts the invitation, for all of this person's devices. Sending a message does so too.
+    pub fn accept(&self) -> Result<(), Error> {
+        for part in self.open_parts()? {
+            self.app.client().confirm_group(part.logged("has no invitations")?)?;
+        }
+        Ok(())
+    }
+
+    /// Declines the invitation: leaves the group with all devices, and deletes its messages.
+    pub async fn decline(&self) -> Result<(), Error> {
+        let client = self.app.client();
+        self.in_each_part("has no invitations", |id| async move { client.decline(&id).await }).await
+    }
+
+    /// Asks the other members to remove this person with all devices. The last member closes the group.
+    pub async fn leave(&self) -> Result<(), Error> {
+        let client = self.app.client();
+        self.in_each_part(FIXED_MEMBERS, |id| async move { client.leave(&id).await }).await
+    }
+
+    /// Deletes the group at the service, for all members. Its messages stay on this device until [`forget`](Group::forget).
+    pub async fn delete(&self) -> Result<(), Error> {
+        self.changing(self.app.client().delete_group(self.logged(FIXED_MEMBERS)?)).await
+    }
+
+    /// Deletes the group and its messages from this device. An MLS or DeMLS group has to be left first.
+    pub async fn forget(&self) -> Result<(), Error> {
+        let (client, parts) = (self.app.client(), self.parts()?);
+        if self.is_open() && matches!(self.id, AnyGroupId::Logged(_)) {
+            return Err(Error::new(
+                ErrorReason::Member,
+                "this client is a member of the group; leave it first",
+            ));
+        }
+        for part in parts {
+            match &part.id {
+                id if !part.is_held() && self.app.is_known(id) => {
+                    client.write_timeline(|db| timeline::forget(db, id))?
+                }
+                AnyGroupId::Logged(_) if part.is_open() => {}
+                AnyGroupId::Logged(id) => client.forget_group(id)?,
+                AnyGroupId::Dimls(id) => self.app.dgroups().forget(id).await?,
+            }
+            part.touch();
+        }
+        Ok(())
+    }
+
+    /// Joins by an external commit, without an invitation. That also brings back a member who cannot follow the log any more. It fails with
+    /// `FOREIGN_STATE` if no known member has signed the state that the gateway offers, unless `trust_gateway` is set.
+    pub async fn rejoin(&self, trust_gateway: bool) -> Result<(), Error> {
+        let (client, id) = (self.app.client(), self.logged(FIXED_MEMBERS)?);
+        if trust_gateway {
+            self.changing(client.rejoin_unvouched(id)).await
+        } else {
+            self.changing(client.rejoin(id)).await
+        }
+    }
+
+    /// Reads everything that the service had accepted before the call.
+    pub async fn sync(&self) -> Result<(), Error> {
+        for part in self.open_parts()? {
+            match &part.id {
+                AnyGroupId::Logged(id) => part.changing(self.app.client().sync(id)).await?,
+                AnyGroupId::Dimls(id) => self.app.dgroups().session(id)?.caught_up(CALL_TIMEOUT).await,
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a DiMLS group with these other devices, and announces it in this one.
+    pub async fn create_successor(&self, others: &[impl AsRef<str>]) -> Result<Group, Error> {
+        let AnyGroupId::Dimls(old) = &self.id else {
+            return Err(Error::new(
+                ErrorReason::WrongKind,
+                "only a DiMLS group needs a successor; use `invite` and `remove`",
+            ));
+        };
+        let new = self.app.dgroups().create_successor(old, client_ids(others)?).await?;
+        self.app.announce_state(&self.id);
+        Ok(self.app.handle(AnyGroupId::Dimls(new)).touch())
+    }
+
+    /// The signature keys of the other members.
+    pub fn keys(&self) -> Result<Vec<MemberKey>, Error> {
+        let describe = |key: crate::MemberKey| MemberKey {
+            member: name(&key.member),
+            fingerprint: key.fingerprint(),
+            signature_key: key.signature_key.into(),
+            safety_number: key.safety_number,
+            is_verified: key.is_verified,
+        };
+        Ok(self
+            .app
+            .client()
+            .member_keys(self.logged("has no verified keys")?)?
+            .into_iter()
+            .map(describe)
+            .collect())
+    }
+
+    /// Whether all devices that a person has in this group are verified.
+    pub fn is_verified(&self, person: &str) -> Result<bool, Error> {
+        Ok(self
+            .app
+            .client()
+            .is_person_verified(self.logged("has no verified keys")?, client_id(person)?.as_bytes())?)
+    }
+
+    /// The stored notices, oldest first: new keys and devices, new roles and names, and missed entries.
+    pub fn notices(&self) -> Result<Vec<Notice>, Error> {
+        let AnyGroupId::Logged(id) = &self.id else { return Ok(Vec::new()) };
+        Ok(self.app.client().notices(id)?)
+    }
+
+    /// The id of a group that has a log. Otherwise the error says that a DiMLS group `lacks` something.
+    pub(super) fn logged(&self, lacks: &str) -> Result<&GroupId, Error> {
+        match &self.id {
+            AnyGroupId::Logged(id) => Ok(id),
+            AnyGroupId::Dimls(_) => Err(Error::needs_log(lacks)),
+        }
+    }
+
+    pub(super) fn summary(&self) -> Result<Summary, Error> {
+        Ok(self.app.client().with_store(|store| conversations::read(store.db(), &self.id))?)
+    }
+
+    /// The groups of this conversation. The last one takes new messages.
+    pub(super) fn parts(&self) -> Result<Vec<Group>, Error> {
+        let ids = self.app.client().with_store(|store| conversations::parts(store.db(), &self.id))?;
+        Ok(ids.into_iter().map(|id| self.app.handle(id)).collect())
+    }
+
+    /// Those that this client is in; or else this group, so that a call fails with the right reason.
+    pub(super) fn open_parts(&self) -> Result<Vec<Group>, Error> {
+        let open: Vec<_> = self.parts()?.into_iter().filter(Group::is_open).collect();
+        Ok(if open.is_empty() { vec![self.clone()] } else { open })
+    }
+
+    /// Whether this client has more of the group than an archive.
+    pub(super) fn is_held(&self) -> bool {
+        match &self.id {
+            AnyGroupId::Logged(id) => self.app.client().record(id).is_ok(),
+            AnyGroupId::Dimls(id) => self.app.dgroups().has(id),
+        }
+    }
+
+    /// Whether this client is in the group, or on its way in.
+    pub(super) fn is_open(&self) -> bool {
+        let AnyGroupId::Logged(id) = &self.id else { return self.is_held() };
+        self.app
+            .client()
+            .record(id)
+            .is_ok_and(|record| !matches!(record.status, Status::Left(_) | Status::Closed))
+    }
+
+    pub(super) fn is_unaccepted(&self) -> bool {
+        self.app.0.settings.invitations != Invitations::Accept
+            && matches!(&self.id, AnyGroupId::Logged(id) if self.app.client().is_confirmed(id).is_ok_and(|is_confirmed| !is_confirmed))
+    }
+
+    /// Emits `Changed` for a change that has no event of its own.
+    pub(super) fn touch(self) -> Self {
+        self.app.announce_state(&self.id);
+        self
+    }
+
+    /// A call that fails may have been stored, and so have changed the state too.
+    async fn changing<T>(&self, call: impl Future<Output = Result<T, crate::Error>>) -> Result<(), Error> {
+        let done = call.await;
+        self.app.announce_state(&self.id);
+        Ok(done.map(drop)?)
+    }
+
+    /// Makes a change in all groups of a direct conversation, or the other person would keep reading in one of them. The calls run together,
+    /// so that all are stored even if the gateway is unreachable.
+    async fn in_each_part<F>(&self, lacks: &str, call: impl Fn(GroupId) -> F) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), crate::Error>>,
+    {
+        let (parts, mut calls) = (self.open_parts()?, Vec::new());
+        for part in &parts {
+            calls.push(part.changing(call(part.logged(lacks)?.clone())));
+        }
+        futures::future::join_all(calls).await.into_iter().collect()
+    }
+}
+
+pub(super) fn key_change((seq, notice): (u64, Notice)) -> Option<KeyChange> {
+    let Notice::KeyChanged { member, signature_key } = notice else { return None };
+    Some(KeyChange { member: name(&member), signature_key: signature_key.into(), seq: safe(seq) })
+}
+
+impl PartialEq for Group {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id && std::sync::Arc::ptr_eq(&self.app.0, &other.app.0)
+    }
+}
+
+impl Eq for Group {}
+
+impl fmt::Debug for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Group({})", self.id)
+    }
+}

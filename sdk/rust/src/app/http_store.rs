@@ -1,0 +1,137 @@
+//! An attachment store over HTTP: `PUT` and `GET` of `STORE/HASH`.
+
+use std::{convert::Infallible, fmt::Display, path::Path};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::{
+    Method, Request, Response, StatusCode,
+    header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE},
+    request::Builder,
+};
+use http_body::{Body, Frame};
+use http_body_util::{BodyExt, StreamBody};
+use service_kit::{net::tcp_network, outbound::HttpClient};
+use tokio::sync::watch;
+
+use super::{
+    Attachment, EncryptedFile, Error, ErrorReason,
+    attachments::{MAX_CIPHERTEXT_BYTES, too_large},
+    decrypt_attachment, encrypt_attachment, store_address,
+};
+use crate::{
+    limits::TRANSFER_TIMEOUT,
+    runtime::{block, timeout},
+};
+
+const CHUNK_BYTES: usize = 64 * 1024;
+
+/// The store that an app keeps its attachments in. It sees only ciphertext. Redirects are not followed.
+#[derive(Clone)]
+pub struct AttachmentStore {
+    url: String,
+    token: Option<String>,
+    client: HttpClient,
+}
+
+impl AttachmentStore {
+    /// `token` is sent as a bearer token. `ca` names a PEM file with the CAs to trust, in place of those of the system.
+    pub fn new(url: &str, token: Option<&str>, ca: Option<&Path>) -> Result<Self, Error> {
+        let client = HttpClient::new(tcp_network(), ca, 2).map_err(Error::malformed)?;
+        Ok(AttachmentStore { url: url.into(), token: token.map(|token| token.trim().into()), client })
+    }
+
+    /// Encrypts and uploads a file of up to [`MAX_ATTACHMENT_BYTES`](crate::limits::MAX_ATTACHMENT_BYTES). `progress` gets the bytes that
+    /// were transferred, and their total.
+    pub async fn upload(
+        &self,
+        data: &[u8],
+        filename: &str,
+        content_type: &str,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<Attachment, Error> {
+        let EncryptedFile { mut attachment, ciphertext } =
+            block(|| encrypt_attachment(data, filename, content_type))?;
+        attachment.url = store_address(&self.url, &attachment)?;
+        let (total, (taken, mut taken_bytes)) = (ciphertext.len(), watch::channel(0));
+        // The original stays here, so the channel is still open when the body has been dropped.
+        let counter = taken.clone();
+        let chunks = stream::iter((0..total).step_by(CHUNK_BYTES)).map(move |start| {
+            counter.send_replace(start);
+            Ok::<_, Infallible>(Frame::data(ciphertext.slice(start..total.min(start + CHUNK_BYTES))))
+        });
+        let request = self
+            .request(Method::PUT, &attachment.url)
+            .header(CONTENT_LENGTH, total)
+            .header(CONTENT_TYPE, "application/octet-stream");
+        let mut sending =
+            Box::pin(self.client.send_body(request.body(StreamBody::new(chunks)).map_err(Error::malformed)?));
+        let response = loop {
+            tokio::select! {
+                response = &mut sending => break response.map_err(unreachable)?,
+                moved = timeout(TRANSFER_TIMEOUT, taken_bytes.changed()) => {
+                    _ = moved.map_err(unreachable)?;
+                    let done = *taken_bytes.borrow();
+                    progress(done as u64, total as u64);
+                }
+            }
+        };
+        _ = accepted(response)?;
+        progress(total as u64, total as u64);
+        Ok(attachment)
+    }
+
+    /// Downloads a file from this store, whatever address its sender has named, and returns it once it is verified.
+    pub async fn download(
+        &self,
+        attachment: &Attachment,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<Vec<u8>, Error> {
+        let request = self
+            .request(Method::GET, &store_address(&self.url, attachment)?)
+            .body(Bytes::new())
+            .map_err(Error::malformed)?;
+        let mut body = accepted(
+            timeout(TRANSFER_TIMEOUT, self.client.send(request))
+                .await
+                .map_err(unreachable)?
+                .map_err(unreachable)?,
+        )?;
+        let (total, mut ciphertext) = (body.size_hint().exact().unwrap_or(attachment.size), Vec::new());
+        while let Some(frame) = timeout(TRANSFER_TIMEOUT, body.frame()).await.map_err(unreachable)? {
+            ciphertext.extend_from_slice(&frame.map_err(unreachable)?.into_data().unwrap_or_default());
+            let (done, total) = (ciphertext.len() as u64, total.max(ciphertext.len() as u64));
+            if total > MAX_CIPHERTEXT_BYTES as u64 {
+                return Err(too_large());
+            }
+            progress(done, total);
+        }
+        block(|| decrypt_attachment(attachment, &ciphertext))
+    }
+
+    fn request(&self, method: Method, url: &str) -> Builder {
+        let request = Request::builder().method(method).uri(url);
+        self.token
+            .iter()
+            .fold(request, |request, token| request.header(AUTHORIZATION, format!("Bearer {token}")))
+    }
+}
+
+fn unreachable(cause: impl Display) -> Error {
+    let message =
+        format!("the attachment store cannot be reached: {cause}; check its address and the network");
+    Error::new(ErrorReason::AttachmentUnavailable, message).temporary(true)
+}
+
+fn accepted<B>(response: Response<B>) -> Result<B, Error> {
+    match response.status() {
+        status if status.is_success() => Ok(response.into_body()),
+        status => {
+            let message = format!(
+                "the attachment store has answered {status}; check its address, its token and its limits"
+            );
+            Err(Error::new(ErrorReason::AttachmentUnavailable, message)
+                .temporary(status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS))
+        }
+    }
+}

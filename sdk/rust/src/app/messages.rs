@@ -1,0 +1,193 @@
+//! Plain messages, the outbox, and messages in the order of their arrival.
+
+use super::{Error, Group, MessageInfo, QueuedMessage, lock, safe, views::queue_state, whose};
+use crate::{
+    AnyGroupId, StoredMessage,
+    dimls::DgroupMessage,
+    store::{
+        StoreError,
+        pages::{self, Reader, Record},
+        timeline,
+    },
+    text::name,
+    timeline::{Kind, Message, Stage},
+};
+
+const NO_OUTBOX: &str = "has no outbox to inspect";
+
+impl Group {
+    /// Sends bytes without a format, and returns their number on this device when the service has accepted them. If the gateway is
+    /// unreachable, the call fails with a temporary error and the message stays in the outbox. In a DiMLS group the call returns when the
+    /// message is stored, with its number in this client's stream.
+    pub async fn send(&self, data: impl Into<Vec<u8>>) -> Result<u64, Error> {
+        let (group, data) = (self.recipient()?, data.into());
+        Ok(safe(match &group.id {
+            AnyGroupId::Logged(id) => self.app.client().send(id, data).await?.seq,
+            AnyGroupId::Dimls(id) => {
+                self.app.dgroups().send(id, &data).await.inspect(|_| self.app.announce_state(&self.id))?
+            }
+        }))
+    }
+
+    /// Like [`send`](Group::send), without a push notification. The message is never unread.
+    pub async fn send_quietly(&self, data: impl Into<Vec<u8>>) -> Result<u64, Error> {
+        let (group, data) = (self.recipient()?, data.into());
+        Ok(safe(self.app.client().send_quietly(group.logged("has no quiet messages")?, data).await?.seq))
+    }
+
+    /// Sends bytes to the members who are online now, such as a typing indicator. They are not stored, and may be lost.
+    pub async fn send_transient(&self, data: &[u8]) -> Result<(), Error> {
+        let group = self.parts()?.pop().unwrap_or_else(|| self.clone());
+        Ok(self.app.client().send_transient(group.logged("has no transient messages")?, data).await?)
+    }
+
+    /// Puts bytes into the outbox of this very group, and returns their number there at once.
+    pub fn queue(&self, data: Vec<u8>, is_quiet: bool) -> Result<u64, Error> {
+        let id = self.logged(NO_OUTBOX)?;
+        self.recipient()?;
+        Ok(self.app.client().queue(id, data, is_quiet)?)
+    }
+
+    /// The messages in the outbox, oldest first.
+    pub fn waiting(&self) -> Result<Vec<QueuedMessage>, Error> {
+        let client = self.app.client();
+        client.record(self.logged(NO_OUTBOX)?)?;
+        let queued = client.with_store(|store| {
+            Reader::new(store.db(), self.id.clone(), client.now_ms()).map(|reader| reader.queued)
+        })?;
+        let describe = |message: Message| {
+            let Stage::Outbox { item, is_submitted } = message.stage else { return None };
+            Some(QueuedMessage {
+                id: item,
+                text: message.shown().text(),
+                data: message.body.into(),
+                state: queue_state(is_submitted),
+            })
+        };
+        Ok(queued.into_iter().filter_map(describe).collect())
+    }
+
+    /// Takes a message out of the outbox, unless it was submitted. Returns whether it did.
+    pub fn cancel(&self, id: u64) -> Result<bool, Error> {
+        let is_cancelled = self.app.client().cancel(self.logged(NO_OUTBOX)?, id)?;
+        if is_cancelled {
+            self.app.client().write_timeline(timeline::count_erasure)?;
+        }
+        Ok(is_cancelled)
+    }
+
+    /// Waits until the outbox is empty. Fails with a temporary error if the gateway stays unreachable.
+    pub async fn flush(&self) -> Result<(), Error> {
+        for part in self.open_parts()? {
+            match &part.id {
+                AnyGroupId::Logged(id) => self.app.client().flush(id).await?,
+                AnyGroupId::Dimls(id) => self.app.dgroups().flush(id, self.app.client().patience()).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Up to `limit` messages after the one with the number `after`, in the order of their arrival. A DiMLS group lists only those of others.
+    pub fn messages(&self, after: u64, limit: usize) -> Result<Vec<MessageInfo>, Error> {
+        match &self.id {
+            AnyGroupId::Logged(id) => self.describe_all(
+                self.app
+                    .client()
+                    .with_store(|store| store.messages_up_to_kind(id, after, limit, Kind::Post))?,
+            ),
+            AnyGroupId::Dimls(id) => {
+                let (session, mut found, mut after) = (self.app.dgroups().session(id)?, Vec::new(), after);
+                // Reactions, edits and deletions are among the session's messages, and are left out.
+                while found.len() < limit {
+                    let received = session.with(|session| session.messages(after, limit - found.len()))?;
+                    let Some(last) = received.last() else { break };
+                    after = last.number;
+                    for message in &received {
+                        found.extend(
+                            self.record_in_stream(message)?
+                                .and_then(|record| self.describe(message.number, record)),
+                        );
+                    }
+                }
+                Ok(found)
+            }
+        }
+    }
+
+    /// The last `limit` messages before the one with the number `before`, in the order of the log and as they were sent.
+    /// [`timeline`](Group::timeline) has them with their edits and reactions.
+    pub fn page(&self, before: Option<u64>, limit: usize) -> Result<Vec<MessageInfo>, Error> {
+        let id = self.logged("has pages only in its timeline")?;
+        self.describe_all(
+            self.app
+                .client()
+                .with_store(|store| store.page(id, before.unwrap_or(u64::MAX), limit, Kind::Post))?,
+        )
+    }
+
+    /// The group of this conversation that takes new messages. Sending a message accepts the invitation.
+    pub(super) fn recipient(&self) -> Result<Group, Error> {
+        let group = self.parts()?.pop().unwrap_or_else(|| self.clone());
+        if group.is_unaccepted() && group.is_open() {
+            group.accept()?;
+        }
+        Ok(group)
+    }
+
+    pub(super) fn trim(&self) -> Result<(), Error> {
+        let Some(kept) = self.app.kept_messages(&self.id) else { return Ok(()) };
+        Ok(self.app.client().with_store(|store| store.keep_messages(&self.id, kept)).map(drop)?)
+    }
+
+    pub(super) fn record(&self, number: u64) -> Result<Option<Record>, StoreError> {
+        self.app.client().with_store(|store| pages::record(store.db(), &self.id, timeline::clamp(number)))
+    }
+
+    pub(super) fn record_in_stream(&self, message: &DgroupMessage) -> Result<Option<Record>, StoreError> {
+        self.app.client().with_store(|store| {
+            let Some(number) = pages::number_of(store.db(), &self.id, &message.plain_id())? else {
+                return Ok(None);
+            };
+            pages::record(store.db(), &self.id, number)
+        })
+    }
+
+    fn describe_all(&self, messages: Vec<StoredMessage>) -> Result<Vec<MessageInfo>, Error> {
+        let described = messages
+            .into_iter()
+            .map(|stored| Ok(self.record(stored.seq)?.and_then(|record| self.describe(stored.seq, record))));
+        described.filter_map(Result::transpose).collect()
+    }
+
+    /// `None` unless it is a post or a plain message that still has its body. A provisional one emits `Settled` later.
+    pub(super) fn describe(
+        &self,
+        seq: u64,
+        Record { message, id, epoch, item, accepted_ms, .. }: Record,
+    ) -> Option<MessageInfo> {
+        let has_expired = message.expires_ms.is_some_and(|ms| ms <= self.app.client().now_ms());
+        if !message.header.kind.is_item() || message.erased.is_some() || has_expired {
+            return None;
+        }
+        let is_provisional = message.stage == Stage::Provisional;
+        if let (AnyGroupId::Logged(group), true) = (&self.id, is_provisional) {
+            lock(&self.app.0.provisional).entry(group.clone()).or_default().insert(seq);
+        }
+        let (person, device) = whose(&message.sender);
+        Some(MessageInfo {
+            seq: safe(seq),
+            epoch: safe(epoch),
+            sender: name(&message.sender),
+            person,
+            device,
+            is_own: self.app.is_own(&message.sender),
+            id: item,
+            message_id: id.map(|id| id.to_string()),
+            accepted_at: accepted_ms.map(safe),
+            text: message.shown().text(),
+            data: message.body.into(),
+            is_provisional,
+            is_quiet: message.is_quiet,
+        })
+    }
+}

@@ -1,0 +1,102 @@
+// Values that are loaded asynchronously and read synchronously.
+
+/**
+ * A value that changes. Pass both functions to React's `useSyncExternalStore`, or call them yourself. The value is loaded and kept current
+ * while there is a subscriber, and is empty before.
+ */
+export interface Snapshot<T> {
+  /** Calls `listener` after every change. Returns a function that unsubscribes. */
+  readonly subscribe: (listener: () => void) => () => void
+  /** The same object until the value changes. Items that have not changed keep their identity. Do not modify it. */
+  readonly getSnapshot: () => T
+}
+
+/** Calls a program's listener. What it throws is reported as an uncaught error, and does not disturb the client. */
+export function notify(listener: () => void): void {
+  try {
+    listener()
+  } catch (error) {
+    queueMicrotask(() => {
+      throw error
+    })
+  }
+}
+
+export class Loaded<T> implements Snapshot<T> {
+  readonly #listeners = new Set<() => void>()
+  #value: T
+  #isStale = false
+  #loading: Promise<void> | undefined
+
+  constructor(
+    private readonly empty: T,
+    /** Returns its argument if nothing has changed. */
+    private readonly load: (last: T) => Promise<T>,
+    private readonly report: (error: unknown) => void,
+  ) {
+    this.#value = empty
+  }
+
+  readonly getSnapshot = (): T => this.#value
+
+  readonly subscribe = (listener: () => void): (() => void) => {
+    const own = () => listener()
+    if (this.#listeners.add(own).size === 1) void this.refresh()
+    return () => {
+      // A value that is not kept current must not show a deleted message later.
+      if (this.#listeners.delete(own) && this.#listeners.size === 0) this.#value = this.empty
+    }
+  }
+
+  /** Loads the value again. Changes that arrive during a load cause one more. */
+  refresh(): Promise<void> {
+    if (this.#listeners.size === 0) return Promise.resolve()
+    this.#isStale = true
+    this.#loading ??= Promise.resolve().then(() => this.#loadWhileStale())
+    return this.#loading
+  }
+
+  async #loadWhileStale(): Promise<void> {
+    while (this.#isStale && this.#listeners.size > 0) {
+      this.#isStale = false
+      const last = this.#value
+      const value = await this.load(last).catch((error) => {
+        this.report(error)
+        return last
+      })
+      if (this.#listeners.size === 0 || value === this.#value) continue
+      this.#value = value
+      for (const listener of [...this.#listeners]) notify(listener)
+    }
+    this.#loading = undefined
+  }
+}
+
+function isSame(a: unknown, b: unknown): boolean {
+  if (a === b) return true
+  if (typeof a !== "object" || typeof b !== "object" || !a || !b) return false
+  if (a instanceof Uint8Array && b instanceof Uint8Array) return a.length === b.length && a.every((byte, i) => byte === b[i])
+  const entries = Object.entries(a)
+  return entries.length === Object.keys(b).length && entries.every(([key, value]) => isSame(value, Reflect.get(b, key)))
+}
+
+const hasItems = <T>(list: readonly T[], items: readonly T[]) => list.length === items.length && list.every((item, i) => item === items[i])
+
+/** `items`, with the objects of `last` wherever they are equal; or `last` itself. */
+export function reuse<T>(last: T[], items: T[], keyOf: (item: T) => string): T[] {
+  const known = new Map(last.map((item) => [keyOf(item), item]))
+  const kept = items.map((item) => {
+    const former = known.get(keyOf(item))
+    return former && isSame(former, item) ? former : item
+  })
+  return hasItems(last, kept) ? last : kept
+}
+
+/** Returns the same array as the last time, unless the items differ or the program has modified that array. */
+export function stable<T>(): (items: readonly T[]) => T[] {
+  let last: T[] = []
+  return (items) => {
+    if (!hasItems(last, items)) last = [...items]
+    return last
+  }
+}

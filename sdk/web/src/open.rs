@@ -1,0 +1,94 @@
+//! The open client, and its events on their way to the host.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use mls_client::{
+    Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, KeyPolicy, Options, Randomness, Store,
+    SystemClock,
+    app::{self, App, Error, ErrorReason, Event, EventKind, Events, Invitations},
+    dimls::remote::Remote,
+};
+
+use crate::{
+    calls::ThroughHost,
+    file, output,
+    protocol::{Output, Settings},
+};
+
+pub(crate) struct Open {
+    pub(crate) app: App,
+    pub(crate) kept_messages: usize,
+    events: Events,
+    erasures: u64,
+}
+
+impl Open {
+    pub(crate) fn new(stored: Bytes, given: Settings) -> Result<Self, Error> {
+        file::mount(stored).map_err(|error| Error::new(ErrorReason::Internal, error))?;
+        let mut store = Store::open(Path::new(file::NAME))?;
+        if Identity::load(&store)?.is_none() {
+            Identity::create(
+                &mut store,
+                ClientId::new(given.id).map_err(Error::malformed)?,
+                DEFAULT_CIPHERSUITE,
+            )?;
+        }
+        let options = Options {
+            patience: Duration::from_millis(given.patience_ms),
+            one_time_key_packages: given.key_packages,
+            ..Options::default()
+        };
+        let mut keys = KeyPolicy::default();
+        if let Some(lifetime) = given.key_lifetime_ms.map(Duration::from_millis) {
+            keys.key_package_lifetime = keys.key_package_lifetime.min(lifetime);
+            keys.renew_after = keys.key_package_lifetime * 2 / 3;
+        }
+        // Opening the client erases what has expired.
+        let (erasures, host) = (store.erasures()?, Arc::new(ThroughHost));
+        let transport = Arc::new(GrpcTransport::hosted(host.clone()));
+        let client = Client::with_key_policy(
+            store,
+            transport,
+            options,
+            Randomness::from_os(),
+            keys,
+            SystemClock::shared(),
+        )?;
+        let mut settings = app::Settings::default();
+        settings.invitations = if given.asks { Invitations::Ask } else { Invitations::Accept };
+        settings.kept_messages = Some(given.kept_messages);
+        let app = App::new(client, Remote::hosted(host), settings)?;
+        given.account_key.map(|key| app.set_account_key(&key)).transpose()?;
+        Ok(Open {
+            events: app.events(),
+            app,
+            kept_messages: given.kept_messages.try_into().unwrap_or(usize::MAX),
+            erasures,
+        })
+    }
+
+    /// Outputs the events of this step. A changed group comes with its state, because programs read that without waiting.
+    pub(crate) fn emit_events(&mut self) {
+        while let Some(Event { group, kind, .. }) = self.events.try_next() {
+            match kind {
+                EventKind::Changed { has_new_state: true } => {
+                    let groups = group
+                        .clone()
+                        .map_or_else(|| self.app.groups().unwrap_or_default(), |group| vec![group]);
+                    groups
+                        .iter()
+                        .filter_map(|group| group.state().ok())
+                        .for_each(|view| output(Output::View { view }));
+                }
+                // The group's keys were deleted.
+                EventKind::Left { .. } => file::erase(),
+                _ => {}
+            }
+            output(Output::Event { group: group.map(|group| group.id().to_string()), event: kind });
+        }
+        if self.app.erasures().is_ok_and(|now| std::mem::replace(&mut self.erasures, now) != now) {
+            file::erase();
+        }
+    }
+}
