@@ -37,9 +37,8 @@ add_library() { mkdir -p "$1" && cp "$built" "$1" && strip -x "$1/$library"; }
 
 rm -rf python/concordat python/build python/notices kotlin/made "$out/swift"
 generate python python/concordat
-mv python/concordat/concordat.py python/concordat/__init__.py
-# A thread that calls Python while that ends would abort the process.
-printf '\nimport atexit\natexit.register(shut_down)\n' >>python/concordat/__init__.py
+mv python/concordat/concordat.py python/concordat/_native.py
+cp python/package.py python/concordat/__init__.py
 add_library python/concordat
 ../../scripts/notices.py python/notices concordat-apps
 cp ../../LICENSE-* python/notices
@@ -47,6 +46,8 @@ platform=$(python3 -c 'import sysconfig; print(sysconfig.get_platform().replace(
 python3 -m pip wheel -q --no-deps --wheel-dir "$out" --config-settings "--build-option=--plat-name=$platform" ./python
 
 generate kotlin kotlin/made/sources
+python3 kotlin/adapt.py kotlin/made/sources/concordat/concordat.kt
+cp kotlin/Extensions.kt kotlin/made/sources/concordat
 add_library "kotlin/made/resources/$jna"
 cp -r python/notices kotlin/made/resources/META-INF
 mvn -q -B -f kotlin/pom.xml clean package
