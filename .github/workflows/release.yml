@@ -44,6 +44,21 @@ jobs:
           gh release create "$TAG" --verify-tag --title "Concordat $VERSION" \
             --notes "See CHANGELOG.md. The programs need glibc 2.36 or newer (Debian 12, Ubuntu 24.04). Image: $IMAGE" concordat-*.tar.gz*
 
+  api-docs:
+    needs: release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - name: The API references of the client libraries
+        run: |
+          name=concordat-${GITHUB_REF_NAME#v}-api-docs
+          scripts/api-docs.sh "$name"
+          tar -czf "$name.tar.gz" "$name"
+      - run: gh release upload "$GITHUB_REF_NAME" concordat-*-api-docs.tar.gz
+        env:
+          GH_TOKEN: ${{ github.token }}
+
   android:
     needs: release
     runs-on: ubuntu-24.04
