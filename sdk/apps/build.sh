@@ -42,6 +42,7 @@ cp python/package.py python/concordat/__init__.py
 add_library python/concordat
 ../../scripts/notices.py python/notices concordat-apps
 cp ../../LICENSE-* python/notices
+cp README.md python
 platform=$(python3 -c 'import sysconfig; print(sysconfig.get_platform().replace("-", "_").replace(".", "_"))')
 python3 -m pip wheel -q --no-deps --wheel-dir "$out" --config-settings "--build-option=--plat-name=$platform" ./python
 
