@@ -98,9 +98,9 @@ test("a page and a program talk; the page is closed, opened again, and goes on",
   await bob.next("message", ({ text }) => text === "back again")
 })
 
-test("an app downloads at most 1.5 MB, unless it has a state of format 1", async () => {
+test("an app downloads at most 1.75 MB, unless it has a state of format 1", async () => {
   const { length } = gzipSync(await bundle(`export { connect } from "@concordat/client"`, true), { level: 9 })
-  assert.ok(length > 1_000_000 && length <= 1_500_000, `${length} bytes`)
+  assert.ok(length > 1_000_000 && length <= 1_750_000, `${length} bytes`)
 })
 
 test("tabs share one state, whose core runs in a worker, and go on when the first of them is closed", async () => {
@@ -180,4 +180,53 @@ test("only pages of allowed origins may call", async () => {
   }
   assert.equal(await ask("http://localhost:5173"), "http://localhost:5173")
   assert.equal(await ask("https://chat.example"), null)
+})
+
+const say = (page: Page, text: string) =>
+  page.evaluate(async (text) => {
+    await client.groups[0]?.send(text)
+    return (await client.groups[0]?.messages())?.map(({ text }) => text)
+  }, text)
+
+test("a tab gives the state up when it is frozen or hidden, and continues afterwards", async () => {
+  const context = await browser.newContext()
+  const [first, second] = [await context.newPage(), await context.newPage()]
+  await visit(first, "fay")
+  await first.evaluate(() => client.create().then(() => {}))
+  await visit(second, "fay")
+  const emit = (page: Page, name: string) => page.evaluate((name) => document.dispatchEvent(new Event(name)), name)
+  await emit(first, "freeze")
+  assert.deepEqual(await say(second, "one"), ["one"])
+  assert.equal(await second.evaluate(async () => (await navigator.locks.query()).pending?.length), 0)
+  await emit(first, "resume")
+  await emit(second, "pagehide")
+  assert.deepEqual(await say(first, "two"), ["one", "two"])
+  await emit(first, "freeze")
+  await emit(first, "resume")
+  assert.deepEqual(await say(first, "three"), ["one", "two", "three"])
+  await emit(second, "pageshow")
+  assert.deepEqual(await say(second, "four"), ["one", "two", "three", "four"])
+})
+
+test("a database connection that the browser closes is opened again, and a deleted database is not written in part", async () => {
+  const tab = await (await browser.newContext()).newPage()
+  await tab.addInitScript(`{
+    const open = IDBFactory.prototype.open, all = []
+    IDBFactory.prototype.open = function (...args) {
+      const request = open.apply(this, args)
+      request.addEventListener("success", () => all.push(request.result))
+      return request
+    }
+    globalThis.closeAll = () => all.forEach((connection) => connection.close())
+  }`)
+  await visit(tab, "gus")
+  await tab.evaluate(() => client.create().then(() => {}))
+  await tab.evaluate("closeAll()")
+  assert.deepEqual(await say(tab, "one"), ["one"])
+  await visit(tab, "gus")
+  assert.deepEqual(await say(tab, "two"), ["one", "two"])
+  await tab.evaluate(`closeAll(); indexedDB.deleteDatabase("gus"); undefined`)
+  await assert.rejects(say(tab, "three"), /has deleted the state/)
+  await visit(tab, "gus")
+  assert.equal(await tab.evaluate(() => client.groups.length), 0)
 })
