@@ -6,7 +6,7 @@
 #   programs   cargo install --git, from a local URL
 #   crate      mls-client as a git dependency of an empty crate
 #   deb        the Debian package, unpacked into a folder
-#   apps       the wheel, the jar and the npm packages, as docs/apps/clients.md says
+#   apps       the wheel, the jar and the npm packages, as docs/apps/getting-started.md says
 #
 # crate and apps talk to the programs that were installed before them, or else to those in CONCORDAT_BIN. PROFILE=dev compiles sooner, and
 # takes RocksDB from scripts/rocksdb.sh.

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# All tests of the packages for apps: makes and installs them as docs/apps/clients.md says, and puts members on all of them into one group; then those of
-# the package for TypeScript alone. Needs the project's programs: cargo build --workspace --bins
-# With --page, only what docs/apps/clients.md says. With --quick, all but the longest tests in Chromium. --no-scenarios, as the first argument,
-# leaves out the scenarios in four languages.
+# Tests the packages for apps: builds and installs them as docs/apps/getting-started.md says, runs the manual's snippets in four languages, and puts
+# members in all languages into one group. Then it runs the TypeScript package's own tests. Needs the project's programs: cargo build --workspace --bins
+# --page runs only the installation and the first conversation. --quick leaves out the longest tests in Chromium. --no-scenarios, as the first
+# argument, leaves out test_scenarios.py.
 # Installs what else is missing, as root on Debian; elsewhere it says what that is.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/test"
@@ -27,7 +27,8 @@ MAVEN_OPTS+=" -Dmaven.wagon.rto=60000 -Daether.connector.requestTimeout=60000"
 MAVEN_OPTS+=" -XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 scenarios=(test_scenarios)
 [ "${1:-}" != --no-scenarios ] || { scenarios=() && shift; }
+../../scripts/snippets.py --check
 python3 -m unittest -v test_page
 [ "${1:-}" != --page ] || exit 0
-"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_groups test_people "${scenarios[@]}"
+"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_manual test_groups test_people "${scenarios[@]}"
 ../typescript/test.sh "$@"

@@ -41,6 +41,7 @@ class Gateway:
                 break
         self.address = re.search(r"^gateway\s+(\S+)$", greeting, re.M)[1]
         self.page = re.search(r"^page\s+(http://[^:]+:\d+)", greeting, re.M)[1]
+        self.attachments = re.search(r"^attachments\s+(\S+)$", greeting, re.M)[1]
         threading.Thread(target=self.process.stdout.read, daemon=True).start()
 
     def stop(self):
@@ -49,9 +50,9 @@ class Gateway:
 
 
 class Secured:
-    """A gateway with TLS that wants tokens, in front of a cluster of one node."""
+    """A gateway with TLS that wants tokens, in front of a cluster of one node. DeMLS and DiMLS groups need `has_disk`."""
 
-    def __init__(self):
+    def __init__(self, has_disk=False):
         self.folder = new_folder()
         self.certs = self.folder / "certs"
         subprocess.run([program("concordat-certs"), "init", str(self.certs)], check=True, stdout=subprocess.DEVNULL)
@@ -62,8 +63,9 @@ class Secured:
                     "--admin-listen", node_admin, *self._shown("node-1"))
         bootstrap = [program("ordering-service"), "admin", "--server", node, *self._shown("operator-1"), "bootstrap", "--node", f"1={peer},{node}"]
         _eventually(lambda: subprocess.run(bootstrap, check=True, capture_output=True))
+        disk = ["--data-dir", str(self.folder / "gateway")] if has_disk else []
         self._start("mls-gateway", "--ordering", node, "--listen", listen, "--admin-listen", admin, "--token-keys",
-                    str(self.certs / "tokens.pem"), *self._shown("gateway-1"))
+                    str(self.certs / "tokens.pem"), *disk, *self._shown("gateway-1"))
         _eventually(lambda: urllib.request.urlopen(f"http://{admin}/readyz").close())
         self.address = f"https://{listen}"
 

@@ -1,49 +1,33 @@
-"""Does what docs/apps/clients.md says, as it says it, in empty folders outside of the checkout. What it installs there is what the other tests use."""
+"""Follows docs/apps/getting-started.md and docs/apps/plain-grpc.md word for word, in empty folders outside the checkout.
+
+The other tests use the packages that it installs there.
+"""
 
 import os
 import re
 import shutil
 import subprocess
-import textwrap
 import unittest
 from pathlib import Path
 
-from programs import ROOT, Gateway, Secured
+from programs import ROOT, Gateway
 
-PAGE = (ROOT / "docs/apps/clients.md").read_text()
+PAGE = (ROOT / "docs/apps/getting-started.md").read_text()
+PLAIN_GRPC = (ROOT / "docs/apps/plain-grpc.md").read_text()
 # A block of code, and what was said before it.
 STEP = re.compile(r"(?P<said>(?:(?!```).*\n)*)```(?P<language>\w+)\n(?P<code>(?:(?!```).*\n)*)```\n")
-# Parts of programs, and what a program needs around them. Those are about real gateways.
-AROUND = {
-    "js": """
-        import { connect } from "@concordat/client"
-        const myServer = { freshToken: () => process.env.TOKEN }
-        %s
-        process.exit()
-    """,
-    "python": """
-        import asyncio, os
-        from concordat import Client
-        fresh_token = lambda: os.environ["TOKEN"]
-        async def main():
-            %s
-        asyncio.run(main())
-    """,
-}
-RUN = {"js": "node part.mjs", "python": "env/bin/python part.py"}
 
 
 class Page(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.gateway, cls.secured = Gateway(), Secured()
+        cls.gateway = Gateway()
         cls.addClassCleanup(cls.gateway.stop)
-        cls.addClassCleanup(cls.secured.stop)
 
     def test_a_stranger_gets_from_nothing_to_a_message_in_every_language(self):
         first = PAGE.split("\n## A first conversation\n")[1].split("\n## ")[0]
-        expected = re.search(r"It prints `(.*)`", first)[1]
-        for section in first.split("\n### ")[1:]:
+        expected = re.search(r"It prints `(.*?)`", first)[1]
+        for section in [*first.split("\n### ")[1:], PLAIN_GRPC]:
             title = section.split("\n")[0]
             with self.subTest(title):
                 self.here, printed = ROOT, ""
@@ -65,14 +49,9 @@ class Page(unittest.TestCase):
         if language == "sh":
             return self.shell(code)
         saved, run = re.search(r"Save this as `(.+?)`", said), re.search(r"run `(.+?)`", said)
-        if saved:
-            (self.here / saved[1]).write_text(self.as_here(code))
-            return self.shell(run[1]) if run else ""
-        *_, name = RUN[language].split()
-        before, after = textwrap.dedent(AROUND[language]).split("%s")
-        indent = before.split("\n")[-1]
-        (self.here / name).write_text(before + textwrap.indent(self.as_here(code), indent).strip() + after)
-        return self.shell(RUN[language])
+        self.assertTrue(saved, f"the page does not say what to do with:\n{code}")
+        (self.here / saved[1]).write_text(self.as_here(code))
+        return self.shell(run[1]) if run else ""
 
     def as_here(self, text):
         """The same with the folders and addresses of this test."""
@@ -81,7 +60,6 @@ class Page(unittest.TestCase):
             "/tmp)": f"{os.environ['SCRATCH']})",
             "http://127.0.0.1:7400": self.gateway.address,
             "127.0.0.1:7400": self.gateway.address.removeprefix("http://"),
-            "https://chat.example": self.secured.address,
         }
         for there, here in places.items():
             text = text.replace(there, here)
@@ -90,8 +68,7 @@ class Page(unittest.TestCase):
     def shell(self, command):
         """Runs it where the last one has led."""
         here = Path(os.environ["SCRATCH"], "here")
-        known = {"NODE_EXTRA_CA_CERTS": self.secured.ca, "SSL_CERT_FILE": self.secured.ca, "TOKEN": self.secured.token("ann")}
-        env = {**os.environ, "CONCORDAT_GATEWAY": self.gateway.address} | (known if "part." in command else {})
+        env = {**os.environ, "CONCORDAT_GATEWAY": self.gateway.address}
         script = f"{self.as_here(command)}\npwd >{here}"
         done = subprocess.run(["bash", "-ec", script], cwd=self.here, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=1800)
         self.assertEqual(done.returncode, 0, f"{command}\n{done.stdout}")
