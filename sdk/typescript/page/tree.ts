@@ -1,4 +1,4 @@
-// What became of the group's commits, as its members tell it: one line, and branches beside it while the network is partitioned.
+// Builds the commit tree from what the members report: the log, and branches beside it while the network is partitioned.
 
 export const SITES = ["north", "south"] as const
 export type Site = (typeof SITES)[number]
@@ -14,7 +14,7 @@ export interface Commit {
   parent: string | null
   epoch: number
   by: string
-  /** `aside`: another commit holds. What was said here is read all the same. */
+  /** `aside`: another commit has won. The messages of this one are still delivered. */
   place: "canonical" | "branch" | "aside"
   said: { read: boolean }[]
   /** Ends of the branches that come together in it. */
@@ -23,7 +23,7 @@ export interface Commit {
 
 export interface Tree {
   commits: Commit[]
-  /** At which commit the people of each site stand. */
+  /** The current commit of each site. */
   heads: Partial<Record<Site, string>>
 }
 
@@ -50,14 +50,14 @@ export function grow(told: readonly Told[], isCut: boolean): Tree {
       lost.push(event.from)
       if (event.to) heads[event.site] = event.to
     } else {
-      // Each site tells of a message once.
+      // Each site reports a message once.
       const message = said.get(event.id) ?? { read: false }
       if (said.has(event.id)) message.read = true
       else commits.get(head ?? "")?.said.push(message)
       said.set(event.id, message)
     }
   }
-  // A site without people has the log all the same.
+  // A site without people still has the log.
   const [any] = Object.values(heads)
   if (any && !isCut) for (const site of SITES) heads[site] ??= any
   return { commits: [...commits.values()], heads }

@@ -1,1 +1,0 @@
-export const element = <E extends HTMLElement>(id: string) => document.getElementById(id) as E
