@@ -3,7 +3,7 @@ import { element, h, type View } from "./dom.js"
 import { afterDraw } from "./screen.js"
 import { type Commit, SITES, type Tree } from "./tree.js"
 
-const [COLUMN, LANE, RADIUS, MARGIN] = [52, 66, 13, 50]
+const [COLUMN, LANE, RADIUS, MARGIN] = [64, 66, 13, 50]
 /** Messages that are drawn below one commit. */
 const DOTS = 5
 

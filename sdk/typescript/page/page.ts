@@ -37,7 +37,7 @@ function topBar(): View {
     person && avatar(person.name),
     h(
       "div",
-      { class: "grow" },
+      { class: "me" },
       h("b", { class: "clipped" }, person && `${person.name}, in the ${person.site}`),
       h("small", { class: "connection", role: "status" }, h("i", { class: `dot ${kind}` }), state),
     ),

@@ -8,8 +8,11 @@ export const isAtEnd = ({ scrollTop, clientHeight, scrollHeight }: HTMLElement):
 export function holdPosition(scroller: HTMLElement): () => void {
   if (isAtEnd(scroller)) return () => scroller.scrollTo({ top: scroller.scrollHeight })
   const anchor = [...scroller.querySelectorAll("article")].find(({ offsetTop }) => offsetTop >= scroller.scrollTop)
-  const top = anchor?.offsetTop ?? 0
+  if (!anchor) return () => {}
+  // The lower edge, because a message loses its author's name when an older one of the same person appears above it.
+  const edge = () => anchor.offsetTop + anchor.offsetHeight
+  const before = edge()
   return () => {
-    if (anchor?.isConnected && anchor.offsetTop !== top) scroller.scrollTop += anchor.offsetTop - top
+    if (anchor.isConnected && edge() !== before) scroller.scrollTop += edge() - before
   }
 }

@@ -1,4 +1,5 @@
 // The dialogs that start a group or a direct conversation.
+import { ConcordatError, type Group } from "@concordat/client"
 import { Dialog } from "./dialog.js"
 import { h, isolated, type View } from "./dom.js"
 import type { Messenger } from "./messenger.js"
@@ -9,17 +10,26 @@ const nobody = () => h("p", { class: "soft" }, "Nobody else is here yet. Open an
 const option = (name: string, title: string, text: string, checked: boolean): View =>
   h("label", { class: "row" }, h("span", { class: "grow" }, title, h("small", {}, text)), h("input", { type: "checkbox", name, checked }))
 
+async function openWhenReady(messenger: Messenger, dialog: Dialog, creating: Promise<Group>): Promise<void> {
+  const { id } = await creating.catch((error) => {
+    // The group stays queued, so the form must not invite a second attempt.
+    if (error instanceof ConcordatError && error.isTemporary) dialog.close()
+    throw error
+  })
+  dialog.close()
+  messenger.open(id)
+}
+
 export function newGroup(messenger: Messenger): void {
   new Dialog("New group", (dialog) => {
     const create = async (data: FormData) => {
-      const group = await messenger.client.create({
+      const creating = messenger.client.create({
         name: String(data.get("name")).trim(),
         members: data.getAll("member").map(String),
         kind: data.has("demls") ? "demls" : "mls",
         rights: data.has("adminsOnly") ? "adminsOnly" : "everybody",
       })
-      dialog.close()
-      messenger.open(group.id)
+      await openWhenReady(messenger, dialog, creating)
     }
     const people = messenger.contacts.map((person) =>
       h(
@@ -53,11 +63,7 @@ export function newGroup(messenger: Messenger): void {
 
 export function newDirect(messenger: Messenger): void {
   new Dialog("New chat", (dialog) => {
-    const start = async (person: string) => {
-      const group = await messenger.client.direct(person, { kind: "demls" })
-      dialog.close()
-      messenger.open(group.id)
-    }
+    const start = (person: string) => openWhenReady(messenger, dialog, messenger.client.direct(person, { kind: "demls" }))
     const people = messenger.contacts.map((person, index) =>
       button([avatar(person), isolated(person)], () => dialog.run(() => start(person)), { key: person, class: "row", autofocus: index === 0 }),
     )
