@@ -41,8 +41,12 @@ export function grow(told: readonly Told[], isCut: boolean): Tree {
       if (known && !isProvisional) known.place = "canonical"
       if (!known) {
         const parent = (isProvisional ? head : inLog(epoch - 1)?.id) ?? null
-        commits.set(id, { id, parent, epoch, by, place: isProvisional ? "branch" : "canonical", said: [], merges: isProvisional ? [] : lost })
-        if (!isProvisional) lost = []
+        commits.set(id, { id, parent, epoch, by, place: isProvisional ? "branch" : "canonical", said: [], merges: [] })
+      }
+      // The other site may report the commit that repeats a lost one before this site has reported the loss.
+      if (!isProvisional && (!known || lost.some((end) => commits.get(end)?.by === by))) {
+        commits.get(id)?.merges.push(...lost)
+        lost = []
       }
       heads[event.site] = id
     } else if (event.type === "wentBack") {

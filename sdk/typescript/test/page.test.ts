@@ -69,7 +69,7 @@ async function act(page: Page, text: string, action: string): Promise<void> {
 
 async function setLink(state: "cut" | "restored"): Promise<void> {
   await ann.getByRole("switch", { name: "Cut the link", checked: state !== "cut" }).click()
-  await connection(bob, state === "cut" ? "Cut off" : "Online")
+  await bob.getByText("Node 3 no quorum").waitFor({ state: state === "cut" ? "visible" : "detached" })
 }
 
 async function createGroup(page: Page, name: string, members: string[], toggled: string[] = []): Promise<void> {
@@ -207,7 +207,7 @@ test("both sites talk during a cut, and the backlog drains afterwards", async ()
   await bob.getByText("2 waiting").waitFor()
   await bob.locator("g.branch .said").waitFor()
   await bob.locator("g.canonical", { hasText: "north" }).locator(".said").waitFor({ state: "detached" })
-  await bob.getByText("Node 3 no quorum").waitFor()
+  await connection(bob, "Cut off")
   assert.equal(await bob.getByText("We sail at noon.").count(), 0, "the link is really cut")
   if (process.env.SHOT) {
     await bob.mouse.move(0, 0)
@@ -223,6 +223,7 @@ test("both sites talk during a cut, and the backlog drains afterwards", async ()
   await field(bob).fill("half a thought")
   await Promise.all([bob.getByText("Caught up: 2 messages").waitFor(), setLink("restored")])
   for (const page of [ann, bob, carla]) for (const text of ["Not yet", "We sail at noon.", "The crew"]) await sent(page, text)
+  await connection(bob, "Online")
   assert.deepEqual(await texts(bob), await texts(ann))
   await focused(field(bob))
   assert.equal(await field(bob).inputValue(), "half a thought")
