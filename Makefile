@@ -160,6 +160,15 @@ lint: ready ## Check with clippy; warnings are errors
 lint-web: ## The same for what is compiled to WebAssembly only
 	sdk/web/build.sh --lint
 
+.PHONY: lint-docs
+lint-docs: ## Check the links of the manual, and that its snippets are those that the tests run
+	scripts/check-docs.py
+	scripts/snippets.py --check
+
+.PHONY: api-docs
+api-docs: ## Generate the API reference of each client library, in target/api-docs
+	scripts/api-docs.sh
+
 .PHONY: fmt
 fmt: ## Format the code
 	$(CARGO) fmt --all

@@ -27,8 +27,8 @@ MAVEN_OPTS+=" -Dmaven.wagon.rto=60000 -Daether.connector.requestTimeout=60000"
 MAVEN_OPTS+=" -XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 scenarios=(test_scenarios)
 [ "${1:-}" != --no-scenarios ] || { scenarios=() && shift; }
-../../scripts/snippets.py --check
+../../scripts/lint-python.sh
 python3 -m unittest -v test_page
 [ "${1:-}" != --page ] || exit 0
-"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_manual test_groups test_people "${scenarios[@]}"
+"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_manual test_idioms test_groups test_people "${scenarios[@]}"
 ../typescript/test.sh "$@"

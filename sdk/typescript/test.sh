@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # All tests of the package, and of the .proto files that it is made from: `npm test`, or `npm test -- test/engine.test.ts` for some.
 # Installs what it needs but Node.js 20, Rust and git. The project's programs are in CONCORDAT_BIN, CARGO_TARGET_DIR/debug or target/release;
-# a Chromium is in CHROMIUM or on the PATH, and root gets Debian's.
+# a Chromium is in CHROMIUM or on the PATH, and root gets Debian's. The scenarios of the manual also run in a Firefox that is in FIREFOX or on the PATH.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
@@ -15,7 +15,8 @@ if [ -z "$CHROMIUM" ]; then
   apt-get -q update && DEBIAN_FRONTEND=noninteractive apt-get -qy install --no-install-recommends chromium
   CHROMIUM=$(command -v chromium)
 fi
-export CHROMIUM
+FIREFOX=${FIREFOX:-$(command -v firefox-esr || command -v firefox || true)}
+export CHROMIUM FIREFOX
 
 [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund
 npx buf lint ../../proto
@@ -33,7 +34,7 @@ tar -xzf "$packed"/*.tgz -C "$packed" --strip-components 1
 npm run --silent lint
 [ $# -gt 0 ] || set -- test/*.test.ts
 if [ "$1" = --quick ]; then
-  mapfile -t quick < <(printf '%s\n' test/*.test.ts | grep -vE '/(browser-people|page)\.')
+  mapfile -t quick < <(printf '%s\n' test/*.test.ts | grep -vE '/(browser-people|browser-manual|page)\.')
   set -- "${quick[@]}"
 fi
 # A few at the same time: they mostly wait. Each file has a cluster of its own, and ten minutes.

@@ -231,7 +231,7 @@ mod tests {
             status(answers, 2).shards[0].applied_index = 7;
         });
         let all = health.problems.join("\n");
-        for expected in ["3600 s behind", "600 MiB", "node 3 lacks 49900", "node 2 has 49993"] {
+        for expected in ["3600 s behind", "600 MiB", "node 3 is 49900", "node 2 has 49993"] {
             assert!(all.contains(expected), "{expected} is not in\n{all}");
         }
         assert_eq!(health.shards[0].may_lose, 0);

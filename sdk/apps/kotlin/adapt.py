@@ -35,7 +35,7 @@ def replace(source: str, pattern: str, replacement: str) -> str:
 
 def main(file: Path) -> None:
     source = with_equality(file.read_text())
-    source = replace(source, r"(open class Client:.*?override fun close\(\) \{)", r"\1\n        if (!wasDestroyed.get()) stopBlocking()")
+    source = replace(source, r"(open class Client:.*?override fun destroy\(\) \{)", r"\1\n        if (!wasDestroyed.get()) stopBlocking()")
     file.write_text(replace(source, r"public interface Progress\b", "public fun interface Progress"))
 
 

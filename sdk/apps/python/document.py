@@ -3,7 +3,6 @@
 import inspect
 import sys
 import typing
-from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import concordat
@@ -27,8 +26,6 @@ def hide_sentinel(function: typing.Any) -> None:
 
 
 def main(folder: Path) -> None:
-    # The annotations that package.py adds are resolved in this module.
-    vars(_native).update(Callable=Callable, Iterable=Iterable)
     concordat.__all__ = sorted(name for name in concordat.__all__ if not name.endswith(("Protocol", "Impl")))
     for name in concordat.__all__:
         public = getattr(concordat, name)

@@ -59,13 +59,13 @@ def _convert(owner: type, methods: str, parameter: str, convert: Callable[[Any],
         setattr(owner, name, wrap(getattr(owner, name)))
 
 
-_NAMES = "str | Iterable[str]"
+_NAMES = "str | typing.Iterable[str]"
 _convert(_native.Client, "create_with", "members", _names, _NAMES)
 _convert(_native.Client, "create_dimls", "others", _names, _NAMES)
 _convert(_native.Group, "create_successor", "others", _names, _NAMES)
 _convert(_native.Group, "invite remove", "clients", _names, _NAMES)
 _convert(_native.Group, "send_data send_quietly send_transient queue", "data", _content, "str | bytes")
-_convert(_native.AttachmentStore, "upload download", "progress", _progress, "Callable[[int, int], None] | None")
+_convert(_native.AttachmentStore, "upload download", "progress", _progress, "typing.Callable[[int, int], None] | None")
 
 
 async def _iterate(stream: _native.EventStream) -> AsyncIterator[_native.ClientEvent]:

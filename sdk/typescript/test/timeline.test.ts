@@ -1,12 +1,14 @@
 // Snapshots, attachments and arguments: what the package adds to the core's timelines.
 import assert from "node:assert/strict"
 import { once } from "node:events"
+import { readFileSync } from "node:fs"
 import { createServer } from "node:http"
 import type { AddressInfo } from "node:net"
+import { join } from "node:path"
 import { after, before, type TestContext, test } from "node:test"
-import { type Client, connect, MAX_ATTACHMENT_BYTES, MemoryStore, type Snapshot } from "../src/node.js"
+import { type Client, type ConnectOptions, connect, MAX_ATTACHMENT_BYTES, MemoryStore, type Snapshot, tsMls } from "../src/node.js"
 import { until } from "./people.js"
-import { type Secured, startSecured } from "./programs.js"
+import { newFolder, type Secured, startSecured } from "./programs.js"
 
 let gateway: Secured
 let people = 0
@@ -15,14 +17,14 @@ before(async () => {
 })
 after(() => gateway?.stop())
 
-async function newPerson(t: TestContext, seconds = 600): Promise<Client> {
+async function newPerson(t: TestContext, seconds = 600, options: Partial<ConnectOptions> = {}): Promise<Client> {
   const id = `person-${people++}`
   let [token, renewAt] = ["", 0]
   const renewed = async () => {
     if (Date.now() > renewAt) [token, renewAt] = [await gateway.token(id, seconds), Date.now() + seconds * 250]
     return token
   }
-  const client = await connect({ id, state: new MemoryStore(), gateway: gateway.address, ca: gateway.ca, token: renewed })
+  const client = await connect({ id, state: new MemoryStore(), gateway: gateway.address, ca: gateway.ca, token: renewed, ...options })
   t.after(() => client.close())
   return client
 }
@@ -132,4 +134,36 @@ test("a token that expires and is renewed is no problem, and the client stays on
   // Long enough for two tokens to expire.
   for (const end = Date.now() + 12_000; Date.now() < end; ) await Promise.all([ann.once("message"), group.post("ping")])
   assert.deepEqual(seen, [])
+})
+
+test("a deleted or expired post leaves the files of its author and its reader", async (t) => {
+  const folder = await newFolder()
+  const [first, second] = [join(folder, "ann"), join(folder, "bob")]
+  const [ann, bob] = [await newPerson(t, 600, { state: first }), await newPerson(t, 600, { state: second })]
+  const stored = () => [first, second].map((file) => [...new Set(readFileSync(file, "latin1").match(/secret \d/g))].sort().join()).join("; ")
+  const holds = (texts: string) => until(() => stored() === `${texts}; ${texts}`, stored)
+  const group = await ann.create({ members: [bob.id] })
+  await group.post("secret 1")
+  const id = await group.post("secret 2")
+  await holds("secret 1,secret 2")
+  await group.deleteMessage(id)
+  await holds("secret 1")
+  await group.post("secret 3", { expiresInMs: 4000 })
+  await holds("secret 1,secret 3")
+  await holds("secret 1")
+})
+
+test("a client on ts-mls receives a post as its bytes, and continues", async (t) => {
+  const [ann, bob] = [await newPerson(t), await newPerson(t, 600, { engine: tsMls() })]
+  const [group, received] = [await ann.create({ members: [bob.id] }), bob.once("message")]
+  await group.post("a post")
+  const { group: theirs, text } = await received
+  assert.match(text, /mimi:.*a post$/s)
+  await assert.rejects(theirs.timeline(), { reason: "UNSUPPORTED" })
+  await theirs.send("plain")
+  await group.sync()
+  assert.deepEqual(
+    (await group.timeline()).items.map(({ text }) => text),
+    ["a post", "plain"],
+  )
 })

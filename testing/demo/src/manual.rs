@@ -179,7 +179,7 @@ impl World {
     /// Stops an app. Its state is free once the handles of its groups are dropped too.
     async fn close(&self, app: App) {
         app.stop().await;
-        lock(&self.apps).retain(|one| one.client().id() != app.client().id());
+        lock(&self.apps).retain(|one| one.id() != app.id());
     }
 }
 
@@ -196,7 +196,7 @@ async fn sign_in(world: &World) -> Result<()> {
     options.security.token = Some(token_file);
     options.security.ca = Some(ca_file);
     let (app, events) = App::connect(options).await?;
-    show(format!("signed in as {}", mls_client::text::name(app.client().id().as_bytes())));
+    show(format!("signed in as {}", app.id()));
     // endregion
     drop(events);
     app.create(NewGroup { name: Some("Notes".into()), ..NewGroup::default() }).await?;

@@ -74,7 +74,8 @@ impl SiteRules {
         if tree.get(&id).is_some() || view.recorded(&id)?.is_some() {
             return Ok(Ok(()));
         }
-        let branch = Branch::to(tree, view, &entry.parent)?;
+        let branch = Branch::to(tree, view, &entry.parent)?
+            .ok_or(ReadError::Missing { what: "a commit of a branch" })?;
         if entry.is_commit() {
             let is_refused = branch.commits.len() >= self.max_commits && entry.facts.removes.is_empty();
             return Ok(if is_refused {
@@ -97,8 +98,9 @@ impl SiteRules {
             if !is_elsewhere || view.recorded(commit)?.is_some() {
                 continue;
             }
-            let before = Branch::to(tree, view, &removal.parent)?;
-            if before.anchor == entry.parent || before.commits.contains(&entry.parent.into()) {
+            if let Some(before) = Branch::to(tree, view, &removal.parent)?
+                && (before.anchor == entry.parent || before.commits.contains(&entry.parent.into()))
+            {
                 // Unless the log has left that branch behind, the sender only has to read on.
                 if view.commit_ending(before.anchor_epoch)?.is_none() {
                     return Ok(Err(BranchRefusal::NotALeaf { child: *commit }.into()));
@@ -139,23 +141,26 @@ struct Branch {
 }
 
 impl Branch {
-    fn to<V: ForkView>(tree: &BranchTree, view: &V, state: &StateId) -> Result<Self, ReadError<V::Error>> {
+    /// `None` if the state follows an entry that the replica of the log has lost in a crash, and has not read again.
+    fn to<V: ForkView>(
+        tree: &BranchTree,
+        view: &V,
+        state: &StateId,
+    ) -> Result<Option<Self>, ReadError<V::Error>> {
         let (mut anchor, mut commits, mut removed) = (*state, BTreeSet::new(), BTreeSet::new());
         loop {
             let anchor_epoch = match view.recorded(&anchor.into())? {
                 Some(Recorded::Canonical { epoch, .. }) => epoch,
                 Some(Recorded::Dead(dead)) => dead.anchor_epoch,
                 None => {
-                    let commit = tree
-                        .get(&anchor.into())
-                        .ok_or(ReadError::Missing { what: "a commit of a branch" })?;
+                    let Some(commit) = tree.get(&anchor.into()) else { return Ok(None) };
                     commits.insert(anchor.into());
                     removed.extend(&commit.facts.removes);
                     anchor = commit.parent;
                     continue;
                 }
             };
-            return Ok(Self { anchor, anchor_epoch, commits, removed });
+            return Ok(Some(Self { anchor, anchor_epoch, commits, removed }));
         }
     }
 }

@@ -182,7 +182,7 @@ async fn no_commit_that_cannot_be_verified_takes_the_group_from_the_others() {
             );
         }
         let leaving_as_bob = with(public(&room, &bob, &[2, 0, 10], 1), &Bytes::new());
-        denied(room.submit("mal", &leaving_as_bob).await, "its author only");
+        denied(room.submit("mal", &leaving_as_bob).await, "only its author");
 
         // A proposal that only members understand excuses no other fault of a commit.
         let leaving = bob.leave();
@@ -221,7 +221,7 @@ async fn a_member_uploads_no_branch_that_its_author_could_not_have_submitted() {
     let join = Member::new("eve").join_external(&room.group_info("mal").await.unwrap());
     denied(upload("eve", &join).await, "not a member");
     let anns = ann.update();
-    denied(upload("mal", &anns).await, "its author only");
+    denied(upload("mal", &anns).await, "only its author");
     denied(upload("ann", &SubmitRequest { group_info: Bytes::new(), ..anns.clone() }).await, "ratchet tree");
     assert_eq!(upload("ann", &anns).await.unwrap().into_inner().new_entries, 1);
     world.stop().await;
@@ -270,7 +270,7 @@ async fn strangers_ask_to_be_added_only_as_often_as_the_group_allows() {
     let allow = SetJoinRequestsRequest { group_id: room.id.clone(), per_epoch: 1 };
     room.calls("ann").set_join_requests(allow).await.unwrap();
     denied(room.submit("dan", &ask("dan").0).await, "was removed");
-    denied(room.submit("eve", &ask("cat").0).await, "its author only");
+    denied(room.submit("eve", &ask("cat").0).await, "only its author");
     let (asking, recipient) = ask("cat");
     let seq = accepted(room.submit("cat", &asking).await.unwrap()).seq;
     assert_eq!(accepted(room.submit("cat", &asking).await.unwrap()).seq, seq, "the same answer again");

@@ -207,6 +207,16 @@ impl App {
         self.dgroups().stop().await;
     }
 
+    /// This device's client id, such as `ann;device=phone`.
+    pub fn id(&self) -> String {
+        crate::text::name(self.client().id().as_bytes())
+    }
+
+    /// The person whose device this is.
+    pub fn person(&self) -> String {
+        whose(self.client().id().as_bytes()).0
+    }
+
     /// The client below, which exposes the protocol.
     pub fn client(&self) -> &Client {
         &self.0.client

@@ -1,1 +1,102 @@
+//! What needs no gateway: stored formats, and the cost of the list of conversations.
 
+use std::fs;
+
+use super::*;
+use crate::{
+    DEFAULT_CIPHERSUITE, GrpcTransport, Identity, MessageId, Options, Place, Randomness, Security, Store,
+    store::{
+        StoreError, conversations,
+        tests::{STEPS, count_steps},
+        timeline::{self, NewRow},
+    },
+    timeline::Header,
+};
+
+const ARCHIVE: &[u8] = include_bytes!("../store/samples/history-1.archive");
+const ARCHIVE_KEY: [u8; 32] = [7; 32];
+
+fn offline(mut store: Store, name: &str) -> App {
+    let (id, nowhere) = (client_id(name).unwrap(), "http://127.0.0.1:1");
+    if Identity::load(&store).unwrap().is_none() {
+        Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE).unwrap();
+    }
+    let transport = Arc::new(GrpcTransport::new(nowhere, &id).unwrap());
+    let client = Client::new(store, transport, Options::default(), Randomness::from_os()).unwrap();
+    App::new(client, Remote::new(nowhere, &id, &Security::default()).unwrap(), Settings::default()).unwrap()
+}
+
+/// Both samples are of Ann's direct conversation with Bob.
+fn assert_is_sample(app: &App) -> (Group, Vec<TimelineItem>) {
+    let [conversation] = &app.conversations().unwrap()[..] else { panic!("one conversation") };
+    assert_eq!((conversation.peer.as_deref(), conversation.unread), (Some("bob"), 2));
+    let group = app.group(&conversation.group_id).unwrap();
+    let items = group.timeline(&Page::default()).unwrap().items;
+    assert_eq!(Vec::from_iter(items.iter().map(|item| &item.text)), ["hello", "", "a reply", "plain"]);
+    assert!(items[0].is_edited && items[1].is_deleted);
+    assert_eq!(
+        items[0].reactions,
+        [Reaction { emoji: "👍".into(), people: vec!["bob".into()], is_own: false }]
+    );
+    assert_eq!(items[2].quote, Some(Quote { person: "ann".into(), text: "hello".into() }));
+    (group, items)
+}
+
+#[tokio::test]
+async fn a_state_of_version_11_opens_whole_and_an_archive_brings_back_nothing_that_was_deleted() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-11.state")).unwrap();
+    let app = offline(Store::open(&path).unwrap(), "ann");
+    let (group, items) = assert_is_sample(&app);
+    group.delete_message(&items[0].id).await.unwrap();
+    assert_eq!(app.import_history(ARCHIVE, &ARCHIVE_KEY).unwrap(), 0);
+    assert!(group.item(&items[0].id).unwrap().unwrap().is_deleted);
+}
+
+#[tokio::test]
+async fn an_archive_of_version_1_opens_whole_and_a_changed_one_adds_nothing() {
+    let app = offline(Store::in_memory().unwrap(), "ann;device=new");
+    for at in 0..ARCHIVE.len() {
+        let mut changed = ARCHIVE.to_vec();
+        changed[at] ^= 1;
+        for archive in [&changed, &ARCHIVE[..at]] {
+            assert_eq!(
+                app.import_history(archive, &ARCHIVE_KEY).unwrap_err().reason,
+                ErrorReason::ArchiveInvalid
+            );
+        }
+    }
+    assert_eq!(app.conversations().unwrap(), []);
+    assert_eq!(app.import_history(ARCHIVE, &ARCHIVE_KEY).unwrap(), 3);
+    assert_is_sample(&app);
+}
+
+#[tokio::test]
+async fn the_list_of_conversations_costs_the_same_for_each_group_however_long_it_is() {
+    let steps = |groups: u16, messages: u8| {
+        let app = offline(Store::in_memory().unwrap(), "ann");
+        let fill = |db: &rusqlite::Connection, group: u16| {
+            let id = AnyGroupId::Logged(GroupId::new(group.to_be_bytes().to_vec()).unwrap());
+            conversations::set_archived(db, &id, crate::GroupKind::Mls.tag(), None, None)?;
+            (1..=messages).try_for_each(|number| {
+                let (message, sender) =
+                    (MessageId([number; 32]), if number + 2 > messages { b"bob" } else { b"ann" });
+                let row = NewRow::at(Header::plain(message), number.into(), sender, b"text");
+                timeline::insert(db, &id, &NewRow { place: Place::Canonical { seq: number.into() }, ..row })
+                    .map(drop)
+            })
+        };
+        app.client().write_timeline(|db| (0..groups).try_for_each(|group| fill(db, group))).unwrap();
+        app.client().with_store(|store| Ok::<_, StoreError>(store.db()).map(count_steps)).unwrap();
+        STEPS.take();
+        let all = app.conversations().unwrap();
+        assert!(
+            all.len() == usize::from(groups)
+                && all.iter().all(|one| one.unread == 2 && one.last_message.is_some())
+        );
+        STEPS.take()
+    };
+    let (few, many, long) = (steps(100, 5), steps(1000, 5), steps(100, 200));
+    assert!(few > 0 && many <= few * 11 && long <= few * 11 / 10, "{few}, {many}, {long}");
+}

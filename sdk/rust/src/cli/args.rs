@@ -27,7 +27,7 @@ pub(crate) struct Args {
     state_key_file: Option<PathBuf>,
 
     /// File with an account key that all your devices share, in the same format as the state key. Your
-    /// devices use it to sync which keys you have verified. The service cannot read that data.
+    /// devices use it to sync verified keys, and to encrypt read positions. The service cannot read that data.
     #[arg(long, env = "CONCORDAT_ACCOUNT_KEY_FILE", value_name = "FILE", global = true)]
     account_key_file: Option<PathBuf>,
 

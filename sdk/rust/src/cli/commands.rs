@@ -29,7 +29,7 @@ pub(super) async fn identity(
 ) -> anyhow::Result<()> {
     let (me, state, screen) = (session.name(), session.state.display(), &session.screen);
     if name.map(|name| own_id(name, device)).transpose()?.is_some_and(|id| id != *session.client.id()) {
-        bail!("{state} holds the identity of {me} already; use it, or choose another file with --state");
+        bail!("{state} already has the identity of {me}; use it, or choose another file with --state");
     }
     screen.say(format_args!("You are {me}. The identity is in {state}."));
     if name.is_none() {
@@ -41,13 +41,13 @@ pub(super) async fn identity(
         Err(error) => Err(error.into()),
     };
     match published.context(
-        "the identity is stored, but others cannot invite it before its KeyPackages are published; `join` tries again",
+        "the identity is stored, but others cannot invite it before its KeyPackages are published; run `join` to retry",
     )? {
         Some(count) => {
             screen.say(format_args!("Others can invite you: {} KeyPackages are published.", count.one_time));
             if session.client.id().device().is_some() {
                 let joined = people::join_own_groups(session).await;
-                joined.context("the groups of your other devices are not joined; `join` tries again")?;
+                joined.context("the groups of your other devices are not joined; run `join` to retry")?;
             }
         }
         None => screen.say(
@@ -250,7 +250,7 @@ pub(super) async fn send(
     let group = match session.group(group.id.as_deref()).await? {
         AnyGroupId::Logged(group) => group,
         AnyGroupId::Dimls(_) if is_quiet => {
-            bail!("a group of kind `dimls` has no quiet messages: leave out --quiet")
+            bail!("a group of kind `dimls` has no quiet messages: omit --quiet")
         }
         AnyGroupId::Dimls(id) => return dimls::send(session, &id, text).await,
     };
@@ -281,7 +281,9 @@ pub(super) async fn send(
 
 pub(super) async fn leave(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
     if let AnyGroupId::Dimls(_) = session.group(group.id.as_deref()).await? {
-        bail!("a group of kind `dimls` is left with `dgroup delete`, which deletes its messages here, too");
+        bail!(
+            "use `dgroup delete` to leave a group of kind `dimls`; that also deletes its messages from this device"
+        );
     }
     let group = session.logged(group.id.as_deref(), "leave").await?;
     session.change(Some(&group), session.client.leave(&group)).await?;
@@ -297,7 +299,9 @@ pub(super) async fn rejoin(session: &Session, group: &GroupArg) -> anyhow::Resul
     let group = match (session.group(group.id.as_deref()).await, &group.id) {
         (Ok(AnyGroupId::Logged(group)), _) => group,
         (Ok(AnyGroupId::Dimls(_)), _) => {
-            bail!("nobody rejoins a group of kind `dimls`: the others add you again while you `watch`")
+            bail!(
+                "a group of kind `dimls` cannot be rejoined: run `watch`, and the other members add you again"
+            )
         }
         // A group that this client does not know yet, by its whole id.
         (Err(unknown), Some(id)) => match hex::decode(id).ok().and_then(|id| GroupId::new(id).ok()) {
@@ -324,7 +328,7 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
             screen.say(format_args!("Others can invite you: {} KeyPackages are published.", count.one_time));
         }
         Ok(None) => screen.say("This gateway has no cluster: it serves groups of kind `dimls` only."),
-        Err(error) => screen.say(format_args!("What follows is what was known last: {error}")),
+        Err(error) => screen.say(format_args!("Showing the last known state: {error}")),
     }
     if let Ok(Some(_)) = published {
         // Whoever was invited meanwhile sees that group, too.

@@ -41,13 +41,11 @@ pub(super) async fn create(
     }
     deliver(session, &id).await?;
     session.screen.say(hex::encode(id.0));
-    session
-        .screen
-        .note("The group exists. The others take part with `dgroup join`, and read what is sent after that.");
+    session.screen.note("The group exists. The others join with `dgroup join`, and can read later messages.");
     if let Some(old) = old
         && let Err(error) = send(session, &old, &[dimls::successor::announcement(&id)]).await
     {
-        session.screen.note(format_args!("The old group is not told yet: {error:#}"));
+        session.screen.note(format_args!("The old group is not notified yet: {error:#}"));
     }
     Ok(())
 }
@@ -57,8 +55,9 @@ pub(super) async fn join(session: &Session) -> anyhow::Result<usize> {
     let (dgroups, screen) = (session.app.dgroups(), &session.screen);
     session.reach().await?;
     if dgroups.remote().list().await.map_err(Error::from)?.is_empty() {
-        screen
-            .note("No DiMLS group at this gateway names this client. Try again when the gateways have met.");
+        screen.note(
+            "No DiMLS group at this gateway names this client. Retry when the gateways have synchronized.",
+        );
     }
     let (mut events, mut joined) = (dgroups.events(), 0);
     // Anybody can name this client in a group: one that fails must not keep it out of the others.
@@ -258,5 +257,5 @@ pub(super) async fn deliver(session: &Session, id: &DgroupId) -> anyhow::Result<
 /// Waits until a group is not followed any more. Returns why.
 async fn end_of(ended: &mut watch::Receiver<Option<String>>) -> String {
     let reason = ended.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-    reason.unwrap_or_else(|| "the group is not followed any more".into())
+    reason.unwrap_or_else(|| "the subscription to the group has ended".into())
 }

@@ -114,7 +114,7 @@ async fn serve(session: Session, stream: UnixStream) {
         let ends = session.ends.clone();
         let done = match command {
             Err(_) => Err(anyhow::anyhow!(
-                "the process that uses the state file is of another version and does not know this command; end it first"
+                "the process that uses the state file has another version and does not know this command; stop it first"
             )),
             Ok(command) if command.talks() => {
                 let typed = Some(Typed::new(lines.into()));
@@ -155,7 +155,7 @@ pub(super) async fn hand_over(
 ) -> anyhow::Result<Handed> {
     let Ok(mut stream) = UnixStream::connect(address(state)?).await else { return Ok(Handed::NotTaken) };
     if !is_owner(&stream, state)? {
-        bail!("the state file is in use by a process of somebody else");
+        bail!("the state file is in use by a process of another user; choose another file with --state");
     }
     let (from, mut to) = stream.split();
     let mut told = BufReader::new(from).lines();
@@ -170,7 +170,7 @@ pub(super) async fn hand_over(
             next = told.next_line() => match next.ok().flatten() {
                 Some(line) => {
                     taken = true;
-                    match serde_json::from_str(&line).context("another version uses the state file; end it first")? {
+                    match serde_json::from_str(&line).context("another version uses the state file; stop it first")? {
                         Told::Taken => {}
                         line @ (Told::Said(_) | Told::Noted(_)) => Screen::Own.tell(&line),
                         Told::Shown(number) => command.go_on_after(number),
@@ -181,7 +181,7 @@ pub(super) async fn hand_over(
                 // This process watches on by itself.
                 None if !taken || command.watches() => return Ok(Handed::NotTaken),
                 None => bail!(
-                    "the process that uses the state file has ended meanwhile; see with `status` what became of this"
+                    "the process that uses the state file has exited; run `status` to check whether the command took effect"
                 ),
             },
             line_typed = next_line(typed), if typing => match line_typed {

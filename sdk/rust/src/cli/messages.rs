@@ -20,7 +20,7 @@ pub(super) async fn history(
             client.sync(&group).await
         };
         if let Err(error) = read.await {
-            screen.note(format_args!("What follows is what was known last: {error}"));
+            screen.note(format_args!("Showing the last known state: {error}"));
         }
     }
     let group = session.app.handle((&group).into());

@@ -118,7 +118,9 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
             dimls::create(session, with, after.as_deref(), name.as_deref()).await
         }
         Command::Create { after: Some(_), .. } => {
-            anyhow::bail!("only a group of kind `dimls` needs a successor; others take `invite` and `remove`")
+            anyhow::bail!(
+                "only a group of kind `dimls` needs a successor; use `invite` and `remove` for other kinds"
+            )
         }
         Command::Create { kind, name, retention, .. } => {
             commands::create(session, *kind, name.as_deref(), retention.policy(*kind)?).await

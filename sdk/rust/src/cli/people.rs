@@ -71,7 +71,7 @@ pub(super) async fn join_own_groups(session: &Session) -> anyhow::Result<usize> 
     let joined = match session.client.join_own_groups().await {
         Err(mls_client::Error::Call(error)) if error.is_cut_off() => {
             session.screen.note(
-                "This site is cut off. Running members add a new device to its person's `demls` groups, and `join` takes those in.",
+                "This site is cut off. Running members add a new device to its person's `demls` groups, and `join` fetches those invitations.",
             );
             Vec::new()
         }
@@ -193,9 +193,7 @@ pub(super) async fn invitations(session: &Session, wait: u64) -> anyhow::Result<
     }
     match waiting.is_empty() {
         true => screen.say("No invitation waits."),
-        false => {
-            screen.note("Answer with `accept -g ID` or `decline -g ID`; `block NAME` keeps somebody away.")
-        }
+        false => screen.note("Answer with `accept -g ID` or `decline -g ID`; `block NAME` blocks a person."),
     }
     Ok(())
 }
@@ -226,7 +224,7 @@ async fn invitation(session: &Session, group: &GroupArg) -> anyhow::Result<Group
     }
     match waiting.len() {
         1 => Ok(waiting.remove(0)),
-        0 => bail!("no such invitation waits; `invitations` takes in and lists those that do"),
-        many => bail!("{many} invitations wait; say which with --group (see `invitations`)"),
+        0 => bail!("no such invitation waits; `invitations` fetches and lists the pending ones"),
+        many => bail!("{many} invitations wait; choose one with --group (see `invitations`)"),
     }
 }

@@ -249,14 +249,14 @@ impl Session {
                 if !self.client.is_confirmed(one)? && self.client.groups()?.iter().any(has_ended) {
                     let called = self.called(&AnyGroupId::Logged(one.clone()))?;
                     bail!(
-                        "the only group that this client is in now is one that somebody added it to; if you mean that one, say --group {called} (see `status`)"
+                        "this client's only group is an invitation that you have not accepted; to use it, pass --group {called} (see `status`)"
                     );
                 }
                 Ok(AnyGroupId::Logged(one.clone()))
             }
             ([], [one]) => Ok(AnyGroupId::Dimls(*one)),
             ([], []) => bail!(
-                "this client is in no group; start one with `create`, or take in an invitation with `join`"
+                "this client is in no group; create one with `create`, or accept an invitation with `join`"
             ),
             _ => {
                 let groups = current
@@ -265,7 +265,7 @@ impl Session {
                     .chain(dgroups.into_iter().map(AnyGroupId::Dimls));
                 let names = groups.map(|group| self.called(&group)).collect::<anyhow::Result<Vec<_>>>()?;
                 bail!(
-                    "this client is in {} groups; say which with --group (see `status`): {}",
+                    "this client is in {} groups; choose one with --group (see `status`): {}",
                     names.len(),
                     names.join(", ")
                 )
@@ -289,8 +289,8 @@ impl Session {
         }
         match matching.len() {
             1 => Ok(matching.remove(0)),
-            0 => bail!("this client has no group {}; see `status` for those that it has", wanted),
-            many => bail!("{many} groups begin with {start}; name more of it"),
+            0 => bail!("this client has no group {}; `status` lists its groups", wanted),
+            many => bail!("{many} groups begin with {start}; pass more digits"),
         }
     }
 
@@ -299,14 +299,14 @@ impl Session {
         if let Some(wanted) = wanted {
             return match self.named(wanted) {
                 Ok(AnyGroupId::Dimls(id)) => Ok(id),
-                _ => bail!("this client has no such DiMLS group; take part in one with `dgroup join`"),
+                _ => bail!("this client has no such DiMLS group; join one with `dgroup join`"),
             };
         }
         match &Records::dgroups(&self.client)?[..] {
             [one] => Ok(*one),
-            [] => bail!("this client is in no DiMLS group; take part in one with `dgroup join`"),
+            [] => bail!("this client is in no DiMLS group; join one with `dgroup join`"),
             many => {
-                bail!("this client is in {} DiMLS groups; say which with --id (see `status`)", many.len())
+                bail!("this client is in {} DiMLS groups; choose one with --id (see `status`)", many.len())
             }
         }
     }
@@ -316,7 +316,7 @@ impl Session {
         match self.group(wanted).await? {
             AnyGroupId::Logged(group) => Ok(group),
             AnyGroupId::Dimls(_) => bail!(
-                "nobody can {what} a group of kind `dimls`: its members are named once, for good; create another with `create --kind dimls --with NAME`"
+                "nobody can {what} a group of kind `dimls`: its members are fixed; create another with `create --kind dimls --with NAME`"
             ),
         }
     }
@@ -326,7 +326,7 @@ impl Session {
         match self.group(wanted).await? {
             AnyGroupId::Logged(group) => Ok(group),
             AnyGroupId::Dimls(_) => {
-                bail!("nobody can {what} a group of kind `dimls`: that takes `mls` or `demls`")
+                bail!("nobody can {what} a group of kind `dimls`: that needs the kind `mls` or `demls`")
             }
         }
     }
@@ -360,7 +360,7 @@ impl Session {
         if let Some(name) = name
             && self.named(name).is_ok_and(|other| other != *group)
         {
-            bail!("another group is called that, or its id begins so; choose another name");
+            bail!("another group has that name, or an id that begins with it; choose another name");
         }
         Ok(self.client.name_group(&local_id(group)?, name)?)
     }

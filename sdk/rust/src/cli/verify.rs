@@ -24,7 +24,7 @@ pub(super) async fn verify(
     }
     .await
     {
-        screen.note(format_args!("What follows is what was known last: {error}"));
+        screen.note(format_args!("Showing the last known state: {error}"));
     }
     let mut keys = session.client.member_keys(&group)?;
     let wanted = client_ids(member.map(str::to_owned).as_slice())?.pop();
@@ -40,7 +40,7 @@ pub(super) async fn verify(
     if !number.is_empty() {
         let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
         let key = keys.iter_mut().find(|key| digits(&key.safety_number) == digits(&number.concat())).context(
-            "that is not your safety number: look for a typing error. If there is none, somebody else has a key under one of your names",
+            "that is not your safety number: check it for typos. If there is none, somebody else has a key under one of your names",
         )?;
         session.client.set_verified(&key.member, &key.signature_key, true)?;
         key.is_verified = true;

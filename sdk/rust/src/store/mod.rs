@@ -31,7 +31,7 @@ pub(crate) mod pages;
 mod records;
 mod schema;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod timeline;
 mod uint;
 mod version_9;

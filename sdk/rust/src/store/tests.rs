@@ -306,11 +306,11 @@ fn files_of_versions_7_and_8_keep_undecided_messages_in_their_order_and_with_ids
     }
 }
 
-thread_local!(static STEPS: Cell<u64> = const { Cell::new(0) });
+thread_local!(pub(crate) static STEPS: Cell<u64> = const { Cell::new(0) });
 
 /// Counts the steps of SQLite's virtual machine in [`STEPS`] from now on. Unlike time, they do not depend on load.
 #[allow(unsafe_code)]
-fn count_steps(db: &rusqlite::Connection) {
+pub(crate) fn count_steps(db: &rusqlite::Connection) {
     extern "C" fn step(_: *mut std::ffi::c_void) -> std::ffi::c_int {
         STEPS.set(STEPS.get() + 1);
         0
@@ -445,5 +445,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 10, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 11, got: 99 })));
 }

@@ -61,7 +61,7 @@ impl Person {
     }
 
     /// Creates a group of a kind with bob, who joins it. Returns its id.
-    async fn group_with(&self, bob: &Person, kind: &str) -> String {
+    pub(crate) async fn group_with(&self, bob: &Person, kind: &str) -> String {
         let group =
             self.run(&["create", "--kind", kind, "--with", "bob"]).await.lines().next().unwrap().to_owned();
         if kind != "dimls" {

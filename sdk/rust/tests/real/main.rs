@@ -17,6 +17,7 @@ mod people_commands;
 mod running;
 mod service;
 mod successor;
+mod timeline_commands;
 mod trees_apart;
 mod trust;
 

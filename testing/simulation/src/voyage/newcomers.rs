@@ -316,8 +316,11 @@ impl Voyage {
             );
             let failed: BTreeSet<_> =
                 kim.take_failed_changes()?.into_iter().map(|failed| failed.change.subject).collect();
+            // Another member may have repeated that addition before the site knew of the revocation.
+            let is_thief = |notice: &Notice| matches!(notice, Notice::RemovedAsGone { member, .. } if member == thief.id().as_bytes());
+            let thief_is_reported = failed.contains("oli;device=stolen") || kim.was_told(&crew, is_thief);
             ensure!(
-                failed.len() == 3 && failed.contains("banned") && failed.contains("shy"),
+                thief_is_reported && failed.len() <= 3 && failed.contains("banned") && failed.contains("shy"),
                 "kim is told of the failures {failed:?}"
             );
             ensure!(

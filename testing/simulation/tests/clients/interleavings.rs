@@ -165,7 +165,7 @@ async fn check(slots: &[Slot], group: &GroupId, service: &Service) {
     let clients: Vec<_> = members.iter().map(|slot| &*slot.client).collect();
     let agreed = assert_agreement(&clients, group).await;
     let names: Vec<_> = members.iter().map(|slot| slot.name.as_bytes().to_vec()).collect();
-    assert_eq!(agreed.members, names);
+    assert_eq!(agreed.members, names, "{views:?}");
 
     // The log says which messages there are, and any client that has one says what is in it.
     let stored = slots.iter().flat_map(|slot| slot.client.messages(group, 0, usize::MAX).unwrap_or_default());
@@ -188,4 +188,10 @@ async fn check(slots: &[Slot], group: &GroupId, service: &Service) {
 #[test]
 fn nothing_is_lost_and_everybody_agrees() {
     simulate_seeds(1, seed(), 16, scenario);
+}
+
+/// With this seed, a client that has a waiting Welcome first tries an external commit, which is rejected.
+#[test]
+fn a_rejected_join_does_not_discard_a_welcome() {
+    simulate_seeds(1, 332_082_213, 1, scenario);
 }

@@ -12,3 +12,4 @@ mod people;
 mod running;
 mod splits;
 mod support;
+mod timelines;

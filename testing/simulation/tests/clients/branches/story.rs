@@ -45,8 +45,14 @@ pub(crate) async fn finish(member: &Member, group: &GroupId) {
     }
 }
 
-/// The network heals, members take turns until nothing happens any more, and all promises are checked.
+/// The network heals, and all promises are checked.
 pub(crate) async fn heal_and_check(service: &Service, group: &GroupId, members: &[Member]) {
+    heal(service, group, members).await;
+    service.check(group, members);
+}
+
+/// The network heals, and members take turns until nothing happens any more.
+pub(crate) async fn heal(service: &Service, group: &GroupId, members: &[Member]) {
     service.heal().await;
     for _ in 0..10 {
         let before = service.log(group).len();
@@ -62,7 +68,6 @@ pub(crate) async fn heal_and_check(service: &Service, group: &GroupId, members: 
             break;
         }
     }
-    service.check(group, members);
 }
 
 pub(crate) fn is_provisional(committed: &Committed) -> bool {

@@ -100,7 +100,7 @@ impl FaultyTransport {
         }
     }
 
-    fn gateway(&self) -> &GrpcTransport {
+    pub(crate) fn gateway(&self) -> &GrpcTransport {
         &self.gateways[*self.site.lock()]
     }
 

@@ -1,0 +1,18 @@
+// The Kotlin package behaves as Kotlin programmers expect. test_idioms.py runs this.
+import concordat.*
+import kotlinx.coroutines.flow.first
+import kotlinx.coroutines.runBlocking
+
+fun main(args: Array<String>) = runBlocking {
+    Client.connect("kim", args[0]).use { kim ->
+        val group = kim.create()
+        check(setOf(group, kim.groups().single()).size == 1)
+        group.queue("text")
+        kim.events().first { it.kind is EventKind.Message }
+        check(setOf(group.messages(), group.messages()).size == 1)
+        check(setOf(group.timeline(), group.timeline()).size == 1)
+        val error = runCatching { group.edit("00".repeat(32), "text") }.exceptionOrNull()
+        check((error as ConcordatException).reason == ErrorReason.UNKNOWN_MESSAGE)
+    }
+    Client.connect("kim", args[0]).use { println(it.groups().single().messages().single().text) }
+}
