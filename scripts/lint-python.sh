@@ -13,4 +13,4 @@ tools=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/ruff-$ruff-mypy-$mypy
 [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install -q "ruff==$ruff" "mypy==$mypy"; }
 "$tools/bin/ruff" check --no-cache --line-length 160 --target-version py310 "${sources[@]}" "${users[@]}" "${tests[@]}"
 "$tools/bin/mypy" --cache-dir "$tools/cache" --strict "${sources[@]}"
-"$tools/bin/mypy" --cache-dir "$tools/cache" --disallow-untyped-defs --ignore-missing-imports --disable-error-code attr-defined "${users[@]}"
+"$tools/bin/mypy" --cache-dir "$tools/cache" --disallow-untyped-defs --ignore-missing-imports --follow-imports skip "${users[@]}"

@@ -12,8 +12,8 @@ import inspect
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-from . import _native
-from ._native import *  # noqa: F403
+from concordat import _native
+from concordat._native import *
 
 __all__ = _native.__all__
 
