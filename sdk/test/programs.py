@@ -65,7 +65,7 @@ class Secured:
         _eventually(lambda: subprocess.run(bootstrap, check=True, capture_output=True))
         disk = ["--data-dir", str(self.folder / "gateway")] if has_disk else []
         self._start("mls-gateway", "--ordering", node, "--listen", listen, "--admin-listen", admin, "--token-keys",
-                    str(self.certs / "tokens.pem"), *disk, *self._shown("gateway-1"))
+                    str(self.certs / "tokens.pem"), *disk, "--push-host", "push.invalid", *self._shown("gateway-1"))
         _eventually(lambda: urllib.request.urlopen(f"http://{admin}/readyz").close())
         self.address = f"https://{listen}"
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use mls_client::{
-    Reordered, Transient,
+    PushSubscription, Reordered, Transient,
     app::{
         self, App, Connect, ConnectionState, Conversation, Error, Events, GroupKind, Invitations, MemberKey,
         NewGroup, QueuedChange,
@@ -197,6 +197,30 @@ impl Client {
     /// Processes the waiting invitations and reads all groups to their end.
     pub async fn sync(&self) -> Result<(), ConcordatError> {
         self.core.run(async move |app| app.sync().await).await
+    }
+
+    /// The gateway's VAPID public key, for subscribing to a push service. Empty if the gateway does not sign its push notifications.
+    pub async fn wakeup_key(&self) -> Result<Vec<u8>, ConcordatError> {
+        self.core.run(async move |app| Ok(app.client().vapid_public_key().await?.into())).await
+    }
+
+    /// Asks for a Web Push message when something arrives while this client is not connected. Call it at every start. `public_key` and
+    /// `auth_secret` are the subscription's `p256dh` and `auth`.
+    pub async fn register_wakeup(
+        &self,
+        endpoint: String,
+        public_key: Vec<u8>,
+        auth_secret: Vec<u8>,
+    ) -> Result<(), ConcordatError> {
+        let subscription =
+            PushSubscription { endpoint, public_key: public_key.into(), auth_secret: auth_secret.into() };
+        self.core.run(async move |app| Ok(app.client().register_wakeup(subscription).await?)).await
+    }
+
+    /// Ends the push notifications to one endpoint, or to all.
+    #[uniffi::method(default(endpoint = ""))]
+    pub async fn forget_wakeup(&self, endpoint: String) -> Result<(), ConcordatError> {
+        self.core.run(async move |app| Ok(app.client().forget_wakeup(&endpoint).await?)).await
     }
 
     /// Exports the timelines of these groups, or of all, for another device of this person. `key` is 32 random bytes.

@@ -419,6 +419,20 @@ suspend fun World.errors() {
     show("forgetting too early: ${failure { group.forget() }}")
 }
 
+suspend fun World.pushNotifications() {
+    val client = meet(ann)
+    // The public key is the base point of P-256.
+    val p256dh = "046b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c2964fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5".hexToByteArray()
+    val (endpoint, auth) = "https://push.invalid/ann" to ByteArray(16)
+    // region: push
+    client.registerWakeup(endpoint, p256dh, auth)
+    // When a push message arrives:
+    client.sync()
+    // endregion
+    client.forgetWakeup()
+    show("another push service: ${failure { client.registerWakeup("https://other.invalid/", p256dh, auth) }}")
+}
+
 suspend fun World.bots() {
     val (client, _, _, theirs) = pair()
     val ping = theirs.post("ping")
@@ -450,6 +464,7 @@ val scenarios = mapOf<String, suspend (World) -> Unit>(
     "connection" to World::connection,
     "verify-keys" to World::verifyKeys,
     "errors" to World::errors,
+    "push-notifications" to World::pushNotifications,
     "bots" to World::bots,
 )
 

@@ -483,6 +483,23 @@ async def errors():
 
 
 @scenario
+async def push_notifications():
+    client = await meet(ann)
+    # The public key is the base point of P-256.
+    p256dh = bytes.fromhex(
+        "046b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c2964fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5"
+    )
+    endpoint, auth = "https://push.invalid/ann", bytes(16)
+    # region: push
+    await client.register_wakeup(endpoint, p256dh, auth)
+    # When a push message arrives:
+    await client.sync()
+    # endregion
+    await client.forget_wakeup()
+    show(f"another push service: {await reason_of(client.register_wakeup('https://other.invalid/', p256dh, auth))}")
+
+
+@scenario
 async def bots():
     client, _, _, theirs = await pair()
     ping = await theirs.post("ping")

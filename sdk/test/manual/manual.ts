@@ -398,6 +398,20 @@ const scenarios: Record<string, (world: ReturnType<typeof setUp>) => Promise<voi
     show(`forgetting too early: ${await reasonOf(group.forget())}`)
   },
 
+  async "push-notifications"({ ann, meet, show }) {
+    const client = await meet(ann)
+    // The public key is the base point of P-256.
+    const p256dh = "BGsX0fLhLEJH-Lzm5WOkQPJ3A32BLeszoPShOUXYmMKWT-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"
+    const [endpoint, auth] = ["https://push.invalid/ann", "A".repeat(22)]
+    // region: push
+    await client.registerWakeup({ endpoint, keys: { p256dh, auth } })
+    // When a push message arrives:
+    await client.sync()
+    // endregion
+    await client.forgetWakeup()
+    show(`another push service: ${await reasonOf(client.registerWakeup({ endpoint: "https://other.invalid/", keys: { p256dh, auth } }))}`)
+  },
+
   async bots({ pair, show }) {
     const { client, theirs } = await pair()
     // region: bot

@@ -30,7 +30,7 @@ before(async () => {
   await once(pages, "listening")
   origin = `http://127.0.0.1:${(pages.address() as AddressInfo).port}`
   dev = await startGateway()
-  gateway = await startSecured(() => ["--allow-origin", origin])
+  gateway = await startSecured(() => ["--allow-origin", origin, "--push-host", "push.invalid"])
   // Browsers connect to no port 1.
   const addresses = { gateway: gateway.address, unreachable: "https://127.0.0.1:1", store: `${dev.page}/attachments` }
   const contents = `${await readFile(join(MANUAL, "manual.ts"))}

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use mls_client::{
-    Rights, Role,
+    PushSubscription, Rights, Role,
     app::{
         App, Attachment, AttachmentStore, Connect, ConnectionState, Delivery, Error, ErrorReason, EventKind,
         Group, GroupKind, GroupStatus, Invitations, NewGroup, Page, Post, TimelineItem,
@@ -595,6 +595,29 @@ async fn errors(world: &World) -> Result<()> {
     Ok(())
 }
 
+async fn push_notifications(world: &World) -> Result<()> {
+    let Pair { app, .. } = world.pair(None).await?;
+    // The public key is the base point of P-256.
+    let p256dh = hex::decode(
+        "046b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c296\
+         4fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5",
+    )?;
+    let (endpoint, auth) = ("https://push.invalid/ann".to_owned(), vec![0; 16]);
+    // region: push
+    let subscription = PushSubscription { endpoint, public_key: p256dh.into(), auth_secret: auth.into() };
+    app.client().register_wakeup(subscription.clone()).await?;
+    // When a push message arrives:
+    app.sync().await?;
+    // endregion
+    app.client().forget_wakeup("").await?;
+    let other = PushSubscription { endpoint: "https://other.invalid/".into(), ..subscription };
+    show(format!(
+        "another push service: {}",
+        reason_of(app.client().register_wakeup(other).await.map_err(Error::from))
+    ));
+    Ok(())
+}
+
 async fn bots(world: &World) -> Result<()> {
     let Pair { app, theirs, .. } = world.pair(None).await?;
     let mut events = app.events();
@@ -635,6 +658,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("connection", |world| Box::pin(connection(world))),
     ("verify-keys", |world| Box::pin(verify_keys(world))),
     ("errors", |world| Box::pin(errors(world))),
+    ("push-notifications", |world| Box::pin(push_notifications(world))),
     ("bots", |world| Box::pin(bots(world))),
 ];
 
