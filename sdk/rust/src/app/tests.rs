@@ -88,7 +88,12 @@ async fn the_list_of_conversations_costs_the_same_for_each_group_however_long_it
             })
         };
         app.client().write_timeline(|db| (0..groups).try_for_each(|group| fill(db, group))).unwrap();
-        app.client().with_store(|store| Ok::<_, StoreError>(store.db()).map(count_steps)).unwrap();
+        app.client()
+            .with_store(|store| {
+                count_steps(store.db());
+                Ok::<_, StoreError>(())
+            })
+            .unwrap();
         STEPS.take();
         let all = app.conversations().unwrap();
         assert!(
