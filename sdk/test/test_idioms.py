@@ -40,8 +40,12 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
         ann, al, _, _ = [await self.connect(name) for name in ("ann", "al", "a", "l")]
         group = await ann.create()
         await group.invite("al")
-        for one in (group, await ann.create_with("al"), await ann.create_dimls(others="al")):
+        for one in (group, await ann.create_with("al")):
             self.assertEqual(sorted((await one.state()).members), ["al", "ann"])
+        dimls = await ann.create_dimls(others="al")
+        async with asyncio.timeout(TIMEOUT):
+            while dimls.id() not in [one.id() for one in await al.groups()]:
+                await al.join_dimls()
         await group.queue("queued")
         await group.send_quietly("quiet")
         await group.send_transient("typing")

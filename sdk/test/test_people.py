@@ -48,8 +48,9 @@ class People(unittest.IsolatedAsyncioTestCase):
         phones = (await phone.next("joined")).group
         await bob.next("problem", lambda event: "ann;device=phone" in event.text)
         self.assertIn("ann;device=phone", [notice.new_device for notice in await bobs.notices()])
+        events = bob.client.events()
         await group.rename("Crew")
-        await bob.next("problem", lambda event: "Crew" in event.text)
+        await asyncio.wait_for(anext(event async for event in events if event.kind.is_renamed()), TIMEOUT)
         self.assertEqual(await bobs.name(), "Crew")
 
         await phones.send_quietly(b"one")
