@@ -274,7 +274,7 @@ async fn strangers_ask_to_be_added_only_as_often_as_the_group_allows() {
     let (asking, recipient) = ask("cat");
     let seq = accepted(room.submit("cat", &asking).await.unwrap()).seq;
     assert_eq!(accepted(room.submit("cat", &asking).await.unwrap()).seq, seq, "the same answer again");
-    denied(room.submit("eve", &ask("eve").0).await, "takes 1 requests");
+    denied(room.submit("eve", &ask("eve").0).await, "at most 1 join requests");
 
     ann.process_message(&asking.message);
     let adding = SubmitRequest { recipients: vec![recipient], ..ann.update() };

@@ -225,8 +225,6 @@ impl Client {
                     // It was added on a branch, and may have read further since.
                     (Status::Waiting, _) => false,
                     (Status::Active, Some(way_in)) => way_in.fork_seq >= welcome.seq,
-                    // An attempt to join that has failed has read nothing.
-                    (Status::Left(LeftReason::NeverJoined), _) => record.last_stay_end >= welcome.seq,
                     // One commit can remove a client and add it again.
                     (Status::Left(_), _) => record.seq > welcome.seq,
                     _ => record.seq >= welcome.seq,

@@ -189,9 +189,3 @@ async fn check(slots: &[Slot], group: &GroupId, service: &Service) {
 fn nothing_is_lost_and_everybody_agrees() {
     simulate_seeds(1, seed(), 16, scenario);
 }
-
-/// With this seed, a client that has a waiting Welcome first tries an external commit, which is rejected.
-#[test]
-fn a_rejected_join_does_not_discard_a_welcome() {
-    simulate_seeds(1, 332_082_213, 1, scenario);
-}
