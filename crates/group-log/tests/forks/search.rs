@@ -115,6 +115,13 @@ fn random_walks_with_sites_keep_every_promise_and_the_order_of_messages() {
     walks("sites", SITES, budget);
 }
 
+/// In one of these walks, a site has a removal on a branch whose parent its replica of the log has lost in a crash.
+#[test]
+fn a_site_whose_log_is_behind_its_branches_still_decides() {
+    let budget = Budget { commits: 3, apps: 5, nets: 4, crashes: 1, moves: 3, ..Budget::default() };
+    walk(SITES, budget, 332_082_210, 1000, 120).expect_none();
+}
+
 #[test]
 fn random_walks_with_sites_that_are_evicted_keep_every_promise_and_the_order_of_messages() {
     let budget = Budget { commits: 3, apps: 4, nets: 3, evictions: 1, moves: 1, ..Budget::default() };
