@@ -59,6 +59,8 @@ if has helm "lint, templates, refusals"; then
   done <tests/bad/cases.txt
   if has kubernetes-validate "objects against the schemas of Kubernetes $kubernetes"; then
     for objects in "$work"/*.install.yaml "$work"/*.upgrade.yaml; do
+      # Validation is slow, and most upgrades render what the installation does.
+      [[ $objects == *.upgrade.yaml ]] && cmp --silent "$objects" "${objects%.upgrade.yaml}.install.yaml" && continue
       # Kinds of operators (cert-manager, Prometheus) have no schema there; tests/objects.py looks at them.
       kubernetes-validate --strict --quiet --no-warn -k "$kubernetes" "$objects" >"$work/out" 2>&1 || fail "$(basename "$objects"): $(<"$work/out")"
       ok

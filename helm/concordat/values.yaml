@@ -14,6 +14,9 @@ clusterDomain: cluster.local
 
 # The name of this site. Leave empty if there is only one.
 site: ""
+# The region that stores the groups created through this release's gateways, and that its nodes belong to. Nodes of any region but main
+# need nodes.join. See docs/operate/regions-kubernetes.md.
+region: main
 
 serviceAccount:
   create: true
@@ -44,10 +47,14 @@ nodes:
   # Peer addresses (host:7200) of nodes at other sites, at least one of which is already a member. If set, this release's nodes join that
   # cluster instead of bootstrapping a new one.
   join: []
-  # A job that bootstraps the cluster once, from the first release's nodes.
+  # The number of these nodes' cell within the region. A further cell adds capacity. Releases with the same region and number are sites of
+  # one cell. Neither can change after the nodes have joined.
+  cell: 1
+  # A job that bootstraps the cluster once, from the first release's nodes. In any cell but main/1, it adds the cell's shards instead.
   bootstrap:
     enabled: true
-    # The number of Raft groups that MLS groups are distributed over. Cannot be changed later.
+    # The number of Raft groups that MLS groups are distributed over. Use 4 for a cell that joins, where an upgrade can also raise the
+    # number. For main/1 it counts only at bootstrap: use `admin add-shards` later.
     dataShards: 2
     # How long to wait for the nodes to start.
     waitSeconds: 300
@@ -55,6 +62,10 @@ nodes:
   restore:
     claim: ""
     folder: ""
+    # For any cell but main/1: the id of the running cluster, which the restored cell joins.
+    clusterId: ""
+    # For main/1: other folders of the claim, with backups of the other cells. The newest copy of the directory is restored.
+    directoryFrom: []
   # Create a new cluster from the PersistentVolumeClaim of one stopped node, after a majority is permanently lost. Set replicas to 1 during
   # the recovery.
   recover:
@@ -67,11 +78,16 @@ nodes:
   stopHoldSeconds: 86400
   # Other sites reach pod NAME at NAME.domain. Leave empty if the nodes are only used inside this Kubernetes cluster.
   advertiseDomain: ""
+  # Domains that get certificate names and DNS records as advertiseDomain does, but are not advertised. To change advertiseDomain in a
+  # running cluster, list the new domain here first, and keep the previous one here until every node has restarted.
+  extraDomains: []
+  # A node that is already a member replaces its addresses and site in the cluster when it starts with different ones.
+  updateAddresses: false
   # Create a service of this type for each pod, so that other sites can reach the nodes.
   perPodService:
     enabled: false
     type: LoadBalancer
-    # external-dns.alpha.kubernetes.io/hostname is added if advertiseDomain is set.
+    # external-dns.alpha.kubernetes.io/hostname is added if advertiseDomain or extraDomains is set.
     annotations: {}
   # Expose the nodes' API to gateways with awayDays. TLS is passed through, because nodes verify the gateways' certificates. The Raft port
   # is not exposed. Requires networkPolicy.remoteGateways.
@@ -221,7 +237,8 @@ gateways:
   extraVolumes: []
   extraVolumeMounts: []
 
-# Scheduled backups of the whole cluster. Each backup is verified before older ones are deleted.
+# Scheduled backups of the whole cluster or, if it has several cells, of this release's cell. Each backup is verified before older
+# ones are deleted.
 backups:
   # An existing PersistentVolumeClaim for the backups, which outlives the release. Empty disables backups.
   claim: ""
@@ -279,9 +296,12 @@ networkPolicy:
   clients: []
   # Sources that may scrape metrics (NetworkPolicyPeer). Empty allows every namespace.
   monitoring: []
-  # CIDRs of the nodes at other sites. If this is empty and nodes.enabled is false, gateways may connect to the ports in gateways.ordering
-  # at any address.
+  # CIDRs of the nodes and gateways at other sites and regions. If this and sitePeers are empty and nodes.enabled is false, gateways may
+  # connect to the ports in gateways.ordering at any address.
   siteCIDRs: []
+  # The pods of the cluster's other releases (NetworkPolicyPeer), with the same access as siteCIDRs. Use this for releases in the same
+  # Kubernetes cluster. Every node and gateway connects to the nodes of every region.
+  sitePeers: []
   # Sources that may connect to the nodes' API through nodes.expose (NetworkPolicyPeer): the sites' addresses, or the Gateway's pods.
   remoteGateways: []
   # The address of the Kubernetes API, which nodes call (NetworkPolicyPeer). Empty allows any address.

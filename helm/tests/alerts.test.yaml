@@ -246,7 +246,7 @@ tests:
           - exp_labels: { severity: warning, namespace: n, pod: g }
             exp_annotations:
               summary: Gateway g has branches that are not recorded in the log
-              description: The gateway reaches a quorum of every shard, but the branches of 2 groups have not been reconciled for 15 minutes.
+              description: The gateway reaches a quorum, but the branches of 2 groups have not been reconciled for 15 minutes.
               runbook: docs/operate/alerts.md#concordatreconciliationstuck
   - name: certificates
     interval: 5m
@@ -492,3 +492,324 @@ tests:
               summary: The disk of site has less than 512 MiB free
               description: At 256 MiB a site rejects new messages. Messages that it has already accepted are kept.
               runbook: docs/operate/alerts.md#concordatsitedisklow
+  - name: eu is cut off, and each release is a job
+    interval: 15s
+    input_series:
+      - { series: 'concordat_cell_info{namespace="n",job="main",node_id="1",cell="main/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="main",node_id="1",shard="0"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="main",node_id="1",shard="1"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="main",node_id="1",cell="main/1"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="main",node_id="1",cell="eu/1"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="main",node_id="1",cell="us/1"}', values: '1x40' }
+      - { series: 'concordat_cell_info{namespace="n",job="eu",node_id="2",cell="eu/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="eu",node_id="2",shard="0"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="eu",node_id="2",shard="2"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="eu",node_id="2",cell="main/1"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="eu",node_id="2",cell="eu/1"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="eu",node_id="2",cell="us/1"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_cell_info{namespace="n",job="us",node_id="3",cell="us/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="us",node_id="3",shard="0"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="us",node_id="3",shard="3"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="us",node_id="3",cell="eu/1"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_raft_leader_node_id{namespace="n",job="eu",node_id="2",shard="0"}', values: '1x4 0x20 1x15' }
+    alert_rule_test:
+      - { eval_time: 90s, alertname: ConcordatRegionCutOff, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: ConcordatRegionCutOff
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: eu, cell: eu/1 }
+            exp_annotations:
+              summary: Cell eu/1 is cut off from the directory
+              description: Its own groups continue. New devices and KeyPackage uploads wait, and revocations made elsewhere do not reach it.
+              runbook: docs/operate/alerts.md#concordatregioncutoff
+      - eval_time: 5m
+        alertname: ConcordatCellUnreachable
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: main, cell: eu/1 }
+            exp_annotations:
+              summary: Cell eu/1 is unreachable or has no quorum
+              description: The cell is cut off or down. Its groups wait for members in other regions, and DeMLS groups continue on branches.
+              runbook: docs/operate/alerts.md#concordatcellunreachable
+      - { eval_time: 5m, alertname: ConcordatQuorumLost, exp_alerts: [] }
+      - { eval_time: 5m, alertname: ConcordatNoLeader, exp_alerts: [] }
+      - { eval_time: 5m, alertname: ConcordatNodeCutOff, exp_alerts: [] }
+      - { eval_time: 8m, alertname: ConcordatRegionCutOff, exp_alerts: [] }
+      - { eval_time: 8m, alertname: ConcordatCellUnreachable, exp_alerts: [] }
+  - name: eu is cut off, and one job has all nodes
+    interval: 15s
+    input_series:
+      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="1",cell="main/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="all",node_id="1",shard="0"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="all",node_id="1",shard="1"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="all",node_id="1",cell="main/1"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="all",node_id="1",cell="eu/1"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="all",node_id="1",cell="us/1"}', values: '1x40' }
+      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="2",cell="eu/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="all",node_id="2",shard="0"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="all",node_id="2",shard="2"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="all",node_id="2",cell="main/1"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="all",node_id="2",cell="eu/1"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="all",node_id="2",cell="us/1"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="3",cell="us/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="all",node_id="3",shard="0"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="all",node_id="3",shard="3"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="all",node_id="3",cell="eu/1"}', values: '1x4 0x20 1x15' }
+      - { series: 'concordat_raft_leader_node_id{namespace="n",job="all",node_id="2",shard="0"}', values: '1x4 0x20 1x15' }
+    alert_rule_test:
+      - { eval_time: 90s, alertname: ConcordatRegionCutOff, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: ConcordatRegionCutOff
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: all, cell: eu/1 }
+            exp_annotations:
+              summary: Cell eu/1 is cut off from the directory
+              description: Its own groups continue. New devices and KeyPackage uploads wait, and revocations made elsewhere do not reach it.
+              runbook: docs/operate/alerts.md#concordatregioncutoff
+      - eval_time: 5m
+        alertname: ConcordatCellUnreachable
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: all, cell: eu/1 }
+            exp_annotations:
+              summary: Cell eu/1 is unreachable or has no quorum
+              description: The cell is cut off or down. Its groups wait for members in other regions, and DeMLS groups continue on branches.
+              runbook: docs/operate/alerts.md#concordatcellunreachable
+      - { eval_time: 5m, alertname: ConcordatQuorumLost, exp_alerts: [] }
+      - { eval_time: 5m, alertname: ConcordatNoLeader, exp_alerts: [] }
+      - { eval_time: 5m, alertname: ConcordatNodeCutOff, exp_alerts: [] }
+      - { eval_time: 8m, alertname: ConcordatRegionCutOff, exp_alerts: [] }
+      - { eval_time: 8m, alertname: ConcordatCellUnreachable, exp_alerts: [] }
+  - name: one node of eu does not reach the directory, and us has lost its own quorum
+    interval: 15s
+    input_series:
+      - { series: 'concordat_cell_info{namespace="n",job="eu",node_id="1",cell="eu/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="eu",node_id="1",shard="0"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="eu",node_id="1",shard="2"}', values: '1x40' }
+      - { series: 'concordat_cell_info{namespace="n",job="eu",node_id="2",cell="eu/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="eu",node_id="2",shard="0"}', values: '0x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="eu",node_id="2",shard="2"}', values: '1x40' }
+      - { series: 'concordat_cell_info{namespace="n",job="us",node_id="3",cell="us/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="us",node_id="3",shard="0"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="us",node_id="3",shard="3"}', values: '0x40' }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: ConcordatRegionCutOff, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: ConcordatNodeCutOff
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: eu, node_id: "2", shard: "0" }
+            exp_annotations:
+              summary: Node 2 is partitioned from shard 0
+              description: The other nodes have a quorum, but this node cannot reach it. One more failure may cause an outage.
+              runbook: docs/operate/alerts.md#concordatnodecutoff
+      - eval_time: 5m
+        alertname: ConcordatQuorumLost
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: us, shard: "3" }
+            exp_annotations:
+              summary: Shard 3 has no quorum
+              description: No node can reach a majority of the shard's voters. No entries can be ordered. DeMLS groups continue on branches.
+              runbook: docs/operate/alerts.md#concordatquorumlost
+  - name: the directory has lost its quorum, in a cluster with regions and in one without
+    interval: 15s
+    input_series:
+      - { series: 'concordat_cell_info{namespace="n",job="main",node_id="1",cell="main/1"}', values: '1x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="main",node_id="1",shard="0"}', values: '0x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="main",node_id="1",shard="1"}', values: '1x40' }
+      - { series: 'concordat_cell_has_quorum{namespace="n",job="main",node_id="1",cell="eu/1"}', values: '0x40' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="plain",node_id="1",shard="0"}', values: '0x40' }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ConcordatQuorumLost
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: main, shard: "0" }
+            exp_annotations:
+              summary: Shard 0 has no quorum
+              description: No node can reach a majority of the shard's voters. No entries can be ordered. DeMLS groups continue on branches.
+              runbook: docs/operate/alerts.md#concordatquorumlost
+          - exp_labels: { severity: critical, namespace: n, job: plain, shard: "0" }
+            exp_annotations:
+              summary: Shard 0 has no quorum
+              description: No node can reach a majority of the shard's voters. No entries can be ordered. DeMLS groups continue on branches.
+              runbook: docs/operate/alerts.md#concordatquorumlost
+      - { eval_time: 5m, alertname: ConcordatRegionCutOff, exp_alerts: [] }
+      - { eval_time: 5m, alertname: ConcordatCellUnreachable, exp_alerts: [] }
+  - name: eu gets its shards after ten minutes and us never does, and older gateways matter only with a catalogue
+    interval: 1m
+    input_series:
+      - { series: 'concordat_cell_info{namespace="n",job="eu",node_id="1",cell="eu/1"}', values: '1x60' }
+      - { series: 'concordat_cell_info{namespace="n",job="us",node_id="2",cell="us/1"}', values: '1x60' }
+      - { series: 'concordat_shard_info{namespace="n",job="eu",node_id="1",shard="3",cell="eu/1"}', values: '_x10 1x50' }
+      - { series: 'concordat_shard_info{namespace="n",job="us",node_id="2",shard="3",cell="eu/1"}', values: '_x10 1x50' }
+      - { series: 'concordat_ordering_older_gateways{namespace="n",job="eu",node_id="1"}', values: '2x60' }
+      - { series: 'concordat_ordering_older_gateways{namespace="n",job="us",node_id="2"}', values: '0x60' }
+      - { series: 'concordat_ordering_older_gateways{namespace="n",job="plain",node_id="1"}', values: '2x60' }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: ConcordatCellWithoutShards, exp_alerts: [] }
+      - eval_time: 40m
+        alertname: ConcordatCellWithoutShards
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: us, cell: us/1 }
+            exp_annotations:
+              summary: Cell us/1 has no shards
+              description: Its nodes have joined, but store no groups. A region without shards rejects new groups with NO_QUORUM.
+              runbook: docs/operate/alerts.md#concordatcellwithoutshards
+      - eval_time: 10m
+        alertname: ConcordatGatewayTooOld
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: eu }
+            exp_annotations:
+              summary: Gateways are too old for a cluster with regions
+              description: The nodes refuse 2 gateways, and name them in their logs. Upgrade these gateways.
+              runbook: docs/operate/alerts.md#concordatgatewaytooold
+  - name: one job has all nodes, and the backups of main do not hide that other cells have none
+    interval: 5m
+    input_series:
+      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="1",cell="main/1"}', values: '1x340' }
+      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="n",job="all",node_id="1"}', values: '1+300x340' }
+      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="2",cell="eu/1"}', values: '1x340' }
+      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="n",job="all",node_id="2"}', values: '1x340' }
+      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="3",cell="us/1"}', values: '1x340' }
+      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="n",job="all",node_id="3"}', values: '0x340' }
+      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="4",cell="main/1"}', values: '1x340' }
+      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="n",job="all",node_id="4"}', values: '0x340' }
+    alert_rule_test:
+      - { eval_time: 25h, alertname: ConcordatBackupOld, exp_alerts: [] }
+      - eval_time: 27h
+        alertname: ConcordatBackupOld
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: all, cell: eu/1 }
+            exp_annotations:
+              summary: The newest backup of cell eu/1 is too old
+              description: Scheduled backups are failing, hanging or not starting. Check the newest backup job.
+              runbook: docs/operate/alerts.md#concordatbackupold
+      - eval_time: 27h
+        alertname: ConcordatBackupMissing
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: all, cell: us/1 }
+            exp_annotations:
+              summary: The cell us/1 has never been backed up
+              description: No node has a record of a backup of this cluster. Schedule backups, or find out why they fail.
+              runbook: docs/operate/alerts.md#concordatbackupmissing
+  - name: gateways tell their own region from others
+    interval: 1m
+    input_series:
+      # Both sides of a cut.
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m",shard="0"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m",shard="1"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m",shard="2"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="m",shard="1",cell="main/1",own="true"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="m",shard="2",cell="eu/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="eu",pod="e",shard="0"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="eu",pod="e",shard="1"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="eu",pod="e",shard="2"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="eu",pod="e",shard="1",cell="main/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="eu",pod="e",shard="2",cell="eu/1",own="true"}', values: '1x40' }
+      # Without their own regions.
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m2",shard="0"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m2",shard="1"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m2",shard="2"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="m2",shard="1",cell="main/1",own="true"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="m2",shard="2",cell="eu/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="eu",pod="e2",shard="0"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="eu",pod="e2",shard="1"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="eu",pod="e2",shard="2"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="eu",pod="e2",shard="1",cell="main/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="eu",pod="e2",shard="2",cell="eu/1",own="true"}', values: '1x40' }
+      # A site without its uplink.
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="ship",pod="ship",shard="0"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="ship",pod="ship",shard="1"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="ship",pod="ship",shard="2"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="ship",pod="ship",shard="1",cell="main/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="ship",pod="ship",shard="2",cell="eu/1",own="true"}', values: '1x40' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="ship",pod="ship"}', values: '0x40' }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: ConcordatGatewayUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: main, pod: m2, shard: "0" }
+            exp_annotations:
+              summary: Gateway m2 cannot reach a quorum of shard 0
+              description: The gateway rejects submissions to groups that cannot fork with NO_QUORUM.
+              runbook: docs/operate/alerts.md#concordatgatewayunavailable
+          - exp_labels: { severity: critical, namespace: n, job: eu, pod: e2, shard: "2" }
+            exp_annotations:
+              summary: Gateway e2 cannot reach a quorum of shard 2
+              description: The gateway rejects submissions to groups that cannot fork with NO_QUORUM.
+              runbook: docs/operate/alerts.md#concordatgatewayunavailable
+      - { eval_time: 3m, alertname: ConcordatGatewayRegionUnreachable, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: ConcordatGatewayRegionUnreachable
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: main, cell: eu/1 }
+            exp_annotations:
+              summary: Gateways cannot reach cell eu/1 of another region
+              description: 1 gateways cannot order or read the groups of that cell. Groups of other cells are not affected.
+              runbook: docs/operate/alerts.md#concordatgatewayregionunreachable
+          - exp_labels: { severity: warning, namespace: n, job: eu, cell: main/1 }
+            exp_annotations:
+              summary: Gateways cannot reach cell main/1 of another region
+              description: 1 gateways cannot order or read the groups of that cell. Groups of other cells are not affected.
+              runbook: docs/operate/alerts.md#concordatgatewayregionunreachable
+  - name: a gateway has not been restarted since eu was restored
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m",shard="0"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m",shard="1"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="m",shard="2"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="m",shard="1",cell="main/1",own="true"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="m",shard="2",cell="eu/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_cell_needs_restart{namespace="n",job="main",pod="m",cell="eu/1"}', values: '1x40' }
+      - { series: 'concordat_gateway_cell_needs_restart{namespace="n",job="main",pod="m",cell="main/1"}', values: '0x40' }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: ConcordatGatewayNeedsRestart, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: ConcordatGatewayNeedsRestart
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: main, pod: m, cell: eu/1 }
+            exp_annotations:
+              summary: Gateway m must be restarted to use the restored cell eu/1
+              description: Its copies may be ahead of the restored logs, so it serves none of that cell's groups until it restarts.
+              runbook: docs/operate/alerts.md#concordatgatewayneedsrestart
+      - { eval_time: 10m, alertname: ConcordatGatewayRegionUnreachable, exp_alerts: [] }
+  - name: while eu is away, only branches that do not wait for it are stuck
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="waits",shard="0"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="waits",shard="1"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="waits",shard="2"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="waits",shard="1",cell="main/1",own="true"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="waits",shard="2",cell="eu/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_open_branches{namespace="n",job="main",pod="waits"}', values: '5x40' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="main",pod="waits",mode="forked"}', values: '5x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="stuck",shard="0"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="stuck",shard="1"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="stuck",shard="2"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="stuck",shard="1",cell="main/1",own="true"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="stuck",shard="2",cell="eu/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_open_branches{namespace="n",job="main",pod="stuck"}', values: '7x40' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="main",pod="stuck",mode="forked"}', values: '5x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="unforked",shard="0"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="unforked",shard="1"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="unforked",shard="2"}', values: '3x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="unforked",shard="1",cell="main/1",own="true"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_info{namespace="n",job="main",pod="unforked",shard="2",cell="eu/1",own="false"}', values: '1x40' }
+      - { series: 'concordat_gateway_open_branches{namespace="n",job="main",pod="unforked"}', values: '1x40' }
+      # Without a catalogue, any shard without a quorum holds the alert back.
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="plain",shard="1"}', values: '1x40' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="main",pod="plain",shard="2"}', values: '3x40' }
+      - { series: 'concordat_gateway_open_branches{namespace="n",job="main",pod="plain"}', values: '7x40' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="main",pod="plain",mode="forked"}', values: '5x40' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ConcordatReconciliationStuck, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: ConcordatReconciliationStuck
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: main, pod: stuck }
+            exp_annotations:
+              summary: Gateway stuck has branches that are not recorded in the log
+              description: The gateway reaches a quorum, but the branches of 2 groups have not been reconciled for 15 minutes.
+              runbook: docs/operate/alerts.md#concordatreconciliationstuck
+          - exp_labels: { severity: warning, namespace: n, job: main, pod: unforked }
+            exp_annotations:
+              summary: Gateway unforked has branches that are not recorded in the log
+              description: The gateway reaches a quorum, but the branches of 1 groups have not been reconciled for 15 minutes.
+              runbook: docs/operate/alerts.md#concordatreconciliationstuck

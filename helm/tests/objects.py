@@ -3,12 +3,15 @@
 import json
 import pathlib
 import sys
+import tomllib
 
 import yaml
 
 problems = []
 # Releases of gateways alone, with their lease in days.
 SITES = {"values-ship": 45, "boat": 365}
+# Releases whose nodes are not in main/1: their cell, and the shards that their job adds.
+CELLS = {"values-region": ("eu/1", 4), "second-cell": ("main/2", 2), "restored-cell": ("eu/1", None)}
 
 
 def check(condition, message):
@@ -79,8 +82,8 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
             check(len(uris) == 1 and f"/concordat/{role}/" in uris[0], at + f"the certificate of {role} stands for {uris}")
 
     # One job forms the cluster of the first site, whatever renders the chart. The nodes do the rest: nothing depends on an order of hooks.
-    bootstraps = [o for o in objects if o["kind"] == "Job"]
-    check(len(bootstraps) == (0 if name == "site-b" or is_site else 1), at + f"{len(bootstraps)} jobs")
+    bootstraps = [o for o in objects if o["kind"] == "Job" and "-shards-" not in o["metadata"]["name"]]
+    check(len(bootstraps) == (0 if name == "site-b" or name in CELLS or is_site else 1), at + f"{len(bootstraps)} jobs")
     for job in bootstraps:
         command = job["spec"]["template"]["spec"]["containers"][0]["command"]
         nodes = named(objects, "StatefulSet", "-node")[0]["spec"]["replicas"]
@@ -88,6 +91,49 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
         check("--unless-formed" in command, at + "the bootstrap job can form a cluster twice")
     hooks = [o for o in objects if "helm.sh/hook" in o["metadata"].get("annotations", {})]
     check(all(o["metadata"]["annotations"]["helm.sh/hook"] == "test" for o in hooks), at + "hooks")
+
+    # Any other cell gets its shards from a job that waits for the release's nodes.
+    cell, shards = CELLS.get(name, (None, None))
+    adding = [spec["containers"][0]["command"] for o, _, spec in pods(objects) if "-shards-" in o["metadata"]["name"]]
+    expected = [f"ordering-service admin add-shards --cell {cell} --total {shards} --nodes 3 --wait 300".split()] if shards else []
+    check(adding == expected, at + f"shards are added by {adding}")
+
+    # Nodes know their cell and gateways their region. Defaults are left out, because older images refuse the keys.
+    region = cell.split("/")[0] if cell else "eu" if name == "boat" else "main"
+    for o in named(objects, "ConfigMap", "-node") + named(objects, "ConfigMap", "-gateway"):
+        said = {k: v for k, v in tomllib.loads(o["data"]["settings.toml"]).items() if k in ("region", "cell", "update_addresses")}
+        if o["metadata"]["name"].endswith("-gateway"):
+            expected = {} if region == "main" else {"region": region}
+        else:
+            expected = {"region": region, "cell": int(cell[-1])} if cell else {"update_addresses": True} if name == "readdressed" else {}
+        check(said == expected, at + f"{o['metadata']['name']} says {said}")
+
+    # A restore gets the cluster to join, or the other cells' copies of the directory.
+    restores = {
+        "restored-cell": ["/backups/monday", "--cluster-id", "0123456789abcdef0123456789abcdef"],
+        "restored-main": ["/backups/monday", "--directory-from", "/backups/eu", "--directory-from", "/backups/us west"],
+    }
+    if name in restores:
+        command = named(objects, "StatefulSet", "-node")[0]["spec"]["template"]["spec"]["initContainers"][0]["command"]
+        check(command[2].endswith(' "$@"') and command[3:] == restores[name], at + f"the restore is {command}")
+
+    # While addresses change, nodes are reached under the old names and the new ones.
+    if name == "readdressed":
+        certified = set(named(objects, "Certificate", "-node")[0]["spec"]["dnsNames"])
+        check({"*.concordat-nodes.prod.svc.cluster.local", "*.new.example", "*.old.example"} <= certified, at + f"nodes are certified for {certified}")
+        records = named(objects, "Service", "-node-2")[0]["metadata"]["annotations"]["external-dns.alpha.kubernetes.io/hostname"]
+        check(records == "concordat-node-2.new.example,concordat-node-2.old.example", at + f"node 2 has the records {records}")
+
+    # Nodes and gateways reach the nodes of other releases, and are let in there.
+    other = {
+        "values-region": {"ipBlock": {"cidr": "198.51.100.0/24"}},
+        "second-cell": {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "first"}}},
+    }.get(name)
+    ways = [("-node", "ingress", "peers"), ("-node", "ingress", "api"), ("-node", "egress", 7200), ("-gateway", "egress", 7100), ("-operator", "egress", 7100)]
+    for role, way, port in ways if other else []:
+        rules = named(objects, "NetworkPolicy", role)[0]["spec"][way]
+        is_open = any({"port": port} in rule["ports"] and other in rule.get("from", rule.get("to", [])) for rule in rules)
+        check(is_open, at + f"the {way} of {role} at {port} is closed to other releases")
 
     # Who gets a token of the Kubernetes API may do with it what it needs, and nothing else.
     asking = {
@@ -245,7 +291,7 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
             expected = json.dumps(alerts["groups"]).replace("> 26 * 3600", "> 170 * 3600").replace('"26h"', '"170h"')
             check(expected.count("170") == 2 and o["spec"]["groups"] == json.loads(expected), at + "the alerts are not those of alerts/concordat.yaml")
         if o["kind"] == "ConfigMap" and o["metadata"]["name"].endswith("-dashboards"):
-            check(len(o["data"]) == 4, at + "expected four dashboards")
+            check(len(o["data"]) == 5, at + "expected five dashboards")
             for text in o["data"].values():
                 check(json.loads(text)["panels"], at + "a dashboard without panels")
 

@@ -1,5 +1,6 @@
 # Prometheus rules; docs/operate/alerts.md is the runbook. Checked and tested with promtool. The job label distinguishes clusters in
-# the same namespace.
+# the same namespace. With regions, a job can be one release or all of them. The metrics about cells exist only in a cluster that has a
+# catalogue. Rules use their label `cell`, because Prometheus often sets `region` itself.
 groups:
   - name: concordat-ordering
     rules:
@@ -15,7 +16,10 @@ groups:
           description: The nodes are down or are not being scraped. Check the pods first, then the monitoring setup.
           runbook: docs/operate/alerts.md#concordatnodessilent
       - alert: ConcordatQuorumLost
-        expr: max by (namespace, job, shard) (concordat_raft_has_quorum) == 0
+        # Only main/1 votes in shard 0. Another cell that does not reach it raises ConcordatRegionCutOff.
+        expr: |
+          max by (namespace, job, shard) (concordat_raft_has_quorum
+            unless (concordat_raft_has_quorum{shard="0"} and on (namespace, job, node_id) concordat_cell_info{cell!="main/1"})) == 0
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -23,7 +27,9 @@ groups:
           description: No node can reach a majority of the shard's voters. No entries can be ordered. DeMLS groups continue on branches.
           runbook: docs/operate/alerts.md#concordatquorumlost
       - alert: ConcordatNoLeader
-        expr: max by (namespace, job, shard) (concordat_raft_leader_node_id) == 0
+        expr: |
+          max by (namespace, job, shard) (concordat_raft_leader_node_id
+            unless (concordat_raft_leader_node_id{shard="0"} and on (namespace, job, node_id) concordat_cell_info{cell!="main/1"})) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -31,7 +37,11 @@ groups:
           description: No node knows of a leader. An election normally takes a second or two.
           runbook: docs/operate/alerts.md#concordatnoleader
       - alert: ConcordatNodeCutOff
-        expr: concordat_raft_has_quorum == 0 and on (namespace, job, shard) max by (namespace, job, shard) (concordat_raft_has_quorum) == 1
+        # In shard 0, a node outside main/1 is left out unless another node of its cell has the quorum.
+        expr: |
+          concordat_raft_has_quorum == 0 and on (namespace, job, shard) max by (namespace, job, shard) (concordat_raft_has_quorum) == 1
+            unless (concordat_raft_has_quorum{shard="0"} and on (namespace, job, node_id) (concordat_cell_info{cell!="main/1"}
+              unless on (namespace, job, cell) (concordat_cell_info and on (namespace, job, node_id) concordat_raft_has_quorum{shard="0"} == 1)))
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -104,21 +114,29 @@ groups:
           summary: More than 5% of submissions get no decision
           description: The nodes are overloaded, or are losing their quorum while submissions are in flight.
           runbook: docs/operate/alerts.md#concordatsubmissionsfail
-      # The chart replaces the 26 hours in these two rules with backups.maxAgeHours.
+      # The chart replaces the 26 hours in these two rules with backups.maxAgeHours. Each cell has its own backups.
       - alert: ConcordatBackupOld
-        expr: time() - (max by (namespace, job) (concordat_ordering_last_backup_timestamp_seconds) > 0) > 26 * 3600
+        expr: |
+          time() - (max by (namespace, job, cell) (
+            concordat_ordering_last_backup_timestamp_seconds * on (namespace, job, node_id) group_left (cell) max by (namespace, job, node_id, cell) (concordat_cell_info)
+              or on (namespace, job, node_id) concordat_ordering_last_backup_timestamp_seconds
+          ) > 0) > 26 * 3600
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The newest backup is too old
+          summary: The newest backup{{ with $labels.cell }} of cell {{ . }}{{ end }} is too old
           description: Scheduled backups are failing, hanging or not starting. Check the newest backup job.
           runbook: docs/operate/alerts.md#concordatbackupold
       - alert: ConcordatBackupMissing
-        expr: max by (namespace, job) (concordat_ordering_last_backup_timestamp_seconds) == 0
+        expr: |
+          max by (namespace, job, cell) (
+            concordat_ordering_last_backup_timestamp_seconds * on (namespace, job, node_id) group_left (cell) max by (namespace, job, node_id, cell) (concordat_cell_info)
+              or on (namespace, job, node_id) concordat_ordering_last_backup_timestamp_seconds
+          ) == 0
         for: 26h
         labels: { severity: warning }
         annotations:
-          summary: The cluster has never been backed up
+          summary: The {{ with $labels.cell }}cell {{ . }}{{ else }}cluster{{ end }} has never been backed up
           description: No node has a record of a backup of this cluster. Schedule backups, or find out why they fail.
           runbook: docs/operate/alerts.md#concordatbackupmissing
       - alert: ConcordatGatewayEvictionNear
@@ -137,17 +155,81 @@ groups:
           summary: A site or an offline gateway has not acknowledged {{ $value }} epochs of a group
           description: At 600, the group evicts the gateway even if its lease has not expired. `admin gateways` shows which one.
           runbook: docs/operate/alerts.md#concordatgatewayholdsepochs
+      - alert: ConcordatRegionCutOff
+        expr: |
+          group by (namespace, job, cell) (concordat_cell_info{cell!="main/1"}
+            unless on (namespace, job, cell) (concordat_cell_info and on (namespace, job, node_id) concordat_raft_has_quorum{shard="0"} == 1))
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Cell {{ $labels.cell }} is cut off from the directory
+          description: Its own groups continue. New devices and KeyPackage uploads wait, and revocations made elsewhere do not reach it.
+          runbook: docs/operate/alerts.md#concordatregioncutoff
+      - alert: ConcordatCellUnreachable
+        # A lost region may take its Prometheus along. Only main/1 reports it, so that it fires once and not in every release.
+        expr: |
+          max by (namespace, job, cell) (concordat_cell_has_quorum{cell!="main/1"}
+            and on (namespace, job, node_id) concordat_cell_info{cell="main/1"}
+            and on (namespace, job, node_id) concordat_raft_has_quorum{shard="0"} == 1) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Cell {{ $labels.cell }} is unreachable or has no quorum
+          description: The cell is cut off or down. Its groups wait for members in other regions, and DeMLS groups continue on branches.
+          runbook: docs/operate/alerts.md#concordatcellunreachable
+      - alert: ConcordatCellWithoutShards
+        expr: group by (namespace, job, cell) (concordat_cell_info unless on (namespace, job, cell) concordat_shard_info)
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: Cell {{ $labels.cell }} has no shards
+          description: Its nodes have joined, but store no groups. A region without shards rejects new groups with NO_QUORUM.
+          runbook: docs/operate/alerts.md#concordatcellwithoutshards
+      - alert: ConcordatGatewayTooOld
+        # Older gateways are harmless until the cluster has a catalogue.
+        expr: max by (namespace, job) (concordat_ordering_older_gateways and on (namespace, job, node_id) concordat_cell_info) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Gateways are too old for a cluster with regions
+          description: The nodes refuse {{ $value }} gateways, and name them in their logs. Upgrade these gateways.
+          runbook: docs/operate/alerts.md#concordatgatewaytooold
   # Only sites (gateways with --away-days) export concordat_gateway_line_up. For them a missing quorum and open branches are normal.
   - name: concordat-gateway
     rules:
       - alert: ConcordatGatewayUnavailable
-        expr: concordat_gateway_shard_mode == 3 unless on (namespace, job, instance, pod) concordat_gateway_line_up
+        # Only the shards of the gateway's own region. Shard 0, the directory, is in the region of main/1.
+        expr: |
+          concordat_gateway_shard_mode == 3 unless on (namespace, job, instance, pod) concordat_gateway_line_up
+            unless on (namespace, job, instance, pod, shard) concordat_gateway_shard_info{own="false"}
+            unless (concordat_gateway_shard_mode{shard="0"} and on (namespace, job, instance, pod) concordat_gateway_shard_info{cell="main/1",own="false"})
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: Gateway {{ $labels.pod }} cannot reach a quorum of shard {{ $labels.shard }}
           description: The gateway rejects submissions to groups that cannot fork with NO_QUORUM.
           runbook: docs/operate/alerts.md#concordatgatewayunavailable
+      - alert: ConcordatGatewayRegionUnreachable
+        expr: |
+          count by (namespace, job, cell) (group by (namespace, job, instance, pod, cell) (
+            concordat_gateway_shard_info{own="false"} and on (namespace, job, instance, pod, shard) concordat_gateway_shard_mode == 3
+              unless on (namespace, job, instance, pod) concordat_gateway_line_up
+              unless on (namespace, job, instance, pod, cell) concordat_gateway_cell_needs_restart == 1
+          ))
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Gateways cannot reach cell {{ $labels.cell }} of another region
+          description: "{{ $value }} gateways cannot order or read the groups of that cell. Groups of other cells are not affected."
+          runbook: docs/operate/alerts.md#concordatgatewayregionunreachable
+      - alert: ConcordatGatewayNeedsRestart
+        expr: concordat_gateway_cell_needs_restart == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Gateway {{ $labels.pod }} must be restarted to use the restored cell {{ $labels.cell }}
+          description: Its copies may be ahead of the restored logs, so it serves none of that cell's groups until it restarts.
+          runbook: docs/operate/alerts.md#concordatgatewayneedsrestart
       - alert: ConcordatLogMismatch
         expr: increase(concordat_gateway_log_mismatches_total[10m]) > 0
         labels: { severity: critical }
@@ -164,14 +246,21 @@ groups:
           description: Gateways are serving {{ $value }} groups on branches. New entries are provisional until the partition heals.
           runbook: docs/operate/alerts.md#concordatforkedmode
       - alert: ConcordatReconciliationStuck
+        # A cell can be away for long while the others work. Groups that wait for a quorum are then subtracted, and the rest still count.
         expr: |
-          concordat_gateway_open_branches > 0 and on (namespace, job, instance, pod) max by (namespace, job, instance, pod) (concordat_gateway_shard_mode) == 1
-            unless on (namespace, job, instance, pod) concordat_gateway_line_up
+          (
+            concordat_gateway_open_branches > 0 and on (namespace, job, instance, pod) max by (namespace, job, instance, pod) (concordat_gateway_shard_mode) == 1
+            or
+            concordat_gateway_open_branches - on (namespace, job, instance, pod) group_left () (
+              sum by (namespace, job, instance, pod) (concordat_gateway_groups{mode=~"suspect|forked"})
+                or 0 * group by (namespace, job, instance, pod) (concordat_gateway_open_branches)
+            ) > 0 and on (namespace, job, instance, pod) (concordat_gateway_shard_info and on (namespace, job, instance, pod, shard) concordat_gateway_shard_mode == 1)
+          ) unless on (namespace, job, instance, pod) concordat_gateway_line_up
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: Gateway {{ $labels.pod }} has branches that are not recorded in the log
-          description: The gateway reaches a quorum of every shard, but the branches of {{ $value }} groups have not been reconciled for 15 minutes.
+          description: The gateway reaches a quorum, but the branches of {{ $value }} groups have not been reconciled for 15 minutes.
           runbook: docs/operate/alerts.md#concordatreconciliationstuck
       - alert: ConcordatGatewayDiskFilling
         expr: predict_linear(concordat_gateway_disk_free_bytes[1h], 24 * 3600) < 67108864

@@ -62,6 +62,17 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- printf "%s-nodes.%s.svc.%s" (include "concordat.fullname" .) .Release.Namespace .Values.clusterDomain -}}
 {{- end -}}
 
+{{/* The cell of this release's nodes, or nothing for main/1, which is all that a cluster without regions has. */}}
+{{- define "concordat.otherCell" -}}
+{{- $cell := printf "%s/%d" .Values.region (int .Values.nodes.cell) -}}
+{{- if ne $cell "main/1" }}{{ $cell }}{{ end -}}
+{{- end -}}
+
+{{/* The domains under which other sites reach the node pods, as a JSON list. */}}
+{{- define "concordat.outsideDomains" -}}
+{{- prepend .Values.nodes.extraDomains .Values.nodes.advertiseDomain | compact | uniq | toJson -}}
+{{- end -}}
+
 {{/* Where node number .ordinal of this release is reached, by peers of every site. */}}
 {{- define "concordat.nodeHost" -}}
 {{- $root := .root -}}

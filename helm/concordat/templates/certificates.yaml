@@ -15,7 +15,7 @@
 {{- if not (or .Values.nodes.enabled .Values.tls.trustDomain) }}{{ fail "without nodes.enabled, tls.trustDomain has to name the trust domain of the nodes" }}{{ end }}
 {{- $ns := printf "%s.svc.%s" .Release.Namespace .Values.clusterDomain }}
 {{- $nodeNames := list (printf "*.%s" (include "concordat.nodesDomain" .)) (printf "%s-ordering.%s" $full $ns) }}
-{{- with .Values.nodes.advertiseDomain }}{{ $nodeNames = append $nodeNames (printf "*.%s" .) }}{{ end }}
+{{- range include "concordat.outsideDomains" . | fromJsonArray }}{{ $nodeNames = append $nodeNames (printf "*.%s" .) }}{{ end }}
 {{- $nodeNames = concat $nodeNames .Values.nodes.expose.hostnames }}
 {{- $gatewayNames := concat (list (printf "%s.%s" $full $ns) (printf "%s.%s.svc" $full .Release.Namespace) (printf "*.%s-gateways.%s" $full $ns)) .Values.tls.gatewayDnsNames }}
 {{- with .Values.gateways.advertiseDomain }}{{ $gatewayNames = append $gatewayNames (printf "*.%s" .) }}{{ end }}

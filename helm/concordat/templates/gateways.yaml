@@ -13,6 +13,8 @@
 {{- if and $hasSiteKeys (not (and .Values.gateways.awayDays .Values.gateways.settings.site_token_name)) }}{{ fail "gateways.siteTokenKeys needs gateways.awayDays and gateways.settings.site_token_name" }}{{ end }}
 {{- $hasOidcCa := or .Values.gateways.oidcCa.configMap .Values.gateways.oidcCa.secret }}
 {{- if and $hasOidcCa (not .Values.gateways.settings.oidc_issuer) }}{{ fail "gateways.oidcCa needs gateways.settings.oidc_issuer" }}{{ end }}
+{{- /* Left out at its default, so that the chart also runs images that do not know the key. */}}
+{{- $region := without (list .Values.region) "main" }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -25,6 +27,9 @@ data:
     listen = "[::]:7400"
     admin_listen = "[::]:7401"
     log_json = true
+    {{- range $region }}
+    region = {{ toJson . }}
+    {{- end }}
     {{- with .Values.gateways.awayDays }}
     away_days = {{ int . }}
     {{- end }}
@@ -72,7 +77,7 @@ spec:
         app.kubernetes.io/component: gateway
         {{- with .Values.gateways.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        checksum/settings: {{ toJson (list .Values.gateways.settings .Values.gateways.quotas .Values.gateways.mesh .Values.gateways.awayDays) | sha256sum }}
+        checksum/settings: {{ toJson (concat (list .Values.gateways.settings .Values.gateways.quotas .Values.gateways.mesh .Values.gateways.awayDays) $region) | sha256sum }}
         {{- with .Values.gateways.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       serviceAccountName: {{ include "concordat.serviceAccount" . }}

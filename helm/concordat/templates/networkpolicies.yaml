@@ -15,6 +15,11 @@
 {{- $always = append $always (dict "ports" (list (dict "port" (int $port)))) }}
 {{- end }}
 {{- $always = toYaml $always }}
+{{- /* The cluster's other releases, as items of a list of peers. */}}
+{{- $sites := list }}
+{{- range .Values.networkPolicy.siteCIDRs }}{{ $sites = append $sites (printf "- ipBlock: { cidr: %s }" .) }}{{ end }}
+{{- range .Values.networkPolicy.sitePeers }}{{ $sites = append $sites (printf "- %s" (toJson .)) }}{{ end }}
+{{- $sites = join "\n" $sites }}
 {{- if .Values.nodes.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -34,9 +39,7 @@ spec:
             matchLabels:
               {{- include "concordat.selector" . | nindent 14 }}
               app.kubernetes.io/component: node
-        {{- range .Values.networkPolicy.siteCIDRs }}
-        - ipBlock: { cidr: {{ . }} }
-        {{- end }}
+        {{- with $sites }}{{ nindent 8 . }}{{ end }}
     - ports: [{ port: api }]
       from:
         - podSelector:
@@ -45,9 +48,7 @@ spec:
             matchExpressions:
               - { key: app.kubernetes.io/component, operator: In, values: [gateway, operator] }
         {{- with .Values.networkPolicy.remoteGateways }}{{ toYaml . | nindent 8 }}{{ end }}
-        {{- range .Values.networkPolicy.siteCIDRs }}
-        - ipBlock: { cidr: {{ . }} }
-        {{- end }}
+        {{- with $sites }}{{ nindent 8 . }}{{ end }}
     - ports: [{ port: admin }]
       from:
         {{- if .Values.networkPolicy.monitoring }}
@@ -64,9 +65,7 @@ spec:
             matchLabels:
               {{- include "concordat.selector" . | nindent 14 }}
               app.kubernetes.io/component: node
-        {{- range .Values.networkPolicy.siteCIDRs }}
-        - ipBlock: { cidr: {{ . }} }
-        {{- end }}
+        {{- with $sites }}{{ nindent 8 . }}{{ end }}
 {{- end }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -91,9 +90,7 @@ spec:
             matchLabels:
               {{- include "concordat.selector" . | nindent 14 }}
               app.kubernetes.io/component: gateway
-        {{- range .Values.networkPolicy.siteCIDRs }}
-        - ipBlock: { cidr: {{ . }} }
-        {{- end }}
+        {{- with $sites }}{{ nindent 8 . }}{{ end }}
     - ports: [{ port: admin }]
       from:
         {{- if .Values.networkPolicy.monitoring }}
@@ -107,11 +104,8 @@ spec:
     {{- $ports := list }}
     {{- range .Values.gateways.ordering }}{{ $ports = append $ports (dict "port" (regexFind "[0-9]+$" . | atoi)) }}{{ end }}
     - ports: {{ toJson (uniq $ports) }}
-      {{- with .Values.networkPolicy.siteCIDRs }}
-      to:
-        {{- range . }}
-        - ipBlock: { cidr: {{ . }} }
-        {{- end }}
+      {{- with $sites }}
+      to: {{- nindent 8 . }}
       {{- end }}
     {{- end }}
     - ports: [{ port: 7100 }, { port: 7402 }, { port: 7403 }]
@@ -119,9 +113,7 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "concordat.selector" . | nindent 14 }}
-        {{- range .Values.networkPolicy.siteCIDRs }}
-        - ipBlock: { cidr: {{ . }} }
-        {{- end }}
+        {{- with $sites }}{{ nindent 8 . }}{{ end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -142,7 +134,5 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "concordat.selector" . | nindent 14 }}
-        {{- range .Values.networkPolicy.siteCIDRs }}
-        - ipBlock: { cidr: {{ . }} }
-        {{- end }}
+        {{- with $sites }}{{ nindent 8 . }}{{ end }}
 {{- end }}

@@ -41,8 +41,10 @@ metadata:
   name: {{ $full }}-node-{{ $ordinal }}
   labels: {{- include "concordat.labels" $ | nindent 4 }}
   annotations:
-    {{- with $.Values.nodes.advertiseDomain }}
-    external-dns.alpha.kubernetes.io/hostname: {{ $full }}-node-{{ $ordinal }}.{{ . }}
+    {{- $names := list }}
+    {{- range include "concordat.outsideDomains" $ | fromJsonArray }}{{ $names = append $names (printf "%s-node-%d.%s" $full $ordinal .) }}{{ end }}
+    {{- with $names }}
+    external-dns.alpha.kubernetes.io/hostname: {{ join "," . }}
     {{- end }}
     {{- with $.Values.nodes.perPodService.annotations }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:

@@ -7,6 +7,15 @@
 {{- $fill := ternary "recover" "restore" (empty .Values.nodes.restore.claim) }}
 {{- if and .Values.nodes.restore.claim .Values.nodes.recover.claim }}{{ fail "nodes.restore and nodes.recover both name a claim: choose one" }}{{ end }}
 {{- if hasPrefix (printf "data-%s-" $name) .Values.nodes.recover.claim }}{{ fail "nodes.recover.claim is a volume of this release: recover into a release with another name" }}{{ end }}
+{{- $cell := include "concordat.otherCell" . }}
+{{- /* Left out at their defaults, so that the chart also runs images that do not know the keys. Such an image refuses them, whereas it
+      would ignore variables and join main/1. */}}
+{{- $optional := dict }}
+{{- if $cell }}{{ $optional = dict "region" .Values.region "cell" (int .Values.nodes.cell) }}{{ end }}
+{{- if .Values.nodes.updateAddresses }}{{ $_ := set $optional "update_addresses" true }}{{ end }}
+{{- $fillWith := list }}
+{{- with .Values.nodes.restore.clusterId }}{{ $fillWith = list "--cluster-id" . }}{{ end }}
+{{- range .Values.nodes.restore.directoryFrom }}{{ $fillWith = concat $fillWith (list "--directory-from" (printf "/backups/%s" .)) }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -29,6 +38,9 @@ data:
     {{- if ne (int .Values.nodes.maxAwayDays) 90 }}
     max_away_days = {{ int .Values.nodes.maxAwayDays }}
     {{- end }}
+    {{- range $key, $value := $optional }}
+    {{ $key }} = {{ toJson $value }}
+    {{- end }}
     {{- include "concordat.settings" .Values.nodes.settings | nindent 4 }}
 ---
 apiVersion: apps/v1
@@ -37,6 +49,10 @@ metadata:
   name: {{ $name }}
   labels: {{- include "concordat.labels" . | nindent 4 }}
     app.kubernetes.io/component: node
+  {{- with $cell }}
+  annotations:
+    concordat/cell: {{ . }}
+  {{- end }}
 spec:
   serviceName: {{ include "concordat.fullname" . }}-nodes
   replicas: {{ .Values.nodes.replicas }}
@@ -61,7 +77,7 @@ spec:
         app.kubernetes.io/component: node
         {{- with .Values.nodes.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        checksum/settings: {{ toJson (dict "site" .Values.site "settings" .Values.nodes.settings "retention" .Values.nodes.retention "maxAwayDays" .Values.nodes.maxAwayDays) | sha256sum }}
+        checksum/settings: {{ toJson (merge (dict "site" .Values.site "settings" .Values.nodes.settings "retention" .Values.nodes.retention "maxAwayDays" .Values.nodes.maxAwayDays) $optional) | sha256sum }}
         {{- with .Values.nodes.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       serviceAccountName: {{ include "concordat.serviceAccount" . }}
@@ -93,7 +109,7 @@ spec:
           image: {{ include "concordat.image" $ }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           # What a node has written since is not touched.
-          command: [sh, -c, 'test -e /data/marker || exec ordering-service {{ $fill }} --from "$0" --data-dir /data', {{ printf "/backups/%s" (ternary $.Values.nodes.restore.folder "" (eq $fill "restore")) | quote }}]
+          command: [sh, -c, 'test -e /data/marker || exec ordering-service {{ $fill }} --from "$0" --data-dir /data{{ if $fillWith }} "$@"{{ end }}', {{ printf "/backups/%s" (ternary $.Values.nodes.restore.folder "" (eq $fill "restore")) | quote }}{{ range $fillWith }}, {{ quote . }}{{ end }}]
           env:
             {{- include "concordat.advertise" $ | nindent 12 }}
             - { name: CONCORDAT_SITE, value: {{ $.Values.site | quote }} }

@@ -1,4 +1,5 @@
 # The smallest site: one gateway, a certificate that was brought aboard, and an identity provider there.
+region: eu
 nodes: { enabled: false }
 gateways:
   replicas: 1
