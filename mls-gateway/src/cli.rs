@@ -55,6 +55,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
     let mut parts = Parts::new(config.ordering, incoming, secured.nodes, Randomness::from_os());
     parts.cluster_id = config.cluster_id;
     parts.site = config.site;
+    parts.region = config.region;
     parts.away = config.away;
     parts.certificate_expiry = secured.certificate_expiry;
     parts.admin = Some(admin);

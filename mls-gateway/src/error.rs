@@ -292,7 +292,7 @@ impl From<GatewayError> for Status {
 }
 
 /// What an ordering node's status means for the caller of the gateway, if it is a final answer; nothing if another node may
-/// know better (it could not be reached, does not know a leader, is overloaded or does not trust its storage).
+/// know better (it could not be reached, does not know a leader, is overloaded, lacks the shard or does not trust its storage).
 pub(crate) fn final_answer(status: &Status) -> Option<GatewayError> {
     let facts = StatusFacts::of(status);
     let reason = facts.reason.and_then(|name| Reason::from_str_name(&format!("REASON_{name}")))?;
@@ -301,6 +301,7 @@ pub(crate) fn final_answer(status: &Status) -> Option<GatewayError> {
         | Reason::OutcomeUnknown
         | Reason::Overloaded
         | Reason::Storage
+        | Reason::WrongShard
         | Reason::Unspecified => None,
         Reason::GroupNotFound => Some(GatewayError::GroupNotFound),
         reason => Some(GatewayError::Refused(Refused {

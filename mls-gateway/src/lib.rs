@@ -12,6 +12,7 @@
 mod access;
 mod api;
 mod attachments;
+mod catalogue;
 mod cluster;
 mod delivery;
 mod directory;

@@ -69,6 +69,12 @@ pub(crate) const GROUP_IN_FLIGHT_BYTES_MAX: usize = NODE_IN_FLIGHT_BYTES_MAX / 4
 pub(crate) const NODES_MAX: usize = 64;
 /// The shard that holds the directory of groups and KeyPackages.
 pub(crate) const DIRECTORY_SHARD: u32 = 0;
+/// Every cluster has this data shard, in the cell `main/1`.
+pub(crate) const FIRST_DATA_SHARD: u32 = 1;
+/// With regions: how long the directory may be without a quorum before the nearest node's copy answers instead.
+pub(crate) const DIRECTORY_COPY_AFTER: Duration = Duration::from_secs(1);
+/// How often the metrics of cells are updated, and a site checks that it has a connection to each cell.
+pub(crate) const CELL_METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// Shards that a gateway believes in: the directory and 64 data shards.
 pub(crate) const SHARDS_MAX: u32 = 65;
 

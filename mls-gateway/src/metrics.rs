@@ -2,6 +2,7 @@
 
 use std::{sync::OnceLock, time::Duration};
 
+use concordat_proto::catalogue::region_of;
 use group_log::fork::Mode;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
@@ -63,6 +64,10 @@ service_kit::metrics! {
     MESH_SKIPPED = Counter "concordat_gateway_mesh_skipped_streams_total", "Times that a stream skipped items that no gateway had any more";
     MESH_BYTES = Gauge "concordat_gateway_mesh_stored_bytes", "Size of stored DiMLS items, in bytes";
     MESH_LINKS = Gauge "concordat_gateway_mesh_links", "Other gateways from which DiMLS items are currently pulled";
+    SHARD_INFO = Gauge "concordat_gateway_shard_info", "With regions: 1 for each data shard, labelled with its region, its cell, and \
+        whether that is the gateway's own region";
+    CELL_REACHABLE = Gauge "concordat_gateway_cell_reachable", "With regions: 1 if a shard of a cell has a reachable quorum, else 0";
+    CELL_NEEDS_RESTART = Gauge "concordat_gateway_cell_needs_restart", "With regions: 1 if a cell was given up after this gateway started";
     FOREIGN_NODES = Gauge "concordat_gateway_foreign_nodes", "Reachable ordering nodes that are ignored because they belong to another cluster";
     ID_SHARED = Gauge "concordat_gateway_id_shared", "1 while another process uses this gateway's id, else 0";
     DISK_FREE_BYTES = Gauge "concordat_gateway_disk_free_bytes", "Bytes free on the data directory's disk";
@@ -332,6 +337,17 @@ pub(crate) fn wakeup(outcome: &'static str) {
 pub(crate) fn identity(foreign_nodes: usize, is_id_shared: bool) {
     gauge!(FOREIGN_NODES).set(foreign_nodes as f64);
     gauge!(ID_SHARED).set(f64::from(is_id_shared));
+}
+
+pub(crate) fn shard_of_cell(shard: u32, cell: &str, is_own: bool) {
+    let (region, shard) = (region_of(cell).to_owned(), shard.to_string());
+    gauge!(SHARD_INFO, "shard" => shard, "region" => region, "cell" => cell.to_owned(), "own" => is_own.to_string()).set(1.0);
+}
+
+pub(crate) fn cell(cell: &str, is_reachable: bool, needs_restart: bool) {
+    let labels = [("region", region_of(cell).to_owned()), ("cell", cell.to_owned())];
+    gauge!(CELL_REACHABLE, &labels).set(f64::from(is_reachable));
+    gauge!(CELL_NEEDS_RESTART, &labels).set(f64::from(needs_restart));
 }
 
 pub(crate) fn storage(free_bytes: Option<u64>, is_usable: bool) {

@@ -10,7 +10,7 @@ use service_kit::{admin::Readiness, clock::ticker, shutdown::Drain};
 use crate::{
     cluster::{Cluster, Uniqueness, modes::Mode},
     demls::Store,
-    limits::{DIRECTORY_SHARD, MODE_TICK},
+    limits::MODE_TICK,
     metrics,
 };
 
@@ -20,7 +20,7 @@ const DISK_INTERVAL: Duration = Duration::from_secs(1);
 const RESERVE_BYTES: u64 = 64 << 20;
 
 /// Keeps three parts up to date. `cluster` is ready from the first quorum on, or from when there is none if the gateway `serves_alone`;
-/// `leaders` as long as there is a way to the leader of every shard; `identity` unless the gateway is a clone or finds only other clusters.
+/// `leaders` as long as there is a way to the leader of every shard in its region; `identity` unless the gateway is a clone or finds only other clusters.
 pub(crate) fn watch_cluster(
     readiness: &Readiness,
     cluster: Arc<Cluster>,
@@ -30,12 +30,12 @@ pub(crate) fn watch_cluster(
     let [joined, leaders, identity] = ["cluster", "leaders", "identity"].map(|name| readiness.part(name));
     joined.set_not_ready("no ordering node has reported a quorum yet");
     async move {
-        let mut directory = cluster.modes.watch(DIRECTORY_SHARD);
+        let mut best = cluster.modes.watch_best();
         let first_quorum = async {
             // Fails only when nobody watches the modes any more.
             let is_decided =
                 |mode: &Mode| *mode == Mode::Ordered || (serves_alone && *mode == Mode::Unavailable);
-            if directory.wait_for(is_decided).await.is_ok_and(|mode| *mode != Mode::Ordered) {
+            if best.wait_for(is_decided).await.is_ok_and(|mode| *mode != Mode::Ordered) {
                 // First, so that the whole is not ready for a moment.
                 leaders.set_not_ready("the leaders are unreachable");
             }
@@ -47,7 +47,9 @@ pub(crate) fn watch_cluster(
             let mut logged = None;
             loop {
                 let now = ticks.tick().await;
-                match &cluster.modes.unavailable()[..] {
+                let mut unavailable = cluster.modes.unavailable();
+                unavailable.retain(|shard| !cluster.board.cells.exist() || cluster.is_in_own_region(*shard));
+                match &unavailable[..] {
                     [] => leaders.set_ready(),
                     shards => {
                         leaders.set_not_ready(format!("the leaders of the shards {shards:?} are unreachable"))

@@ -25,6 +25,7 @@ use crate::{
     access::{Access, Rosters},
     admission::{Admission, paced},
     api::Api,
+    catalogue,
     cluster::{Cluster, Identity},
     delivery::Delivery,
     demls::{
@@ -84,6 +85,8 @@ pub struct Parts {
     pub cluster_id: Option<String>,
     /// The site that it stands at, as the nodes' memberships name theirs; empty if it does not say.
     pub site: String,
+    /// The region in which it creates groups.
+    pub region: String,
     /// Where clients connect.
     pub incoming: Incoming,
     /// Where the admin endpoints are served, if they are.
@@ -155,6 +158,7 @@ impl Parts {
             ordering,
             cluster_id: None,
             site: String::new(),
+            region: concordat_proto::catalogue::MAIN_REGION.to_owned(),
             incoming,
             admin: None,
             network,
@@ -209,17 +213,23 @@ impl Gateway {
             }
             None => None,
         };
+        let stored = store
+            .as_ref()
+            .zip(parts.demls.as_ref())
+            .map(|(store, demls)| store.adopt_catalogue(&demls.data_dir));
         let identity = Some(Identity {
             gateway: store.as_ref().map(|store| store.gateway_id()),
             cluster_id: parts.cluster_id.or_else(|| store.as_ref()?.cluster()),
             started_ms: parts.clock.now_ms(),
             is_site: parts.away.is_some(),
+            region: Some(parts.region),
+            catalogue: stored.transpose()?.flatten(),
         });
         let network = Arc::clone(&parts.network);
         let (rng, site) = (&parts.rng, &parts.site);
         let cluster = Arc::new(Cluster::connect(&parts.ordering, parts.network, rng, identity, site));
         let (fanout, sweeper) = Fanout::start(Arc::clone(&cluster));
-        let mut tasks = vec![sweeper];
+        let mut tasks = vec![sweeper, spawn(catalogue::observe(Arc::clone(&cluster)))];
         if let Some(demls) = &parts.demls {
             tasks.push(spawn(watch_storage(&readiness, demls.data_dir.clone(), store.clone())));
         }
@@ -227,6 +237,7 @@ impl Gateway {
             let (stored, last) = store.restrictions()?;
             restrictions.extend(stored, last);
             tasks.push(spawn(scrub(Arc::clone(store))));
+            tasks.push(spawn(catalogue::store(Arc::clone(&cluster), Arc::clone(store))));
         }
         tasks.push(spawn(revocations::follow(
             Arc::clone(&restrictions),
@@ -253,7 +264,8 @@ impl Gateway {
         });
         let demls = match (parts.demls, store) {
             (Some(demls), Some(store)) => {
-                let (bound, cluster_id) = watch::channel(store.cluster());
+                let (bound, cluster_id) =
+                    watch::channel(store.cluster().map(|id| catalogue::relay_name(&cluster, &id)));
                 let relay = Relay::new(store.gateway_id(), parts.away.is_some(), cluster_id);
                 let (paths, looking) = Paths::start(Arc::clone(&cluster), relay, demls.times.quorum_ttl);
                 directory.paths.get_or_init(|| Arc::clone(&paths));
@@ -269,7 +281,7 @@ impl Gateway {
                     parts.members_only.then(|| Arc::clone(&directory)),
                 )?;
                 tasks.push(looking);
-                tasks.push(spawn(bind(store, cluster.binding.cluster_id(), bound, drain.clone())));
+                tasks.push(spawn(bind(store, Arc::clone(&cluster), bound, drain.clone())));
                 tasks.push(spawn(watch_status(
                     Arc::downgrade(&registry),
                     clock(),
@@ -477,15 +489,11 @@ fn start_relay(
 }
 
 /// Records in the storage which cluster the gateway belongs to, then tells the relay.
-async fn bind(
-    store: Arc<Store>,
-    mut cluster_id: watch::Receiver<Option<String>>,
-    bound: watch::Sender<Option<String>>,
-    drain: Drain,
-) {
+async fn bind(store: Arc<Store>, cluster: Arc<Cluster>, bound: watch::Sender<Option<String>>, drain: Drain) {
+    let mut cluster_id = cluster.binding.cluster_id();
     let Ok(Some(id)) = cluster_id.wait_for(Option::is_some).await.map(|id| id.clone()) else { return };
     match tokio::task::spawn_blocking(move || store.bind(&id).map(|()| id)).await {
-        Ok(Ok(id)) => _ = bound.send_replace(Some(id)),
+        Ok(Ok(id)) => catalogue::name_relay(&cluster, &id, &bound).await,
         Ok(Err(error)) => {
             tracing::error!(%error, "this gateway can not go on");
             drain.begin();

@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use concordat_proto::catalogue::{MAIN_REGION, REGION_NAME_FORMAT, is_region_name};
 use service_kit::{
     limits::NAME_BYTES,
     resolve::Route,
@@ -44,6 +45,10 @@ service_kit::settings! {
         /// commits come from, and new groups are placed on shards that are led from this site.
         #[arg(long, env = "CONCORDAT_SITE", value_name = "NAME")]
         pub site: Option<String>,
+        /// Region of this gateway, such as eu. New groups are stored on the nodes of that region, unless the
+        /// client names another one. The gateway serves the groups of all regions [default: main].
+        #[arg(long, env = "CONCORDAT_REGION", value_name = "NAME")]
+        pub region: Option<String>,
         /// Directory for the gateway's copy of DeMLS groups, their branches, and its promises to the cluster.
         /// Required to serve DeMLS and DiMLS groups.
         #[arg(long, env = "CONCORDAT_DATA_DIR", value_name = "DIR")]
@@ -195,6 +200,8 @@ pub struct Config {
     pub cluster_id: Option<String>,
     /// The site that the gateway stands at; empty if that is not set.
     pub site: String,
+    /// The region in which it creates groups.
+    pub region: String,
     /// Where the gateway keeps what it must not forget.
     pub data_dir: Option<PathBuf>,
     /// How long the gateway may be away from its cluster, if it is a site.
@@ -356,6 +363,10 @@ impl Settings {
         if site.len() > NAME_BYTES {
             return Err(SettingsError::value("site", format!("at most {NAME_BYTES} bytes"), site.len()));
         }
+        let region = self.region.unwrap_or_else(|| MAIN_REGION.to_owned());
+        if !is_region_name(&region) {
+            return Err(SettingsError::value("region", REGION_NAME_FORMAT, format_args!("{region:?}")));
+        }
         if self.data_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
             return Err(SettingsError::value("data_dir", "a directory", "an empty name"));
         }
@@ -407,6 +418,7 @@ impl Settings {
             admin_listen: address("admin_listen", self.admin_listen)?,
             ordering,
             site,
+            region,
             data_dir: self.data_dir,
             routes: self.resolve.unwrap_or_default(),
             tls,
@@ -430,6 +442,7 @@ mod tests {
         let complete = || Settings { ordering: Some(vec!["n:7100".into()]), ..Settings::defaults() };
         assert!(complete().config().is_ok());
         let wrong: [(&str, Spoil); _] = [
+            ("region", |s| s.region = Some("EU/1".into())),
             ("site", |s| s.site = Some("x".repeat(NAME_BYTES + 1))),
             ("ordering", |s| s.ordering = Some(Vec::new())),
             ("ordering", |s| s.ordering = Some(vec!["n:7100".into(), "n".into()])),

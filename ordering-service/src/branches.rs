@@ -243,7 +243,7 @@ async fn close(node: &Node, shard: &SharedShard, collection: OpenCollection, cau
 
 /// All registered gateways, as far as this node has applied. Reads the state of every group that has any: for operators only.
 pub(crate) async fn list(node: &Arc<Node>) -> Result<ListGatewaysResponse, ApiError> {
-    let data: Vec<SharedShard> = node.readable()?.iter().skip(1).cloned().collect();
+    let data: Vec<SharedShard> = node.readable_data()?;
     let live = node.live_gateways();
     let found = blocking(move || {
         let mut found: BTreeMap<GatewayId, RegisteredGateway> = BTreeMap::new();
@@ -315,7 +315,7 @@ fn each_group(
 
 /// Groups that a gateway is registered for, in all shards, as far as this node has applied.
 pub(crate) async fn groups(node: &Arc<Node>, gateway: GatewayId) -> Result<u64, ApiError> {
-    let data: Vec<SharedShard> = node.readable()?.iter().skip(1).cloned().collect();
+    let data: Vec<SharedShard> = node.readable_data()?;
     blocking(move || {
         let mut count = 0;
         for shard in &data {

@@ -9,7 +9,7 @@ use concordat_proto::ordering::v1::command::Command;
 
 use crate::{
     feature_level::{
-        DELETIONS, KEY_PACKAGE_LIFETIMES, MEMBERSHIP, OFFLINE_CHANGES, PEOPLE, ROSTERS, VOIDS, WAKEUPS,
+        CELLS, DELETIONS, KEY_PACKAGE_LIFETIMES, MEMBERSHIP, OFFLINE_CHANGES, PEOPLE, ROSTERS, VOIDS, WAKEUPS,
     },
     types::{DIRECTORY, ShardId},
 };
@@ -56,7 +56,8 @@ impl<'a> Spec<'a> {
             C::ReportCommit(c) => ("report_commit", Data, VOIDS, client(&c.client_id)),
             C::SetJoinRequests(c) => ("set_join_requests", Data, ROSTERS, client(&c.client_id)),
             C::DeleteGroup(c) => ("delete_group", Data, DELETIONS, client(&c.client_id)),
-            C::AssignGroup(_) => ("assign_group", Directory, 0, Gateway),
+            C::AssignGroup(_) => ("assign_group", Any, 0, Gateway),
+            C::ReplaceCatalogue(_) => ("replace_catalogue", Directory, CELLS, Node),
             C::UploadKeyPackages(c) => ("upload_key_packages", Directory, 0, client(&c.client_id)),
             // The owners of the KeyPackages may be clients of any gateway.
             C::ClaimKeyPackage(c) => ("claim_key_package", Directory, 0, client(&c.claimer)),

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, fmt, path::PathBuf, str::FromStr, time::Duratio
 use group_log::Retention;
 use serde::{Deserialize, Serialize};
 
-pub use crate::raft::{compaction::Compaction, timing::Profile};
+pub use crate::{
+    cells::CellName,
+    raft::{compaction::Compaction, timing::Profile},
+};
 use crate::{
     client_scope::ScopeRule,
     limits::{self, DATA_SHARDS, NAME_BYTES},
@@ -28,6 +31,10 @@ pub struct Config {
     pub admin_listen: Option<String>,
     /// How the node becomes a member without an operator; None if it waits for one.
     pub join: Option<Join>,
+    /// With `join`: whether a member replaces its addresses in the membership with those that it advertises.
+    pub updates_addresses: bool,
+    /// The cell that it joins. It cannot change afterwards.
+    pub cell: CellName,
     /// On Kubernetes, with `join`: the StatefulSet that says how many nodes there are to be.
     pub stateful_set: Option<String>,
     /// How long a stop is put off at most while the quorum depends on this node.
@@ -75,6 +82,8 @@ impl Config {
             peer_listen: "127.0.0.1:0".into(),
             admin_listen: None,
             join: None,
+            updates_addresses: false,
+            cell: CellName::default(),
             stateful_set: None,
             stop_hold: Duration::ZERO,
             timing: Profile::Lan,

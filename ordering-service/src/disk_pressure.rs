@@ -14,16 +14,20 @@ pub(crate) fn is_full(node: &Node) -> bool {
     matches!(node.storage.writable(), Err(StorageError::DiskFull { .. }))
 }
 
-/// Whether there is no quorum without a node whose disk is full.
+/// Whether this node's cell has no quorum without a node whose disk is full.
 pub(crate) fn quorum_lacks_room(node: &Node) -> bool {
     let (me, within) = (node.identity.node_id, node.timing.alive_within());
     let mut full = node.reach.full_disks(within);
     full.extend(is_full(node).then_some(me));
-    let Some(shards) = node.shards.get().filter(|_| !full.is_empty()) else { return false };
+    if full.is_empty() {
+        return false;
+    }
+    // All shards of a cell have the same voters.
+    let Some(shard) = node.voting_shards().next() else { return false };
     let mut with_room = node.reach.reachable(within);
     with_room.insert(me);
     with_room.retain(|id| !full.contains(id));
-    !is_quorum(&shards.directory().membership(), &with_room)
+    !is_quorum(&shard.membership(), &with_room)
 }
 
 /// Whether this node may store the entries that a leader sends.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    consensus::propose,
+    consensus::{linearize, propose},
     error::ApiError,
     feature_level::{self, MEMBERSHIP},
     limits,
@@ -45,8 +45,14 @@ pub(crate) async fn forget_departed(node: Arc<Node>, stop: CancellationToken) {
 /// What fails now is tried at the next look.
 async fn forget_in(node: &Arc<Node>, shard: &SharedShard) -> Result<(), ApiError> {
     loop {
-        let (of_node, of_shard) = (node.clone(), shard.clone());
-        let mut devices = blocking(move || next_step(&of_node, &of_shard)).await?;
+        let mut devices = next_devices(node, shard).await?;
+        // A copy of the directory that lags may lack the successor of a replaced device, whose rows must be kept.
+        if !devices.is_empty() && shard.id() != DIRECTORY && node.catalogue().is_some() {
+            if linearize(node, node.shards()?.directory()).await.is_err() {
+                return Ok(());
+            }
+            devices = next_devices(node, shard).await?;
+        }
         if devices.is_empty() {
             return Ok(());
         }
@@ -55,7 +61,7 @@ async fn forget_in(node: &Arc<Node>, shard: &SharedShard) -> Result<(), ApiError
         }
         // By the directory's level, because only the newer command spares the successor of a replaced device.
         let command = match feature_level::is_active(node.shards()?.directory(), MEMBERSHIP) {
-            true => command::Command::ForgetDevices(ForgetDevices { devices }),
+            true => command::Command::ForgetDevices(ForgetDevices { devices, restarts: false }),
             false => command::Command::ForgetDevice(devices.swap_remove(0)),
         };
         let Some(Answer::AccountChanged(_)) = propose(node, shard, Command { command: Some(command) }).await
@@ -65,7 +71,12 @@ async fn forget_in(node: &Arc<Node>, shard: &SharedShard) -> Result<(), ApiError
     }
 }
 
-/// Every node has every shard, so each leader reads from its own replicas how far the others are.
+async fn next_devices(node: &Arc<Node>, shard: &SharedShard) -> Result<Vec<ForgetDevice>, ApiError> {
+    let (node, shard) = (node.clone(), shard.clone());
+    blocking(move || next_step(&node, &shard)).await
+}
+
+/// The directory keeps a departure until every data shard has processed it. The leaders of other cells report their progress in pings.
 fn next_step(node: &Node, shard: &SharedShard) -> Result<Vec<ForgetDevice>, ApiError> {
     let shards = node.shards()?;
     let directory = shards.directory().reader();
@@ -73,8 +84,11 @@ fn next_step(node: &Node, shard: &SharedShard) -> Result<Vec<ForgetDevice>, ApiE
         return Ok(directory.departures(shard.reader().last_departure()?)?);
     }
     let mut through = u64::MAX;
-    for data in shards.iter().skip(1) {
-        through = through.min(data.reader().last_departure()?);
+    for id in 1..=node.data_shards() {
+        through = through.min(match shards.get(id) {
+            Some(data) => data.reader().last_departure()?,
+            None => node.current_proof(id).map_or(0, |proof| proof.last_departure),
+        });
     }
     let numbers =
         directory.departures(0)?.into_iter().map(|device| device.number).filter(|number| *number <= through);

@@ -74,6 +74,16 @@ pub(crate) fn refused(reason: Reason, message: impl Into<String>) -> Refused {
     Refused { reason: reason.into(), message: message.into(), metadata: Default::default() }
 }
 
+/// This node does not store the shard, so it cannot say what exists there.
+pub(crate) fn wrong_shard(shard: ShardId) -> Refused {
+    let mut refused = refused(
+        Reason::WrongShard,
+        format!("this node does not store shard {shard}: ask a node of that shard's cell"),
+    );
+    refused.metadata.insert("shard".into(), shard.to_string());
+    refused
+}
+
 /// A refusal that names a bound.
 pub(crate) fn too_large(what: &str, limit: usize, got: usize) -> Refused {
     let mut refused =

@@ -36,6 +36,8 @@ pub(crate) const SITES: u32 = 7;
 pub(crate) const MEMBERSHIP: u32 = 8;
 /// Sites report the changes of accounts that they have accepted while cut off, and blocks have a time.
 pub(crate) const OFFLINE_CHANGES: u32 = 9;
+/// The directory has a catalogue of cells, and a data shard assigns the group ids with its tag.
+pub(crate) const CELLS: u32 = 10;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {
@@ -52,6 +54,8 @@ pub(crate) async fn raise(node: &Node, shard: &Shard) {
     let membership = shard.reader().membership();
     let others = membership.nodes().filter(|(id, _)| **id != node.identity.node_id);
     let rules = others.map(|(id, _)| node.reach.rules(*id)).fold(node.rules, u32::min);
+    // A shard that is added while a member is down must not start below what the catalogue has required of all nodes.
+    let rules = if node.catalogue().is_some() { rules.max(CELLS) } else { rules };
     if !is_active(shard, rules) {
         let newer = command::Command::UseRules(UseRules { rules });
         // On failure the shard stays at its level, and the next submission tries again.

@@ -176,7 +176,7 @@ impl Hub {
         }
     }
 
-    /// Wakes when a restriction changes.
+    /// Wakes when a restriction or the catalogue changes.
     pub(crate) fn restrictions(&self) -> watch::Receiver<()> {
         self.restrictions.subscribe()
     }
@@ -234,6 +234,7 @@ impl ApplyObserver for Hub {
 
     fn installed(&self, _shard: ShardId, _last_applied: u64) {
         self.all_changed();
+        self.restrictions.send_replace(());
     }
 }
 

@@ -9,6 +9,7 @@
 
 mod api;
 mod branches;
+mod cells;
 mod client_scope;
 mod cluster;
 mod command;

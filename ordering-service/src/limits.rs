@@ -241,6 +241,18 @@ pub(crate) const DATA_SHARDS: u32 = 64;
 pub(crate) const DATA_SHARDS_DEFAULT: u32 = 2;
 /// Nodes of a cluster, learners included.
 pub(crate) const NODES: usize = 32;
+/// Nodes that the catalogue lists before it drops those that have left.
+pub(crate) const CATALOGUE_MEMBERS: usize = 2 * NODES;
+/// Attempts at a change of the catalogue that other changes keep overtaking.
+pub(crate) const CATALOGUE_ATTEMPTS: u32 = 8;
+/// How often a node syncs its copy of the directory, and updates the metrics of cells.
+pub(crate) const CATALOGUE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a shard that was added to a ready node may take to elect a leader before the node is no longer ready.
+pub(crate) const NEW_SHARD_GRACE: Duration = Duration::from_secs(30);
+/// How long a gateway that was refused as too old counts in the metric.
+pub(crate) const REFUSED_GATEWAY_COUNTED: Duration = Duration::from_secs(600);
+/// Older gateways that a node names in its answer to a ping.
+pub(crate) const OLDER_GATEWAYS_NAMED: usize = 8;
 pub(crate) use service_kit::limits::NAME_BYTES;
 /// A membership change or a transfer of leadership that takes longer is reported as unfinished.
 pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(30);

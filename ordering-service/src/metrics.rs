@@ -20,6 +20,10 @@ service_kit::metrics! {
     SUBSCRIBE_STREAMS = Gauge "concordat_ordering_subscribe_streams", "Open subscription streams.";
     SUBSCRIPTIONS = Gauge "concordat_ordering_subscriptions", "Groups and inboxes with subscribers.";
     ENTRIES_SENT_TOTAL = Counter "concordat_ordering_entries_sent_total", "Entries sent to subscribers.";
+    OLDER_GATEWAYS = Gauge "concordat_ordering_older_gateways", "Gateways too old for regions that are connected, or were refused in the last 10 minutes.";
+    CELL_INFO = Gauge "concordat_cell_info", "With regions: 1, labelled with this node's region and cell.";
+    SHARD_INFO = Gauge "concordat_shard_info", "With regions: 1 for each data shard of the cluster, labelled with its region and cell.";
+    CELL_HAS_QUORUM = Gauge "concordat_cell_has_quorum", "With regions: 1 if this node sees a quorum for every shard of a cell, else 0.";
     LEADER = Gauge "concordat_raft_leader_node_id", "Node id of a shard's leader as known to this node; 0 if unknown.";
     TERM = Gauge "concordat_raft_term", "Raft term of a shard.";
     QUORUM_AGE_SECONDS = Gauge "concordat_raft_quorum_age_seconds", "Seconds since this node last confirmed that a shard has a quorum.";
@@ -78,7 +82,7 @@ pub struct NodeMetrics {
     pub entries_sent: Counter,
 }
 
-const OUTCOMES: [&str; 27] = [
+const OUTCOMES: [&str; 28] = [
     "accepted",
     "superseded",
     "refused",
@@ -106,6 +110,7 @@ const OUTCOMES: [&str; 27] = [
     "join_requests_set",
     "group_deleted",
     "account_changed",
+    "catalogue_stored",
 ];
 
 impl NodeMetrics {
@@ -164,6 +169,23 @@ impl NodeMetrics {
         }
     }
 
+    pub(crate) fn own_cell(&self, cell: &str) {
+        gauge!(CELL_INFO, &self.cell_labels(cell)).set(1.0);
+    }
+
+    pub(crate) fn shard_of_cell(&self, shard: u32, cell: &str) {
+        gauge!(SHARD_INFO, &[self.cell_labels(cell), vec![("shard", shard.to_string())]].concat()).set(1.0);
+    }
+
+    pub(crate) fn cell_quorum(&self, cell: &str, has_quorum: bool) {
+        gauge!(CELL_HAS_QUORUM, &self.cell_labels(cell)).set(f64::from(has_quorum));
+    }
+
+    fn cell_labels(&self, cell: &str) -> Vec<(&'static str, String)> {
+        let region = concordat_proto::catalogue::region_of(cell).to_owned();
+        vec![(NODE_ID, self.node.clone()), ("region", region), ("cell", cell.to_owned())]
+    }
+
     /// A gauge of one shard. Looks the handle up: not for hot paths.
     pub fn shard(&self, name: &'static str, shard: u32) -> Gauge {
         gauge!(name, NODE_ID => self.node.clone(), "shard" => shard.to_string())
@@ -204,6 +226,7 @@ fn outcome_index(outcome: &Outcome) -> usize {
         Some(Kind::JoinRequestsSet(_)) => 24,
         Some(Kind::GroupDeleted(_)) => 25,
         Some(Kind::AccountChanged(_)) => 26,
+        Some(Kind::CatalogueStored(_)) => 27,
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use concordat_proto::ordering::v1::Catalogue;
 use group_log::fork::GatewayId;
 use service_kit::{
     clock::SharedClock,
@@ -18,9 +19,11 @@ use service_kit::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    cells::{self, Cells},
     config::Config,
-    error::ApiError,
+    error::{ApiError, wrong_shard},
     hub::Hub,
+    limits,
     metrics::NodeMetrics,
     placement::Placement,
     quorum::Quorum,
@@ -28,12 +31,16 @@ use crate::{
         clocks::Clocks,
         identity::{Cluster, Identity},
         peer::Peers,
-        reach::Reach,
+        reach::{LeaderProof, Reach},
         shard::SharedShard,
         shards::{ShardParts, Shards, SharedShards, StartError},
         timing::Timing,
     },
-    storage::{Storage, space::FreeSpace},
+    storage::{
+        Storage,
+        cell::{DiskCell, Stage},
+        space::FreeSpace,
+    },
     types::{NEWEST_RULES, NodeId, NodeInfo, ShardId},
     watchers::Watchers,
 };
@@ -77,7 +84,9 @@ pub struct Node {
     pub stop: CancellationToken,
     /// One change of the cluster at a time through this node. Changes through other nodes are kept apart by Raft.
     pub changing: tokio::sync::Mutex<()>,
-    recovered: AtomicBool,
+    pub(crate) cells: Cells,
+    /// The node has been ready since it started.
+    pub(crate) was_ready: AtomicBool,
     joining: tokio::sync::Mutex<()>,
 }
 
@@ -134,6 +143,10 @@ impl Node {
     ) -> Result<Arc<Self>, StartError> {
         let marker = storage.marker();
         let cluster = marker.cluster.map(|c| Cluster { id: c.cluster_id, data_shards: c.data_shards });
+        let stored = storage.cell();
+        if cluster.is_some() && stored.name != config.cell {
+            return Err(StartError::OtherCell { stored: stored.name, configured: config.cell });
+        }
         let identity = Arc::new(Identity::new(marker.node_id, marker.disk_id, cluster.clone()));
         let timing = Arc::new(Timing::of(config.timing));
         let node = Arc::new(Self {
@@ -144,7 +157,8 @@ impl Node {
             watchers: Arc::default(),
             placement: Arc::default(),
             shards: SharedShards::default(),
-            recovered: AtomicBool::new(false),
+            cells: Cells::new(config.cell.is_main() && stored.stage == Stage::Member),
+            was_ready: AtomicBool::new(false),
             changing: tokio::sync::Mutex::default(),
             joining: tokio::sync::Mutex::default(),
             drain: CancellationToken::new(),
@@ -167,9 +181,14 @@ impl Node {
         Ok(node)
     }
 
-    /// Makes this node part of `cluster`; its storage is marked first. The same again changes nothing.
-    pub async fn join(&self, cluster: Cluster) -> Result<(), StartError> {
+    /// Makes this node part of `cluster`, in this generation of its cell. The storage is marked first. Idempotent.
+    pub async fn join(&self, cluster: Cluster, generation: u64) -> Result<(), StartError> {
         let _one_at_a_time = self.joining.lock().await;
+        let stored = self.storage.cell();
+        // A disk with data keeps its generation, unless that data is a backup.
+        if stored.stage == Stage::Prepared || !self.shards.get().is_some_and(Shards::is_formed) {
+            self.storage.set_cell(DiskCell { name: self.config.cell.clone(), generation, ..stored })?;
+        }
         self.storage.set_cluster(&cluster.id, cluster.data_shards)?;
         self.identity.joined(cluster.clone());
         if self.shards.get().is_none() {
@@ -187,33 +206,77 @@ impl Node {
             snapshot_every: self.config.compaction.snapshot_every,
             randomness: self.randomness.fork(),
         };
-        self.shards.set(Shards::start(cluster, &parts).await?);
-        Ok(())
+        let bootstrapped = if self.config.cell.is_main() { cluster.data_shards } else { 0 };
+        self.shards.set(Shards::start(bootstrapped, parts).await?);
+        cells::refresh(self).await
     }
 
     pub fn shards(&self) -> Result<&Shards, ApiError> {
         self.shards.get().ok_or(ApiError::NoCluster)
     }
 
+    /// A shard that this node stores.
     pub fn shard(&self, id: ShardId) -> Result<&SharedShard, ApiError> {
-        let shards = self.shards()?;
-        shards.get(id).ok_or_else(|| ApiError::BadField {
-            field: "shard",
-            expected: format!("0 to {}", shards.data_shards()),
-            got: id.to_string(),
-        })
+        self.shards()?.get(id).ok_or_else(|| wrong_shard(id).into())
     }
 
-    /// The shards, once reading from them does not go back in time.
-    pub fn readable(&self) -> Result<&Shards, ApiError> {
-        let shards = self.shards()?;
-        if !self.recovered.load(Ordering::Relaxed) {
-            if !shards.iter().all(|shard| shard.has_recovered()) {
-                return Err(ApiError::Recovering);
-            }
-            self.recovered.store(true, Ordering::Relaxed);
+    /// The catalogue in this node's copy of the directory, if the cluster has one.
+    pub fn catalogue(&self) -> Option<Arc<Catalogue>> {
+        self.cells.catalogue.borrow().clone()
+    }
+
+    /// The number of data shards in the whole cluster.
+    pub fn data_shards(&self) -> u32 {
+        self.catalogue().map_or_else(|| self.bootstrapped_shards(), |catalogue| catalogue.data_shards())
+    }
+
+    /// The number of data shards that the cluster was formed with.
+    pub(crate) fn bootstrapped_shards(&self) -> u32 {
+        self.identity.cluster().map_or(0, |cluster| cluster.data_shards)
+    }
+
+    /// The directory, for reading. With a catalogue, its copy is durable, and is read without a leader so that a cut-off region can restart.
+    pub(crate) fn readable_directory(&self) -> Result<&SharedShard, ApiError> {
+        let directory = self.shards()?.directory();
+        if directory.has_recovered() || self.catalogue().is_some() {
+            Ok(directory)
+        } else {
+            Err(ApiError::Recovering)
         }
-        Ok(shards)
+    }
+
+    /// This node's data shards, once reading from them does not go back in time. A shard that was just added has no past.
+    pub(crate) fn readable_data(&self) -> Result<Vec<SharedShard>, ApiError> {
+        let data: Vec<SharedShard> = self.shards()?.data().cloned().collect();
+        let is_readable = |shard: &SharedShard| shard.has_recovered() || self.is_being_added(shard);
+        if data.iter().all(is_readable) { Ok(data) } else { Err(ApiError::Recovering) }
+    }
+
+    /// The shards that this node can vote in: those of its cell, and in `main/1` also the directory. Its readiness depends on them alone.
+    pub(crate) fn voting_shards(&self) -> impl Iterator<Item = &SharedShard> {
+        let all = self.shards.get().into_iter().flat_map(Shards::iter);
+        all.skip(usize::from(!self.config.cell.is_main())).filter(|shard| !self.is_being_added(shard))
+    }
+
+    fn is_being_added(&self, shard: &SharedShard) -> bool {
+        shard.is_newer_than(limits::NEW_SHARD_GRACE)
+            && shard.id() > self.bootstrapped_shards()
+            && self.was_ready.load(Ordering::Relaxed)
+    }
+
+    /// What the leader of a shard last reported in a ping, unless its cell was given up since.
+    pub(crate) fn current_proof(&self, shard: ShardId) -> Option<LeaderProof> {
+        let generation = self.catalogue().and_then(|all| Some(all.generation(&all.shard(shard)?.cell)));
+        self.reach.proof(shard).filter(|proof| proof.generation >= generation.unwrap_or(0))
+    }
+
+    /// The leader of any shard of the cluster, if one is known.
+    pub(crate) fn leader_of(&self, shard: ShardId) -> Option<(NodeId, NodeInfo)> {
+        let shards = self.shards.get()?;
+        shards.get(shard).and_then(|own| own.leader()).or_else(|| {
+            let leader = self.current_proof(shard)?.leader;
+            Some((leader, shards.node(leader)?))
+        })
     }
 
     /// This node is stopping or drained, or can not write: others should lead.

@@ -125,7 +125,8 @@ mod tests {
     #[tokio::test]
     async fn a_follower_believes_only_its_own_leader_in_its_own_term() {
         let at = Instant::now();
-        let proof = LeaderProof { leader: 2, term: 7, at, without_me: false };
+        let proof =
+            LeaderProof { leader: 2, term: 7, at, without_me: false, generation: 0, last_departure: 0 };
         assert_eq!(follower_proof(Some(2), 7, Some(proof)), Some(at));
         assert_eq!(follower_proof(Some(3), 7, Some(proof)), None);
         assert_eq!(follower_proof(Some(2), 8, Some(proof)), None);

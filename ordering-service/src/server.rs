@@ -1,6 +1,10 @@
 //! A running node: assembled from its parts, served, and stopped in order.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
 
 use concordat_proto::{
     FILE_DESCRIPTOR_SET,
@@ -11,6 +15,7 @@ use service_kit::{
     admin::{Readiness, ReadinessPart, serve as serve_admin},
     clock::ticker,
     net::{Incoming, SharedNetwork},
+    rng::Randomness,
     thin_line::{self, Split},
     tls::RoleKind,
 };
@@ -28,6 +33,7 @@ use crate::{
         prefix::prefix_first, submit::Admission,
     },
     backup, branches,
+    cells::{self, restored},
     cluster::{
         admit, hold,
         leaders::{self, hand_over_all},
@@ -37,13 +43,14 @@ use crate::{
     hub::Hub,
     limits,
     metrics::{
-        self, APPLY_LAG, CLOCK_AHEAD_SECONDS, LAST_LOG_INDEX, PEERS_AWAY, PEERS_REACHABLE, PURGED_INDEX,
+        self, APPLY_LAG, CLOCK_AHEAD_SECONDS, LAST_LOG_INDEX, OLDER_GATEWAYS, PEERS_AWAY, PEERS_REACHABLE,
+        PURGED_INDEX,
     },
     node::Node,
     raft::{compaction, shards::StartError},
     retention,
     status::why_not_ready,
-    storage::{Storage, StorageError, StorageOptions, stored_node_id},
+    storage::{Storage, StorageError, StorageOptions, cell::Stage, stored_node_id},
     types::NodeId,
 };
 
@@ -136,7 +143,9 @@ async fn open_storage(config: &Config, seams: &Seams, hub: Arc<Hub>) -> Result<S
     let dir = config.data_dir.clone();
     let node_id = match config.node_id {
         Some(node_id) => node_id,
-        None => stored_node_id(&dir).map_err(StartError::from)?.unwrap_or_else(|| drawn_node_id(seams)),
+        None => stored_node_id(&dir)
+            .map_err(StartError::from)?
+            .unwrap_or_else(|| drawn_node_id(&seams.randomness)),
     };
     let options = StorageOptions {
         observer: hub,
@@ -151,8 +160,8 @@ async fn open_storage(config: &Config, seams: &Seams, hub: Arc<Hub>) -> Result<S
 }
 
 /// Out of 2^32 numbers above those that people give.
-fn drawn_node_id(seams: &Seams) -> NodeId {
-    (1 << 32) + u64::from(u32::from_be_bytes(seams.randomness.bytes()))
+pub(crate) fn drawn_node_id(randomness: &Randomness) -> NodeId {
+    (1 << 32) + u64::from(u32::from_be_bytes(randomness.bytes()))
 }
 
 struct Listeners {
@@ -216,6 +225,13 @@ impl Running {
         if let Some(join) = node.config.join.clone() {
             self.tasks.spawn(admit::ask(node.clone(), join, end.clone()));
         }
+        self.tasks.spawn(cells::run(node.clone(), end.clone()));
+        let of_backup = node.clone();
+        let restoring = end.clone().run_until_cancelled_owned(async move {
+            restored::complete(&of_backup, Stage::Restored).await;
+            restored::complete(&of_backup, Stage::Prepared).await;
+        });
+        self.tasks.spawn(async move { _ = restoring.await });
         self.tasks.spawn(scale::run(node.clone(), end.clone()));
         let peers = PeersServer::new(PeersApi::new(admission.clone()))
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
@@ -230,7 +246,7 @@ impl Running {
             .max_decoding_message_size(limits::API_REQUEST_BYTES)
             .max_encoding_message_size(limits::API_REQUEST_BYTES);
         let (gateways, operators) = (only(&node, &[RoleKind::Gateway]), only(&node, &[RoleKind::Operator]));
-        let gateways = of_own_cluster(node.identity.clone(), gateways);
+        let gateways = of_own_cluster(node.clone(), gateways);
         let admin =
             AdminServer::new(AdminApi::new(node)).max_decoding_message_size(limits::API_REQUEST_BYTES);
         let Split { ordinary, thin, accepting } = thin_line::split(listeners.api);
@@ -365,7 +381,10 @@ impl Observed {
                 _ = ticks.tick() => {}
             }
             match why_not_ready(&self.node) {
-                None => part.set_ready(),
+                None => {
+                    self.node.was_ready.store(true, Ordering::Relaxed);
+                    part.set_ready();
+                }
                 Some(reason) => part.set_not_ready(reason),
             }
             self.record();
@@ -392,7 +411,8 @@ impl Observed {
         let reachable = node.reach.reachable(node.timing.suspect_quorum_after).len();
         node.metrics.node(PEERS_REACHABLE).set(reachable as f64);
         let there = node.reach.reachable(node.timing.alive_within());
-        let others = node.nodes().into_keys().filter(|id| *id != node.identity.node_id);
+        let others = cells::neighbours(node).into_keys();
+        node.metrics.node(OLDER_GATEWAYS).set(node.watchers.count_older() as f64);
         node.metrics.node(PEERS_AWAY).set(others.filter(|id| !there.contains(id)).count() as f64);
         node.metrics.node(CLOCK_AHEAD_SECONDS).set(node.clock.own_ahead_ms() as f64 / 1e3);
         for shard in node.shards.get().into_iter().flat_map(|shards| shards.iter()) {

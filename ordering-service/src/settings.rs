@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
+use concordat_proto::catalogue::{MAIN_REGION, REGION_NAME_FORMAT};
 use group_log::Retention;
 use service_kit::settings::{SettingsError, address, addresses, check_address, need, positive, printed};
 
 use crate::{
     client_scope::ScopeRule,
-    config::{Config, Join, LeaderPlacement, Placing, Preference, RetentionConfig, Waits},
+    config::{CellName, Config, Join, LeaderPlacement, Placing, Preference, RetentionConfig, Waits},
     limits,
     raft::{
         compaction::{Compaction, SNAPSHOT_EVERY},
@@ -50,6 +51,18 @@ service_kit::settings! {
         /// With --join: the site (a location with its own network) of this node.
         #[arg(long, env = "CONCORDAT_SITE", value_name = "NAME")]
         pub site: Option<String>,
+        /// With --join: if this node is a member with other addresses or another site than it advertises,
+        /// replace them in the membership when it starts.
+        #[arg(long, env = "CONCORDAT_UPDATE_ADDRESSES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        pub update_addresses: Option<bool>,
+        /// Region of this node, such as eu. The nodes of a region store only the groups that were created
+        /// there. It cannot change after the node has joined a cluster [default: main].
+        #[arg(long, env = "CONCORDAT_REGION", value_name = "NAME")]
+        pub region: Option<String>,
+        /// Number of this node's cell within its region. All nodes of a cell store the same shards, so a
+        /// region needs a second cell only for capacity [default: 1].
+        #[arg(long, env = "CONCORDAT_CELL", value_name = "NUMBER")]
+        pub cell: Option<u16>,
         /// With --join, on Kubernetes: the StatefulSet of this pod. When it is scaled down, the surplus nodes
         /// leave the cluster before they stop.
         #[arg(long, env = "CONCORDAT_STATEFUL_SET", value_name = "NAME")]
@@ -160,9 +173,12 @@ impl Settings {
     /// A value that is missing or makes no sense; its key is named.
     pub(crate) fn config(self) -> Result<Config, SettingsError> {
         let (join, placing, settings) = (self.join()?, self.placing()?, printed(&self)?);
+        let cell = self.cell_name()?;
         let config = Config {
             node_id: self.node_id.map(|id| positive("node_id", id)).transpose()?,
             join,
+            updates_addresses: self.update_addresses.unwrap_or(false),
+            cell,
             stateful_set: self.stateful_set,
             stop_hold: Duration::from_secs(self.stop_hold_seconds.unwrap_or(0)),
             data_dir: need("data_dir", "a directory", self.data_dir)?,
@@ -197,6 +213,13 @@ impl Settings {
             return Err(SettingsError::value("data_dir", "a directory", "an empty name"));
         }
         Ok(config)
+    }
+
+    fn cell_name(&self) -> Result<CellName, SettingsError> {
+        let region = self.region.as_deref().unwrap_or(MAIN_REGION);
+        let number = positive("cell", self.cell.unwrap_or(1).into())?;
+        let name = format!("{region}/{number}").parse();
+        name.map_err(|_| SettingsError::value("region", REGION_NAME_FORMAT, format!("{region:?}")))
     }
 
     fn placing(&self) -> Result<Placing, SettingsError> {

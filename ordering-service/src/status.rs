@@ -13,6 +13,8 @@ use concordat_proto::ordering::v1::{
 };
 
 use crate::{
+    cells,
+    error::ApiError,
     node::Node,
     placement::Outlook,
     raft::{shard::Shard, shards::Shards},
@@ -23,6 +25,8 @@ use crate::{
 pub fn status(node: &Node) -> GetStatusResponse {
     let quorum = node.quorum.latest();
     let shards = node.shards.get().into_iter().flat_map(|shards| shards.iter());
+    let catalogue = cells::published(node);
+    let remote = (1..=node.data_shards()).filter(|shard| node.shard(*shard).is_err());
     GetStatusResponse {
         cluster_id: node.identity.cluster().map(|c| c.id).unwrap_or_default(),
         node_id: node.identity.node_id,
@@ -40,6 +44,9 @@ pub fn status(node: &Node) -> GetStatusResponse {
         not_ready: why_not_ready(node).unwrap_or_default(),
         clock_ahead_ms: node.clock.own_ahead_ms(),
         disk_free_bytes: node.storage.free_bytes().unwrap_or_default(),
+        cell: if catalogue.is_some() { node.config.cell.to_string() } else { String::new() },
+        remote_shards: remote.map(|shard| cells::observe(node, shard)).collect(),
+        catalogue,
     }
 }
 
@@ -107,16 +114,25 @@ pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
             shard.id()
         ));
     }
-    let shards = match node.readable() {
-        Ok(shards) => shards,
-        Err(error) => return Some(error.to_string()),
-    };
-    if let Some(shard) = shards.iter().find(|shard| shard.view().leader.is_none()) {
+    if node.shards.get().is_none() {
+        return Some(ApiError::NoCluster.to_string());
+    }
+    if !node.cells.is_in_service() {
+        return Some(format!(
+            "this node is not in service in cell {}: it has not joined yet (its log says why), or the cell was given up",
+            node.config.cell
+        ));
+    }
+    if !node.voting_shards().all(|shard| shard.has_recovered()) {
+        return Some(ApiError::Recovering.to_string());
+    }
+    if let Some(shard) = node.voting_shards().find(|shard| shard.view().leader.is_none()) {
         return Some(format!("no leader is known for shard {}", shard.id()));
     }
     // Longer than a suspicion takes, so that a busy moment takes no node out of service.
     let timeout_ms = node.timing.alive_within().as_millis();
-    let quorums = node.quorum.latest().shards;
+    let mut quorums = node.quorum.latest().shards;
+    quorums.retain(|quorum| node.voting_shards().any(|shard| shard.id() == quorum.shard));
     let lost = quorums.iter().find(|shard| u128::from(shard.quorum_age_ms) > timeout_ms);
     lost.map(|shard| match shard.quorum_age_ms {
         u64::MAX => format!("no quorum of shard {} has answered yet", shard.shard),
@@ -125,10 +141,11 @@ pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
 }
 
 /// A shard whose leader says that this node is no member.
-fn without_me<'a>(node: &Node, shards: &'a Shards) -> Option<&'a Shard> {
+fn without_me<'a>(node: &'a Node, shards: &'a Shards) -> Option<&'a Shard> {
     let led_here = |shard: &Shard| shard.view().leader == Some(node.identity.node_id);
     let told = |shard: &Shard| node.reach.proof(shard.id()).is_some_and(|proof| proof.without_me);
-    shards.iter().map(|shard| &**shard).find(|shard| !led_here(shard) && told(shard))
+    let own = std::iter::once(shards.directory()).chain(node.voting_shards());
+    own.map(|shard| &**shard).find(|shard| !led_here(shard) && told(shard))
 }
 
 /// Everything that is to be known. Reads a few small files.

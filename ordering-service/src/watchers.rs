@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
 use group_log::fork::GatewayId;
@@ -14,7 +14,13 @@ use crate::{error::ApiError, limits};
 
 /// Gateways that watch this node, or did a moment ago.
 #[derive(Default)]
-pub struct Watchers(Mutex<HashMap<GatewayId, Seen>>);
+pub struct Watchers {
+    by_id: Mutex<HashMap<GatewayId, Seen>>,
+    /// Gateways that do not support catalogues. Each of their streams holds its name.
+    older: Mutex<Vec<Weak<str>>>,
+    /// For each such gateway that was refused: when that was last logged, and when it last happened.
+    refused: Mutex<HashMap<String, (Instant, Instant)>>,
+}
 
 struct Seen {
     streams: usize,
@@ -32,7 +38,7 @@ pub struct Watching {
 impl Watchers {
     /// A gateway begins to watch.
     pub fn watch(self: &Arc<Self>, id: GatewayId) -> Result<Watching, ApiError> {
-        let mut known = self.0.lock();
+        let mut known = self.by_id.lock();
         let now = Instant::now();
         known.retain(|_, seen| seen.is_here(now));
         if known.len() >= limits::GATEWAYS_PER_NODE && !known.contains_key(&id) {
@@ -44,13 +50,46 @@ impl Watchers {
         Ok(Watching { watchers: self.clone(), id })
     }
 
+    /// A gateway that is too old for a catalogue watches for as long as the returned name is held.
+    pub(crate) fn watch_as_older(&self, name: &str) -> Arc<str> {
+        let (name, mut older) = (Arc::from(name), self.older.lock());
+        older.retain(|name| name.strong_count() > 0);
+        older.push(Arc::downgrade(&name));
+        name
+    }
+
+    /// The names of such gateways.
+    pub(crate) fn older(&self) -> BTreeSet<String> {
+        self.older.lock().iter().filter_map(Weak::upgrade).map(|name| name.to_string()).collect()
+    }
+
+    /// Notes that such a gateway was refused. Returns whether to log that, because it retries ten times a second.
+    pub(crate) fn note_refusal(&self, name: &str) -> bool {
+        let (mut refused, now) = (self.refused.lock(), Instant::now());
+        let logged = refused.get(name).map(|(logged, _)| *logged);
+        if logged.is_none() && refused.len() >= limits::GATEWAYS_PER_NODE {
+            return false;
+        }
+        let recently = logged.filter(|logged| now - *logged < limits::COMPLAINT_INTERVAL);
+        refused.insert(name.to_owned(), (recently.unwrap_or(now), now));
+        recently.is_none()
+    }
+
+    /// How many such gateways watch, or were refused lately.
+    pub(crate) fn count_older(&self) -> usize {
+        let (mut names, mut refused) = (self.older(), self.refused.lock());
+        refused.retain(|_, (_, last)| last.elapsed() < limits::REFUSED_GATEWAY_COUNTED);
+        names.extend(refused.keys().cloned());
+        names.len()
+    }
+
     /// Those that watch, and those whose stream broke not long ago.
     pub fn here(&self) -> BTreeSet<GatewayId> {
         self.here_at(Instant::now())
     }
 
     fn here_at(&self, now: Instant) -> BTreeSet<GatewayId> {
-        self.0.lock().iter().filter(|(_, seen)| seen.is_here(now)).map(|(id, _)| *id).collect()
+        self.by_id.lock().iter().filter(|(_, seen)| seen.is_here(now)).map(|(id, _)| *id).collect()
     }
 }
 
@@ -63,7 +102,7 @@ impl Seen {
 impl Watching {
     /// Notes which process uses the id, and returns the one that did before; itself if none did. Gateways find their clones by that.
     pub(crate) fn swap_process(&self, process: &AsciiMetadataValue) -> AsciiMetadataValue {
-        let mut known = self.watchers.0.lock();
+        let mut known = self.watchers.by_id.lock();
         let before = known.get_mut(&self.id).and_then(|seen| seen.process.replace(process.clone()));
         before.unwrap_or_else(|| process.clone())
     }
@@ -71,7 +110,7 @@ impl Watching {
 
 impl Drop for Watching {
     fn drop(&mut self) {
-        if let Some(seen) = self.watchers.0.lock().get_mut(&self.id) {
+        if let Some(seen) = self.watchers.by_id.lock().get_mut(&self.id) {
             seen.streams = seen.streams.saturating_sub(1);
             seen.last = Instant::now();
         }

@@ -2,6 +2,9 @@
 //! document the fields. [`convert`] and [`codec`] are not generated.
 #![allow(missing_docs, unreachable_pub, clippy::all)]
 
+#[doc(hidden)]
+#[warn(missing_docs, clippy::all)]
+pub mod catalogue;
 #[warn(missing_docs, clippy::all)]
 pub mod codec;
 #[warn(missing_docs, clippy::all)]

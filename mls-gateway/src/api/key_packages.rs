@@ -101,7 +101,11 @@ impl Api {
             let newest = site.last_resorts(&claimer, std::slice::from_ref(&owner), |_| true)?.pop()??;
             Some((Some(newest), 0))
         };
-        let answer = self.directory.read(&[owner.person()], answer, copied).await;
+        let of_node = async {
+            let newest = self.copied_last_resort(&owner, &claimer, |_| true).await?;
+            Ok((Some(newest.ok_or_else(|| self.cluster.no_quorum())?), 0))
+        };
+        let answer = self.directory.read(&[owner.person()], answer, copied, of_node).await;
         settle(claim, answer.as_ref().map(|(key_package, _)| key_package.as_ref()));
         let (key_package, one_time_left) = answer?;
         Ok(ClaimKeyPackageResponse { key_package: key_package.map(with_current_reference), one_time_left })
@@ -126,23 +130,22 @@ impl Api {
         let begin = |owner| self.meter.one_time_claims.begin(&claimer, owner, &request.claim_id, now_ms);
         let claims: Vec<_> = owners.iter().map(begin).collect();
         let people: Vec<_> = owners.iter().map(ClientId::person).collect();
-        let (ask, copied) =
-            (self.claim_begun(&claimer, &owners, &claims, &request), |site: &SiteDirectory| {
-                let mut answer = ClaimKeyPackagesResponse::default();
-                for (owner, newest) in
-                    owners.iter().zip(site.last_resorts(&claimer, &owners, |info| fits(&request, info))?)
-                {
-                    match newest {
-                        None => answer.without.push(owner.to_bytes()),
-                        key_package => answer
-                            .claimed
-                            .push(ClaimedKeyPackage { client_id: owner.to_bytes(), key_package }),
-                    }
-                }
-                Some(answer)
-            });
-        let answer =
-            self.directory.read(&people, ask, copied).await.map(|answer| in_order(answer, &owners, &request));
+        let ask = self.claim_begun(&claimer, &owners, &claims, &request);
+        let copied = |site: &SiteDirectory| {
+            Some(of_last_resorts(&owners, site.last_resorts(&claimer, &owners, |info| fits(&request, info))?))
+        };
+        let of_node = async {
+            let mut reads = Vec::new();
+            for owner in &owners {
+                reads.push(self.copied_last_resort(owner, &claimer, |info| fits(&request, info)));
+            }
+            Ok(of_last_resorts(&owners, try_join_all(reads).await?))
+        };
+        let answer = self
+            .directory
+            .read(&people, ask, copied, of_node)
+            .await
+            .map(|answer| in_order(answer, &owners, &request));
         for (owner, claim) in owners.iter().zip(claims) {
             let got = answer
                 .as_ref()
@@ -209,15 +212,31 @@ impl Api {
             }
             status => status?,
         };
-        let fitting = || status.key_packages.iter().filter(|info| fits(info));
-        let one_time = fitting().filter(|info| !info.last_resort).count();
-        let newest = fitting().rfind(|info| info.last_resort).map(|info| &info.key_package_ref);
-        let key_package = status.last_resorts.iter().find(|of| Some(&of.key_package_ref) == newest).cloned();
+        let (one_time, key_package) = fitting(&status, fits);
         // Without one-time ones there is nothing to protect, and an older node, which shows no last resort, still hands it out.
         if one_time > ONE_TIME_RESERVE + under_way || (one_time == 0 && key_package.is_none()) {
             return Ok(Source::Directory);
         }
         Ok(Source::LastResort { key_package, one_time_left: status.one_time_left })
+    }
+
+    /// The owner's KeyPackage of last resort in a node's copy of the directory. A copy never hands out a one-time KeyPackage, because the
+    /// directory may give the same one to another claim.
+    async fn copied_last_resort(
+        &self,
+        owner: &ClientId,
+        claimer: &ClientId,
+        fits: impl Fn(&KeyPackageInfo) -> bool,
+    ) -> Result<Option<KeyPackage>, GatewayError> {
+        let status = match self.cluster.reader.key_package_status(owner, claimer, false).await {
+            // The owner is another operator's client.
+            Err(error) if error.reason() == Reason::PermissionDenied => return Err(self.cluster.no_quorum()),
+            status => status?,
+        };
+        match fitting(&status, fits) {
+            (1.., None) => Err(self.cluster.no_quorum()),
+            (_, last_resort) => Ok(last_resort),
+        }
     }
 
     fn claim_id(&self, given: Bytes) -> Result<Bytes, GatewayError> {
@@ -236,6 +255,31 @@ impl Api {
         self.meter.read(owner)?;
         self.directory.key_package_status(owner, owner).await
     }
+}
+
+/// How many one-time KeyPackages fit, and the newest one of last resort that does.
+fn fitting(
+    status: &GetKeyPackageStatusResponse,
+    fits: impl Fn(&KeyPackageInfo) -> bool,
+) -> (usize, Option<KeyPackage>) {
+    let fitting = || status.key_packages.iter().filter(|info| fits(info));
+    let newest = fitting().rfind(|info| info.last_resort).map(|info| &info.key_package_ref);
+    let last_resort = status.last_resorts.iter().find(|of| Some(&of.key_package_ref) == newest).cloned();
+    (fitting().filter(|info| !info.last_resort).count(), last_resort)
+}
+
+/// The answer to a claim, from each owner's KeyPackage of last resort.
+fn of_last_resorts(owners: &[ClientId], last_resorts: Vec<Option<KeyPackage>>) -> ClaimKeyPackagesResponse {
+    let mut answer = ClaimKeyPackagesResponse::default();
+    for (owner, newest) in owners.iter().zip(last_resorts) {
+        match newest {
+            None => answer.without.push(owner.to_bytes()),
+            key_package => {
+                answer.claimed.push(ClaimedKeyPackage { client_id: owner.to_bytes(), key_package })
+            }
+        }
+    }
+    answer
 }
 
 fn fits(request: &ClaimKeyPackagesRequest, info: &KeyPackageInfo) -> bool {

@@ -44,10 +44,10 @@ impl Api {
         Ok(who.clone())
     }
 
-    /// Which client calls, which is about to get a leaf or rows of its own: its person has to see it among its devices.
+    /// Which client calls, which is about to get a leaf in a new group: its person has to see it among its devices.
     async fn registered<T: Sync>(&self, request: &Request<T>) -> Result<ClientId, GatewayError> {
         let who = self.principal(request)?;
-        self.register(&who).await.map(|()| who.client)
+        self.require_registered(&who).await.map(|()| who.client)
     }
 
     /// A stream that keeps `held` alive until it is dropped.
@@ -68,6 +68,14 @@ impl Deref for Api {
 
 #[tonic::async_trait]
 impl Gateway for Api {
+    async fn new_group_id(
+        &self,
+        request: Request<pb::NewGroupIdRequest>,
+    ) -> Result<Response<pb::NewGroupIdResponse>, Status> {
+        let group_id = self.delivery.new_group_id(&self.client(&request)?, &request.get_ref().region).await?;
+        Ok(Response::new(pb::NewGroupIdResponse { group_id }))
+    }
+
     async fn create_group(
         &self,
         request: Request<pb::CreateGroupRequest>,
@@ -323,7 +331,8 @@ impl Gateway for Api {
         request: Request<pb::RegisterWakeupRequest>,
     ) -> Result<Response<pb::RegisterWakeupResponse>, Status> {
         // Or deleting the account would not find the wake-up.
-        let client = self.registered(&request).await?;
+        let who = self.principal(&request)?;
+        let client = self.register(&who).await.map(|()| who.client)?;
         Ok(Response::new(self.register_wakeup_of(client, request.into_inner()).await?))
     }
 

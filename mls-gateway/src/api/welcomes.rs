@@ -311,6 +311,9 @@ impl InboxSink for Sink {
         let is_sent = batches.try_send(welcomes).is_ok();
         if is_sent {
             *places = after;
+        } else {
+            // The streams of other cells still hold this sink, so dropping it would not end the queue.
+            batches.close_channel();
         }
         is_sent
     }

@@ -9,12 +9,13 @@ use std::{
     time::Duration,
 };
 
-use concordat_proto::ordering::v1::QuorumState;
+use concordat_proto::{catalogue::CATALOGUE_KEY, ordering::v1::QuorumState};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 use tonic::{Request, Status, metadata::AsciiMetadataValue, service::Interceptor};
 
-use crate::limits::{DIRECTORY_SHARD, NODES_MAX};
+use super::QuorumBoard;
+use crate::limits::NODES_MAX;
 
 /// The metadata key that names the cluster a call is meant for. Nodes of any other refuse the call.
 const CLUSTER_KEY: &str = "concordat-cluster";
@@ -72,7 +73,7 @@ impl Binding {
 
     /// Takes in a node's report. Returns whether the node may be used.
     pub(super) fn report(&self, address: &str, state: &QuorumState, now: Instant) -> bool {
-        let has_quorum = state.shards.iter().any(|shard| shard.shard == DIRECTORY_SHARD && shard.has_quorum);
+        let has_quorum = state.shards.iter().any(|shard| shard.has_quorum);
         let mut nodes = self.nodes.lock();
         nodes.untried.remove(address);
         if nodes.heard.len() > 2 * NODES_MAX {
@@ -188,15 +189,18 @@ impl Heard {
     }
 }
 
-/// Names the cluster in every call. Another node may take over an address between two reports, and only the node can notice that in time.
+/// Names the cluster in every call, and the catalogue that this process started with. Another node may take over an address between two reports, and only the node can notice that in time.
 #[derive(Clone)]
-pub struct NameCluster(pub(super) Arc<Binding>);
+pub struct NameCluster(pub(super) Arc<Binding>, pub(super) Arc<QuorumBoard>);
 
 impl Interceptor for NameCluster {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(header) = self.0.header.get() {
             request.metadata_mut().insert(CLUSTER_KEY, header.clone());
         }
+        let version =
+            self.1.cells.first().map_or(AsciiMetadataValue::from_static("0"), |first| first.version.into());
+        request.metadata_mut().insert(CATALOGUE_KEY, version);
         Ok(request)
     }
 }

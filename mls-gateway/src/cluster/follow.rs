@@ -1,12 +1,9 @@
-//! One multiplexed stream that follows groups and inboxes on one node. When the node dies, lags or shows a log that does not fit, or
+//! One multiplexed stream that follows groups and inboxes on one node of a cell. When the node dies, lags or shows a log that does not fit, or
 //! when a nearer one is there, everything goes on with another node, from where it was.
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -18,6 +15,7 @@ use concordat_proto::{
     },
 };
 use group_log::ClientId;
+use parking_lot::Mutex;
 use service_kit::clock::ticker;
 use tokio::{
     sync::{broadcast, mpsc, watch},
@@ -28,12 +26,12 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
 use super::{
-    followed::{FollowedGroup, GroupSink},
+    followed::FollowedGroup,
     pool::{OrderingNode, Pool},
 };
 use crate::{
     limits::{
-        FOLLOW_NEARER_AFTER, FOLLOW_REQUESTS_MAX, FOLLOW_RETRY_PAUSE, RECONNECT_PAUSE, SIGNALS_QUEUED,
+        FIRST_DATA_SHARD, FOLLOW_NEARER_AFTER, FOLLOW_REQUESTS_MAX, FOLLOW_RETRY_PAUSE, RECONNECT_PAUSE,
         SITE_ENTRY_BYTES_MAX, SITE_PAGE_BYTES,
     },
     metrics,
@@ -71,90 +69,69 @@ pub trait InboxSink: Send + Sync + 'static {
     }
 }
 
-#[derive(Clone)]
-enum Followed {
-    Group(Arc<FollowedGroup>),
-    Inbox(Arc<dyn InboxSink>),
+/// An inbox that is followed in every cell.
+pub(super) struct FollowedInbox {
+    sink: Arc<dyn InboxSink>,
+    /// The version of its account in each cell.
+    versions: Mutex<Vec<(u32, u64)>>,
 }
 
-enum Order {
+impl FollowedInbox {
+    pub(super) fn new(sink: Arc<dyn InboxSink>) -> Arc<Self> {
+        Arc::new(Self { sink, versions: Mutex::default() })
+    }
+
+    /// Passes on a value that changes whenever the version in any cell does. With one cell it is that cell's version.
+    fn note_version(&self, cell: u32, version: u64) {
+        let (Some(combined), mut versions) = (self.sink.account_version(), self.versions.lock()) else {
+            return;
+        };
+        versions.retain(|(other, _)| *other != cell);
+        versions.push((cell, version));
+        let factor = |cell: u32| u64::from(cell - FIRST_DATA_SHARD).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let terms = versions.iter().map(|(cell, version)| version.wrapping_mul(factor(*cell)));
+        let sum = terms.fold(0, u64::wrapping_add).max(1);
+        combined.send_if_modified(|known| std::mem::replace(known, sum) != sum);
+    }
+}
+
+#[derive(Clone)]
+pub(super) enum Followed {
+    Group(Arc<FollowedGroup>),
+    Inbox(Arc<FollowedInbox>),
+}
+
+pub(super) enum Order {
     Follow(u64, Followed),
     Unfollow(u64),
 }
 
-/// Starts and ends following. Clones share the stream.
-#[derive(Clone)]
-pub struct Upstream {
-    orders: mpsc::UnboundedSender<Order>,
-    next_id: Arc<AtomicU64>,
+/// Starts the task that owns the stream to the cell whose first shard is `cell`.
+pub(super) fn start(
+    pool: Arc<Pool>,
+    cell: u32,
     signals: broadcast::Sender<Signal>,
-}
-
-/// Ends following when dropped.
-pub struct FollowGuard {
-    id: u64,
-    orders: mpsc::UnboundedSender<Order>,
-}
-
-impl FollowGuard {
-    /// Nothing is followed any more, nor will be: the runtime is ending.
-    pub fn is_over(&self) -> bool {
-        self.orders.is_closed()
-    }
-}
-
-impl Drop for FollowGuard {
-    fn drop(&mut self) {
-        let _ = self.orders.send(Order::Unfollow(self.id));
-    }
-}
-
-impl Upstream {
-    /// Starts the task that owns the stream.
-    pub(super) fn start(pool: Arc<Pool>) -> (Self, AbortOnDropHandle<()>) {
-        // One order per follow and unfollow; both are bounded by whoever follows.
-        let (orders, incoming) = mpsc::unbounded_channel();
-        let signals = broadcast::Sender::new(SIGNALS_QUEUED);
-        let task = Task {
-            pool,
-            incoming,
-            signals: signals.clone(),
-            followed: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            asked_as: BTreeMap::new(),
-            last_asked: 0,
-            outbox: VecDeque::new(),
-            again: Vec::new(),
-        };
-        let handle = AbortOnDropHandle::new(tokio::spawn(task.run()));
-        (Self { orders, next_id: Arc::default(), signals }, handle)
-    }
-
-    /// What is told about the groups that are followed.
-    pub(crate) fn signals(&self) -> broadcast::Receiver<Signal> {
-        self.signals.subscribe()
-    }
-
-    /// Follows a group until the guard is dropped.
-    pub fn group(&self, sink: Arc<dyn GroupSink>) -> (Arc<FollowedGroup>, FollowGuard) {
-        let group = FollowedGroup::new(sink);
-        (Arc::clone(&group), self.follow(Followed::Group(group)))
-    }
-
-    /// Follows an inbox until the guard is dropped.
-    pub fn inbox(&self, sink: Arc<dyn InboxSink>) -> FollowGuard {
-        self.follow(Followed::Inbox(sink))
-    }
-
-    fn follow(&self, what: Followed) -> FollowGuard {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let _ = self.orders.send(Order::Follow(id, what));
-        FollowGuard { id, orders: self.orders.clone() }
-    }
+) -> (mpsc::UnboundedSender<Order>, AbortOnDropHandle<()>) {
+    let (orders, incoming) = mpsc::unbounded_channel();
+    let task = Task {
+        pool,
+        cell,
+        incoming,
+        signals,
+        followed: BTreeMap::new(),
+        asked: BTreeMap::new(),
+        asked_as: BTreeMap::new(),
+        last_asked: 0,
+        outbox: VecDeque::new(),
+        again: Vec::new(),
+    };
+    (orders, AbortOnDropHandle::new(tokio::spawn(task.run())))
 }
 
 struct Task {
     pool: Arc<Pool>,
+    /// The first shard of its cell.
+    cell: u32,
     incoming: mpsc::UnboundedReceiver<Order>,
     signals: broadcast::Sender<Signal>,
     followed: BTreeMap<u64, Followed>,
@@ -179,6 +156,13 @@ impl Task {
     async fn run(mut self) {
         let mut avoid: Option<String> = None;
         loop {
+            // Orders must not pile up while a cell is cut off. What they ask for is asked again on the next stream.
+            while let Ok(order) = self.incoming.try_recv() {
+                match order {
+                    Order::Follow(id, what) => _ = self.followed.insert(id, what),
+                    Order::Unfollow(id) => _ = self.followed.remove(&id),
+                }
+            }
             // Without anything to follow there is no stream.
             while self.followed.is_empty() {
                 match self.incoming.recv().await {
@@ -186,7 +170,7 @@ impl Task {
                     None => return,
                 }
             }
-            let nodes = self.pool.by_preference();
+            let nodes = self.pool.for_shard(self.cell);
             let other = nodes.iter().find(|n| Some(&n.address) != avoid.as_ref()).or(nodes.first()).cloned();
             let Some(node) = other else {
                 sleep(RECONNECT_PAUSE).await;
@@ -286,7 +270,9 @@ impl Task {
                     if self.followed.is_empty() {
                         return Switch::Idle;
                     }
-                    if !self.pool.is_usable(node) || !self.pool.is_listed(node) || !self.pool.board().is_current(&node.address, now) {
+                    let board = self.pool.board();
+                    let lacks_shard = board.cells.exist() && !board.stores(&node.address, self.cell, now);
+                    if lacks_shard || !self.pool.is_usable(node) || !self.pool.is_listed(node) || !board.is_current(&node.address, now) {
                         return Switch::Because("no_quorum");
                     }
                     // On a thin line it is the line that lags, and another node would not help.
@@ -297,7 +283,7 @@ impl Task {
                     if self.followed.values().any(|f| matches!(f, Followed::Group(g) if is_bad(g))) {
                         return Switch::Because("lagging");
                     }
-                    let since = self.pool.has_nearer(node).then(|| *nearer_since.get_or_insert(now));
+                    let since = self.pool.has_nearer(node, self.cell).then(|| *nearer_since.get_or_insert(now));
                     if since.is_some_and(|since| now - since >= FOLLOW_NEARER_AFTER) {
                         return Switch::Because("nearer");
                     }
@@ -342,11 +328,11 @@ impl Task {
                 max_page_bytes: if is_site { SITE_PAGE_BYTES } else { 0 },
                 max_entry_bytes: if is_site && group.sink.takes_omitted() { SITE_ENTRY_BYTES_MAX } else { 0 },
             }),
-            Some(Followed::Inbox(sink)) => Request::FollowInbox(FollowInbox {
+            Some(Followed::Inbox(inbox)) => Request::FollowInbox(FollowInbox {
                 id: asked,
-                client_id: sink.client_id().to_bytes(),
-                cursor: Some(sink.cursor()),
-                with_account: sink.account_version().is_some(),
+                client_id: inbox.sink.client_id().to_bytes(),
+                cursor: Some(inbox.sink.cursor()),
+                with_account: inbox.sink.account_version().is_some(),
             }),
             None => return,
         };
@@ -365,15 +351,17 @@ impl Task {
         // Answers may still come for what is followed no longer.
         let id = *self.asked.get(&response.id)?;
         let followed = self.followed.get(&id)?;
-        if let (Followed::Inbox(sink), version @ 1..) = (followed, response.account_version) {
-            sink.account_version()?.send_if_modified(|known| std::mem::replace(known, version) != version);
+        if let (Followed::Inbox(inbox), version @ 1..) = (followed, response.account_version) {
+            inbox.note_version(self.cell, version);
         }
         let onward = match (followed, response.response?) {
             (Followed::Group(group), response) => group.take(response),
-            (Followed::Inbox(sink), Response::Welcomes(welcomes)) => match sink.welcomes(welcomes.welcomes) {
-                true => Onward::Continue,
-                false => Onward::Stop,
-            },
+            (Followed::Inbox(inbox), Response::Welcomes(welcomes)) => {
+                match inbox.sink.welcomes(welcomes.welcomes) {
+                    true => Onward::Continue,
+                    false => Onward::Stop,
+                }
+            }
             (Followed::Inbox(_), Response::Refused(_)) => Onward::AskAgain,
             _ => Onward::Continue,
         };

@@ -45,6 +45,7 @@ pub trait GroupSink: Send + Sync + 'static {
 
 /// A group that is followed, on one node after another.
 pub struct FollowedGroup {
+    pub(super) shard: u32,
     pub(super) sink: Arc<dyn GroupSink>,
     node: Mutex<Seen>,
 }
@@ -65,8 +66,8 @@ struct Seen {
 }
 
 impl FollowedGroup {
-    pub(super) fn new(sink: Arc<dyn GroupSink>) -> Arc<Self> {
-        Arc::new(Self { sink, node: Mutex::default() })
+    pub(super) fn new(shard: u32, sink: Arc<dyn GroupSink>) -> Arc<Self> {
+        Arc::new(Self { shard, sink, node: Mutex::default() })
     }
 
     /// The cluster has accepted the entry `seq`.
@@ -217,7 +218,7 @@ mod tests {
     fn followed() -> (Arc<Sink>, Arc<FollowedGroup>) {
         let group = GroupId::new(&b"g"[..]).unwrap();
         let sink = Arc::new(Sink { group, seq: Mutex::new(1), failed: Mutex::default() });
-        (Arc::clone(&sink), FollowedGroup::new(sink))
+        (Arc::clone(&sink), FollowedGroup::new(1, sink))
     }
 
     fn entries(count: usize, epoch: u64) -> Response {

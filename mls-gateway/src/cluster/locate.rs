@@ -2,30 +2,32 @@
 
 use std::{collections::BTreeMap, num::NonZeroUsize, sync::Arc};
 
+use concordat_proto::ordering::v1::LocateRequest;
 use group_log::GroupId;
 use lru::LruCache;
 use parking_lot::Mutex;
 use service_kit::cache::growing_cache;
 
-use super::read::Reader;
+use super::{ask::Route, pool::Pool};
 use crate::{error::GatewayError, limits::LOCATIONS_MAX};
 
 /// Finds shards, and remembers them for the [`LOCATIONS_MAX`] groups used last.
 pub struct Locator {
-    reader: Arc<Reader>,
+    pool: Arc<Pool>,
     known: Mutex<LruCache<GroupId, u32>>,
 }
 
 impl Locator {
-    /// Asks through `reader`.
-    pub fn new(reader: Arc<Reader>) -> Self {
+    /// Asks through `pool`.
+    pub fn new(pool: Arc<Pool>) -> Self {
         let bound = const { NonZeroUsize::new(LOCATIONS_MAX).expect("the bound is not zero") };
-        Self { reader, known: Mutex::new(growing_cache(bound)) }
+        Self { pool, known: Mutex::new(growing_cache(bound)) }
     }
 
     /// The shard of a group that exists.
     pub async fn shard(&self, group_id: &GroupId) -> Result<u32, GatewayError> {
-        if let Some(&shard) = self.known.lock().get(group_id) {
+        let by_tag = self.pool.board().cells.shard_by_tag(group_id.as_bytes());
+        if let Some(shard) = by_tag.or_else(|| self.known.lock().get(group_id).copied()) {
             return Ok(shard);
         }
         // On the heap: it is rare, and every submission would take as much room.
@@ -34,13 +36,34 @@ impl Locator {
 
     async fn find(&self, group_id: &GroupId) -> Result<u32, GatewayError> {
         // A node that lags may not know a new group yet; only a linearizable answer says that there is none.
-        let found = match self.reader.locate(group_id, false).await? {
+        let found = match self.ask(group_id, false).await? {
             Some(shard) => Some(shard),
-            None => self.reader.locate(group_id, true).await?,
+            None => self.ask(group_id, true).await?,
         };
         let shard = found.ok_or(GatewayError::GroupNotFound)?;
         self.learn(group_id.clone(), shard);
         Ok(shard)
+    }
+
+    /// Asks a node where a group lives.
+    pub(super) async fn ask(
+        &self,
+        group_id: &GroupId,
+        linearizable: bool,
+    ) -> Result<Option<u32>, GatewayError> {
+        let request = LocateRequest { group_id: group_id.to_bytes(), linearizable, ..Default::default() };
+        let call = |mut client: super::pool::NodeClient, request| async move { client.locate(request).await };
+        let answer = self.pool.ask(Route::directory(linearizable), request, call).await?;
+        Ok(answer.found.then_some(answer.shard))
+    }
+
+    /// Where to send a read of a group. Without a catalogue any node will do, and nobody is asked.
+    pub(super) async fn route(&self, group_id: &GroupId, needs_quorum: bool) -> Result<Route, GatewayError> {
+        match self.pool.board().cells.exist() {
+            true => Ok(Route { shard: self.shard(group_id).await?, needs_quorum }),
+            // A catalogue may arrive during the read, and the directory's quorum is then of no concern.
+            false => Ok(Route::directory(false)),
+        }
     }
 
     /// Remembers where a group lives.

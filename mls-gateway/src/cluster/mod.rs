@@ -1,12 +1,15 @@
 //! The client side of the ordering API: connections to every node, submissions to leaders, reads from whoever answers, and one
-//! stream that follows groups and inboxes.
+//! stream for each cell that follows groups and inboxes.
 
+mod ask;
 mod binding;
+mod cells;
 mod clones;
 mod distance;
 mod fair_queue;
 mod follow;
 mod followed;
+mod lists;
 mod locate;
 pub(crate) mod modes;
 mod pacer;
@@ -19,12 +22,13 @@ mod router;
 mod submit_stream;
 mod timeouts;
 mod uplink;
+mod upstream;
 
 use std::sync::Arc;
 
 pub(crate) use clones::Uniqueness;
-use concordat_proto::gateway::v1::Reach;
-pub(crate) use follow::{FollowGuard, InboxSink, Upstream};
+use concordat_proto::{catalogue::MAIN_REGION, gateway::v1::Reach, ordering::v1::Catalogue};
+pub(crate) use follow::InboxSink;
 pub(crate) use followed::{FollowedGroup, GroupSink};
 use futures::{Stream, stream};
 use group_log::fork::GatewayId;
@@ -37,6 +41,7 @@ pub(crate) use router::{Final, Router, is_final};
 use service_kit::{net::SharedNetwork, rng::Randomness};
 use tokio_util::task::AbortOnDropHandle;
 pub(crate) use uplink::Uplink;
+pub(crate) use upstream::{FollowGuard, Upstream};
 
 use self::{
     binding::Binding,
@@ -58,6 +63,10 @@ pub struct Identity {
     pub started_ms: u64,
     /// It reaches the cluster over a thin line, which is down at times.
     pub is_site: bool,
+    /// The region in which it creates groups; `None` for `main`.
+    pub region: Option<String>,
+    /// The catalogue that it has stored.
+    pub catalogue: Option<Catalogue>,
 }
 
 /// Everything that the gateway needs of the cluster.
@@ -65,7 +74,7 @@ pub struct Cluster {
     pub router: Router,
     pub reader: Arc<Reader>,
     /// Which shard a group lives in.
-    pub locator: Locator,
+    pub locator: Arc<Locator>,
     /// Groups and inboxes as they grow.
     pub upstream: Upstream,
     /// What the nodes say about their quorum.
@@ -78,6 +87,8 @@ pub struct Cluster {
     pub modes: Arc<Modes>,
     /// Where this gateway stands; empty if it does not say.
     pub site: String,
+    /// The region in which this gateway creates groups.
+    pub region: String,
     pub(crate) probe: Probe,
     pool: Arc<Pool>,
     _tasks: Vec<AbortOnDropHandle<()>>,
@@ -93,27 +104,34 @@ impl Cluster {
         identity: Option<Identity>,
         site: &str,
     ) -> Self {
-        let Identity { gateway, cluster_id, started_ms, is_site } = identity.unwrap_or_default();
+        let Identity { gateway, cluster_id, started_ms, is_site, region, catalogue } =
+            identity.unwrap_or_default();
         let timeouts = if is_site { Timeouts::SITE } else { Timeouts::ORDINARY };
         let board = QuorumBoard::with_ttl(timeouts.report_ttl);
+        catalogue.into_iter().for_each(|stored| board.cells.learn(stored));
         let binding = Binding::with_ttl(cluster_id, addresses, timeouts.report_ttl);
         let clones = Arc::new(Clones::new(started_ms, rng.u64(), timeouts.check_in));
         let watcher = gateway.map(|id| (id, Arc::clone(&clones)));
         let pool =
             Pool::new(addresses, network, Arc::clone(&board), Arc::clone(&binding), watcher, site, is_site);
-        let modes = Modes::new();
-        let reader = Arc::new(Reader::new(Arc::clone(&pool)));
+        let modes = Arc::clone(&pool.modes);
+        let locator = Arc::new(Locator::new(Arc::clone(&pool)));
+        let reader = Arc::new(Reader::new(Arc::clone(&pool), Arc::clone(&locator)));
         let (upstream, follow_task) = Upstream::start(Arc::clone(&pool));
         let mode_task = tokio::spawn(Arc::clone(&modes).run(Arc::clone(&board)));
         let mut tasks = vec![AbortOnDropHandle::new(mode_task), follow_task];
         if is_site {
             let connecting = uplink::keep_connected(Arc::downgrade(&pool), addresses.to_vec(), rng.fork());
             tasks.push(AbortOnDropHandle::new(tokio::spawn(connecting)));
+            let others =
+                uplink::keep_cells_connected(Arc::downgrade(&pool), board.cells.changes(), rng.clone());
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(others)));
         }
         Self {
             router: Router::new(Arc::clone(&pool), Arc::clone(&modes), rng.fork()),
-            locator: Locator::new(Arc::clone(&reader)),
-            probe: Probe::new(Arc::clone(&pool), Arc::clone(&reader)),
+            probe: Probe::new(Arc::clone(&pool), Arc::clone(&locator)),
+            locator,
+            region: region.unwrap_or_else(|| MAIN_REGION.to_owned()),
             reader,
             upstream,
             board,
@@ -134,9 +152,27 @@ impl Cluster {
         }
     }
 
-    /// Whether this gateway reaches the quorum of shard 0, which every cluster has: now, and whenever that changes.
+    /// Whether a shard is in this gateway's region. Without a catalogue all are in `main`, and with one the directory is in none.
+    pub(crate) fn is_in_own_region(&self, shard: u32) -> bool {
+        match self.board.cells.exist() {
+            true => self.board.cells.region(shard).is_some_and(|region| region == self.region),
+            false => self.region == MAIN_REGION,
+        }
+    }
+
+    /// Waits until it is known whether the cluster has a catalogue, if this gateway has only just started.
+    pub(crate) async fn until_cells_are_known(&self) {
+        self.pool.until_cells_are_known().await;
+    }
+
+    /// In a cluster with a catalogue, fails if no node of the shard's cell responds.
+    pub(crate) fn check_cell(&self, shard: u32) -> Result<(), GatewayError> {
+        self.pool.check_route(ask::Route { shard, needs_quorum: false })
+    }
+
+    /// Whether this gateway reaches the quorum of any shard: now, and whenever that changes.
     pub(crate) fn reach(&self) -> impl Stream<Item = Reach> + Send + use<> {
-        stream::unfold((self.modes.watch(0), Reach::Unspecified), |(mut modes, last)| async move {
+        stream::unfold((self.modes.watch_best(), Reach::Unspecified), |(mut modes, last)| async move {
             let reach = |mode: &Mode| if *mode == Mode::Unavailable { Reach::CutOff } else { Reach::Cluster };
             let now = reach(&*modes.wait_for(|mode| reach(mode) != last).await.ok()?);
             Some((now, (modes, now)))
@@ -155,6 +191,6 @@ impl Cluster {
 
     /// Reads that survive a cut, if this gateway is a site.
     pub(crate) fn resumable(&self) -> Option<Resumable<'_>> {
-        Some(Resumable { pool: &self.pool, uplink: self.uplink()? })
+        Some(Resumable { pool: &self.pool, locator: &self.locator, uplink: self.uplink()? })
     }
 }

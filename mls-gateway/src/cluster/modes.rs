@@ -1,16 +1,19 @@
 //! How each shard can be served right now, and who wants to know.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use concordat_proto::gateway::v1 as pb;
 use group_log::fork;
 use parking_lot::Mutex;
 use service_kit::clock::ticker;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
 use super::QuorumBoard;
 use crate::{
-    limits::{MODE_TICK, SUSPECT_TIMEOUT},
+    limits::{DIRECTORY_SHARD, MODE_TICK, SUSPECT_TIMEOUT},
     metrics,
 };
 
@@ -45,12 +48,18 @@ pub(crate) fn mode_to_wire(mode: fork::Mode) -> pb::Mode {
 pub struct Modes {
     started: Instant,
     shards: Mutex<BTreeMap<u32, watch::Sender<Mode>>>,
+    best: watch::Sender<Mode>,
 }
 
 impl Modes {
     /// No quorum has been heard of yet: every shard is suspect from now on.
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { started: Instant::now(), shards: Mutex::default() })
+        let started = Instant::now();
+        Arc::new(Self {
+            started,
+            shards: Mutex::default(),
+            best: watch::Sender::new(Mode::Suspect { since: started }),
+        })
     }
 
     pub fn of(&self, shard: u32) -> Mode {
@@ -63,6 +72,25 @@ impl Modes {
         let mut shards = self.shards.lock();
         let since = self.started;
         shards.entry(shard).or_insert_with(|| watch::Sender::new(Mode::Suspect { since })).subscribe()
+    }
+
+    /// The best mode that any shard has, now and whenever it changes.
+    pub(crate) fn watch_best(&self) -> watch::Receiver<Mode> {
+        self.best.subscribe()
+    }
+
+    /// Completes when a shard has been without a quorum for `limit`.
+    pub(crate) async fn until_without_quorum(&self, shard: u32, limit: Duration) {
+        let mut modes = self.watch(shard);
+        loop {
+            let mode = *modes.borrow_and_update();
+            // `self` holds the sender.
+            match mode {
+                Mode::Ordered => _ = modes.changed().await,
+                Mode::Suspect { since } if timeout_at(since + limit, modes.changed()).await.is_ok() => {}
+                Mode::Suspect { .. } | Mode::Unavailable => return,
+            }
+        }
     }
 
     /// Shards that nobody can submit to: no node that is heard has a quorum of them, and it is no election any more.
@@ -78,10 +106,12 @@ impl Modes {
         loop {
             let now = ticks.tick().await;
             board.listen(now);
-            for shard in board.shards() {
-                let _ = self.watch(shard);
+            let (known, mut shards) = (board.shards(), self.shards.lock());
+            // A shard that was just added gets time to elect a leader.
+            for shard in known.into_iter().chain([DIRECTORY_SHARD]) {
+                shards.entry(shard).or_insert_with(|| watch::Sender::new(Mode::Suspect { since: now }));
             }
-            for (&shard, mode) in self.shards.lock().iter() {
+            for (&shard, mode) in shards.iter() {
                 let has_quorum = board.has_quorum(shard, now);
                 mode.send_if_modified(|mode| {
                     let new = next(*mode, has_quorum, now);
@@ -94,6 +124,11 @@ impl Modes {
                     }
                     changed
                 });
+            }
+            if let Some(best) =
+                shards.values().map(|mode| *mode.borrow()).min_by_key(|mode| mode.number_and_name().0)
+            {
+                self.best.send_if_modified(|known| std::mem::replace(known, best) != best);
             }
         }
     }

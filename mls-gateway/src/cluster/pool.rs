@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use concordat_proto::catalogue::CATALOGUE_KEY;
 use concordat_proto::ordering::v1::{QuorumState, WatchQuorumRequest, ordering_client::OrderingClient};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
@@ -21,6 +22,7 @@ use super::{
     binding::{Binding, NameCluster},
     clones::Clones,
     distance::{self, Distance},
+    modes::Modes,
     quorum::QuorumBoard,
     submit_stream::{Leads, SubmitQueue},
     timeouts::Timeouts,
@@ -29,9 +31,9 @@ use super::{
 use crate::{
     error::GatewayError,
     limits::{
-        CLUSTER_CONNECTION_WINDOW, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_STREAM_WINDOW, KEEP_ALIVE_INTERVAL,
-        KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL, RECONNECT_PAUSE, SITE_CONNECTION_WINDOW,
-        SITE_QUORUM_INTERVAL, SITE_SILENCE_MAX, SITE_STREAM_WINDOW,
+        CLUSTER_CONNECTION_WINDOW, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_STREAM_WINDOW, DIRECTORY_SHARD,
+        KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL, RECONNECT_PAUSE,
+        SITE_CONNECTION_WINDOW, SITE_QUORUM_INTERVAL, SITE_SILENCE_MAX, SITE_STREAM_WINDOW,
     },
     metrics,
 };
@@ -54,11 +56,12 @@ pub struct OrderingNode {
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
-/// All nodes that are known, at most [`NODES_MAX`]. At a site only the one that is connected, if any.
+/// All nodes that are known, at most [`NODES_MAX`]. At a site only those that are connected: at most one of each cell.
 pub struct Pool {
     network: SharedNetwork,
     board: Arc<QuorumBoard>,
     pub(super) binding: Arc<Binding>,
+    pub(super) modes: Arc<Modes>,
     pub(super) timeouts: Timeouts,
     pub(super) uplink: Option<Uplink>,
     watcher: Option<Watcher>,
@@ -94,6 +97,7 @@ impl Pool {
             network,
             board,
             binding,
+            modes: Modes::new(),
             timeouts: if is_site { Timeouts::SITE } else { Timeouts::ORDINARY },
             uplink: is_site.then(Uplink::new),
             watcher,
@@ -151,9 +155,12 @@ impl Pool {
     }
 
     /// Its connection closes with the last call on it.
-    pub(super) fn disconnect(&self, address: &str) {
-        self.nodes.lock().remove(address);
-        self.board.forget(address);
+    pub(super) fn disconnect(&self, node: &OrderingNode) {
+        // Another connection to the same address may have taken its place.
+        if self.is_listed(node) {
+            self.nodes.lock().remove(&node.address);
+            self.board.forget(&node.address);
+        }
     }
 
     fn make_node(self: &Arc<Self>, address: &str) -> Option<(OrderingNode, QuorumWatch)> {
@@ -164,10 +171,12 @@ impl Pool {
                 return None;
             }
         };
-        let client =
-            OrderingClient::with_interceptor(channel.clone(), NameCluster(Arc::clone(&self.binding)))
-                .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
+        let client = OrderingClient::with_interceptor(
+            channel.clone(),
+            NameCluster(Arc::clone(&self.binding), Arc::clone(&self.board)),
+        )
+        .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
         let queue = |to| {
             SubmitQueue::start(
                 to,
@@ -218,6 +227,11 @@ impl Pool {
     /// Every usable node, those in touch with a quorum first, among them the nearest, and of those that are equally near the one that answered
     /// last.
     pub(crate) fn by_preference(&self) -> Vec<Arc<OrderingNode>> {
+        self.for_shard(DIRECTORY_SHARD)
+    }
+
+    /// The same for one shard. With a catalogue, only nodes that have lately reported the shard are listed.
+    pub(super) fn for_shard(&self, shard: u32) -> Vec<Arc<OrderingNode>> {
         let mut nodes: Vec<Arc<OrderingNode>> = self.nodes.lock().values().cloned().collect();
         if nodes.is_empty() {
             return nodes;
@@ -226,21 +240,41 @@ impl Pool {
         nodes.rotate_left(first);
         nodes.retain(|node| self.is_usable(node));
         let now = Instant::now();
-        nodes.sort_by_key(|node| (!self.board.is_current(&node.address, now), node.distance.rank()));
+        if self.board.cells.exist() {
+            nodes.retain(|node| self.board.stores(&node.address, shard, now));
+            nodes.sort_by_cached_key(|node| match &self.uplink {
+                // A site's copy of the directory comes from one node, and would change with it.
+                Some(uplink) => (!uplink.is_home(node), 0),
+                None => (!self.board.reports_quorum(&node.address, shard, now), node.distance.rank()),
+            });
+        } else {
+            nodes.sort_by_key(|node| (!self.board.is_current(&node.address, now), node.distance.rank()));
+        }
         nodes
+    }
+
+    /// The first node of [`Pool::for_shard`].
+    pub(super) fn best_for(&self, shard: u32) -> Option<Arc<OrderingNode>> {
+        self.for_shard(shard).into_iter().next()
+    }
+
+    /// A site never waits for its line.
+    pub(super) async fn until_cells_are_known(&self) {
+        if self.uplink.is_none() {
+            self.board.cells.until_known().await;
+        }
     }
 
     /// The best node that is in touch with a quorum of the shard, and so with its leader, other than the one at `except`.
     pub(super) fn in_touch(&self, shard: u32, except: &str) -> Option<Arc<OrderingNode>> {
         let now = Instant::now();
-        let mut nodes = self.by_preference().into_iter();
+        let mut nodes = self.for_shard(shard).into_iter();
         nodes.find(|node| node.address != except && self.board.reports_quorum(&node.address, shard, now))
     }
 
     /// Whether another node that is in touch with a quorum is so much nearer than this one that it should be followed instead.
-    pub(super) fn has_nearer(&self, node: &OrderingNode) -> bool {
-        let first = self.by_preference().into_iter().next();
-        first.is_some_and(|first| {
+    pub(super) fn has_nearer(&self, node: &OrderingNode, shard: u32) -> bool {
+        self.best_for(shard).is_some_and(|first| {
             first.distance.is_well_below(&node.distance)
                 && self.board.is_current(&first.address, Instant::now())
         })
@@ -308,6 +342,8 @@ impl QuorumWatch {
             interval_ms: self.interval_ms,
             ..WatchQuorumRequest::default()
         });
+        // The watch is how a gateway learns of a restore, so it must never be refused for one.
+        request.metadata_mut().insert(CATALOGUE_KEY, u64::MAX.into());
         if let Some((id, clones)) = &self.watcher {
             request.get_mut().gateway_id = Bytes::copy_from_slice(&id.0);
             clones.introduce(request.metadata_mut());
@@ -316,6 +352,7 @@ impl QuorumWatch {
     }
 
     async fn listen(&self, mut states: Streaming<QuorumState>) {
+        let mut catalogue = None;
         // A node sends one every 100 ms: silence means that it hangs or that the link is cut.
         while let Ok(Ok(Some(mut state))) = timeout(QUORUM_REPORT_TTL, states.message()).await {
             let Some(pool) = self.pool.upgrade() else { return };
@@ -324,10 +361,13 @@ impl QuorumWatch {
                 return pool.board.out_of_reach(&self.address);
             }
             let is_usable = pool.binding.report(&self.address, &state, Instant::now());
+            // A node sends its catalogue only once, perhaps before this gateway knows which cluster is its own.
+            catalogue = state.catalogue.take().or(catalogue);
             if !pool.binding.is_foreign(&self.address) {
                 pool.learn(std::mem::take(&mut state.members));
             }
             if is_usable {
+                state.catalogue = catalogue.take();
                 for leader in pool.board.report(&self.address, state, Instant::now()) {
                     pool.node(&leader);
                 }

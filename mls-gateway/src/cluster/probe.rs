@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{pool::Pool, read::Reader};
+use super::{Locator, pool::Pool};
 use crate::{
     error::GatewayError,
     limits::{SITE_COMMIT_TIMEOUT, SITE_PROBE_AFTER, SITE_PROBE_PATIENCE, SITE_PROBE_PATIENCE_MAX},
@@ -17,7 +17,7 @@ use crate::{
 
 pub(crate) struct Probe {
     pool: Arc<Pool>,
-    reader: Arc<Reader>,
+    locator: Arc<Locator>,
     state: watch::Sender<State>,
 }
 
@@ -29,8 +29,8 @@ struct State {
 }
 
 impl Probe {
-    pub(super) fn new(pool: Arc<Pool>, reader: Arc<Reader>) -> Self {
-        Self { pool, reader, state: watch::Sender::default() }
+    pub(super) fn new(pool: Arc<Pool>, locator: Arc<Locator>) -> Self {
+        Self { pool, locator, state: watch::Sender::default() }
     }
 
     /// Makes a call that needs the cluster. At a site it returns `None` if the line is down, late or too slow for it. The call may
@@ -76,12 +76,12 @@ impl Probe {
             is_new
         });
         let (true, Ok(any)) = (is_new, GroupId::new(&b"probe"[..])) else { return };
-        let (pool, reader, state) = (Arc::clone(&self.pool), Arc::clone(&self.reader), self.state.clone());
+        let (pool, locator, state) = (Arc::clone(&self.pool), Arc::clone(&self.locator), self.state.clone());
         tokio::spawn(async move {
             let sent = Instant::now();
             // The line stays late until it answers, or until its connection is given up.
             let is_answered = loop {
-                match reader.locate(&any, false).await {
+                match locator.ask(&any, false).await {
                     Err(error) if error.is_unreached() && pool.by_preference().is_empty() => break false,
                     Err(error) if error.is_unreached() => {}
                     _ => break true,

@@ -10,13 +10,16 @@ use concordat_proto::ordering::v1::{NotLeader, QuorumState, ShardQuorum};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
+use super::cells::Cells;
 use crate::{
-    limits::{DEAFNESS_EXCUSED_MAX, SHARDS_MAX},
+    limits::{DEAFNESS_EXCUSED_MAX, DIRECTORY_SHARD, SHARDS_MAX},
     metrics,
 };
 
 /// The newest reports of all nodes, and who is believed to lead.
 pub struct QuorumBoard {
+    /// Which cells there are.
+    pub cells: Cells,
     state: Mutex<State>,
     changed: watch::Sender<()>,
     /// A report counts for so long.
@@ -61,11 +64,20 @@ struct Leader {
 
 impl QuorumBoard {
     pub fn with_ttl(ttl: Duration) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), changed: watch::Sender::new(()), ttl })
+        Arc::new(Self {
+            cells: Cells::default(),
+            state: Mutex::default(),
+            changed: watch::Sender::new(()),
+            ttl,
+        })
     }
 
     /// Takes in a node's report. Returns the addresses of the leaders it names.
-    pub fn report(&self, from: &str, state: QuorumState, now: Instant) -> Vec<String> {
+    pub fn report(&self, from: &str, mut state: QuorumState, now: Instant) -> Vec<String> {
+        if !self.cells.report(&mut state) {
+            self.forget(from);
+            return Vec::new();
+        }
         let shards: BTreeMap<u32, ShardQuorum> =
             state.shards.into_iter().filter(|s| s.shard < SHARDS_MAX).map(|s| (s.shard, s)).collect();
         let mut board = self.state.lock();
@@ -178,9 +190,22 @@ impl QuorumBoard {
         self.changed.subscribe()
     }
 
-    /// Every shard that a node has reported.
+    /// Every shard in the catalogue, or without one every shard that a node has reported.
     pub fn shards(&self) -> BTreeSet<u32> {
-        self.state.lock().reports.values().flat_map(|r| r.shards.keys().copied()).collect()
+        match self.cells.catalogue() {
+            Some(catalogue) => (DIRECTORY_SHARD..=catalogue.data_shards()).collect(),
+            None => self.state.lock().reports.values().flat_map(|r| r.shards.keys().copied()).collect(),
+        }
+    }
+
+    /// Whether the node at `address` has lately reported that it stores the shard.
+    pub(super) fn stores(&self, address: &str, shard: u32, now: Instant) -> bool {
+        self.state.lock().reports.get(address).is_some_and(|report| report.stores(shard, now))
+    }
+
+    /// Whether any node has.
+    pub(super) fn is_stored(&self, shard: u32, now: Instant) -> bool {
+        self.state.lock().reports.values().any(|report| report.stores(shard, now))
     }
 
     /// Some node has lately reported a quorum for the shard.
@@ -204,13 +229,17 @@ impl QuorumBoard {
         }
     }
 
-    /// The node at `address` is in touch with a quorum of every shard that anybody is in touch with.
+    /// The node at `address` is in touch with a quorum of every shard that anybody is in touch with. With a catalogue, only its own data
+    /// shards count.
     pub fn is_current(&self, address: &str, now: Instant) -> bool {
-        let board = self.state.lock();
+        let (has_cells, board) = (self.cells.exist(), self.state.lock());
         let fresh = || board.reports.values().filter(|r| r.is_fresh(now));
         match board.reports.get(address).filter(|r| r.is_fresh(now)) {
             Some(own) => {
-                let served: BTreeSet<u32> = fresh().flat_map(|r| r.shards.keys().copied()).collect();
+                let served: BTreeSet<u32> = match has_cells {
+                    true => own.shards.keys().copied().filter(|shard| *shard != DIRECTORY_SHARD).collect(),
+                    false => fresh().flat_map(|r| r.shards.keys().copied()).collect(),
+                };
                 served.into_iter().all(|shard| own.quorum_of(shard) || !fresh().any(|r| r.quorum_of(shard)))
             }
             None => fresh().next().is_none(),
@@ -221,6 +250,10 @@ impl QuorumBoard {
 impl Report {
     fn is_fresh(&self, now: Instant) -> bool {
         now <= self.fresh_until
+    }
+
+    fn stores(&self, shard: u32, now: Instant) -> bool {
+        self.is_fresh(now) && self.shards.contains_key(&shard)
     }
 
     fn quorum_of(&self, shard: u32) -> bool {

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use concordat_proto::{
     convert::refused,
-    log::v1::{Attachments, BranchEntry, CanonicalCursor, Head, InboxCursor, PendingWelcome, Reason, Wakeup},
+    log::v1::{Attachments, BranchEntry, CanonicalCursor, Head, Reason, Wakeup},
     ordering::v1 as pb,
 };
 use futures::future::BoxFuture;
@@ -21,13 +21,17 @@ use group_log::{ClientId, EntryId, GroupId, fork};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status};
 
-use super::pool::{NodeClient, Pool};
+use super::{
+    Locator,
+    ask::Route,
+    pool::{NodeClient, Pool},
+};
 use crate::{
     attachments::Basis,
-    error::{GatewayError, final_answer},
+    error::GatewayError,
     limits::{
-        BRANCH_IDS_MAX, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, RETRY_PAUSE_MAX, SELF_REMOVE_BYTES_MAX,
-        SITE_POLL_INTERVAL, SITE_SILENCE_MAX,
+        BRANCH_IDS_MAX, DIRECTORY_SHARD, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, RETRY_PAUSE_MAX,
+        SELF_REMOVE_BYTES_MAX, SITE_POLL_INTERVAL, SITE_SILENCE_MAX,
     },
 };
 
@@ -85,14 +89,15 @@ pub(crate) trait LogReader: Send + Sync + 'static {
 
 /// Reads from the cluster.
 pub struct Reader {
-    pool: Arc<Pool>,
+    pub(super) pool: Arc<Pool>,
+    locator: Arc<Locator>,
     takes_attachments: AtomicBool,
 }
 
 impl Reader {
     /// Reads over `pool`.
-    pub fn new(pool: Arc<Pool>) -> Self {
-        Self { pool, takes_attachments: AtomicBool::new(false) }
+    pub fn new(pool: Arc<Pool>, locator: Arc<Locator>) -> Self {
+        Self { pool, locator, takes_attachments: AtomicBool::new(false) }
     }
 
     /// Whether the cluster keeps what is attached to lean commits: an older leader would drop it without a word. Nodes say it with every
@@ -105,9 +110,16 @@ impl Reader {
             || (self.head(group_id, false, false).await.is_ok() && has_said())
     }
 
-    async fn get_head(&self, request: pb::GetHeadRequest) -> Result<pb::GetHeadResponse, GatewayError> {
-        let answer: pb::GetHeadResponse =
-            self.ask(request, |mut client, request| async move { client.get_head(request).await }).await?;
+    async fn get_head(
+        &self,
+        group_id: &GroupId,
+        request: pb::GetHeadRequest,
+    ) -> Result<pb::GetHeadResponse, GatewayError> {
+        let route = self.locator.route(group_id, request.linearizable).await?;
+        let answer: pb::GetHeadResponse = self
+            .pool
+            .ask(route, request, |mut client, request| async move { client.get_head(request).await })
+            .await?;
         self.takes_attachments.fetch_or(answer.takes_attachments, Ordering::Relaxed);
         Ok(answer)
     }
@@ -120,16 +132,21 @@ impl Reader {
         max_entries: u32,
         linearizable: bool,
     ) -> Result<pb::ReadEntriesResponse, GatewayError> {
-        let mut page = self.read_entries(entries_after(group_id, cursor, max_entries, linearizable)).await?;
+        let mut page =
+            self.read_entries(group_id, entries_after(group_id, cursor, max_entries, linearizable)).await?;
         page.entries.iter_mut().for_each(|entry| entry.attachments = None);
         Ok(page)
     }
 
     async fn read_entries(
         &self,
+        group_id: &GroupId,
         request: pb::ReadEntriesRequest,
     ) -> Result<pb::ReadEntriesResponse, GatewayError> {
-        self.ask(request, |mut client, request| async move { client.read_entries(request).await }).await
+        let route = self.locator.route(group_id, request.linearizable).await?;
+        self.pool
+            .ask(route, request, |mut client, request| async move { client.read_entries(request).await })
+            .await
     }
 
     /// Handshakes after the entry `after`. A node that has none of them may lag, so then the quorum is asked.
@@ -142,7 +159,10 @@ impl Reader {
     ) -> Result<Vec<concordat_proto::log::v1::Entry>, GatewayError> {
         let read = |linearizable| {
             let request = entries_after(group_id, CanonicalCursor::new(after, None), max, linearizable);
-            self.read_entries(pb::ReadEntriesRequest { handshakes_only: true, max_proposal_bytes, ..request })
+            self.read_entries(
+                group_id,
+                pb::ReadEntriesRequest { handshakes_only: true, max_proposal_bytes, ..request },
+            )
         };
         let mut page = read(linearizable).await;
         let lags = match &page {
@@ -171,7 +191,9 @@ impl Reader {
             let call =
                 |mut client: NodeClient, request| async move { client.read_branch_entries(request).await };
             let before = wanted.len();
-            for entry in self.ask(request, call).await?.entries {
+            for entry in
+                self.pool.ask(self.locator.route(group_id, false).await?, request, call).await?.entries
+            {
                 let id = fork::BranchEntry::try_from(entry.clone()).map_err(GatewayError::bad_wire)?.id();
                 if wanted.remove(&id) {
                     found.push(entry);
@@ -201,61 +223,31 @@ impl Reader {
                 answer => answer,
             }
         };
-        self.ask(pb::ReadPrunedEntriesRequest { group_id: group_id.to_bytes(), after_seq }, call).await
+        self.pool
+            .ask(
+                self.locator.route(group_id, false).await?,
+                pb::ReadPrunedEntriesRequest { group_id: group_id.to_bytes(), after_seq },
+                call,
+            )
+            .await
     }
 
-    /// The shard that a group lives in, if it exists.
-    pub async fn locate(&self, group_id: &GroupId, linearizable: bool) -> Result<Option<u32>, GatewayError> {
-        let request = pb::LocateRequest { group_id: group_id.to_bytes(), linearizable, ..Default::default() };
-        let answer =
-            self.ask(request, |mut client, request| async move { client.locate(request).await }).await?;
-        Ok(answer.found.then_some(answer.shard))
-    }
-
-    /// Welcomes that wait for a client, the first ones after `cursor`; none if there are no more.
-    pub async fn inbox(
-        &self,
-        client_id: &ClientId,
-        cursor: InboxCursor,
-    ) -> Result<Vec<PendingWelcome>, GatewayError> {
-        let request = pb::ReadInboxRequest {
-            client_id: client_id.to_bytes(),
-            cursor: Some(cursor),
-            ..pb::ReadInboxRequest::default()
-        };
-        let answer =
-            self.ask(request, |mut client, request| async move { client.read_inbox(request).await }).await?;
-        Ok(answer.welcomes)
-    }
-
-    /// Groups that a client came into after `after`; none if there are no more.
-    pub async fn groups(
-        &self,
-        client_id: &ClientId,
-        after: Option<pb::ClientGroup>,
-        max_groups: u32,
-        linearizable: bool,
-    ) -> Result<Vec<pb::ClientGroup>, GatewayError> {
-        let request =
-            pb::ListGroupsRequest { client_id: client_id.to_bytes(), after, max_groups, linearizable };
-        let answer =
-            self.ask(request, |mut client, request| async move { client.list_groups(request).await }).await?;
-        Ok(answer.groups)
-    }
-
-    /// How many KeyPackages of a client are left, as of now.
+    /// How many KeyPackages of a client are left.
     pub async fn key_package_status(
         &self,
         client_id: &ClientId,
         reader: &ClientId,
+        linearizable: bool,
     ) -> Result<pb::GetKeyPackageStatusResponse, GatewayError> {
         let request = pb::GetKeyPackageStatusRequest {
             client_id: client_id.to_bytes(),
-            linearizable: true,
+            linearizable,
             reader: reader.to_bytes(),
         };
-        self.ask(request, |mut client, request| async move { client.get_key_package_status(request).await })
-            .await
+        self.ask(linearizable, request, |mut client, request| async move {
+            client.get_key_package_status(request).await
+        })
+        .await
     }
 
     /// A group's head, and what is asked for of its roster. Nodes that are older than rosters answer with the head alone.
@@ -265,9 +257,13 @@ impl Reader {
         query: pb::RosterQuery,
         linearizable: bool,
     ) -> Result<pb::GetHeadResponse, GatewayError> {
-        let (group_id, roster) = (group_id.to_bytes(), Some(query));
-        let request = pb::GetHeadRequest { group_id, linearizable, include_group_info: false, roster };
-        self.get_head(request).await
+        let request = pb::GetHeadRequest {
+            group_id: group_id.to_bytes(),
+            linearizable,
+            include_group_info: false,
+            roster: Some(query),
+        };
+        self.get_head(group_id, request).await
     }
 
     /// What the directory knows about each of these keys. A verdict against one is linearizable.
@@ -302,7 +298,11 @@ impl Reader {
         while let Some(rest) = keys.get(verdicts.len()..).filter(|rest| !rest.is_empty()) {
             let (keys, adder) = (rest.to_vec(), rest[0].adder.clone());
             let answer = self
-                .ask(pb::CheckSignatureKeysRequest { keys, linearizable, adder, with_verdicts: true }, call)
+                .ask(
+                    linearizable,
+                    pb::CheckSignatureKeysRequest { keys, linearizable, adder, with_verdicts: true },
+                    call,
+                )
                 .await?;
             if answer.verdicts.len() == rest.len() {
                 verdicts.extend(answer.verdicts);
@@ -326,22 +326,12 @@ impl Reader {
     ) -> Result<Option<u64>, GatewayError> {
         let (group_id, creator) = (group_id.to_bytes(), creator.to_bytes());
         let request = pb::LocateRequest { group_id, linearizable, creator, creator_shard };
-        let answer =
-            self.ask(request, |mut client, request| async move { client.locate(request).await }).await?;
+        let route = Route { shard: creator_shard, needs_quorum: linearizable };
+        let answer = self
+            .pool
+            .ask(route, request, |mut client, request| async move { client.locate(request).await })
+            .await?;
         Ok((!answer.found).then_some(answer.created_groups))
-    }
-
-    /// The groups of a client's person after `after`.
-    pub(crate) async fn own_groups(
-        &self,
-        client: &ClientId,
-        after: Option<pb::ClientGroup>,
-    ) -> Result<pb::ListOwnGroupsResponse, GatewayError> {
-        let request = pb::ListOwnGroupsRequest { client_id: client.to_bytes(), after };
-        let call = |mut client: NodeClient, request| async move {
-            unknown_if_old(client.list_own_groups(request).await)
-        };
-        self.ask(request, call).await
     }
 
     /// The account records of a client's person.
@@ -353,7 +343,7 @@ impl Reader {
         let call = |mut client: NodeClient, request| async move {
             unknown_if_old(client.read_records(request).await)
         };
-        self.ask(pb::ReadRecordsRequest { client_id: client.to_bytes(), key_prefix }, call).await
+        self.ask(true, pb::ReadRecordsRequest { client_id: client.to_bytes(), key_prefix }, call).await
     }
 
     /// The devices of people, as `reader` may know them. Older nodes know none.
@@ -361,6 +351,7 @@ impl Reader {
         &self,
         reader: &ClientId,
         people: Vec<Bytes>,
+        linearizable: bool,
     ) -> Result<pb::ReadAccountsResponse, GatewayError> {
         let call = |mut client: NodeClient, request| async move {
             match client.read_accounts(request).await {
@@ -368,8 +359,12 @@ impl Reader {
                 answer => answer,
             }
         };
-        self.ask(pb::ReadAccountsRequest { reader: reader.to_bytes(), people, linearizable: true }, call)
-            .await
+        self.ask(
+            linearizable,
+            pb::ReadAccountsRequest { reader: reader.to_bytes(), people, linearizable },
+            call,
+        )
+        .await
     }
 
     /// The restrictions after the one with the number `after`, from the first node that answers.
@@ -414,13 +409,14 @@ impl Reader {
         &self,
         requests: impl futures::Stream<Item = pb::WatchDirectoryRequest> + Send + 'static,
     ) -> Result<tonic::Streaming<pb::WatchDirectoryResponse>, Status> {
-        let node = self.pool.by_preference().pop().ok_or(GatewayError::NoQuorum)?;
+        let node = self.pool.best_for(DIRECTORY_SHARD).ok_or(GatewayError::NoQuorum)?;
         Ok(node.client.clone().watch_directory(requests).await?.into_inner())
     }
 
-    /// Hands a transient message to every node, and waits for none.
-    pub(crate) fn signal(&self, signal: &pb::Signal) {
-        for node in self.pool.by_preference() {
+    /// Hands a transient message to every node of its group's cell, and waits for none.
+    pub(crate) async fn signal(&self, group_id: &GroupId, signal: &pb::Signal) {
+        let Ok(route) = self.locator.route(group_id, false).await else { return };
+        for node in self.pool.for_shard(route.shard) {
             let (mut client, request) =
                 (node.client.clone(), pb::SendSignalRequest { signal: Some(signal.clone()) });
             tokio::spawn(timeout(self.pool.timeouts.read, async move { client.send_signal(request).await }));
@@ -435,50 +431,31 @@ impl Reader {
     ) -> Result<Vec<Wakeup>, GatewayError> {
         let request = pb::GetWakeupsRequest { client_id: client_id.to_bytes(), linearizable };
         let answer =
-            self.ask(request, |mut client, request| async move { client.get_wakeups(request).await }).await?;
+            self.ask(linearizable, request, |mut client, request| async move {
+                client.get_wakeups(request).await
+            })
+            .await?;
         Ok(answer.wakeups)
     }
 
     /// Who of these clients has to be woken if there is news for them.
     pub async fn sleepers(&self, client_ids: Vec<Bytes>) -> Result<pb::FindSleepersResponse, GatewayError> {
         let request = pb::FindSleepersRequest { client_ids };
-        self.ask(request, |mut client, request| async move { client.find_sleepers(request).await }).await
+        self.ask(false, request, |mut client, request| async move { client.find_sleepers(request).await })
+            .await
     }
 
-    /// Asks one node after the other until one knows the answer, up to a deadline. A site whose line is down fails at once.
-    async fn ask<Q, A, F>(&self, request: Q, call: impl Fn(NodeClient, Q) -> F) -> Result<A, GatewayError>
+    /// A read of the directory.
+    async fn ask<Q: Clone, A, F>(
+        &self,
+        linearizable: bool,
+        request: Q,
+        call: impl Fn(NodeClient, Q) -> F,
+    ) -> Result<A, GatewayError>
     where
-        Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let deadline = Instant::now() + self.pool.timeouts.read_deadline;
-        let mut last = "no node of this gateway's cluster is known".to_owned();
-        // Round after round: an election may be going on, or a connection being made again.
-        while Instant::now() < deadline {
-            let nodes = self.pool.by_preference();
-            if nodes.is_empty() && self.pool.uplink.is_some() {
-                return Err(self.pool.cut_off_or(GatewayError::Unreachable(
-                    "this site's link to the cluster is down".into(),
-                )));
-            }
-            for node in nodes {
-                let limit = self.pool.timeouts.read.min(deadline.saturating_duration_since(Instant::now()));
-                let status = match timeout(limit, call(node.client.clone(), request.clone())).await {
-                    Ok(Ok(response)) => {
-                        self.pool.prefer(&node.address);
-                        return Ok(response.into_inner());
-                    }
-                    Ok(Err(status)) => status,
-                    Err(_) => Status::deadline_exceeded("timed out"),
-                };
-                if let Some(answer) = final_answer(&status) {
-                    return Err(answer);
-                }
-                last = format!("the last one returned {:?}: {}", status.code(), status.message());
-            }
-            sleep(RETRY_PAUSE_MAX).await;
-        }
-        Err(GatewayError::Unreachable(last))
+        self.pool.ask(Route::directory(linearizable), request, call).await
     }
 }
 
@@ -496,7 +473,7 @@ impl LogReader for Reader {
                 include_group_info,
                 roster: None,
             };
-            let answer = self.get_head(request).await?;
+            let answer = self.get_head(group_id, request).await?;
             Ok(HeadAnswer {
                 head: answer.head.ok_or(GatewayError::Protocol("a head is missing"))?,
                 group_info: answer.group_info,
@@ -538,7 +515,7 @@ fn entries_after(
 }
 
 /// Makes the answer of a node that does not know a call a final one.
-fn unknown_if_old<T>(answer: Result<T, Status>) -> Result<T, Status> {
+pub(super) fn unknown_if_old<T>(answer: Result<T, Status>) -> Result<T, Status> {
     let message = "some servers of the cluster are too old for this call: upgrade them";
     answer.map_err(|status| match status.code() {
         Code::Unimplemented => GatewayError::Refused(refused(Reason::UnknownCommand, message, [])).into(),

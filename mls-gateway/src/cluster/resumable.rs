@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use tonic::{Response, Status};
 
 use super::{
+    Locator,
     pool::{NodeClient, Pool},
     uplink::Uplink,
 };
@@ -27,6 +28,7 @@ const ENTRY_BYTES_MIN: usize = 512;
 /// Each of its reads waits for the line, however long that takes.
 pub(crate) struct Resumable<'a> {
     pub(super) pool: &'a Arc<Pool>,
+    pub(super) locator: &'a Locator,
     pub(super) uplink: &'a Uplink,
 }
 
@@ -52,7 +54,7 @@ impl Resumable<'_> {
                 pb::ReadBranchEntriesRequest { group_id: group.to_bytes(), ids, max_bytes: bytes as u32 };
             async move { client.read_branch_entries(request).await }
         };
-        let page = self.ask(call).await?;
+        let page = self.ask(group, call).await?;
         if !page.too_large_id.is_empty() {
             return Ok(vec![
                 self.in_pieces(group, read_piece_request::Entry::BranchEntryId(page.too_large_id)).await?,
@@ -77,7 +79,7 @@ impl Resumable<'_> {
                         .await
                 }
             };
-            let pb::ReadPieceResponse { piece, total_bytes } = self.ask(call).await?;
+            let pb::ReadPieceResponse { piece, total_bytes } = self.ask(group, call).await?;
             if piece.is_empty() {
                 return Err(lagging());
             }
@@ -93,12 +95,16 @@ impl Resumable<'_> {
     }
 
     /// Makes a call for one part of the given size.
-    async fn ask<A: Message, F>(&self, call: impl Fn(NodeClient, usize) -> F) -> Result<A, GatewayError>
+    async fn ask<A: Message, F>(
+        &self,
+        group: &GroupId,
+        call: impl Fn(NodeClient, usize) -> F,
+    ) -> Result<A, GatewayError>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
         loop {
-            if let Some(node) = self.pool.by_preference().pop() {
+            if let Some(node) = self.pool.best_for(self.locator.route(group, false).await?.shard) {
                 let turn = self.uplink.inbound.turn(usize::MAX).await;
                 match call(node.client.clone(), self.uplink.inbound.window()).await {
                     Ok(answer) => {

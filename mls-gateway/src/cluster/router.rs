@@ -77,8 +77,8 @@ impl Router {
     }
 
     /// At a site: uploads a large command in pieces that take turns with other parts. [`submit`](Self::submit) then finds it there.
-    pub(crate) async fn stage(&self, command: &Command) -> Result<(), GatewayError> {
-        let (Some(uplink), Some(node)) = (&self.pool.uplink, self.pool.by_preference().pop()) else {
+    pub(crate) async fn stage(&self, shard: u32, command: &Command) -> Result<(), GatewayError> {
+        let (Some(uplink), Some(node)) = (&self.pool.uplink, self.pool.best_for(shard)) else {
             return Err(GatewayError::NoQuorum);
         };
         uplink
@@ -194,7 +194,7 @@ impl Router {
         lane: &Bytes,
         command: &Bytes,
     ) -> Result<(Arc<OrderingNode>, Attempt), Again> {
-        let node = self.pool.by_preference().pop().ok_or(Again::NoLeader)?;
+        let node = self.pool.best_for(shard).ok_or(Again::NoLeader)?;
         let digest = match command.len() > uplink.outbound.window() + PART_BYTES_MIN {
             true => Some(uplink.stage(&node, command, false).await.ok_or(Again::NotSent)?),
             false => None,
@@ -235,7 +235,7 @@ impl Router {
                 None => Way::To(leader),
             });
         }
-        let nodes = self.pool.by_preference();
+        let nodes = self.pool.for_shard(shard);
         let any = self.rng.below(nodes.len() as u64) as usize;
         nodes.into_iter().nth(any).map(Way::To)
     }

@@ -1,23 +1,33 @@
-//! A site's line: one connection, to one node, which passes commands on to the leaders.
+//! A site's line: one connection, to one node, which passes commands on to the leaders. With regions, one more to each other cell.
 
-use std::sync::{
-    Arc, Weak,
-    atomic::{AtomicU32, Ordering},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU32, Ordering},
+    },
 };
 
 use bytes::Bytes;
-use concordat_proto::ordering::v1::{QuorumState, StagePieceRequest};
+use concordat_proto::ordering::v1::{Catalogue, CellShard, QuorumState, ShardQuorum, StagePieceRequest};
 use parking_lot::Mutex;
 use service_kit::{backoff::Backoff, rng::Randomness};
 use sha2::{Digest, Sha256};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
 use super::{
     pacer::Pacer,
     pool::{OrderingNode, Pool, QuorumWatch},
 };
-use crate::limits::{RECONNECT_PAUSE, SITE_CUT_OFF_AFTER, SITE_NO_QUORUM_MAX, SITE_RECONNECT_PAUSE_MAX};
+use crate::limits::{
+    CELL_METRICS_INTERVAL, DIRECTORY_SHARD, RECONNECT_PAUSE, SITE_CUT_OFF_AFTER, SITE_NO_QUORUM_MAX,
+    SITE_RECONNECT_PAUSE_MAX,
+};
 
 /// What a site knows of its line.
 pub(crate) struct Uplink {
@@ -27,6 +37,8 @@ pub(crate) struct Uplink {
     max_away_hours: AtomicU32,
     /// When a connection broke or could not be made, unless there has been one since.
     down_since: Mutex<Option<Instant>>,
+    /// The address of the configured node that was last connected.
+    home: Mutex<String>,
 }
 
 impl Uplink {
@@ -36,7 +48,12 @@ impl Uplink {
             inbound: Pacer::new(),
             max_away_hours: u32::MAX.into(),
             down_since: Mutex::default(),
+            home: Mutex::default(),
         }
+    }
+
+    pub(super) fn is_home(&self, node: &OrderingNode) -> bool {
+        *self.home.lock() == node.address
     }
 
     /// Whether the line has been down for longer than it takes to connect to another node.
@@ -102,13 +119,13 @@ pub(super) async fn keep_connected(pool: Weak<Pool>, addresses: Vec<String>, rng
             }
         }
         if let Some(connection) = found {
-            let (address, since) = (connection.node.address.clone(), Instant::now());
-            if connection.serve(&pool).await == Ended::Useless {
+            let (node, since) = (Arc::clone(&connection.node), Instant::now());
+            if connection.serve(&pool, true).await == Ended::Useless {
                 home = (home + 1) % addresses.len();
             }
             let Some(pool) = pool.upgrade() else { return };
-            pool.disconnect(&address);
-            tracing::warn!(node = address, "the link to the cluster is down");
+            pool.disconnect(&node);
+            tracing::warn!(node = node.address, "the link to the cluster is down");
             if since.elapsed() > SITE_RECONNECT_PAUSE_MAX {
                 backoff.reset();
             }
@@ -116,6 +133,59 @@ pub(super) async fn keep_connected(pool: Weak<Pool>, addresses: Vec<String>, rng
         let Some(strong) = pool.upgrade() else { return };
         strong.uplink.iter().for_each(|uplink| _ = uplink.down_since.lock().get_or_insert_with(Instant::now));
         drop(strong);
+        sleep_until(began + backoff.next_delay(&rng)).await;
+    }
+}
+
+/// Keeps one node of each other cell in the pool, because no node serves reads for another cell.
+pub(super) async fn keep_cells_connected(
+    pool: Weak<Pool>,
+    mut catalogues: watch::Receiver<Option<Arc<Catalogue>>>,
+    rng: Randomness,
+) {
+    let mut tasks = BTreeMap::new();
+    loop {
+        let catalogue = catalogues.borrow_and_update().clone().unwrap_or_default();
+        for CellShard { shard, cell, .. } in &catalogue.shards {
+            let connect =
+                || tokio::spawn(keep_cell_connected(pool.clone(), cell.clone(), *shard, rng.fork()));
+            tasks.entry(cell.clone()).or_insert_with(|| AbortOnDropHandle::new(connect()));
+        }
+        if catalogues.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn keep_cell_connected(weak: Weak<Pool>, cell: String, shard: u32, rng: Randomness) {
+    let (mut backoff, mut attempts) = (Backoff::new(RECONNECT_PAUSE, SITE_RECONNECT_PAUSE_MAX), 0);
+    loop {
+        let Some(pool) = weak.upgrade() else { return };
+        let cells = &pool.board().cells;
+        // Dialling costs bytes, so only the first connection probes whether the line is up.
+        let is_up =
+            pool.uplink.iter().any(|uplink| pool.by_preference().iter().any(|node| uplink.is_home(node)));
+        let is_wanted = is_up && pool.for_shard(shard).is_empty() && !cells.needs_restart(&cell);
+        let catalogue = cells.catalogue().unwrap_or_default();
+        let nodes: Vec<_> = catalogue.members.iter().filter(|node| node.cell == cell && is_wanted).collect();
+        drop(pool);
+        let Some(next) = nodes.get(attempts % nodes.len().max(1)) else {
+            backoff.reset();
+            sleep(CELL_METRICS_INTERVAL).await;
+            continue;
+        };
+        let began = Instant::now();
+        if let Some(connection) = connect(&weak, &next.address).await {
+            let node = Arc::clone(&connection.node);
+            connection.serve(&weak, false).await;
+            weak.upgrade().inspect(|pool| pool.disconnect(&node));
+        }
+        // After a long connection the same node is tried first, because it has the pieces of an interrupted upload.
+        if began.elapsed() > SITE_NO_QUORUM_MAX * 2 {
+            backoff.reset();
+        } else {
+            attempts += 1;
+        }
         sleep_until(began + backoff.next_delay(&rng)).await;
     }
 }
@@ -140,10 +210,10 @@ async fn connect(pool: &Weak<Pool>, address: &str) -> Option<Connection> {
 }
 
 impl Connection {
-    async fn serve(self, pool: &Weak<Pool>) -> Ended {
+    async fn serve(self, pool: &Weak<Pool>, is_home: bool) -> Ended {
         let Self { node, watch, mut states } = self;
         let listening = async {
-            let mut useless_since = None::<Instant>;
+            let (mut useless_since, mut was_listed, mut catalogue) = (None::<Instant>, false, None);
             loop {
                 let left = useless_since.map(|since| SITE_NO_QUORUM_MAX.saturating_sub(since.elapsed()));
                 // Otherwise the connection ends this, when it falls silent.
@@ -151,21 +221,32 @@ impl Connection {
                 else {
                     return Ended::Useless;
                 };
-                let (Ok(Some(state)), Some(pool)) = (state, pool.upgrade()) else { return Ended::Broken };
-                let has_quorum =
-                    !state.shards.is_empty() && state.shards.iter().all(|shard| shard.has_quorum);
+                let (Ok(Some(mut state)), Some(pool)) = (state, pool.upgrade()) else { return Ended::Broken };
+                if was_listed && !is_home && !pool.is_listed(&node) {
+                    return Ended::Broken;
+                }
+                // A node of a cut-off region still serves its own shards.
+                let needed = |shard: &&ShardQuorum| state.cell.is_empty() || shard.shard != DIRECTORY_SHARD;
+                let has_quorum = !state.shards.is_empty()
+                    && state.shards.iter().filter(needed).all(|shard| shard.has_quorum);
+                catalogue = state.catalogue.take().or(catalogue);
                 let max_away_hours = state.max_away_hours;
                 let is_usable = pool.binding.report(&node.address, &state, Instant::now());
                 if is_usable && let Some(uplink) = &pool.uplink {
                     uplink.max_away_hours.store(max_away_hours, Ordering::Relaxed);
-                    *uplink.down_since.lock() = None;
-                    if pool.list(&node) {
+                    if is_home {
+                        *uplink.down_since.lock() = None;
+                        uplink.home.lock().clone_from(&node.address);
+                    }
+                    (was_listed, state.catalogue) = (true, catalogue.take());
+                    if pool.list(&node) && is_home {
                         tracing::info!(node = node.address, "the link to the cluster is up");
                     }
                     pool.board().report(&node.address, state, Instant::now());
                 }
                 // With one address there is no other node to try.
-                let stays = (is_usable && has_quorum) || pool.configured.len() == 1;
+                let is_served = pool.board().stores(&node.address, DIRECTORY_SHARD, Instant::now());
+                let stays = (is_usable && is_served && has_quorum) || (is_home && pool.configured.len() == 1);
                 useless_since = (!stays).then(|| useless_since.unwrap_or_else(Instant::now));
             }
         };

@@ -12,8 +12,7 @@ use concordat_proto::{
     },
     log::v1::{self as log, Reason, WelcomeRecipient, content::Content},
     ordering::v1::{
-        self as pb, AssignGroup, Command, GroupAssigned, GroupSubmission, RosterQuery, SetJoinRequests,
-        command,
+        self as pb, Command, GroupAssigned, GroupSubmission, RosterQuery, SetJoinRequests, command,
     },
 };
 use group_log::{
@@ -24,16 +23,15 @@ use group_log::{
     membership::{Create, Delta, Event, State},
     roles::Right,
 };
-use tokio::time::timeout;
 
 use super::{Delivery, Group, forkable::Forkable, group_id, ordered::Ordered, submission};
 use crate::{
     access::{self, Access, Freshness, Standing, Version, authorize_policy},
-    cluster::{Final, LogReader, choose_shard},
+    cluster::{Final, LogReader},
     demls::first_facts,
     directory::Reach,
     error::GatewayError,
-    limits::{DIRECTORY_SHARD, READ_DEADLINE, REGISTRATION_TIMEOUT, SHARDS_MAX},
+    limits::{DIRECTORY_SHARD, REGISTRATION_TIMEOUT},
     mls::{self, ParseError, Problem},
 };
 
@@ -136,7 +134,7 @@ impl Delivery {
             .transpose()?
             .flatten();
         let shard = if is_provisional {
-            self.provisional_shard(&group_id)
+            self.provisional_shard(&group_id)?
         } else {
             let shard = self.choose_shard(&group_id).await?;
             self.check_quota(&group_id, &author, shard).await?;
@@ -145,7 +143,6 @@ impl Delivery {
                 delta =
                     self.judge_create(&self.predecessor(&predecessor, &author).await?, &first, false).await?;
             }
-            self.cluster.locator.learn(group_id.clone(), shard);
             shard
         };
         let membership = delta.as_ref().and_then(|delta| convert::change_out(&delta.change));
@@ -223,7 +220,10 @@ impl Delivery {
             let created = self.cluster.reader.created_groups(id, (author, shard), linearizable).await?;
             Ok::<_, GatewayError>(created.map_or(Ok(()), |created| deletion::may_create(created, limit)))
         };
-        if limit == 0 || self.detour(DIRECTORY_SHARD).is_some() || may_create(false).await?.is_ok() {
+        if limit == 0
+            || self.detour(DIRECTORY_SHARD).or(self.detour(shard)).is_some()
+            || may_create(false).await?.is_ok()
+        {
             return Ok(());
         }
         may_create(true).await?.map_err(|denied| GatewayError::Refused(denied.into()))
@@ -249,8 +249,10 @@ impl Delivery {
     pub(super) async fn reserve(&self, successor: &[u8], predecessor: &GroupId) -> Result<(), GatewayError> {
         let id = convert::group_id("the group id of the ReInit proposal", Bytes::copy_from_slice(successor))
             .map_err(GatewayError::bad_wire)?;
-        let reserved_for =
-            self.assign(&id, self.choose_shard(&id).await?, predecessor.to_bytes()).await?.predecessor;
+        let reserved_for = self
+            .assign(&id, self.successor_shard(&id, predecessor).await?, predecessor.to_bytes())
+            .await?
+            .predecessor;
         match self.cluster.reader.head(&id, true, false).await {
             Err(GatewayError::GroupNotFound)
                 if reserved_for.is_empty() || reserved_for == predecessor.as_bytes() =>
@@ -382,48 +384,6 @@ impl Delivery {
             Access::Everybody => pb::Sender::Unspecified,
         };
         GroupSubmission { sender: sender.into(), ..submission::command(group_id, author, epoch, content) }
-    }
-
-    /// A shard for a new group, by preference one that is led from this gateway's site.
-    async fn choose_shard(&self, group_id: &GroupId) -> Result<u32, GatewayError> {
-        let board = &self.cluster.board;
-        let led = self.data_shards().await?.into_iter().map(|shard| (shard, board.leader_site(shard)));
-        choose_shard(group_id, &led.collect(), &self.cluster.site).ok_or(GatewayError::NoQuorum)
-    }
-
-    /// Settles which shard a new group lives in. The first assignment of an id wins, so everybody gets the same answer.
-    pub(super) async fn assign(
-        &self,
-        group_id: &GroupId,
-        shard: u32,
-        predecessor: Bytes,
-    ) -> Result<GroupAssigned, GatewayError> {
-        let assign = AssignGroup { group_id: group_id.to_bytes(), shard, predecessor };
-        let command = Command { command: Some(command::Command::AssignGroup(assign)) };
-        match self.bring(DIRECTORY_SHARD, &command).await? {
-            Final::GroupAssigned(assigned) if assigned.shard < SHARDS_MAX => Ok(assigned),
-            Final::Refused(refused) => Err(GatewayError::Refused(refused)),
-            _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
-        }
-    }
-
-    /// The data shards, at least one. Waits a while for the first node to name them.
-    async fn data_shards(&self) -> Result<BTreeSet<u32>, GatewayError> {
-        let board = &self.cluster.board;
-        let mut changes = board.changes();
-        let named = async {
-            loop {
-                changes.borrow_and_update();
-                let mut shards = board.shards();
-                shards.extend(self.paths().into_iter().flat_map(|paths| paths.relay.quorums_of_others()));
-                shards.remove(&DIRECTORY_SHARD);
-                if !shards.is_empty() || changes.changed().await.is_err() {
-                    return shards;
-                }
-            }
-        };
-        let shards = timeout(READ_DEADLINE, named).await.unwrap_or_default();
-        if shards.is_empty() { Err(GatewayError::NoQuorum) } else { Ok(shards) }
     }
 }
 

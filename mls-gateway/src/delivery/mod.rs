@@ -9,6 +9,7 @@ mod group;
 mod lifecycle;
 mod ordered;
 mod people;
+mod placement;
 mod provisional;
 mod quorum;
 mod read;

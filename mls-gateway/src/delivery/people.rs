@@ -36,6 +36,23 @@ impl Delivery {
         if is_needed { self.change_account(who, None).await } else { Ok(()) }
     }
 
+    /// Like [`register`](Self::register), but in a cut-off region it is enough that the copy of the directory lists the device.
+    pub(crate) async fn require_registered(&self, who: &Principal) -> Result<(), GatewayError> {
+        let listed = async {
+            let copied = self
+                .cluster
+                .reader
+                .accounts(&who.client, vec![who.client.person().to_bytes()], false)
+                .await?;
+            let is_listed = copied.devices.iter().any(|device| device.client_id == who.client.as_bytes());
+            if is_listed { Ok(()) } else { Err(self.cluster.no_quorum()) }
+        };
+        match self.directory.copy() {
+            Some(_) => self.register(who).await,
+            None => self.directory.or_node_copy(self.register(who), listed).await,
+        }
+    }
+
     /// Returns when the change holds at this gateway, too.
     pub(crate) async fn change_account(
         &self,

@@ -15,23 +15,13 @@ use tokio::time::sleep;
 
 use super::Delivery;
 use crate::{
-    cluster::{Final, choose_shard},
+    cluster::Final,
     demls::{Registry, StoredEntry},
     error::GatewayError,
     limits::{DIRECTORY_SHARD, REPORTS_AT_ONCE, SITE_RETRY_PAUSE, SITE_RETRY_PAUSE_MAX},
 };
 
-/// Every cluster has it.
-const FIRST_DATA_SHARD: u32 = 1;
-
 impl Delivery {
-    /// One of the shards that this gateway has heard of since it started.
-    pub(super) fn provisional_shard(&self, id: &GroupId) -> u32 {
-        let shards = self.cluster.board.shards().into_iter().filter(|shard| *shard != DIRECTORY_SHARD);
-        choose_shard(id, &shards.map(|shard| (shard, String::new())).collect(), "")
-            .unwrap_or(FIRST_DATA_SHARD)
-    }
-
     /// The entry that the cluster's rules make of a create.
     pub(super) fn first_entry(&self, create: GroupSubmission) -> Result<StoredEntry, GatewayError> {
         let (facts, mut log) = (create.facts.clone(), MemoryFork::new());
@@ -56,7 +46,10 @@ impl Delivery {
             (registry.provisional.subscribe(), paths.direct_changes(), paths.relay.changes());
         loop {
             let groups = waiting.borrow_and_update().clone();
-            let is_due = !groups.is_empty() && paths.reaches_quorum(DIRECTORY_SHARD);
+            let judge = |id: &GroupId| {
+                self.cluster.board.cells.shard_by_tag(id.as_bytes()).unwrap_or(DIRECTORY_SHARD)
+            };
+            let is_due = groups.iter().any(|id| paths.reaches_quorum(judge(id)));
             if is_due {
                 stream::iter(groups)
                     .for_each_concurrent(REPORTS_AT_ONCE, |id| self.try_to_confirm(registry, id))

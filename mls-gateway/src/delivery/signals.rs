@@ -191,7 +191,7 @@ impl Delivery {
         };
         self.signals.own.lock().put(signal.id.clone(), ());
         if self.copy(&id).is_none_or(|copy| copy.provisional.is_none()) {
-            self.cluster.reader.signal(&signal);
+            self.cluster.reader.signal(&id, &signal).await;
         }
         // Also where no node is reached.
         self.tell(signal).await

@@ -201,7 +201,7 @@ impl Lane<'_> {
             None if bytes == 0 => {}
             Some(turn) if bytes > max_bytes + PART_BYTES_MIN => {
                 turn.unused();
-                self.paths.cluster.router.stage(&command).await?;
+                self.paths.cluster.router.stage(self.group.shard, &command).await?;
                 self.send(&command).await?;
             }
             turn => {

@@ -347,7 +347,9 @@ impl Registry {
         let (mut tasks, mut followed) = (Vec::new(), None);
         if group.provisional.is_none() {
             let sink = Sink::new(&group)?;
-            let (log, _) = followed.insert(self.paths.cluster.upstream.group(Arc::clone(&sink) as _));
+            self.paths.cluster.locator.learn(id.clone(), promise.shard);
+            let (log, _) =
+                followed.insert(self.paths.cluster.upstream.group(promise.shard, Arc::clone(&sink) as _));
             tasks.extend([
                 tokio::spawn(log::follow(own(), sink, Arc::clone(log), paths(), self.this.clone())),
                 tokio::spawn(drain::drain(own(), paths(), status(), self.directory.clone())),

@@ -1,6 +1,7 @@
 //! The directory of accounts and KeyPackages. The rest of the gateway reads and changes it only through [`Directory`].
 //!
-//! The cluster answers whenever it does so promptly. Otherwise a site answers from its copy (`site`), and reports the changes later.
+//! The cluster answers whenever it does so promptly. Otherwise a site answers from its copy (`site`), and reports the changes later. In a
+//! cluster with regions, a node's copy answers reads while the directory has no quorum.
 
 mod site;
 mod verdicts;
@@ -27,7 +28,7 @@ use crate::{
     demls::Paths,
     error::GatewayError,
     identity::Restrictions,
-    limits::{DIRECTORY_SHARD, READ_DEADLINE, SITE_READ_DEADLINE},
+    limits::{DIRECTORY_COPY_AFTER, DIRECTORY_SHARD, READ_DEADLINE, SITE_READ_DEADLINE},
 };
 
 const UNEXPECTED: GatewayError = GatewayError::Protocol("an outcome that does not match the command");
@@ -72,12 +73,33 @@ impl Directory {
         if let Final::Refused(refused) = outcome { Err(GatewayError::Refused(refused)) } else { Ok(outcome) }
     }
 
-    /// The cluster's answer about these people; or the copy's, if it has one and the line is down or late.
+    /// The result of `newest`. In a cluster with a catalogue, that of `copied` if the directory has no quorum.
+    pub(crate) async fn or_node_copy<T>(
+        &self,
+        newest: impl Future<Output = Result<T, GatewayError>>,
+        copied: impl Future<Output = Result<T, GatewayError>>,
+    ) -> Result<T, GatewayError> {
+        self.cluster.until_cells_are_known().await;
+        if !self.cluster.board.cells.exist() {
+            return newest.await;
+        }
+        tokio::select! {
+            biased;
+            answer = newest => if !answer.as_ref().is_err_and(GatewayError::is_unreached) {
+                return answer;
+            },
+            () = self.cluster.modes.until_without_quorum(DIRECTORY_SHARD, DIRECTORY_COPY_AFTER) => {}
+        }
+        Box::pin(copied).await
+    }
+
+    /// The cluster's answer about these people; or the site's, if its copy has one and the line is down or late; or that of a node's copy.
     pub(crate) async fn read<T>(
         &self,
         people: &[ClientId],
         ask: impl Future<Output = Result<T, GatewayError>>,
         copied: impl FnOnce(&SiteDirectory) -> Option<T>,
+        of_node: impl Future<Output = Result<T, GatewayError>>,
     ) -> Result<T, GatewayError> {
         let ask = async {
             self.check_mode()?;
@@ -86,7 +108,7 @@ impl Directory {
         };
         match self.copy().and_then(copied) {
             Some(copied) => self.cluster.probe.unless_late(ask).await.unwrap_or(Ok(copied)),
-            None => ask.await,
+            None => self.or_node_copy(ask, of_node).await,
         }
     }
 
@@ -96,8 +118,14 @@ impl Directory {
         reader: &ClientId,
         people: &[ClientId],
     ) -> Result<ReadAccountsResponse, GatewayError> {
-        let ask = self.cluster.reader.accounts(reader, people.iter().map(ClientId::to_bytes).collect());
-        self.read(people, ask, |site| site.accounts(reader, people)).await
+        let ask = |linearizable| {
+            self.cluster.reader.accounts(
+                reader,
+                people.iter().map(ClientId::to_bytes).collect(),
+                linearizable,
+            )
+        };
+        self.read(people, ask(true), |site| site.accounts(reader, people), ask(false)).await
     }
 
     /// Which KeyPackages of a client are left, as `reader` may know that.
@@ -106,9 +134,14 @@ impl Directory {
         owner: &ClientId,
         reader: &ClientId,
     ) -> Result<GetKeyPackageStatusResponse, GatewayError> {
-        let ask = self.cluster.reader.key_package_status(owner, reader);
-        self.read(&[owner.person()], ask, |site| (owner == reader).then(|| site.own_key_packages(owner)))
-            .await
+        let ask = |linearizable| self.cluster.reader.key_package_status(owner, reader, linearizable);
+        self.read(
+            &[owner.person()],
+            ask(true),
+            |site| (owner == reader).then(|| site.own_key_packages(owner)),
+            ask(false),
+        )
+        .await
     }
 
     /// The account records of a client's person. A site has no copy of them.

@@ -96,13 +96,13 @@ impl Fanout {
             Err(GatewayError::GroupNotFound) => self.cluster.reader.head(group_id, true, false).await?,
             other => other?,
         };
-        self.begin(group_id, head.head)?;
+        self.begin(group_id, self.cluster.locator.shard(group_id).await?, head.head)?;
         // The sweep waits for a feed to be idle for a while, so it is still there.
         self.running(group_id).ok_or(GatewayError::Stopping)
     }
 
     /// Follows a group from `head` on, unless that goes on already.
-    fn begin(&self, group_id: &GroupId, head: Head) -> Result<(), GatewayError> {
+    fn begin(&self, group_id: &GroupId, shard: u32, head: Head) -> Result<(), GatewayError> {
         let mut feeds = self.feeds.lock();
         if feeds.contains_key(group_id) {
             return Ok(());
@@ -111,7 +111,7 @@ impl Fanout {
             return Err(GatewayError::overloaded("the number of followed groups", FOLLOWED_GROUPS_MAX));
         }
         let feed = Feed::new(group_id.clone(), head, Arc::clone(&self.budget))?;
-        let (upstream, following) = self.cluster.upstream.group(Arc::clone(&feed) as _);
+        let (upstream, following) = self.cluster.upstream.group(shard, Arc::clone(&feed) as _);
         feeds.insert(group_id.clone(), Followed { feed, idle_since: None, upstream, _following: following });
         metrics::followed_groups(feeds.len());
         Ok(())
@@ -180,7 +180,7 @@ mod tests {
         let group = GroupId::new(&b"group"[..]).unwrap();
         let hash = bytes::Bytes::from_static(&[1; 32]);
         let head = Head { seq: 1, chain_hash: hash.clone(), state_id: hash, ..Head::default() };
-        fanout.begin(&group, head).unwrap();
+        fanout.begin(&group, 1, head).unwrap();
         let (first, second) = (fanout.running(&group).unwrap(), fanout.running(&group).unwrap());
         assert!(Arc::ptr_eq(&first.feed, &second.feed), "shared");
 

@@ -35,6 +35,7 @@ pub(crate) enum Event {
 /// Follows one group for one subscriber.
 pub(crate) struct Subscription {
     group_id: GroupId,
+    shard: u32,
     cluster: Arc<Cluster>,
     feed: FeedHandle,
     seq: u64,
@@ -66,6 +67,7 @@ impl Subscription {
         let told_mode = WireMode::Ordered;
         Ok(Self {
             group_id,
+            shard,
             cluster,
             feed,
             seq,
@@ -144,11 +146,16 @@ impl Subscription {
                 (self.placed, self.caught_up) = (true, true);
                 Ok(Some(Event::CaughtUp(head)))
             }
-            Pull::AtTip(_) => Ok(None),
-            Pull::Ahead => self.place().await.map(|()| None),
+            Pull::AtTip(_) => self.wait(),
+            Pull::Ahead => self.place().await.and_then(|()| self.wait()),
             Pull::Mismatch(error) => Err(cursor_error(&error)),
             Pull::Failed(error) => Err(error),
         }
+    }
+
+    /// A group of a cell that is cut off cannot catch up, and must not keep its client waiting for `AllCaughtUp`.
+    fn wait(&self) -> Result<Option<Event>, GatewayError> {
+        if self.caught_up { Ok(None) } else { self.cluster.check_cell(self.shard).map(|()| None) }
     }
 
     /// The subscriber is further than this gateway: is that so, or has it seen another log?

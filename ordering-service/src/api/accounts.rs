@@ -90,11 +90,13 @@ pub(super) async fn restrictions(
     let wait = Duration::from_millis(request.wait_ms.into())
         .clamp(limits::RESTRICTIONS_WAIT, limits::RESTRICTIONS_WAIT_MAX);
     let changed = timeout(wait, node.stop.run_until_cancelled(changes.changed()));
-    if request.waits && page.restrictions.is_empty() && changed.await.is_ok() {
-        read().await
-    } else {
-        Ok(page)
+    let has_changed = request.waits && page.restrictions.is_empty() && changed.await.is_ok();
+    let page = if has_changed { read().await? } else { page };
+    // A revocation that a gateway has enforced must survive a power loss in a cut-off region.
+    if page.last > request.after && node.catalogue().is_some() {
+        node.storage.sync_committed(directory.id()).await?;
     }
+    Ok(page)
 }
 
 /// Hands a transient message to the gateways that follow its group through this node.

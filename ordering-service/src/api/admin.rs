@@ -1,19 +1,19 @@
 //! The operators' API.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use concordat_proto::{
     convert::gateway_id,
     log::v1::Refused,
     ordering::v1::{
-        AddLearnerRequest, AddLearnerResponse, BootstrapRequest, BootstrapResponse, DeleteGroupRequest,
-        DeleteGroupResponse, DrainRequest, DrainResponse, ErasePersonRequest, ErasePersonResponse,
-        EvictGatewayRequest, EvictGatewayResponse, ExamineRequest, ExamineResponse, GetStatusRequest,
-        GetStatusResponse, ListDevicesRequest, ListDevicesResponse, ListGatewaysRequest,
-        ListGatewaysResponse, PromoteRequest, PromoteResponse, ReadAccountsRequest, RecordBackupRequest,
-        RecordBackupResponse, RemoveRequest, RemoveResponse, RevokeDeviceRequest, RevokeDeviceResponse,
-        SetLogFilterRequest, SetLogFilterResponse, TransferLeaderRequest, TransferLeaderResponse,
-        admin_server::Admin,
+        AddLearnerRequest, AddLearnerResponse, AddShardsRequest, AddShardsResponse, BootstrapRequest,
+        BootstrapResponse, DeleteGroupRequest, DeleteGroupResponse, DrainRequest, DrainResponse,
+        ErasePersonRequest, ErasePersonResponse, EvictGatewayRequest, EvictGatewayResponse, ExamineRequest,
+        ExamineResponse, GetStatusRequest, GetStatusResponse, GiveUpCellRequest, GiveUpCellResponse,
+        ListDevicesRequest, ListDevicesResponse, ListGatewaysRequest, ListGatewaysResponse, PromoteRequest,
+        PromoteResponse, ReadAccountsRequest, RecordBackupRequest, RecordBackupResponse, RemoveRequest,
+        RemoveResponse, RevokeDeviceRequest, RevokeDeviceResponse, SetLogFilterRequest, SetLogFilterResponse,
+        TransferLeaderRequest, TransferLeaderResponse, admin_server::Admin,
     },
     raft::v1::{Voters, administer_request::Change},
 };
@@ -22,8 +22,8 @@ use tonic::{Request, Response, Status};
 
 use super::find;
 use crate::{
-    backup, branches,
-    cluster::{admit, bootstrap, change::administer, in_every_shard, leaders::hand_over_all},
+    backup, branches, cells,
+    cluster::{admit, bad, bootstrap, change::administer, in_every_shard, leaders::hand_over_all, remove},
     consensus::linearize,
     error::ApiError,
     limits,
@@ -40,11 +40,6 @@ pub(crate) struct AdminApi {
 impl AdminApi {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node, recording: tokio::sync::Mutex::default() }
-    }
-
-    async fn in_every_shard(&self, change: Change) -> Result<(), ApiError> {
-        let _one_at_a_time = self.node.changing.lock().await;
-        in_every_shard(&self.node, change).await
     }
 
     fn check_members(&self, node_ids: &[u64]) -> Result<(), ApiError> {
@@ -83,15 +78,43 @@ impl Admin for AdminApi {
     async fn promote(&self, request: Request<PromoteRequest>) -> Result<Response<PromoteResponse>, Status> {
         let node_ids = request.into_inner().node_ids;
         self.check_members(&node_ids)?;
-        self.in_every_shard(Change::Promote(Voters { node_ids })).await?;
+        let _one_at_a_time = self.node.changing.lock().await;
+        // The learners of one cell are promoted together.
+        let mut by_cell = BTreeMap::new();
+        for (id, member) in self.node.nodes().into_iter().filter(|(id, _)| node_ids.contains(id)) {
+            by_cell.entry(cells::cell_of(&self.node, &member)).or_insert((member, Vec::new())).1.push(id);
+        }
+        for (member, node_ids) in by_cell.into_values() {
+            in_every_shard(&self.node, &member, Change::Promote(Voters { node_ids })).await?;
+        }
         Ok(Response::new(PromoteResponse {}))
     }
 
     async fn remove(&self, request: Request<RemoveRequest>) -> Result<Response<RemoveResponse>, Status> {
         let node_id = request.into_inner().node_id;
         self.check_members(&[node_id])?;
-        self.in_every_shard(Change::Remove(node_id)).await?;
+        let _one_at_a_time = self.node.changing.lock().await;
+        remove(&self.node, node_id).await?;
         Ok(Response::new(RemoveResponse {}))
+    }
+
+    async fn add_shards(
+        &self,
+        request: Request<AddShardsRequest>,
+    ) -> Result<Response<AddShardsResponse>, Status> {
+        let _one_at_a_time = self.node.changing.lock().await;
+        Ok(Response::new(AddShardsResponse {
+            shards: cells::change::add_shards(&self.node, request.into_inner()).await?,
+        }))
+    }
+
+    async fn give_up_cell(
+        &self,
+        request: Request<GiveUpCellRequest>,
+    ) -> Result<Response<GiveUpCellResponse>, Status> {
+        // Without the lock for changes, which an admission to the lost cell may hold for minutes.
+        cells::change::give_up(&self.node, request.into_inner()).await?;
+        Ok(Response::new(GiveUpCellResponse {}))
     }
 
     async fn transfer_leader(
@@ -99,7 +122,11 @@ impl Admin for AdminApi {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let request = request.into_inner();
-        let shard = self.node.shard(request.shard)?;
+        self.node.shards()?;
+        let (shard, last) = (request.shard, self.node.data_shards());
+        if shard > last {
+            return Err(bad("shard", format!("0 to {last}"), shard).into());
+        }
         self.check_members(&[request.to_node_id])?;
         administer(&self.node, shard, Change::HandOver(request.to_node_id), limits::ADMIN_TIMEOUT).await?;
         Ok(Response::new(TransferLeaderResponse {}))
@@ -118,12 +145,13 @@ impl Admin for AdminApi {
     ) -> Result<Response<EvictGatewayResponse>, Status> {
         let id = request.into_inner().gateway_id;
         let gateway = gateway_id("gateway_id", &id).map_err(|error| ApiError::from(Refused::from(&error)))?;
-        for shard in self.node.readable()?.iter().skip(1) {
+        for shard in self.node.shards()?.data() {
             linearize(&self.node, shard).await?;
         }
         let groups = branches::groups(&self.node, gateway).await?;
-        for shard in self.node.shards()?.iter().skip(1) {
-            administer(&self.node, shard, Change::EvictGateway(id.clone()), limits::ADMIN_TIMEOUT).await?;
+        for shard in self.node.shards()?.data() {
+            administer(&self.node, shard.id(), Change::EvictGateway(id.clone()), limits::ADMIN_TIMEOUT)
+                .await?;
         }
         Ok(Response::new(EvictGatewayResponse { groups }))
     }
@@ -134,18 +162,14 @@ impl Admin for AdminApi {
     ) -> Result<Response<DeleteGroupResponse>, Status> {
         let group_id = request.into_inner().group_id;
         find::check_group_id(&group_id).map_err(ApiError::from)?;
-        for shard in self.node.readable()?.iter().skip(1) {
-            linearize(&self.node, shard).await?;
-        }
+        find::catch_up(&self.node, vec![group_id.clone()]).await?.into_iter().collect::<Result<(), _>>()?;
         let (node, id) = (self.node.clone(), group_id.clone());
-        let found = blocking(move || {
-            let shards = node.readable()?;
-            match find::group(shards, &id)? {
-                Some((shard, _)) => Ok(shard),
-                None => Ok(find::tombstone(shards, &id)?.ok_or_else(find::not_found)?),
-            }
+        let found = blocking(move || match find::shard_of(&node, &id)? {
+            // The leader of another cell's shard checks that the group exists.
+            Some(shard) if node.shard(shard).is_err() || find::group(&node, &id)?.is_some() => Ok(shard),
+            _ => Ok(find::tombstone(node.shards()?, &id)?.ok_or_else(find::not_found)?.id()),
         });
-        administer(&self.node, &found.await?, Change::DeleteGroup(group_id), limits::ADMIN_TIMEOUT).await?;
+        administer(&self.node, found.await?, Change::DeleteGroup(group_id), limits::ADMIN_TIMEOUT).await?;
         Ok(Response::new(DeleteGroupResponse {}))
     }
 
@@ -166,7 +190,7 @@ impl Admin for AdminApi {
         request: Request<RevokeDeviceRequest>,
     ) -> Result<Response<RevokeDeviceResponse>, Status> {
         let change = Change::RevokeDevice(request.into_inner().client_id);
-        administer(&self.node, self.node.shards()?.directory(), change, limits::ADMIN_TIMEOUT).await?;
+        administer(&self.node, self.node.shards()?.directory().id(), change, limits::ADMIN_TIMEOUT).await?;
         Ok(Response::new(RevokeDeviceResponse {}))
     }
 
@@ -175,7 +199,7 @@ impl Admin for AdminApi {
         request: Request<ErasePersonRequest>,
     ) -> Result<Response<ErasePersonResponse>, Status> {
         let change = Change::ErasePerson(request.into_inner().person);
-        administer(&self.node, self.node.shards()?.directory(), change, limits::ADMIN_TIMEOUT).await?;
+        administer(&self.node, self.node.shards()?.directory().id(), change, limits::ADMIN_TIMEOUT).await?;
         Ok(Response::new(ErasePersonResponse {}))
     }
 
@@ -183,8 +207,12 @@ impl Admin for AdminApi {
 
     async fn backup(
         &self,
-        _: Request<concordat_proto::ordering::v1::BackupRequest>,
+        request: Request<concordat_proto::ordering::v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
+        if self.node.catalogue().is_some() && super::callers::catalogue_version(&request).is_none() {
+            let message = "this program is too old to back up a cluster with regions: upgrade it";
+            return Err(ApiError::Precondition(message.into()).into());
+        }
         Ok(Response::new(backup::serve(self.node.clone())?))
     }
 

@@ -1,16 +1,21 @@
 //! Finding a group on this node, and checking where a reader wants to go on.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use bytes::Bytes;
 use concordat_proto::log::v1::{CanonicalCursor, Reason, Refused};
+use futures::future::join_all;
 use group_log::{ChainHash, Cursor, CursorError, Head, Pruned, Refusal, deletion::Denied};
 
 use crate::{
+    cells,
+    consensus::linearize,
     error::{ApiError, malformed, refused, too_large},
     limits,
-    node::Node,
+    node::{Node, blocking},
     raft::{shard::SharedShard, shards::Shards},
     storage::{ShardReader, StorageError},
-    types::DIRECTORY,
+    types::{DIRECTORY, ShardId},
 };
 
 /// 1 to 256 bytes.
@@ -36,26 +41,68 @@ pub(crate) fn not_found() -> Refused {
     Refused::from(&Refusal::GroupNotFound)
 }
 
-/// The data shard that a group lives in, with its head, as far as this node has applied. Blocks for a read of the disk.
-pub(crate) fn group(shards: &Shards, group_id: &[u8]) -> Result<Option<(SharedShard, Head)>, StorageError> {
-    let assigned = shards.directory().reader().locate(group_id)?.and_then(|id| shards.get(id));
-    if let Some(shard) = assigned
-        && let Some(head) = shard.reader().head(group_id)?
-    {
-        return Ok(Some((shard.clone(), head)));
+/// The shard that a group id belongs to, as far as this node has applied. Blocks for a read of the disk.
+pub(crate) fn shard_of(node: &Node, group_id: &[u8]) -> Result<Option<ShardId>, ApiError> {
+    let shards = node.shards()?;
+    if let Some(shard) = node.catalogue().and_then(|catalogue| catalogue.shard_by_tag(group_id)) {
+        return Ok(Some(shard));
+    }
+    if let Some(shard) = shards.directory().reader().locate(group_id)? {
+        return Ok(Some(shard));
     }
     // This node may have applied a group's creation before its place in the directory.
-    for shard in shards.iter().filter(|shard| shard.id() != DIRECTORY) {
-        if let Some(head) = shard.reader().head(group_id)? {
-            return Ok(Some((shard.clone(), head)));
+    for shard in shards.data() {
+        if shard.reader().head(group_id)?.is_some() {
+            return Ok(Some(shard.id()));
         }
     }
     Ok(None)
 }
 
+/// The data shard that a group lives in, with its head, as far as this node has applied. Blocks for a read of the disk.
+///
+/// # Errors
+/// The shard is in another cell, or has not recovered since the node started. No other shard has to be available.
+pub(crate) fn group(node: &Node, group_id: &[u8]) -> Result<Option<(SharedShard, Head)>, ApiError> {
+    let Some(id) = shard_of(node, group_id)? else { return node.readable_directory().map(|_| None) };
+    let shard = node.shard(id)?;
+    if !shard.has_recovered() {
+        return Err(ApiError::Recovering);
+    }
+    Ok(shard.reader().head(group_id)?.map(|head| (shard.clone(), head)))
+}
+
+/// Waits until this node has applied everything accepted before the call that concerns these groups. Returns a result for each group: a
+/// shard without a quorum fails only its own.
+pub(crate) async fn catch_up(
+    node: &Arc<Node>,
+    groups: Vec<Bytes>,
+) -> Result<Vec<Result<(), ApiError>>, ApiError> {
+    let locate = || {
+        let (node, groups) = (node.clone(), groups.clone());
+        blocking(move || groups.iter().map(|id| shard_of(&node, id)).collect::<Result<Vec<_>, _>>())
+    };
+    let (mut places, mut failed) = (locate().await?, BTreeSet::new());
+    if places.contains(&None) {
+        failed.extend(cells::catch_up(node).await.err().map(|_| DIRECTORY));
+        // A direct caller of this API may have created a group without assigning its id.
+        let available = node.shards()?.data().filter(|shard| cells::observe(node, shard.id()).has_quorum);
+        join_all(available.map(|shard| linearize(node, shard))).await;
+        places = locate().await?;
+    }
+    let own: Vec<_> = node.shards()?.data().filter(|shard| places.contains(&Some(shard.id()))).collect();
+    let results = join_all(own.iter().map(|shard| linearize(node, shard))).await;
+    failed.extend(own.iter().zip(results).filter(|(_, result)| result.is_err()).map(|(shard, _)| shard.id()));
+    let result = |place: Option<ShardId>| match place.unwrap_or(DIRECTORY) {
+        shard if failed.contains(&shard) => Err(ApiError::NoQuorum { shard, waited: node.timing.read }),
+        _ => Ok(()),
+    };
+    Ok(places.into_iter().map(result).collect())
+}
+
 /// The data shard that has the tombstone of a group, as far as this node has applied. Blocks for a read of the disk.
 pub(crate) fn tombstone(shards: &Shards, group_id: &[u8]) -> Result<Option<SharedShard>, StorageError> {
-    for shard in shards.iter().filter(|shard| shard.id() != DIRECTORY) {
+    for shard in shards.data() {
         if shard.reader().is_deleted(group_id)? {
             return Ok(Some(shard.clone()));
         }
@@ -65,7 +112,7 @@ pub(crate) fn tombstone(shards: &Shards, group_id: &[u8]) -> Result<Option<Share
 
 /// Why a read of a group has failed: if the group is deleted, for that reason, whatever the read met. Blocks for a read of the disk.
 pub(crate) fn explain(node: &Node, group_id: &[u8], error: ApiError) -> ApiError {
-    match node.readable().map(|shards| tombstone(shards, group_id)) {
+    match node.shards().map(|shards| tombstone(shards, group_id)) {
         Ok(Ok(Some(_))) => Refused::from(Denied::Deleted).into(),
         _ => error,
     }

@@ -9,19 +9,20 @@ use concordat_proto::{
     convert::gateway_id,
     log::v1::Refused,
     ordering::v1::{
-        CheckSignatureKeysRequest, CheckSignatureKeysResponse, FindSleepersRequest, FindSleepersResponse,
-        GetHeadRequest, GetHeadResponse, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
-        GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest, ListGroupsResponse, ListOwnGroupsRequest,
-        ListOwnGroupsResponse, LocateRequest, LocateResponse, QuorumState, ReadAccountsRequest,
-        ReadAccountsResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, ReadInboxRequest, ReadInboxResponse, ReadPieceRequest, ReadPieceResponse,
-        ReadPrunedEntriesRequest, ReadPrunedEntriesResponse, ReadRecordsRequest, ReadRecordsResponse,
-        ReadRestrictionsRequest, ReadRestrictionsResponse, SendSignalRequest, SendSignalResponse,
-        StagePieceRequest, StagePieceResponse, SubmitRequest, SubscribeRequest, SubscribeResponse,
-        WatchDirectoryRequest, WatchDirectoryResponse, WatchQuorumRequest, ordering_server::Ordering,
+        Catalogue, CheckSignatureKeysRequest, CheckSignatureKeysResponse, FindSleepersRequest,
+        FindSleepersResponse, GetHeadRequest, GetHeadResponse, GetKeyPackageStatusRequest,
+        GetKeyPackageStatusResponse, GetWakeupsRequest, GetWakeupsResponse, ListGroupsRequest,
+        ListGroupsResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, LocateRequest, LocateResponse,
+        QuorumState, ReadAccountsRequest, ReadAccountsResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadInboxRequest,
+        ReadInboxResponse, ReadPieceRequest, ReadPieceResponse, ReadPrunedEntriesRequest,
+        ReadPrunedEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, ReadRestrictionsRequest,
+        ReadRestrictionsResponse, SendSignalRequest, SendSignalResponse, StagePieceRequest,
+        StagePieceResponse, SubmitRequest, SubscribeRequest, SubscribeResponse, WatchDirectoryRequest,
+        WatchDirectoryResponse, WatchQuorumRequest, ordering_server::Ordering,
     },
 };
-use futures::{Stream, StreamExt, stream, stream::BoxStream};
+use futures::{StreamExt, stream, stream::BoxStream};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -29,11 +30,12 @@ use tokio::{
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    accounts, find, read, site_copy, submit,
+    accounts, callers, find, read, site_copy, submit,
     submit::{Admission, Answers, Caller, PASS_ON_KEY},
     subscribe, wakeups,
 };
 use crate::{
+    cells,
     client_scope::ClientScope,
     error::ApiError,
     limits,
@@ -253,7 +255,18 @@ impl Ordering for OrderingApi {
         let before = watching.as_ref().zip(process).map(|(watching, process)| watching.swap_process(process));
         let interval = Duration::from_millis(request.get_ref().interval_ms.into())
             .clamp(limits::QUORUM_WATCH_INTERVAL, limits::QUORUM_WATCH_INTERVAL_MAX);
-        let mut response = Response::new(serve(self.node.clone(), watching, interval).boxed());
+        let older = callers::catalogue_version(&request).is_none();
+        let older = older.then(|| self.node.watchers.watch_as_older(&callers::gateway_name(&request)));
+        let watch = QuorumWatch {
+            changes: self.node.quorum.changes(),
+            catalogues: self.node.cells.catalogue.subscribe(),
+            node: self.node.clone(),
+            interval,
+            older,
+            sent: None,
+            _watching: watching,
+        };
+        let mut response = Response::new(stream::unfold(watch, QuorumWatch::next).boxed());
         if let Some(before) = before {
             response.metadata_mut().insert(PROCESS_KEY, before);
         }
@@ -270,33 +283,45 @@ pub(crate) fn gateway(node: &Node, id: &[u8]) -> Result<Option<Watching>, ApiErr
     node.watchers.watch(id).map(Some)
 }
 
-/// Serves one watch until the node stops. A gateway that may hold branches counts as connected as long as it watches.
-pub(crate) fn serve(
+/// One watch, which is served until the node stops.
+struct QuorumWatch {
     node: Arc<Node>,
-    watching: Option<Watching>,
+    changes: watch::Receiver<u64>,
+    catalogues: watch::Receiver<Option<Arc<Catalogue>>>,
     interval: Duration,
-) -> impl Stream<Item = Result<QuorumState, Status>> + Send {
-    let changes = node.quorum.changes();
-    // What this gateway was told of the members.
-    let told = None;
-    stream::unfold((node, changes, watching, told), move |(node, mut changes, watching, told)| async move {
-        if told.is_some() {
+    /// The gateway's name, if it is too old for a catalogue.
+    older: Option<Arc<str>>,
+    /// The members and the catalogue's version that were sent last.
+    sent: Option<(Vec<String>, u64)>,
+    /// A gateway that may hold branches counts as connected as long as it watches.
+    _watching: Option<Watching>,
+}
+
+impl QuorumWatch {
+    async fn next(mut self) -> Option<(Result<QuorumState, Status>, Self)> {
+        let node = &self.node;
+        if self.sent.is_some() {
+            // A change and the end of the interval are the same to a reader: it gets the newest state.
             tokio::select! {
                 () = node.stop.cancelled() => return None,
-                () = wait(&mut changes, interval) => {}
+                _ = timeout(self.interval, self.changes.changed()) => {}
+                _ = self.catalogues.changed() => {}
             }
+        }
+        let version = node.catalogue().map_or(0, |catalogue| catalogue.version);
+        if let Some(name) = self.older.as_ref().filter(|_| version > 0) {
+            return Some((Err(Status::failed_precondition(callers::too_old(name))), self));
         }
         let mut state =
             QuorumState { max_away_hours: node.config.waits.max_away_hours(), ..node.quorum.latest() };
-        let members = std::mem::take(&mut state.members);
-        if told.as_ref() != Some(&members) {
-            state.members.clone_from(&members);
+        if version > 0 {
+            (state.cell, state.generation) = (node.config.cell.to_string(), node.storage.cell().generation);
         }
-        Some((Ok(state), (node, changes, watching, Some(members))))
-    })
-}
-
-async fn wait(changes: &mut watch::Receiver<u64>, interval: Duration) {
-    // A change and the end of the interval are the same to a reader: it gets the newest state.
-    let _ = timeout(interval, changes.changed()).await;
+        let now = (std::mem::take(&mut state.members), version);
+        if self.sent.as_ref() != Some(&now) {
+            (state.members, state.catalogue) = (now.0.clone(), cells::published(node));
+        }
+        self.sent = Some(now);
+        Some((Ok(state), self))
+    }
 }

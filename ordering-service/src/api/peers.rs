@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{submit::Admission, wakeups::listening_here};
 use crate::{
-    cluster::{admit, change},
+    cluster::{admit, change, check_reach},
     disk_pressure,
     error::ApiError,
     limits,
@@ -30,8 +30,8 @@ use crate::{
         shard::SharedShard,
         wire::{self, Malformed},
     },
-    storage::{Snapshot, SnapshotReceiver, Storage, StorageError, types::Vote},
-    types::NodeId,
+    storage::{Snapshot, SnapshotReceiver, Storage, StorageError, cell::Stage, types::Vote},
+    types::{DIRECTORY, NodeId},
 };
 
 /// `concordat.raft.v1.Peers`.
@@ -82,8 +82,20 @@ impl Peers for PeersApi {
         &self,
         _: Request<pb::IdentifyRequest>,
     ) -> Result<Response<pb::IdentifyResponse>, Status> {
-        let cluster = self.node.identity.cluster();
+        let (cluster, disk) = (self.node.identity.cluster(), self.node.storage.cell());
         Ok(Response::new(pb::IdentifyResponse {
+            cell: self.node.config.cell.to_string(),
+            generation: disk.generation,
+            is_restored: disk.stage == Stage::Prepared,
+            shards: self
+                .node
+                .shards
+                .get()
+                .iter()
+                .flat_map(|all| all.data())
+                .map(|shard| shard.id())
+                .collect(),
+            timing: self.node.config.timing.to_string(),
             node_id: self.node.identity.node_id,
             disk_id: self.node.identity.disk_id.to_vec().into(),
             cluster_id: cluster.as_ref().map(|c| c.id.clone()).unwrap_or_default(),
@@ -112,7 +124,8 @@ impl Peers for PeersApi {
             .into());
         }
         let cluster = Cluster { id: request.cluster_id, data_shards: request.data_shards };
-        self.node.join(cluster).await.map_err(ApiError::from)?;
+        check_reach(&self.node, &request.directory_voters).await?;
+        self.node.join(cluster, request.generation).await.map_err(ApiError::from)?;
         Ok(Response::new(pb::JoinResponse {}))
     }
 
@@ -239,13 +252,26 @@ impl Peers for PeersApi {
         let hello = request.get_ref().hello.as_ref();
         self.check(proven(&request), hello)?;
         let (me, asking) = (self.node.identity.node_id, hello.map_or(0, |hello| hello.node_id));
+        let (has_catalogue, generation) =
+            (self.node.catalogue().is_some(), self.node.storage.cell().generation);
         // Ages are taken now, not from the last sample: the asker counts from when it asked.
         let led = self.node.shards()?.iter().filter_map(|shard| {
             let view = shard.view();
             let quorum_at = view.led_quorum_at.filter(|_| view.leader == Some(me))?;
             let quorum_age_ms = u64::try_from(quorum_at.elapsed().as_millis()).unwrap_or(u64::MAX);
             let without_you = shard.node(asking).is_none();
-            Some(pb::LedShard { shard: shard.id(), term: view.term, quorum_age_ms, without_you })
+            // Only other cells need these two. A progress that cannot be read delays the directory, and loses nothing.
+            let is_shared = has_catalogue && shard.id() != DIRECTORY;
+            let (generation, last_departure) =
+                if is_shared { (generation, shard.reader().last_departure().unwrap_or(0)) } else { (0, 0) };
+            Some(pb::LedShard {
+                shard: shard.id(),
+                term: view.term,
+                quorum_age_ms,
+                without_you,
+                generation,
+                last_departure,
+            })
         });
         let gateways = self.node.watchers.here().into_iter();
         let gateways = gateways.map(|id| bytes::Bytes::copy_from_slice(&id.0)).collect();
@@ -257,6 +283,13 @@ impl Peers for PeersApi {
             now_ms: self.node.clock.own_ms(),
             rules: self.node.rules,
             disk_full: disk_pressure::is_full(&self.node),
+            older_gateways: self
+                .node
+                .watchers
+                .older()
+                .into_iter()
+                .take(limits::OLDER_GATEWAYS_NAMED)
+                .collect(),
         }))
     }
 }
@@ -326,7 +359,17 @@ impl ReplicationStream {
                 let (what, limit) = ("lanes of one stream", limits::LANES_PER_STREAM);
                 return Err(ApiError::Overloaded { what, limit }.into());
             }
-            let shard = self.node.shard(request.shard)?.clone();
+            let shard = match self.node.shard(request.shard) {
+                Ok(shard) => shard.clone(),
+                // Only this lane fails: the node learns of a new shard from the directory, which may be on the same stream.
+                Err(error) => {
+                    let failed =
+                        Outbound::Failed(pb::LaneFailed { lane: request.lane, message: error.to_string() });
+                    // If the queue is full, the leader's timeout ends the lane.
+                    let _ = self.out.try_send(Ok(pb::ReplicateResponse { response: Some(failed) }));
+                    return Ok(());
+                }
+            };
             let (requests_in, requests) = mpsc::channel(limits::LANE_REQUESTS);
             tokio::spawn(answer_lane(request.lane, shard, ReceiverStream::new(requests), self.out.clone()));
             self.open.insert(request.lane, requests_in);

@@ -25,6 +25,7 @@ use prost::Message;
 
 use super::find::{self, check_client_id, check_group_id};
 use crate::{
+    cells,
     consensus::linearize,
     error::{ApiError, malformed, too_large},
     feature_level, limits,
@@ -131,7 +132,9 @@ pub(crate) async fn pruned_entries(
 /// A group's head.
 pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<GetHeadResponse, ApiError> {
     let (shard, _) = group(node, &request.group_id, request.linearizable).await?;
-    let directory = directory(node, false).await?;
+    // Only a client's standing depends on the directory.
+    let has_client = request.roster.as_ref().is_some_and(|query| !query.client_id.is_empty());
+    let directory = if has_client { node.readable_directory()? } else { node.shards()?.directory() }.clone();
     blocking(move || {
         // A GroupInfo that is newer than the head says so by its epoch.
         let head = shard.reader().head(&request.group_id)?.ok_or_else(find::not_found)?;
@@ -174,14 +177,26 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
 /// The shard that a group was assigned to.
 pub(crate) async fn locate(node: &Arc<Node>, request: LocateRequest) -> Result<LocateResponse, ApiError> {
     check_group_id(&request.group_id)?;
-    let directory = directory(node, request.linearizable).await?;
-    let counted = node.readable()?.iter().find(|shard| shard.id() == request.creator_shard).cloned();
+    let has_tag =
+        node.catalogue().is_some_and(|catalogue| catalogue.shard_by_tag(&request.group_id).is_some());
+    if request.linearizable && !has_tag {
+        cells::catch_up(node).await?;
+    }
+    let counted = node.shards()?.get(request.creator_shard).cloned();
     let counted = counted.filter(|_| (1..=MAX_CLIENT_ID_BYTES).contains(&request.creator.len()));
     if let Some(shard) = counted.as_ref().filter(|_| request.linearizable) {
         linearize(node, shard).await?;
     }
+    let node = node.clone();
     blocking(move || {
-        let shard = directory.reader().locate(&request.group_id)?;
+        let shard = match &counted {
+            // A tag says where an id belongs, but not whether it is assigned.
+            Some(judge) if has_tag => judge.reader().locate(&request.group_id)?,
+            _ => find::shard_of(&node, &request.group_id)?,
+        };
+        if shard.is_none() {
+            node.readable_directory()?;
+        }
         let created = counted.map(|shard| shard.reader().created_groups(&request.creator)).transpose()?;
         Ok(LocateResponse {
             found: shard.is_some(),
@@ -192,7 +207,7 @@ pub(crate) async fn locate(node: &Arc<Node>, request: LocateRequest) -> Result<L
     .await
 }
 
-/// One page of a client's Welcomes, from all data shards.
+/// One page of a client's Welcomes, from this node's data shards.
 pub(crate) async fn inbox(
     node: &Arc<Node>,
     request: ReadInboxRequest,
@@ -203,8 +218,7 @@ pub(crate) async fn inbox(
         n => n.min(limits::READ_WELCOMES),
     };
     let positions = positions(request.cursor)?;
-    let shards = node.readable()?;
-    let data: Vec<SharedShard> = shards.iter().skip(1).cloned().collect();
+    let data = node.readable_data()?;
     if request.linearizable {
         for shard in &data {
             linearize(node, shard).await?;
@@ -228,9 +242,9 @@ pub(crate) async fn groups(
 /// One page of the groups of a client's person, shard by shard.
 pub(crate) async fn own_groups(
     node: &Arc<Node>,
-    ListOwnGroupsRequest { client_id, after }: ListOwnGroupsRequest,
+    ListOwnGroupsRequest { client_id, after, last_shard }: ListOwnGroupsRequest,
 ) -> Result<ListOwnGroupsResponse, ApiError> {
-    let request = ListGroupsRequest { client_id, after, max_groups: 0, linearizable: true };
+    let request = ListGroupsRequest { client_id, after, max_groups: 0, linearizable: true, last_shard };
     let max = page_size(&request);
     let page = by_shard(node, request, |reader, client, after, max| {
         reader.own_groups(person_of(client), after, max)
@@ -257,8 +271,10 @@ async fn by_shard<T: Send + 'static>(
 ) -> Result<Vec<(ShardId, T)>, ApiError> {
     check_client_id(&request.client_id)?;
     let (max, after) = (page_size(&request), request.after.unwrap_or_default());
-    let shards = node.readable()?.iter().skip(1).filter(|shard| shard.id() >= after.shard);
-    let shards: Vec<SharedShard> = shards.cloned().collect();
+    let last = if request.last_shard == 0 { node.data_shards() } else { request.last_shard };
+    let shards =
+        (after.shard.max(1)..=last).map(|id| node.shard(id).cloned()).collect::<Result<Vec<_>, _>>()?;
+    node.readable_data()?;
     if request.linearizable {
         for shard in &shards {
             linearize(node, shard).await?;
@@ -335,7 +351,7 @@ pub(crate) async fn signature_keys(
 }
 
 pub(super) async fn directory(node: &Arc<Node>, linearizable: bool) -> Result<SharedShard, ApiError> {
-    let directory = node.readable()?.directory().clone();
+    let directory = node.readable_directory()?.clone();
     if linearizable {
         linearize(node, &directory).await?;
     }
@@ -357,9 +373,7 @@ async fn group(
     }
     // A deletion is for good, so no quorum is needed to tell of it.
     if linearizable && !is_deleted(node, group_id).await? {
-        for shard in node.readable()?.iter() {
-            linearize(node, shard).await?;
-        }
+        find::catch_up(node, vec![group_id.clone()]).await?.into_iter().collect::<Result<(), _>>()?;
         if let Some(found) = lookup(node, group_id).await? {
             return Ok(found);
         }
@@ -369,12 +383,12 @@ async fn group(
 
 async fn is_deleted(node: &Arc<Node>, group_id: &Bytes) -> Result<bool, ApiError> {
     let (node, group_id) = (node.clone(), group_id.clone());
-    blocking(move || Ok(find::tombstone(node.readable()?, &group_id)?.is_some())).await
+    blocking(move || Ok(find::tombstone(node.shards()?, &group_id)?.is_some())).await
 }
 
 async fn lookup(node: &Arc<Node>, group_id: &Bytes) -> Result<Option<(SharedShard, Head)>, ApiError> {
     let (node, group_id) = (node.clone(), group_id.clone());
-    blocking(move || Ok(find::group(node.readable()?, &group_id)?)).await
+    blocking(move || find::group(&node, &group_id)).await
 }
 
 /// Reads a place in an inbox: a position per shard, each shard once.

@@ -14,6 +14,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 
 use super::{find::check_client_id, read::directory};
 use crate::{
+    cells,
     client_scope::ClientScope,
     error::{ApiError, too_large},
     hub::Topic,
@@ -88,8 +89,9 @@ async fn listening_anywhere(node: &Arc<Node>, clients: &[Bytes]) -> HashSet<Byte
     if listening.len() == clients.len() {
         return listening;
     }
+    // A gateway follows each inbox in every cell, so this cell knows all listeners.
     let answering = node.reach.reachable(node.timing.alive_within());
-    let others = node.nodes().into_iter().filter(|(id, _)| answering.contains(id));
+    let others = cells::neighbours(node).into_iter().filter(|(id, _)| answering.contains(id));
     let peers = others.filter_map(|(id, info)| node.peers.get(id, &info));
     let mut answers: FuturesUnordered<_> = peers
         .map(|peer| async move {

@@ -6,17 +6,20 @@ use std::{
     path::Path,
 };
 
+use concordat_proto::ordering::v1::BackupHead;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use crate::{
+    cells::CellName,
     limits::{MANIFEST_BYTES, RESTORE_CHUNK_BYTES},
     types::ShardId,
 };
 
 const FILE: &str = "manifest.toml";
-/// The only version that there is.
-const VERSION: u32 = 1;
+/// The version of a backup of a whole cluster, and that of a backup of one cell.
+const WHOLE: u32 = 1;
+const OF_A_CELL: u32 = 2;
 
 /// The content of `manifest.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,8 +31,14 @@ pub struct Manifest {
     pub cluster_id: String,
     /// The node that was asked.
     pub node_id: u64,
-    /// Data shards beside the directory.
+    /// Data shards beside the directory, when the cluster was formed.
     pub data_shards: u32,
+    /// In version 2: the cell whose data shards the backup has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cell: Option<CellName>,
+    /// In version 2: the cells that it does not cover.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_cells: Vec<CellName>,
     pub shards: Vec<ShardFile>,
 }
 
@@ -45,19 +54,36 @@ pub struct ShardFile {
 
 impl Manifest {
     /// The manifest of a backup that has no shards yet.
-    pub(super) fn new(cluster_id: String, node_id: u64, data_shards: u32) -> Self {
-        Self { version: VERSION, cluster_id, node_id, data_shards, shards: Vec::new() }
+    pub(super) fn new(head: BackupHead) -> Result<Self, BackupError> {
+        let BackupHead { cluster_id, node_id, data_shards, cell, other_cells } = head;
+        let parse = |name: String| name.parse().map_err(BackupError::Damaged);
+        let cell = Some(cell).filter(|name| !name.is_empty()).map(parse).transpose()?;
+        let other_cells = other_cells.into_iter().map(parse).collect::<Result<_, _>>()?;
+        let version = if cell.is_some() { OF_A_CELL } else { WHOLE };
+        Ok(Self { version, cluster_id, node_id, data_shards, cell, other_cells, shards: Vec::new() })
+    }
+
+    /// The cell that was backed up. A whole cluster is `main/1`.
+    pub fn cell(&self) -> CellName {
+        self.cell.clone().unwrap_or_default()
     }
 
     /// Every shard is there, once.
     fn check(&self) -> Result<(), BackupError> {
         let mut shards: Vec<ShardId> = self.shards.iter().map(|file| file.shard).collect();
         shards.sort_unstable();
-        match self.version == VERSION && shards.iter().copied().eq(0..=self.data_shards) {
+        let last = if self.cell().is_main() { self.data_shards } else { 0 };
+        let has_first = shards.iter().copied().take(last as usize + 1).eq(0..=last);
+        let is_complete = match (self.version, &self.cell) {
+            (WHOLE, None) => has_first && shards.last() == Some(&last),
+            (OF_A_CELL, Some(_)) => has_first,
+            _ => false,
+        };
+        match is_complete && shards.is_sorted_by(|a, b| a < b) {
             true => Ok(()),
             false => Err(BackupError::Damaged(format!(
-                "expected version {VERSION} and the shards 0 to {}, got version {} and the shards {shards:?}",
-                self.data_shards, self.version
+                "expected version {WHOLE} or {OF_A_CELL} and the shards 0 to {last}, got version {} and the shards {shards:?}",
+                self.version
             ))),
         }
     }

@@ -20,7 +20,7 @@ pub use self::{
     manifest::{Manifest, ShardFile},
     partial::{discard, name_of as partial_name},
     recover::{inspect, is_made_of, recover},
-    restore::{check_vacant, restore},
+    restore::{Source, check_vacant, restore, restore_with},
     rotation::{keep_newest, remove_abandoned, stamp},
     save::save,
     serve::{BackupStream, serve},
@@ -44,6 +44,9 @@ pub enum BackupError {
     Silent(Duration),
     #[error("the backup cannot be used: {0}")]
     Damaged(String),
+    /// The backups do not fit the kind of restore that was asked for.
+    #[error("{0}")]
+    Unsuitable(String),
     #[error("{0} exists already: choose a path that does not exist")]
     Exists(String),
     #[error("{path} contains the data of {occupant}: stop that node, and add --yes to replace its data")]

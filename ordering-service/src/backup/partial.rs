@@ -78,7 +78,7 @@ impl Partial {
             let part = parts.next().await.transpose()?.and_then(|response| response.part);
             match (part, &mut saving) {
                 (Some(Part::Head(head)), None) => {
-                    saving = Some(Manifest::new(head.cluster_id, head.node_id, head.data_shards));
+                    saving = Some(Manifest::new(head)?);
                 }
                 (Some(Part::Shard(shard)), Some(manifest)) => {
                     manifest.shards.extend(open.take().map(OpenFile::close).transpose()?);

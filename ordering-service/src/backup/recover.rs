@@ -8,7 +8,7 @@ use concordat_proto::ordering::v1::{
 use futures::{StreamExt, TryStreamExt, future, stream};
 use tokio::task::spawn_blocking;
 
-use super::{BackupError, Contents, Manifest, partial::Partial};
+use super::{BackupError, Contents, Manifest, partial::Partial, serve::of_cell};
 use crate::storage::{
     DiskIdentity, StorageError,
     salvage::{Salvage, Salvaged},
@@ -49,14 +49,14 @@ async fn open(data_dir: &Path, scratch: &Path) -> Result<Salvage, StorageError> 
 }
 
 async fn write(salvage: &Salvage, partial: &Partial) -> Result<(), BackupError> {
-    let Salvaged { cluster_id, node_id, data_shards, .. } = salvage.found.clone();
+    let Salvaged { cluster_id, node_id, data_shards, shards, .. } = salvage.found.clone();
+    let head = BackupHead { cluster_id, node_id, data_shards, ..BackupHead::default() };
+    let head = of_cell(head, &salvage.cell, salvage.catalogue.as_ref());
     let one = |part| stream::once(future::ok::<_, StorageError>(part));
-    let shards = stream::iter((0..=data_shards).rev()).map(|shard| {
+    let shards = stream::iter(shards.into_iter().rev().map(|of| of.shard)).map(|shard| {
         let bytes = salvage.storage.snapshot(shard)?.map_ok(Part::Bytes);
         Ok::<_, StorageError>(one(Part::Shard(BackupShard { shard })).chain(bytes))
     });
-    let parts = one(Part::Head(BackupHead { cluster_id, node_id, data_shards }))
-        .chain(shards.try_flatten())
-        .chain(one(Part::End(BackupEnd {})));
+    let parts = one(Part::Head(head)).chain(shards.try_flatten()).chain(one(Part::End(BackupEnd {})));
     partial.write(parts.map(|part| Ok(BackupResponse { part: Some(part?) }))).await
 }

@@ -1,25 +1,30 @@
-//! The first node of a new cluster, out of a backup.
+//! The first node of a new cluster, or of a lost cell, out of a backup.
 
 use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::{self, Read},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
-use service_kit::rng::Randomness;
+use service_kit::{
+    clock::{SystemClock, WallClock},
+    rng::Randomness,
+};
 
 use super::{BackupError, Manifest, ShardFile};
 use crate::{
+    cells::CellName,
     cluster::bootstrap::new_cluster_id,
     limits::RESTORE_CHUNK_BYTES,
     storage::{
-        Storage, StorageError, StorageOptions,
+        Storage, StorageError, StorageOptions, Summary,
+        cell::{DiskCell, Stage},
         folder::{occupant, replace},
         types::Membership,
     },
-    types::{NodeId, NodeInfo, ShardId},
+    types::{DIRECTORY, NodeId, NodeInfo, ShardId},
 };
 
 /// What came of a restore.
@@ -28,6 +33,80 @@ pub struct Restored {
     pub cluster_id: String,
     /// Its only voter so far.
     pub node_id: NodeId,
+    pub cell: CellName,
+}
+
+/// What is restored.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Source<'a> {
+    /// The backup with the data shards. `None` only if `main/1` is lost without a backup.
+    pub backup: Option<&'a Path>,
+    /// For `main/1`: backups of other cells. The newest directory among all the backups is restored.
+    pub directories: &'a [PathBuf],
+    /// For any other cell: the running cluster that it returns to.
+    pub cluster_id: Option<&'a str>,
+}
+
+/// A checked [`Source`].
+struct Plan<'a> {
+    /// `None` for a new cluster.
+    cluster_id: Option<&'a str>,
+    data_shards: u32,
+    /// `None` for a cluster without a catalogue.
+    cell: Option<CellName>,
+    /// Each shard, and the backup that it is taken from.
+    shards: Vec<(ShardId, &'a Path)>,
+}
+
+impl<'a> Plan<'a> {
+    fn of(Source { backup, directories, cluster_id }: Source<'a>) -> Result<Self, BackupError> {
+        let unsuitable = |message: String| Err(BackupError::Unsuitable(message));
+        let paths = backup.into_iter().chain(directories.iter().map(PathBuf::as_path));
+        let all = paths
+            .map(|path| Ok((path, Manifest::verified(path)?)))
+            .collect::<Result<Vec<_>, BackupError>>()?;
+        let Some((_, first)) = all.first() else {
+            return unsuitable("no backup was named: use --from".into());
+        };
+        let cell = if backup.is_some() { first.cell() } else { CellName::default() };
+        let data = first.shards.iter().filter(|file| file.shard != DIRECTORY);
+        let mut shards: Vec<_> = data.filter_map(|file| Some((file.shard, backup?))).collect();
+        match (cell.is_main(), cluster_id) {
+            (true, Some(_)) => {
+                return unsuitable(format!("a backup of {cell} starts a new cluster: leave out --cluster-id"));
+            }
+            (false, None) => {
+                return unsuitable(format!(
+                    "this backup has only cell {cell}: add --cluster-id with the id that `admin status` shows. If main/1 is lost too, \
+                     restore it first, and pass this backup as --directory-from"
+                ));
+            }
+            (false, Some(_)) if !directories.is_empty() => {
+                return unsuitable(format!(
+                    "cell {cell} gets the directory from its cluster: leave out --directory-from"
+                ));
+            }
+            (false, Some(_)) => {}
+            (true, None) => shards.push((DIRECTORY, newest_directory(&all)?)),
+        }
+        let cell = all.iter().any(|(_, manifest)| manifest.cell.is_some()).then_some(cell);
+        Ok(Self { cluster_id, data_shards: first.data_shards, cell, shards })
+    }
+}
+
+fn newest_directory<'a>(backups: &[(&'a Path, Manifest)]) -> Result<&'a Path, BackupError> {
+    let (mut newest, cluster_id) = ((0, backups[0].0), &backups[0].1.cluster_id);
+    for (path, manifest) in backups.iter().filter(|_| backups.len() > 1) {
+        if manifest.cluster_id != *cluster_id {
+            return Err(BackupError::Unsuitable(format!(
+                "{} is a backup of cluster {}, not of {cluster_id}: use backups of one cluster",
+                path.display(),
+                manifest.cluster_id
+            )));
+        }
+        newest = newest.max((Summary::of(chunks(path, DIRECTORY)?)?.last_index, path));
+    }
+    Ok(newest.1)
 }
 
 /// Where the new data gathers, in the data directory: that may be a volume of its own, which nothing can be moved into from outside.
@@ -47,7 +126,21 @@ pub async fn restore(
     info: NodeInfo,
     randomness: &Randomness,
 ) -> Result<Restored, BackupError> {
-    let manifest = Manifest::verified(backup)?;
+    let source = Source { backup: Some(backup), ..Source::default() };
+    restore_with(source, data_dir, may_delete, node_id, info, randomness).await
+}
+
+/// Like [`restore`], for a cluster with regions. The node of a cell other than `main/1` is the only voter of that cell's shards, and
+/// joins its cluster when it starts.
+pub async fn restore_with(
+    source: Source<'_>,
+    data_dir: &Path,
+    may_delete: bool,
+    node_id: NodeId,
+    info: NodeInfo,
+    randomness: &Randomness,
+) -> Result<Restored, BackupError> {
+    let plan = Plan::of(source)?;
     let unfinished = data_dir.join(UNFINISHED);
     if !may_delete {
         check_vacant(data_dir)?;
@@ -60,9 +153,9 @@ pub async fn restore(
     };
     clear()?;
     let restored = async {
-        let cluster_id = fill(&unfinished, backup, &manifest, node_id, info, randomness).await?;
+        let cluster_id = fill(&unfinished, &plan, node_id, info, randomness).await?;
         replace(&unfinished, data_dir)?;
-        Ok(Restored { cluster_id, node_id })
+        Ok(Restored { cluster_id, node_id, cell: plan.cell.clone().unwrap_or_default() })
     };
     let restored = restored.await;
     if restored.is_err() {
@@ -83,20 +176,25 @@ pub fn check_vacant(data_dir: &Path) -> Result<(), BackupError> {
 /// Begins a node's storage with everything that is in the backup. Gives the id of its cluster.
 async fn fill(
     directory: &Path,
-    backup: &Path,
-    manifest: &Manifest,
+    plan: &Plan<'_>,
     node_id: NodeId,
     info: NodeInfo,
     randomness: &Randomness,
 ) -> Result<String, BackupError> {
-    let cluster_id = new_cluster_id(randomness);
+    let cluster_id = plan.cluster_id.map_or_else(|| new_cluster_id(randomness), str::to_owned);
     let storage = Storage::open(directory, StorageOptions::new(node_id, randomness.bytes()))?;
-    storage.set_cluster(&cluster_id, manifest.data_shards)?;
+    storage.set_cluster(&cluster_id, plan.data_shards)?;
+    if let Some(name) = plan.cell.clone() {
+        storage.set_cell(DiskCell { name, generation: 0, stage: Stage::Restored })?;
+    }
     let info = NodeInfo { disk_id: storage.marker().disk_id, ..info };
     let members = Membership::new(vec![[node_id].into()], BTreeMap::from([(node_id, info)]))
         .map_err(|error| StorageError::Invalid(error.to_string()))?;
-    for file in &manifest.shards {
-        storage.restore(file.shard, chunks(backup, file.shard)?, members.clone()).await?;
+    // Positions in inboxes are log indexes, and clients keep them while the cluster id stays. So the log of a restored cell continues above
+    // any index that it can have reached: a shard writes far fewer than 1024 entries in a millisecond.
+    let min_index = if plan.cluster_id.is_some() { SystemClock.now_ms() << 10 } else { 0 };
+    for (shard, backup) in &plan.shards {
+        storage.restore(*shard, chunks(backup, *shard)?, members.clone(), min_index).await?;
     }
     let closed = storage.closed();
     drop(storage);

@@ -8,6 +8,7 @@ use std::{
 use time::{OffsetDateTime, UtcOffset};
 
 use super::{BackupError, Manifest, partial};
+use crate::cells::CellName;
 
 /// A moment as a name: in the order of time, without characters that some file system refuses. To the second, in UTC.
 pub fn stamp(now_ms: u64) -> String {
@@ -63,21 +64,22 @@ pub fn remove_abandoned(folder: &Path) -> Result<Vec<(PathBuf, io::Result<()>)>,
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Rotated {
     pub deleted: Vec<PathBuf>,
-    /// Backups of other clusters, and folders that are not complete backups. They neither count nor go.
+    /// Backups of other clusters or cells, and folders that are not complete backups. They neither count nor go.
     pub others: Vec<PathBuf>,
 }
 
-/// Deletes all but the newest `keep` backups of the cluster `cluster_id`. The backup `made` always stays: its name is old if a clock was
+/// Deletes all but the newest `keep` backups of one cell of the cluster `cluster_id`. The backup `made` always stays: its name is old if a clock was
 /// wrong.
 pub fn keep_newest(
     folder: &Path,
-    cluster_id: &str,
+    (cluster_id, cell): (&str, &CellName),
     keep: usize,
     made: &Path,
 ) -> Result<Rotated, BackupError> {
     let is_own = |path: &PathBuf| {
-        Manifest::read(path)
-            .is_ok_and(|manifest| manifest.cluster_id == cluster_id && manifest.has_files(path))
+        Manifest::read(path).is_ok_and(|manifest| {
+            manifest.cluster_id == cluster_id && manifest.cell() == *cell && manifest.has_files(path)
+        })
     };
     let (mut deleted, others): (Vec<_>, Vec<_>) = stamped(folder, "")?.into_iter().partition(is_own);
     deleted.truncate(deleted.len().saturating_sub(keep));
@@ -107,7 +109,11 @@ mod tests {
     fn write_backup(path: &Path, cluster_id: &str) {
         fs::create_dir(path).unwrap();
         fs::write(path.join(ShardFile::name(0)), "x").unwrap();
-        let mut manifest = Manifest::new(cluster_id.into(), 1, 0);
+        let mut manifest = Manifest::new(concordat_proto::ordering::v1::BackupHead {
+            cluster_id: cluster_id.into(),
+            ..Default::default()
+        })
+        .unwrap();
         manifest.shards.push(ShardFile { shard: 0, bytes: 1, crc32: 0 });
         manifest.write(path).unwrap();
     }
@@ -125,8 +131,10 @@ mod tests {
         fs::create_dir(day(8)).unwrap();
         write_backup(&folder.path().join("by hand"), "own");
 
-        assert!(keep_newest(folder.path(), "own", 9, &day(1)).unwrap().deleted.is_empty());
-        let rotated = keep_newest(folder.path(), "own", 2, &day(1)).unwrap();
+        assert!(
+            keep_newest(folder.path(), ("own", &CellName::default()), 9, &day(1)).unwrap().deleted.is_empty()
+        );
+        let rotated = keep_newest(folder.path(), ("own", &CellName::default()), 2, &day(1)).unwrap();
         assert_eq!(rotated, Rotated { deleted: vec![day(3)], others: [2, 6, 7, 8].map(day).into() });
         assert_eq!(stamped(folder.path(), "").unwrap(), [1, 2, 4, 5, 6, 7, 8].map(day));
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 8);

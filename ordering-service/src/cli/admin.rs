@@ -6,9 +6,9 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use concordat_proto::ordering::v1::{
-    AddLearnerRequest, BootstrapRequest, DeleteGroupRequest, DrainRequest, EvictGatewayRequest,
-    GetStatusRequest, GetStatusResponse, ListGatewaysRequest, NodeAddress, PromoteRequest, RemoveRequest,
-    SetLogFilterRequest, TransferLeaderRequest, admin_client::AdminClient,
+    AddLearnerRequest, BootstrapRequest, DeleteGroupRequest, DrainRequest, GetStatusRequest,
+    GetStatusResponse, NodeAddress, PromoteRequest, RemoveRequest, SetLogFilterRequest,
+    TransferLeaderRequest, admin_client::AdminClient,
 };
 use futures::future::BoxFuture;
 use group_log::fork::GatewayId;
@@ -21,13 +21,13 @@ use tokio::time::timeout;
 use tonic::{Code, Status, transport::Endpoint};
 
 use super::{
-    backup,
+    backup, cells,
     first_nodes::{self, Search},
+    gateways,
     health::Health,
     members::{ask, members, statuses},
     output::{self, Output},
-    shrink, support,
-    table::{self, hex},
+    shrink, support, table,
 };
 
 /// How long one of several servers may take to answer.
@@ -71,7 +71,7 @@ enum Call {
         /// last change to the StatefulSet are recreated.
         #[arg(long, env = "CONCORDAT_STATEFUL_SET", value_name = "NAME")]
         stateful_set: Option<String>,
-        /// Number of Raft groups to spread the MLS groups over. Cannot be changed later.
+        /// Number of Raft groups to spread the MLS groups over. `add-shards` adds more later.
         #[arg(long, default_value_t = 2)]
         data_shards: u32,
     },
@@ -126,6 +126,11 @@ enum Call {
         #[arg(long, default_value_t = 1000)]
         max_lag: u64,
     },
+    /// Add data shards to a cell while the cluster keeps running. A new region needs this once its nodes
+    /// have joined. It is safe to repeat.
+    AddShards(cells::AddShards),
+    /// Remove all nodes of a lost cell, so that the cell can be restored from its backup. Requires --yes.
+    GiveUpCell(cells::GiveUp),
     /// Promote learners to voters in every shard.
     Promote {
         /// Ids of the learners.
@@ -226,7 +231,10 @@ pub(super) async fn connect(network: &SharedNetwork, server: &str) -> anyhow::Re
 }
 
 /// A client of the first of the servers that answers. A single one is not tried first.
-async fn connect_to_any(network: &SharedNetwork, servers: &[String]) -> anyhow::Result<AdminClient<Channel>> {
+pub(super) async fn connect_to_any(
+    network: &SharedNetwork,
+    servers: &[String],
+) -> anyhow::Result<AdminClient<Channel>> {
     let mut silent = Vec::new();
     for server in servers {
         let mut client = connect(network, server.trim()).await?;
@@ -254,6 +262,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
     }
     let mut client = match admin.call {
         Call::Backup(destination) => return backup::run(&network, &admin.server, destination).await,
+        Call::AddShards(args) => return cells::add_shards(&network, &admin.server, &args).await,
         _ => connect_to_any(&network, &admin.server).await?,
     };
     match admin.call {
@@ -265,7 +274,8 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
                 answer.into_inner().cluster_id
             );
         }
-        Call::Backup(_) => unreachable!("it chooses its server itself"),
+        Call::Backup(_) | Call::AddShards(_) => unreachable!("it chooses its server itself"),
+        Call::GiveUpCell(args) => cells::give_up(&mut client, args).await?,
         Call::Status { output } => {
             let status = status(&mut client).await?;
             match output {
@@ -306,17 +316,8 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
             println!("node {node_id} is removed; stop it, and never reuse its id");
         }
         Call::Shrink { keep, site } => shrink::run(&mut client, &keep, &site).await?,
-        Call::Gateways => {
-            let listed = client.list_gateways(ListGatewaysRequest {}).await.map_err(told)?;
-            print!(
-                "{}",
-                table::gateways(
-                    &listed.into_inner().gateways,
-                    service_kit::clock::SystemClock::shared().now_ms()
-                )
-            );
-        }
-        Call::Evict { gateway, yes } => evict(&mut client, gateway, yes).await?,
+        Call::Gateways => gateways::list(&network, client).await?,
+        Call::Evict { gateway, yes } => gateways::evict(&network, client, gateway, yes).await?,
         Call::Devices { person } => super::people::list(&mut client, &person).await?,
         Call::Revoke { device } => super::people::revoke(&mut client, &device).await?,
         Call::Erase { person, group: None, yes } => {
@@ -338,7 +339,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn status(client: &mut AdminClient<Channel>) -> anyhow::Result<GetStatusResponse> {
+pub(super) async fn status(client: &mut AdminClient<Channel>) -> anyhow::Result<GetStatusResponse> {
     Ok(client.get_status(GetStatusRequest {}).await.map_err(told)?.into_inner())
 }
 
@@ -395,25 +396,6 @@ async fn set_log_filter(
         }
     }
     anyhow::ensure!(failures == 0, "{failures} nodes still use their previous log filter");
-    Ok(())
-}
-
-async fn evict(client: &mut AdminClient<Channel>, gateway: GatewayId, yes: bool) -> anyhow::Result<()> {
-    let gateway_id = Bytes::copy_from_slice(&gateway.0);
-    let listed = client.list_gateways(ListGatewaysRequest {}).await.map_err(told)?.into_inner();
-    let found = listed.gateways.into_iter().find(|listed| listed.gateway_id == gateway_id);
-    let found = found.with_context(|| {
-        format!(
-            "gateway {} is not registered for any group: list the registered gateways with: admin gateways",
-            hex(&gateway.0)
-        )
-    })?;
-    println!("{}", table::cost_of_eviction(&found));
-    if !yes {
-        anyhow::bail!("nothing was done: add --yes to evict it");
-    }
-    let evicted = client.evict_gateway(EvictGatewayRequest { gateway_id }).await.map_err(told)?;
-    println!("evicted from {} groups", evicted.into_inner().groups);
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use concordat_proto::catalogue::CATALOGUE_KEY;
 use concordat_proto::ordering::v1::{
     BackupRequest, GetStatusRequest, RecordBackupRequest, admin_client::AdminClient,
 };
@@ -22,6 +23,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
+use tonic::{Code, Request};
 
 use super::{
     admin::{STATUS_TIMEOUT, connect, told},
@@ -82,15 +84,16 @@ pub(super) async fn run(
         print!("{}", table::backup(&manifest, &shards));
     }
     if let (Some(into), Some(keep)) = (into, destination.keep) {
-        let rotated = keep_newest(into, &manifest.cluster_id, keep as usize, &folder)?;
+        let rotated = keep_newest(into, (&manifest.cluster_id, &manifest.cell()), keep as usize, &folder)?;
         rotated.deleted.iter().for_each(|gone| println!("deleted {}", gone.display()));
         for other in rotated.others {
             println!("skipped, because it is not a complete backup of this cluster: {}", other.display());
         }
     }
     let bytes: u64 = manifest.shards.iter().map(|file| file.bytes).sum();
+    let of = manifest.cell.as_ref().map(|cell| format!("cell {cell} of ")).unwrap_or_default();
     println!(
-        "cluster {} is saved in {}: {} shards, {bytes} bytes",
+        "{of}cluster {} is saved in {}: {} shards, {bytes} bytes",
         manifest.cluster_id,
         folder.display(),
         manifest.shards.len()
@@ -143,19 +146,27 @@ async fn save_from(
         let stamped = || destination.into.clone().unwrap_or_default().join(stamp(SystemClock.now_ms()));
         let (folder, begun) = (destination.to.clone().unwrap_or_else(stamped), Instant::now());
         let _progress = Progress::start(format!("backing up {server}"), Some(partial_name(&folder)));
-        let call = async { Ok(client.backup(BackupRequest {}).await?.into_inner()) };
+        let mut request = Request::new(BackupRequest {});
+        request.metadata_mut().insert(CATALOGUE_KEY, u64::MAX.into());
+        let call = async { Ok(client.backup(request).await?.into_inner()) };
         match save(call, &folder).await {
             // Another run began in the same second.
             Err(BackupError::Exists(_)) if destination.to.is_none() && attempts < BACKUP_NAME_ATTEMPTS => {
                 attempts += 1;
                 sleep(Duration::from_secs(1)).await;
             }
+            // The cell's shards changed meanwhile.
+            Err(BackupError::Node(status))
+                if status.code() == Code::Aborted && attempts < BACKUP_NAME_ATTEMPTS =>
+            {
+                attempts += 1
+            }
             saved => return saved.map(|contents| Saved { client, folder, begun, contents }),
         }
     }
 }
 
-/// Tells the node that gave the backup, and then the other members, so that the metric outlives any one of them.
+/// Tells the node that gave the backup, and then the other members of its cell, so that the metric outlives any one of them.
 async fn record(
     network: &SharedNetwork,
     client: &mut AdminClient<Channel>,
@@ -169,6 +180,11 @@ async fn record(
         timeout(STATUS_TIMEOUT, client.get_status(GetStatusRequest {})).await?.map_err(told)?.into_inner();
     let mut others = members(&status);
     others.remove(&status.node_id);
+    if let Some(catalogue) = &status.catalogue {
+        others.retain(|id, _| {
+            catalogue.members.iter().any(|node| node.node_id == *id && node.cell == status.cell)
+        });
+    }
     let tell = move |mut client: AdminClient<Channel>| -> BoxFuture<'static, _> {
         let request = request.clone();
         Box::pin(async move { client.record_backup(request).await })
@@ -196,6 +212,8 @@ pub(super) async fn verify(args: Verify) -> anyhow::Result<()> {
         Output::Json => Output::print(&serde_json::json!({
             "cluster_id": manifest.cluster_id,
             "node_id": manifest.node_id,
+            "cell": manifest.cell,
+            "other_cells": manifest.other_cells,
             "shards": shards,
         }))?,
     }

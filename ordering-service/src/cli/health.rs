@@ -2,10 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use concordat_proto::ordering::v1::{GetStatusResponse, ShardStatus};
+use concordat_proto::{
+    catalogue::MAIN_CELL,
+    ordering::v1::{GetStatusResponse, ShardStatus},
+};
 use serde::Serialize;
 
-use super::members::Answers;
+use super::{
+    cells::{self, CellSummary},
+    members::Answers,
+};
 
 /// Entries that a node may lack, or have to apply, while all is well.
 const BEHIND: u64 = 10_000;
@@ -24,6 +30,8 @@ pub(super) struct Health {
     pub(super) cluster_id: String,
     pub(super) nodes: Vec<NodeHealth>,
     pub(super) shards: Vec<ShardHealth>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) cells: Vec<CellSummary>,
 }
 
 /// One member.
@@ -66,10 +74,36 @@ impl Health {
         let nodes: Vec<NodeHealth> = nodes.collect();
         let statuses: Vec<&GetStatusResponse> =
             answers.values().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
-        let ids: BTreeSet<u32> =
+        let mut ids: BTreeSet<u32> =
             statuses.iter().flat_map(|status| status.shards.iter().map(|shard| shard.shard)).collect();
-        let shards = ids.into_iter().map(|id| judge_shard(id, &statuses, &mut problems)).collect();
-        Health { healthy: problems.is_empty(), problems, cluster_id, nodes, shards }
+        let newest = statuses.iter().max_by_key(|status| status.catalogue.as_ref().map(|all| all.version));
+        let mut cells = newest.map(|status| cells::summarize(status)).unwrap_or_default();
+        // Also those shards of which no node answers.
+        ids.extend(cells.iter().flat_map(|cell| &cell.shards));
+        let shards: Vec<_> = ids.into_iter().map(|id| judge_shard(id, &statuses, &mut problems)).collect();
+        cells.iter_mut().for_each(|cell| judge_cell(cell, &shards, &mut problems));
+        Health { healthy: problems.is_empty(), problems, cluster_id, nodes, shards, cells }
+    }
+}
+
+fn judge_cell(cell: &mut CellSummary, shards: &[ShardHealth], problems: &mut Vec<String>) {
+    let (name, total) = (&cell.name, cell.shards.len());
+    let own = || shards.iter().filter(|shard| cell.shards.contains(&shard.shard));
+    cell.shards_without_quorum = own().filter(|shard| !shard.has_quorum).map(|shard| shard.shard).collect();
+    // A learner of `main/1` does not vote until it is promoted.
+    let votes =
+        |node: &u64| name != MAIN_CELL || shards.first().is_some_and(|first| first.voters.contains(node));
+    let voters: BTreeSet<u64> = cell.nodes.iter().copied().filter(votes).collect();
+    if cell.is_given_up {
+        problems.push(format!("cell {name}: it was given up: restore it with `restore --cluster-id`"));
+    } else if total == 0 {
+        problems
+            .push(format!("cell {name}: it has no shards: run `admin add-shards --cell {name} --total 4`"));
+    } else if let Some(shard) = own().find(|shard| shard.has_quorum && shard.voters != voters) {
+        problems.push(format!(
+            "cell {name}: the voters of shard {} are not the cell's nodes: if that lasts, run `admin add-shards --cell {name} --total {total}`",
+            shard.shard
+        ));
     }
 }
 

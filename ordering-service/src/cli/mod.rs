@@ -2,7 +2,9 @@
 
 mod admin;
 mod backup;
+mod cells;
 mod first_nodes;
+mod gateways;
 mod health;
 mod members;
 mod output;
@@ -44,8 +46,8 @@ pub struct Cli {
 enum Command {
     /// Run a node until SIGTERM or SIGINT.
     Serve(Box<serve::Serve>),
-    /// Restore a backup (see `admin backup`) as the first node of a new cluster. Start the other nodes with
-    /// empty data directories and --join.
+    /// Restore a backup (see `admin backup`) as the first node of a new cluster, or of a lost cell. Start
+    /// the other nodes with empty data directories and --join.
     Restore(restore::Restore),
     /// Recover from the permanent loss of a majority of the nodes. Turns the data of one stopped node into a
     /// backup or into the first node of a new cluster, and reports what may be missing.

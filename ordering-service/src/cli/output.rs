@@ -25,7 +25,7 @@ impl Output {
 
 /// A node's status. What is not known is null.
 pub(super) fn status(status: &GetStatusResponse) -> Value {
-    json!({
+    let mut value = json!({
         "cluster_id": known(&status.cluster_id),
         "node_id": status.node_id,
         "version": status.version,
@@ -34,7 +34,11 @@ pub(super) fn status(status: &GetStatusResponse) -> Value {
         "clock_ahead_ms": status.clock_ahead_ms,
         "disk_free_bytes": status.disk_free_bytes,
         "shards": status.shards.iter().map(shard).collect::<Vec<_>>(),
-    })
+    });
+    if status.catalogue.is_some() {
+        (value["cell"], value["cells"]) = (json!(status.cell), json!(super::cells::summarize(status)));
+    }
+    value
 }
 
 fn shard(shard: &ShardStatus) -> Value {

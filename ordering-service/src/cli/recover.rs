@@ -76,7 +76,7 @@ pub(super) async fn run(args: Recover) -> anyhow::Result<()> {
     let Some(data_dir) = data_dir else { return Ok(()) };
     // Through a complete backup, so that no failure on the way destroys the only copy.
     let kept = || format!("the data is safe in the backup {}: use `restore` on it", backup.display());
-    restore_to(&backup, &data_dir, &node).await.with_context(kept)?;
+    restore_to(Some(&backup), &[], &data_dir, &node).await.with_context(kept)?;
     if to.is_none() {
         discard(&backup)?;
     }

@@ -6,9 +6,10 @@ use concordat_proto::ordering::v1::{
     ExpectedCommit, GetStatusResponse, NodeAddress, RegisteredGateway, ShardStatus,
 };
 
-use super::health::Health;
+use super::{cells, health::Health};
 use crate::{
     backup::{Manifest, stamp},
+    cells::CellName,
     storage::{Summary, salvage::Salvaged},
 };
 
@@ -20,7 +21,8 @@ pub(super) fn status(status: &GetStatusResponse) -> String {
     } else {
         &status.cluster_id
     };
-    let _ = writeln!(text, "node {}  version {}  cluster {cluster}", status.node_id, status.version);
+    let cell = if status.cell.is_empty() { String::new() } else { format!("  cell {}", status.cell) };
+    let _ = writeln!(text, "node {}  version {}  cluster {cluster}{cell}", status.node_id, status.version);
     if status.shards.is_empty() {
         return text;
     }
@@ -46,6 +48,7 @@ pub(super) fn status(status: &GetStatusResponse) -> String {
     rows.extend(status.shards.iter().map(row));
     write_rows(&mut text, &rows);
     text.push('\n');
+    cells::write_table(&mut text, &cells::summarize(status));
     write_rows(&mut text, &nodes(status));
     text
 }
@@ -71,6 +74,7 @@ pub(super) fn health(health: &Health) -> String {
     }));
     write_rows(&mut text, &rows);
     text.push('\n');
+    cells::write_table(&mut text, &health.cells);
     let mut rows = vec![["shard", "leader", "voters", "may lose"].map(String::from)];
     rows.extend(health.shards.iter().map(|shard| {
         let voters: Vec<String> = shard.voters.iter().map(u64::to_string).collect();
@@ -99,6 +103,15 @@ pub(super) fn backup(manifest: &Manifest, shards: &[Summary]) -> String {
     }));
     write_rows(&mut text, &rows);
     text.push_str("it is complete and can be restored\n");
+    if !manifest.other_cells.is_empty() {
+        let others: Vec<&str> = manifest.other_cells.iter().map(CellName::as_str).collect();
+        let _ = writeln!(
+            text,
+            "it has the groups of cell {} only: back up {} separately",
+            manifest.cell(),
+            others.join(", ")
+        );
+    }
     text
 }
 
@@ -173,7 +186,7 @@ fn nodes(status: &GetStatusResponse) -> Vec<[String; 7]> {
 }
 
 /// Columns as wide as their widest cell.
-fn write_rows<const N: usize>(text: &mut String, rows: &[[String; N]]) {
+pub(super) fn write_rows<const N: usize>(text: &mut String, rows: &[[String; N]]) {
     let widths: Vec<usize> = (0..N).map(|i| rows.iter().map(|row| row[i].len()).max().unwrap_or(0)).collect();
     for row in rows {
         let cells: Vec<String> =

@@ -13,47 +13,65 @@ use concordat_proto::{
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{bad, change::administer, check_address, identify, in_every_shard, join, node_info};
+use super::{
+    Found, bad, change::administer, check_address, identify, in_every_shard, join, node_info, remove,
+};
 use crate::{
+    cells::{self, rules::Candidate},
     config::Join,
     consensus::linearize,
     error::ApiError,
     limits,
     node::Node,
     raft::{
+        identity::Stranger,
         peer::{Complaints, channel, client},
         wire::node_out,
     },
+    storage::cell::Stage,
+    types::{DIRECTORY, NodeId, NodeInfo},
 };
 
-/// Makes the node that asks a voter of every shard.
+/// Makes the node that asks a voter of every shard of its cell.
 ///
 /// # Errors
 /// The cluster is not formed, or a change of its membership is refused; the same request again carries on.
 pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
-    let AdmitRequest { node_id, peer_address, address, site, wanted } = request;
-    let asking = NodeAddress { node_id, peer_address, address, site };
+    let AdmitRequest { node_id, peer_address, address, site, wanted, updates_addresses } = request;
+    let mut asking = NodeAddress { node_id, peer_address, address, site };
     check_address(&asking)?;
     let _one_at_a_time = node.changing.lock().await;
     let shards = node.shards()?;
-    if node_id == node.identity.node_id {
+    if node_id == node.identity.node_id && !updates_addresses {
         return Err(bad("node_id", "another node than the one that is asked", node_id));
     }
     // While a cluster is being formed its first members are only named.
-    if !shards.iter().all(|shard| shard.membership().voter_ids().next().is_some()) {
+    if node.catalogue().is_none()
+        && !shards.iter().all(|shard| shard.membership().voter_ids().next().is_some())
+    {
         return Err(ApiError::NoCluster);
     }
     // What this node believes may be old: it could have been removed itself.
-    for shard in shards.iter() {
-        linearize(node, shard).await?;
-    }
-    if shards.iter().all(|shard| shard.membership().voter_ids().any(|id| id == node_id)) {
-        return Ok(());
+    cells::catch_up(node).await?;
+    if let Some(known) = shards.node(node_id) {
+        if updates_addresses {
+            update_addresses(node, &asking, &known).await?;
+        } else {
+            (asking.peer_address, asking.address, asking.site) =
+                (known.peer_address.clone(), known.address.clone(), known.site.clone());
+        }
+        if is_voter_here(node, node_id, &known).await? {
+            return Ok(());
+        }
     }
     // Members that have not got everything yet go on; whoever holds the cluster's data and is no member was taken out.
     if !wanted && shards.node(node_id).is_none() {
         let found = identify(node, node_id, &asking.peer_address).await?;
-        if found.about.formed && node.identity.cluster().is_some_and(|own| own.id == found.about.cluster_id) {
+        check_cell(node, &found, &asking)?;
+        if found.about.formed
+            && !found.about.is_restored
+            && node.identity.cluster().is_some_and(|own| own.id == found.about.cluster_id)
+        {
             return Err(ApiError::Precondition(format!(
                 "node {node_id} was removed from this cluster: add it again with admin add-learner and \
                  admin promote, or start it with an empty data directory"
@@ -64,24 +82,83 @@ pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
         .nodes()
         .into_iter()
         .find(|(id, known)| *id != node_id && known.peer_address == asking.peer_address);
-    if let Some((lost, _)) = lost {
+    if let Some((lost, member)) = lost {
+        cells::cell_of(node, &member).map_or(Ok(()), |cell| cells::change::require_quorum(node, &cell))?;
         tracing::warn!(
             lost,
             by = node_id,
             "another node has a member's peer address: removing the member as lost"
         );
-        in_every_shard(node, Change::Remove(lost)).await?;
+        remove(node, lost).await?;
     }
-    add_learner(node, AddLearnerRequest { node: Some(asking), max_lag: 0 }).await?;
-    in_every_shard(node, Change::Promote(Voters { node_ids: vec![node_id] })).await?;
+    let member = add_learner(node, AddLearnerRequest { node: Some(asking), max_lag: 0 }).await?;
+    in_every_shard(node, &member, Change::Promote(Voters { node_ids: vec![node_id] })).await?;
     tracing::info!(node = node_id, "admitted a voter");
     Ok(())
+}
+
+/// Whether the member is in this node's cell, and votes in all of its shards.
+async fn is_voter_here(node: &Node, node_id: NodeId, member: &NodeInfo) -> Result<bool, ApiError> {
+    let cell = &node.config.cell;
+    if cells::cell_of(node, member).as_deref() != Some(cell.as_str()) {
+        return Ok(false);
+    }
+    for shard in node.shards()?.iter().skip(usize::from(!cell.is_main())) {
+        linearize(node, shard).await?;
+        if !shard.membership().voter_ids().any(|id| id == node_id) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn update_addresses(node: &Node, new: &NodeAddress, known: &NodeInfo) -> Result<(), ApiError> {
+    let info = node_info(new, known.disk_id);
+    if identify(node, new.node_id, &new.peer_address).await?.disk_id != known.disk_id {
+        return Err(Stranger::OtherDisk { node_id: new.node_id }.into());
+    }
+    in_every_shard(node, known, Change::UpdateAddresses(node_out(new.node_id, &info))).await?;
+    if info != *known {
+        tracing::info!(
+            node = new.node_id,
+            peers = info.peer_address,
+            api = info.address,
+            "updated the addresses of a member"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a node may join the cell that it is configured for. `None` for `main/1`, whose nodes the catalogue does not list.
+fn check_cell(node: &Node, found: &Found, address: &NodeAddress) -> Result<Option<Candidate>, ApiError> {
+    let Found { cell, about, disk_id } = found;
+    let (node_id, cell) = (address.node_id, cell.as_str());
+    if found.cell.is_main() {
+        return Ok(None);
+    }
+    if about.timing != node.config.timing.to_string() {
+        return Err(ApiError::Precondition(format!(
+            "node {node_id} has the timing {:?}, but the cluster has \"{}\": set the same --timing on all nodes (wan across continents)",
+            about.timing, node.config.timing
+        )));
+    }
+    let current = node.catalogue().map_or(0, |catalogue| catalogue.generation(cell));
+    let generation = if about.formed && !about.is_restored { about.generation } else { current };
+    let candidate = Candidate {
+        member: cells::member(node_id, &node_info(address, *disk_id), cell, generation),
+        restored_shards: about.is_restored.then(|| about.shards.clone()),
+    };
+    cells::change::check_admission(node, &candidate)?;
+    Ok(Some(candidate))
 }
 
 /// Asks one seed after another, until this node is a voter.
 pub(crate) async fn ask(node: Arc<Node>, join: Join, end: CancellationToken) {
     let complaints = Complaints::default();
     let asking = async {
+        while node.storage.cell().stage == Stage::Restored {
+            sleep(limits::NO_LEADER_RETRY).await;
+        }
         loop {
             for seed in &join.seeds {
                 match ask_one(&node, &join, seed).await {
@@ -111,6 +188,7 @@ async fn ask_one(node: &Node, join: &Join, seed: &str) -> Result<(), String> {
         address: join.address.clone(),
         site: join.site.clone(),
         wanted: node.config.stateful_set.is_some(),
+        updates_addresses: node.config.updates_addresses,
     };
     // The seed answers when everything was copied.
     let limit = limits::LEARNER_TIMEOUT + Duration::from_secs(30);
@@ -121,11 +199,16 @@ async fn ask_one(node: &Node, join: &Join, seed: &str) -> Result<(), String> {
     }
 }
 
-/// Adds a learner to every shard, and waits until it has caught up.
-pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Result<(), ApiError> {
+/// Adds a learner to the directory and to the shards of its cell, and waits until it has caught up.
+pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Result<NodeInfo, ApiError> {
     let address = request.node.ok_or_else(|| bad("node", "present", "nothing"))?;
     check_address(&address)?;
     let shards = node.shards()?;
+    if !node.cells.is_in_service() {
+        return Err(ApiError::Precondition(
+            "this node is not in service yet: try again, or use another node".into(),
+        ));
+    }
     let found = identify(node, address.node_id, &address.peer_address).await?;
     let info = node_info(&address, found.disk_id);
     let cluster = node.identity.cluster().ok_or(ApiError::NoCluster)?;
@@ -157,12 +240,25 @@ pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Resu
         }
         None => {}
     }
-    join(node, &address, found.disk_id).await?;
-    let max_lag = if request.max_lag == 0 { limits::LEARNER_LAG_DEFAULT } else { request.max_lag };
-    for shard in shards.iter() {
-        let learner = AddLearner { node: Some(node_out(node_id, &info)), max_lag };
-        administer(node, shard, Change::AddLearner(learner), limits::LEARNER_TIMEOUT).await?;
+    if !found.cell.is_main() {
+        cells::catch_up(node).await?;
     }
+    let candidate = check_cell(node, &found, &address)?;
+    cells::change::require_quorum(node, found.cell.as_str())
+        .or_else(|error| found.about.is_restored.then_some(()).ok_or(error))?;
+    join(node, &address, &found, candidate.as_ref().map_or(0, |candidate| candidate.member.generation))
+        .await?;
+    if let Some(candidate) = &candidate {
+        cells::change::admit(node, candidate).await?;
+    }
+    let max_lag = if request.max_lag == 0 { limits::LEARNER_LAG_DEFAULT } else { request.max_lag };
+    let learner = Change::AddLearner(AddLearner { node: Some(node_out(node_id, &info)), max_lag });
+    if found.about.is_restored {
+        // Its shards list it with the addresses that were given to `restore`.
+        administer(node, DIRECTORY, learner.clone(), limits::LEARNER_TIMEOUT).await?;
+        in_every_shard(node, &info, Change::UpdateAddresses(node_out(node_id, &info))).await?;
+    }
+    in_every_shard(node, &info, learner).await?;
     tracing::info!(node = node_id, "added a learner");
-    Ok(())
+    Ok(info)
 }

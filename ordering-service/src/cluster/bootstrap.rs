@@ -27,6 +27,13 @@ pub(crate) async fn bootstrap(node: &Node, request: BootstrapRequest) -> Result<
     for address in &request.nodes {
         found.insert(address.node_id, identify(node, address.node_id, &address.peer_address).await?);
     }
+    if let Some((id, other)) = found.iter().find(|(_, found)| !found.cell.is_main()) {
+        return Err(ApiError::Precondition(format!(
+            "node {id} is configured for cell {}, but a cluster starts in main/1: start its first nodes without --region and --cell, \
+             and let other regions join with --join",
+            other.cell
+        )));
+    }
     let own = found.get(&node.identity.node_id).filter(|own| own.disk_id == node.identity.disk_id);
     if own.is_none() {
         return Err(bad(
@@ -40,12 +47,12 @@ pub(crate) async fn bootstrap(node: &Node, request: BootstrapRequest) -> Result<
         None => new_cluster_id(&node.randomness),
     };
     let cluster = Cluster { id: cluster_id.clone(), data_shards };
-    node.join(cluster).await?;
+    node.join(cluster, 0).await?;
     let mut members = BTreeMap::new();
     for address in &request.nodes {
         let disk_id = found[&address.node_id].disk_id;
         if address.node_id != node.identity.node_id {
-            join(node, address, disk_id).await?;
+            join(node, address, &found[&address.node_id], 0).await?;
         }
         members.insert(address.node_id, node_info(address, disk_id));
     }
@@ -59,7 +66,7 @@ pub(crate) async fn bootstrap(node: &Node, request: BootstrapRequest) -> Result<
 /// Whether the cluster that this node belongs to is formed, so that bootstrapping it again would be refused.
 pub(crate) async fn is_complete(node: &Node) -> Result<bool, ApiError> {
     match node.shards.get() {
-        Some(shards) => all_initialized(shards).await,
+        Some(shards) => all_initialized(node, shards).await,
         None => Ok(false),
     }
 }
@@ -111,14 +118,15 @@ async fn cluster_to_continue(
     let Some(shards) = node.shards.get() else {
         return refuse(format!("node {formed} belongs to cluster {id} already. {other_remedy}"));
     };
-    if all_initialized(shards).await? {
+    if all_initialized(node, shards).await? {
         return refuse(format!("this node belongs to cluster {id} already. {other_remedy}"));
     }
     Ok(Some(id))
 }
 
-async fn all_initialized(shards: &Shards) -> Result<bool, ApiError> {
-    for shard in shards.iter() {
+async fn all_initialized(node: &Node, shards: &Shards) -> Result<bool, ApiError> {
+    // A cluster with a catalogue was formed long ago, and forms its further shards by itself.
+    for shard in shards.iter().filter(|_| node.catalogue().is_none()) {
         if !shard.is_formed().await? {
             return Ok(false);
         }

@@ -8,7 +8,7 @@ use concordat_proto::{
     log::v1::Refused,
     ordering::v1::{Command, Depart, command, outcome::Outcome},
     raft::v1::{
-        AddLearner, AdministerRequest, AdministerResponse, Done, administer_request::Change,
+        self as pb, AddLearner, AdministerRequest, AdministerResponse, Done, administer_request::Change,
         administer_response::Response,
     },
 };
@@ -16,6 +16,7 @@ use tokio::time::{Duration, Instant, sleep, timeout_at};
 
 use super::leaders::hand_over;
 use crate::{
+    cells,
     consensus::propose,
     error::ApiError,
     eviction,
@@ -24,12 +25,12 @@ use crate::{
     node::Node,
     raft::{
         reach::is_quorum,
-        shard::{MemberChange, Shard, SharedShard},
+        shard::{MemberChange, Shard},
         wire,
     },
     retention,
     storage::types::Membership,
-    types::NodeId,
+    types::{NodeId, ShardId},
 };
 
 /// Makes a change. Each is idempotent: what is so already is done.
@@ -46,6 +47,16 @@ pub(crate) async fn carry_out(
         Change::AddLearner(learner) => add_learner(shard, learner, deadline).await,
         Change::Promote(voters) => promote(shard, voters.node_ids.into_iter().collect(), deadline).await,
         Change::Remove(node_id) => remove(node, shard, node_id, deadline).await,
+        Change::UpdateAddresses(new) => update_addresses(shard, &new, deadline).await,
+        Change::ReplaceCatalogue(next) => cells::change::store(node, shard, next).await,
+        Change::AssignGroup(assign) => {
+            match propose(node, shard, Command { command: Some(command::Command::AssignGroup(assign)) }).await
+            {
+                Some(Outcome::Refused(refused)) => Err(ApiError::Precondition(refused.message)),
+                Some(Outcome::GroupAssigned(_)) => Ok(Answer::Done),
+                _ => Ok(Answer::NotLeader),
+            }
+        }
         Change::HandOver(to) => hand_over(node, shard, to, deadline).await,
         Change::EvictGateway(id) => evict(node, shard, &id, deadline).await,
         Change::DeleteGroup(id) => delete_group(node, shard, id).await,
@@ -108,6 +119,17 @@ async fn add_learner(shard: &Shard, learner: AddLearner, deadline: Instant) -> R
             _ if shard.metrics().replication.is_none() => return Ok(Answer::NotLeader),
             _ => sleep(limits::QUORUM_SAMPLE_INTERVAL).await,
         }
+    }
+}
+
+/// Safe because every message names its receiver's id and disk: another node at the new address would reject it.
+async fn update_addresses(shard: &Shard, new: &pb::Node, deadline: Instant) -> Result<Answer, ApiError> {
+    let info = wire::node_in(new)?;
+    match shard.node(new.node_id) {
+        Some(known) if known.disk_id == info.disk_id && known != info => {
+            write(shard, MemberChange::SetNodes(BTreeMap::from([(new.node_id, info)])), deadline).await
+        }
+        _ => Ok(Answer::Done),
     }
 }
 
@@ -216,7 +238,7 @@ async fn write(shard: &Shard, change: MemberChange, deadline: Instant) -> Result
     }
 }
 
-pub(super) fn unfinished(what: String) -> ApiError {
+pub(crate) fn unfinished(what: String) -> ApiError {
     ApiError::Unfinished { what, limit: limits::ADMIN_TIMEOUT }
 }
 
@@ -230,33 +252,27 @@ pub(crate) enum Answer {
 /// Has the leader of `shard` make a change, wherever it is. Waits for a leader if there is none.
 pub(crate) async fn administer(
     node: &Node,
-    shard: &SharedShard,
+    shard: ShardId,
     change: Change,
     limit: Duration,
 ) -> Result<(), ApiError> {
     let deadline = Instant::now() + limit;
     loop {
-        let answer = match shard.leader() {
+        let answer = match node.leader_of(shard) {
             Some((leader, _)) if leader == node.identity.node_id => {
-                carry_out(node, shard, change.clone(), deadline).await?
+                carry_out(node, node.shard(shard)?, change.clone(), deadline).await?
             }
             Some((leader, info)) => match node.peers.get(leader, &info) {
                 Some(peer) => {
-                    let request = AdministerRequest {
-                        hello: peer.hello(),
-                        shard: shard.id(),
-                        change: Some(change.clone()),
-                    };
+                    let request =
+                        AdministerRequest { hello: peer.hello(), shard, change: Some(change.clone()) };
                     let mut client = peer.fast();
                     let left = deadline.saturating_duration_since(Instant::now());
                     // A leader that died while it was asked is like one that never was: the change can be repeated.
                     match peer.ask(left, client.administer(request)).await {
                         Ok(response) => read(response, limit)?,
                         Err(error) => {
-                            tracing::info!(
-                                shard = shard.id(),
-                                "the leader did not answer, trying again: {error}"
-                            );
+                            tracing::info!(shard, "the leader did not answer, trying again: {error}");
                             Answer::NotLeader
                         }
                     }
@@ -268,7 +284,7 @@ pub(crate) async fn administer(
         match answer {
             Answer::Done => return Ok(()),
             Answer::NotLeader if Instant::now() > deadline => {
-                return Err(ApiError::NoQuorum { shard: shard.id(), waited: limit });
+                return Err(ApiError::NoQuorum { shard, waited: limit });
             }
             Answer::NotLeader => sleep(limits::NO_LEADER_RETRY).await,
         }

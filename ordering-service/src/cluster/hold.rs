@@ -51,8 +51,10 @@ pub(crate) async fn until_dispensable(node: &Node, interrupt: impl Future) {
 
 /// Whether this node is so far behind that commits would stall if the quorum depended on it.
 pub(crate) fn is_catching_up(node: &Node) -> bool {
-    let Ok(shards) = node.readable() else { return true };
-    shards.iter().map(|shard| shard.metrics()).any(|raft| {
+    if node.shards.get().is_none() || !node.voting_shards().all(|shard| shard.has_recovered()) {
+        return true;
+    }
+    node.voting_shards().map(|shard| shard.metrics()).any(|raft| {
         let [committed, applied] =
             [raft.cluster_committed, raft.last_applied].map(|id| id.map_or(0, |id| id.index));
         committed.saturating_sub(applied) > CAUGHT_UP_WITHIN

@@ -130,7 +130,7 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
         }
         let Some(shards) = node.shards.get() else { continue };
         if !std::mem::replace(&mut checked, true) {
-            warn_of_missing(&node, shards.data_shards());
+            warn_of_missing(&node, node.data_shards());
         }
         for shard in shards.iter() {
             tokio::select! {

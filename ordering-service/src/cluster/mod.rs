@@ -10,12 +10,15 @@ pub(crate) mod scale;
 use std::{collections::BTreeSet, time::Duration};
 
 use concordat_proto::{
+    catalogue::MAIN_CELL,
     ordering::v1::NodeAddress,
-    raft::v1::{IdentifyRequest, IdentifyResponse, administer_request::Change},
+    raft::v1::{self as pb, IdentifyRequest, IdentifyResponse, administer_request::Change},
 };
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::{
+    cells::{self, CellName},
     error::ApiError,
     limits,
     node::Node,
@@ -23,24 +26,57 @@ use crate::{
         peer::{PeerError, channel, client},
         wire,
     },
-    types::{NodeId, NodeInfo},
+    types::{DIRECTORY, NodeId, NodeInfo, ShardId},
 };
 
-/// Has the leader of every shard make a change.
+/// Has the leader of every shard that `member` belongs in make a change: the directory, and the data shards of its cell.
 ///
 /// # Errors
 /// The change is refused, or takes too long, in one of them. It may be made in others then; the same again carries on.
-pub(crate) async fn in_every_shard(node: &Node, change: Change) -> Result<(), ApiError> {
-    for shard in node.shards()?.iter() {
-        change::administer(node, shard, change.clone(), limits::ADMIN_TIMEOUT).await?;
+pub(crate) async fn in_every_shard(node: &Node, member: &NodeInfo, change: Change) -> Result<(), ApiError> {
+    let limit =
+        if let Change::AddLearner(_) = change { limits::LEARNER_TIMEOUT } else { limits::ADMIN_TIMEOUT };
+    if node.catalogue().is_some() {
+        cells::catch_up(node).await?;
+    }
+    let mut done = shards_for(node, member, &change);
+    for shard in &done {
+        change::administer(node, *shard, change.clone(), limit).await?;
+    }
+    // Shards may have been added meanwhile. A node that has just removed itself cannot find out.
+    if change != Change::Remove(node.identity.node_id) && cells::catch_up(node).await.is_ok() {
+        done.push(DIRECTORY);
+        for shard in shards_for(node, member, &change).into_iter().filter(|shard| !done.contains(shard)) {
+            change::administer(node, shard, change.clone(), limit).await?;
+        }
     }
     Ok(())
+}
+
+/// The shards in which a change of `member` is made, in order.
+fn shards_for(node: &Node, member: &NodeInfo, change: &Change) -> Vec<ShardId> {
+    let Some(cell) = cells::cell_of(node, member) else { return vec![DIRECTORY] };
+    let data = cells::shards_of(node, &cell);
+    match change {
+        Change::Promote(_) if cell != MAIN_CELL => data,
+        // The directory comes last: it never rejects the removal of a learner, and other cells know the node only from there.
+        Change::Remove(_) if cell != MAIN_CELL => [data, vec![DIRECTORY]].concat(),
+        _ => [vec![DIRECTORY], data].concat(),
+    }
+}
+
+/// Removes a node from the cluster.
+pub(crate) async fn remove(node: &Node, node_id: NodeId) -> Result<(), ApiError> {
+    match node.shards()?.node(node_id) {
+        Some(member) => in_every_shard(node, &member, Change::Remove(node_id)).await,
+        None => Ok(()),
+    }
 }
 
 /// How long the first contact with a node may take.
 const FIRST_CONTACT: Duration = Duration::from_secs(3);
 
-fn bad(field: &'static str, expected: impl Into<String>, got: impl ToString) -> ApiError {
+pub(crate) fn bad(field: &'static str, expected: impl Into<String>, got: impl ToString) -> ApiError {
     ApiError::BadField { field, expected: expected.into(), got: got.to_string() }
 }
 
@@ -84,6 +120,7 @@ fn node_info(address: &NodeAddress, disk_id: [u8; 16]) -> NodeInfo {
 /// What answers at an address, before it is a peer.
 struct Found {
     disk_id: [u8; 16],
+    cell: CellName,
     about: IdentifyResponse,
 }
 
@@ -105,22 +142,46 @@ async fn identify(node: &Node, node_id: NodeId, peer_address: &str) -> Result<Fo
             about.node_id
         )));
     }
-    Ok(Found { disk_id: wire::disk_id_in(&about.disk_id)?, about })
+    let cell = if about.cell.is_empty() { Ok(CellName::default()) } else { about.cell.parse() };
+    Ok(Found {
+        disk_id: wire::disk_id_in(&about.disk_id)?,
+        cell: cell.map_err(ApiError::Precondition)?,
+        about,
+    })
+}
+
+/// Fails unless this node reaches a majority of the directory's voters at their addresses in the membership.
+pub(crate) async fn check_reach(node: &Node, voters: &[pb::Node]) -> Result<(), ApiError> {
+    let attempts =
+        voters.iter().take(limits::NODES).map(|voter| identify(node, voter.node_id, &voter.peer_address));
+    let failures: Vec<ApiError> = join_all(attempts).await.into_iter().filter_map(Result::err).collect();
+    match failures.first() {
+        Some(first) if failures.len() * 2 >= voters.len() => Err(ApiError::Precondition(format!(
+            "node {} cannot reach the nodes of {MAIN_CELL} ({first}): give them addresses that other regions can reach, with \
+             --advertise, --advertise-peer and --update-addresses",
+            node.identity.node_id
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Makes the node at `address` part of the cluster. It must be empty, or part of it already.
-async fn join(node: &Node, address: &NodeAddress, disk_id: [u8; 16]) -> Result<(), ApiError> {
+async fn join(node: &Node, address: &NodeAddress, found: &Found, generation: u64) -> Result<(), ApiError> {
     use concordat_proto::raft::v1::JoinRequest;
     let cluster = node.identity.cluster().ok_or(ApiError::NoCluster)?;
     let node_id = address.node_id;
     let to = address.peer_address.clone();
     let failed = |message: String| PeerError::Broken { node_id, address: to.clone(), message };
     let channel = channel(&to, node.peers.network()).ok_or_else(|| failed("not host:port".into()))?;
+    let directory = node.shards()?.directory().membership();
+    let voters = directory.voter_ids().filter_map(|id| Some(wire::node_out(id, directory.get_node(&id)?)));
     let request = JoinRequest {
         cluster_id: cluster.id,
         data_shards: cluster.data_shards,
         node_id,
-        disk_id: disk_id.to_vec().into(),
+        disk_id: found.disk_id.to_vec().into(),
+        generation,
+        directory_voters: voters.filter(|_| !found.cell.is_main()).collect(),
     };
     match timeout(limits::ADMIN_TIMEOUT, client(channel).join(request)).await {
         Ok(Ok(_)) => Ok(()),

@@ -1,7 +1,7 @@
 //! On Kubernetes: the cluster has the nodes that the StatefulSet is to have, whoever changed their number and however.
 //!
 //! New pods ask to be let in ([`super::admit`]). A pod that is stopped because fewer are wanted leaves the cluster first, and goes on voting
-//! until then. Whoever leads the directory takes out those that could not leave by themselves.
+//! until then. The leader of the cell's first shard takes out those that could not leave by themselves.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{change::administer, leaders::hand_over_all};
 use crate::{
-    cluster::in_every_shard,
+    cells,
+    cluster::{remove, shards_for},
     error::ApiError,
     limits,
     node::Node,
@@ -24,7 +25,7 @@ use crate::{
     types::{NodeId, NodeInfo, ShardId},
 };
 
-/// Takes out nodes that are not wanted any more and did not leave by themselves, while this node leads the directory.
+/// Takes out nodes that are not wanted any more and did not leave by themselves, while this node leads the first shard of its cell.
 pub(crate) async fn run(node: Arc<Node>, end: CancellationToken) {
     let Some(pods) = Pods::of(&node) else { return };
     let complaints = Complaints::default();
@@ -35,7 +36,11 @@ pub(crate) async fn run(node: Arc<Node>, end: CancellationToken) {
             _ = ticks.tick() => {}
         }
         let me = node.identity.node_id;
-        let leads = node.shards.get().is_some_and(|shards| shards.directory().view().leader == Some(me));
+        // A cell without shards has no leader, and its first pod is always wanted.
+        let leads = match node.voting_shards().next() {
+            Some(first) => first.view().leader == Some(me),
+            None => node.cells.is_in_service() && pods.ordinal(&pods.own_address) == Some(0),
+        };
         if !leads || node.drain.is_cancelled() {
             continue;
         }
@@ -47,7 +52,7 @@ pub(crate) async fn run(node: Arc<Node>, end: CancellationToken) {
                         wanted,
                         "removing a node because the StatefulSet was scaled down"
                     );
-                    if let Err(error) = in_every_shard(&node, Change::Remove(gone)).await {
+                    if let Err(error) = remove(&node, gone).await {
                         tracing::warn!(node = gone, "cannot remove the node from the cluster yet: {error}");
                     }
                 }
@@ -136,13 +141,17 @@ impl Pods {
                 Step::Wait(_) => {
                     return Err(ApiError::Precondition("the remaining nodes would have no quorum".into()));
                 }
-                Step::Remove(id) if id != me => in_every_shard(node, Change::Remove(id)).await?,
+                Step::Remove(id) if id != me => remove(node, id).await?,
                 Step::Remove(_) => break,
             }
         }
-        for shard in node.shards()?.iter().filter(|shard| !left.contains(&shard.id())).collect::<Vec<_>>() {
-            administer(node, shard, Change::Remove(me), limits::ADMIN_TIMEOUT).await?;
-            left.insert(shard.id());
+        let shards = node.shards()?;
+        let Some(member) = shards.node(me) else { return Ok(()) };
+        for shard in shards_for(node, &member, &Change::Remove(me)) {
+            if !left.contains(&shard) {
+                administer(node, shard, Change::Remove(me), limits::ADMIN_TIMEOUT).await?;
+                left.insert(shard);
+            }
         }
         Ok(())
     }
@@ -155,8 +164,10 @@ impl Pods {
             let answers = id == me || reachable.contains(&id);
             (id, Member { ordinal: self.ordinal(&info.peer_address), answers })
         };
-        let members: BTreeMap<_, _> = shards.nodes().into_iter().map(member).collect();
-        let voters: Vec<_> = shards.iter().map(|shard| shard.membership().voter_ids().collect()).collect();
+        let own = cells::neighbours(node).into_iter().chain(shards.node(me).map(|info| (me, info)));
+        let members: BTreeMap<_, _> = own.map(member).collect();
+        let voters: Vec<_> =
+            node.voting_shards().map(|shard| shard.membership().voter_ids().collect()).collect();
         next(me, wanted, &members, &voters)
     }
 }

@@ -92,7 +92,7 @@ impl RaftNetworkFactory<TypeConfig> for ShardNetwork {
 
 impl PeerClient {
     fn peer(&self) -> Result<Arc<Peer>, RPCError<TypeConfig>> {
-        self.peer.clone().ok_or_else(|| {
+        self.peer.as_ref().map(|peer| self.network.peers.newest(peer)).ok_or_else(|| {
             RPCError::Unreachable(Unreachable::from_string(format!(
                 "node {} has no usable peer address",
                 self.target

@@ -188,6 +188,16 @@ impl Peers {
         known.insert(node_id, peer.clone());
         Some(peer)
     }
+
+    /// The same node at its newest address. openraft keeps its clients when a member's address changes.
+    pub(crate) fn newest(&self, peer: &Arc<Peer>) -> Arc<Peer> {
+        let known = self.known.lock();
+        known
+            .get(&peer.node_id())
+            .filter(|newest| newest.info.disk_id == peer.info.disk_id)
+            .unwrap_or(peer)
+            .clone()
+    }
 }
 
 /// Keeps a complaint that repeats out of the log.

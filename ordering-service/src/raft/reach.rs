@@ -19,7 +19,7 @@ use super::{
     timing::Timing,
 };
 use crate::{
-    limits::{GATEWAYS_PER_NODE, NODES, ROUND_TRIP_SAMPLES},
+    limits::{GATEWAYS_PER_NODE, NODES, OLDER_GATEWAYS_NAMED, ROUND_TRIP_SAMPLES},
     storage::types::Membership,
     types::{NodeId, NodeInfo, ShardId},
 };
@@ -49,6 +49,8 @@ struct Standing {
     rules: u32,
     /// Its disk is below the reserve.
     disk_full: bool,
+    /// Names of the gateways that watch it and are too old for a catalogue.
+    older_gateways: Vec<String>,
 }
 
 /// At `at`, this leader had a quorum in this term.
@@ -60,6 +62,10 @@ pub struct LeaderProof {
     pub at: Instant,
     /// This node is no member of the leader's shard: it was removed, and hears no more of what is decided.
     pub without_me: bool,
+    /// The generation of the shard's cell. Terms start lower again after a restore.
+    pub generation: u64,
+    /// The last departure that the shard has processed.
+    pub last_departure: u64,
 }
 
 impl Reach {
@@ -144,15 +150,17 @@ impl Reach {
         standing.should_not_lead = answer.should_not_lead;
         standing.rules = answer.rules;
         standing.disk_full = answer.disk_full;
+        standing.older_gateways = answer.older_gateways.iter().take(OLDER_GATEWAYS_NAMED).cloned().collect();
     }
 
     fn note(&self, leader: NodeId, sent: Instant, led: &[LedShard]) {
         let mut proofs = self.proofs.lock();
         for led in led {
             let Some(at) = sent.checked_sub(Duration::from_millis(led.quorum_age_ms)) else { continue };
-            let proof = LeaderProof { leader, term: led.term, at, without_me: led.without_you };
+            let LedShard { term, without_you: without_me, generation, last_departure, .. } = *led;
+            let proof = LeaderProof { leader, term, at, without_me, generation, last_departure };
             let newest = proofs.entry(led.shard).or_insert(proof);
-            if (proof.term, proof.at) > (newest.term, newest.at) {
+            if (proof.generation, proof.term, proof.at) > (newest.generation, newest.term, newest.at) {
                 *newest = proof;
             }
         }
@@ -212,6 +220,13 @@ impl Reach {
         let full: BTreeSet<NodeId> =
             self.standing.lock().iter().filter(|(_, of)| of.disk_full).map(|(node, _)| *node).collect();
         if full.is_empty() { full } else { &full & &self.reachable(limit) }
+    }
+
+    /// Names of the gateways that are too old for a catalogue, and watch a node which answered within `limit`.
+    pub(crate) fn older_gateways(&self, limit: Duration) -> BTreeSet<String> {
+        let (reachable, standing) = (self.reachable(limit), self.standing.lock());
+        let answering = standing.iter().filter(|(node, _)| reachable.contains(node));
+        answering.flat_map(|(_, of)| of.older_gateways.iter().cloned()).collect()
     }
 
     /// The newest rules that the node knows, as it last said.
@@ -302,7 +317,14 @@ mod tests {
         reach.note(2, now, &led(5, 40));
         assert_eq!(
             reach.proof(1),
-            Some(LeaderProof { leader: 2, term: 5, at: now - Duration::from_millis(40), without_me: false })
+            Some(LeaderProof {
+                leader: 2,
+                term: 5,
+                at: now - Duration::from_millis(40),
+                without_me: false,
+                generation: 0,
+                last_departure: 0
+            })
         );
         reach.note(2, now, &led(5, 90));
         assert_eq!(reach.proof(1).map(|p| p.at), Some(now - Duration::from_millis(40)));

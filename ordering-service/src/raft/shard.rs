@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -58,6 +58,8 @@ pub struct Shard {
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
     /// The last log entry that was on disk when the node started.
     started_with: Option<u64>,
+    started_at: Instant,
+    is_recovered: AtomicBool,
     /// The shard is known to be at least at this level; see [`crate::feature_level`].
     pub(crate) feature_level: AtomicU32,
     /// The log holds deleted messages up to this index; 0 for none.
@@ -101,6 +103,8 @@ impl Shard {
             reader,
             confirmations,
             started_with,
+            started_at: Instant::now(),
+            is_recovered: AtomicBool::new(false),
             feature_level,
             erase_upto: AtomicU64::new(0),
         }
@@ -177,6 +181,19 @@ impl Shard {
 
     /// Whether the state machine has caught up with what it held before the node started, so that reads do not go back in time.
     pub(crate) fn has_recovered(&self) -> bool {
+        self.is_recovered.load(Ordering::Relaxed) || {
+            let has_caught_up = self.has_caught_up();
+            self.is_recovered.fetch_or(has_caught_up, Ordering::Relaxed);
+            has_caught_up
+        }
+    }
+
+    /// Whether the shard started with an empty log less than `limit` ago.
+    pub(crate) fn is_newer_than(&self, limit: Duration) -> bool {
+        self.started_with.is_none() && self.started_at.elapsed() < limit
+    }
+
+    fn has_caught_up(&self) -> bool {
         let data = self.data.borrow_watched();
         let applied = data.last_applied.map(|id| id.index);
         let committed = data.cluster_committed.map(|id| id.index);

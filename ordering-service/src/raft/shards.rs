@@ -9,23 +9,30 @@ use service_kit::rng::Randomness;
 
 use super::{
     confirmations::Confirmations,
-    identity::Cluster,
     network::ShardNetwork,
     peer::Peers,
     shard::{Raft, Shard, SharedShard},
     timing::{Timing, raft_config},
 };
 use crate::{
+    cells::CellName,
+    limits::DATA_SHARDS,
     storage::{Storage, StorageError},
-    types::{NodeId, NodeInfo, ShardId},
+    types::{DIRECTORY, NodeId, NodeInfo, ShardId},
 };
 
 /// The shards, once the node belongs to a cluster.
 #[derive(Clone, Default)]
 pub struct SharedShards(Arc<OnceLock<Shards>>);
 
-/// The shards of a cluster: the directory, then the data shards.
-pub struct Shards(Vec<SharedShard>);
+/// The shards that this node stores: the directory, and the data shards of its cell. Shards are added while it runs, and never closed.
+pub struct Shards {
+    directory: SharedShard,
+    /// By shard number, starting with 1.
+    data: [OnceLock<SharedShard>; DATA_SHARDS as usize],
+    parts: ShardParts,
+    config: Arc<openraft::Config>,
+}
 
 /// Why the shards could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +44,11 @@ pub enum StartError {
     Timing(#[from] openraft::ConfigError),
     #[error("shard {shard} could not start: {message}")]
     Raft { shard: ShardId, message: String },
+    #[error(
+        "this node's data belongs to cell {stored}, but its settings name cell {configured}: correct --region and --cell, or start it \
+         with an empty data directory"
+    )]
+    OtherCell { stored: CellName, configured: CellName },
 }
 
 /// What shards are made of.
@@ -51,43 +63,48 @@ pub struct ShardParts {
 }
 
 impl Shards {
-    /// Opens and starts every shard of `cluster`.
-    pub async fn start(cluster: &Cluster, parts: &ShardParts) -> Result<Self, StartError> {
+    /// Starts the directory, the data shards on the disk, and the shards 1 to `bootstrapped`.
+    pub async fn start(bootstrapped: u32, parts: ShardParts) -> Result<Self, StartError> {
         let config = Arc::new(raft_config(&parts.timing, parts.snapshot_every)?);
-        let mut shards = Vec::new();
-        for id in 0..=cluster.data_shards {
-            let opened = parts.storage.shard(id)?;
-            let confirmations = Arc::new(Confirmations::default());
-            let network = ShardNetwork {
-                shard: id,
-                peers: parts.peers.clone(),
-                timing: parts.timing.clone(),
-                randomness: parts.randomness.fork(),
-                confirmations: confirmations.clone(),
-            };
-            let node_id = parts.peers.identity().node_id;
-            let raft = Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine).await;
-            let raft = raft.map_err(|e| StartError::Raft { shard: id, message: e.to_string() })?;
-            shards.push(Arc::new(Shard::new(id, raft, opened.reader, confirmations)));
+        let directory = start_one(DIRECTORY, &parts, &config).await?;
+        let shards = Self { directory, data: std::array::from_fn(|_| OnceLock::new()), parts, config };
+        for id in (1..=bootstrapped).chain(shards.parts.storage.shards()) {
+            shards.open(id).await?;
         }
-        Ok(Self(shards))
+        Ok(shards)
     }
 
-    /// Every shard, the directory first.
+    /// Starts a shard unless it runs already. Calls must not overlap.
+    pub(crate) async fn open(&self, id: ShardId) -> Result<&SharedShard, StartError> {
+        if let Some(shard) = self.get(id) {
+            return Ok(shard);
+        }
+        let too_high =
+            || StartError::Raft { shard: id, message: format!("the highest shard is {DATA_SHARDS}") };
+        let slot = self.data.get(id as usize - 1).ok_or_else(too_high)?;
+        let shard = start_one(id, &self.parts, &self.config).await?;
+        Ok(slot.get_or_init(|| shard))
+    }
+
+    /// Every shard of this node, the directory first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &SharedShard> {
-        self.0.iter()
+        std::iter::once(&self.directory).chain(self.data())
+    }
+
+    /// The data shards of this node, in order.
+    pub fn data(&self) -> impl DoubleEndedIterator<Item = &SharedShard> {
+        self.data.iter().filter_map(OnceLock::get)
     }
 
     pub fn get(&self, id: ShardId) -> Option<&SharedShard> {
-        self.0.get(usize::try_from(id).ok()?)
+        match id.checked_sub(1) {
+            None => Some(&self.directory),
+            Some(index) => self.data.get(index as usize)?.get(),
+        }
     }
 
     pub fn directory(&self) -> &SharedShard {
-        &self.0[0]
-    }
-
-    pub fn data_shards(&self) -> u32 {
-        u32::try_from(self.0.len().saturating_sub(1)).unwrap_or(u32::MAX)
+        &self.directory
     }
 
     /// What the memberships say about a node; the directory's word counts first.
@@ -115,6 +132,26 @@ impl Shards {
             let _ = shard.raft.shutdown().await;
         }
     }
+}
+
+async fn start_one(
+    id: ShardId,
+    parts: &ShardParts,
+    config: &Arc<openraft::Config>,
+) -> Result<SharedShard, StartError> {
+    let opened = parts.storage.shard(id)?;
+    let confirmations = Arc::new(Confirmations::default());
+    let network = ShardNetwork {
+        shard: id,
+        peers: parts.peers.clone(),
+        timing: parts.timing.clone(),
+        randomness: parts.randomness.fork(),
+        confirmations: confirmations.clone(),
+    };
+    let node_id = parts.peers.identity().node_id;
+    let raft = Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine).await;
+    let raft = raft.map_err(|e| StartError::Raft { shard: id, message: e.to_string() })?;
+    Ok(Arc::new(Shard::new(id, raft, opened.reader, confirmations)))
 }
 
 impl SharedShards {

@@ -9,10 +9,10 @@ use std::{
 
 use rustix::fs::{FlockOperation, fcntl_lock};
 
-use super::{error::StorageError, marker::DiskIdentity};
+use super::{cell, error::StorageError, marker::DiskIdentity};
 
 /// All that a node keeps. The marker comes last: without it the others are no data.
-const OWN: [&str; 4] = ["db", "log", "synced", MARKER];
+const OWN: [&str; 5] = ["db", "log", "synced", cell::FILE, MARKER];
 const MARKER: &str = "marker";
 
 /// Whose data is in a directory; nothing if there is none. A directory whose marker is lost or unreadable holds somebody's.
@@ -48,7 +48,7 @@ pub fn replace(from: &Path, to: &Path) -> Result<(), StorageError> {
             _ => {}
         }
     }
-    for name in OWN {
+    for name in OWN.into_iter().filter(|name| *name != cell::FILE || from.join(name).exists()) {
         if name == MARKER {
             sync()?;
         }

@@ -37,7 +37,7 @@ pub struct DiskIdentity {
 pub struct ClusterIdentity {
     /// Drawn when the cluster was formed.
     pub cluster_id: String,
-    /// Data shards beside the directory. Fixed when the cluster was formed.
+    /// Data shards beside the directory. The number at bootstrap: the catalogue lists those added later.
     pub data_shards: u32,
 }
 

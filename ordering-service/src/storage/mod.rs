@@ -3,6 +3,7 @@
 //! [`Storage::open`] checks whose data it is and that nothing synced is missing; [`Storage::shard`] gives the parts of one
 //! shard: its log and its state machine for Raft, and a reader for everybody else.
 
+pub mod cell;
 mod database;
 pub mod error;
 pub mod folder;
@@ -25,9 +26,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::{
+    cell::DiskCell,
     database::{Database, Generation, shards_and_generations},
     log::{
-        medium::Medium,
+        medium::{LogWrite, Medium},
         segments::SegmentMedium,
         sweeper::{Sweep, Sweeper},
         writer::Pipeline,
@@ -61,6 +63,9 @@ struct Inner {
     pipeline: Pipeline,
     shards: Mutex<BTreeMap<ShardId, Arc<ShardState>>>,
     marker: Mutex<DiskIdentity>,
+    cell: Mutex<DiskCell>,
+    /// For [`Storage::sync_committed`]: the commit index of each shard that it has synced.
+    synced_commits: Mutex<BTreeMap<ShardId, LogId>>,
     room: Room,
     medium: Arc<dyn Medium>,
     database: Arc<Database>,
@@ -100,6 +105,8 @@ impl Storage {
             pipeline,
             shards: Mutex::default(),
             marker: Mutex::new(marker),
+            cell: Mutex::new(DiskCell::read(path)?),
+            synced_commits: Mutex::default(),
             room: Room::new(disk, options.disk_reserve_bytes),
             medium,
             database,
@@ -137,6 +144,32 @@ impl Storage {
         }
     }
 
+    /// The cell that this disk belongs to, if it belongs to a cluster.
+    pub fn cell(&self) -> DiskCell {
+        self.0.cell.lock().clone()
+    }
+
+    /// Stores the disk's cell. Durable when it returns.
+    pub(crate) fn set_cell(&self, new: DiskCell) -> Result<(), StorageError> {
+        let mut cell = self.0.cell.lock();
+        if *cell != new {
+            new.write(&self.0.directory)?;
+            *cell = new;
+        }
+        Ok(())
+    }
+
+    /// Makes a shard's commit index durable, so that a restart applies at least what is applied now without hearing from a leader.
+    pub(crate) async fn sync_committed(&self, shard: ShardId) -> Result<(), StorageError> {
+        let committed = self.0.state(shard)?.log.committed();
+        let unsynced = committed.filter(|now| self.0.synced_commits.lock().get(&shard) < Some(now));
+        if let Some(committed) = unsynced {
+            self.0.pipeline.queue().durable(shard, LogWrite::Committed(committed)).await?;
+            self.0.synced_commits.lock().insert(shard, committed);
+        }
+        Ok(())
+    }
+
     /// Shards that this node holds data of.
     pub fn shards(&self) -> Vec<ShardId> {
         shards_and_generations(&self.0.database.family_names()).into_keys().collect()
@@ -167,18 +200,19 @@ impl Storage {
     }
 
     /// Fills a shard that nobody uses yet with a snapshot's bytes, as the state of `members`. Raft elects a leader of them in a term
-    /// after those that the snapshot knows. Durable when it returns.
+    /// after those that the snapshot knows, and the log continues after `min_index` at the earliest. Durable when it returns.
     pub async fn restore(
         &self,
         shard: ShardId,
         chunks: impl IntoIterator<Item = Result<Bytes, StorageError>>,
         members: Membership,
+        min_index: u64,
     ) -> Result<Option<LogId>, StorageError> {
         let mut receiver = self.receive_snapshot(shard)?;
         for chunk in chunks {
             receiver.write(chunk?)?;
         }
-        let (meta, snapshot) = receiver.finish_as(Some(members))?;
+        let (meta, snapshot) = receiver.finish_as(Some(members), min_index)?;
         snapshot.install(&meta, &self.0.state(shard)?).await?;
         if let Some(last) = meta.last_log_id {
             let vote = Vote::new(last.committed_leader_id().term, self.marker().node_id);

@@ -13,12 +13,14 @@ use std::{
     sync::Arc,
 };
 
-use concordat_proto::ordering::v1::{AssignGroup, Command, command};
+use concordat_proto::ordering::v1::{AssignGroup, Catalogue, Command, command};
 use openraft::EntryPayload;
 use prost::Message;
 
 use super::{
-    DiskIdentity, LogEntry, LogId, Storage, StorageError, StorageOptions, folder,
+    DiskIdentity, LogEntry, LogId, Storage, StorageError, StorageOptions,
+    cell::DiskCell,
+    folder,
     limits::{APPLY_BATCH_BYTES, APPLY_BATCH_ENTRIES, APPLY_READ_ENTRIES},
     log::segments::written_again,
     state::{
@@ -26,7 +28,10 @@ use super::{
         shard::ShardState,
     },
 };
-use crate::types::{DIRECTORY, NodeId, Proposed, ShardId};
+use crate::{
+    cells::CellName,
+    types::{DIRECTORY, NodeId, Proposed, ShardId},
+};
 
 /// What a stopped node holds.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -57,6 +62,8 @@ pub struct SalvagedShard {
 pub(crate) struct Salvage {
     pub(crate) storage: Storage,
     pub(crate) found: Salvaged,
+    pub(crate) cell: CellName,
+    pub(crate) catalogue: Option<Catalogue>,
     /// Keeps the node from starting, and from deleting what the copy links to.
     lock: Option<File>,
 }
@@ -79,17 +86,31 @@ impl Salvage {
         let options = StorageOptions { on_fatal: Arc::new(|_| {}), ..StorageOptions::new(node_id, disk_id) };
         let storage = Storage::open(scratch, options)?;
         let data_shards = cluster.data_shards;
-        let shards = (0..=data_shards).map(|shard| apply_log(&*storage.0.state(shard)?));
-        let shards = shards.collect::<Result<_, _>>()?;
-        let groups_relisted = (1..=data_shards).map(|shard| relist(&storage, shard)).sum::<Result<_, _>>()?;
+        let (cell, mut shards) =
+            (DiskCell::read(data_dir)?.name, vec![apply_log(&*storage.0.state(DIRECTORY)?)?]);
+        let catalogue = storage.shard(DIRECTORY)?.reader.catalogue()?;
+        let data: Vec<ShardId> = match &catalogue {
+            Some(catalogue) => catalogue.shards_of(cell.as_str()).collect(),
+            None if cell.is_main() => (1..=data_shards).collect(),
+            None => {
+                return Err(StorageError::Invalid(format!(
+                    "this node never joined cell {cell}: recover another node"
+                )));
+            }
+        };
+        let mut groups_relisted = 0;
+        for shard in data {
+            shards.push(apply_log(&*storage.0.state(shard)?)?);
+            groups_relisted += relist(&storage, shard, catalogue.as_ref())?;
+        }
         let found =
             Salvaged { cluster_id: cluster.cluster_id, node_id, data_shards, shards, groups_relisted };
-        Ok(Salvage { storage, found, lock })
+        Ok(Salvage { storage, found, cell, catalogue, lock })
     }
 
     /// Completes when the copy can be deleted.
     pub(crate) async fn close(self) -> Salvaged {
-        let Salvage { storage, found, lock } = self;
+        let Salvage { storage, found, lock, .. } = self;
         let closed = storage.closed();
         drop(storage);
         closed.await;
@@ -171,7 +192,7 @@ fn apply_all(state: &ShardState, entries: Vec<LogEntry>) -> Result<(), StorageEr
 
 /// Shards replicate independently, so a node may hold a group that its directory does not list yet. Nobody would find that group: adds
 /// those of one shard to the directory, and counts them.
-fn relist(storage: &Storage, shard: ShardId) -> Result<u64, StorageError> {
+fn relist(storage: &Storage, shard: ShardId, catalogue: Option<&Catalogue>) -> Result<u64, StorageError> {
     let (directory, groups) = (storage.shard(DIRECTORY)?.reader, storage.shard(shard)?.reader);
     let (mut after, mut relisted) = (None, 0);
     loop {
@@ -182,7 +203,8 @@ fn relist(storage: &Storage, shard: ShardId) -> Result<u64, StorageError> {
         after = Some(last.clone());
         let mut entries = Vec::new();
         for (group_id, ..) in page {
-            if directory.locate(&group_id)?.is_none() {
+            let has_tag = catalogue.is_some_and(|catalogue| catalogue.shard_by_tag(&group_id).is_some());
+            if !has_tag && directory.locate(&group_id)?.is_none() {
                 let command = Some(command::Command::AssignGroup(AssignGroup {
                     group_id,
                     shard,

@@ -145,6 +145,7 @@ impl TryFrom<Kind> for GroupCommand {
             | Kind::WriteRecord(_)
             | Kind::AnswerGroup(_)
             | Kind::ReportAccount(_)
+            | Kind::ReplaceCatalogue(_)
             | Kind::UseRules(_) => {
                 let (expected, got) = ("a command for one group", "another command".into());
                 return Err(WireError { field: "command", expected, got });

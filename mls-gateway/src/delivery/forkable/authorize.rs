@@ -126,7 +126,12 @@ impl Forkable {
     }
 
     fn reach(&self) -> Reach {
-        Reach::when(self.registry.paths().is_direct(DIRECTORY_SHARD))
+        // In a cut-off region, the nodes of the group's own cell answer from their copy of the directory.
+        let paths = self.registry.paths();
+        Reach::when(
+            paths.is_direct(DIRECTORY_SHARD)
+                || (paths.cluster.board.cells.exist() && paths.is_direct(self.copy.shard)),
+        )
     }
 
     /// Messages never wait for the line of a site.

@@ -3,6 +3,7 @@
 //! One RocksDB. Rows are written as they come and become durable with the next [`Store::sync`], which covers every write before it;
 //! nothing is answered for before that.
 
+mod catalogue;
 mod directory;
 mod erasure;
 mod lost;
@@ -142,9 +143,14 @@ impl Store {
         if kept.exists() {
             std::fs::remove_dir_all(&kept).map_err(io)?;
         }
-        Checkpoint::new(&self.db)?.create_checkpoint(&kept)?;
-        std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(io)?;
-        Ok(kept)
+        self.checkpoint(directory, &kept).map(|()| kept)
+    }
+
+    /// The folder `kept` appears in `directory` only once it is complete.
+    fn checkpoint(&self, directory: &Path, kept: &Path) -> Result<(), StoreError> {
+        Checkpoint::new(&self.db)?.create_checkpoint(kept)?;
+        let synced = std::fs::File::open(directory).and_then(|directory| directory.sync_all());
+        synced.map_err(|error| StoreError::Database(format!("{}: {error}", kept.display())))
     }
 
     /// Deletes every group and takes another identity, atomically.
@@ -154,6 +160,7 @@ impl Store {
             batch.delete_range([kind], [kind + 1]);
         }
         batch.delete(CONTACT);
+        batch.delete(catalogue::CATALOGUE);
         batch.put(MARKER, encode_marker(id, Some(cluster_id)));
         self.write(batch)?;
         self.sync()?;

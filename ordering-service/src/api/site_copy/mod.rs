@@ -82,7 +82,7 @@ impl Watch {
         let Some(first) = requests.message().await? else { return Ok(()) };
         self.change_residents(&first)?;
         // A replica that lags would take the copy back in time.
-        for shard in self.node.readable()?.iter() {
+        for shard in self.node.shards()?.iter() {
             linearize(&self.node, shard).await?;
         }
         let mut scanned = self.applied()?;
@@ -99,7 +99,7 @@ impl Watch {
         self.send_changes(wanted).await?;
         let (mut told, mut next_scan) = (None, Instant::now() + limits::SITE_SCAN_PAUSE);
         loop {
-            let takes_reports = feature_level::is_active(self.node.readable()?.directory(), OFFLINE_CHANGES);
+            let takes_reports = feature_level::is_active(self.node.shards()?.directory(), OFFLINE_CHANGES);
             if told.replace(takes_reports) != Some(takes_reports) {
                 self.send(WatchDirectoryResponse { is_complete: true, takes_reports, ..Default::default() })
                     .await?;
@@ -127,7 +127,7 @@ impl Watch {
 
     /// How far each shard is applied.
     fn applied(&self) -> Result<Vec<u64>, ApiError> {
-        let shards = self.node.readable()?.iter();
+        let shards = self.node.shards()?.iter();
         Ok(shards.map(|shard| shard.reader().last_applied().map_or(0, |last| last.index)).collect())
     }
 
@@ -211,7 +211,7 @@ fn next_page(
     residents: &BTreeSet<ClientId>,
     items: &mut impl Iterator<Item = Item>,
 ) -> Result<WatchDirectoryResponse, ApiError> {
-    let (directory, mut page) = (node.readable()?.directory().reader(), WatchDirectoryResponse::default());
+    let (directory, mut page) = (node.readable_directory()?.reader(), WatchDirectoryResponse::default());
     while page.encoded_len() < limits::SITE_PAGE_BYTES {
         match items.next() {
             Some(Item::Entry(person)) => match scan::entry(directory, &person, residents)? {

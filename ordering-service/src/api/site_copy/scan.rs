@@ -35,11 +35,10 @@ pub(super) fn wanted(
     node: &Node,
     residents: &BTreeSet<ClientId>,
 ) -> Result<Vec<(Digest, u64, Item)>, ApiError> {
-    let shards = node.readable()?;
-    let data: Vec<SharedShard> = shards.iter().skip(1).cloned().collect();
+    let (directory, data) = (node.readable_directory()?, node.readable_data()?);
     let (mut items, mut room) = (Vec::new(), (MAX_SITE_WELCOMES, limits::SITE_WELCOMES_BYTES));
     for person in residents.iter().chain(&fellows(&data, residents)?) {
-        let Some(entry) = entry(shards.directory().reader(), person, residents)? else { continue };
+        let Some(entry) = entry(directory.reader(), person, residents)? else { continue };
         items.push((digest(person.as_bytes()), entry.fingerprint, Item::Entry(person.clone())));
         for device in entry.devices.iter().filter(|_| residents.contains(person)) {
             items.extend(welcomes(&data, &device.client_id, &mut room)?);

@@ -11,7 +11,7 @@ use concordat_proto::{
     convert::{self, NEEDS_TREE},
     log::v1::{Reason, Refused, content::Content},
     ordering::v1::{
-        Command, GroupSubmission, NotLeader, Outcome, Overloaded, Submission, Unknown,
+        AssignGroup, Command, GroupSubmission, NotLeader, Outcome, Overloaded, Submission, Unknown,
         command::Command as Kind, outcome::Outcome as Answer,
     },
     raft::v1::SubmitRequest,
@@ -43,9 +43,8 @@ use crate::{
         peer::Peer,
         proposals::{Proposal, Proposals, Sink},
         shard::SharedShard,
-        shards::Shards,
     },
-    types::{Proposed, ShardId},
+    types::{DIRECTORY, NodeInfo, Proposed, ShardId},
 };
 
 pub(crate) struct Admission {
@@ -53,8 +52,8 @@ pub(crate) struct Admission {
     load: Arc<NodeLoad>,
     commits: Arc<CommitQueue>,
     pub(crate) staging: Staging,
-    /// By shard, once the node belongs to a cluster.
-    proposals: OnceLock<Vec<Arc<Proposals>>>,
+    /// By shard, from its first submission on.
+    proposals: [OnceLock<Arc<Proposals>>; limits::DATA_SHARDS as usize + 1],
 }
 
 /// What is to be proposed together, by shard.
@@ -69,7 +68,7 @@ impl Admission {
             load: Arc::default(),
             commits,
             staging: Staging::default(),
-            proposals: OnceLock::new(),
+            proposals: std::array::from_fn(|_| OnceLock::new()),
         });
         tokio::spawn(decide_again(Arc::downgrade(&admission), waited));
         admission
@@ -228,16 +227,16 @@ impl Admission {
             Ok(command) => &**command,
             Err(refusal) => return Look::refuse(refusal.clone()),
         };
-        let shard = match shard_for(shards, submission.shard, command) {
-            Ok(shard) => shard,
-            Err(refusal) => return Look::refuse(refusal),
+        if !Spec::of(command).shard.includes(submission.shard) {
+            return Look::refuse(wrong_shard(&self.node, submission.shard, Spec::of(command).shard));
+        }
+        let Some(shard) = shards.get(submission.shard) else {
+            return self.not_here(submission.shard, command);
         };
         if let Kind::AssignGroup(assign) = command
-            && !(1..=shards.data_shards()).contains(&assign.shard)
+            && let Some(rejected) = self.check_assignment(submission.shard, assign)
         {
-            // The first assignment of a group id is for good.
-            let expected = format!("1 to {}", shards.data_shards());
-            return Look::refuse(malformed("the shard of a new group", &expected, assign.shard));
+            return rejected;
         }
         let Kind::Group(group) = command else { return Look::Propose(shard) };
         if !is_commit(group) {
@@ -256,6 +255,30 @@ impl Admission {
             }
             Err(error) => Look::decided(unknown(error)),
         }
+    }
+
+    /// The answer for a shard that this node does not store.
+    fn not_here(&self, shard: ShardId, command: &Kind) -> Look<'_> {
+        // The gateway's catalogue may be newer than this node's.
+        if self.node.catalogue().is_none() || shard > limits::DATA_SHARDS {
+            return Look::refuse(wrong_shard(&self.node, shard, Spec::of(command).shard));
+        }
+        let hint = |(leader_node_id, info): (_, NodeInfo)| NotLeader {
+            leader_node_id,
+            leader_address: info.address,
+        };
+        Look::decided(answer(Answer::NotLeader(self.node.leader_of(shard).map(hint).unwrap_or_default())))
+    }
+
+    /// The first assignment of a group id is for good, so it must be made by the id's judge, and name a shard that exists.
+    fn check_assignment(&self, judge: ShardId, assign: &AssignGroup) -> Option<Look<'_>> {
+        if judge == DIRECTORY {
+            let last = self.node.data_shards();
+            let missing = || malformed("the shard of a new group", &format!("1 to {last}"), assign.shard);
+            return (!(1..=last).contains(&assign.shard)).then(|| Look::refuse(missing()));
+        }
+        let tagged = self.node.catalogue().and_then(|catalogue| catalogue.shard_by_tag(&assign.group_id));
+        (tagged != Some(judge)).then(|| Look::refuse(wrong_shard(&self.node, judge, ShardKind::Directory)))
     }
 
     /// Nothing after the newest checkpoint is ever deleted, so retention would wait for the next one.
@@ -287,14 +310,13 @@ impl Admission {
     }
 
     fn proposals(&self, shard: ShardId) -> Option<&Arc<Proposals>> {
-        let shards = self.node.shards.get()?;
-        let proposals = self.proposals.get_or_init(|| shards.iter().cloned().map(Proposals::new).collect());
-        proposals.get(usize::try_from(shard).ok()?)
+        let own = self.node.shards.get()?.get(shard)?;
+        Some(self.proposals.get(shard as usize)?.get_or_init(|| Proposals::new(own.clone())))
     }
 
     /// The node that leads a shard, if it is another one.
     fn other_leader(&self, shard: ShardId) -> Option<Arc<Peer>> {
-        let (leader, info) = self.node.shards.get()?.get(shard)?.leader()?;
+        let (leader, info) = self.node.leader_of(shard)?;
         (leader != self.node.identity.node_id).then(|| self.node.peers.get(leader, &info)).flatten()
     }
 }
@@ -366,23 +388,19 @@ fn is_commit(group: &GroupSubmission) -> bool {
     matches!(group.content.as_ref().and_then(|c| c.content.as_ref()), Some(Content::Commit(_)))
 }
 
-/// The shard that a submission names, if its command belongs there.
-fn shard_for<'a>(shards: &'a Shards, shard: ShardId, command: &Kind) -> Result<&'a SharedShard, Refused> {
-    let kind = Spec::of(command).shard;
-    if let Some(shard) = shards.get(shard).filter(|_| kind.includes(shard)) {
-        return Ok(shard);
-    }
+/// The refusal of a command that belongs in another shard.
+fn wrong_shard(node: &Node, shard: ShardId, kind: ShardKind) -> Refused {
     let expected = match kind {
         ShardKind::Directory => "0".to_owned(),
-        ShardKind::Data => format!("1 to {}", shards.data_shards()),
-        ShardKind::Any => format!("0 to {}", shards.data_shards()),
+        ShardKind::Data => format!("1 to {}", node.data_shards()),
+        ShardKind::Any => format!("0 to {}", node.data_shards()),
     };
     let message = format!(
         "this command belongs to shard {expected}, but was sent to shard {shard}: locate the group first"
     );
     let mut refusal = refused(Reason::WrongShard, message);
     refusal.metadata = HashMap::from([("expected".into(), expected), ("got".into(), shard.to_string())]);
-    Err(refusal)
+    refusal
 }
 
 pub(super) fn answer(kind: Answer) -> Outcome {

@@ -26,7 +26,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Follow {
     /// The group's or client's id.
-    key: Bytes,
+    pub(crate) key: Bytes,
     place: Cursor,
     /// A quorum has confirmed how far the log goes since following began.
     pub(crate) confirmed: bool,
@@ -165,8 +165,7 @@ impl Follow {
 
     fn try_read(mut self, node: &Arc<Node>) -> Result<Page, ApiError> {
         if let Cursor::Start { seq, chain } = self.place {
-            let shards = node.readable()?;
-            let (shard, head) = find::group(shards, &self.key)?.ok_or_else(find::not_found)?;
+            let (shard, head) = find::group(node, &self.key)?.ok_or_else(find::not_found)?;
             find::check_cursor(shard.reader(), &self.key, &head, seq, chain)??;
             let chain = chain.map(|chain| chain.to_bytes()).unwrap_or_default();
             self.place = Cursor::Group { shard, seq, chain, caught_up: false };
@@ -210,11 +209,12 @@ impl Follow {
     }
 
     fn read_inbox(mut self, node: &Arc<Node>) -> Result<Page, ApiError> {
+        let data = node.readable_data()?;
         if let Some(person) = &self.person {
-            let mut versions = node.readable()?.iter().map(|shard| shard.reader().account_version(person));
+            let shards = data.iter().chain([node.readable_directory()?]);
+            let mut versions = shards.map(|shard| shard.reader().account_version(person));
             self.account_version = versions.try_fold(1_u64, |sum, of| of.map(|of| sum.saturating_add(of)))?;
         }
-        let data: Vec<SharedShard> = node.readable()?.iter().skip(1).cloned().collect();
         let Cursor::Inbox { positions } = &mut self.place else {
             return Err(ApiError::Precondition("not an inbox".into()));
         };
@@ -250,7 +250,7 @@ impl Page {
 
 /// Where the log begins, and how to come back into the group.
 fn pruned(node: &Node, group_id: &Bytes) -> Result<Page, ApiError> {
-    let (shard, head) = find::group(node.readable()?, group_id)?.ok_or_else(find::not_found)?;
+    let (shard, head) = find::group(node, group_id)?.ok_or_else(find::not_found)?;
     let reader = shard.reader();
     let group_info = reader.group_info(group_id)?.filter(|info| info.epoch == head.epoch);
     let pruned = Pruned {

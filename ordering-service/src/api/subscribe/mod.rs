@@ -20,8 +20,8 @@ use tonic::{Code, Status, Streaming};
 
 use self::follow::{Follow, Next, Page};
 use crate::{
+    api::find,
     client_scope::ClientScope,
-    consensus::linearize,
     error::{ApiError, malformed},
     hub::DirtySet,
     limits,
@@ -75,7 +75,7 @@ impl Drop for OpenStream {
 }
 
 /// For these subscriptions: did quorums confirm how far the logs go?
-type Question = BoxFuture<'static, (Vec<u64>, Result<(), ApiError>)>;
+type Question = BoxFuture<'static, Vec<(u64, Result<(), ApiError>)>>;
 
 type Out = mpsc::Sender<Result<SubscribeResponse, Status>>;
 
@@ -109,7 +109,7 @@ impl Subscriber {
                     Ok(request) => self.take(request).await,
                     Err(_) => return,
                 },
-                Some((ids, confirmed)) = next(&mut self.confirming) => self.confirmed(ids, confirmed).await,
+                Some(answers) = next(&mut self.confirming) => self.confirmed(answers).await,
                 signal = dirty.next_signal() => send(&self.out, 0, vec![Response::Signal(signal)]).await,
                 first = dirty.next() => self.visit(first).await,
             };
@@ -244,22 +244,30 @@ impl Subscriber {
             return;
         }
         let (node, ids) = (self.node.clone(), std::mem::take(&mut self.unconfirmed));
-        self.confirming = Some(Box::pin(async move { (ids, linearize_all(&node).await) }));
+        let (ids, groups): (Vec<_>, _) =
+            ids.into_iter().filter_map(|id| Some((id, self.follows.get(&id)?.key.clone()))).unzip();
+        self.confirming = Some(Box::pin(async move {
+            match find::catch_up(&node, groups).await {
+                Ok(results) => ids.into_iter().zip(results).collect(),
+                Err(error) => {
+                    ids.into_iter().map(|id| (id, Err(ApiError::Precondition(error.to_string())))).collect()
+                }
+            }
+        }));
     }
 
-    async fn confirmed(&mut self, ids: Vec<u64>, confirmed: Result<(), ApiError>) -> Result<(), Status> {
+    async fn confirmed(&mut self, answers: Vec<(u64, Result<(), ApiError>)>) -> Result<(), Status> {
         self.confirming = None;
-        let refusal = confirmed.err().map(|error| Page::end(error).responses);
-        for id in ids {
+        for (id, confirmed) in answers {
             let Some(follow) = self.follows.get_mut(&id) else { continue };
-            match &refusal {
-                None => {
+            match confirmed {
+                Ok(()) => {
                     follow.confirmed = true;
                     self.dirty.mark(id);
                 }
-                Some(refusal) => {
+                Err(error) => {
                     self.unfollow(id);
-                    send(&self.out, id, refusal.clone()).await?;
+                    send(&self.out, id, Page::end(error).responses).await?;
                 }
             }
         }
@@ -292,13 +300,6 @@ async fn next<T>(question: &mut Option<BoxFuture<'static, T>>) -> Option<T> {
         Some(question) => Some(question.await),
         None => None,
     }
-}
-
-async fn linearize_all(node: &Arc<Node>) -> Result<(), ApiError> {
-    for shard in node.readable()?.iter() {
-        linearize(node, shard).await?;
-    }
-    Ok(())
 }
 
 /// Reads page after page until enough is read for one visit; what is left keeps its mark.

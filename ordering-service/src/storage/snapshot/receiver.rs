@@ -69,20 +69,22 @@ impl SnapshotReceiver {
 
     /// The snapshot is complete and durable. Says what it covers.
     pub fn finish(self) -> Result<(SnapshotMeta, SnapshotHandle), StorageError> {
-        self.finish_as(None)
+        self.finish_as(None, 0)
     }
 
     /// Finishes the snapshot. `members`, if given, replace the sender's membership.
     pub(crate) fn finish_as(
         mut self,
         members: Option<Membership>,
+        min_index: u64,
     ) -> Result<(SnapshotMeta, SnapshotHandle), StorageError> {
         std::mem::replace(&mut self.frames, FrameReader::new()).finish()?;
         self.rows.finish()?;
-        let Some((last_log_id, mut last_membership, mut position)) = self.header.take() else {
+        let Some((mut last_log_id, mut last_membership, mut position)) = self.header.take() else {
             return Err(StorageError::BadSnapshot("it has no header".into()));
         };
         if let Some(members) = members {
+            last_log_id.iter_mut().for_each(|last| last.index = last.index.max(min_index));
             last_membership = StoredMembership::new(last_log_id, members);
             position = encode_position(last_log_id.as_ref(), &last_membership).into();
         }

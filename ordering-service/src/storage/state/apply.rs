@@ -139,7 +139,7 @@ fn command(
     let Spec { name, shard, since, .. } = Spec::of(&command);
     if !shard.includes(batch.state.shard) {
         let message = match shard {
-            ShardKind::Directory => "this command is for the directory shard: send it to shard 0",
+            ShardKind::Directory => directory::FOR_THE_DIRECTORY,
             _ => "this command is for a data shard: locate the group, and send the command to its shard",
         };
         return Ok((name, refused(Reason::WrongShard, message), false));
@@ -154,6 +154,7 @@ fn command(
         Kind::Group(submission) => groups::submit(batch, submission, origin)?,
         Kind::AckWelcomes(ack) => (inbox::acknowledge(batch, ack)?, false),
         Kind::AssignGroup(assign) => (directory::assign(batch, assign)?, false),
+        Kind::ReplaceCatalogue(next) => (directory::replace_catalogue(batch, &next)?, false),
         Kind::UploadKeyPackages(upload) => (key_packages::upload(batch, upload, origin)?, false),
         Kind::ClaimKeyPackage(claim) => (key_packages::claim(batch, claim, origin)?, false),
         Kind::ClaimKeyPackages(claim) => (key_packages::claim_several(batch, claim, origin)?, false),
@@ -183,7 +184,12 @@ fn command(
             )?,
             false,
         ),
-        Kind::ForgetDevices(command) => (departures::forget(batch, command.devices, origin)?, false),
+        Kind::ForgetDevices(command) => {
+            if command.restarts {
+                departures::restart(batch)?;
+            }
+            (departures::forget(batch, command.devices, origin)?, false)
+        }
         Kind::WriteRecord(command) => (account_records::write(batch, command, origin)?, false),
         Kind::AnswerGroup(command) => (participants::answer(batch, command, origin)?, false),
         Kind::UseRules(newer) => (use_rules(batch, newer)?, false),

@@ -233,7 +233,7 @@ impl<'a> Batch<'a> {
         self.inboxes.insert(client, position);
     }
 
-    /// An account's restriction has changed.
+    /// An account's restriction, or the catalogue, has changed.
     pub(crate) fn restricted(&mut self) {
         self.news.push(Advanced::Restrictions);
     }

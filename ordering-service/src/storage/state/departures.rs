@@ -19,7 +19,7 @@ use super::{
     wakeups,
 };
 use crate::{
-    feature_level::{MEMBERSHIP, PEOPLE},
+    feature_level::{CELLS, MEMBERSHIP, PEOPLE},
     storage::error::StorageError,
     types::DIRECTORY,
 };
@@ -42,6 +42,14 @@ pub(super) fn begin(
         batch.put_number(&RowKey::Erased { number }, at_ms.max(1));
     }
     delete_rows(batch, client.as_bytes())
+}
+
+/// Makes a data shard process the directory's queue from its start.
+pub(super) fn restart(batch: &mut Batch<'_>) -> Result<(), StorageError> {
+    if batch.state.shard != DIRECTORY && batch.rules()? >= CELLS {
+        batch.delete(&RowKey::LastDeparture);
+    }
+    Ok(())
 }
 
 /// A step of a data shard, or the directory's last one. The same command again changes nothing.

@@ -1,19 +1,66 @@
-//! Which shard a group lives in. The first assignment of a group id wins for good.
+//! Which shard a group lives in, and which cell a shard. The first assignment of a group id wins for good.
+//!
+//! Each id has one judge: the data shard whose tag it ends with, or else the directory.
 
 use concordat_proto::{
+    catalogue::tag_of,
     convert,
     log::v1::{Reason, Refused},
-    ordering::v1::{AssignGroup, GroupAssigned, outcome::Outcome},
+    ordering::v1::{AssignGroup, Catalogue, CatalogueStored, GroupAssigned, outcome::Outcome},
+};
+use prost::Message;
+
+use super::{batch::Batch, keys::RowKey, reader::ShardReader};
+use crate::{
+    cells::rules,
+    feature_level::{CELLS, ROSTERS},
+    storage::{error::StorageError, limits::MAX_SHARDS},
+    types::DIRECTORY,
 };
 
-use super::{batch::Batch, keys::RowKey};
-use crate::{
-    feature_level::ROSTERS,
-    storage::{error::StorageError, limits::MAX_SHARDS},
-};
+pub(super) const FOR_THE_DIRECTORY: &str = "this command is for the directory shard: send it to shard 0";
+
+/// Stores the next version of the catalogue, unless another one has come first.
+pub(super) fn replace_catalogue(batch: &mut Batch<'_>, next: &Catalogue) -> Result<Outcome, StorageError> {
+    let stored = catalogue(batch)?;
+    let mut version = stored.as_ref().map_or(0, |stored| stored.version);
+    if rules::follows(next, stored.as_ref()) {
+        batch.put(&RowKey::Catalogue, next.encode_to_vec());
+        batch.restricted();
+        version = next.version;
+    }
+    Ok(Outcome::CatalogueStored(CatalogueStored { version }))
+}
+
+fn catalogue(batch: &Batch<'_>) -> Result<Option<Catalogue>, StorageError> {
+    let row = batch.get(&RowKey::Catalogue)?;
+    row.map(Catalogue::decode).transpose().map_err(|error| batch.rows.bad_row("the catalogue", error))
+}
+
+impl ShardReader {
+    /// The catalogue of cells, if the cluster has one. For the directory shard.
+    pub(crate) fn catalogue(&self) -> Result<Option<Catalogue>, StorageError> {
+        catalogue(&Batch::new(&self.state)?)
+    }
+}
+
+/// Why this shard may not assign the id. A data shard does not know its tag, so its leader has checked that.
+fn other_judge(batch: &Batch<'_>, assign: &AssignGroup) -> Result<Option<String>, StorageError> {
+    let (own, may_have_tag) = (batch.state.shard, tag_of(&assign.group_id).is_some());
+    if own != DIRECTORY {
+        let is_judge = may_have_tag && assign.shard == own && batch.rules()? >= CELLS;
+        return Ok((!is_judge).then(|| FOR_THE_DIRECTORY.to_owned()));
+    }
+    let catalogue = if may_have_tag { catalogue(batch)? } else { None };
+    let judge = catalogue.and_then(|catalogue| catalogue.shard_by_tag(&assign.group_id));
+    Ok(judge.map(|shard| format!("this group id ends with the tag of shard {shard}: send the command there")))
+}
 
 /// Assigns a group to the shard wanted, or answers the shard that it has already.
 pub(super) fn assign(batch: &mut Batch<'_>, assign: AssignGroup) -> Result<Outcome, StorageError> {
+    if let Some(message) = other_judge(batch, &assign)? {
+        return Ok(Outcome::Refused(convert::refused(Reason::WrongShard, message, [])));
+    }
     let AssignGroup { group_id, shard, predecessor } = assign;
     if let Err(error) = convert::group_id("group_id", group_id.clone()) {
         return Ok(Outcome::Refused(Refused::from(&error)));

@@ -63,6 +63,7 @@
 //! | 56 | | the rules that hold, if they are not the first ones |
 //! | 57 | gateway | the lease of a site |
 //! | 58 | number | when the account of this departed device was erased |
+//! | 59 | | the catalogue of cells |
 
 use bytes::Bytes;
 
@@ -130,6 +131,7 @@ const UNSTABLE: u8 = 0x55;
 const RULES: u8 = 0x56;
 const LEASE: u8 = 0x57;
 const ERASED: u8 = 0x58;
+const CATALOGUE: u8 = 0x59;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RowKey<'a> {
@@ -303,6 +305,7 @@ pub(crate) enum RowKey<'a> {
         group: &'a [u8],
     },
     Rules,
+    Catalogue,
     Stamp {
         group: &'a [u8],
         index: u32,
@@ -402,6 +405,7 @@ impl RowKey<'_> {
             RowKey::Noted => key(NOTED),
             RowKey::Unstable { group } => key(UNSTABLE).name(group),
             RowKey::Rules => key(RULES),
+            RowKey::Catalogue => key(CATALOGUE),
             RowKey::Stamp { group, index } => key(STAMP).name(group).int(index.into()),
             RowKey::HeldBans { group } => key(HELD_BANS).name(group),
             RowKey::RemovalEpoch { group } => key(REMOVAL_EPOCH).name(group),
@@ -514,7 +518,7 @@ pub(crate) fn row_kind(key: &[u8]) -> Result<RowKind, DecodeError> {
             | OPEN | GROUP_OF | GATEWAY | OWED | NOTED | UNSTABLE | RULES | ROSTER | TENURE | SEAT
             | INVITER | PREDECESSOR | CREATOR | CREATED | TOMBSTONE | ERASING | ACCOUNT | RESTRICTION
             | DEPARTURE | LAST_DEPARTURE | ERASURES | LEASE | STAMP | HELD_BANS | PARTY | REMOVAL_EPOCH
-            | PARTICIPANT | ACCOUNT_VERSION | ACCOUNT_RECORD | RECORD_USAGE | ERASED),
+            | PARTICIPANT | ACCOUNT_VERSION | ACCOUNT_RECORD | RECORD_USAGE | ERASED | CATALOGUE),
         ) => Ok(RowKind::Plain),
         Some(&got) => Err(DecodeError::Value { what: "row tag", got: got.into() }),
         None => Err(DecodeError::Short { what: "row tag", needed: 1, left: 0 }),
@@ -638,6 +642,7 @@ mod tests {
             NOTED => RowKey::Noted,
             UNSTABLE => RowKey::Unstable { group: take_name(&mut rest) },
             RULES => RowKey::Rules,
+            CATALOGUE => RowKey::Catalogue,
             WELCOME => RowKey::Welcome { client: take_name(&mut rest), position: number() },
             INVITER => RowKey::Inviter { client: take_name(&mut rest), position: number() },
             ROSTER => RowKey::Roster { group: take_name(&mut rest) },
@@ -724,6 +729,7 @@ mod tests {
                 RowKey::Noted,
                 RowKey::Unstable { group },
                 RowKey::Rules,
+                RowKey::Catalogue,
             ];
             prop_assert_eq!(trailing_name(&RowKey::Open { group }.encode(), 0).unwrap(), group);
             prop_assert_eq!(trailing_name(&RowKey::GroupOf { gateway, group }.encode(), 16).unwrap(), group);

@@ -468,9 +468,8 @@ pub enum Advanced {
         position: u64,
     },
     /// Its groups, devices, blocks or records have changed.
-    Account {
-        person: Bytes,
-    },
+    Account { person: Bytes },
+    /// The restrictions of accounts, or the catalogue of cells.
     Restrictions,
     MemberGone {
         group_id: Bytes,

@@ -1,0 +1,80 @@
+//! What a gateway does when the catalogue of cells changes: it stores it, and updates its metrics.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use service_kit::clock::ticker;
+use tokio::sync::watch;
+
+use crate::{
+    cluster::{Cluster, modes::Mode},
+    demls::Store,
+    limits::CELL_METRICS_INTERVAL,
+    metrics,
+};
+
+/// Stores each new catalogue. Never returns.
+pub(crate) async fn store(cluster: Arc<Cluster>, store: Arc<Store>) {
+    let mut changes = cluster.board.cells.changes();
+    // `cluster` holds the sender.
+    loop {
+        let newest = changes.borrow_and_update().clone();
+        if let Some((newest, first)) = newest.zip(cluster.board.cells.first().map(|first| first.version)) {
+            let of_task = Arc::clone(&store);
+            if let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || of_task.put_catalogue(first, &newest)).await
+            {
+                tracing::warn!(%error, "the catalogue of cells is not stored yet");
+                store.writable().await;
+                continue;
+            }
+        }
+        let _ = changes.changed().await;
+    }
+}
+
+/// The name under which gateways link their relays. A gateway that has set its copies of a restored cell aside must not exchange entries
+/// with one that has not, so the name includes the last restore that this process started with.
+pub(crate) fn relay_name(cluster: &Cluster, cluster_id: &str) -> String {
+    match cluster
+        .board
+        .cells
+        .first()
+        .into_iter()
+        .flat_map(|first| &first.cells)
+        .map(|cell| cell.generation)
+        .max()
+    {
+        None | Some(0) => cluster_id.to_owned(),
+        Some(generation) => format!("{cluster_id}+{generation}"),
+    }
+}
+
+/// Sets the relay's name for a gateway that belongs to `cluster_id`, and again when it receives its first catalogue.
+pub(crate) async fn name_relay(cluster: &Cluster, cluster_id: &str, name: &watch::Sender<Option<String>>) {
+    name.send_replace(Some(relay_name(cluster, cluster_id)));
+    // `cluster` holds the sender.
+    let _ = cluster.board.cells.changes().wait_for(Option::is_some).await.map(drop);
+    name.send_replace(Some(relay_name(cluster, cluster_id)));
+}
+
+/// Keeps the metrics of cells up to date, and logs each cell that this process can no longer use. Never returns.
+pub(crate) async fn observe(cluster: Arc<Cluster>) {
+    let (cells, mut logged) = (&cluster.board.cells, BTreeSet::new());
+    let _ = cells.changes().wait_for(Option::is_some).await.map(drop);
+    let mut ticks = ticker(CELL_METRICS_INTERVAL);
+    loop {
+        ticks.tick().await;
+        let catalogue = cells.catalogue().unwrap_or_default();
+        for shard in &catalogue.shards {
+            metrics::shard_of_cell(shard.shard, &shard.cell, cluster.is_in_own_region(shard.shard));
+        }
+        for cell in catalogue.shards.iter().map(|shard| &shard.cell).collect::<BTreeSet<_>>() {
+            let is_reachable =
+                catalogue.shards_of(cell).any(|shard| cluster.modes.of(shard) != Mode::Unavailable);
+            metrics::cell(cell, is_reachable, cells.needs_restart(cell));
+            if cells.needs_restart(cell) && logged.insert(cell.clone()) {
+                tracing::error!(cell, "this cell was given up: restart this gateway to use it again");
+            }
+        }
+    }
+}

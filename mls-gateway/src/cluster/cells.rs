@@ -1,0 +1,199 @@
+//! What this gateway knows about the cluster's cells: the newest catalogue, and which nodes it may use.
+//!
+//! A restored cell has lost the end of its logs, so this gateway's caches and DeMLS copies may be ahead of them. They are valid as of the
+//! catalogue that the process started with, and a cell that was given up after that is not used until the next start.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use concordat_proto::{
+    catalogue::region_of,
+    ordering::v1::{Catalogue, QuorumState},
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
+
+use crate::limits::{CONNECT_TIMEOUT, FIRST_DATA_SHARD, SHARDS_MAX};
+
+pub struct Cells {
+    newest: watch::Sender<Option<Arc<Catalogue>>>,
+    first: OnceLock<Arc<Catalogue>>,
+    /// A node has reported, so it is known whether there is a catalogue.
+    is_known: watch::Sender<bool>,
+    started: Instant,
+    /// When the number of shards last grew.
+    grown_at: Mutex<Instant>,
+}
+
+impl Default for Cells {
+    fn default() -> Self {
+        let (newest, first, is_known) = Default::default();
+        Self { newest, first, is_known, started: Instant::now(), grown_at: Mutex::new(Instant::now()) }
+    }
+}
+
+impl Cells {
+    /// The newest catalogue, if the cluster has one.
+    pub(crate) fn catalogue(&self) -> Option<Arc<Catalogue>> {
+        self.newest.borrow().clone()
+    }
+
+    pub(crate) fn exist(&self) -> bool {
+        self.first.get().is_some()
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<Option<Arc<Catalogue>>> {
+        self.newest.subscribe()
+    }
+
+    /// Waits for the first report of a node, if this gateway has only just started.
+    pub(crate) async fn until_known(&self) {
+        let _ =
+            timeout_at(self.started + CONNECT_TIMEOUT, self.is_known.subscribe().wait_for(|known| *known))
+                .await;
+    }
+
+    /// The catalogue that this process started with.
+    pub(crate) fn first(&self) -> Option<&Catalogue> {
+        self.first.get().map(|first| &**first)
+    }
+
+    /// Keeps a catalogue unless a newer one is known.
+    pub(crate) fn learn(&self, catalogue: Catalogue) {
+        if catalogue.data_shards() >= SHARDS_MAX {
+            return;
+        }
+        self.newest.send_if_modified(|known| {
+            let is_news =
+                known.as_ref().is_none_or(|known| known.version <= catalogue.version && **known != catalogue);
+            if is_news {
+                if known.as_ref().is_none_or(|known| known.data_shards() < catalogue.data_shards()) {
+                    *self.grown_at.lock() = Instant::now();
+                }
+                let catalogue = known.insert(Arc::new(catalogue));
+                self.first.get_or_init(|| Arc::clone(catalogue));
+            }
+            is_news
+        });
+        self.is_known.send_replace(true);
+    }
+
+    /// Takes the catalogue out of a node's report. Returns whether the node may be used.
+    pub(super) fn report(&self, state: &mut QuorumState) -> bool {
+        if let Some(catalogue) = state.catalogue.take() {
+            self.learn(catalogue);
+        }
+        self.is_known.send_if_modified(|known| !std::mem::replace(known, true));
+        let generation = self.newest.borrow().as_ref().map_or(0, |newest| newest.generation(&state.cell));
+        state.generation >= generation && !self.needs_restart(&state.cell)
+    }
+
+    /// Whether the cell was given up after this gateway started.
+    pub(crate) fn needs_restart(&self, cell: &str) -> bool {
+        let newest = self.newest.borrow();
+        newest
+            .as_ref()
+            .zip(self.first())
+            .is_some_and(|(newest, first)| newest.generation(cell) > first.version)
+    }
+
+    /// Whether some shards are known for less than `limit`, so that their nodes may not be connected yet.
+    pub(super) fn have_grown_within(&self, limit: Duration) -> bool {
+        self.grown_at.lock().elapsed() < limit
+    }
+
+    /// The first shard of the cell that stores `shard`. It stands for that cell wherever a node is chosen.
+    pub(super) fn first_shard_beside(&self, shard: u32) -> u32 {
+        let newest = self.newest.borrow();
+        let first = newest.as_ref().and_then(|all| all.shards_of(&all.shard(shard)?.cell).next());
+        first.unwrap_or(FIRST_DATA_SHARD)
+    }
+
+    /// The first shard of each cell.
+    pub(super) fn first_shards(&self) -> BTreeSet<u32> {
+        let last = self.newest.borrow().as_ref().map_or(FIRST_DATA_SHARD, |all| all.data_shards());
+        (FIRST_DATA_SHARD..=last).map(|shard| self.first_shard_beside(shard)).collect()
+    }
+
+    /// The last of the consecutive shards from `shard` on that are in one cell. `None` after the last shard.
+    pub(super) fn end_of_run(&self, shard: u32) -> Option<u32> {
+        let catalogue = self.catalogue()?;
+        let cell = &catalogue.shard(shard)?.cell;
+        (shard..).take_while(|next| catalogue.shard(*next).is_some_and(|next| next.cell == *cell)).last()
+    }
+
+    /// The shard whose tag a group id has.
+    pub(crate) fn shard_by_tag(&self, group_id: &[u8]) -> Option<u32> {
+        self.newest.borrow().as_ref()?.shard_by_tag(group_id)
+    }
+
+    /// The region of a data shard, if there is a catalogue.
+    pub(crate) fn region(&self, shard: u32) -> Option<String> {
+        Some(region_of(&self.newest.borrow().as_ref()?.shard(shard)?.cell).to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use concordat_proto::ordering::v1::{Cell, CellShard};
+
+    use super::*;
+
+    fn catalogue(version: u64, eu_generation: u64) -> Catalogue {
+        let cells = ["main/1", "main/1", "eu/1", "eu/1", "main/1"];
+        let shard =
+            |(shard, cell): (u32, &str)| CellShard { shard, cell: cell.into(), ..CellShard::default() };
+        Catalogue {
+            version,
+            cells: vec![Cell { name: "eu/1".into(), generation: eu_generation, state: 0 }],
+            shards: (1..).zip(cells).map(shard).collect(),
+            members: Vec::new(),
+        }
+    }
+
+    fn report(cells: &Cells, cell: &str, generation: u64, catalogue: Catalogue) -> bool {
+        cells.report(&mut QuorumState {
+            cell: cell.into(),
+            generation,
+            catalogue: Some(catalogue),
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn a_cell_that_is_given_up_while_the_gateway_runs_is_not_used() {
+        let cells = Cells::default();
+        assert!(report(&cells, "eu/1", 0, catalogue(3, 0)));
+        assert!(report(&cells, "main/1", 0, catalogue(4, 4)));
+        assert!(!report(&cells, "eu/1", 0, catalogue(3, 0)), "an old node");
+        assert!(!report(&cells, "eu/1", 4, catalogue(5, 4)), "the restored node");
+        assert!(cells.needs_restart("eu/1") && !cells.needs_restart("main/1"));
+    }
+
+    #[test]
+    fn after_a_restart_only_the_restored_nodes_are_used() {
+        let cells = Cells::default();
+        cells.learn(catalogue(4, 4));
+        assert!(!report(&cells, "eu/1", 0, catalogue(3, 0)));
+        assert!(report(&cells, "eu/1", 4, catalogue(5, 4)));
+    }
+
+    #[test]
+    fn the_shards_of_a_cell_need_not_be_consecutive() {
+        let cells = Cells::default();
+        assert_eq!(cells.first_shards(), [1].into());
+        cells.learn(catalogue(1, 0));
+        assert_eq!(cells.first_shards(), [1, 3].into());
+        assert_eq!(
+            [1, 2, 3, 5, 6].map(|shard| cells.end_of_run(shard)),
+            [Some(2), Some(2), Some(4), Some(5), None]
+        );
+        assert_eq!(cells.first_shard_beside(5), 1);
+    }
+}

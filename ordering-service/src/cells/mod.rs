@@ -1,0 +1,182 @@
+//! Cells: sets of nodes that store their own data shards. The catalogue, one row of the directory, lists them.
+//!
+//! Every node has a copy of the directory, and follows the catalogue in that copy. A cluster without a catalogue is the single cell `main/1`.
+
+pub(crate) mod change;
+mod name;
+pub(crate) mod restored;
+pub(crate) mod rules;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use concordat_proto::{
+    catalogue::MAIN_CELL,
+    ordering::v1::{Catalogue, CellMember, CellShard, RemoteShard},
+};
+use service_kit::clock::ticker;
+use tokio::sync::{Mutex, watch};
+use tokio_util::sync::CancellationToken;
+
+pub use self::name::CellName;
+use crate::{
+    consensus::linearize,
+    error::ApiError,
+    limits,
+    node::Node,
+    raft::{peer::Complaints, shards::StartError, wire::disk_id_in},
+    storage::cell::Stage,
+    types::{DIRECTORY, NodeId, NodeInfo, ShardId},
+};
+
+/// This node's view of the catalogue.
+#[derive(Default)]
+pub(crate) struct Cells {
+    /// Published only after this node has opened the shards that it lists for this cell.
+    pub(crate) catalogue: watch::Sender<Option<Arc<Catalogue>>>,
+    is_in_service: AtomicBool,
+    refreshing: Mutex<()>,
+}
+
+impl Cells {
+    /// The view of a node that has not read its directory yet.
+    pub(crate) fn new(is_in_service: bool) -> Self {
+        Self { is_in_service: is_in_service.into(), ..Self::default() }
+    }
+
+    /// False while the node is waiting to join its cell, and after that cell was given up.
+    pub(crate) fn is_in_service(&self) -> bool {
+        self.is_in_service.load(Ordering::Relaxed)
+    }
+}
+
+/// Follows the catalogue until `stop`.
+pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
+    let (mut ticks, mut changes) = (ticker(limits::CATALOGUE_INTERVAL), node.hub.restrictions());
+    let complaints = Complaints::default();
+    let follow = async {
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => record_metrics(&node),
+                _ = changes.changed() => {}
+            }
+            if let Err(error) = refresh(&node).await {
+                complaints
+                    .complain(&error.to_string(), || tracing::error!("cannot apply the catalogue: {error}"));
+            }
+        }
+    };
+    stop.run_until_cancelled(follow).await;
+}
+
+/// Reads the catalogue from the local copy of the directory, and opens the shards that it gives this node's cell.
+pub(crate) async fn refresh(node: &Node) -> Result<(), StartError> {
+    let Some(shards) = node.shards.get() else { return Ok(()) };
+    let _one_at_a_time = node.cells.refreshing.lock().await;
+    let Some(catalogue) = shards.directory().reader().catalogue()? else { return Ok(()) };
+    // A node that restarts in a cut-off region must not forget what its copy had, because no leader can tell it again.
+    node.storage.sync_committed(DIRECTORY).await?;
+    let (own, disk_id) = (node.storage.cell(), &node.identity.disk_id[..]);
+    let is_member = rules::cell_of(&catalogue, disk_id) == Some(own.name.as_str());
+    if node.catalogue().is_none_or(|known| known.version != catalogue.version) {
+        for listed in catalogue.shards.iter().filter(|shard| is_member && shard.cell == own.name.as_str()) {
+            let shard = shards.open(listed.shard).await?;
+            if shard.progress().last.is_none()
+                && let Some(voters) = first_voters(listed, disk_id)
+                && let Err(error) = shard.form(voters).await
+            {
+                tracing::debug!(shard = listed.shard, "another node has formed the shard first: {error}");
+            }
+        }
+        tracing::info!(version = catalogue.version, cell = %own.name, "applied the catalogue of cells");
+        node.cells.catalogue.send_replace(Some(Arc::new(catalogue)));
+    }
+    node.cells.is_in_service.store(is_member && own.stage != Stage::Restored, Ordering::Relaxed);
+    Ok(())
+}
+
+/// The shard's first voters, if this disk is one of them. They all form it with the same membership, so Raft sees one group.
+fn first_voters(shard: &CellShard, disk_id: &[u8]) -> Option<BTreeMap<NodeId, NodeInfo>> {
+    shard.first_voters.iter().find(|voter| voter.disk_id == disk_id)?;
+    let voter = |voter: &CellMember| {
+        let CellMember { node_id, peer_address, address, site, .. } = voter.clone();
+        Some((node_id, NodeInfo { peer_address, address, site, disk_id: disk_id_in(&voter.disk_id).ok()? }))
+    };
+    shard.first_voters.iter().map(voter).collect()
+}
+
+/// Returns once this node has every change of the directory, the catalogue included, that was accepted before the call.
+pub(crate) async fn catch_up(node: &Node) -> Result<(), ApiError> {
+    linearize(node, node.shards()?.directory()).await?;
+    Ok(refresh(node).await?)
+}
+
+/// The cell of a node. `None` if that cell was given up since the node joined.
+pub(crate) fn cell_of(node: &Node, info: &NodeInfo) -> Option<String> {
+    match node.catalogue() {
+        Some(catalogue) => rules::cell_of(&catalogue, &info.disk_id).map(str::to_owned),
+        None => Some(MAIN_CELL.to_owned()),
+    }
+}
+
+/// The data shards of a cell.
+pub(crate) fn shards_of(node: &Node, cell: &str) -> Vec<ShardId> {
+    match node.catalogue() {
+        Some(catalogue) => catalogue.shards_of(cell).collect(),
+        None if cell == MAIN_CELL => (1..=node.data_shards()).collect(),
+        None => Vec::new(),
+    }
+}
+
+/// The other nodes of this node's cell.
+pub(crate) fn neighbours(node: &Node) -> BTreeMap<NodeId, NodeInfo> {
+    let mut nodes = node.nodes();
+    nodes.remove(&node.identity.node_id);
+    nodes.retain(|_, info| cell_of(node, info).as_deref() == Some(node.config.cell.as_str()));
+    nodes
+}
+
+/// A node as the catalogue describes it.
+pub(crate) fn member(node_id: NodeId, info: &NodeInfo, cell: &str, generation: u64) -> CellMember {
+    let NodeInfo { peer_address, address, site, disk_id } = info.clone();
+    let (disk_id, cell) = (disk_id.to_vec().into(), cell.to_owned());
+    CellMember { node_id, disk_id, cell, generation, peer_address, address, site }
+}
+
+/// The catalogue as gateways and operators get it: with the current nodes of every cell, and without first voters.
+pub(crate) fn published(node: &Node) -> Option<Catalogue> {
+    let mut catalogue = Catalogue::clone(&*node.catalogue()?);
+    let current = |(node_id, NodeInfo { address, disk_id, .. })| {
+        let cell = rules::cell_of(&catalogue, &disk_id)?.to_owned();
+        Some(CellMember { node_id, cell, address, ..CellMember::default() })
+    };
+    catalogue.members = node.nodes().into_iter().filter_map(current).collect();
+    catalogue.shards.iter_mut().for_each(|shard| shard.first_voters.clear());
+    Some(catalogue)
+}
+
+/// What this node knows about a shard of any cell, from its own replica or from pings.
+pub(crate) fn observe(node: &Node, shard: ShardId) -> RemoteShard {
+    if let Some(own) = node.quorum.latest().shards.iter().find(|own| own.shard == shard) {
+        return RemoteShard { shard, leader_node_id: own.leader_node_id, has_quorum: own.has_quorum };
+    }
+    let proof = node.current_proof(shard);
+    let has_quorum = proof.is_some_and(|proof| proof.at.elapsed() < node.timing.suspect_quorum_after * 2);
+    RemoteShard { shard, leader_node_id: proof.map_or(0, |proof| proof.leader), has_quorum }
+}
+
+fn record_metrics(node: &Node) {
+    let Some(catalogue) = node.catalogue() else { return };
+    node.metrics.own_cell(node.config.cell.as_str());
+    let mut cells = BTreeMap::new();
+    for CellShard { shard, cell, .. } in &catalogue.shards {
+        node.metrics.shard_of_cell(*shard, cell);
+        *cells.entry(cell).or_insert(true) &= observe(node, *shard).has_quorum;
+    }
+    cells.into_iter().for_each(|(cell, has_quorum)| node.metrics.cell_quorum(cell, has_quorum));
+}

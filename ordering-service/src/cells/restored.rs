@@ -1,0 +1,114 @@
+//! What a node does after it was restored from the backup of a cell. Its progress is stored, so a restart continues it.
+
+use std::sync::Arc;
+
+use concordat_proto::{
+    convert::gateway_id,
+    log::v1::Refused,
+    ordering::v1::{AssignGroup, Command, ForgetDevices, command, outcome::Outcome},
+    raft::v1::administer_request::Change,
+};
+use tokio::time::sleep;
+
+use super::{catch_up, change::update, member, refresh, rules};
+use crate::{
+    branches,
+    cluster::change::administer,
+    consensus::{linearize, propose},
+    error::ApiError,
+    eviction, feature_level, limits,
+    node::{Node, blocking},
+    raft::peer::Complaints,
+    storage::cell::{DiskCell, Stage},
+    types::DIRECTORY,
+};
+
+/// Returns when the node has left `stage`, or at once if it is in another one.
+pub(crate) async fn complete(node: &Arc<Node>, stage: Stage) {
+    let complaints = Complaints::default();
+    while node.storage.cell().stage == stage {
+        if let Err(error) = advance(node, stage).await {
+            complaints
+                .complain(&error.to_string(), || tracing::info!("the restore is not complete yet: {error}"));
+            sleep(limits::ADMIT_RETRY).await;
+        }
+    }
+}
+
+async fn advance(node: &Arc<Node>, from: Stage) -> Result<(), ApiError> {
+    let stage = match from {
+        Stage::Restored if node.config.cell.is_main() => {
+            start_new_cluster(node).await.map(|()| Stage::Member)?
+        }
+        Stage::Restored => prepare_shards(node).await.map(|()| Stage::Prepared)?,
+        Stage::Prepared | Stage::Member => list_groups(node).await.map(|()| Stage::Member)?,
+    };
+    node.storage.set_cell(DiskCell { stage, ..node.storage.cell() })?;
+    Ok(refresh(node).await?)
+}
+
+async fn start_new_cluster(node: &Node) -> Result<(), ApiError> {
+    let me = node.identity.node_id;
+    let info = node.shards()?.node(me).ok_or(ApiError::NoCluster)?;
+    let first = member(me, &info, node.config.cell.as_str(), 0);
+    update(node, |catalogue| rules::start_new_cluster(catalogue, &first)).await
+}
+
+/// Drops what the shards remember about the world outside them, while this node is still their only voter.
+async fn prepare_shards(node: &Arc<Node>) -> Result<(), ApiError> {
+    for shard in node.shards()?.data() {
+        linearize(node, shard).await?;
+        feature_level::raise(node, shard).await;
+        let restart = command::Command::ForgetDevices(ForgetDevices { devices: Vec::new(), restarts: true });
+        let Some(Outcome::AccountChanged(_)) = propose(node, shard, Command { command: Some(restart) }).await
+        else {
+            return Err(ApiError::NoQuorum { shard: shard.id(), waited: node.timing.submission });
+        };
+    }
+    // Gateways set their copies aside, so they would never end the registrations in the backup.
+    for gateway in branches::list(node).await?.gateways {
+        let id = gateway_id("gateway_id", &gateway.gateway_id).map_err(|error| Refused::from(&error))?;
+        for shard in node.shards()?.data() {
+            eviction::evict(node, shard, id).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds groups to the directory that it lacks because it was itself restored from an older copy.
+async fn list_groups(node: &Arc<Node>) -> Result<(), ApiError> {
+    if !node.cells.is_in_service() {
+        return Err(ApiError::Precondition("this node has not joined its cell: check --join".into()));
+    }
+    catch_up(node).await?;
+    let catalogue = node.catalogue().unwrap_or_default();
+    for shard in node.shards()?.data() {
+        let mut after = None;
+        loop {
+            let (groups, directory) = (shard.reader().clone(), node.shards()?.directory().reader().clone());
+            let page = blocking(move || {
+                let page = groups.groups_after(after.as_deref(), limits::GROUPS_PER_PAGE)?.into_iter();
+                page.map(|(id, ..)| Ok((directory.locate(&id)?, id))).collect::<Result<Vec<_>, ApiError>>()
+            });
+            let page = page.await?;
+            after = page.last().map(|(_, id)| id.clone());
+            for (listed, group_id) in page.into_iter().filter(|(_, id)| catalogue.shard_by_tag(id).is_none())
+            {
+                if listed.is_none() {
+                    let assign = AssignGroup { group_id, shard: shard.id(), ..AssignGroup::default() };
+                    administer(node, DIRECTORY, Change::AssignGroup(assign), limits::ADMIN_TIMEOUT).await?;
+                } else if listed != Some(shard.id()) {
+                    tracing::warn!(
+                        shard = shard.id(),
+                        "a restored group is unreachable: another group has taken its id"
+                    );
+                }
+            }
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    tracing::info!("the restore of this cell is complete");
+    Ok(())
+}

@@ -1,0 +1,191 @@
+//! The rules for changing the catalogue. They are pure, and applying one twice is the same as applying it once.
+//!
+//! Invariants:
+//! - A shard keeps its number, its tag and its cell, and no two shards share a tag.
+//! - A shard's first voters change only if its cell was given up, so each generation forms a shard at most once.
+//! - Only disks of a cell's current generation belong to the cell.
+
+use concordat_proto::{
+    catalogue::{MAIN_CELL, TAG_BYTES},
+    ordering::v1::{Catalogue, Cell, CellMember, CellShard, CellState},
+};
+
+use crate::{
+    limits::{CATALOGUE_MEMBERS, DATA_SHARDS},
+    types::ShardId,
+};
+
+/// A source of random tags.
+pub(crate) type DrawTag<'a> = &'a dyn Fn() -> [u8; TAG_BYTES];
+
+/// Why a change is rejected, with the remedy.
+pub(crate) type Rejection = String;
+
+/// A node that wants to join a cell other than `main/1`.
+pub(crate) struct Candidate {
+    pub(crate) member: CellMember,
+    /// The shards that it has restored from a backup, if it was restored.
+    pub(crate) restored_shards: Option<Vec<ShardId>>,
+}
+
+/// Version 0, which describes a cluster without a catalogue and is never stored.
+pub(crate) fn initial(data_shards: u32, draw: DrawTag<'_>) -> Catalogue {
+    let main = Cell { name: MAIN_CELL.to_owned(), ..Cell::default() };
+    let mut catalogue = Catalogue { cells: vec![main], ..Catalogue::default() };
+    (0..data_shards).for_each(|_| push_shard(&mut catalogue, MAIN_CELL, &[], draw));
+    catalogue
+}
+
+/// Whether `next` may replace `stored`.
+pub(crate) fn follows(next: &Catalogue, stored: Option<&Catalogue>) -> bool {
+    let (version, shards) = stored.map_or((0, &[][..]), |stored| (stored.version, &stored.shards));
+    let is_kept = |old: &CellShard| next.shard(old.shard).is_some_and(|new| new.tag == old.tag);
+    next.version == version + 1 && shards.iter().all(is_kept)
+}
+
+/// The cell that a disk belongs to. `None` if that cell was given up after the disk had joined it.
+pub(crate) fn cell_of<'a>(catalogue: &'a Catalogue, disk_id: &[u8]) -> Option<&'a str> {
+    match catalogue.members.iter().find(|member| member.disk_id == disk_id) {
+        Some(member) => (member.generation == catalogue.generation(&member.cell)).then_some(&member.cell),
+        None => Some(MAIN_CELL),
+    }
+}
+
+/// Adds a node to its cell. `is_in_cluster` says whether a disk is a member of the directory shard.
+pub(crate) fn admit(
+    catalogue: &mut Catalogue,
+    Candidate { member, restored_shards }: &Candidate,
+    is_in_cluster: impl Fn(&[u8]) -> bool,
+) -> Result<(), Rejection> {
+    let CellMember { node_id, cell: name, .. } = member;
+    if member.generation != catalogue.generation(name) {
+        return Err(format!(
+            "node {node_id} has data from before cell {name} was given up: start it with an empty data directory"
+        ));
+    }
+    if cell_of(catalogue, &member.disk_id) == Some(name) {
+        return Ok(());
+    }
+    let shards: Vec<ShardId> = catalogue.shards_of(name).collect();
+    let state = catalogue.cell(name).map_or(CellState::Unspecified, Cell::state);
+    match (state, restored_shards) {
+        (CellState::Unspecified, Some(_)) if catalogue.cell(name).is_some() => {
+            return Err(format!(
+                "node {node_id} was restored from a backup, but cell {name} is in service: if the cell is lost, run `admin give-up-cell \
+                 {name}`; otherwise start the node with an empty data directory"
+            ));
+        }
+        (CellState::AwaitsRestore, None) if !shards.is_empty() => {
+            return Err(format!(
+                "cell {name} was given up, so its first node must come from a backup: run `restore --cluster-id`, or, if there is no \
+                 backup, `admin give-up-cell {name} --without-backup`"
+            ));
+        }
+        _ => {}
+    }
+    if let Some(foreign) = restored_shards.iter().flatten().find(|shard| !shards.contains(shard)) {
+        return Err(format!(
+            "node {node_id} has restored shard {foreign}, which the directory does not list for cell {name}: restore {MAIN_CELL} again \
+             with --directory-from and this cell's backup"
+        ));
+    }
+    // Only when the list is full: a node that is being admitted elsewhere is listed before it is a member.
+    if catalogue.members.len() >= CATALOGUE_MEMBERS {
+        let Catalogue { cells, shards, members, .. } = &mut *catalogue;
+        members.retain(|member| is_in_cluster(&member.disk_id));
+        cells.retain(|cell| {
+            cell.generation > 0
+                || shards.iter().any(|shard| shard.cell == cell.name)
+                || members.iter().any(|member| member.cell == cell.name)
+        });
+    }
+    catalogue.members.retain(|listed| listed.disk_id != member.disk_id);
+    catalogue.members.push(member.clone());
+    match catalogue.cells.iter_mut().find(|cell| cell.name == *name) {
+        Some(cell) => cell.set_state(CellState::Unspecified),
+        None => catalogue.cells.push(Cell { name: name.clone(), ..Cell::default() }),
+    }
+    if state != CellState::Unspecified {
+        form_anew(catalogue, member);
+    }
+    Ok(())
+}
+
+/// Adds shards to a cell until it has `total`. `voters` are the cell's nodes.
+pub(crate) fn add_shards(
+    catalogue: &mut Catalogue,
+    cell: &str,
+    total: u32,
+    voters: &[CellMember],
+    draw: DrawTag<'_>,
+) -> Result<(), Rejection> {
+    if voters.is_empty() {
+        return Err(format!(
+            "cell {cell} has no nodes: start them with --region, --cell and --join first (the cluster has {})",
+            names(catalogue)
+        ));
+    }
+    let missing = total.saturating_sub(catalogue.shards_of(cell).count() as u32);
+    let room = DATA_SHARDS.saturating_sub(catalogue.data_shards());
+    if missing > room {
+        return Err(format!(
+            "a cluster has at most {DATA_SHARDS} data shards, so only {room} more fit, and not {missing}: lower --total"
+        ));
+    }
+    (0..missing).for_each(|_| push_shard(catalogue, cell, voters, draw));
+    Ok(())
+}
+
+/// Ends a cell's generation, so that none of its disks can take part again.
+pub(crate) fn give_up(catalogue: &mut Catalogue, name: &str, has_backup: bool) -> Result<(), Rejection> {
+    if name == MAIN_CELL {
+        return Err(format!(
+            "cell {MAIN_CELL} votes in the directory, and cannot be given up: if it is lost, use `restore --directory-from`"
+        ));
+    }
+    let (known, next_version) = (names(catalogue), catalogue.version + 1);
+    let cell = catalogue.cells.iter_mut().find(|cell| cell.name == name);
+    let cell = cell.ok_or_else(|| format!("there is no cell {name}: the cluster has {known}"))?;
+    if cell.state() == CellState::Unspecified {
+        cell.generation = next_version;
+    }
+    cell.set_state(if has_backup { CellState::AwaitsRestore } else { CellState::AwaitsNode });
+    Ok(())
+}
+
+/// Adapts a restored catalogue to a new cluster whose only node is `first`.
+pub(crate) fn start_new_cluster(catalogue: &mut Catalogue, first: &CellMember) -> Result<(), Rejection> {
+    let others: Vec<String> = catalogue.cells.iter().map(|cell| cell.name.clone()).collect();
+    others.iter().filter(|name| *name != MAIN_CELL).try_for_each(|name| give_up(catalogue, name, true))?;
+    form_anew(catalogue, first);
+    Ok(())
+}
+
+/// Lets the first node of a generation form those shards of its cell that its backup lacks.
+fn form_anew(catalogue: &mut Catalogue, first: &CellMember) {
+    for shard in catalogue.shards.iter_mut().filter(|shard| shard.cell == first.cell) {
+        shard.first_voters = vec![first.clone()];
+    }
+}
+
+fn push_shard(catalogue: &mut Catalogue, cell: &str, first_voters: &[CellMember], draw: DrawTag<'_>) {
+    let mut tag = draw();
+    while catalogue.shards.iter().any(|shard| shard.tag == tag[..]) {
+        tag = u64::from_be_bytes(tag).wrapping_add(1).to_be_bytes();
+    }
+    let (shard, cell) = (catalogue.data_shards() + 1, cell.to_owned());
+    catalogue.shards.push(CellShard {
+        shard,
+        cell,
+        tag: tag.to_vec().into(),
+        first_voters: first_voters.to_vec(),
+    });
+}
+
+fn names(catalogue: &Catalogue) -> String {
+    catalogue.cells.iter().map(|cell| cell.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+#[path = "rules_tests.rs"]
+mod tests;

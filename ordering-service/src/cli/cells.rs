@@ -1,0 +1,155 @@
+//! `ordering-service admin add-shards` and `give-up-cell`, and the cells in a status.
+
+use std::{fmt::Write, time::Duration};
+
+use clap::Args;
+use concordat_proto::ordering::v1::{
+    AddShardsRequest, CellState, GetStatusResponse, GiveUpCellRequest, admin_client::AdminClient,
+};
+use serde::Serialize;
+use service_kit::{channel::Channel, net::SharedNetwork};
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use super::{
+    admin::{connect_to_any, told},
+    progress::Progress,
+    table::write_rows,
+};
+use crate::{cells::CellName, limits};
+
+/// Options of the `add-shards` command.
+#[derive(Debug, Args)]
+pub(super) struct AddShards {
+    /// The cell, as REGION/NUMBER. The nodes of a cluster without regions are the cell main/1.
+    #[arg(long, value_name = "CELL")]
+    cell: CellName,
+    /// Number of data shards that the cell should have; 4 suits most. A cell that has more keeps them.
+    #[arg(long, value_name = "NUMBER")]
+    total: u32,
+    /// Fail unless the cell has at least this many nodes.
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    nodes: u32,
+    /// How long to keep retrying, in seconds, for example while the cell's nodes start.
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    wait: u64,
+}
+
+/// Options of the `give-up-cell` command.
+#[derive(Debug, Args)]
+pub(super) struct GiveUp {
+    /// The lost cell, as REGION/NUMBER.
+    #[arg(value_name = "CELL")]
+    cell: CellName,
+    /// There is no backup: let empty nodes join the cell. Its groups are lost.
+    #[arg(long)]
+    without_backup: bool,
+    /// Confirm that the cell's nodes never return with their data.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn add_shards(
+    network: &SharedNetwork,
+    servers: &[String],
+    args: &AddShards,
+) -> anyhow::Result<()> {
+    let request = AddShardsRequest { cell: args.cell.to_string(), total: args.total, min_nodes: args.nodes };
+    let (begun, mut last_reason) = (Instant::now(), String::new());
+    let _progress = Progress::start(format!("adding shards to cell {}", args.cell), None);
+    let shards = loop {
+        let error = match connect_to_any(network, servers).await {
+            Ok(mut client) => match client.add_shards(request.clone()).await {
+                Ok(added) => break added.into_inner().shards,
+                Err(status) if status.code() == Code::InvalidArgument => return Err(told(status)),
+                Err(status) => told(status),
+            },
+            Err(error) => error,
+        };
+        if begun.elapsed() >= Duration::from_secs(args.wait) {
+            return Err(error);
+        }
+        if std::mem::replace(&mut last_reason, error.to_string()) != last_reason {
+            eprintln!("waiting: {error}");
+        }
+        sleep(limits::ADMIT_RETRY).await;
+    };
+    println!("cell {} has the shards {}", args.cell, list(&shards));
+    Ok(())
+}
+
+pub(super) async fn give_up(client: &mut AdminClient<Channel>, args: GiveUp) -> anyhow::Result<()> {
+    let GiveUp { cell, without_backup, yes } = args;
+    let lost = if without_backup {
+        "all of its groups"
+    } else {
+        "everything that it accepted after its last backup"
+    };
+    anyhow::ensure!(
+        yes,
+        "nothing was changed. The nodes of cell {cell} could never return with their data, and {lost} would be lost: add --yes to confirm"
+    );
+    client.give_up_cell(GiveUpCellRequest { cell: cell.to_string(), without_backup }).await.map_err(told)?;
+    let first = if without_backup { "" } else { "restore its first node with `restore --cluster-id`, " };
+    println!("cell {cell} is given up: {first}start its nodes with --join, then restart every gateway");
+    Ok(())
+}
+
+/// A cell as one node sees it.
+#[derive(Debug, Serialize)]
+pub(super) struct CellSummary {
+    pub(super) name: String,
+    pub(super) nodes: Vec<u64>,
+    pub(super) shards: Vec<u32>,
+    pub(super) shards_without_quorum: Vec<u32>,
+    pub(super) is_given_up: bool,
+}
+
+/// The cells that have nodes or shards. Empty for a cluster without a catalogue.
+pub(super) fn summarize(status: &GetStatusResponse) -> Vec<CellSummary> {
+    let Some(catalogue) = &status.catalogue else { return Vec::new() };
+    let has_quorum = |shard: &u32| {
+        status.shards.iter().any(|own| own.shard == *shard && own.has_quorum)
+            || status.remote_shards.iter().any(|remote| remote.shard == *shard && remote.has_quorum)
+    };
+    let cells = catalogue.cells.iter().map(|cell| CellSummary {
+        name: cell.name.clone(),
+        nodes: catalogue
+            .members
+            .iter()
+            .filter(|node| node.cell == cell.name)
+            .map(|node| node.node_id)
+            .collect(),
+        shards: catalogue.shards_of(&cell.name).collect(),
+        shards_without_quorum: catalogue.shards_of(&cell.name).filter(|shard| !has_quorum(shard)).collect(),
+        is_given_up: cell.state() != CellState::Unspecified,
+    });
+    cells.filter(|cell| !cell.nodes.is_empty() || !cell.shards.is_empty()).collect()
+}
+
+/// Appends one line per cell, if there are any.
+pub(super) fn write_table(text: &mut String, cells: &[CellSummary]) {
+    if cells.is_empty() {
+        return;
+    }
+    let mut rows = vec![["cell", "nodes", "shards", "state"].map(String::from)];
+    rows.extend(cells.iter().map(|cell| {
+        let state = match &cell.shards_without_quorum[..] {
+            _ if cell.is_given_up => "GIVEN UP: waiting for its restore".to_owned(),
+            _ if cell.shards.is_empty() => "NO SHARDS: run `admin add-shards`".to_owned(),
+            [] => "available".to_owned(),
+            shards => format!("NO QUORUM seen for {}", list(shards)),
+        };
+        [cell.name.clone(), list(&cell.nodes), list(&cell.shards), state]
+    }));
+    write_rows(text, &rows);
+    let _ = writeln!(text);
+}
+
+fn list(numbers: &[impl ToString]) -> String {
+    if numbers.is_empty() {
+        "-".into()
+    } else {
+        numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+}

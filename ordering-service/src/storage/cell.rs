@@ -1,0 +1,53 @@
+//! The cell that a disk belongs to, in a file beside the marker. A disk without the file belongs to `main/1`.
+
+use std::{fs, io, path::Path};
+
+use serde::{Deserialize, Serialize};
+
+use super::{StorageError, marker::replace_file};
+use crate::cells::CellName;
+
+pub(super) const FILE: &str = "cell";
+
+/// The content of the file, as TOML.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DiskCell {
+    pub name: CellName,
+    /// The cell's generation when this disk joined it.
+    pub generation: u64,
+    pub stage: Stage,
+}
+
+/// How far a restored node has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    /// The data is as it was in the backup.
+    Restored,
+    /// The node may join its cell.
+    Prepared,
+    /// The node was not restored, or its restore is complete.
+    #[default]
+    Member,
+}
+
+impl DiskCell {
+    pub(crate) fn read(directory: &Path) -> Result<Self, StorageError> {
+        let path = directory.join(FILE);
+        match fs::read_to_string(&path) {
+            Ok(text) => toml::from_str(&text).map_err(|error| StorageError::Corrupt {
+                what: path.display().to_string(),
+                detail: error.message().to_owned(),
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(StorageError::file("reading", &path, &error)),
+        }
+    }
+
+    /// Durable when it returns.
+    pub(super) fn write(&self, directory: &Path) -> Result<(), StorageError> {
+        let text = toml::to_string(self).map_err(|error| StorageError::Invalid(error.to_string()))?;
+        replace_file(directory, FILE, text.as_bytes())
+    }
+}
