@@ -3,7 +3,7 @@
 //! [`machine`] gives them threads that take turns, clocks and disks, [`wire`] a network. [`world`] starts and ends them, [`plan`] draws what
 //! goes wrong, [`cases`] has trouble that is written out, and [`rules`] watches what must always hold. [`people`] talk over real clients,
 //! [`dishonest`] cheats, [`policies`] takes turns, and [`story`] is a run from its beginning to the check of everything that clients were told. A [`voyage`] is a run
-//! with sites on thin lines. Nothing in a node, a gateway or a client knows that it is simulated.
+//! with sites on thin lines, and [`regions`] one with several cells. Nothing in a node, a gateway or a client knows that it is simulated.
 
 #![cfg(target_os = "linux")]
 
@@ -13,6 +13,7 @@ pub mod machine;
 pub mod people;
 pub mod plan;
 pub mod policies;
+pub mod regions;
 pub mod rules;
 pub mod story;
 pub mod unordered;

@@ -29,6 +29,8 @@ pub struct Rules(Mutex<Seen>);
 struct Seen {
     /// The entry that was applied at each place of a shard's log.
     applied: BTreeMap<(u32, u64), LogId>,
+    /// The voters that each shard was formed with.
+    first_voters: BTreeMap<u32, Vec<u64>>,
     /// Where each node stood in each shard after its last step.
     nodes: BTreeMap<(u64, u32), (Vote, Progress)>,
 }
@@ -44,12 +46,29 @@ impl Rules {
             // Read before the lock is taken: a host may end wherever it waits.
             let (vote, progress) =
                 (vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id)), shard.progress());
-            self.0.lock().check(node.identity.node_id, shard.id(), vote, progress);
+            // A log with one entry has the membership that the shard was formed with.
+            let first = (progress.last == Some(0)).then(|| shard.metrics().membership_config);
+            let first = first.filter(|first| first.log_id().as_ref().is_some_and(|id| id.index == 0));
+            let mut seen = self.0.lock();
+            if let Some(first) = first {
+                seen.check_formed(node.identity.node_id, shard.id(), first.voter_ids().collect());
+            }
+            seen.check(node.identity.node_id, shard.id(), vote, progress);
         }
+    }
+
+    /// These shards go back to a backup, on new nodes: their logs may differ from now on.
+    pub fn forget(&self, shards: &[u32]) {
+        self.0.lock().applied.retain(|(shard, _), _| !shards.contains(shard));
     }
 }
 
 impl Seen {
+    fn check_formed(&mut self, node: u64, shard: u32, voters: Vec<u64>) {
+        let first = self.first_voters.entry(shard).or_insert_with(|| voters.clone());
+        assert_eq!(*first, voters, "node {node} has formed shard {shard} a second time, with other voters");
+    }
+
     fn check(&mut self, node: u64, shard: u32, vote: Vote, progress: Progress) {
         let before = self.nodes.insert((node, shard), (vote, progress));
         if before == Some((vote, progress)) {
@@ -83,10 +102,15 @@ impl Seen {
 
 /// Watches for good what no single process shows. Panics when a rule is broken.
 pub async fn watch(world: &World) {
+    watch_within(world, BYTES_MAX).await;
+}
+
+/// Like [`watch`], for a run with more processes.
+pub async fn watch_within(world: &World, bytes_max: u64) {
     loop {
         promises_are_kept(world);
         let bytes = machine::memory();
-        assert!(bytes <= BYTES_MAX, "all processes have {bytes} bytes");
+        assert!(bytes <= bytes_max, "all processes have {bytes} bytes");
         sleep(LOOK_EVERY).await;
     }
 }

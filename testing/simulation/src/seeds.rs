@@ -67,6 +67,9 @@ pub(crate) struct Args {
     /// Run voyages of this kind: sites on thin lines that are cut for days.
     #[arg(long, conflicts_with_all = ["case", "lying_disks"])]
     voyage: Option<Kind>,
+    /// Run clusters that grow to three regions, are cut apart, and lose a cell.
+    #[arg(long, conflicts_with_all = ["case", "lying_disks", "voyage", "without"])]
+    regions: bool,
 }
 
 impl Args {
@@ -76,7 +79,9 @@ impl Args {
         let case = case.map(|case| format!("--case={}", case.get_name()));
         let voyage = self.voyage.and_then(|kind| kind.to_possible_value());
         let voyage = voyage.map(|kind| format!("--voyage={}", kind.get_name()));
-        case.into_iter().chain(voyage).chain(self.lying_disks.then(|| "--lying-disks".into())).collect()
+        let switches = [(self.lying_disks, "--lying-disks"), (self.regions, "--regions")];
+        let switches = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.into());
+        case.into_iter().chain(voyage).chain(switches).collect()
     }
 }
 
@@ -93,6 +98,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
                 syncs,
                 case: args.case,
                 voyage: args.voyage,
+                has_regions: args.regions,
             })
         }
         Some(seed) => match attempt(&args, seed, &args.without.iter().copied().collect()) {
@@ -162,7 +168,7 @@ fn many(args: &Args) -> ExitCode {
                             failed.fetch_add(1, Ordering::Relaxed);
                             println!(
                                 "{}",
-                                if args.first || args.case.is_some() {
+                                if args.first || args.case.is_some() || args.regions {
                                     failure(args, seed, "", &why)
                                 } else {
                                     shrunk(args, seed, why)

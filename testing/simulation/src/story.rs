@@ -21,6 +21,7 @@ use crate::{
     people::People,
     plan::{self, Fault, Planned},
     policies::Policies,
+    regions,
     rules::{Rules, is_stable, watch},
     unordered::Unordered,
     voyage::{self, Kind},
@@ -52,6 +53,8 @@ pub struct Story {
     pub case: Option<Case>,
     /// Or the kind of voyage that it is.
     pub voyage: Option<Kind>,
+    /// Or it is the story with regions.
+    pub has_regions: bool,
 }
 
 /// What a run consists of, beside its load.
@@ -112,6 +115,7 @@ pub fn run(story: Story) -> anyhow::Result<String> {
         Builder::new_current_thread().enable_all().build()?.block_on(async {
             Ok(match story.voyage {
                 Some(kind) => Box::pin(voyage::run(story.seed, kind, &story.without)).await?.to_string(),
+                None if story.has_regions => Box::pin(regions::run(story.seed)).await?.to_string(),
                 None => tell(story).await?.to_string(),
             })
         })

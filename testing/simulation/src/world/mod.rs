@@ -2,6 +2,7 @@
 
 mod end;
 mod operator;
+mod regions;
 mod start;
 
 use std::{
@@ -27,6 +28,7 @@ use testbed::{
 };
 use tokio_util::sync::CancellationToken;
 
+pub use self::regions::successor_of;
 use crate::{
     machine::{Host, Syncs},
     wire::{CLIENTS, GATEWAYS, Party, Wire, ip_of, site_of},
@@ -98,6 +100,8 @@ pub struct World {
     wire: Wire,
     dir: PathBuf,
     common: Common,
+    /// The region of each site, if the cluster has regions.
+    regions: &'static [&'static str],
     after_step: AfterStep,
     dialer: Dialer,
     /// Knows every node that there ever was.
@@ -140,7 +144,7 @@ impl World {
         let dialer = Dialer::over(wire.join(CLIENTS));
         let (nodes, gateways, ailing, lost) = <_>::default();
         let client = OrderingClient::through(dialer.clone(), Vec::new());
-        Self { wire, dir, common, after_step, dialer, client, nodes, gateways, ailing, lost }
+        Self { wire, dir, common, regions: &[], after_step, dialer, client, nodes, gateways, ailing, lost }
     }
 
     /// The network.
@@ -227,6 +231,16 @@ impl World {
         AdminClient::new(&address_of(id), &self.dialer)
     }
 
+    /// host:port of a node's API.
+    pub fn node_address(&self, id: u64) -> String {
+        address_of(id)
+    }
+
+    /// host:port of a gateway's API.
+    pub fn gateway_address(&self, number: u64) -> String {
+        gateway_address(number, API_PORT)
+    }
+
     /// All nodes.
     pub fn members(&self) -> Vec<Member> {
         let member = |id: &u64| Member {
@@ -261,8 +275,9 @@ fn site(party: Party) -> String {
     format!("site-{}", site_of(party))
 }
 
+/// A node and its [successors](successor_of) are one party.
 fn node_party(id: u64) -> Party {
-    Party::try_from(id).unwrap_or(Party::MAX)
+    Party::try_from(id % u64::from(GATEWAYS)).unwrap_or(Party::MAX)
 }
 
 /// Who a gateway is on the wire.

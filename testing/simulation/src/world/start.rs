@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     net::Ipv4Addr,
+    path::PathBuf,
     sync::{Arc, Weak},
     thread,
     time::Duration,
@@ -53,7 +54,7 @@ impl World {
         }
         // Each time with other settings, and with a log so short that its files end all the time.
         let mut rng = seed::rng(self.common.seed, u64::from(party) << 32 | u64::from(process.lives));
-        let config = Config {
+        let mut config = Config {
             listen: format!("{ip}:7100"),
             peer_listen: format!("{ip}:7200"),
             timing: self.common.timing,
@@ -67,6 +68,7 @@ impl World {
             segment_bytes: 1 << rng.random_range(12..20),
             ..Config::local(id, process.dir.clone())
         };
+        self.place(id, &mut config, &mut rng)?;
         let rules = if process.lives == 1 && rng.random_ratio(1, 6) && self.common.has_older_nodes {
             rng.random_range(0..NEWEST_RULES)
         } else {
@@ -99,10 +101,13 @@ impl World {
     pub fn start_gateway(&self, number: u64) -> io::Result<()> {
         let party = gateway_party(number);
         let (process, network) = self.process(&mut self.gateways.lock(), number, party, "gateway");
-        let ordering = self.nodes.lock().keys().map(|id| address_of(*id)).collect();
+        let region = self.region_of(party);
+        let nodes = region.map_or_else(|| self.node_ids(), |region| self.nodes_in(region));
+        let ordering = nodes.into_iter().map(address_of).collect();
         let sites = self.common.sites.clone();
         let others = (1..=self.common.gateways)
-            .filter(|other| *other != number && sites.of(*other) == sites.of(number));
+            .filter(|other| *other != number && sites.of(*other) == sites.of(number))
+            .filter(|other| self.region_of(gateway_party(*other)) == region);
         let peers: Vec<String> = others.map(|other| gateway_address(other, RELAY_PORT)).collect();
         let (stop, dir, times) =
             (process.stop.clone(), process.dir.join("db"), Times::of(self.common.timing));
@@ -117,6 +122,9 @@ impl World {
             let mut parts = Parts::new(ordering, incoming, network.clone(), Randomness::from_os());
             parts.site = site(party);
             parts.members_only = true;
+            if let Some(region) = region {
+                parts.region = region.into();
+            }
             parts.dimls = Some(streams);
             let mut demls = DemlsParts { times, relay: Some(relay), peers, ..DemlsParts::new(dir) };
             if let Some(site) = sites.of(number) {
@@ -138,6 +146,11 @@ impl World {
         })
     }
 
+    /// Where a process keeps its data in its first life.
+    pub(super) fn first_dir(&self, name: &str, id: u64) -> PathBuf {
+        self.dir.join(format!("{name}-{id}-1"))
+    }
+
     /// Makes room for the next life of a process.
     fn process(
         &self,
@@ -149,8 +162,7 @@ impl World {
         let host = Host::boot(true);
         let before = processes.get(&id);
         let lives = before.map_or(1, |process| process.lives + 1);
-        let dir =
-            before.map_or_else(|| self.dir.join(format!("{name}-{id}-1")), |process| process.dir.clone());
+        let dir = before.map_or_else(|| self.first_dir(name, id), |process| process.dir.clone());
         let process = Process {
             party,
             host,

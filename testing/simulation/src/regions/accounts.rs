@@ -1,0 +1,133 @@
+//! Devices that are revoked, and KeyPackages that are claimed, in all regions.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use concordat_proto::gateway::v1::{ClaimKeyPackageRequest, GetHeadRequest, RevokeDeviceRequest};
+use futures::future::try_join_all;
+use mls_client::{Client, GroupId, Transport};
+use parking_lot::Mutex;
+use testbed::wait::until;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Region, SETTLED_WITHIN, Story,
+    calls::{Gateway, PAUSE, call, granted, settled},
+};
+
+/// Devices that are revoked: before the cut, during the cut, and while a cell is lost.
+pub(super) const DOOMED: [&str; 3] = ["rob;device=first", "rob;device=second", "rob;device=third"];
+/// The device that revokes them.
+const KEEPER: &str = "rob;device=kept";
+/// The client whose KeyPackages are claimed.
+const POPULAR: &str = "kim";
+/// More than are claimed while the directory is reachable, so that some are left in every copy.
+const ONE_TIME_KEY_PACKAGES: u32 = 16;
+
+/// Registered devices, which do nothing by themselves.
+pub(super) struct Devices {
+    keeper: Client,
+    pub doomed: Vec<Client>,
+    /// The one-time KeyPackages that were handed out.
+    claimed: Mutex<BTreeSet<Bytes>>,
+}
+
+impl Devices {
+    pub(super) async fn register(gateway: &Gateway) -> anyhow::Result<Self> {
+        let register = async |name, one_time| {
+            let client = gateway.client(name, one_time)?;
+            client.publish_key_packages().await?;
+            anyhow::Ok(client)
+        };
+        register(POPULAR, ONE_TIME_KEY_PACKAGES).await?;
+        let keeper = register(KEEPER, 1).await?;
+        let doomed = try_join_all(DOOMED.map(|name| register(name, 1))).await?;
+        Ok(Self { keeper, doomed, claimed: Mutex::default() })
+    }
+}
+
+/// A connection of a device to any gateway.
+fn connect(gateway: &Gateway, device: &Client) -> anyhow::Result<impl Transport> {
+    let transport = gateway.transport(device.id())?;
+    transport.set_device(device.identity()?.device_proof());
+    Ok(transport)
+}
+
+/// Whether a gateway shuts a device out. It is a member of `group`, so any other refusal is a failure.
+pub(super) async fn is_shut_out(gateway: &Gateway, device: &Client, group: &GroupId) -> anyhow::Result<bool> {
+    let transport = connect(gateway, device)?;
+    let request = GetHeadRequest { group_id: group.to_bytes(), linearizable: false };
+    match settled("a device's read", || transport.get_head(request.clone())).await? {
+        Err(error) if error.is_revoked() => Ok(true),
+        answer => Ok(answer.map(|_| false).context("a member's read")?),
+    }
+}
+
+impl Story {
+    pub(super) fn has_revoked(&self) -> bool {
+        *self.has_revoked.lock()
+    }
+
+    /// The first group of a region. All doomed devices are its members.
+    pub(super) fn first_group(&self, region: Region) -> GroupId {
+        self.loads[region.index()].groups().remove(0)
+    }
+
+    pub(super) async fn revoke(&self, devices: &Devices, device: &Client) -> anyhow::Result<()> {
+        *self.has_revoked.lock() = true;
+        let main = self.gateway(Region::MAIN);
+        // The control for `is_forgotten`.
+        ensure!(!self.rows_of(device).is_empty(), "no shard has rows of a member");
+        let keeper = connect(main, &devices.keeper)?;
+        let request = RevokeDeviceRequest { client_id: device.id().to_bytes() };
+        granted("a revocation", || keeper.revoke_device(request.clone())).await?;
+        let group = self.first_group(Region::MAIN);
+        ensure!(is_shut_out(main, device, &group).await?, "a revocation does not hold where it was made");
+        Ok(())
+    }
+
+    /// Waits until every gateway refuses a revoked device, and no data shard has its rows.
+    pub(super) async fn is_forgotten(&self, device: &Client) -> anyhow::Result<()> {
+        let deadline = Instant::now() + SETTLED_WITHIN;
+        for at in Region::ALL {
+            while !is_shut_out(self.gateway(at), device, &self.first_group(at)).await? {
+                ensure!(Instant::now() < deadline, "{at} still serves a revoked device");
+                sleep(PAUSE).await;
+            }
+        }
+        let within = deadline.saturating_duration_since(Instant::now()).min(Duration::from_secs(20));
+        if until("", within, || self.rows_of(device).is_empty().then_some(())).await.is_err() {
+            bail!("these nodes and shards still have rows of a revoked device: {:?}", self.rows_of(device));
+        }
+        Ok(())
+    }
+
+    /// The nodes and data shards that have a Welcome or a membership of this device.
+    fn rows_of(&self, device: &Client) -> Vec<(u64, u32)> {
+        let client = device.id().as_bytes();
+        self.replicas_where(|reader| {
+            let has_joined = !reader.joined(client, None, 1).is_ok_and(|groups| groups.is_empty());
+            has_joined || !reader.inbox(client, 0, 1).is_ok_and(|welcomes| welcomes.is_empty())
+        })
+    }
+
+    /// Somebody new claims a KeyPackage. Returns whether it is a one-time one, which nobody else may have got.
+    pub(super) async fn claim(&self, devices: &Devices, at: Region) -> anyhow::Result<bool> {
+        let (claimer, claim_id) = (format!("claimer-{}", self.draw(u64::MAX)), self.own_id().to_bytes());
+        let request = ClaimKeyPackageRequest { client_id: POPULAR.into(), claim_id };
+        let claim = || call!(self.gateway(at), &claimer, claim_key_package, request.clone());
+        let claimed =
+            granted(&format!("a claim in {at}"), claim).await?.key_package.context("no KeyPackage")?;
+        let is_new = claimed.last_resort || devices.claimed.lock().insert(claimed.key_package_ref);
+        ensure!(is_new, "{at} hands out a one-time KeyPackage that another claim has got");
+        Ok(!claimed.last_resort)
+    }
+
+    /// While the directory is reachable, claims in every region get one-time KeyPackages.
+    pub(super) async fn claim_everywhere(&self, devices: &Devices) -> anyhow::Result<()> {
+        let got = try_join_all(Region::ALL.map(|at| self.claim(devices, at))).await?;
+        ensure!(got == [true; 3], "not every region hands out one-time KeyPackages: {got:?}");
+        Ok(())
+    }
+}
