@@ -2,17 +2,20 @@
 
 use std::{
     collections::HashMap,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{
-        CreateGroupRequest, ReadEntriesRequest, SetPolicyRequest, SubmitRequest, SubscribeRequest,
-        SubscribeResponse, UploadKeyPackagesRequest, gateway_client::GatewayClient, submit_response,
-        subscribe_response::Event,
+        CreateGroupRequest, NewGroupIdRequest, ReadEntriesRequest, SetPolicyRequest, SubmitRequest,
+        SubscribeRequest, SubscribeResponse, UploadKeyPackagesRequest, gateway_client::GatewayClient,
+        submit_response, subscribe_response::Event,
     },
     log::v1::{GroupKind, Policy, Turns, content::Content},
 };
@@ -59,13 +62,27 @@ pub(crate) struct Client {
     pub(crate) site: String,
     wire: GatewayClient<Channel>,
     dialer: Dialer,
+    failures: Arc<AtomicU64>,
 }
 
 impl Client {
     /// Connects when it is first used.
     pub(crate) fn new(site: &str, gateway: &str, dialer: Dialer) -> Self {
         let wire = GatewayClient::new(dialer.channel(gateway)).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Self { site: site.to_owned(), wire, dialer }
+        Self { site: site.to_owned(), wire, dialer, failures: Arc::default() }
+    }
+
+    /// Attempts to commit that failed and were repeated, by this client and its clones.
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
+    /// An id for a new group in the gateway's region.
+    pub(crate) async fn new_group_id(&self) -> anyhow::Result<Bytes> {
+        let request = self.set_up(&name("", 1), &NewGroupIdRequest::default());
+        let answer = self.wire.clone().new_group_id(request).await;
+        let answer = answer.with_context(|| format!("asking for a group id at `{}`", self.site))?;
+        Ok(answer.into_inner().group_id)
     }
 
     /// Uploads the KeyPackages of those who are added to groups of up to so many members: a gateway admits no other keys. Once for a cluster.
@@ -175,6 +192,7 @@ impl Client {
                     other => anyhow::bail!("a commit to a group of kind mls was answered with {other:?}"),
                 },
                 Err(status) if is_temporary(&status) => {
+                    self.failures.fetch_add(1, Ordering::Relaxed);
                     if begun.elapsed() >= time_limit {
                         return Ok(None);
                     }
@@ -222,27 +240,27 @@ impl Client {
     }
 
     /// Follows a group as its founder, and notes when each of its commits arrives; connects again whenever it has to.
-    pub(crate) fn follow(&self, group: &str, arrivals: &Arc<Arrivals>) -> AbortOnDropHandle<()> {
-        let (client, group, arrivals) = (self.clone(), group.to_owned(), Arc::clone(arrivals));
+    pub(crate) fn follow(&self, chain: &Arc<Chain>, arrivals: &Arc<Arrivals>) -> AbortOnDropHandle<()> {
+        let (client, chain, arrivals) = (self.clone(), Arc::clone(chain), Arc::clone(arrivals));
         AbortOnDropHandle::new(tokio::spawn(async move {
             loop {
                 // From the beginning each time: what is known already is not noted again.
-                let _ = client.follow_once(&group, &arrivals).await;
+                let _ = client.follow_once(&chain, &arrivals).await;
                 sleep(RESEND_PAUSE).await;
             }
         }))
     }
 
-    async fn follow_once(&self, group: &str, arrivals: &Arrivals) -> Result<(), Status> {
-        let request = SubscribeRequest { group_id: group.to_owned().into(), ..SubscribeRequest::default() };
-        let request = self.dialer.request(name(group, 0).as_bytes(), request);
+    async fn follow_once(&self, chain: &Chain, arrivals: &Arrivals) -> Result<(), Status> {
+        let request = SubscribeRequest { group_id: chain.group_id.clone(), ..SubscribeRequest::default() };
+        let request = self.dialer.request(name(&chain.id, 0).as_bytes(), request);
         let mut stream = self.wire.clone().subscribe(request).await?.into_inner();
         while let Some(response) = stream.message().await? {
             let now = Instant::now();
             if let Some(Event::Entry(entry)) = response.event
                 && let Some(Content::Commit(_)) = entry.content.and_then(|content| content.content)
             {
-                arrivals.note(group, entry.epoch, &self.site, now);
+                arrivals.note(&chain.id, entry.epoch, &self.site, now);
             }
         }
         Ok(())

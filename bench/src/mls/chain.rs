@@ -46,6 +46,8 @@ impl Wanted {
 #[derive(Debug, Clone)]
 pub(crate) struct Chain {
     pub(crate) id: String,
+    /// The bytes of `id`, unless a gateway chose the group id.
+    pub(crate) group_id: Bytes,
     pub(crate) group_info: Bytes,
     /// The commits that bring the group together ([`Group::found`]). They are not measured.
     pub(crate) opening: Vec<Made>,
@@ -56,8 +58,8 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    fn build(id: String, wanted: Wanted, path: Path, number: usize) -> anyhow::Result<Self> {
-        let mut group = Group::found(&id, wanted.members, path)?;
+    fn build(id: String, group_id: Bytes, wanted: Wanted, path: Path, number: usize) -> anyhow::Result<Self> {
+        let mut group = Group::found_as(&id, &group_id, wanted.members, path)?;
         let (opened, body) = (group.commits.len(), vec![7; wanted.message_bytes]);
         let messages = (0..wanted.messages).map(|_| group.message(&body)).collect::<anyhow::Result<_>>()?;
         let seed = if let Authors::Drawn(seed) = wanted.authors { seed } else { 0 };
@@ -71,7 +73,7 @@ impl Chain {
             group.accept(made)?;
         }
         let commits = group.commits.split_off(opened);
-        Ok(Self { id, group_info: group.group_info, opening: group.commits, messages, commits })
+        Ok(Self { id, group_id, group_info: group.group_info, opening: group.commits, messages, commits })
     }
 
     /// The epoch that `commits[nth]` ends.
@@ -128,14 +130,28 @@ impl<'a> Chains<'a> {
         numbers: Range<usize>,
         wanted: Wanted,
     ) -> anyhow::Result<Vec<Arc<Chain>>> {
+        self.build_with_ids(name, numbers, &[], wanted).await
+    }
+
+    /// Like [`build`](Self::build), but the chain with the number `n` has the group id `group_ids[n]`, if there is one.
+    pub(crate) async fn build_with_ids(
+        &self,
+        name: &str,
+        numbers: Range<usize>,
+        group_ids: &[Bytes],
+        wanted: Wanted,
+    ) -> anyhow::Result<Vec<Arc<Chain>>> {
         let (Wanted { members, commits, messages, .. }, path, end) = (wanted, self.path, numbers.end);
-        let build = async |number| {
+        let build = async |number: usize| {
             let id = format!("{name}-{members}-{number}");
+            let group_id = group_ids.get(number).cloned().unwrap_or_else(|| id.clone().into());
             self.progress.meanwhile(format!(
                 "preparing group {} of {end}: {members} members, {commits} commits, {messages} messages",
                 number + 1
             ));
-            anyhow::Ok(Arc::new(spawn_blocking(move || Chain::build(id, wanted, path, number)).await??))
+            anyhow::Ok(Arc::new(
+                spawn_blocking(move || Chain::build(id, group_id, wanted, path, number)).await??,
+            ))
         };
         futures::stream::iter(numbers).map(build).buffered(processors()).try_collect().await
     }

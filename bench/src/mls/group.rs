@@ -103,10 +103,15 @@ impl Group {
     /// In a large group every new member of `mls-client` renews its keys, which fills the tree. Here only one member below each node of the
     /// founder's copath does. The founder's commits are then exactly as long as in a filled tree.
     pub(crate) fn found(id: &str, members: usize, path: Path) -> anyhow::Result<Self> {
+        Self::found_as(id, id.as_bytes(), members, path)
+    }
+
+    /// Like [`found`](Self::found), for a group id that is not text. `id` then only names the founder.
+    pub(crate) fn found_as(id: &str, group_id: &[u8], members: usize, path: Path) -> anyhow::Result<Self> {
         let provider = OpenMlsRustCrypto::default();
         let (signer, credential) = credential(&name(id, 0))?;
         let mls = MlsGroup::builder()
-            .with_group_id(GroupId::from_slice(id.as_bytes()))
+            .with_group_id(GroupId::from_slice(group_id))
             .ciphersuite(SUITE)
             .with_wire_format_policy(path.wire_format())
             .use_ratchet_tree_extension(true)

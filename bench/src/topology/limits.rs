@@ -74,3 +74,25 @@ pub(crate) const DGROUP_DEADLINE: Duration = Duration::from_secs(180);
 
 /// Key updates of `mls-client` by which the service's share of a commit is measured.
 pub(crate) const ADDED_COMMITS: usize = 11;
+
+/// Data shards of each cell of the topology `regions`.
+pub(crate) const CELL_SHARDS: u32 = 4;
+
+/// Times that an idle period, the load on one cell and the load on three follow one another, so that all see the same changes of the machine.
+pub(crate) const SHARING_ROUNDS: u32 = 3;
+
+/// The rate of that load, as a multiple of the usual one. Its cost has to stand out from that of an idle node, but each commit must be in
+/// the log before the next one is due.
+pub(crate) const SHARING_RATE: f64 = 2.0;
+
+/// Groups of the load by which disks are compared ...
+pub(crate) const DISK_GROUPS: usize = 24;
+
+/// ... and the messages of each, per second of `--seconds`. A log file grows in steps of 256 KiB, so a node has to store megabytes.
+pub(crate) const DISK_MESSAGES: f64 = 100.0;
+
+/// One such message, in bytes before encryption.
+pub(crate) const DISK_MESSAGE_BYTES: usize = 1024;
+
+/// Groups that are created, and invitations that are made, to take the median of their times.
+pub(crate) const SETUP_SAMPLES: usize = 7;

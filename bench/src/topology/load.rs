@@ -1,6 +1,7 @@
 //! The open loop: commits come at a stated rate, whatever becomes of those before.
 
 use std::{
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -15,7 +16,7 @@ use super::{
     world::World,
 };
 use crate::{
-    client::Arrivals,
+    client::{Arrivals, Client},
     limits::SET_UP_AT_ONCE,
     mls::{Authors, Chain, Chains, Wanted},
     process::cpu_time,
@@ -58,15 +59,16 @@ pub(crate) struct Loaded {
     pub(crate) commit_bytes: usize,
 }
 
-struct Done {
-    group: usize,
-    epoch: u64,
-    due: Instant,
-    answered: Instant,
-    site: usize,
+/// An accepted commit.
+pub(super) struct Done {
+    pub(super) group: usize,
+    pub(super) epoch: u64,
+    pub(super) due: Instant,
+    pub(super) answered: Instant,
+    pub(super) site: usize,
 }
 
-fn groups(load: &Load) -> usize {
+pub(super) fn groups(load: &Load) -> usize {
     let round = load.turn.unwrap_or_default() * load.members as u32;
     let wanted = load.rate * (load.slowest.as_secs_f64() * 4.0 + round.as_secs_f64() + 0.1);
     (wanted.ceil() as usize).clamp(1, GROUPS_MAX)
@@ -100,7 +102,7 @@ pub(crate) async fn run(
     let all = futures::stream::iter(chains.iter().cloned().enumerate()).map(set_up);
     all.buffer_unordered(SET_UP_AT_ONCE).try_collect::<()>().await?;
     let follow_everywhere =
-        |chain: &Arc<Chain>| world.clients.iter().map(|c| c.follow(&chain.id, &arrivals)).collect::<Vec<_>>();
+        |chain: &Arc<Chain>| world.clients.iter().map(|c| c.follow(chain, &arrivals)).collect::<Vec<_>>();
     let _followers: Vec<_> = chains.iter().flat_map(follow_everywhere).collect();
     let sites = world.clients.len();
     let ready = || {
@@ -110,32 +112,11 @@ pub(crate) async fn run(
 
     let (bytes, cpu) = (world.links.all_bytes(), cpu_time(&world.processes()));
     let begun = Instant::now();
-    let mut senders = JoinSet::new();
-    for (i, chain) in chains.iter().enumerate() {
-        let (chain, clients, turns) = (Arc::clone(chain), world.clients.clone(), turns.clone());
-        senders.spawn(async move {
-            let mut done = Vec::new();
-            for nth in 0..each {
-                let number = nth * count + i;
-                let scheduled = begun + Duration::from_secs_f64(number as f64 / load.rate);
-                if scheduled >= begun + load.time {
-                    break;
-                }
-                sleep_until(scheduled.into()).await;
-                let now = Instant::now();
-                let due = if now - scheduled <= TIMER_RESOLUTION { now } else { scheduled };
-                let made = &chain.commits[nth];
-                let site = turns[if load.turn.is_some() { made.leaf } else { number } % turns.len()];
-                clients[site].commit_alone(&chain.id, made, ATTEMPT_DEADLINE, LATENCY_MAX).await?;
-                done.push(Done { group: i, epoch: chain.epoch(nth), due, answered: Instant::now(), site });
-            }
-            anyhow::Ok(done)
-        });
-    }
-    let mut done = Vec::new();
-    while let Some(sent) = senders.join_next().await {
-        done.extend(sent??);
-    }
+    let site_of = |group: usize, nth: usize| {
+        let drawn = if load.turn.is_some() { chains[group].commits[nth].leaf } else { nth * count + group };
+        turns[drawn % turns.len()]
+    };
+    let done = send(&world.clients, &chains, 0..each, load.rate, load.time, site_of).await?;
     let elapsed = begun.elapsed();
     let arrived = || {
         let all = done.iter().all(|d| arrivals.last(&chains[d.group].id, d.epoch, sites).is_some());
@@ -169,6 +150,45 @@ pub(crate) async fn run(
         }
     }
     Ok(loaded)
+}
+
+/// Submits the commits `rounds` of each chain, one chain after another at `rate`, for at most `time`. `site_of` chooses the client by the
+/// number of the chain and that of the commit in it.
+pub(super) async fn send(
+    clients: &[Client],
+    chains: &[Arc<Chain>],
+    rounds: Range<usize>,
+    rate: f64,
+    time: Duration,
+    site_of: impl Fn(usize, usize) -> usize,
+) -> anyhow::Result<Vec<Done>> {
+    let (begun, count) = (Instant::now(), chains.len());
+    let mut senders = JoinSet::new();
+    for (group, chain) in chains.iter().enumerate() {
+        let (chain, clients) = (Arc::clone(chain), clients.to_vec());
+        let commits: Vec<_> = rounds.clone().map(|nth| (nth, site_of(group, nth))).collect();
+        senders.spawn(async move {
+            let mut done = Vec::new();
+            for (round, (nth, site)) in commits.into_iter().enumerate() {
+                let scheduled = begun + Duration::from_secs_f64((round * count + group) as f64 / rate);
+                if scheduled >= begun + time {
+                    break;
+                }
+                sleep_until(scheduled.into()).await;
+                let now = Instant::now();
+                let due = if now - scheduled <= TIMER_RESOLUTION { now } else { scheduled };
+                let made = &chain.commits[nth];
+                clients[site].commit_alone(&chain.id, made, ATTEMPT_DEADLINE, LATENCY_MAX).await?;
+                done.push(Done { group, epoch: chain.epoch(nth), due, answered: Instant::now(), site });
+            }
+            anyhow::Ok(done)
+        });
+    }
+    let mut done = Vec::new();
+    while let Some(sent) = senders.join_next().await {
+        done.extend(sent??);
+    }
+    Ok(done)
 }
 
 fn histogram() -> anyhow::Result<Histogram<u64>> {

@@ -8,6 +8,7 @@ mod dimls;
 mod limits;
 mod load;
 mod ordered;
+mod regions;
 mod results;
 mod sizes;
 mod spec;
@@ -27,6 +28,7 @@ use self::{
 };
 use crate::{
     args::{self, Common},
+    limits::MEMBERS,
     machine::Machine,
     mls::{Chains, Path},
     progress::Progress,
@@ -55,7 +57,17 @@ pub(crate) const MISSING: &[(&str, &str)] = &[
 
 /// Measures and reports.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
-    let plan = options.plan()?;
+    let (plan, regions) = (options.plan()?, options.regions()?);
+    if !plan.topologies.is_empty() {
+        compare_designs(&options, plan).await?;
+    }
+    match regions {
+        Some(plan) => regions::run(&plan, &args::results(options.common.out.as_deref())?).await,
+        None => Ok(()),
+    }
+}
+
+async fn compare_designs(options: &Options, plan: Plan) -> anyhow::Result<()> {
     let machine = Machine::look(&plan.data)?;
     let started_at = report::now();
     let progress = Progress::new(plan.runs());
@@ -108,18 +120,20 @@ pub(crate) const HELP: &str = "\
   bench topology --quick                        metro and continent, in under three minutes
   bench topology --seconds 10                   all presets, shorter loads: some three quarters of an hour
   bench topology                                all presets: about an hour and a half
+  bench topology --topology regions             a cell on each of three continents, beside clusters without regions: under eight minutes
 
 The load is public lean commits through gateways with TLS, tokens, validation and access control, unless --bare is given.
 
 Presets: one-rack, metro, region, continent, planet, planet-5, planet-7, mesh. Any TOML file of the same kind works as well; they are in \
-bench/topologies. Writes an HTML page that opens without a network, CSV and JSON.";
+bench/topologies. `regions` is built from planet and metro, and has a report of its own; it takes the first of --members, and ignores --sizes \
+and --contention. Writes an HTML page that opens without a network, CSV and JSON.";
 
 /// `bench topology`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// A preset or a TOML file. Repeat it for several. By default all presets, and two of them with --quick.
+    /// A preset, `regions` or a TOML file. Repeat it for several. By default all presets and `regions`; two presets with --quick.
     #[arg(long = "topology", value_name = "PRESET|FILE")]
     topologies: Vec<String>,
     /// Commits a second, all groups together.
@@ -180,7 +194,7 @@ impl Options {
     pub(crate) fn plan(&self) -> anyhow::Result<Plan> {
         let quick = self.common.quick;
         let named: Vec<String> = match (self.topologies.is_empty(), quick) {
-            (false, _) => self.topologies.clone(),
+            (false, _) => self.topologies.iter().filter(|name| *name != regions::NAME).cloned().collect(),
             (true, true) => spec::QUICK.iter().map(|name| (*name).to_owned()).collect(),
             (true, false) => spec::FULL.iter().map(|name| (*name).to_owned()).collect(),
         };
@@ -220,6 +234,27 @@ impl Options {
             ensure!((1..=200).contains(members), "--contention: expected 1 to 200, got {members}");
         }
         Ok(plan)
+    }
+
+    /// The plan for the topology `regions`, if that is to be measured.
+    fn regions(&self) -> anyhow::Result<Option<Plan>> {
+        let (plan, quick) = (self.plan()?, self.common.quick);
+        let is_named = self.topologies.iter().any(|name| name == regions::NAME);
+        let or = |given: Option<f64>, planned, quickly, fully| match (given, quick) {
+            (Some(_), _) => planned,
+            (None, true) => Duration::from_secs(quickly),
+            (None, false) => Duration::from_secs(fully),
+        };
+        let plan = Plan {
+            topologies: vec![Topology::find("planet")?, Topology::find("metro")?],
+            time: or(self.seconds, plan.time, 2, 8),
+            fault: or(self.fault_seconds, plan.fault, 10, 60),
+            members: vec![self.members.first().copied().unwrap_or(MEMBERS)],
+            contention: Vec::new(),
+            sizes: Vec::new(),
+            ..plan
+        };
+        Ok((is_named || (self.topologies.is_empty() && !quick)).then_some(plan))
     }
 }
 
@@ -269,5 +304,39 @@ impl Plan {
             sizes: self.sizes.clone(),
             missing,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::{Args, Command};
+
+    fn options(line: &str) -> Options {
+        match Args::parse_from(format!("bench topology {line}").split_whitespace()).command {
+            Command::Topology(options) => options,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn regions_are_measured_when_they_are_named_and_in_a_full_run() {
+        let planned = |line| {
+            let options = options(line);
+            (options.plan().unwrap().topologies.len(), options.regions().unwrap().is_some())
+        };
+        assert_eq!(planned("--topology regions"), (0, true));
+        assert_eq!(planned("--topology regions --topology metro --quick"), (1, true));
+        assert_eq!(planned("--topology region"), (1, false));
+        assert_eq!(planned("--quick"), (spec::QUICK.len(), false));
+        assert_eq!(planned(""), (spec::FULL.len(), true));
+    }
+
+    #[test]
+    fn a_region_is_cut_off_for_a_minute_unless_a_flag_says_otherwise() {
+        let cut = |line| options(line).regions().unwrap().unwrap().fault.as_secs();
+        assert_eq!((cut("--topology regions"), cut("--topology regions --fault-seconds 7")), (60, 7));
     }
 }

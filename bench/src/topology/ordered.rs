@@ -234,7 +234,7 @@ async fn commit_when_our_turn(
     let first = &world.clients[turns[0]];
     first.create(&chain).await?;
     let arrivals = Arc::new(Arrivals::default());
-    let _followers: Vec<_> = world.clients.iter().map(|client| client.follow(&chain.id, &arrivals)).collect();
+    let _followers: Vec<_> = world.clients.iter().map(|client| client.follow(&chain, &arrivals)).collect();
     let ready = || arrivals.last(&chain.id, chain.epoch(0) - 1, world.clients.len()).map(drop);
     until("every site to follow the group", DELIVERY_DEADLINE, ready).await?;
     first.take_turns(&chain, members.max(2), turn).await?;

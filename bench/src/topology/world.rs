@@ -57,61 +57,89 @@ impl World {
         dir: &Path,
         plan: &Plan,
     ) -> anyhow::Result<Self> {
-        let links = Arc::new(topology.links(plan.seed)?);
         // The first node forms the cluster.
         let mut voters = vec![topology.home.clone()];
         if design == Design::Consensus {
             let others = topology.sites.iter().filter(|site| site.nodes > 0 && site.name != topology.home);
             voters.extend(others.map(|site| site.name.clone()));
         }
-        let gateways: Vec<String> = topology.sites.iter().map(|site| site.name.clone()).collect();
-        // Whatever happens to a leader, its shard belongs to the home site again afterwards.
-        let home = (0..=DATA_SHARDS)
-            .flat_map(|shard| ["--prefer-leader".into(), format!("{shard}={}", topology.home)]);
-        let node_args = ["--timing".into(), topology.timing.name().into()].into_iter().chain(home).collect();
+        let leaders = vec![topology.home.clone(); DATA_SHARDS as usize + 1];
+        let world = Self::lay_out(topology, voters, DATA_SHARDS, &leaders, dir, plan)?;
+        world.cluster.launch().await.context("starting the processes")?;
+        world.lead_from_home().await?;
+        world.introduce(plan).await?;
+        Ok(world)
+    }
+
+    /// Starts the links, but no process. Nodes stand at the sites `voters`, and `leaders` has the preferred site of each shard.
+    pub(super) fn lay_out(
+        topology: &Topology,
+        voters: Vec<String>,
+        data_shards: u32,
+        leaders: &[String],
+        dir: &Path,
+        plan: &Plan,
+    ) -> anyhow::Result<Self> {
+        let links = Arc::new(topology.links(plan.seed)?);
+        let with_gateways = || topology.sites.iter().filter(|site| site.gateways > 0);
+        let gateways: Vec<String> = with_gateways().map(|site| site.name.clone()).collect();
+        // Whatever happens to a leader, its shard belongs to the same site again afterwards.
+        let preferred = leaders
+            .iter()
+            .enumerate()
+            .flat_map(|(shard, site)| ["--prefer-leader".into(), format!("{shard}={site}")]);
+        let node_args =
+            ["--timing".into(), topology.timing.name().into()].into_iter().chain(preferred).collect();
         let options = ClusterOptions {
             nodes: voters.len() as u64,
             gateways: gateways.len() as u64,
-            data_shards: DATA_SHARDS,
+            data_shards,
             node_args,
             dir: Some(dir.to_owned()),
             placement: Some(Placement { links: Arc::clone(&links), nodes: voters.clone(), gateways }),
             ..plan.path.cluster()
         };
-        let cluster = Cluster::start(options).await.context("starting the processes")?;
+        let cluster = Cluster::prepare(options).context("laying out the processes")?;
         let mut clients = Vec::new();
-        for (site, gateway) in topology.sites.iter().zip(cluster.gateways()) {
+        for (site, gateway) in with_gateways().zip(cluster.gateways()) {
             if site.members > 0 {
                 clients.push(Client::new(&site.name, gateway.address(), cluster.client_dialer()?));
             }
         }
-        let world = Self { topology: topology.clone(), links, cluster, clients, voters };
-        world.lead_from_home().await?;
-        world.clients.first().context("no site has members")?.introduce(plan.largest()).await?;
-        Ok(world)
+        Ok(Self { topology: topology.clone(), links, cluster, clients, voters })
+    }
+
+    /// Uploads the KeyPackages of the members of the plan's groups.
+    pub(super) async fn introduce(&self, plan: &Plan) -> anyhow::Result<()> {
+        self.clients.first().context("no site has members")?.introduce(plan.largest()).await
     }
 
     /// Hands every shard to the home site's node.
     pub(crate) async fn lead_from_home(&self) -> anyhow::Result<()> {
         for shard in 0..=DATA_SHARDS {
-            let (mut last_leader, mut refusal) = (None, None);
-            let what = format!("the home site to lead shard {shard}");
-            let led = eventually(what, RECOVERY_DEADLINE, async || {
-                last_leader = self.cluster.current_leader(shard).await;
-                let leader = last_leader.filter(|leader| *leader != HOME_NODE);
-                if let Some(leader) = leader {
-                    // Refused while the home site's node is still behind.
-                    refusal = self.cluster.node(leader).admin().transfer_leader(shard, HOME_NODE).await.err();
-                }
-                (last_leader == Some(HOME_NODE)).then_some(())
-            });
-            led.await.with_context(|| {
-                let leader = last_leader.map_or("nobody".into(), |leader| format!("node {leader}"));
-                let refusal = refusal.map_or("nothing".into(), |error| error.to_string());
-                format!("{leader} leads shard {shard}; the last transfer to node {HOME_NODE} was answered with: {refusal}")
-            })?;
+            self.lead_from(shard, HOME_NODE).await?;
         }
         Ok(())
+    }
+
+    /// Hands a shard to this node.
+    pub(super) async fn lead_from(&self, shard: u32, node: u64) -> anyhow::Result<()> {
+        let (mut last_leader, mut refusal) = (None, None);
+        let led = eventually(format!("node {node} to lead shard {shard}"), RECOVERY_DEADLINE, async || {
+            last_leader = self.cluster.current_leader(shard).await;
+            if let Some(leader) = last_leader.filter(|leader| *leader != node) {
+                // Refused while the node is still behind.
+                refusal = self.cluster.node(leader).admin().transfer_leader(shard, node).await.err();
+            }
+            (last_leader == Some(node)).then_some(())
+        });
+        led.await.with_context(|| {
+            let leader = last_leader.map_or("nobody".into(), |leader| format!("node {leader}"));
+            let refusal = refusal.map_or("nothing".into(), |error| error.to_string());
+            format!(
+                "{leader} leads shard {shard}; the last transfer to node {node} was answered with: {refusal}"
+            )
+        })
     }
 
     /// Lets links come and go as the topology says, until the answer is dropped.
