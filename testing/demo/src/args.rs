@@ -10,7 +10,7 @@ use clap::{Parser, ValueEnum};
 #[derive(Debug, Parser)]
 #[command(version)]
 pub(crate) struct Args {
-    /// One act alone; all by default.
+    /// One act alone; one, two and three by default.
     #[arg(long)]
     pub(crate) act: Option<Act>,
     /// Smaller groups and less time.
@@ -36,12 +36,14 @@ pub(crate) enum Act {
     Two,
     /// A ship is cut off, and returns over a satellite line.
     Three,
+    /// A region joins, and is cut off. Played only when it is named.
+    Regions,
 }
 
 impl Args {
     /// Whether this act is played.
     pub(crate) fn plays(&self, act: Act) -> bool {
-        self.act.is_none_or(|only| only == act)
+        self.act.map_or(act != Act::Regions, |only| only == act)
     }
 
     /// Groups of each kind in act two.
@@ -52,6 +54,11 @@ impl Args {
     /// Messages on each side of the cut in act three. Even the quick number is more than the 64 keys that a reader keeps for late messages.
     pub(crate) fn messages_per_side(&self) -> usize {
         if self.quick { 120 } else { 1200 }
+    }
+
+    /// How often every member speaks in every group, in each phase of the act on regions.
+    pub(crate) fn rounds(&self) -> usize {
+        if self.quick { 2 } else { 20 }
     }
 
     /// Members of each group at the beginning.

@@ -1,6 +1,8 @@
 //! `make demo`, in three acts: real MLS groups, through two gateways into a cluster of three nodes, while the leader is killed and comes
 //! back; groups of both kinds at three sites, while the network between them splits and heals; and a ship that is cut off and returns over
 //! a satellite line. Each ends with the proof that nothing was lost; the exit status is 0 only if that is so.
+//!
+//! `make demo-regions` plays a further act: a region joins a running cluster, and goes on while it is cut off.
 
 mod activity;
 mod args;
@@ -10,6 +12,7 @@ mod messages;
 mod netsplit;
 mod progress;
 mod proof;
+mod regions;
 mod report;
 mod roster;
 mod scenario;
@@ -40,5 +43,6 @@ async fn play(args: &Args) -> anyhow::Result<bool> {
     let first = !args.plays(Act::One) || scenario::run(args).await?;
     let second = !args.plays(Act::Two) || netsplit::run(args).await?;
     let third = !args.plays(Act::Three) || voyage::run(args).await?;
-    Ok(first && second && third)
+    let regions = !args.plays(Act::Regions) || regions::run(args).await?;
+    Ok(first && second && third && regions)
 }

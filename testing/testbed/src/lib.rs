@@ -1,8 +1,10 @@
 //! A real Concordat cluster on loopback: real processes, real sockets, real disks, for tests, the demo and benchmarks.
 //!
-//! - [`Cluster`] starts ordering nodes and gateways, bootstraps them, and kills, freezes, restarts and adds them.
+//! - [`Cluster`] starts ordering nodes and gateways, bootstraps them, and kills, freezes, restarts and adds them. It also adds
+//!   the cells of other regions, and cuts a region off.
 //! - [`in_process`] runs nodes and gateways inside a test, secured by default.
 //! - [`ship`] is a cluster ashore and a site behind a satellite line.
+//! - [`room`] is a group of real clients with a record of what they have sent.
 //! - [`ordering`] talks straight to the cluster; [`load`] keeps it busy and records everything that clients were told.
 //! - [`check`] holds a [`history::History`] against the final logs: linearizability of every group's log, in O(n log n).
 //! - [`disk_faults`] makes the disk of one process fail or fill up, without privileges.
@@ -25,6 +27,7 @@ pub mod ordering;
 mod ports;
 mod process;
 pub mod raw;
+pub mod room;
 mod scrape;
 mod scratch;
 pub mod secrets;

@@ -20,6 +20,7 @@ mod logs;
 mod members;
 mod observed;
 mod order;
+mod residency;
 mod violation;
 
 use std::collections::{BTreeMap, HashMap};
@@ -29,6 +30,7 @@ use group_log::{Entry, GroupId, StateId};
 pub use access::check_access;
 pub use branches::{BranchSummary, check_branches, unrecorded};
 pub use members::Views;
+pub use residency::{Traces, check_residency};
 pub use violation::{Report, Violation};
 
 use crate::history::{Answer, ContentKey, Record};

@@ -1,6 +1,7 @@
 //! A whole cluster: ordering nodes, gateways, their data and logs in one scratch folder.
 
 mod admin;
+mod cells;
 mod certificates;
 mod clients;
 mod dialer;
@@ -15,10 +16,12 @@ use std::{
     sync::Arc,
 };
 
+use concordat_proto::catalogue::MAIN_CELL;
 use parking_lot::Mutex;
 use service_kit::tls::Role;
 
 pub use admin::{AdminClient, AdminError};
+pub use cells::{Cell, CellOptions};
 pub use certificates::{Certificates, CertificatesError};
 pub use clients::Clients;
 pub use dialer::Dialer;
@@ -61,6 +64,12 @@ pub enum ClusterError {
     /// A condition did not come true.
     #[error(transparent)]
     Timeout(#[from] crate::wait::Timeout),
+    /// A command of `ordering-service` failed.
+    #[error("`ordering-service {command}` failed: {said}")]
+    Command { command: String, said: String },
+    /// Nothing can be cut.
+    #[error("the region {0} has no site of its own; give it one in `Placement` or `CellOptions`")]
+    NoOwnSite(String),
     /// No node answered.
     #[error("no node of the cluster answers")]
     NobodyAnswers,
@@ -84,6 +93,7 @@ pub struct Cluster {
     // Declared before the folder: the processes end first.
     nodes: Mutex<Vec<Arc<Node>>>,
     gateways: Mutex<Vec<Arc<Gateway>>>,
+    planned: Mutex<cells::Planned>,
     ports: Mutex<Ports>,
     options: ClusterOptions,
     certificates: Option<Arc<Certificates>>,
@@ -135,6 +145,7 @@ impl Cluster {
         let cluster = Self {
             nodes: Mutex::default(),
             gateways: Mutex::default(),
+            planned: Mutex::default(),
             ports: Mutex::new(Ports::new()),
             ordering_binary: program("ordering-service")?,
             gateway_binary: if gateways > 0 { Some(program("mls-gateway")?) } else { None },
@@ -148,8 +159,8 @@ impl Cluster {
         for number in 1..=gateways {
             cluster.lay_out_gateway(number)?;
         }
-        cluster.lay_out_relays();
-        cluster.lay_out_routes()?;
+        cluster.lay_out_relays(&cluster.gateways());
+        cluster.lay_out_routes(&cluster.nodes(), &cluster.gateways())?;
         Ok(cluster)
     }
 
@@ -250,7 +261,7 @@ impl Cluster {
 
     /// Starts one more node with an empty disk, and makes it a voter once it has caught up.
     pub async fn add_node(&self) -> Result<Arc<Node>, ClusterError> {
-        let id = self.nodes().iter().map(|node| node.id()).max().unwrap_or(0) + 1;
+        let id = self.unused_node_id();
         let node = self.lay_out_node(id)?;
         node.service().start()?;
         self.wait_answering(&node).await?;
@@ -289,6 +300,27 @@ impl Cluster {
         newest.map(|(_, leader)| leader)
     }
 
+    /// Runs `ordering-service` of this build, and returns what it printed.
+    pub async fn command(&self, args: &[&str]) -> Result<String, ClusterError> {
+        let mut program = tokio::process::Command::new(find_binary("ordering-service")?);
+        let output = program.args(args).kill_on_drop(true).output().await?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        if output.status.success() {
+            return Ok(text(&output.stdout));
+        }
+        let said = text(&[output.stdout, output.stderr].concat());
+        Err(ClusterError::Command { command: args.join(" "), said })
+    }
+
+    /// Runs `ordering-service admin` as an operator, with `server` as its --server.
+    pub async fn operate(&self, server: &Node, args: &[&str]) -> Result<String, ClusterError> {
+        let operator = self.operator_arguments()?;
+        let mut all = vec!["admin", "--server", server.address()];
+        all.extend(operator.iter().map(String::as_str));
+        all.extend(args);
+        self.command(&all).await
+    }
+
     /// The nodes that run.
     pub fn members(&self) -> Vec<Member> {
         self.nodes().iter().filter(|node| node.service().is_running()).map(|node| node.member()).collect()
@@ -303,7 +335,8 @@ impl Cluster {
         let site = self.options.site_of_node(id)?;
         let dir = self.dir();
         let ground = self.ground(&self.ordering_binary, &dir);
-        let node = Arc::new(Node::lay_out(id, site, &ground, &mut self.ports.lock())?);
+        let addresses = self.take_addresses()?;
+        let node = Arc::new(Node::lay_out(id, MAIN_CELL, site, &ground, addresses)?);
         self.nodes.lock().push(Arc::clone(&node));
         Ok(node)
     }
@@ -314,9 +347,15 @@ impl Cluster {
         let site = self.options.site_of_gateway(number)?;
         let dir = self.dir();
         let ground = self.ground(binary, &dir);
-        let gateway = Arc::new(Gateway::lay_out(number, site, &ordering, &ground, &mut self.ports.lock())?);
+        let gateway = Arc::new(Gateway::lay_out(number, site, &ordering, &ground, self.take_addresses()?)?);
         self.gateways.lock().push(Arc::clone(&gateway));
         Ok(gateway)
+    }
+
+    /// Each process listens at three.
+    fn take_addresses(&self) -> Result<[String; 3], ClusterError> {
+        let mut ports = self.ports.lock();
+        Ok([ports.take()?, ports.take()?, ports.take()?].map(|address| address.to_string()))
     }
 
     fn ground<'a>(&'a self, binary: &'a Path, dir: &'a Path) -> Ground<'a> {

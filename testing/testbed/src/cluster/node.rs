@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use concordat_proto::ordering::v1::NodeAddress;
+use concordat_proto::{
+    catalogue::{MAIN_CELL, region_of},
+    ordering::v1::NodeAddress,
+};
 use service_kit::tls::Role;
 
 use super::{AdminClient, Certificates, CertificatesError, ClusterError, ClusterOptions, Dialer, Member};
-use crate::{
-    ports::Ports,
-    process::{Service, Spec},
-};
+use crate::process::{Service, Spec};
 
 /// What a process is laid out on.
 pub(super) struct Ground<'a> {
@@ -51,6 +51,7 @@ impl Ground<'_> {
 #[derive(Debug)]
 pub struct Node {
     id: u64,
+    cell: String,
     address: String,
     peer_address: String,
     site: String,
@@ -62,12 +63,11 @@ pub struct Node {
 impl Node {
     pub(super) fn lay_out(
         id: u64,
+        cell: &str,
         site: String,
         ground: &Ground<'_>,
-        ports: &mut Ports,
+        [address, peer_address, admin]: [String; 3],
     ) -> Result<Self, ClusterError> {
-        let [address, peer_address, admin] =
-            [ports.take()?, ports.take()?, ports.take()?].map(|a| a.to_string());
         let name = format!("node-{id}");
         let data_dir = ground.dir.join(&name);
         let mut args = strings(["serve", "--node-id", &id.to_string()]);
@@ -82,14 +82,27 @@ impl Node {
             "--admin-listen",
             &admin,
         ]));
+        // The default needs no flags, and released programs do not know them.
+        if let Some((region, number)) = cell.split_once('/').filter(|_| cell != MAIN_CELL) {
+            args.extend(strings(["--region", region, "--cell", number]));
+        }
         args.extend(ground.options.node_args.iter().cloned());
         let service = ground.service(name, admin, args);
         let operator = ground.operator()?;
-        Ok(Self { id, address, peer_address, site, data_dir, operator, service })
+        Ok(Self { id, cell: cell.to_owned(), address, peer_address, site, data_dir, operator, service })
     }
 
     pub fn id(&self) -> u64 {
         self.id
+    }
+
+    /// REGION/NUMBER.
+    pub fn cell(&self) -> &str {
+        &self.cell
+    }
+
+    pub fn region(&self) -> &str {
+        region_of(&self.cell)
     }
 
     /// host:port of its ordering API.
@@ -123,7 +136,7 @@ impl Node {
     }
 
     /// What load and checks know of it.
-    pub(super) fn member(&self) -> Member {
+    pub fn member(&self) -> Member {
         let (name, address) = (self.service.name(), self.address.clone());
         Member { id: self.id, name, address, admin: self.admin() }
     }
@@ -155,9 +168,8 @@ impl Gateway {
         site: String,
         ordering: &[String],
         ground: &Ground<'_>,
-        ports: &mut Ports,
+        [address, admin, relay]: [String; 3],
     ) -> Result<Self, ClusterError> {
-        let [address, admin, relay] = [ports.take()?, ports.take()?, ports.take()?].map(|a| a.to_string());
         let name = format!("gateway-{number}");
         let mut args = strings(["serve", "--listen", &address, "--admin-listen", &admin]);
         args.extend(ground.security(Role::Gateway(number.to_string()), &address)?);

@@ -180,7 +180,7 @@ impl Following {
             // The channel has room for all of them.
             let _ = sender.send(request).await;
         }
-        let opened = client.subscribe(ReceiverStream::new(receiver)).await;
+        let opened = client.subscribe(crate::ordering::request(ReceiverStream::new(receiver))).await;
         let Ok(mut stream) = opened.map(tonic::Response::into_inner) else { return };
         while let Ok(Some(message)) = stream.message().await {
             let goes_on = match message.response {

@@ -72,7 +72,7 @@ async fn stream(channel: Channel, first: Item, queue: &mut mpsc::Receiver<Item>)
     let mut waiting = HashMap::new();
     let mut next_id = 0;
     send(vec![first], &mut waiting, &mut next_id, &requests).await;
-    let opened = Wire::new(channel).submit(ReceiverStream::new(outgoing)).await;
+    let opened = Wire::new(channel).submit(super::request(ReceiverStream::new(outgoing))).await;
     let Ok(mut answers) = opened.map(tonic::Response::into_inner) else { return };
     let mut batch = Vec::new();
     loop {

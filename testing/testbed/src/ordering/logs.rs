@@ -90,7 +90,7 @@ impl OrderingClient {
     async fn page(&self, address: &str, request: ReadEntriesRequest) -> Result<ReadEntriesResponse, Status> {
         let begun = Instant::now();
         loop {
-            match self.wire(address).read_entries(request.clone()).await {
+            match self.wire(address).read_entries(super::request(request.clone())).await {
                 // Neither a broken connection nor an election says anything about the log.
                 Err(status)
                     if reason(&status).is_none_or(|it| it == "NO_QUORUM")

@@ -9,9 +9,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::ordering::v1::{
-    AssignGroup, Command, GetHeadRequest, GetHeadResponse, GroupSubmission, NotLeader, command,
-    ordering_client::OrderingClient as Wire, outcome::Outcome,
+use concordat_proto::{
+    catalogue::CATALOGUE_KEY,
+    ordering::v1::{
+        AssignGroup, Command, GetHeadRequest, GetHeadResponse, GroupSubmission, NotLeader, command,
+        ordering_client::OrderingClient as Wire, outcome::Outcome,
+    },
 };
 use group_log::{GroupId, StateId, Submission};
 use parking_lot::Mutex;
@@ -131,7 +134,7 @@ impl OrderingClient {
             include_group_info: false,
             roster: None,
         };
-        let mut request = Request::new(message);
+        let mut request = request(message);
         request.set_timeout(HTTP_DEADLINE);
         Wire::new(channel).get_head(request).await.map(tonic::Response::into_inner)
     }
@@ -143,7 +146,7 @@ impl OrderingClient {
         Some((head.epoch, StateId::from_slice(&head.state_id).ok()?))
     }
 
-    /// A raw client of the node at `address`, on a shared connection.
+    /// A raw client of the node at `address`, on a shared connection. In a cluster with regions, make its calls with [`request`].
     pub fn wire(&self, address: &str) -> Wire<Channel> {
         Wire::new(self.0.state.lock().channel(address))
     }
@@ -152,6 +155,13 @@ impl OrderingClient {
     pub fn add_address(&self, address: &str) {
         self.0.state.lock().addresses.push(address.to_owned());
     }
+}
+
+/// A call of the ordering API by a caller that caches nothing. A cluster with a catalogue refuses calls that lack this metadata.
+pub fn request<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(CATALOGUE_KEY, u64::MAX.into());
+    request
 }
 
 /// A submission for a group's log as a command.

@@ -19,6 +19,7 @@ mod newcomers;
 mod operator;
 mod placement;
 mod references;
+mod regions;
 mod released_reader;
 mod rolling_restart;
 mod rotation;

@@ -1,4 +1,4 @@
-//! Every metric that a dashboard or an alert names is exported by running processes: an ordinary day, a split, and a site.
+//! Every metric that a dashboard or an alert names is exported by running processes: an ordinary day, a split, a catalogue, and a site.
 
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc, time::Duration};
 
@@ -86,6 +86,17 @@ async fn what_dashboards_and_alerts_name_is_exported_by_running_processes() {
     .await
     .unwrap();
     scrape(&cluster, &mut names).await;
+
+    // The metrics of cells exist only with a catalogue.
+    let add_shards = ["add-shards", "--cell", "main/1", "--total", "3", "--wait", "60"];
+    cluster.operate(&cluster.node(1), &add_shards).await.unwrap();
+    eventually("nodes and gateways show their cell", TIMEOUT, async || {
+        scrape(&cluster, &mut names).await;
+        let of_cells = ["concordat_cell_has_quorum", "concordat_gateway_cell_reachable"];
+        of_cells.iter().all(|name| names.contains(*name)).then_some(())
+    })
+    .await
+    .unwrap();
 
     let ship = Ship::start(ShipOptions { nodes: 1, ..ShipOptions::default() }).await.unwrap();
     eventually("a site shows its lease", TIMEOUT, async || {

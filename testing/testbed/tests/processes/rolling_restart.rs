@@ -1,5 +1,5 @@
 //! Every process of a cluster is stopped and started again, one after another, while clients commit: with the same programs, and as an
-//! upgrade from those of the last release.
+//! upgrade from those of the last release. The upgraded cluster then gets a region.
 
 use std::{
     env,
@@ -12,16 +12,21 @@ use std::{
 use links::Links;
 use mls_client::ClientId;
 use testbed::{
-    Cluster, ClusterOptions, Placement, Service, find_binary,
+    Cluster, ClusterOptions, Placement, Service,
+    check::check_residency,
+    cluster::CellOptions,
+    find_binary,
     limits::STOP_DEADLINE,
     load::{Load, LoadOptions},
     seed,
 };
 use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::Command,
+    io::{AsyncBufReadExt, BufReader, Lines},
+    process::{Child, ChildStdout, Command},
     time::timeout,
 };
+
+use crate::regions::{assert_refused, groups_at, logs};
 
 const PROGRESS: Duration = Duration::from_secs(60);
 /// Names the folder with the programs of the last release. `make test` sets it if they have been built.
@@ -92,6 +97,61 @@ async fn a_rolling_upgrade_under_load_fails_no_commit_and_old_clients_miss_no_me
     old.reads("bob-demls", 1, &["watch"], &sent).await;
     // These gateways have no mesh.
     old.reads("bob-dimls", 0, &["dgroup", "watch"], &sent).await;
+    add_a_region(&cluster, &old).await;
+}
+
+/// An old gateway keeps the upgraded cluster from getting a region, and is refused once it has one. Old clients need no change.
+async fn add_a_region(cluster: &Cluster, old: &OldClients<'_>) {
+    let options = CellOptions { nodes: 1, site: "here".into(), ..CellOptions::of("eu") };
+    let eu = cluster.plan_cell(options).unwrap();
+    let mut watching = old.watch("bob-mls", 0, &["watch"]);
+    // Its certificate calls it `2`.
+    let laggard = &cluster.gateways()[1];
+    let (laggard, names_it) = (laggard.service(), ["too old for regions", ": 2.", "Upgrade all gateways"]);
+    laggard.stop(STOP_DEADLINE).await.unwrap();
+    laggard.set_binary(old.programs.join("mls-gateway"));
+    laggard.start().unwrap();
+    laggard.wait_ready().await.unwrap();
+
+    let add_shards = ["add-shards", "--cell", "main/1", "--total", "3"];
+    assert_refused(cluster.operate(&cluster.node(1), &add_shards).await, &names_it);
+    cluster.join(&eu.nodes).unwrap();
+    logs(eu.nodes[0].service(), &names_it).await;
+    assert_eq!(cluster.node(1).admin().status().await.unwrap().catalogue, None);
+
+    // The node keeps asking, so nothing has to be repeated.
+    laggard.stop(STOP_DEADLINE).await.unwrap();
+    cluster.complete_cell(&eu).await.unwrap();
+    old.run("ann-mls", &["send", "eu has joined"]).await;
+    watching.reads("eu has joined").await;
+    drop(watching);
+
+    // An old client draws its own id. Its group goes to its gateway's region, and is used through the other gateway too.
+    let in_eu = cluster.gateways().len() - 1;
+    for kind in ["mls", "demls"] {
+        let (cid, dee) = (format!("cid-{kind}"), format!("dee-{kind}"));
+        old.run_at(&cid, in_eu, &["identity", &cid]).await;
+        old.run(&dee, &["identity", &dee]).await;
+        old.run_at(&cid, in_eu, &["create", "--kind", kind]).await;
+        old.run_at(&cid, in_eu, &["invite", &dee]).await;
+        old.run(&dee, &["join", "--wait", "30"]).await;
+        old.run(&dee, &["update"]).await;
+        old.run(&dee, &["send", "from main"]).await;
+        old.run_at(&cid, in_eu, &["send", "from eu"]).await;
+        let texts = ["from main", "from eu"].map(str::to_owned);
+        old.reads(&cid, in_eu, &["watch"], &texts).await;
+        old.reads(&dee, 0, &["watch"], &texts).await;
+        let [group] = &groups_at(cluster, &eu.nodes[0], &dee).await[..] else {
+            panic!("not one group in eu")
+        };
+        assert_eq!(check_residency(cluster, group, &eu.name).await.unwrap(), [""; 0]);
+    }
+
+    laggard.start().unwrap();
+    logs(cluster.node(1).service(), &["refused a gateway that is too old", "gateway=\"2\""]).await;
+    assert!(!laggard.is_ready().await);
+    restart(laggard, "mls-gateway").await;
+    old.reads("dee-mls", 1, &["watch"], &["from eu".to_owned()]).await;
 }
 
 /// The `mls-client` of the last release, with tokens.
@@ -115,19 +175,42 @@ impl OldClients<'_> {
     }
 
     async fn run(&self, name: &str, args: &[&str]) {
-        let output = self.command(name, 0, args).output().await.unwrap();
+        self.run_at(name, 0, args).await;
+    }
+
+    async fn run_at(&self, name: &str, gateway: usize, args: &[&str]) {
+        let output = self.command(name, gateway, args).output().await.unwrap();
         assert!(output.status.success(), "{name} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     /// Watches at a gateway until all `texts` were shown, in order.
     async fn reads(&self, name: &str, gateway: usize, args: &[&str], texts: &[String]) {
-        let mut watch = self.command(name, gateway, args).stdout(Stdio::piped()).spawn().unwrap();
-        let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+        let mut watch = self.watch(name, gateway, args);
         for text in texts {
-            let shown =
-                async { while !lines.next_line().await.unwrap().expect("watch goes on").contains(text) {} };
-            timeout(PROGRESS, shown).await.unwrap_or_else(|_| panic!("{name} has not read `{text}`"));
+            watch.reads(text).await;
         }
+    }
+
+    fn watch(&self, name: &str, gateway: usize, args: &[&str]) -> Watch {
+        let mut process = self.command(name, gateway, args).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        Watch { name: name.to_owned(), lines, _process: process }
+    }
+}
+
+/// A client that shows messages until it is dropped.
+struct Watch {
+    name: String,
+    lines: Lines<BufReader<ChildStdout>>,
+    _process: Child,
+}
+
+impl Watch {
+    async fn reads(&mut self, text: &str) {
+        let Self { name, lines, .. } = self;
+        let shown =
+            async { while !lines.next_line().await.unwrap().expect("watch goes on").contains(text) {} };
+        timeout(PROGRESS, shown).await.unwrap_or_else(|_| panic!("{name} has not read `{text}`"));
     }
 }
 

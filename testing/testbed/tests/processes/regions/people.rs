@@ -1,0 +1,136 @@
+//! What is decided about people and logs in one region holds in the other.
+
+use std::time::Duration;
+
+use concordat_proto::log::v1::Reason;
+use mls_client::{Client, GroupKind, NewGroup, Notice, Policy, Rights, Role};
+use testbed::{check::check_access, room::Room};
+
+use super::{
+    groups_at,
+    push::PushService,
+    until,
+    world::{Setup, World, strings, talk},
+};
+
+async fn until_removed(rooms: &[&Room], gone: &Client) {
+    for room in rooms {
+        room.dismiss(gone);
+        let lists_it = |member: &Client| {
+            member.group(&room.id).unwrap().members.iter().any(|id| id == gone.id().as_bytes())
+        };
+        until("the others to remove a member", async || !room.members().iter().any(lists_it)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn roles_and_bans_hold_at_the_gateways_of_another_region() {
+    let world = World::start(Setup::default()).await;
+    let (cid, _cid) = world.running("cid", "eu").await;
+    let (ann, _ann) = world.running("ann", "main").await;
+    for (kind, name) in [(GroupKind::Mls, "bob"), (GroupKind::Demls, "eve")] {
+        let (guest, _guest) = world.running(name, "main").await;
+        let room = Room::of(&cid, cid.create_group(NewGroup { kind, ..NewGroup::default() }).await.unwrap());
+        cid.set_member_rights(&room.id, Rights::ADMINS_ONLY).await.unwrap();
+        room.invite(&cid, &[&ann]).await.unwrap();
+        room.wait_joined(&[&ann]).await.unwrap();
+        // Only the servers check this call.
+        let refused = ann.close_group(&room.id).await.unwrap_err();
+        assert!(matches!(&refused, mls_client::Error::Call(call) if call.is_final()), "{refused}");
+        room.invite(&ann, &[&guest]).await.unwrap_err();
+
+        cid.set_role(&room.id, ann.id(), Role::Admin).await.unwrap();
+        ann.sync(&room.id).await.unwrap();
+        room.invite(&ann, &[&guest]).await.unwrap();
+        room.wait_joined(&[&guest]).await.unwrap();
+        talk(&[&room]).await;
+
+        cid.set_role(&room.id, guest.id(), Role::Banned).await.unwrap();
+        until_removed(&[&room], &guest).await;
+        let banned = [guest.id().as_bytes()].into();
+        assert_eq!(check_access(&world.cluster, &room.id, b"ann", &banned).await.unwrap(), [""; 0]);
+        assert!(!guest.rejoin(&room.id).await.unwrap_err().is_temporary());
+        talk(&[&room]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_and_an_erasure_reach_the_gateways_and_groups_of_both_regions() {
+    let world = World::start(Setup::default()).await;
+    let (main, eu) = (&world.cluster.node(1), &world.eu.nodes[0]);
+    let (ann, _ann) = world.running("ann", "main").await;
+    let (cid, _cid) = world.running("cid", "eu").await;
+    let (phone, _phone) = world.running("gus;device=phone", "eu").await;
+    let (eve, _eve) = world.running("eve", "main").await;
+    let in_main = Room::found(GroupKind::Mls, &ann, &[&cid, &phone, &eve]).await.unwrap();
+    let in_eu = Room::found(GroupKind::Mls, &cid, &[&ann, &phone, &eve]).await.unwrap();
+    let branching = Room::found(GroupKind::Demls, &cid, &[&ann, &phone, &eve]).await.unwrap();
+    let rooms = [&in_main, &in_eu, &branching];
+    talk(&rooms).await;
+    // No commit will take her out of this one: the shard in `eu` has to learn of the erasure from the directory.
+    let setup = mls_client::GroupSetup::new().region("eu");
+    let alone = eve.create_group_with(NewGroup::default(), setup).await.unwrap();
+    assert!(groups_at(&world.cluster, eu, "eve").await.contains(&alone));
+
+    for (gone, server, command) in [
+        (&phone, main, &["revoke", "gus;device=phone"][..]),
+        (&eve, eu, &["erase", "--person", "eve", "--yes"]),
+    ] {
+        world.admin(server, command).await;
+        until("its stream to end", async || gone.revocation().borrow().is_some()).await;
+        world.until_shut_out(gone, &in_eu.id).await;
+        until_removed(&rooms, gone).await;
+        talk(&rooms).await;
+    }
+    for node in [main, eu] {
+        until("no group to be listed", async || groups_at(&world.cluster, node, "eve").await.is_empty())
+            .await;
+        super::assert_refused(world.cluster.operate(node, &["devices", "eve"]).await, &["no known devices"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_in_another_region_is_woken_and_is_told_what_retention_has_deleted() {
+    let push = PushService::start().await;
+    let ca = push.parts().ca.unwrap();
+    let world = World::start(Setup {
+        node_args: strings(["--retain-check-seconds", "1"]),
+        gateway_args: strings(["--push-private-host", &push.host, "--push-ca", ca.to_str().unwrap()]),
+        ..Setup::default()
+    })
+    .await;
+    // Each sleeper registers in one region. Its group is in the other, and so is the gateway that has to wake it.
+    for (name, site, far) in [("bob", "main", "eu"), ("dee", "eu", "main")] {
+        let (sleeper, writer) =
+            (world.client(name, site).await, world.client(&format!("to-{name}"), far).await);
+        sleeper.register_wakeup(push.subscription(name)).await.unwrap();
+        world.cluster.wait_caught_up().await.unwrap();
+        let policy = Policy { retain_entries: 3, ..Policy::default() };
+        let group = writer.create_group(NewGroup { policy, ..NewGroup::default() }).await.unwrap();
+        writer.invite(&group, &[sleeper.id().clone()]).await.unwrap();
+        push.posted(name, 1).await;
+        assert_eq!(sleeper.join_waiting(Duration::from_millis(200)).await.unwrap(), [group.clone()]);
+        // A device is woken again only after it has listened.
+        let running = sleeper.start();
+        writer.send(&group, "read at once").await.unwrap();
+        until("a message", async || !sleeper.messages(&group, 0, 1).unwrap().is_empty()).await;
+        running.stop().await;
+        let woken = push.posts(name).len();
+        // Until the gateway has noticed that the stream has ended, a message wakes nobody.
+        until("a wake-up for a message", async || {
+            writer.send(&group, "missed").await.unwrap();
+            push.posts(name).len() > woken
+        })
+        .await;
+
+        for _ in 0..4 {
+            writer.update(&group).await.unwrap();
+        }
+        let place = sleeper.group(&group).unwrap().seq;
+        let is_deleted = async || world.read(site, &sleeper, &group, place).await == Some(Reason::Pruned);
+        until("retention to delete the missed entries", is_deleted).await;
+        sleeper.sync(&group).await.unwrap();
+        let notices = sleeper.notices(&group).unwrap();
+        assert!(notices.iter().any(|notice| matches!(notice, Notice::EntriesMissed { .. })), "{notices:?}");
+    }
+}
