@@ -8,7 +8,7 @@ use concordat_proto::gateway::v1::{ClaimKeyPackageRequest, GetHeadRequest, Revok
 use futures::future::try_join_all;
 use mls_client::{Client, GroupId, Transport};
 use parking_lot::Mutex;
-use testbed::wait::until;
+use testbed::wait::{eventually, until};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -37,7 +37,9 @@ impl Devices {
     pub(super) async fn register(gateway: &Gateway) -> anyhow::Result<Self> {
         let register = async |name, one_time| {
             let client = gateway.client(name, one_time)?;
-            client.publish_key_packages().await?;
+            // Accounts need a feature level, which a new cluster cannot reach before its nodes have pinged each other.
+            let publish = async || client.publish_key_packages().await.ok();
+            eventually("KeyPackages to be accepted", SETTLED_WITHIN, publish).await?;
             anyhow::Ok(client)
         };
         register(POPULAR, ONE_TIME_KEY_PACKAGES).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use concordat_proto::gateway::v1::{ListenGroup, ListenRequest, listen_response::Event};
-use futures::future::try_join_all;
+use futures::{TryFutureExt, future::try_join_all};
 use mls_client::{Client, Committed, GroupId, NewGroup};
 use testbed::{check::conversation::history, wait::until};
 use tokio::time::{Instant, sleep};
@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{
     people::People,
-    wire::{Party, site_of},
-    world::End,
+    wire::{CLIENTS, Party, site_of},
+    world::{End, gateway_party},
 };
 
 /// A region serves its clients within this time after it was cut off or restarted.
@@ -85,7 +85,7 @@ impl Story {
 
     fn cut_off(&self, region: Region) {
         let mut parties = self.world.parties();
-        parties.push(crate::world::gateway_party(region.0 + SECOND_GATEWAY));
+        parties.push(gateway_party(region.0 + SECOND_GATEWAY));
         let is_inside = |party: Party| u64::from(site_of(party)) == region.0;
         for (from, to) in parties.iter().flat_map(|from| parties.iter().map(move |to| (*from, *to))) {
             if is_inside(from) != is_inside(to) || (self.plan.cuts_all && site_of(from) != site_of(to)) {
@@ -104,6 +104,8 @@ impl Story {
             node.map_or_else(|| self.world.start_gateway(region.0), |node| self.world.start_again(node))
         };
         try_join_all(nodes.into_iter().map(Some).chain([None]).map(start)).await?;
+        // An idle client would notice only with its next keepalive, which takes as long as the region has for everything.
+        self.world.wire().break_off(CLIENTS, gateway_party(region.0));
         Ok(())
     }
 
@@ -118,7 +120,7 @@ impl Story {
         let claiming = try_join_all([(); 2].map(|()| self.claim(devices, region)));
         let (group, ..) = tokio::try_join!(
             by(deadline, "a new group with its Welcome", creating),
-            by(deadline, "a conversation of real clients", locals.converse()),
+            locals.converse(deadline),
             by(deadline, "a stream with groups of other regions", self.catch_up(region)),
             by(deadline, "a claim", claiming),
         )?;
@@ -182,13 +184,15 @@ impl Story {
 
 impl Locals {
     /// The host creates a group and invites the guest, who reads a message.
-    async fn converse(&self) -> anyhow::Result<()> {
-        let group = self.host.create_group(NewGroup::default()).await.context("creating")?;
-        let invited = self.host.invite(&group, &[self.guest.id().person()]).await.context("inviting")?;
+    async fn converse(&self, deadline: Instant) -> anyhow::Result<()> {
+        let (Self { host, guest }, guests) = (self, [self.guest.id().person()]);
+        let create = host.create_group(NewGroup::default()).err_into();
+        let group = by(deadline, "a real client's create", create).await?;
+        let invited = by(deadline, "an invitation", host.invite(&group, &guests).err_into()).await?;
         ensure!(!matches!(invited, Committed::Provisional { .. }), "the invitation is not final");
-        self.host.send(&group, "hello").await.context("sending")?;
-        let has_read = || history(&self.guest, &group).ok()?.pop();
-        until("the guest to read a message", SETTLED_WITHIN, has_read).await?;
+        by(deadline, "a message", host.send(&group, "hello").err_into()).await?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        until("the guest to read a message", left, || history(guest, &group).ok()?.pop()).await?;
         Ok(())
     }
 }
