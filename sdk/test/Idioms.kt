@@ -5,7 +5,9 @@ import kotlinx.coroutines.runBlocking
 
 fun main(args: Array<String>) = runBlocking {
     Client.connect("kim", args[0]).use { kim ->
-        val group = kim.create()
+        val unknown = runCatching { kim.createWith(emptyList(), region = "mars") }.exceptionOrNull()
+        check((unknown as ConcordatException).reason == ErrorReason.MALFORMED)
+        val group = kim.createWith(emptyList(), region = "main")
         check(setOf(group, kim.groups().single()).size == 1)
         group.queue("text")
         kim.events().first { it.kind is EventKind.Message }

@@ -66,6 +66,14 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             await group.edit("00" * 32, "text")
         self.assertEqual(raised.exception.reason, ErrorReason.UNKNOWN_MESSAGE)
 
+    async def test_a_group_is_created_in_the_named_region_or_not_at_all(self):
+        rae = await self.connect("rae")
+        with self.assertRaises(ConcordatError) as raised:
+            await rae.create_with([], region="mars")
+        self.assertEqual(raised.exception.reason, ErrorReason.MALFORMED)
+        group = await rae.create_with([], region="main")
+        self.assertEqual(await rae.groups(), [group])
+
     def test_kotlin_has_values_and_a_flow_and_closing_releases_the_state(self):
         printed = subprocess.check_output([*self.java, "IdiomsKt", new_folder() / "state"], env=self.env, text=True, timeout=TIMEOUT)
         self.assertEqual(printed, "text\n")

@@ -132,26 +132,30 @@ impl Client {
 
     /// Creates an MLS group with this client as its only member.
     pub async fn create(&self) -> Result<Arc<Group>, ConcordatError> {
-        self.create_with(Vec::new(), None, None, false).await
+        self.create_with(Vec::new(), None, None, false, None).await
     }
 
     /// Creates a DeMLS group, which continues on every side of a network partition.
     pub async fn create_demls(&self) -> Result<Arc<Group>, ConcordatError> {
-        self.create_with(Vec::new(), None, None, true).await
+        self.create_with(Vec::new(), None, None, true, None).await
     }
 
     /// Creates an MLS or DeMLS group with its members, name and roles, or leaves nothing behind. If the gateway is unreachable, the call
     /// fails and the group is created later.
-    #[uniffi::method(default(name = None, preset = None, is_demls = false))]
+    ///
+    /// `region` names the region that stores the group; the default is the gateway's. If the gateway is unreachable or does not know that
+    /// region, nothing is created later.
+    #[uniffi::method(default(name = None, preset = None, is_demls = false, region = None))]
     pub async fn create_with(
         &self,
         members: Vec<String>,
         name: Option<String>,
         preset: Option<Preset>,
         is_demls: bool,
+        region: Option<String>,
     ) -> Result<Arc<Group>, ConcordatError> {
         let new = NewGroup { kind: kind(is_demls), id: None, members, name, rights: preset.map(Into::into) };
-        self.one(async move |app| app.create(new).await).await
+        self.one(async move |app| app.create_in(region.as_deref(), new).await).await
     }
 
     /// Creates a DiMLS group with these other devices. It needs no quorum, and its members are fixed. They join with `join_dimls`.

@@ -127,6 +127,24 @@ pub const LOSS_PAUSE_MAX: Duration = Duration::from_millis(400);
 /// How long to wait for a Welcome that the gateway does not have yet.
 pub const WELCOME_WAIT: Duration = Duration::from_millis(300);
 
+/// Welcomes of one shard that are held in memory. Further ones stay in the inbox.
+pub(crate) const WELCOMES_PER_SHARD: usize = 16;
+
+/// Shards whose Welcomes are taken in at the same time. A cluster has no more.
+pub(crate) const WELCOME_SHARDS: u32 = 64;
+
+/// How often one call reads the inbox to get the Welcomes that it had no room for.
+pub(crate) const INBOX_READS: usize = 64;
+
+/// How long a Welcome that makes no progress may delay those of other shards, or the next attempt to watch the inbox.
+pub(crate) const WELCOME_STALL: Duration = Duration::from_secs(2);
+
+/// How long creating a group waits for the gateway to name a shard, unless the app has named a region.
+pub(crate) const NEW_ID_WAIT: Duration = Duration::from_secs(2);
+
+/// The same for a client whose last attempt to connect has failed. The gateway may have come back since.
+pub(crate) const NEW_ID_WAIT_OFFLINE: Duration = Duration::from_millis(200);
+
 /// How long to wait for another process to release the state file.
 pub const STATE_FILE_WAIT: Duration = Duration::from_secs(5);
 
@@ -148,8 +166,8 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum delay before a member commits a proposal that it has seen. Each member picks a random delay.
 pub const PROPOSAL_COMMIT_DELAY: Duration = Duration::from_millis(800);
 
-/// How long a client with an unusable Welcome tries to join by an external commit. Other Welcomes wait during
-/// this time.
+/// How long a client with an unusable Welcome tries to join by an external commit. Later Welcomes of the
+/// same shard wait during this time.
 pub const FALLBACK_JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Maximum notices kept per group. The oldest are deleted first.

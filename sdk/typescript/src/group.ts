@@ -25,6 +25,8 @@ export interface NewGroup {
   readonly name?: string
   /** Sets roles before anybody is invited: this person is the admin, and the other members have these permissions. */
   readonly rights?: Rights
+  /** The region that stores the group, such as `eu`. Default: the gateway's. Not with `id`. Without a connection, the call fails and is not queued. */
+  readonly region?: string
 }
 
 /** The options of `send` and `queue`. */

@@ -9,7 +9,7 @@ import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
 import { build } from "esbuild"
 import { utf8 } from "../src/bytes.js"
 import { connect, FileStore } from "../src/node.js"
-import { agree, ENGINE, LEGACY, open, type Person, person, plainApi } from "./people.js"
+import { agree, ENGINE, LEGACY, open, type Person, person, plainApi, until } from "./people.js"
 import { newFolder, openMls, type Running, startGateway } from "./programs.js"
 
 let gateway: Running
@@ -28,6 +28,36 @@ async function meet(id: string, circumstances?: Parameters<typeof open>[2]): Pro
   people.push(met)
   return met
 }
+
+test("a group is created in the named region or not at all", async () => {
+  const { client } = await meet("regina")
+  await assert.rejects(client.create({ region: "mars" }), { reason: "MALFORMED" })
+  await assert.rejects(client.create({ region: "" }), { reason: "MALFORMED" })
+  const group = await client.create({ region: "main" })
+  assert.deepEqual(client.groups, [group])
+})
+
+test("invitations are taken in while KeyPackages cannot be uploaded, and the last resort is replaced later", async () => {
+  let [isCut, replacements] = [false, 0]
+  const directory: Interceptor = (next) => async (request) => {
+    if (request.method.name !== "UploadKeyPackages") return next(request)
+    if (isCut) throw new ConnectError("the directory has no quorum", Code.Unavailable)
+    const response = await next(request)
+    if ("replace" in request.message && request.message.replace) replacements++
+    return response
+  }
+  const [host, guest] = [await meet("hosea"), await meet("guido", { weather: directory, keyPackages: 1 })]
+  ;[isCut, replacements] = [true, 0]
+  for (let count = 0; count < 3; count++) {
+    await (await host.client.create()).invite("guido")
+    await guest.next("joined")
+  }
+  isCut = false
+  await until(
+    () => replacements > 0,
+    () => "the last resort is not replaced",
+  )
+})
 
 test("two people talk, and each sees the same conversation", async () => {
   const [ann, bob] = [await meet("ann"), await meet("bob")]

@@ -63,6 +63,7 @@ pub(crate) enum Request {
         members: Vec<String>,
         name: Option<String>,
         rights: Option<Vec<String>>,
+        region: Option<String>,
     },
     CreateSuccessor {
         after: String,

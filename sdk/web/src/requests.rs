@@ -16,9 +16,9 @@ pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) ->
         Request::Start => app.start().await.map(done)?,
         Request::Trim => app.trim().map(done)?,
         Request::Groups => Reply::Views(app.groups()?.iter().map(Group::state).collect::<Result<_, _>>()?),
-        Request::Create { kind, id, members, name, rights } => {
+        Request::Create { kind, id, members, name, rights, region } => {
             let rights = rights.as_deref().map(parse_rights).transpose()?;
-            ids(vec![app.create(NewGroup { kind, id, members, name, rights }).await?])
+            ids(vec![app.create_in(region.as_deref(), NewGroup { kind, id, members, name, rights }).await?])
         }
         Request::CreateSuccessor { after, members } => {
             ids(vec![app.group(&after)?.create_successor(&members).await?])

@@ -112,7 +112,7 @@ impl App {
         let client = Client::new(store, transport, Options::default(), Randomness::from_os())?;
         if is_new {
             client.publish_key_packages().await?;
-        } else if let Ok(Err(error)) = timeout(FIRST_CONTACT, client.publish_key_packages()).await
+        } else if let Ok(Err(error)) = timeout(FIRST_CONTACT, client.replenish_key_packages()).await
             && !error.is_temporary()
         {
             return Err(error.into());

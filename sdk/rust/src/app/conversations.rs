@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use group_log::GroupId;
+use group_log::{ClientId, GroupId};
 use rusqlite::Connection;
 
 use super::{
@@ -69,20 +69,22 @@ impl App {
                 "a direct conversation needs another person; create a group for notes",
             ));
         }
-        let last = client
-            .with_store(|store| conversations::with_peer(store.db(), peer.as_bytes()))?
-            .pop()
-            .map(|id| self.handle(id));
-        let group = match last {
-            Some(group) if group.is_complete_pair()? => {
+        let (mut known, mut tag) = (self.complete_pair_with(&peer)?, None);
+        if known.is_none() {
+            tag = client.local_tag().await;
+            // Another call, or an invitation, may have made one meanwhile.
+            known = self.complete_pair_with(&peer)?;
+        }
+        let group = match known {
+            Some(group) => {
                 if client.record(group.logged(NOT_DIRECT)?)?.status == Status::Joining {
                     client.resume(group.logged(NOT_DIRECT)?).await?;
                 }
                 group
             }
-            _ => {
+            None => {
                 let id = Some(hex::encode(direct::id(
-                    client.rng().bytes(),
+                    direct::with_tag(client.rng().bytes(), tag),
                     client.id().as_bytes(),
                     peer.as_bytes(),
                 )));
@@ -97,6 +99,16 @@ impl App {
         };
         group.accept()?;
         Ok(group)
+    }
+
+    /// The group that takes new messages to a person, if both people are in it.
+    fn complete_pair_with(&self, peer: &ClientId) -> Result<Option<Group>, Error> {
+        let mut all =
+            self.client().with_store(|store| conversations::with_peer(store.db(), peer.as_bytes()))?;
+        match all.pop().map(|id| self.handle(id)) {
+            Some(group) if group.is_complete_pair()? => Ok(Some(group)),
+            _ => Ok(None),
+        }
     }
 
     fn conversation(

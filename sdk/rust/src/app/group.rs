@@ -213,7 +213,8 @@ impl Group {
     }
 
     /// Joins by an external commit, without an invitation. That also brings back a member who cannot follow the log any more. It fails with
-    /// `FOREIGN_STATE` if no known member has signed the state that the gateway offers, unless `trust_gateway` is set.
+    /// `FOREIGN_STATE` if no known member has signed the state that the gateway offers, unless `trust_gateway` is set, and with `LEAVING`
+    /// after [`leave`](Group::leave).
     pub async fn rejoin(&self, trust_gateway: bool) -> Result<(), Error> {
         let (client, id) = (self.app.client(), self.logged(FIXED_MEMBERS)?);
         if trust_gateway {
@@ -225,9 +226,14 @@ impl Group {
 
     /// Reads everything that the service had accepted before the call.
     pub async fn sync(&self) -> Result<(), Error> {
+        self.sync_by(self.app.client()).await
+    }
+
+    /// `client` is a handle of the app's client, and decides for how long calls are retried.
+    pub(super) async fn sync_by(&self, client: &crate::Client) -> Result<(), Error> {
         for part in self.open_parts()? {
             match &part.id {
-                AnyGroupId::Logged(id) => part.changing(self.app.client().sync(id)).await?,
+                AnyGroupId::Logged(id) => part.changing(client.sync(id)).await?,
                 AnyGroupId::Dimls(id) => self.app.dgroups().session(id)?.caught_up(CALL_TIMEOUT).await,
             }
         }

@@ -267,12 +267,22 @@ impl App {
 
     /// Creates a group with its name, roles and members, or leaves nothing behind. If the gateway is unreachable, the call fails with a
     /// temporary error and the group is created later.
-    pub async fn create(
+    pub async fn create(&self, new: NewGroup) -> Result<Group, Error> {
+        self.create_in(None, new).await
+    }
+
+    /// Like [`create`](App::create), but stores the group in a region, or with `None` in the gateway's. A region cannot be combined with an
+    /// id. If the gateway is unreachable or does not know the region, the call fails and nothing is created later.
+    pub async fn create_in(
         &self,
+        region: Option<&str>,
         NewGroup { kind, id, members, name, rights }: NewGroup,
     ) -> Result<Group, Error> {
         let members = client_ids(&members)?;
         if kind == GroupKind::Dimls {
+            if region.is_some() {
+                return Err(Error::needs_log("has no region"));
+            }
             if name.is_some() || rights.is_some() {
                 return Err(Error::needs_log("has no name and no roles"));
             }
@@ -284,6 +294,7 @@ impl App {
         let (first, rest) = members.split_at(members.len().min(MAX_DEFERRED_INVITATIONS));
         let setup = name.into_iter().fold(GroupSetup::new().invite(first.to_vec()), GroupSetup::name);
         let setup = rights.into_iter().fold(setup, GroupSetup::member_rights);
+        let setup = region.into_iter().fold(setup, GroupSetup::region);
         let id = self
             .client()
             .create_group_with(crate::NewGroup { id, kind: kind.into(), ..Default::default() }, setup)
@@ -320,8 +331,18 @@ impl App {
         self.client().join_waiting(WELCOME_WAIT).await?;
         let logged = self.client().group_ids()?.into_iter().map(AnyGroupId::Logged);
         let groups = logged.chain(self.dgroups().ids().into_iter().map(AnyGroupId::Dimls));
-        let syncs: Vec<_> = groups.map(|id| async { self.handle(id).sync().await }).collect();
-        stream::iter(syncs).buffer_unordered(SYNCS_AT_ONCE).collect::<Vec<_>>().await.into_iter().collect()
+        // Each is tried once before any is retried, or groups of an unreachable region would take all turns.
+        let first = self.sync_each(groups.collect(), &self.client().without_retries()).await;
+        let (again, ended): (Vec<_>, Vec<_>) =
+            first.into_iter().partition(|(_, synced)| synced.as_ref().is_err_and(|error| error.is_temporary));
+        let second = self.sync_each(again.into_iter().map(|(id, _)| id).collect(), self.client()).await;
+        ended.into_iter().chain(second).try_for_each(|(_, synced)| synced)
+    }
+
+    async fn sync_each(&self, ids: Vec<AnyGroupId>, client: &Client) -> Vec<(AnyGroupId, Result<(), Error>)> {
+        let sync = |id: AnyGroupId| async move { (id.clone(), self.handle(id).sync_by(client).await) };
+        let syncs: Vec<_> = ids.into_iter().map(sync).collect();
+        stream::iter(syncs).buffer_unordered(SYNCS_AT_ONCE).collect().await
     }
 
     /// Deletes the messages beyond [`Settings::kept_messages`] now. Otherwise this happens from time to time.

@@ -148,6 +148,11 @@ pub(super) enum Command {
         /// Local name for the group. Only you see it.
         #[arg(long)]
         name: Option<String>,
+        /// Region that stores the group, such as `eu`. It cannot be changed later. The default is the
+        /// gateway's region.
+        #[arg(long, value_name = "REGION")]
+        #[serde(default)]
+        region: Option<String>,
         #[command(flatten)]
         retention: RetentionArgs,
     },

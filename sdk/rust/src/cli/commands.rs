@@ -7,7 +7,7 @@ use concordat_proto::log::v1::Reason;
 use group_log::person::person_of;
 use mls_client::{
     AnyGroupId, Committed, Error, EventKind, GroupId, GroupKind, Invited, KeyPackageCount, NewGroup, Place,
-    Policy, Randomness, Status, dimls::Records, limits::WELCOME_WAIT, text::fingerprint,
+    Policy, Status, dimls::Records, limits::WELCOME_WAIT, text::fingerprint,
 };
 use tokio::time::timeout;
 use tonic::Code;
@@ -59,7 +59,7 @@ pub(super) async fn identity(
 
 /// Lets others invite this client. Nothing where nobody is invited.
 pub(super) async fn publish(session: &Session) -> Result<Option<KeyPackageCount>, Error> {
-    match session.client.publish_key_packages().await {
+    match session.client.replenish_key_packages().await {
         Err(Error::Call(error)) if error.code == Code::Unimplemented => Ok(None),
         published => published.map(Some),
     }
@@ -69,6 +69,7 @@ pub(super) async fn create(
     session: &Session,
     kind: KindArg,
     name: Option<&str>,
+    region: Option<&str>,
     policy: Policy,
 ) -> anyhow::Result<()> {
     let kind = match kind {
@@ -77,7 +78,7 @@ pub(super) async fn create(
         KindArg::Dimls => bail!("a group of kind `dimls` is not created in a log"),
     };
     session.reach().await?;
-    let group = GroupId::new(Randomness::from_os().bytes::<16>().to_vec())?;
+    let group = session.client.new_group_id(region).await?;
     if let Err(error) = session.client.create_group(NewGroup { id: Some(group.clone()), kind, policy }).await
     {
         // The user is told that it has failed, so it must not appear later. Nobody else knows its id.
@@ -213,7 +214,7 @@ pub(super) async fn join(session: &Session, wait: u64) -> anyhow::Result<()> {
         }
     }
     let mut others = dimls::join_if_served(session).await?;
-    if has_cluster && session.client.id().device().is_some() {
+    if has_cluster && session.client.id().device().is_some() && people::can_list_own_groups(session).await {
         others += people::join_own_groups(session).await?;
     }
     if joined.is_empty() && others == 0 {

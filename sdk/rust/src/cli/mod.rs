@@ -113,7 +113,10 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Identity { name, device } => {
             commands::identity(session, name.as_deref(), device.as_deref()).await
         }
-        Command::Create { kind: KindArg::Dimls, with, after, name, retention } => {
+        Command::Create { kind: KindArg::Dimls, region: Some(_), .. } => {
+            anyhow::bail!("a group of kind `dimls` has no region: omit --region, or choose another kind")
+        }
+        Command::Create { kind: KindArg::Dimls, with, after, name, retention, .. } => {
             retention.policy(KindArg::Dimls)?;
             dimls::create(session, with, after.as_deref(), name.as_deref()).await
         }
@@ -122,8 +125,9 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
                 "only a group of kind `dimls` needs a successor; use `invite` and `remove` for other kinds"
             )
         }
-        Command::Create { kind, name, retention, .. } => {
-            commands::create(session, *kind, name.as_deref(), retention.policy(*kind)?).await
+        Command::Create { kind, name, region, retention, .. } => {
+            commands::create(session, *kind, name.as_deref(), region.as_deref(), retention.policy(*kind)?)
+                .await
         }
         Command::Dgroup { id, command } => {
             let group = || session.dgroup(id.as_deref());

@@ -66,6 +66,17 @@ pub(super) async fn revoke(session: &Session, name: &str) -> anyhow::Result<()> 
     Ok(())
 }
 
+/// Whether it is worth asking for the groups of this person's other devices. That list needs every region, and invitations must not wait for it.
+pub(super) async fn can_list_own_groups(session: &Session) -> bool {
+    let is_unlisted = session.lacks_quorum_for_own_groups().await;
+    if is_unlisted {
+        session
+            .screen
+            .note("The groups of your other devices cannot be listed now; a later `join` fetches them.");
+    }
+    !is_unlisted
+}
+
 /// Joins the groups that this person's other devices are in. Returns how many are new.
 pub(super) async fn join_own_groups(session: &Session) -> anyhow::Result<usize> {
     let joined = match session.client.join_own_groups().await {
@@ -169,7 +180,7 @@ pub(super) async fn invitations(session: &Session, wait: u64) -> anyhow::Result<
     session.reach().await?;
     if publish(session).await?.is_some() {
         join_waiting(session, Duration::from_secs(wait)).await?;
-        if client.id().device().is_some() {
+        if client.id().device().is_some() && can_list_own_groups(session).await {
             // Other devices may have been invited, or have answered.
             client.join_own_groups().await?;
         }

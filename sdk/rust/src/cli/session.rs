@@ -201,6 +201,12 @@ impl Session {
         head.is_err_and(|error| error.reason == Some(Reason::GroupNotFound))
     }
 
+    /// Whether the gateway says that it lacks a quorum to list this person's groups. A site that is cut off says so by itself, at once.
+    pub(super) async fn lacks_quorum_for_own_groups(&self) -> bool {
+        let listed = self.transport.list_own_groups(Default::default()).await;
+        listed.is_err_and(|error| error.lacks_quorum() && !error.is_cut_off())
+    }
+
     /// Whether the gateway says that a group was deleted.
     pub(super) async fn is_deleted(&self, group: &GroupId) -> bool {
         let request =

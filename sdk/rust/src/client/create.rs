@@ -17,7 +17,8 @@ use crate::{
 /// Parameters of a new group. The default is an MLS group with a random id and the default policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewGroup {
-    /// The group id, or `None` for a random one.
+    /// The group id, or `None` for a random one. A group with an id of your own is stored in the gateway's
+    /// region, and cannot be created while that region is cut off.
     pub id: Option<GroupId>,
     /// The kind of group. It cannot be changed later.
     pub kind: GroupKind,
@@ -31,7 +32,7 @@ impl Default for NewGroup {
     }
 }
 
-/// The initial name, roles and members of a new group.
+/// The region and the initial name, roles and members of a new group.
 ///
 /// ```
 /// # use mls_client::{ClientId, GroupSetup, Rights};
@@ -42,6 +43,7 @@ pub struct GroupSetup {
     name: Option<String>,
     rights: Option<Rights>,
     members: Vec<ClientId>,
+    region: Option<String>,
 }
 
 impl GroupSetup {
@@ -67,6 +69,14 @@ impl GroupSetup {
     pub fn invite(mut self, members: impl IntoIterator<Item = ClientId>) -> Self {
         self.members.extend(members);
         self
+    }
+
+    /// Stores the group in this region, and not in the gateway's. It cannot be changed later, or combined with
+    /// [`NewGroup::id`]. If the gateway is unreachable or does not know the region, the creation fails and
+    /// does not stay pending.
+    #[must_use]
+    pub fn region(self, region: impl Into<String>) -> Self {
+        GroupSetup { region: Some(region.into()), ..self }
     }
 
     /// The roles come first, before anybody is in who could act without them.
@@ -99,16 +109,20 @@ impl Client {
     ///
     /// If the gateway is unavailable, the whole request stays stored, and [`Client::resume`] or a running
     /// client retries it.
-    pub async fn create_group_with(&self, new: NewGroup, setup: GroupSetup) -> Result<GroupId, Error> {
+    pub async fn create_group_with(&self, new: NewGroup, mut setup: GroupSetup) -> Result<GroupId, Error> {
+        let region = setup.region.take();
         let actions = setup.actions()?;
         if new.kind == GroupKind::Dimls {
             return Err(Error::Invalid("this call can only create `mls` and `demls` groups".into()));
         }
-        let id = match &new.id {
-            Some(id) => id.clone(),
-            None => {
-                GroupId::new(self.rng().bytes::<16>().to_vec()).map_err(|e| Error::Invalid(e.to_string()))?
+        let id = match (&new.id, region) {
+            (Some(_), Some(_)) => {
+                return Err(Error::Invalid(
+                    "the id of a group determines its region; pass only one of them".into(),
+                ));
             }
+            (Some(id), None) => id.clone(),
+            (None, region) => self.new_group_id(region.as_deref()).await?,
         };
         let call = self.begin(&id, |db, crypto| {
             let known = groups::read_record(db, &id)?;

@@ -10,7 +10,7 @@ use concordat_proto::{
     log::v1::{InboxCursor, PendingWelcome, Reason},
 };
 use futures::{
-    StreamExt, TryFutureExt, TryStreamExt,
+    FutureExt, StreamExt, TryFutureExt, TryStreamExt,
     future::ready,
     stream::{self, BoxStream},
 };
@@ -18,13 +18,13 @@ use group_log::{Accepted, ChainHash, GroupId, GroupKind, Policy, StateId};
 use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
 use tonic::Code;
 
-use super::Client;
+use super::{Client, welcome_queues::WelcomeQueues};
 use crate::{
     error::Error,
     event::{Event, EventKind},
     group::{ExternalJoinReason, Invitation},
     intents::Goal,
-    limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
+    limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, INBOX_READS, WELCOME_WAIT},
     runtime::timeout,
     store::{GroupRecord, LeftReason, Position, Status},
     transport::{CallError, CallStream},
@@ -53,16 +53,39 @@ fn until_silent<T: Send + 'static>(items: CallStream<T>, quiet: Duration) -> Cal
 impl Client {
     /// Processes pending Welcomes, and new ones until none has arrived for `quiet`. Returns the groups that
     /// were joined.
+    ///
+    /// Welcomes from a region that the gateway cannot reach stay in the inbox for a later call.
     pub async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
-        let mut welcomes = self.waiting_welcomes(quiet).await?;
-        let mut joined = Vec::new();
-        while let Some(welcome) = welcomes.next().await {
-            joined.extend(self.take_in(welcome?).await?);
-        }
+        let joined = self.take_in_waiting(quiet).await?;
         if !joined.is_empty() {
-            self.publish_key_packages().await?;
+            self.replenish_key_packages().await?;
         }
         Ok(joined)
+    }
+
+    async fn take_in_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
+        let mut queues = WelcomeQueues::new(|welcome| self.take_in(welcome).boxed());
+        let mut read = queues.read(until_silent(self.watch_welcomes().await?, quiet), |_| false).await;
+        queues.drain_unless_stalled().await;
+        for _ in 0..INBOX_READS {
+            // A slow link is silent, too, so the gateway is asked for the rest.
+            if read.is_ok() {
+                queues.reopen();
+                read = queues.read(self.unacknowledged_welcomes().try_flatten_stream(), |_| false).await;
+            }
+            // The groups that are joined are not kept from the caller while another shard uses up the client's patience.
+            while !queues.drain_unless_stalled().await && !queues.has_finished_a_shard() {}
+            if read.is_err() || queues.failure.is_some() || !queues.needs_new_stream() {
+                break;
+            }
+        }
+        match queues.failure {
+            Some(Error::Call(error)) if error.lacks_quorum() && !queues.joined.is_empty() => {}
+            Some(error) => return Err(error),
+            None => {}
+        }
+        read?;
+        Ok(queues.joined.into_iter().map(|(_, group)| group).collect())
     }
 
     /// The Welcomes that come until none has for `quiet`. A slow link is silent, too, so the gateway is asked for the rest after that.
@@ -74,7 +97,8 @@ impl Client {
         Ok(coming.chain(self.unacknowledged_welcomes().try_flatten_stream()).boxed())
     }
 
-    /// What is in the inbox. It ends early at a gateway that is too old to say where the inbox ends, or that reaches no node.
+    /// What is in the inbox. It ends early at a gateway that is too old to say where the inbox ends, or that reaches no node. It lacks
+    /// the Welcomes of cells that the gateway does not hear, so nothing may be given up only because a Welcome is not among these.
     pub(super) async fn unacknowledged_welcomes(&self) -> Result<CallStream<PendingWelcome>, CallError> {
         let welcomes = Some(InboxCursor::default());
         let request = ListenRequest { welcomes, until_caught_up: true, ..ListenRequest::default() };
@@ -158,8 +182,8 @@ impl Client {
         error: &Error,
     ) -> Result<bool, Error> {
         if !self.inner.replaced_key_packages.swap(true, Relaxed) {
-            self.with_store(|store| store.set_key_packages_ms(None))?;
-            self.publish_key_packages().await?;
+            self.retire_key_packages()?;
+            self.replenish_key_packages().await?;
         }
         let refusal = if provisional {
             "there is no quorum".to_owned()
@@ -197,6 +221,15 @@ impl Client {
             }
         }
         Ok(false)
+    }
+
+    /// Fails if the group's shard cannot be reached: its Welcomes may be missing from the inbox then.
+    pub(super) async fn check_inbox_is_whole(&self, group: &GroupId) -> Result<(), Error> {
+        let request = GetHeadRequest { group_id: group.to_bytes(), linearizable: true };
+        match self.retry(|| self.transport().get_head(request.clone())).await {
+            Err(error) if error.is_temporary() => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Returns false if the client is in that state, or beyond it, already. The caller holds the group's lock.
@@ -332,9 +365,8 @@ impl Client {
             joined => joined?,
         };
         // If it was the one of last resort: the less often that one is used, the better.
-        if !used_up && let Err(error) = self.renew_last_resort().await {
-            tracing::warn!(%error, "the KeyPackage of last resort was used, and is not replaced yet");
-            self.with_store(|store| store.set_key_packages_ms(None))?;
+        if !used_up {
+            self.retire_key_packages()?;
         }
         if is_removed {
             return self.read_until_removal(group).await;

@@ -1,6 +1,13 @@
 //! KeyPackages (RFC 9420 section 10): what lets others add this client while it is away.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -10,8 +17,9 @@ use concordat_proto::{
     },
     log::v1::Reason,
 };
+use futures::{FutureExt, TryFutureExt};
 use group_log::ClientId;
-use openmls::prelude::{Ciphersuite, KeyPackage, MlsMessageOut};
+use openmls::prelude::{Ciphersuite, KeyPackage, KeyPackageRef, MlsMessageOut};
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
 use sha2::{Digest, Sha256};
 use tonic::Code;
@@ -39,25 +47,64 @@ pub struct KeyPackageCount {
     pub last_resort: bool,
 }
 
+/// What an upload does while the directory has no quorum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quorum {
+    /// It is retried for as long as the client's patience lasts.
+    Wait,
+    GiveUp,
+}
+
 impl Client {
     /// Publishes KeyPackages so that others can add this client. Afterwards the gateway has the configured
     /// number of one-time KeyPackages and a last-resort one, and none of them is outdated or from an earlier
     /// device with this client id.
     pub async fn publish_key_packages(&self) -> Result<KeyPackageCount, Error> {
-        let wanted = self.options().one_time_key_packages;
-        // First, so that no keys are made and stored, again and again, while the directory cannot be reached.
+        self.top_up(self.key_package_count().await?, Quorum::Wait).await
+    }
+
+    /// Like [`publish_key_packages`](Client::publish_key_packages), but a client that has published before
+    /// does not wait for a quorum to upload more. In a region that is cut off it returns what the gateway
+    /// has, and others can still invite it. The next call of either method makes the upload.
+    pub async fn replenish_key_packages(&self) -> Result<KeyPackageCount, Error> {
+        if !self.has_published_key_packages()? {
+            return self.publish_key_packages().await;
+        }
+        let count = self.key_package_count().await?;
+        match self.top_up(count, Quorum::GiveUp).await {
+            Err(Error::Call(error)) if error.lacks_quorum() => Ok(count),
+            published => published,
+        }
+    }
+
+    /// Asked before an upload, so that no keys are made while the gateway cannot be reached.
+    async fn key_package_count(&self) -> Result<KeyPackageCount, Error> {
         let status = self.retry(|| self.transport().key_package_status()).await?;
+        Ok(KeyPackageCount { one_time: status.one_time_left, last_resort: status.has_last_resort })
+    }
+
+    async fn top_up(&self, left: KeyPackageCount, quorum: Quorum) -> Result<KeyPackageCount, Error> {
+        let wanted = self.options().one_time_key_packages;
         if self.has_old_key_packages()? {
             let now = self.now_ms();
-            let count = self.upload(wanted, true, true).await?;
+            let count = self.upload(wanted, true, true, quorum).await?;
             self.with_store(|store| store.set_key_packages_ms(Some(now)))?;
             return Ok(count);
         }
-        let one_time = wanted.saturating_sub(status.one_time_left);
-        if one_time == 0 && status.has_last_resort {
-            return Ok(KeyPackageCount { one_time: status.one_time_left, last_resort: true });
+        let one_time = wanted.saturating_sub(left.one_time);
+        if one_time == 0 && left.last_resort {
+            return Ok(left);
         }
-        self.upload(one_time, !status.has_last_resort, false).await
+        self.upload(one_time, !left.last_resort, false, quorum).await
+    }
+
+    /// Makes the next publication replace all KeyPackages, also after a restart. Their private parts are kept, so they stay usable.
+    pub(super) fn retire_key_packages(&self) -> Result<(), Error> {
+        if self.has_published_key_packages()? {
+            self.with_store(|store| store.set_key_packages_ms(Some(0)))?;
+        }
+        self.inner.key_packages_used.notify_one();
+        Ok(())
     }
 
     /// Returns whether [`publish_key_packages`](Client::publish_key_packages) has succeeded for this client's
@@ -68,7 +115,7 @@ impl Client {
 
     /// Uploads a new last-resort KeyPackage. Call this after the previous one was used.
     pub async fn renew_last_resort(&self) -> Result<KeyPackageCount, Error> {
-        self.upload(0, true, false).await
+        self.upload(0, true, false, Quorum::Wait).await
     }
 
     /// Claims one of a client's KeyPackages that suits this client's cipher suite, and returns it as an
@@ -143,22 +190,45 @@ impl Client {
         one_time: u32,
         last_resort: bool,
         mut replace: bool,
+        quorum: Quorum,
     ) -> Result<KeyPackageCount, Error> {
         let mut kinds = vec![false; one_time as usize];
         kinds.extend(last_resort.then_some(true));
         let mut count = KeyPackageCount { one_time: 0, last_resort: false };
         for batch in kinds.chunks(UPLOAD_BATCH) {
             // Private parts are stored before anybody can see the public ones.
-            let key_packages = self.make_key_packages(batch)?;
-            let request = UploadKeyPackagesRequest { key_packages, replace };
-            let answer = self.retry(|| self.transport().upload_key_packages(request.clone())).await?;
+            let (key_packages, references) = self.make_key_packages(batch)?.into_iter().unzip();
+            let (request, may_be_stored) =
+                (UploadKeyPackagesRequest { key_packages, replace }, AtomicBool::new(false));
+            let note = |error: &CallError| _ = may_be_stored.fetch_or(!error.lacks_quorum(), Relaxed);
+            let upload = || self.transport().upload_key_packages(request.clone()).inspect_err(note).boxed();
+            let answer =
+                self.retry_unless(upload, |error| quorum == Quorum::GiveUp && error.lacks_quorum()).await;
+            // A cut can last for days, and each attempt would add its keys to the state.
+            if answer.is_err() && !may_be_stored.load(Relaxed) {
+                self.forget_key_packages(references)?;
+            }
+            let answer = answer?;
             count = KeyPackageCount { one_time: answer.one_time_left, last_resort: answer.has_last_resort };
             replace = false;
         }
         Ok(count)
     }
 
-    fn make_key_packages(&self, last_resort: &[bool]) -> Result<Vec<bytes::Bytes>, Error> {
+    /// Deletes the private parts of KeyPackages that nobody can have claimed.
+    fn forget_key_packages(&self, references: Vec<KeyPackageRef>) -> Result<(), Error> {
+        self.with_store(|store| {
+            let before = store.values(IDENTITY)?;
+            let provider = Provider::new(Arc::clone(&self.inner.crypto), before.clone());
+            for reference in &references {
+                let deleted = provider.storage().delete_key_package(reference);
+                deleted.map_err(|e| Error::mls("deleting an unpublished KeyPackage", e))?;
+            }
+            Ok(store.save_identity_values(&before, &provider.values())?)
+        })
+    }
+
+    fn make_key_packages(&self, last_resort: &[bool]) -> Result<Vec<(Bytes, KeyPackageRef)>, Error> {
         let (me, suite, now) = (self.me(), self.me().ciphersuite(), self.now_ms());
         let fetches_trees = self.transport().fetches_trees().then_some(FETCHES_TREES);
         self.with_store(|store| {
@@ -174,8 +244,10 @@ impl Client {
                 let bundle = builder
                     .build(suite, &provider, me.signer(), me.credential())
                     .map_err(|e| Error::mls("making a KeyPackage", e))?;
+                let failed = |e: &dyn std::fmt::Display| Error::mls("encoding a KeyPackage", e);
+                let reference = bundle.key_package().hash_ref(provider.crypto()).map_err(|e| failed(&e))?;
                 let message = MlsMessageOut::from(bundle.into_key_package());
-                made.push(message.to_bytes().map_err(|e| Error::mls("encoding a KeyPackage", e))?.into());
+                made.push((message.to_bytes().map_err(|e| failed(&e))?.into(), reference));
             }
             store.save_identity_values(&before, &provider.values())?;
             Ok(made)

@@ -9,7 +9,10 @@ use concordat_proto::{
     },
     log::v1::Reason,
 };
-use futures::{StreamExt, stream};
+use futures::{
+    FutureExt, StreamExt,
+    stream::{self, FuturesUnordered},
+};
 use service_kit::status::decode;
 use tokio::sync::mpsc;
 use tonic::Code;
@@ -101,29 +104,33 @@ impl Client {
         let listen_id = bytes::Bytes::copy_from_slice(&self.rng().bytes::<16>());
         let request = ListenRequest {
             listen_id: listen_id.clone(),
-            groups: routes.add(subscribers).1,
+            groups: routes.add(subscribers),
             ..ListenRequest::default()
         };
         let mut heard = self.transport().listen(request).await?;
+        let change = |drop: Vec<u64>, add: Vec<ListenGroup>| {
+            let numbers: Vec<_> = add.iter().map(|group| group.number).collect();
+            let request = ChangeListenRequest { listen_id: listen_id.clone(), drop, add };
+            self.transport().change_listen(request).map(|changed| (numbers, changed))
+        };
+        // One change at a time, beside the delivery: groups of an unreachable region ask again and again, and must not delay the others.
+        let (mut changing, mut unheard) = (FuturesUnordered::new(), Vec::new());
         loop {
+            if changing.is_empty() && !unheard.is_empty() {
+                changing.push(change(std::mem::take(&mut unheard), Vec::new()));
+            }
             tokio::select! {
                 event = heard.next() => {
                     let Some(event) = event else { return Ok(()) };
-                    let Some(unheard) = routes.deliver(event?).await else { continue };
-                    let change =
-                        ChangeListenRequest { listen_id: listen_id.clone(), drop: vec![unheard], add: Vec::new() };
-                    if let Err(error) = self.transport().change_listen(change).await {
-                        tracing::debug!(%error, "a group still arrives that nobody follows");
-                    }
+                    unheard.extend(routes.deliver(event?).await);
                 }
-                Some(subscribers) = new_subscribers.next() => {
-                    let drop = routes.gone();
-                    let (numbers, add) = routes.add(subscribers);
-                    let change = ChangeListenRequest { listen_id: listen_id.clone(), drop, add };
-                    if let Err(error) = self.transport().change_listen(change).await {
-                        // The others are still heard.
-                        routes.refuse(&numbers, &error);
-                    }
+                Some((numbers, changed)) = changing.next() => if let Err(error) = changed {
+                    tracing::debug!(%error, "the groups on a stream are not changed");
+                    // The others are still heard.
+                    routes.refuse(&numbers, &error);
+                },
+                Some(subscribers) = new_subscribers.next(), if changing.is_empty() => {
+                    changing.push(change(routes.gone(), routes.add(subscribers)));
                 }
             }
         }
@@ -138,17 +145,14 @@ struct Routes {
 }
 
 impl Routes {
-    fn add(&mut self, subscribers: Vec<Subscriber>) -> (Vec<u64>, Vec<ListenGroup>) {
+    fn add(&mut self, subscribers: Vec<Subscriber>) -> Vec<ListenGroup> {
         let number = |Subscriber { request, to }: Subscriber| {
             self.last += 1;
             self.by_number.insert(self.last, to);
             let SubscribeRequest { group_id, cursor, known_branch_entries, branch_cursor } = request;
-            (
-                self.last,
-                ListenGroup { number: self.last, group_id, cursor, known_branch_entries, branch_cursor },
-            )
+            ListenGroup { number: self.last, group_id, cursor, known_branch_entries, branch_cursor }
         };
-        subscribers.into_iter().map(number).unzip()
+        subscribers.into_iter().map(number).collect()
     }
 
     /// Forgets those who listen no more, and returns their numbers.

@@ -13,6 +13,7 @@ mod dimls;
 mod drive;
 mod follow;
 mod gaps;
+mod group_ids;
 mod inbox;
 mod invite;
 mod key_packages;
@@ -36,6 +37,7 @@ mod upload;
 mod verification;
 mod voids;
 mod wakeups;
+mod welcome_queues;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -175,6 +177,8 @@ struct Inner {
     unchecked: Mutex<BTreeSet<GroupId>>,
     /// An unusable Welcome has made this client replace its KeyPackages. Once is enough, and forged ones cost no more than that.
     replaced_key_packages: AtomicBool,
+    /// Some published KeyPackages may have been used, or have to be replaced.
+    key_packages_used: Notify,
 }
 
 /// What the runs of one loop share, in a group or in the account. All unfinished work is in the store, so the lock guards order, not state.
@@ -242,6 +246,7 @@ impl Client {
             callers: Mutex::default(),
             unchecked,
             replaced_key_packages: AtomicBool::new(false),
+            key_packages_used: Notify::new(),
         };
         let client = Client { inner: Arc::new(inner), is_stepping: false };
         if let Err(error) = client.erase_expired() {

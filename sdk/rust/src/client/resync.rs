@@ -39,6 +39,8 @@ impl Client {
     ///
     /// An existing member rejects the GroupInfo unless a member it knows has signed either the GroupInfo or a
     /// leaf in it. See [`Error::is_foreign_state`].
+    ///
+    /// A member that has proposed to [leave](Client::leave) gets [`Error::Leaving`], and keeps its state.
     pub async fn rejoin(&self, group: &GroupId) -> Result<(), Error> {
         self.join(group, ExternalJoinReason::Requested).await
     }
@@ -102,7 +104,9 @@ impl Client {
     async fn find_way_back(&self, group: &GroupId) -> Result<(), Error> {
         let before = self.record(group)?;
         if before.moves_to_new_leaf() {
-            self.is_let_in_again(group).await?;
+            if !self.is_let_in_again(group).await? {
+                self.check_inbox_is_whole(group).await?;
+            }
             self.with(group, |work| {
                 work.record.has_new_leaf = false;
                 if matches!(work.record.status, Status::Left(_)) {
@@ -189,6 +193,10 @@ impl Client {
                 // What is gone can not be read first.
                 Err(error) if error.is_out_of_place() => {}
                 caught_up => caught_up?,
+            }
+            // The service refuses the external commit of a member who has proposed to leave. The state that it replaces would be lost.
+            if self.record(group)?.leaving {
+                return Err(Error::Leaving);
             }
         }
         self.begin_to_join(group, reason, None).await?;

@@ -113,7 +113,7 @@ impl Client {
     }
 
     /// A handle whose calls are tried once, for the steps of a loop that has a [`Budget`].
-    pub(super) fn without_retries(&self) -> Client {
+    pub(crate) fn without_retries(&self) -> Client {
         Client { inner: self.inner.clone(), is_stepping: true }
     }
 

@@ -2,15 +2,18 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use concordat_proto::gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response::Event as InboxEvent};
+use concordat_proto::{
+    gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response::Event as InboxEvent},
+    log::v1::PendingWelcome,
+};
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::ready};
 use group_log::{ChainError, GroupId};
 use service_kit::backoff::Backoff;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tonic::Code;
 
-use super::{Client, counters::Tally, listen::ListenHandle};
+use super::{Client, counters::Tally, listen::ListenHandle, welcome_queues::WelcomeQueues};
 use crate::{
     error::Error,
     event::{Event, EventKind},
@@ -86,10 +89,9 @@ impl Client {
 
     /// Watching the inbox, publishing KeyPackages and reading and changing the account fail independently of each other.
     async fn run_inbox(&self) {
-        let used = Notify::new();
         tokio::join!(
-            self.watch_inbox(&used),
-            self.keep_key_packages(&used),
+            self.watch_inbox(),
+            self.keep_key_packages(),
             self.run_account(),
             self.follow_account(),
             self.keep_device_fresh(),
@@ -97,14 +99,14 @@ impl Client {
         );
     }
 
-    /// Publishes KeyPackages at the start, when they are old, and whenever some may have been `used`. Never returns.
-    async fn keep_key_packages(&self, used: &Notify) {
+    /// Publishes KeyPackages at the start, when they are old, and whenever some may have been used. Never returns.
+    async fn keep_key_packages(&self) {
         let mut backoff = self.backoff();
         loop {
             let published = async {
                 self.publish_key_packages().await?;
                 tokio::select! {
-                    () = used.notified() => Ok(()),
+                    () = self.inner.key_packages_used.notified() => Ok(()),
                     old = self.key_packages_are_old() => old,
                 }
             };
@@ -119,16 +121,16 @@ impl Client {
     }
 
     /// Never returns.
-    async fn watch_inbox(&self, used: &Notify) {
+    async fn watch_inbox(&self) {
         let mut backoff = self.backoff();
         loop {
-            if let Err(error) = self.receive(&mut backoff, used).await {
+            if let Err(error) = self.receive(&mut backoff).await {
                 self.note_failure(error, "the inbox is not watched now");
             }
             Tally::count(&self.tally().reconnects);
             self.pause(&mut backoff, None).await;
             // The service may have been restored, or set up anew.
-            used.notify_one();
+            self.inner.key_packages_used.notify_one();
         }
     }
 
@@ -142,7 +144,7 @@ impl Client {
         }
     }
 
-    async fn receive(&self, backoff: &mut Backoff, used: &Notify) -> Result<(), Error> {
+    async fn receive(&self, backoff: &mut Backoff) -> Result<(), Error> {
         let watch = async {
             let request = WatchInboxRequest { cursor: None, with_account: true, with_reach: true };
             let open = || {
@@ -164,44 +166,60 @@ impl Client {
                 Err(_) => {}
             });
             let events = inbox.try_filter_map(|item| ready(Ok(item.event)));
-            self.take_from(events.boxed(), backoff, used).await
+            self.take_from(events.boxed(), backoff).await
         };
         match watch.await {
             // A gateway that has only Welcomes to tell.
             Err(Error::Call(error)) if error.code == Code::Unimplemented => {
-                self.take_from(
-                    self.watch_welcomes().await?.map_ok(InboxEvent::Welcome).boxed(),
-                    backoff,
-                    used,
-                )
-                .await
+                self.take_from(self.watch_welcomes().await?.map_ok(InboxEvent::Welcome).boxed(), backoff)
+                    .await
             }
             ended => ended,
         }
     }
 
-    async fn take_from(
-        &self,
-        mut inbox: CallStream<InboxEvent>,
-        backoff: &mut Backoff,
-        used: &Notify,
-    ) -> Result<(), Error> {
+    async fn take_from(&self, inbox: CallStream<InboxEvent>, backoff: &mut Backoff) -> Result<(), Error> {
         self.doubt_revoked(None);
-        while let Some(heard) = inbox.try_next().await? {
-            match heard {
-                InboxEvent::Welcome(welcome) => {
-                    if self.take_in(welcome).await?.is_some() {
-                        self.doubt_account()?;
-                    }
-                    backoff.reset();
-                    used.notify_one();
-                }
-                InboxEvent::Transient(transient) => self.hear_transient(&transient),
-                InboxEvent::MemberGone(group) => {
-                    GroupId::new(group).iter().for_each(|group| self.hear_of_revoked(group))
-                }
+        let welcomes = inbox.try_filter_map(|heard| ready(Ok(self.hear_in_inbox(heard))));
+        let mut queues = WelcomeQueues::new(|welcome| self.keep_taking_in(welcome).map_ok(|()| None).boxed());
+        let read = queues.read(welcomes, WelcomeQueues::needs_new_stream).await;
+        // What is left comes again on the next stream.
+        queues.drain_unless_stalled().await;
+        if queues.has_taken {
+            backoff.reset();
+        }
+        queues.failure.map_or(Ok(read?), Err)
+    }
+
+    /// Acts on an event, unless it is a Welcome: that is returned.
+    fn hear_in_inbox(&self, heard: InboxEvent) -> Option<PendingWelcome> {
+        match heard {
+            InboxEvent::Welcome(welcome) => return Some(welcome),
+            InboxEvent::Transient(transient) => self.hear_transient(&transient),
+            InboxEvent::MemberGone(group) => {
+                GroupId::new(group).iter().for_each(|group| self.hear_of_revoked(group))
             }
         }
+        None
+    }
+
+    /// Takes in a Welcome, however long its shard is unavailable.
+    async fn keep_taking_in(&self, welcome: PendingWelcome) -> Result<(), Error> {
+        let (mut backoff, mut may_have_joined) = (self.backoff(), false);
+        let joined = loop {
+            match self.take_in(welcome.clone()).await {
+                Err(Error::Call(error)) if error.is_temporary() => {
+                    tracing::debug!(%error, "a Welcome is not taken in now; trying again");
+                    may_have_joined = true;
+                    self.pause(&mut backoff, error.retry_after).await;
+                }
+                taken => break taken?,
+            }
+        };
+        if joined.is_some() || may_have_joined {
+            self.doubt_account()?;
+        }
+        self.inner.key_packages_used.notify_one();
         Ok(())
     }
 

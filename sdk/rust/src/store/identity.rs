@@ -59,7 +59,7 @@ impl Store {
         Ok(query.query_row([], |row| row.get::<_, Option<Uint>>(0)).optional()?.flatten().map(u64::from))
     }
 
-    /// Notes it. Nothing: they are to be replaced.
+    /// Notes it. With 0 or nothing they are to be replaced.
     pub(crate) fn set_key_packages_ms(&mut self, at_ms: Option<u64>) -> Result<(), StoreError> {
         self.transaction(|tx| {
             tx.execute("UPDATE identity SET key_packages_ms = ?1", [at_ms.map(signed).transpose()?])?;

@@ -3,6 +3,7 @@
 //! Such an id is random, so nobody can guess it or take it first. It includes a hash over the random part and both people, so every device
 //! recognizes it without a message, and no other pair can make it theirs by changing the members.
 
+use concordat_proto::catalogue::TAG_BYTES;
 use group_log::person::person_of;
 use sha2::{Digest, Sha256};
 
@@ -29,6 +30,14 @@ pub(crate) fn id(random: [u8; RANDOM_BYTES], one: &[u8], other: &[u8]) -> Vec<u8
         hash.update(person);
     }
     [&random, &hash.finalize()[..HASH_BYTES], SUFFIX].concat()
+}
+
+/// A random part that ends with the tag of a shard, if there is one. The id then places its group in that shard, and keeps its form.
+pub(crate) fn with_tag(mut random: [u8; RANDOM_BYTES], tag: Option<[u8; TAG_BYTES]>) -> [u8; RANDOM_BYTES] {
+    if let Some(tag) = tag {
+        random[RANDOM_BYTES - TAG_BYTES..].copy_from_slice(&tag);
+    }
+    random
 }
 
 /// The random part of an id that has the form of a direct conversation's.

@@ -107,6 +107,12 @@ impl CallError {
         self.facts.contains_key(CUT_OFF)
     }
 
+    /// Returns whether the gateway reports that it reaches no quorum of the shard that the call needs. The call
+    /// had no effect, and calls that need other shards may succeed.
+    pub fn lacks_quorum(&self) -> bool {
+        self.reason == Some(Reason::NoQuorum)
+    }
+
     /// What becomes of this client's addition, if it is refused because that was made on a branch that has lost.
     pub(crate) fn branch_lost(&self) -> Option<&str> {
         self.facts.get(BRANCH_LOST).map(String::as_str)

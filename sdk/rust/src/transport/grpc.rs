@@ -12,16 +12,17 @@ use concordat_proto::{
         GetRatchetTreeRequest, GetRatchetTreeResponse, ListDevicesRequest, ListDevicesResponse,
         ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
         ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsRequest,
-        ListWakeupsResponse, ListenRequest, ListenResponse, OfferBranchEntriesRequest,
-        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest,
-        RegisterWakeupResponse, RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest,
-        ReportCommitResponse, RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest,
-        SendTransientResponse, SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest,
-        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
-        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse,
-        WatchWelcomesRequest, WriteRecordRequest, WriteRecordResponse, gateway_client::GatewayClient,
-        people_client::PeopleClient, submit_response,
+        ListWakeupsResponse, ListenRequest, ListenResponse, NewGroupIdRequest, NewGroupIdResponse,
+        OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadRecordsRequest,
+        ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse, RenewDeviceRequest,
+        RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse, RevokeDeviceRequest,
+        RevokeDeviceResponse, SendTransientRequest, SendTransientResponse, SetBlockedRequest,
+        SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
+        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
+        UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
+        WriteRecordRequest, WriteRecordResponse, gateway_client::GatewayClient, people_client::PeopleClient,
+        submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -128,6 +129,10 @@ macro_rules! call {
 }
 
 impl Transport for GrpcTransport {
+    fn new_group_id(&self, request: NewGroupIdRequest) -> Call<'_, NewGroupIdResponse> {
+        call!(self, new_group_id, request)
+    }
+
     fn create_group(&self, request: CreateGroupRequest) -> Call<'_, Accepted> {
         call!(self, create_group, request, accepted)
     }

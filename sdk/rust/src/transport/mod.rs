@@ -17,15 +17,15 @@ use concordat_proto::{
         GetKeyPackageStatusResponse, GetRatchetTreeRequest, GetRatchetTreeResponse, ListDevicesRequest,
         ListDevicesResponse, ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
         ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsResponse,
-        ListenRequest, ListenResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse,
-        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
-        ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse,
-        RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse,
-        RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest, SendTransientResponse,
-        SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest,
-        SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
-        UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
-        WriteRecordRequest, WriteRecordResponse, submit_response,
+        ListenRequest, ListenResponse, NewGroupIdRequest, NewGroupIdResponse, OfferBranchEntriesRequest,
+        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
+        ReadEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest,
+        RegisterWakeupResponse, RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest,
+        ReportCommitResponse, RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest,
+        SendTransientResponse, SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest,
+        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
+        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse,
+        WatchWelcomesRequest, WriteRecordRequest, WriteRecordResponse, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -54,6 +54,11 @@ pub type CallStream<T> = BoxStream<'static, Result<T, CallError>>;
 ///
 /// A transport never retries a call, because only the client knows which calls are safe to retry.
 pub trait Transport: Send + Sync + 'static {
+    /// Returns an id that places a new group in a region. If this is not supported, the client draws its ids
+    /// alone, and cannot name a region.
+    fn new_group_id(&self, _: NewGroupIdRequest) -> Call<'_, NewGroupIdResponse> {
+        ready(Err(Status::unimplemented("this transport does not support NewGroupId").into())).boxed()
+    }
     /// Creates the log of a new group.
     fn create_group(&self, request: CreateGroupRequest) -> Call<'_, Accepted>;
     /// Submits one MLS message.

@@ -161,6 +161,19 @@ async fn a_notice_is_shown_by_whichever_command_comes_first_and_by_status_for_go
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_is_created_in_the_named_region_or_not_at_all() {
+    let service = Service::start().await;
+    let ann = Person::new(&service, "ann", "ann").await;
+    assert!(ann.fail(&["create", "--region", "mars"]).await.contains("MALFORMED"));
+    let dimls = ann.fail(&["create", "--region", "main", "--kind", "dimls", "--with", "bob"]).await;
+    assert!(dimls.contains("has no region"), "{dimls}");
+    ann.run(&["create", "--region", "main"]).await;
+    // With a second group it would have to be named.
+    ann.run(&["send", "hello"]).await;
+    service.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspended_watch_is_named_and_a_closed_pipe_ends_it_quietly() {
     let service = Service::start().await;
     let ann = Person::new(&service, "ann", "ann").await;

@@ -53,11 +53,12 @@ export class Groups {
     return this.#groups.get(id)
   }
 
-  async create({ kind = "mls", id, members = [], after, name, rights }: NewGroup): Promise<Group> {
+  async create({ kind = "mls", id, members = [], after, name, rights, region }: NewGroup): Promise<Group> {
+    if (after && region !== undefined) throw new ConcordatError("WRONG_KIND", "a DiMLS group has no region")
     if (after && (name !== undefined || rights !== undefined)) throw new ConcordatError("WRONG_KIND", "a DiMLS group has no name and no roles")
     if (after) return this.one({ type: "createSuccessor", after, members: names(members) })
     const given = { name: optionalText(name, "`name`"), rights: rights === undefined ? rights : [...rightsOf(rights)] }
-    return this.one({ type: "create", kind, id, members: names(members), ...given })
+    return this.one({ type: "create", kind, id, members: names(members), region: optionalText(region, "`region`"), ...given })
   }
 
   async join(id: string): Promise<Group> {

@@ -4,7 +4,8 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
 import type { Transport } from "@connectrpc/connect"
 import { GroupSchema, type Identity, IdentitySchema } from "../../gen/concordat/client/v1/state_pb.js"
 import { GroupKind, type PendingWelcome } from "../../gen/concordat/log/v1/log_pb.js"
-import { fromHex, hex, isEqual, nameOf, randomBytes, toBytes } from "../bytes.js"
+import { optionalText } from "../arguments.js"
+import { fromHex, hex, isEqual, nameOf, toBytes } from "../bytes.js"
 import type { MlsEngine } from "../engine.js"
 import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "../error.js"
 import type { Told } from "../events.js"
@@ -36,6 +37,8 @@ export class Client {
   readonly #followed = new Set<Group>()
   readonly #lifetimeMs: number
   #identity: Identity
+  /** How often KeyPackages were to be published since the last publication began. */
+  #publications = 0
 
   private constructor(store: Store, identity: Identity, engine: MlsEngine, transport: Transport, options: ClientOptions, closed: AbortController) {
     this.store = store
@@ -89,8 +92,8 @@ export class Client {
   }
 
   /** Begins a group with this client as its only member. */
-  async create(): Promise<Group> {
-    const groupId = randomBytes(16)
+  async create({ region }: { readonly region?: string } = {}): Promise<Group> {
+    const groupId = await this.gateway.newGroupId(optionalText(region, "`region`"))
     const mls = await this.engine.create(this.identity, groupId, this.directory.newUntilMs, PAST_EPOCHS)
     return this.#enter(this.#known(hex(groupId)), (group) => group.begin(mls))
   }
@@ -219,7 +222,29 @@ export class Client {
     }
     if (group.status === "member") await this.#endedFor(group.id)?.succeeded()
     await this.gateway.call((api, options) => api.ackWelcomes(cursor ? { cursor } : {}, options))
-    await this.directory.publish()
+    this.#republish()
+  }
+
+  /** Uploads beside the inbox: a region that is cut off still delivers Welcomes, but takes no KeyPackages. */
+  #republish(): void {
+    const isRunning = this.#publications++ > 0
+    if (isRunning) return
+    this.#run(async (signal) => {
+      const backoff = new Backoff()
+      while (this.#publications > 0 && !signal.aborted) {
+        const covered = this.#publications
+        try {
+          await this.directory.publish()
+        } catch (cause) {
+          this.#report(cause)
+          if (this.gateway.isWorthRepeating(toConcordatError(cause))) {
+            await backoff.pause(0, signal)
+            continue
+          }
+        }
+        this.#publications -= covered
+      }
+    })
   }
 
   /** The group that ended for this one. */
@@ -252,7 +277,8 @@ export class Client {
       // What is void since then the log tells.
       const afterVoid = head && head.voidSeq <= seq ? head.voidSeq : 0n
       await group.welcomed(mls, { seq, chainHash, stateId, pastEpochs, afterVoid }, own.lastResort ? undefined : `keys/${hex(own.ref)}`)
-      if (own.lastResort) await this.directory.renewLastResort()
+      // The less often that one is used, the better. With a date in the past, the next publication replaces all, also after a restart.
+      if (own.lastResort) await this.published(1)
       if (!head) await group.readUntilRemoval()
     } catch (cause) {
       if (this.gateway.isWorthRepeating(toConcordatError(cause))) throw cause
@@ -269,6 +295,7 @@ export class Client {
         for (const group of this.#groups.values()) await group.renewLeaf(this.directory.renewBeforeMs)
       } catch (cause) {
         this.#report(cause)
+        if (toConcordatError(cause).reason === "NO_QUORUM") this.#republish()
       }
       await sleep(Math.min(this.#lifetimeMs / 10, DAY_MS), signal)
     }

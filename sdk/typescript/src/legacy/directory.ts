@@ -104,7 +104,18 @@ export class Directory {
     }
     // The private parts are stored before anybody can see the public ones.
     await this.#client.write(changes)
-    await gateway.call((api, options) => api.uploadKeyPackages({ keyPackages, replace }, options))
+    let mayBeStored = false
+    const note = (cause: unknown) => {
+      mayBeStored ||= toConcordatError(cause).reason !== "NO_QUORUM"
+      throw cause
+    }
+    try {
+      await gateway.call((api, options) => api.uploadKeyPackages({ keyPackages, replace }, options).catch(note))
+    } catch (error) {
+      // A cut can last for days, and each attempt would add its keys to the state.
+      if (!mayBeStored) await this.#client.write(new Map([...changes.keys()].map((key) => [key, undefined])))
+      throw error
+    }
     if (replace) await this.#client.published(untilMs)
   }
 
@@ -115,10 +126,5 @@ export class Directory {
       if (value) return fromBinary(OwnKeyPackageSchema, value)
     }
     return undefined
-  }
-
-  /** The KeyPackage of last resort was used. The less often one is, the better. */
-  async renewLastResort(): Promise<void> {
-    await this.#upload(0, true, false)
   }
 }

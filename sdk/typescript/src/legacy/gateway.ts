@@ -1,12 +1,16 @@
 // Calls that are made again, and streams that notice when nobody is there any more.
 import { type CallOptions, type Client, createClient, type Transport } from "@connectrpc/connect"
 import { Gateway as GatewayService } from "../../gen/concordat/gateway/v1/gateway_pb.js"
-import { type ConcordatError, toConcordatError } from "../error.js"
+import { concat, randomBytes } from "../bytes.js"
+import { ConcordatError, toConcordatError } from "../error.js"
 import { Backoff, SILENCE_MS, sleep } from "../gateway.js"
 
 export type Api = Client<typeof GatewayService>
 
 const CALL_TIMEOUT_MS = 20_000
+/** How long creating a group waits for the gateway to name a shard, unless the app has named a region. */
+const NEW_ID_WAIT_MS = 2_000
+const RANDOM_ID_BYTES = 16
 
 export class Gateway {
   readonly #api: Api
@@ -44,6 +48,19 @@ export class Gateway {
         if (this.#closed.aborted || !this.isWorthRepeating(error) || givesUpOn.includes(error.reason) || Date.now() > deadline) throw error
         await backoff.pause(error.retryAfterMs, this.#closed)
       }
+    }
+  }
+
+  /** A random id that places a group in a region, or in the gateway's. Only its tag, which names the shard, is taken from the gateway. */
+  async newGroupId(region: string | undefined): Promise<Uint8Array> {
+    if (region === "") throw new ConcordatError("MALFORMED", "`region` is empty: name one, or omit it")
+    const options = { signal: this.#closed, timeoutMs: region ? CALL_TIMEOUT_MS : NEW_ID_WAIT_MS }
+    try {
+      const { groupId } = await this.#api.newGroupId({ region: region ?? "" }, options)
+      return concat([randomBytes(RANDOM_ID_BYTES), groupId.subarray(RANDOM_ID_BYTES)])
+    } catch (cause) {
+      if (region) throw toConcordatError(cause)
+      return randomBytes(RANDOM_ID_BYTES)
     }
   }
 

@@ -9,6 +9,7 @@ mod intents;
 mod interleavings;
 mod large_groups;
 mod people;
+mod regions;
 mod running;
 mod splits;
 mod support;

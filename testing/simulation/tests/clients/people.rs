@@ -204,6 +204,24 @@ fn when_everybody_leaves_at_once_the_group_ends() {
 }
 
 #[test]
+fn who_has_asked_to_leave_cannot_rejoin_and_stays_a_member_until_it_is_removed() {
+    simulate(async |service| {
+        let members = [service.client("ann"), service.client("bob")];
+        let [ann, bob] = &members;
+        for kind in [GroupKind::Mls, GroupKind::Demls] {
+            let group = gather(&members, NewGroup { kind, ..NewGroup::default() }).await;
+            bob.leave(&group).await.unwrap();
+            for refused in [bob.rejoin(&group).await, bob.rejoin_unvouched(&group).await] {
+                assert!(matches!(refused, Err(Error::Leaving)), "{refused:?}");
+            }
+            assert_eq!(assert_agreement(&[ann, bob], &group).await.members.len(), 2);
+            ann.commit(&group, Change::new()).await.unwrap();
+            assert_eq!(bob.sync(&group).await.unwrap().status, Status::Left(LeftReason::Left));
+        }
+    });
+}
+
+#[test]
 fn members_ahead_of_a_restored_cluster_come_back_with_what_they_want_to_say() {
     simulate(async |service| {
         let (clients, group) = group_of(service, &["ann", "bob"]).await;

@@ -12,9 +12,9 @@ use mls_client::{Client, ClientId, GroupId, GroupView, NewGroup, Options};
 
 pub(crate) use self::{
     partitions::SITES,
-    process::{seed, simulate, simulate_seeds},
+    process::{seed, simulate, simulate_seeds, simulate_shards},
     service::{DATA_SHARD, Member, Service},
-    transport::FaultyTransport,
+    transport::{Far, FaultyTransport},
 };
 
 /// How long to wait for a Welcome that waits already, or never comes.

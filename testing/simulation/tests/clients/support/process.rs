@@ -22,6 +22,11 @@ pub(crate) fn simulate(test: impl AsyncFnOnce(&Service)) {
     simulate_seeds(1, 1, 1, test);
 }
 
+/// The same with so many data shards.
+pub(crate) fn simulate_shards(data_shards: u32, test: impl AsyncFnOnce(&Service)) {
+    simulate_cluster(1, data_shards, 1, 1, test);
+}
+
 /// The first seed of a randomized test.
 pub(crate) fn seed() -> u64 {
     number("CONCORDAT_SEED").unwrap_or(1)
@@ -34,8 +39,18 @@ pub(crate) fn simulate_seeds(
     seeds: u64,
     test: impl AsyncFnOnce(&Service),
 ) -> String {
+    simulate_cluster(gateways, 1, first, seeds, test)
+}
+
+fn simulate_cluster(
+    gateways: u64,
+    data_shards: u32,
+    first: u64,
+    seeds: u64,
+    test: impl AsyncFnOnce(&Service),
+) -> String {
     if let Some(seed) = number(RUN) {
-        run_here(seed, gateways, test);
+        run_here(seed, gateways, data_shards, test);
     }
     machine::fix_addresses();
     let name = thread::current().name().expect("a test's thread has its name").to_owned();
@@ -57,7 +72,7 @@ pub(crate) fn simulate_seeds(
     printed
 }
 
-fn run_here(seed: u64, gateways: u64, test: impl AsyncFnOnce(&Service)) -> ! {
+fn run_here(seed: u64, gateways: u64, data_shards: u32, test: impl AsyncFnOnce(&Service)) -> ! {
     // One thread runs at a time, and waking the next one on another processor is slow. Where this is refused, runs only take longer.
     let mut processor = CpuSet::new();
     processor.set(sched_getcpu());
@@ -72,7 +87,7 @@ fn run_here(seed: u64, gateways: u64, test: impl AsyncFnOnce(&Service)) -> ! {
     thread::spawn(service_kit::metrics::recorder).join().unwrap().unwrap();
     machine::begin(seed);
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        Box::pin(test(&Service::start(seed, gateways).await)).await;
+        Box::pin(test(&Service::start(seed, gateways, data_shards).await)).await;
         machine::exit(PASSED)
     })
 }

@@ -53,11 +53,11 @@ impl std::ops::Deref for Member {
 }
 
 impl Service {
-    pub(super) async fn start(seed: u64, gateways: u64) -> Service {
+    pub(super) async fn start(seed: u64, gateways: u64, data_shards: u32) -> Service {
         let common = Common {
             seed,
             timing: Profile::Region,
-            data_shards: 1,
+            data_shards,
             gateways,
             sync_takes: Duration::ZERO,
             syncs: Syncs::Sound,

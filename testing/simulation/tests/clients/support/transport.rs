@@ -1,6 +1,7 @@
 //! The real transport, with faults: it loses requests and answers, disturbs streams, and lets its client crash in a call.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -13,12 +14,18 @@ use concordat_proto::{
     gateway::v1::{self as pb, listen_response, submit_response::Outcome, subscribe_response},
     log::v1::{Accepted, Head, InboxCursor, PendingWelcome, Reason, content::Content},
 };
-use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::pending, stream};
+use futures::{
+    FutureExt, StreamExt, TryFutureExt, TryStreamExt,
+    channel::mpsc::{UnboundedSender, unbounded},
+    future::{pending, ready},
+    stream,
+};
 use mls_client::{
     CallError, ClientId, GrpcTransport, Randomness, Security, Transport,
     transport::{Call, CallStream},
 };
 use parking_lot::{Mutex, MutexGuard};
+use service_kit::status::{StatusBuilder, encode};
 use tokio::{sync::Notify, time::sleep};
 use tonic::{Code, Status};
 
@@ -53,6 +60,29 @@ pub(crate) struct Faults {
     pub(crate) group_info: Option<pb::GetGroupInfoResponse>,
     /// Delivered once, before those of the inbox.
     pub(crate) welcomes: Vec<PendingWelcome>,
+    /// The tags with which `NewGroupId` answers, by region. The gateway's own region has the empty name.
+    pub(crate) tags: BTreeMap<&'static str, [u8; 8]>,
+    /// `NewGroupId` gets no answer.
+    pub(crate) ignore_new_ids: bool,
+    /// The directory has no quorum: KeyPackages can be counted, but not uploaded.
+    pub(crate) lacks_directory: bool,
+    /// What lies in a region without a quorum.
+    pub(crate) far: Far,
+    /// How long `ChangeListen` takes.
+    pub(crate) change_delay: Duration,
+}
+
+/// The calls that fail with `NO_QUORUM`.
+#[derive(Default)]
+pub(crate) struct Far {
+    /// `GetHead` of these groups.
+    pub(crate) heads: Vec<Bytes>,
+    /// Reading these groups, and listening to them.
+    pub(crate) logs: Vec<Bytes>,
+    /// Acknowledging the Welcomes of this shard.
+    pub(crate) acks: Option<u32>,
+    /// The inbox seems to be empty.
+    pub(crate) hides_welcomes: bool,
 }
 
 pub(crate) struct FaultyTransport {
@@ -63,6 +93,10 @@ pub(crate) struct FaultyTransport {
     pub(crate) site: Mutex<usize>,
     /// How many branch entries were offered to gateways, or delivered by `Subscribe`.
     pub(crate) branch_entries: Arc<AtomicUsize>,
+    /// How many streams were opened for groups.
+    pub(crate) listens: AtomicUsize,
+    /// Adds events to the last of them.
+    listening: Mutex<Option<UnboundedSender<pb::ListenResponse>>>,
     rng: Randomness,
     faults: Mutex<Faults>,
     crashed: Notify,
@@ -81,6 +115,8 @@ impl FaultyTransport {
             history: Arc::clone(&service.history),
             site: Mutex::new(site),
             branch_entries: Arc::default(),
+            listens: AtomicUsize::new(0),
+            listening: Mutex::default(),
             rng: service.rng.fork(),
             faults: Mutex::default(),
             crashed: Notify::new(),
@@ -158,6 +194,22 @@ impl FaultyTransport {
         if self.faults().lose_uploads { async { Err(lost()) }.boxed() } else { self.call(call) }
     }
 
+    fn unless_far<'a, T: Send + 'a>(&'a self, is_far: bool, call: Call<'a, T>) -> Call<'a, T> {
+        if is_far { ready(Err(no_quorum().into())).boxed() } else { self.call(call) }
+    }
+
+    /// Takes the far groups out of a request, and ends them on the stream.
+    fn end_far(&self, groups: &mut Vec<pb::ListenGroup>) {
+        let (far, listening) = (self.faults().far.logs.clone(), self.listening.lock());
+        for group in groups.extract_if(.., |group| far.contains(&group.group_id)) {
+            let event = Some(listen_response::Event::Ended(encode(&no_quorum())));
+            _ = listening
+                .as_ref()
+                .unwrap()
+                .unbounded_send(pb::ListenResponse { number: group.number, event });
+        }
+    }
+
     /// A call that older gateways do not know.
     fn new_call<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
         if self.faults().old_gateway {
@@ -199,6 +251,12 @@ fn lost() -> CallError {
     CallError::lost("the connection was lost")
 }
 
+fn no_quorum() -> Status {
+    StatusBuilder::new(Code::Unavailable, "NO_QUORUM", "no quorum")
+        .retry_after(Duration::from_secs(1))
+        .build()
+}
+
 macro_rules! pass_on {
     ($($via:ident $call:ident($request:ty) -> $answer:ty;)*) => {
         $(fn $call(&self, request: $request) -> Call<'_, $answer> {
@@ -212,19 +270,59 @@ impl Transport for FaultyTransport {
         call create_group(pb::CreateGroupRequest) -> Accepted;
         call read_branch_entries(pb::ReadBranchEntriesRequest) -> pb::ReadBranchEntriesResponse;
         upload upload_branch_entries(pb::UploadBranchEntriesRequest) -> pb::UploadBranchEntriesResponse;
-        call get_head(pb::GetHeadRequest) -> Head;
         call delete_group(pb::DeleteGroupRequest) -> pb::DeleteGroupResponse;
         call set_blocked(pb::SetBlockedRequest) -> pb::SetBlockedResponse;
         call get_account(pb::GetAccountRequest) -> pb::GetAccountResponse;
         call report_commit(pb::ReportCommitRequest) -> pb::ReportCommitResponse;
         call close_group(pb::CloseGroupRequest) -> Accepted;
         call set_policy(pb::SetPolicyRequest) -> Accepted;
-        publish upload_key_packages(pb::UploadKeyPackagesRequest) -> pb::UploadKeyPackagesResponse;
         call claim_key_package(pb::ClaimKeyPackageRequest) -> pb::ClaimKeyPackageResponse;
-        call ack_welcomes(pb::AckWelcomesRequest) -> u32;
         call send_transient(pb::SendTransientRequest) -> pb::SendTransientResponse;
         new_call claim_key_packages(pb::ClaimKeyPackagesRequest) -> pb::ClaimKeyPackagesResponse;
-        new_call change_listen(pb::ChangeListenRequest) -> pb::ChangeListenResponse;
+    }
+
+    fn new_group_id(&self, request: pb::NewGroupIdRequest) -> Call<'_, pb::NewGroupIdResponse> {
+        let (tag, is_ignored) = {
+            let faults = self.faults();
+            (faults.tags.get(request.region.as_str()).copied(), faults.ignore_new_ids)
+        };
+        match tag {
+            _ if is_ignored => pending().boxed(),
+            Some(tag) => {
+                let group_id = [&[0; 16][..], &tag].concat().into();
+                self.new_call(ready(Ok(pb::NewGroupIdResponse { group_id })).boxed())
+            }
+            None => self.new_call(self.gateway().new_group_id(request)),
+        }
+    }
+
+    fn get_head(&self, request: pb::GetHeadRequest) -> Call<'_, Head> {
+        let is_far = self.faults().far.heads.contains(&request.group_id);
+        self.unless_far(is_far, self.gateway().get_head(request))
+    }
+
+    fn upload_key_packages(
+        &self,
+        request: pb::UploadKeyPackagesRequest,
+    ) -> Call<'_, pb::UploadKeyPackagesResponse> {
+        if self.faults().lacks_directory {
+            return ready(Err(no_quorum().into())).boxed();
+        }
+        self.publish(self.gateway().upload_key_packages(request))
+    }
+
+    fn ack_welcomes(&self, request: pb::AckWelcomesRequest) -> Call<'_, u32> {
+        let far = self.faults().far.acks;
+        let is_far =
+            request.cursor.iter().flat_map(|cursor| &cursor.positions).any(|at| Some(at.shard) == far);
+        self.unless_far(is_far, self.gateway().ack_welcomes(request))
+    }
+
+    fn change_listen(&self, mut request: pb::ChangeListenRequest) -> Call<'_, pb::ChangeListenResponse> {
+        self.end_far(&mut request.add);
+        let call = self.new_call(self.gateway().change_listen(request));
+        let delay = self.faults().change_delay;
+        if delay.is_zero() { call } else { sleep(delay).then(|()| call).boxed() }
     }
 
     fn submit(&self, request: pb::SubmitRequest) -> Call<'_, Outcome> {
@@ -261,7 +359,8 @@ impl Transport for FaultyTransport {
             }
             page
         };
-        self.call(self.gateway().read_entries(request)).map_ok(lie).boxed()
+        let is_far = self.faults().far.logs.contains(&request.group_id);
+        self.unless_far(is_far, self.gateway().read_entries(request)).map_ok(lie).boxed()
     }
 
     fn key_package_status(&self) -> Call<'_, pb::GetKeyPackageStatusResponse> {
@@ -291,12 +390,37 @@ impl Transport for FaultyTransport {
         self.disturbed(events, |told| matches!(told.event, Some(subscribe_response::Event::Entry(_))))
     }
 
-    fn listen(&self, request: pb::ListenRequest) -> Call<'_, CallStream<pb::ListenResponse>> {
-        let events = self.delayed(self.new_call(self.gateway().listen(request)));
+    fn listen(&self, mut request: pb::ListenRequest) -> Call<'_, CallStream<pb::ListenResponse>> {
+        let (adding, added) = unbounded();
+        if request.welcomes.is_none() {
+            self.listens.fetch_add(1, Relaxed);
+            *self.listening.lock() = Some(adding);
+            self.end_far(&mut request.groups);
+        } else if self.faults().far.hides_welcomes {
+            return ready(Ok(stream::empty().boxed())).boxed();
+        }
+        // It ends with the gateway's stream.
+        let with_added = |events: CallStream<pb::ListenResponse>| {
+            let events = events.map(Some).chain(stream::iter([None]));
+            stream::select(events, added.map(|event| Some(Ok(event))))
+                .scan((), |(), event| ready(event))
+                .boxed()
+        };
+        let events = self.delayed(self.new_call(self.gateway().listen(request))).map_ok(with_added).boxed();
         self.disturbed(events, |told| matches!(told.event, Some(listen_response::Event::Entry(_))))
     }
 
+    /// Without this call the client falls back to `WatchWelcomes`, which has the faults. Its failures tell the state of the connection.
+    fn watch_inbox(&self, _: pb::WatchInboxRequest) -> Call<'_, CallStream<pb::WatchInboxResponse>> {
+        let error =
+            if self.faults().is_offline { lost() } else { Status::unimplemented("no WatchInbox").into() };
+        ready(Err(error)).boxed()
+    }
+
     fn watch_welcomes(&self, request: pb::WatchWelcomesRequest) -> Call<'_, CallStream<PendingWelcome>> {
+        if self.faults().far.hides_welcomes {
+            return ready(Ok(stream::pending().boxed())).boxed();
+        }
         let with_extra = |inbox| {
             // With this cursor their acknowledgement drops nothing from the inbox.
             let placeless = |welcome| Ok(PendingWelcome { cursor: Some(InboxCursor::default()), ..welcome });
