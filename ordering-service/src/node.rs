@@ -207,8 +207,8 @@ impl Node {
             randomness: self.randomness.fork(),
         };
         let bootstrapped = if self.config.cell.is_main() { cluster.data_shards } else { 0 };
-        self.shards.set(Shards::start(bootstrapped, parts).await?);
-        cells::refresh(self).await
+        self.shards.set(Box::pin(Shards::start(bootstrapped, parts)).await?);
+        Box::pin(cells::refresh(self)).await
     }
 
     pub fn shards(&self) -> Result<&Shards, ApiError> {

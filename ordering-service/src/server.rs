@@ -190,12 +190,13 @@ impl Running {
     fn run(&mut self, listeners: Listeners) {
         let (node, end) = (self.node.clone(), self.end.clone());
         backup::age::load(&node);
-        let nodes = node.clone();
+        let (nodes, own) = (node.clone(), node.clone());
         let reach = node.reach.clone().run(
             node.peers.clone(),
             node.clock.clone(),
             node.timing.clone(),
             move || nodes.nodes(),
+            move |id, info| cells::is_close(&own, id, info),
             end.clone(),
         );
         self.tasks.spawn(reach);

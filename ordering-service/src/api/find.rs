@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::log::v1::{CanonicalCursor, Reason, Refused};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use group_log::{ChainHash, Cursor, CursorError, Head, Pruned, Refusal, deletion::Denied};
 
 use crate::{
@@ -85,9 +85,13 @@ pub(crate) async fn catch_up(
     let (mut places, mut failed) = (locate().await?, BTreeSet::new());
     if places.contains(&None) {
         failed.extend(cells::catch_up(node).await.err().map(|_| DIRECTORY));
-        // A direct caller of this API may have created a group without assigning its id.
-        let available = node.shards()?.data().filter(|shard| cells::observe(node, shard.id()).has_quorum);
-        join_all(available.map(|shard| linearize(node, shard))).await;
+        // A direct caller of this API may have created a group without assigning its id, in any shard that has lately had a quorum.
+        let (quorums, limit_ms) = (node.quorum.latest().shards, node.timing.alive_within().as_millis());
+        let is_available = |shard: &&SharedShard| {
+            quorums.iter().any(|of| of.shard == shard.id() && u128::from(of.quorum_age_ms) < limit_ms)
+        };
+        let available = node.shards()?.data().filter(is_available).map(|shard| linearize(node, shard));
+        failed.extend(try_join_all(available).await.err().map(|_| DIRECTORY));
         places = locate().await?;
     }
     let own: Vec<_> = node.shards()?.data().filter(|shard| places.contains(&Some(shard.id()))).collect();

@@ -73,7 +73,9 @@ impl<'a> Plan<'a> {
         let mut shards: Vec<_> = data.filter_map(|file| Some((file.shard, backup?))).collect();
         match (cell.is_main(), cluster_id) {
             (true, Some(_)) => {
-                return unsuitable(format!("a backup of {cell} starts a new cluster: leave out --cluster-id"));
+                return unsuitable(format!(
+                    "a backup of {cell} starts a new cluster: leave out --cluster-id"
+                ));
             }
             (false, None) => {
                 return unsuitable(format!(

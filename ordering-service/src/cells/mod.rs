@@ -141,6 +141,13 @@ pub(crate) fn neighbours(node: &Node) -> BTreeMap<NodeId, NodeInfo> {
     nodes
 }
 
+/// Whether this node's view of a quorum depends on another node: that one is in the same cell, or leads the directory.
+pub(crate) fn is_close(node: &Node, id: NodeId, info: &NodeInfo) -> bool {
+    let Some(catalogue) = node.catalogue() else { return true };
+    rules::cell_of(&catalogue, &info.disk_id) == Some(node.config.cell.as_str())
+        || node.shards.get().is_some_and(|shards| shards.directory().view().leader == Some(id))
+}
+
 /// A node as the catalogue describes it.
 pub(crate) fn member(node_id: NodeId, info: &NodeInfo, cell: &str, generation: u64) -> CellMember {
     let NodeInfo { peer_address, address, site, disk_id } = info.clone();

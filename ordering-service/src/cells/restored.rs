@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use concordat_proto::{
     convert::gateway_id,
     log::v1::Refused,
-    ordering::v1::{AssignGroup, Command, ForgetDevices, command, outcome::Outcome},
+    ordering::v1::{AssignGroup, Command, ForgetDevice, ForgetDevices, command, outcome::Outcome},
     raft::v1::administer_request::Change,
 };
+use group_log::ClientId;
 use tokio::time::sleep;
 
 use super::{catch_up, change::update, member, refresh, rules};
@@ -18,8 +20,11 @@ use crate::{
     error::ApiError,
     eviction, feature_level, limits,
     node::{Node, blocking},
-    raft::peer::Complaints,
-    storage::cell::{DiskCell, Stage},
+    raft::{peer::Complaints, shard::SharedShard},
+    storage::{
+        ShardReader,
+        cell::{DiskCell, Stage},
+    },
     types::DIRECTORY,
 };
 
@@ -38,10 +43,10 @@ pub(crate) async fn complete(node: &Arc<Node>, stage: Stage) {
 async fn advance(node: &Arc<Node>, from: Stage) -> Result<(), ApiError> {
     let stage = match from {
         Stage::Restored if node.config.cell.is_main() => {
-            start_new_cluster(node).await.map(|()| Stage::Member)?
+            start_new_cluster(node).await.map(|()| Stage::Prepared)?
         }
         Stage::Restored => prepare_shards(node).await.map(|()| Stage::Prepared)?,
-        Stage::Prepared | Stage::Member => list_groups(node).await.map(|()| Stage::Member)?,
+        Stage::Prepared | Stage::Member => reconcile(node).await.map(|()| Stage::Member)?,
     };
     node.storage.set_cell(DiskCell { stage, ..node.storage.cell() })?;
     Ok(refresh(node).await?)
@@ -58,12 +63,7 @@ async fn start_new_cluster(node: &Node) -> Result<(), ApiError> {
 async fn prepare_shards(node: &Arc<Node>) -> Result<(), ApiError> {
     for shard in node.shards()?.data() {
         linearize(node, shard).await?;
-        feature_level::raise(node, shard).await;
-        let restart = command::Command::ForgetDevices(ForgetDevices { devices: Vec::new(), restarts: true });
-        let Some(Outcome::AccountChanged(_)) = propose(node, shard, Command { command: Some(restart) }).await
-        else {
-            return Err(ApiError::NoQuorum { shard: shard.id(), waited: node.timing.submission });
-        };
+        forget(node, shard, Vec::new()).await?;
     }
     // Gateways set their copies aside, so they would never end the registrations in the backup.
     for gateway in branches::list(node).await?.gateways {
@@ -75,12 +75,74 @@ async fn prepare_shards(node: &Arc<Node>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Adds groups to the directory that it lacks because it was itself restored from an older copy.
-async fn list_groups(node: &Arc<Node>) -> Result<(), ApiError> {
+/// Restarts the shard's queue of departures, and forgets some of these devices. Returns how many.
+async fn forget(node: &Node, shard: &SharedShard, devices: Vec<ForgetDevice>) -> Result<usize, ApiError> {
+    // Only a leader proposes, and other nodes may have joined the cell meanwhile.
+    administer(node, shard.id(), Change::HandOver(node.identity.node_id), limits::ADMIN_TIMEOUT).await?;
+    feature_level::raise(node, shard).await;
+    let restart = command::Command::ForgetDevices(ForgetDevices { devices, restarts: true });
+    match propose(node, shard, Command { command: Some(restart) }).await {
+        Some(Outcome::AccountChanged(changed)) => Ok(changed.number as usize),
+        _ => Err(ApiError::NoQuorum { shard: shard.id(), waited: node.timing.submission }),
+    }
+}
+
+/// Makes the shards and the directory agree, although they come from different moments.
+async fn reconcile(node: &Arc<Node>) -> Result<(), ApiError> {
     if !node.cells.is_in_service() {
         return Err(ApiError::Precondition("this node has not joined its cell: check --join".into()));
     }
     catch_up(node).await?;
+    list_groups(node).await?;
+    for shard in node.shards()?.data() {
+        forget_departed(node, shard).await?;
+    }
+    tracing::info!("the restore of this cell is complete");
+    Ok(())
+}
+
+/// Deletes the rows of devices and people that were revoked or erased after the backup. The directory's queue no longer has them.
+async fn forget_departed(node: &Node, shard: &SharedShard) -> Result<(), ApiError> {
+    let (mut after, now_ms) = (Some(Bytes::new()), node.clock.now_ms());
+    while let Some(from) = after {
+        let (clients, directory) = (shard.reader().clone(), node.shards()?.directory().reader().clone());
+        let mut departed;
+        (departed, after) = blocking(move || departed_after(&clients, &directory, from, now_ms)).await?;
+        while !departed.is_empty() {
+            let through = forget(node, shard, departed.clone()).await?;
+            departed.drain(..through);
+        }
+    }
+    Ok(())
+}
+
+/// Looks at one page of a shard's clients. Returns those that have departed, and where the next page begins.
+fn departed_after(
+    clients: &ShardReader,
+    directory: &ShardReader,
+    mut after: Bytes,
+    now_ms: u64,
+) -> Result<(Vec<ForgetDevice>, Option<Bytes>), ApiError> {
+    let mut departed = Vec::new();
+    for _ in 0..limits::GROUPS_PER_PAGE {
+        let Some(next) = clients.next_client(&after)? else { return Ok((departed, None)) };
+        after = next;
+        let Ok(client) = ClientId::new(after.clone()) else { continue };
+        let (restriction, account) = directory.numbered_account(&client.person())?;
+        // A person's unnamed device need not be listed.
+        let is_retired = restriction > 0
+            && client.device().is_some()
+            && account.devices().iter().all(|of| of.client != client);
+        if is_retired || account.is_erased() {
+            let erased_ms = if account.is_erased() { now_ms } else { 0 };
+            departed.push(ForgetDevice { client_id: after.clone(), erased_ms, ..ForgetDevice::default() });
+        }
+    }
+    Ok((departed, Some(after)))
+}
+
+/// Adds groups to the directory that it lacks because it was itself restored from an older copy.
+async fn list_groups(node: &Arc<Node>) -> Result<(), ApiError> {
     let catalogue = node.catalogue().unwrap_or_default();
     for shard in node.shards()?.data() {
         let mut after = None;
@@ -109,6 +171,5 @@ async fn list_groups(node: &Arc<Node>) -> Result<(), ApiError> {
             }
         }
     }
-    tracing::info!("the restore of this cell is complete");
     Ok(())
 }

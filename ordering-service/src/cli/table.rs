@@ -21,8 +21,8 @@ pub(super) fn status(status: &GetStatusResponse) -> String {
     } else {
         &status.cluster_id
     };
-    let cell = if status.cell.is_empty() { String::new() } else { format!("  cell {}", status.cell) };
-    let _ = writeln!(text, "node {}  version {}  cluster {cluster}{cell}", status.node_id, status.version);
+    let cell = if status.cell.is_empty() { String::new() } else { format!("cell {}  ", status.cell) };
+    let _ = writeln!(text, "node {}  version {}  {cell}cluster {cluster}", status.node_id, status.version);
     if status.shards.is_empty() {
         return text;
     }

@@ -195,7 +195,7 @@ fn check_removal(
     let rest: BTreeSet<NodeId> = membership.voter_ids().filter(|voter| *voter != node_id).collect();
     if rest.is_empty() {
         return Err(ApiError::Precondition(format!(
-            "node {node_id} is the last voter of shard {shard}: a cluster needs one"
+            "node {node_id} is the last voter of shard {shard}, which needs one: add another node first"
         )));
     }
     let alive = rest.intersection(reachable).count();

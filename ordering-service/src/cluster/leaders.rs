@@ -147,7 +147,7 @@ fn warn_of_missing(node: &Node, data_shards: u32) {
         tracing::warn!(
             shard,
             site,
-            "prefer_leader names a shard that this cluster does not have: it has 0 to {data_shards}"
+            "prefer_leader names a shard that this cluster does not have yet: it has 0 to {data_shards}"
         );
     }
 }

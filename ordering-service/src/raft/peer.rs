@@ -115,6 +115,10 @@ impl Peer {
         let (node_id, address) = (self.node_id, self.info.peer_address.clone());
         let message = status.message().to_owned();
         match status.code() {
+            // Normal for a moment: a node opens a new shard once its copy of the directory lists it.
+            _ if service_kit::status::reason(status).is_some_and(|reason| reason == "WRONG_SHARD") => {
+                PeerError::Unreachable { node_id, address, message }
+            }
             Code::FailedPrecondition => {
                 self.complaints.complain(&message, || {
                     tracing::error!(peer = node_id, %address, "refused by a peer: {message}");

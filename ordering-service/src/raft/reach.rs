@@ -69,17 +69,20 @@ pub struct LeaderProof {
 }
 
 impl Reach {
-    /// Pings every peer that `nodes` names until `stop`.
+    /// Pings every peer that `nodes` names until `stop`. Those that are not `is_close` are pinged less often, or the idle work of a
+    /// cluster with many cells would grow with the square of its nodes.
     pub async fn run(
         self: Arc<Self>,
         peers: Arc<Peers>,
         clocks: Arc<Clocks>,
         timing: Arc<Timing>,
         nodes: impl Fn() -> BTreeMap<NodeId, NodeInfo> + Send + 'static,
+        is_close: impl Fn(NodeId, &NodeInfo) -> bool + Send + 'static,
         stop: CancellationToken,
     ) {
         let mut ticks = ticker(timing.ping);
         let mut under_way = BTreeSet::new();
+        let mut pinged = BTreeMap::<NodeId, Instant>::new();
         let mut known_reachable = BTreeSet::new();
         let mut pings = JoinSet::new();
         loop {
@@ -94,11 +97,16 @@ impl Reach {
                     known_reachable = self.log_changes(known_reachable, timing.alive_within());
                     let nodes = nodes();
                     clocks.keep(&nodes);
+                    pinged.retain(|_, at| at.elapsed() < timing.suspect_quorum_after / 2);
                     for (node_id, info) in nodes {
                         if node_id == peers.identity().node_id || under_way.contains(&node_id) {
                             continue;
                         }
+                        if pinged.contains_key(&node_id) && !is_close(node_id, &info) {
+                            continue;
+                        }
                         let Some(peer) = peers.get(node_id, &info) else { continue };
+                        pinged.insert(node_id, Instant::now());
                         under_way.insert(node_id);
                         let (this, clocks, limit) = (self.clone(), clocks.clone(), timing.suspect_quorum_after * 2);
                         pings.spawn(async move {

@@ -25,7 +25,7 @@ pub struct DiskCell {
 pub enum Stage {
     /// The data is as it was in the backup.
     Restored,
-    /// The node may join its cell.
+    /// The node may join its cell, and has yet to compare its shards with the directory.
     Prepared,
     /// The node was not restored, or its restore is complete.
     #[default]

@@ -5,6 +5,7 @@
 mod backup;
 mod bad_input;
 mod branches;
+mod cells;
 mod full_disks;
 mod joining;
 mod membership;

@@ -266,7 +266,7 @@ async fn forming_a_cluster_that_broke_off_is_finished_by_the_same_request() {
     // As if the process had died after two of three nodes were told, and then again after one of two shards was initialized.
     let begun = Cluster::begun();
     for id in [1, 2] {
-        cluster.node(id).node().join(begun.clone()).await.unwrap();
+        cluster.node(id).node().join(begun.clone(), 0).await.unwrap();
     }
     let members = request.nodes.iter().map(|address| {
         let disk_id = cluster.node(address.node_id).node().identity.disk_id;

@@ -295,7 +295,9 @@ impl Submitter {
     pub(crate) async fn open(client: OrderingClient<Channel>) -> Result<Self, tonic::Status> {
         let (out, requests) = mpsc::channel(16);
         let mut client = client.max_decoding_message_size(64 << 20);
-        let answers = client.submit(ReceiverStream::new(requests)).await?.into_inner();
+        let mut request = tonic::Request::new(ReceiverStream::new(requests));
+        request.metadata_mut().insert(concordat_proto::catalogue::CATALOGUE_KEY, u64::MAX.into());
+        let answers = client.submit(request).await?.into_inner();
         Ok(Self { out, answers, ready: Vec::new() })
     }
 

@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     command::{ShardKind, Spec},
+    feature_level::CELLS,
     storage::{
         error::StorageError,
         limits::APPLIED_ENTRIES_CACHED,
@@ -31,7 +32,7 @@ use crate::{
         metrics::ApplyMetrics,
         types::{LogEntry, StoredMembership},
     },
-    types::Proposed,
+    types::{DIRECTORY, Proposed},
 };
 
 /// Where a command comes from.
@@ -184,12 +185,12 @@ fn command(
             )?,
             false,
         ),
-        Kind::ForgetDevices(command) => {
-            if command.restarts {
-                departures::restart(batch)?;
-            }
-            (departures::forget(batch, command.devices, origin)?, false)
+        Kind::ForgetDevices(command)
+            if command.restarts && batch.state.shard != DIRECTORY && batch.rules()? >= CELLS =>
+        {
+            (departures::restart(batch, &command.devices, origin)?, false)
         }
+        Kind::ForgetDevices(command) => (departures::forget(batch, command.devices, origin)?, false),
         Kind::WriteRecord(command) => (account_records::write(batch, command, origin)?, false),
         Kind::AnswerGroup(command) => (participants::answer(batch, command, origin)?, false),
         Kind::UseRules(newer) => (use_rules(batch, newer)?, false),

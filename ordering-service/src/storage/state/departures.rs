@@ -19,7 +19,7 @@ use super::{
     wakeups,
 };
 use crate::{
-    feature_level::{CELLS, MEMBERSHIP, PEOPLE},
+    feature_level::{MEMBERSHIP, PEOPLE},
     storage::error::StorageError,
     types::DIRECTORY,
 };
@@ -44,12 +44,23 @@ pub(super) fn begin(
     delete_rows(batch, client.as_bytes())
 }
 
-/// Makes a data shard process the directory's queue from its start.
-pub(super) fn restart(batch: &mut Batch<'_>) -> Result<(), StorageError> {
-    if batch.state.shard != DIRECTORY && batch.rules()? >= CELLS {
-        batch.delete(&RowKey::LastDeparture);
+/// Forgets devices that departed after a restored shard's backup, and processes the directory's queue from its start again. Answers how
+/// many of the devices are through.
+pub(super) fn restart(
+    batch: &mut Batch<'_>,
+    devices: &[ForgetDevice],
+    origin: Origin,
+) -> Result<Outcome, StorageError> {
+    batch.delete(&RowKey::LastDeparture);
+    let (mut room, mut through) = (ROWS_AT_ONCE, 0);
+    for device in devices.iter().take(DEVICES_AT_ONCE) {
+        if !forget_in_groups(batch, device, &mut room, origin)? {
+            break;
+        }
+        through += 1;
     }
-    Ok(())
+    note_erasure(batch)?;
+    Ok(Outcome::AccountChanged(AccountChanged { number: through }))
 }
 
 /// A step of a data shard, or the directory's last one. The same command again changes nothing.
@@ -120,7 +131,10 @@ fn forget_in_groups(
                 batch.delete(&RowKey::Party { group: &group, client });
             }
         }
-        batch.member_gone(group, *number);
+        // A departure without a number is old news to every gateway.
+        if *number > 0 {
+            batch.member_gone(group, *number);
+        }
     }
     // The person's own id is the last departure of an erased account.
     if !is_last || (*erased_ms > 0 && client == person && !forget_stays(batch, person, is_kept, room)?) {
@@ -193,6 +207,28 @@ impl ShardReader {
                 Ok(true)
             })?;
             Ok(devices)
+        })
+    }
+
+    /// The next client after `after` that has come into a group of this shard, or the next person who takes part in one.
+    pub(crate) fn next_client(&self, after: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let group = &LAST_GROUP[..];
+        self.read(|rows| {
+            let mut found = Vec::new();
+            for last in
+                [RowKey::Joined { client: after, group }, RowKey::Participant { person: after, group }]
+            {
+                let start = [last.encode(), vec![0]].concat();
+                rows.scan(&start, vec![start[0] + 1], 1, |key, _| {
+                    // After the row's tag comes the name with its length, and that is also how the rows are ordered.
+                    let length = key
+                        .get(1..3)
+                        .map_or(0, |length| usize::from(length[0]) << 8 | usize::from(length[1]));
+                    found.extend(key.get(3..3 + length).map(Bytes::copy_from_slice));
+                    Ok(true)
+                })?;
+            }
+            Ok(found.into_iter().min_by_key(|name| (name.len(), name.clone())))
         })
     }
 
