@@ -59,6 +59,11 @@ demo-netsplit: ready ## Only the second act of the demo: three sites, whose netw
 	$(CARGO) build $(PROGRAMS)
 	$(TARGET_DIR)/debug/concordat-demo --act two $(ARGS)
 
+.PHONY: demo-regions
+demo-regions: ready ## A region joins a running cluster, is cut off and restarted, and keeps giving final answers; prove the result; ARGS=--quick
+	$(CARGO) build $(PROGRAMS)
+	$(TARGET_DIR)/debug/concordat-demo --act regions $(ARGS)
+
 .PHONY: build
 build: ready ## Build the programs, optimized: they are in target/release
 	$(CARGO) build --release --locked -p ordering-service -p mls-gateway -p mls-client -p concordat-certs $(ARGS)
@@ -91,13 +96,14 @@ references: programs ## Generate the pages on the gRPC API, the settings and the
 
 .PHONY: nightly
 nightly: ## Everything that is too slow for every change: new seeds, planted bugs, feature sets, lints of WebAssembly, the mesh, all packages, Kubernetes, installation, fuzzing, a rolling upgrade; hours
-	$(MAKE) --keep-going new-seeds bugs features lint-web demo-mesh packages kubernetes install-check fuzz upgrade-check
+	$(MAKE) --keep-going new-seeds bugs features lint-web demo-mesh demo-regions packages kubernetes install-check fuzz upgrade-check
 
 .PHONY: new-seeds
 new-seeds: ## All tests, the search of the fork rules and an hour of simulation with voyages, from one new seed
 	@source scripts/run.sh; trap report EXIT; \
 		SLOW=1 CONCORDAT_TIMINGS=8 $(MAKE) --keep-going test search || failed=1; \
 		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--voyage any --from $$CONCORDAT_SEED --within 1200" || failed=1; \
+		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--regions --from $$CONCORDAT_SEED --within 900" || failed=1; \
 		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--from $$CONCORDAT_SEED --within 2400" && exit $${failed:-0}
 
 .PHONY: packages
