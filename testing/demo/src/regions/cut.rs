@@ -11,7 +11,7 @@ use testbed::{cluster::Cell, room::Room, wait::until};
 use tokio::time::timeout;
 
 use super::{
-    Figures, proof,
+    Notes, proof,
     world::{EU, EU_CELL, Group, People, World},
 };
 use crate::{limits::SETTLE_DEADLINE, progress::Progress};
@@ -24,7 +24,7 @@ pub(super) async fn cut_off(
     People { ann, bob, cid, dee }: &People,
     groups: &mut Vec<Group>,
     rounds: usize,
-    figures: &mut Figures,
+    notes: &mut Notes,
     progress: &Progress,
 ) -> anyhow::Result<()> {
     // A member that is behind in a far group could not catch up during the cut.
@@ -34,7 +34,7 @@ pub(super) async fn cut_off(
     let restarted = restart(&world.eu).await.context("restarting eu")?;
     let own = groups.iter().find(|group| group.cell == EU_CELL).context("eu has no group")?;
     commit_finally(own, cid).await?;
-    figures.push(["restart of eu, until its first commit".into(), format!("{:.1?}", restarted.elapsed())]);
+    notes.time("restart of eu, until its first commit", restarted.elapsed());
     progress.done("all nodes and the gateway of eu were killed with SIGKILL, and are ready again");
 
     // The far groups come first, so that what waits there is shown to delay nothing else.
@@ -51,7 +51,7 @@ pub(super) async fn cut_off(
     let room = Room::of(cid, id);
     room.invite(cid, &[dee, ann]).await?;
     room.wait_joined(&[dee]).await?;
-    figures.push(["in the cut: create, invite, join".into(), format!("{:.1?}", begun.elapsed())]);
+    notes.time("in the cut: create, invite, join", begun.elapsed());
     let group = Group { name: "made in the cut", kind: GroupKind::Mls, cell: EU_CELL, room };
     own_groups(std::slice::from_ref(&group), EU_CELL, [cid, dee], rounds).await?;
     groups.push(group);

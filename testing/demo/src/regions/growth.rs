@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use concordat_proto::catalogue::MAIN_CELL;
 use futures::try_join;
 use mls_client::{Client, GroupKind, GroupSetup, NewGroup};
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Figures,
+    Notes,
     world::{EU, EU_CELL, Group, People, ROUND_TRIP, World},
 };
 use crate::progress::Progress;
@@ -28,7 +28,7 @@ const UPDATES: usize = 9;
 /// Starts `main`, and adds `eu` while Ann and Bob talk.
 pub(super) async fn add_region(
     world: &mut World,
-    figures: &mut Figures,
+    notes: &mut Notes,
     progress: &Progress,
 ) -> anyhow::Result<(People, Vec<Group>)> {
     world.cluster.launch().await.context("starting the cluster")?;
@@ -47,14 +47,17 @@ pub(super) async fn add_region(
     let ((), longest) = try_join!(adding, chat(&room, [&ann, &bob], &added))?;
     let took = begun.elapsed();
     let after = (terms(&world.cluster).await?, retries());
-    ensure!(after == before, "the terms and the retried calls changed from {before:?} to {after:?}");
-    ensure!(longest < LONGEST_WAIT, "too slow: a message took {longest:?} while the region joined");
+    if after != before || longest >= LONGEST_WAIT {
+        notes.findings.push(format!(
+            "too slow: while the region joined, a message took {longest:?}; terms and retries went from {before:?} to {after:?}"
+        ));
+    }
     progress.done(&format!(
         "eu has joined, {ROUND_TRIP:?} away: three nodes with --region eu --join, `admin add-shards`, a gateway with --region eu"
     ));
-    progress.done(&format!("meanwhile {} messages were sent, with no election and no retry", room.said()));
-    figures.push(["adding the region".into(), format!("{took:.1?}")]);
-    figures.push(["the slowest message meanwhile".into(), format!("{longest:.1?}")]);
+    progress.done(&format!("meanwhile ann and bob have sent {} messages", room.said()));
+    notes.time("adding the region", took);
+    notes.time("the slowest message meanwhile", longest);
 
     let (cid, dee) = (world.sign_in("cid", 1).await?, world.sign_in("dee", 1).await?);
     room.invite(&ann, &[&cid, &dee]).await?;
@@ -85,7 +88,7 @@ pub(super) async fn use_both_regions(
     People { ann, bob, cid, dee }: &People,
     groups: &mut Vec<Group>,
     rounds: usize,
-    figures: &mut Figures,
+    notes: &mut Notes,
     progress: &Progress,
 ) -> anyhow::Result<()> {
     for (name, kind, cell, founder, others) in [
@@ -108,7 +111,7 @@ pub(super) async fn use_both_regions(
     for group in groups.iter().filter(|group| group.kind == GroupKind::Mls) {
         for (member, region) in [(ann, "main"), (cid, "eu")] {
             let what = format!("key update from {region} in a group of {}, p50", group.cell);
-            figures.push([what, format!("{:.1?}", median_update(&group.room, member).await?)]);
+            notes.time(&what, median_update(&group.room, member).await?);
         }
     }
     progress.done("everybody has talked and committed in the groups of both regions");

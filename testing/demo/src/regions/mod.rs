@@ -6,13 +6,25 @@ mod growth;
 mod proof;
 mod world;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use self::world::World;
 use crate::{args::Args, progress::Progress};
 
-/// What was measured, for the table at the end.
-type Figures = Vec<[String; 2]>;
+/// What is shown at the end.
+#[derive(Default)]
+struct Notes {
+    /// What was measured.
+    figures: Vec<[String; 2]>,
+    /// What is wrong, but does not keep the act from going on.
+    findings: Vec<String>,
+}
+
+impl Notes {
+    fn time(&mut self, what: &str, took: Duration) {
+        self.figures.push([what.to_owned(), format!("{took:.1?}")]);
+    }
+}
 
 /// Runs everything. Returns whether the proof succeeded.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<bool> {
@@ -30,18 +42,18 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<bool> {
 }
 
 async fn play(world: &mut World, rounds: usize, progress: &Progress) -> anyhow::Result<bool> {
-    let mut figures = Figures::new();
-    let (people, mut groups) = growth::add_region(world, &mut figures, progress).await?;
-    growth::use_both_regions(&people, &mut groups, rounds, &mut figures, progress).await?;
-    cut::cut_off(world, &people, &mut groups, rounds, &mut figures, progress).await?;
+    let mut notes = Notes::default();
+    let (people, mut groups) = growth::add_region(world, &mut notes, progress).await?;
+    growth::use_both_regions(&people, &mut groups, rounds, &mut notes, progress).await?;
+    cut::cut_off(world, &people, &mut groups, rounds, &mut notes, progress).await?;
 
     let healed = Instant::now();
     world.cluster.heal();
     progress.done("the link between the regions is back");
     proof::settle(&groups, progress).await?;
-    figures.push(["heal, until all have read everything".into(), format!("{:.1?}", healed.elapsed())]);
+    notes.time("heal, until all have read everything", healed.elapsed());
     for group in &groups {
         group.talk(rounds).await?;
     }
-    proof::prove(&world.cluster, &groups, figures, progress).await
+    proof::prove(&world.cluster, &groups, notes, progress).await
 }

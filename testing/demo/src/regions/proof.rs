@@ -6,7 +6,7 @@ use testbed::{
     check::{Views, check_access, check_residency},
 };
 
-use super::{Figures, world::Group};
+use super::{Notes, world::Group};
 use crate::{progress::Progress, report};
 
 /// Waits until everybody has read everything.
@@ -23,10 +23,10 @@ pub(super) async fn settle(groups: &[Group], progress: &Progress) -> anyhow::Res
 pub(super) async fn prove(
     cluster: &Cluster,
     groups: &[Group],
-    figures: Figures,
+    Notes { figures, mut findings }: Notes,
     progress: &Progress,
 ) -> anyhow::Result<bool> {
-    let (mut findings, mut readings) = (Vec::new(), 0);
+    let mut readings = 0;
     let mut proved = report::table(["group", "kind", "log in", "epoch", "epoch authenticator", "messages"]);
     for Group { name, kind, cell, room } in groups {
         progress.now(format!("proving the group {name}"));
@@ -52,7 +52,8 @@ pub(super) async fn prove(
     measured.add_rows(figures);
     println!("{measured}\n{proved}");
     let claim = format!(
-        "all members of each of the {} groups are in one state, and have read every message exactly once, in one order ({readings} readings).\n\
+        "the region joined without an election or a retried call in the running cluster, and gave final answers while it was cut off.\n\
+         All members of each of the {} groups are in one state, and have read every message exactly once, in one order ({readings} readings).\n\
          The three nodes of a group's region hold the same log. The other three do not serve it, and have no piece of it on their disks.",
         groups.len()
     );

@@ -51,7 +51,8 @@ async fn restart(service: &Service, program: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_under_load_fails_no_commit() {
     let cluster = Cluster::start(ClusterOptions { gateways: 2, ..ClusterOptions::default() }).await.unwrap();
-    rolling_restart(&cluster, async |_| ()).await;
+    let failed = rolling_restart(&cluster, async |_| ()).await;
+    assert_eq!(failed, 0, "a call failed while nodes were restarted");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,7 +84,7 @@ async fn a_rolling_upgrade_under_load_fails_no_commit_and_old_clients_miss_no_me
         }
     }
     let mut sent = Vec::new();
-    rolling_restart(&cluster, async |upgraded| {
+    let failed = rolling_restart(&cluster, async |upgraded| {
         let text = format!("{upgraded} is upgraded");
         for kind in ["mls", "demls"] {
             old.run(&format!("bob-{kind}"), &["update"]).await;
@@ -98,6 +99,8 @@ async fn a_rolling_upgrade_under_load_fails_no_commit_and_old_clients_miss_no_me
     // These gateways have no mesh.
     old.reads("bob-dimls", 0, &["dgroup", "watch"], &sent).await;
     add_a_region(&cluster, &old).await;
+    // Last, because a busy machine can cause this, and it would hide everything above.
+    assert_eq!(failed, 0, "a call failed while nodes were restarted");
 }
 
 /// An old gateway keeps the upgraded cluster from getting a region, and is refused once it has one. Old clients need no change.
@@ -214,8 +217,9 @@ impl Watch {
     }
 }
 
-/// Nodes first, then gateways. `after_each` gets the name of each process when it is back.
-async fn rolling_restart(cluster: &Cluster, mut after_each: impl AsyncFnMut(String)) {
+/// Nodes first, then gateways. `after_each` gets the name of each process when it is back. Returns how many calls failed while the nodes
+/// were restarted.
+async fn rolling_restart(cluster: &Cluster, mut after_each: impl AsyncFnMut(String)) -> usize {
     let seed = seed::seed("rolling_restart");
     let through_gateways = LoadOptions {
         groups: 4,
@@ -235,7 +239,7 @@ async fn rolling_restart(cluster: &Cluster, mut after_each: impl AsyncFnMut(Stri
     }
     let summary = load.finish(cluster).await.unwrap();
     eprintln!("rolling restart of the nodes: {summary:?}");
-    assert_eq!(summary.unknown, 0, "a call failed while nodes were restarted");
+    let failed = summary.unknown;
 
     // Gateways: their clients go to another one with the same bytes, and get an answer there.
     let load = Load::start(cluster, &LoadOptions { seed: seed ^ 1, ..through_gateways }).await.unwrap();
@@ -247,4 +251,5 @@ async fn rolling_restart(cluster: &Cluster, mut after_each: impl AsyncFnMut(Stri
     }
     let summary = load.finish(cluster).await.unwrap();
     eprintln!("rolling restart of the gateways: {summary:?}");
+    failed
 }

@@ -68,7 +68,7 @@ async fn a_wrong_step_is_refused_with_its_remedy_and_a_right_one_can_be_repeated
         (&["give-up-cell", "eu/1"], &["--yes"]),
         (&["give-up-cell", "eu/1", "--yes"], &["node 2", "stop"]),
         (&["give-up-cell", "main/1", "--yes"], &["main/1", "restore"]),
-        (&["remove", "2"], &["last voter"]),
+        (&["remove", "2"], &["last voter", "add another node"]),
     ] {
         assert_refused(cluster.operate(main, command).await, words);
     }

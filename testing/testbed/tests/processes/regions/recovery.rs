@@ -11,7 +11,7 @@ use testbed::{
 };
 
 use super::{
-    assert_refused, logs, until,
+    assert_refused, groups_at, logs, until,
     world::{Setup, World, settle, strings, talk},
 };
 
@@ -53,11 +53,17 @@ async fn a_lost_cell_is_restored_from_its_backup_while_the_other_goes_on() {
     let in_eu = Room::found(GroupKind::Mls, &cid, &[&ann]).await.unwrap();
     let copied = Room::found(GroupKind::Demls, &dee, &[&bob]).await.unwrap();
     talk(&[&in_main, &in_eu, &copied]).await;
+    let eve = world.client("eve", "eu").await;
+    let of_eve = eve.create_group(NewGroup::default()).await.unwrap();
+    assert_eq!(groups_at(cluster, lost, "eve").await, [of_eve]);
 
     let backup = world.path("backup");
     world.admin(lost, &["backup", "--to", &backup]).await;
     assert!(Traces::of(&world.log(lost, &in_eu.id).await).are_in(backup.as_ref()).unwrap());
     assert!(!Traces::of(&world.log(&main, &in_main.id).await).are_in(backup.as_ref()).unwrap());
+    // The directory forgets an erasure once every shard has carried it out, and the backup still has her rows.
+    world.admin(&main, &["erase", "--person", "eve", "--yes"]).await;
+    until("eve to be erased", async || groups_at(cluster, lost, "eve").await.is_empty()).await;
     // Both gateways get a copy that is ahead of the backup.
     let backed_up = world.log(lost, &copied.id).await.len() as u64;
     for _ in 0..5 {
@@ -121,6 +127,7 @@ async fn a_lost_cell_is_restored_from_its_backup_while_the_other_goes_on() {
     }
     settle(&copied).await;
     talk(&[&copied]).await;
+    until("eve to be erased again", async || groups_at(cluster, restored, "eve").await.is_empty()).await;
     world.until_healthy(&main).await;
 }
 
