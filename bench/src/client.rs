@@ -155,8 +155,8 @@ impl Client {
 
     /// Submits an application message of a group's founder.
     pub(crate) async fn send(&self, group: &str, request: SubmitRequest) -> anyhow::Result<()> {
-        self.wire.clone().submit(self.dialer.request(name(group, 0).as_bytes(), request)).await?;
-        Ok(())
+        let call = async || self.wire.clone().submit(self.set_up(&name(group, 0), &request)).await;
+        self.retry("sending a message", call).await
     }
 
     /// Submits a commit that has no rival, and so must be accepted.

@@ -7,7 +7,7 @@ use super::{
     usage::Usage,
 };
 use crate::{
-    limits::GROWN_AT_ONCE,
+    limits::SET_UP_AT_ONCE,
     mls::Wanted,
     process::disk_usage,
     topology::limits::{DISK_GROUPS, DISK_MESSAGE_BYTES, DISK_MESSAGES, SHARING_RATE, SHARING_ROUNDS},
@@ -73,6 +73,6 @@ async fn fill(stage: &Stage<'_>, cells: usize) -> anyhow::Result<Vec<f64>> {
     let sends = stream::iter(all).map(|(group, nth)| {
         world.clients[group % cells].send(&chains[group].id, chains[group].messages[nth].clone())
     });
-    sends.buffer_unordered(GROWN_AT_ONCE).try_collect::<()>().await?;
+    sends.buffer_unordered(SET_UP_AT_ONCE).try_collect::<()>().await?;
     Ok(stored().await?.iter().zip(before).map(|(after, before)| after - before).collect())
 }
