@@ -2,7 +2,7 @@
 //! upgrade from those of the last release. The upgraded cluster then gets a region.
 
 use std::{
-    env,
+    env, fs,
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
@@ -109,9 +109,11 @@ async fn add_a_region(cluster: &Cluster, old: &OldClients<'_>) {
     let eu = cluster.plan_cell(options).unwrap();
     let mut watching = old.watch("bob-mls", 0, &["watch"]);
     // Its certificate calls it `2`.
-    let laggard = &cluster.gateways()[1];
-    let (laggard, names_it) = (laggard.service(), ["too old for regions", ": 2.", "Upgrade all gateways"]);
+    let gateway = &cluster.gateways()[1];
+    let (laggard, names_it) = (gateway.service(), ["too old for regions", ": 2.", "Upgrade all gateways"]);
     laggard.stop(STOP_DEADLINE).await.unwrap();
+    // The old program cannot read what the new one has stored.
+    fs::remove_dir_all(gateway.data_dir()).unwrap();
     laggard.set_binary(old.programs.join("mls-gateway"));
     laggard.start().unwrap();
     laggard.wait_ready().await.unwrap();
