@@ -51,3 +51,21 @@ impl DiskCell {
         replace_file(directory, FILE, text.as_bytes())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_format_is_read_and_written() {
+        let (dir, sample) =
+            (tempfile::tempdir().unwrap(), "name = \"eu/2\"\ngeneration = 7\nstage = \"prepared\"\n");
+        assert!(DiskCell::read(dir.path()).unwrap().name.is_main());
+        let cell = DiskCell { name: "eu/2".parse().unwrap(), generation: 7, stage: Stage::Prepared };
+        cell.write(dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join(FILE)).unwrap(), sample);
+        assert_eq!(DiskCell::read(dir.path()).unwrap(), cell);
+        fs::write(dir.path().join(FILE), &sample[..12]).unwrap();
+        assert!(matches!(DiskCell::read(dir.path()), Err(StorageError::Corrupt { .. })));
+    }
+}

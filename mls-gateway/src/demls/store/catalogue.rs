@@ -54,3 +54,38 @@ impl Store {
         Ok(Some(catalogue))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use group_log::GroupId;
+    use service_kit::rng::Randomness;
+
+    use super::{super::Promise, *};
+
+    /// Valid as of version 3. In version 4, `eu/1` with shard 2 was given up, and shard 1 is in `main/1`.
+    const SAMPLE: &[u8] =
+        b"\0\0\0\0\0\0\0\x03\x08\x04\x12\x08\x0a\x04eu/1\x10\x04\x1a\x0a\x08\x01\x12\x06main/1\x1a\x08\x08\x02\x12\x04eu/1";
+
+    #[test]
+    fn the_groups_of_a_restored_cell_are_set_aside_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Arc::new(Store::open(dir.path(), &Randomness::from_seed(1)).unwrap());
+        let group = |shard: u32| GroupId::new(vec![shard as u8]).unwrap();
+        let serve = |shard| {
+            GroupRows::new(store.clone(), group(shard)).set_promise(&Promise { shard, ..Promise::default() })
+        };
+        [1, 2].into_iter().try_for_each(serve).unwrap();
+        store.put(CATALOGUE, SAMPLE).unwrap();
+
+        assert_eq!(store.adopt_catalogue(dir.path()).unwrap().unwrap().generation("eu/1"), 4);
+        assert_eq!(store.groups().unwrap(), [group(1)]);
+        let kept = Store::open(&dir.path().join("before-restore-4"), &Randomness::from_seed(2)).unwrap();
+        assert_eq!(kept.groups().unwrap(), [group(1), group(2)]);
+
+        serve(2).unwrap();
+        store.adopt_catalogue(dir.path()).unwrap();
+        assert_eq!(store.groups().unwrap(), [group(1), group(2)]);
+    }
+}
