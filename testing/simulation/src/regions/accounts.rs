@@ -16,8 +16,9 @@ use super::{
     calls::{Gateway, PAUSE, call, granted, settled},
 };
 
-/// Devices that are revoked: before the cut, during the cut, and while a cell is lost.
-pub(super) const DOOMED: [&str; 3] = ["rob;device=first", "rob;device=second", "rob;device=third"];
+/// Devices that are revoked: before the cut, during the cut, after a cell's backup, and while a cell is lost.
+pub(super) const DOOMED: [&str; 4] =
+    ["rob;device=first", "rob;device=second", "rob;device=third", "rob;device=fourth"];
 /// The device that revokes them.
 const KEEPER: &str = "rob;device=kept";
 /// The client whose KeyPackages are claimed.

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use concordat_proto::gateway::v1::{ListenGroup, ListenRequest, listen_response::Event};
+use concordat_proto::gateway::v1::{GetHeadRequest, ListenGroup, ListenRequest, listen_response::Event};
 use futures::{TryFutureExt, future::try_join_all};
-use mls_client::{Client, Committed, GroupId, NewGroup};
+use mls_client::{Client, Committed, GroupId, GroupKind, NewGroup};
 use testbed::{check::conversation::history, wait::until};
 use tokio::time::{Instant, sleep};
 
 use super::{
     Region, SETTLED_WITHIN, Story,
     accounts::{Devices, is_shut_out},
-    calls::{Gateway, PAUSE, by, call},
+    calls::{Gateway, PAUSE, by, call, granted},
     load::AUTHOR,
 };
 use crate::{
@@ -57,6 +57,11 @@ impl Story {
 
         self.act(&format!("{region} is cut off"));
         self.cut_off(region);
+        if self.plan.fails_at_once {
+            // A node needs one sync of its own for that.
+            sleep(3 * self.plan.sync_takes).await;
+            self.restart(region).await?;
+        }
         tokio::try_join!(self.is_served(&locals, devices), self.others_go_on(devices))
             .context("in the cut")?;
         self.act(&format!("{region} loses its power"));
@@ -117,12 +122,15 @@ impl Story {
             self.welcomes_arrive(&[region], std::slice::from_ref(&group), SERVED_WITHIN).await?;
             Ok(group)
         };
+        let head = GetHeadRequest { group_id: self.first_group(region).to_bytes(), linearizable: true };
+        let reading = granted("GetHead", || call!(self.gateway(region), AUTHOR, get_head, head.clone()));
         let claiming = try_join_all([(); 2].map(|()| self.claim(devices, region)));
         let (group, ..) = tokio::try_join!(
             by(deadline, "a new group with its Welcome", creating),
-            locals.converse(deadline),
+            locals.converse(self.plan.kind, deadline),
             by(deadline, "a stream with groups of other regions", self.catch_up(region)),
             by(deadline, "a claim", claiming),
+            by(deadline, "a linearizable read", reading),
         )?;
         self.is_not_denied(&group).await
     }
@@ -184,9 +192,9 @@ impl Story {
 
 impl Locals {
     /// The host creates a group and invites the guest, who reads a message.
-    async fn converse(&self, deadline: Instant) -> anyhow::Result<()> {
+    async fn converse(&self, kind: GroupKind, deadline: Instant) -> anyhow::Result<()> {
         let (Self { host, guest }, guests) = (self, [self.guest.id().person()]);
-        let create = host.create_group(NewGroup::default()).err_into();
+        let create = host.create_group(NewGroup { kind, ..NewGroup::default() }).err_into();
         let group = by(deadline, "a real client's create", create).await?;
         let invited = by(deadline, "an invitation", host.invite(&group, &guests).err_into()).await?;
         ensure!(!matches!(invited, Committed::Provisional { .. }), "the invitation is not final");

@@ -1,6 +1,6 @@
 //! A cell is lost with all its disks, and is restored from a backup while the other regions go on.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context, ensure};
 use concordat_proto::gateway::v1::ReadEntriesRequest;
@@ -8,6 +8,7 @@ use futures::future::try_join_all;
 use group_log::GroupId;
 use mls_client::{GroupKind, NewGroup};
 use testbed::wait::until;
+use tokio::time::sleep;
 
 use super::{
     Region, SETTLED_WITHIN, Story,
@@ -18,6 +19,8 @@ use super::{
 use crate::world::{End, successor_of};
 
 const BACKUP: &str = "backup";
+/// The directory deletes a departure within this time after the last shard has processed it.
+const DEPARTURE_DROPPED_WITHIN: Duration = Duration::from_millis(1_500);
 /// The only member of a DeMLS group, of which gateways keep copies.
 const DIARIST: &str = "dan";
 
@@ -26,13 +29,17 @@ impl Story {
         let region = self.plan.lost;
         self.act(&format!("{region} is backed up"));
         let (diary, saved) = self.back_up_and_go_on(region).await.context("before the loss of a cell")?;
+        // The backup has this device's rows, and the directory no longer has its departure when the cell is lost.
+        self.revoke(devices, &devices.doomed[2]).await?;
+        self.is_forgotten(&devices.doomed[2]).await?;
+        sleep(DEPARTURE_DROPPED_WITHIN).await;
         let last = self.check_history(region).await?;
 
         self.act(&format!("{region} is lost"));
         let nodes = self.world.nodes_in(region.name());
         nodes.iter().try_for_each(|node| self.world.lose_node(*node))?;
         let others_go_on = async {
-            self.revoke(devices, &devices.doomed[2]).await?;
+            self.revoke(devices, &devices.doomed[3]).await?;
             for other in region.others() {
                 self.begin_group(other, other, self.own_id()).await?;
             }
@@ -48,7 +55,7 @@ impl Story {
             self.loads[region.index()].resume(&logs, self.draw(u64::MAX));
             self.copies_follow_the_log(region, &diary).await?;
             self.begin_group(region, region, self.new_id(region, region).await?).await?;
-            self.is_forgotten(&devices.doomed[2]).await
+            try_join_all(devices.doomed[2..].iter().map(|device| self.is_forgotten(device))).await.map(drop)
         };
         restored.await.context("after the restore of a cell")
     }

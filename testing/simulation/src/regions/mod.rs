@@ -43,7 +43,7 @@ use crate::{
 /// Between two regions.
 const FAR: Way = Way { delay: Duration::from_millis(40), jitter: Duration::from_millis(20) };
 /// Once nothing is wrong any more, whatever was held up is done within this time.
-const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+const SETTLED_WITHIN: Duration = Duration::from_secs(30);
 /// What all processes together allocate at most. Up to 20 nodes and 8 gateways start, and those that have ended free nothing.
 const BYTES_MAX: u64 = 512 << 20;
 

@@ -67,11 +67,13 @@ pub(super) struct Plan {
     pub cut: Region,
     /// The other two regions are cut off from each other as well.
     pub cuts_all: bool,
+    /// It also loses its power at the moment of the cut, before later writes sync what it has just applied.
+    pub fails_at_once: bool,
     /// The region whose cell is lost.
     pub lost: Region,
-    /// The kind of group that people talk in across the cut, ...
+    /// The kind of group that real clients use, ...
     pub kind: GroupKind,
-    /// ... and its region.
+    /// ... and the region of the one that spans the cut.
     pub talk: Region,
     pub sync_takes: Duration,
 }
@@ -92,6 +94,7 @@ impl Plan {
             repaired: if nodes[0] == 3 && rng.random() { Region::MAIN } else { large },
             cut,
             cuts_all: rng.random_ratio(1, 4),
+            fails_at_once: seed.is_multiple_of(2),
             lost,
             kind: if rng.random() { GroupKind::Mls } else { GroupKind::Demls },
             talk: Region::ALL[rng.random_range(0..3)],
