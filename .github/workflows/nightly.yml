@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [new-seeds, bugs, features, demo-mesh, install-check, fuzz, upgrade-check]
+        part: [new-seeds, bugs, features, demo-mesh, demo-regions, install-check, fuzz, upgrade-check]
     steps:
       - uses: actions/checkout@v6
         with:
