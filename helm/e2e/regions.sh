@@ -47,8 +47,8 @@ YAML
 }
 # Begins anew, with a default release and a writer. Both namespaces get an issuer with the same CA.
 lan_release() {
-  kubectl delete namespace "$namespace" "$eu_namespace" --ignore-not-found >/dev/null
-  for new in "$namespace" "$eu_namespace"; do kubectl create namespace "$new" >/dev/null; done
+  begin_anew
+  kubectl create namespace "$eu_namespace" >/dev/null
   cert_manager
   make_ca ca
   for file in tls.crt tls.key; do k get secret ca -o jsonpath="{.data.${file/./\\.}}" | base64 -d >"$work/$file"; done
