@@ -213,7 +213,7 @@ mod tests {
     use crate::limits::QUORUM_REPORT_TTL;
 
     fn state(cluster: &str, has_quorum: bool) -> QuorumState {
-        let shards = vec![ShardQuorum { shard: DIRECTORY_SHARD, has_quorum, ..ShardQuorum::default() }];
+        let shards = vec![ShardQuorum { shard: 0, has_quorum, ..ShardQuorum::default() }];
         QuorumState { cluster_id: cluster.into(), shards, ..QuorumState::default() }
     }
 
