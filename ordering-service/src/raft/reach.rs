@@ -321,7 +321,9 @@ mod tests {
     async fn the_newest_proof_of_the_newest_term_counts() {
         let reach = Reach::default();
         let now = Instant::now() + Duration::from_secs(60);
-        let led = |term, quorum_age_ms| [LedShard { shard: 1, term, quorum_age_ms, without_you: false }];
+        let led = |term, quorum_age_ms| {
+            [LedShard { shard: 1, term, quorum_age_ms, without_you: false, ..LedShard::default() }]
+        };
         reach.note(2, now, &led(5, 40));
         assert_eq!(
             reach.proof(1),

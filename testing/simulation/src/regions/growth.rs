@@ -36,7 +36,10 @@ impl Story {
         let is_large = self.plan.nodes(region) > 1;
         let joining = async {
             self.dawdle(1_000).await;
-            Ok(if is_large { self.world.start_node(region.node(1))? } else { () })
+            if is_large {
+                self.world.start_node(region.node(1))?;
+            }
+            Ok(())
         };
         let adding = async {
             self.dawdle(1_000).await;

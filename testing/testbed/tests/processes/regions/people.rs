@@ -109,7 +109,10 @@ async fn a_member_in_another_region_is_woken_and_is_told_what_retention_has_dele
         let group = writer.create_group(NewGroup { policy, ..NewGroup::default() }).await.unwrap();
         writer.invite(&group, &[sleeper.id().clone()]).await.unwrap();
         push.posted(name, 1).await;
-        assert_eq!(sleeper.join_waiting(Duration::from_millis(200)).await.unwrap(), [group.clone()]);
+        assert_eq!(
+            sleeper.join_waiting(Duration::from_millis(200)).await.unwrap(),
+            std::slice::from_ref(&group)
+        );
         // A device is woken again only after it has listened.
         let running = sleeper.start();
         writer.send(&group, "read at once").await.unwrap();
