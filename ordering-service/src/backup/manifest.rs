@@ -13,7 +13,7 @@ use super::BackupError;
 use crate::{
     cells::CellName,
     limits::{MANIFEST_BYTES, RESTORE_CHUNK_BYTES},
-    types::ShardId,
+    types::{DIRECTORY, ShardId},
 };
 
 const FILE: &str = "manifest.toml";
@@ -112,6 +112,17 @@ impl Manifest {
         for file in &manifest.shards {
             file.verify(folder)?;
         }
+        Ok(manifest)
+    }
+
+    /// Reads the manifest of a backup, and only the file of the directory, so that a region's groups need not leave it.
+    pub(super) fn with_verified_directory(folder: &Path) -> Result<Self, BackupError> {
+        let manifest = Self::read(folder)?;
+        manifest
+            .shards
+            .iter()
+            .filter(|file| file.shard == DIRECTORY)
+            .try_for_each(|file| file.verify(folder))?;
         Ok(manifest)
     }
 

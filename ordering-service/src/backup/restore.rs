@@ -61,10 +61,10 @@ struct Plan<'a> {
 impl<'a> Plan<'a> {
     fn of(Source { backup, directories, cluster_id }: Source<'a>) -> Result<Self, BackupError> {
         let unsuitable = |message: String| Err(BackupError::Unsuitable(message));
-        let paths = backup.into_iter().chain(directories.iter().map(PathBuf::as_path));
-        let all = paths
-            .map(|path| Ok((path, Manifest::verified(path)?)))
-            .collect::<Result<Vec<_>, BackupError>>()?;
+        let whole = backup.map(|path| Ok((path, Manifest::verified(path)?)));
+        let others =
+            directories.iter().map(|path| Ok((path.as_path(), Manifest::with_verified_directory(path)?)));
+        let all = whole.into_iter().chain(others).collect::<Result<Vec<_>, BackupError>>()?;
         let Some((_, first)) = all.first() else {
             return unsuitable("no backup was named: use --from".into());
         };

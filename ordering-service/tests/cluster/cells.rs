@@ -277,7 +277,12 @@ async fn a_restored_cell_forms_the_shards_that_its_backup_lacks_and_never_reuses
 async fn the_stored_backup_of_a_cell_restores_the_directory_and_the_cell() {
     let mut cluster = Cluster::empty(1).await;
     cluster.stop_node(1).await;
-    let (config, directories) = (local_config(cluster.path(), 1).unwrap(), [PathBuf::from(SAMPLE)]);
+    let (config, directories) =
+        (local_config(cluster.path(), 1).unwrap(), [cluster.path().join("directory")]);
+    std::fs::create_dir(&directories[0]).unwrap();
+    for name in ["manifest.toml", "shard-0.snapshot"] {
+        std::fs::copy(Path::new(SAMPLE).join(name), directories[0].join(name)).unwrap();
+    }
     let cluster_id = restore(&mut cluster, config, Source { directories: &directories, ..Source::default() })
         .await
         .unwrap();
