@@ -2,8 +2,9 @@
 
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "concordat/log/v1/log.proto",
+    "concordat/ordering/v1/catalogue.proto",
     "concordat/ordering/v1/command.proto",
     "concordat/ordering/v1/ordering.proto",
     "concordat/ordering/v1/admin.proto",

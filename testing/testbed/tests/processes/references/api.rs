@@ -10,7 +10,12 @@ use prost_types::{
 use super::cell;
 
 /// Files that clients and operators program against. The others are between servers.
-const PUBLIC: [&str; 3] = ["concordat/gateway/", "concordat/ordering/v1/admin.proto", "concordat/log/"];
+const PUBLIC: [&str; 4] = [
+    "concordat/gateway/",
+    "concordat/ordering/v1/admin.proto",
+    "concordat/ordering/v1/catalogue.proto",
+    "concordat/log/",
+];
 
 // Field numbers in descriptor.proto, by which comments are located.
 const FILE_MESSAGE: i32 = 4;
