@@ -300,7 +300,7 @@ impl Gateway {
         tasks.push(spawn(watch_cluster(&readiness, Arc::clone(&cluster), serves_alone, drain.clone())));
         let status = demls.as_ref().map(|registry| Arc::clone(registry.status()));
         let validator = Arc::new(Validator::new(Arc::clone(&cluster.reader) as _));
-        let rosters = Rosters::new(Arc::clone(&cluster.reader), Arc::clone(&validator), Arc::clone(&fanout));
+        let rosters = Rosters::new(Arc::clone(&cluster), Arc::clone(&validator), Arc::clone(&fanout));
         let meter = Arc::new(Meter::new(parts.quotas, Arc::clone(&parts.clock)));
         let admission = Admission::new(authenticator, Arc::clone(&meter));
         let dimls = DimlsApi { store: streams, meter: Arc::clone(&meter), drain: drain.clone() };

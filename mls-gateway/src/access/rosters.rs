@@ -22,7 +22,7 @@ use service_kit::cache::growing_cache;
 
 use super::{Standing, Tenure};
 use crate::{
-    cluster::Reader,
+    cluster::Cluster,
     error::GatewayError,
     fanout::Fanout,
     limits::{MEMBER_BYTES, REMOVALS_REMEMBERED, ROSTERS_BYTES_MAX, ROSTERS_MAX},
@@ -103,7 +103,7 @@ impl Roster {
 }
 
 pub(crate) struct Rosters {
-    reader: Arc<Reader>,
+    cluster: Arc<Cluster>,
     validator: Arc<Validator>,
     fanout: Arc<Fanout>,
     cached: Mutex<Cached>,
@@ -120,11 +120,11 @@ struct Cached {
 }
 
 impl Rosters {
-    pub(crate) fn new(reader: Arc<Reader>, validator: Arc<Validator>, fanout: Arc<Fanout>) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>, validator: Arc<Validator>, fanout: Arc<Fanout>) -> Self {
         let rosters = const { NonZeroUsize::new(ROSTERS_MAX).expect("the bound is not zero") };
         let removals = const { NonZeroUsize::new(REMOVALS_REMEMBERED).expect("the bound is not zero") };
         Self {
-            reader,
+            cluster,
             validator,
             fanout,
             cached: Mutex::new(Cached { rosters: growing_cache(rosters), bytes: 0 }),
@@ -265,7 +265,7 @@ impl Rosters {
                 self.reading.account(group_id, 0);
                 let _alone = reading.lock().await;
                 if self.fresh(group_id, freshness).is_none() {
-                    self.refresh(group_id).await?;
+                    tokio::join!(self.refresh(group_id), self.read_ahead(group_id, freshness)).0?;
                 }
             }
             if let Some(roster) =
@@ -285,6 +285,20 @@ impl Rosters {
             }
         };
         Ok((standing, roster))
+    }
+
+    /// A roster is stale after a commit through another gateway, and so is the validator's state. For a group in another region, both are
+    /// read at once: otherwise the next commit here would wait for two more round trips.
+    async fn read_ahead(&self, group_id: &GroupId, freshness: Freshness) {
+        if !self.cluster.is_remote(group_id).await {
+            return;
+        }
+        let is_behind = |seq, epoch| match freshness {
+            Freshness::Version(version) => epoch < version.epoch,
+            Freshness::Entry(last) => seq < last,
+            Freshness::Current => false,
+        };
+        self.validator.read_ahead(group_id, is_behind).await;
     }
 
     /// Reads what one node knows, which is also answered without a quorum.
@@ -310,7 +324,7 @@ impl Rosters {
             known_changed_seq: known.map_or(0, |(seq, _)| seq),
             client_id: client.map(ClientId::to_bytes).unwrap_or_default(),
         };
-        let answer = self.reader.roster(group_id, query, linearizable).await?;
+        let answer = self.cluster.reader.roster(group_id, query, linearizable).await?;
         let head = answer.head.ok_or(GatewayError::Protocol("a head is missing"))?;
         let roster = match answer.roster {
             Some(roster) => replicated(&head, roster, known)?,

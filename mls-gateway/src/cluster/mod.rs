@@ -31,7 +31,7 @@ use concordat_proto::{catalogue::MAIN_REGION, gateway::v1::Reach, ordering::v1::
 pub(crate) use follow::InboxSink;
 pub(crate) use followed::{FollowedGroup, GroupSink};
 use futures::{Stream, stream};
-use group_log::fork::GatewayId;
+use group_log::{GroupId, fork::GatewayId};
 pub(crate) use locate::{Locator, choose_shard};
 pub(crate) use pool::Pool;
 pub(crate) use quorum::QuorumBoard;
@@ -142,6 +142,15 @@ impl Cluster {
             pool,
             _tasks: tasks,
         }
+    }
+
+    /// Whether a group is in another region than this gateway. Always false at a site, where bytes cost more than round trips.
+    pub(crate) async fn is_remote(&self, group_id: &GroupId) -> bool {
+        if !self.board.cells.exist() || self.pool.uplink.is_some() {
+            return false;
+        }
+        let region = self.locator.shard(group_id).await.ok().and_then(|shard| self.board.cells.region(shard));
+        region.is_some_and(|region| region != self.region)
     }
 
     /// Fails if this gateway knows that it does not reach the quorum of a shard by itself.

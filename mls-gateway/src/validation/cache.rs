@@ -37,6 +37,11 @@ impl<T: Default> Cache<T> {
         Arc::clone(&slot.value)
     }
 
+    /// The group's slot, if it has one.
+    pub(crate) fn peek(&self, group_id: &GroupId) -> Option<Arc<AsyncMutex<T>>> {
+        self.state.lock().slots.peek(group_id).map(|slot| Arc::clone(&slot.value))
+    }
+
     /// A group takes so many bytes now. Forgets others if that is too much. Returns how many groups are left, and their bytes.
     pub(crate) fn account(&self, group_id: &GroupId, bytes: usize) -> (usize, usize) {
         let mut guard = self.state.lock();

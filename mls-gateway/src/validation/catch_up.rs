@@ -73,7 +73,7 @@ impl Validator {
                 page => page?,
             };
             let Some(last) = page.last().map(|e| e.seq) else { break };
-            if page.iter().any(|entry| matches!(content(entry), Some(Content::Voided(_)))) {
+            if page.iter().any(is_void) {
                 // The state to go back to is not kept, and its GroupInfo is the newest again.
                 return self.rebuild(known, group_id, true).await;
             }
@@ -87,6 +87,31 @@ impl Validator {
             return self.rebuild(known, group_id, true).await;
         }
         self.recover_from(known, newest_info).await
+    }
+
+    /// Applies the next page of the log to a cached state, if `is_behind` holds for its last entry and its epoch. The group's next
+    /// handshake then needs no read.
+    ///
+    /// This is only an optimization, so it gives up on errors and voids. It neither waits for the group's lock nor holds it during the read,
+    /// because that would delay submissions.
+    pub(crate) async fn read_ahead(&self, group_id: &GroupId, is_behind: impl Fn(u64, u64) -> bool) {
+        let Some(slot) = self.cache.peek(group_id) else { return };
+        let last_entry = |known: &Known| {
+            let position = known.position.as_ref().filter(|position| position.state.is_some())?;
+            is_behind(position.seq, position.epoch).then_some(position.seq)
+        };
+        let Some(after) = slot.try_lock().ok().and_then(|known| last_entry(&known)) else { return };
+        let Ok(page) = self.log.entries(group_id, after, CATCH_UP_PAGE, false).await else { return };
+        let Ok(mut known) = slot.try_lock() else { return };
+        if last_entry(&known) != Some(after) || page.iter().any(is_void) {
+            return;
+        }
+        for entry in &page {
+            self.take_in(&mut known, entry, &mut None);
+        }
+        // A state that could not follow is rebuilt on its next use.
+        known.position.take_if(|position| position.state.is_none());
+        self.settle(group_id, &known);
     }
 
     /// A state that could not follow begins again at the newest GroupInfo that the entries carried, if it is of the epoch reached.
@@ -285,6 +310,10 @@ impl Validator {
         }
         Ok(None)
     }
+}
+
+fn is_void(entry: &pb::Entry) -> bool {
+    matches!(content(entry), Some(Content::Voided(_)))
 }
 
 fn is_commit(entry: &pb::Entry) -> bool {

@@ -137,3 +137,21 @@ async fn a_member_in_another_region_is_woken_and_is_told_what_retention_has_dele
         assert!(notices.iter().any(|notice| matches!(notice, Notice::EntriesMissed { .. })), "{notices:?}");
     }
 }
+
+/// The gateway in `main` reads ahead after each commit from `eu`, and the newcomer's tree is rebuilt from what it then stores.
+#[tokio::test(flavor = "multi_thread")]
+async fn commits_alternate_between_regions_and_a_newcomer_gets_the_tree() {
+    let world = World::start(Setup::default()).await;
+    let (cid, _cid) = world.running("cid", "eu").await;
+    let (ann, _ann) = world.running("ann", "main").await;
+    let (bob, _bob) = world.running("bob", "main").await;
+    let room = Room::found(GroupKind::Mls, &cid, &[&ann]).await.unwrap();
+    for _ in 0..4 {
+        ann.update(&room.id).await.unwrap();
+        cid.update(&room.id).await.unwrap();
+        talk(&[&room]).await;
+    }
+    room.invite(&ann, &[&bob]).await.unwrap();
+    room.wait_joined(&[&bob]).await.unwrap();
+    talk(&[&room]).await;
+}
