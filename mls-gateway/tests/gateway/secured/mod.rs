@@ -152,6 +152,7 @@ async fn every_rpc_against_every_standing(kind: GroupKind, has_roles: bool) {
             let own = [
                 "Listen",
                 "ListGroups",
+                "NewGroupId",
                 "ListDgroups",
                 "ClaimKeyPackage",
                 "ClaimKeyPackages",
