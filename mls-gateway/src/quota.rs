@@ -7,6 +7,7 @@ use std::{
     borrow::Cow, collections::hash_map::Entry, hash::Hash, num::NonZeroUsize, sync::Arc, time::Duration,
 };
 
+use concordat_proto::log::v1::WelcomeRecipient;
 use foldhash::HashMap;
 use group_log::{ClientId, GroupId};
 use lru::LruCache;
@@ -197,6 +198,27 @@ impl Meter {
     pub fn claim(&self, claimer: &ClientId, key_packages: usize) -> Result<(), GatewayError> {
         self.claims.take(claimer, [key_packages as u64], self.clock.now_ms())
     }
+
+    /// Refunds the claims that an accepted Welcome has used, so that the quota does not limit how fast a group grows.
+    pub(crate) fn refund_claims(&self, Invitation { inviter, invitees }: &Invitation) {
+        let refunded = self.one_time_claims.refund(inviter, invitees, self.clock.now_ms());
+        self.claims.refund(inviter, [refunded]);
+    }
+}
+
+/// The author and the recipients of a Welcome.
+pub(crate) struct Invitation {
+    inviter: ClientId,
+    invitees: Vec<ClientId>,
+}
+
+impl Invitation {
+    /// `None` without recipients. Boxed, because the future of every submission holds it.
+    pub(crate) fn of(inviter: &ClientId, recipients: &[WelcomeRecipient]) -> Option<Box<Self>> {
+        let invitees = recipients.iter().filter_map(|to| ClientId::new(to.client_id.clone()).ok());
+        (!recipients.is_empty())
+            .then(|| Box::new(Self { inviter: inviter.clone(), invitees: invitees.collect() }))
+    }
 }
 
 /// Who uses something.
@@ -247,6 +269,13 @@ impl<K: User, const N: usize> Table<K, N> {
             bucket.take(cost);
         }
         Ok(())
+    }
+
+    fn refund(&self, key: &K, amounts: [u64; N]) {
+        if let Some(buckets) = self.buckets.lock().peek_mut(&*key.payer()) {
+            // `Bucket::wait` caps it at the burst before the next use.
+            buckets.iter_mut().zip(amounts).for_each(|(bucket, amount)| bucket.milli += milli(amount));
+        }
     }
 }
 
@@ -424,6 +453,30 @@ mod tests {
         assert_eq!(held.len(), 2);
         drop(held);
         meter.client_streams.hold(&client("ann")).unwrap();
+    }
+
+    #[test]
+    fn a_welcome_refunds_one_claim_for_each_invitee() {
+        let meter = Meter::new(quotas(), Arc::new(ManualClock::at_ms(0)));
+        let claim = |by: &ClientId, owner: &ClientId, id: u8| {
+            meter.claim(by, 1).map(|()| drop(meter.one_time_claims.begin(by, owner, &[id], 0))).is_ok()
+        };
+        let welcome = |by: &ClientId, owner: &ClientId| {
+            let to = WelcomeRecipient { client_id: owner.to_bytes(), ..Default::default() };
+            meter.refund_claims(&Invitation::of(by, &[to.clone(), to]).unwrap());
+        };
+        let (ann, mal, bob) = (client("ann"), client("mal"), client("bob"));
+        for number in 0..100 {
+            let guest = ClientId::new(format!("guest-{number}")).unwrap();
+            assert!(claim(&ann, &guest, 0));
+            welcome(&ann, &guest);
+        }
+        // The burst of 2 and one refund, however often bob is welcomed.
+        let taken = (0..100).take_while(|id| claim(&mal, &bob, *id)).inspect(|_| welcome(&mal, &bob));
+        assert_eq!(taken.count(), 3);
+        assert!(claim(&ann, &client("cy"), 0));
+        welcome(&mal, &client("cy"));
+        assert!(!claim(&mal, &bob, 200), "the claim of another person is not refunded");
     }
 
     #[test]

@@ -26,6 +26,7 @@ use crate::{
     error::GatewayError,
     limits::DIRECTORY_SHARD,
     metrics,
+    quota::Invitation,
 };
 
 /// A group that is open for calls.
@@ -61,7 +62,13 @@ impl Delivery {
     ) -> Result<SubmitResponse, GatewayError> {
         let kind = submission.message.kind;
         let mut span = traces::span(Stage::Submit, || submission.command.content.as_ref()?.mls_message());
+        let invitation = submission.handshake().and_then(|(_, to)| Invitation::of(&submission.author, to));
         let result = self.route(submission, &mut queued).await;
+        if let (Some(invitation), Ok(Outcome::Accepted(_) | Outcome::AcceptedProvisional(_))) =
+            (invitation, &result)
+        {
+            self.meter.refund_claims(&invitation);
+        }
         let label = match &result {
             Ok(Outcome::Accepted(_)) => "accepted",
             Ok(Outcome::Superseded(_)) => "superseded",

@@ -33,6 +33,7 @@ use crate::{
     error::GatewayError,
     limits::{DIRECTORY_SHARD, REGISTRATION_TIMEOUT},
     mls::{self, ParseError, Problem},
+    quota::Invitation,
 };
 
 impl Delivery {
@@ -74,7 +75,9 @@ impl Delivery {
             return Err(ParseError::new("group_info and welcome together", problem).into());
         }
         mls::check_recipients(&mls::welcome(&welcome)?, &recipients)?;
+        let invitation = Invitation::of(&author, &recipients);
         let accepted = Some(self.begin(author, create, Some((welcome, recipients)), false).await?);
+        invitation.inspect(|invitation| self.meter.refund_claims(invitation));
         Ok(BeginGroupResponse { accepted })
     }
 

@@ -35,6 +35,7 @@ struct Taken {
     claimer: ClientId,
     id: Bytes,
     at_ms: u64,
+    is_refunded: bool,
 }
 
 /// A claim of one owner's KeyPackage that is under way. When it is dropped it counts as taken, unless it is known not to be.
@@ -65,8 +66,28 @@ impl Claims {
         let pending = state.pending.entry(key.clone()).or_default();
         let beyond_allowance = (!is_repeated && taken + *pending >= ALLOWANCE).then_some(*pending);
         *pending += 1;
-        let taken = Taken { claimer: claimer.clone(), id: Bytes::copy_from_slice(id), at_ms: now_ms };
+        let taken = Taken {
+            claimer: claimer.clone(),
+            id: Bytes::copy_from_slice(id),
+            at_ms: now_ms,
+            is_refunded: false,
+        };
         Claim { claims: self, key, taken: (!is_repeated).then_some(taken), beyond_allowance }
+    }
+
+    /// Marks the claims that an accepted Welcome to `owners` has used, and returns how many of them to refund.
+    ///
+    /// Only one claim per person and owner is refunded until the allowance is renewed, and it still counts against the allowance. So
+    /// inviting many different clients is free, but taking many KeyPackages from one client is not.
+    pub(super) fn refund(&self, claimer: &ClientId, owners: &[ClientId], now_ms: u64) -> u64 {
+        let (person, mut state, mut refunded) = (claimer.person(), self.0.lock(), 0);
+        for owner in owners {
+            let mut recent = state.taken.peek_mut(owner).into_iter().flatten();
+            let first = recent
+                .find(|of| of.claimer.person() == person && now_ms.saturating_sub(of.at_ms) < WINDOW_MS);
+            refunded += u64::from(first.is_some_and(|of| !std::mem::replace(&mut of.is_refunded, true)));
+        }
+        refunded
     }
 
     /// The owner has uploaded KeyPackages.
