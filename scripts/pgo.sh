@@ -32,7 +32,6 @@ echo "=== 2 of 3: counting"
 # The path that clients take: real commits and messages, with TLS, tokens, validation and access control.
 real=concordat-commits,concordat-messages,concordat-messages-stream
 train bench peers --out "$work" --systems $real --levels 1,16,256 --sizes 4,128 --rounds 1 --prepared 20000
-train bench peers --out "$work" --systems concordat-commits,concordat-messages --levels 256 --rounds 1 --prepared 5000 --without-sha
 train bench scale --out "$work" --quick
 train concordat-demo --quick
 # Sparse: what did not run, such as other cipher suites, is optimized as usual, and not for its size.

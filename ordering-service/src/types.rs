@@ -45,9 +45,6 @@ pub struct Proposed {
     pub at_ms: u64,
     /// An encoded `ordering.v1.Command`, as it came from the gateway.
     pub command: Bytes,
-    /// What the leader expects the hashes of its entry to be; empty if it expects nothing. Not stored: whoever reads the log from the disk
-    /// computes them.
-    pub(crate) hashes: Bytes,
     /// What the command says, on the node that has read it to propose it. It is taken out when the command is applied.
     read: Option<Arc<Mutex<Option<Box<Kind>>>>>,
 }
@@ -55,17 +52,7 @@ pub struct Proposed {
 impl Proposed {
     /// A command that was not read here.
     pub fn new(at_ms: u64, command: Bytes) -> Self {
-        Self { at_ms, command, hashes: Bytes::new(), read: None }
-    }
-
-    /// Attaches the hashes that the leader expects.
-    pub(crate) fn expecting(self, hashes: Bytes) -> Self {
-        Self { hashes, ..self }
-    }
-
-    /// What the command says, on the node that has read it and not applied it yet.
-    pub(crate) fn look<T>(&self, at: impl FnOnce(&Kind) -> Option<T>) -> Option<T> {
-        at(self.read.as_ref()?.lock().as_deref()?)
+        Self { at_ms, command, read: None }
     }
 
     /// A command that says `read`.
@@ -84,7 +71,7 @@ impl Proposed {
 
 impl PartialEq for Proposed {
     fn eq(&self, other: &Self) -> bool {
-        (self.at_ms, &self.command, &self.hashes) == (other.at_ms, &other.command, &other.hashes)
+        (self.at_ms, &self.command) == (other.at_ms, &other.command)
     }
 }
 

@@ -4,17 +4,17 @@
 //! and integers take 8 bytes, all big-endian. Ids and hashes are their raw 32 bytes. Different inputs
 //! therefore never have the same encoding.
 
-mod lanes;
-mod sha256;
+use ring::digest::{Context, SHA256};
 
-use self::sha256::Hasher;
-pub use self::sha256::INSTRUCTIONS_VARIABLE;
 use crate::{
     content::{Commit, Content, Create, Entry, Policy},
     head::Head,
     ids::{ChainHash, ClientId, EntryId, GroupId, StateId},
     turns::Turns,
 };
+
+/// An environment variable that is accepted for compatibility and has no effect.
+pub const INSTRUCTIONS_VARIABLE: &str = "CONCORDAT_SHA_INSTRUCTIONS";
 
 /// The state in which a group begins: H("concordat create v1", group id, epoch, GroupInfo).
 pub fn create_state_id(group_id: &GroupId, epoch: u64, group_info: &[u8]) -> StateId {
@@ -25,11 +25,7 @@ pub fn create_state_id(group_id: &GroupId, epoch: u64, group_info: &[u8]) -> Sta
 
 /// The state that a commit leads to: H("concordat commit v1", parent state id, commit bytes).
 pub fn commit_state_id(parent: &StateId, message: &[u8]) -> StateId {
-    StateId(commit_parts(Parts::new, parent, message).finish())
-}
-
-fn commit_parts<S: Sink>(begin: impl Fn(&str) -> Parts<S>, parent: &StateId, message: &[u8]) -> Parts<S> {
-    begin("concordat commit v1").fixed(&parent.0).bytes(message)
+    StateId(Parts::new("concordat commit v1").fixed(&parent.0).bytes(message).finish())
 }
 
 /// Computes the id of a submission's content, given the state in which it was created. For a create, pass the
@@ -38,13 +34,9 @@ fn commit_parts<S: Sink>(begin: impl Fn(&str) -> Parts<S>, parent: &StateId, mes
 /// A commit's id is the id of the resulting state. It covers only the commit's own bytes, so the same commit
 /// with a different Welcome has the same id.
 pub fn entry_id(state: &StateId, content: &Content) -> EntryId {
-    EntryId(entry_parts(Parts::new, state, content).finish())
-}
-
-fn entry_parts<S: Sink>(begin: impl Fn(&str) -> Parts<S>, state: &StateId, content: &Content) -> Parts<S> {
-    let parts = |label| begin(label).fixed(&state.0);
-    match content {
-        Content::Commit(commit) => commit_parts(begin, state, &commit.message),
+    let parts = |label| Parts::new(label).fixed(&state.0);
+    let parts = match content {
+        Content::Commit(commit) => return commit_state_id(state, &commit.message).into(),
         Content::Create(Create { kind, policy, group_info: _ }) => {
             let parts =
                 parts("concordat create entry v1").int(kind.tag().into()).int(policy.past_epochs.into());
@@ -57,7 +49,8 @@ fn entry_parts<S: Sink>(begin: impl Fn(&str) -> Parts<S>, state: &StateId, conte
             retention_parts(turns_parts(parts, turns.as_ref()), policy)
         }
         Content::Close => parts("concordat close v1"),
-    }
+    };
+    EntryId(parts.finish())
 }
 
 /// The parts of an entry that its chain hash covers.
@@ -90,22 +83,14 @@ impl<'a> From<&'a Entry> for ChainLink<'a> {
 /// The chain hash after one more entry:
 /// H("concordat chain v1", previous, seq, kind, epoch, state id, author, every field of the content).
 pub fn chain_hash(previous: &ChainHash, link: &ChainLink<'_>) -> ChainHash {
-    ChainHash(chain_parts(Parts::new, previous, link).finish())
-}
-
-fn chain_parts<S: Sink>(
-    begin: impl Fn(&str) -> Parts<S>,
-    previous: &ChainHash,
-    link: &ChainLink<'_>,
-) -> Parts<S> {
-    let parts = begin("concordat chain v1")
+    let parts = Parts::new("concordat chain v1")
         .fixed(&previous.0)
         .int(link.seq)
         .int(link.content.kind().tag().into())
         .int(link.epoch)
         .fixed(&link.state_id.0)
         .bytes(link.author.map_or(&[], ClientId::as_bytes));
-    content_parts(parts, link.content)
+    ChainHash(content_parts(parts, link.content).finish())
 }
 
 /// A submission that may become the next entry of its group's log.
@@ -139,34 +124,17 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// Hashes entries of many groups in one batch. On processors without SHA instructions, this is faster
-    /// than hashing them one by one.
+    /// Computes the hashes that each submission would get as the next entry of its group.
     pub fn of_all(all: &[Next]) -> Vec<Expected> {
-        if !sha256::gains_by_gathering(all.len()) {
-            return all.iter().map(Expected::of).collect();
-        }
-        Expected::side_by_side(all)
-    }
-
-    fn of(next: &Next) -> Expected {
-        let (after, id) = (next.head.chain, entry_id(&next.head.state_id, &next.content));
-        Expected { after, id, chain: ChainHash(chain_parts(Parts::new, &after, &next.link(id)).finish()) }
-    }
-
-    fn side_by_side(all: &[Next]) -> Vec<Expected> {
-        let ids = all.iter().map(|next| entry_parts(Parts::gather, &next.head.state_id, &next.content).0);
-        let ids: Vec<EntryId> = sha256::each(ids.collect()).into_iter().map(EntryId).collect();
-        let links = all
-            .iter()
-            .zip(&ids)
-            .map(|(next, id)| chain_parts(Parts::gather, &next.head.chain, &next.link(*id)).0);
-        let chains = sha256::each(links.collect()).into_iter().map(ChainHash);
-        let each = all.iter().zip(ids).zip(chains);
-        each.map(|((next, id), chain)| Expected { after: next.head.chain, id, chain }).collect()
+        let of = |next: &Next| {
+            let (after, id) = (next.head.chain, entry_id(&next.head.state_id, &next.content));
+            Expected { after, id, chain: chain_hash(&after, &next.link(id)) }
+        };
+        all.iter().map(of).collect()
     }
 }
 
-fn content_parts<S: Sink>(parts: Parts<S>, content: &Content) -> Parts<S> {
+fn content_parts(parts: Parts, content: &Content) -> Parts {
     match content {
         Content::Create(Create { kind, policy, group_info }) => {
             let parts = parts.int(kind.tag().into()).int(policy.past_epochs.into()).bytes(group_info);
@@ -185,7 +153,7 @@ fn content_parts<S: Sink>(parts: Parts<S>, content: &Content) -> Parts<S> {
 }
 
 /// Nothing at all for a policy that leaves retention to the cluster. Nothing follows.
-fn retention_parts<S: Sink>(parts: Parts<S>, policy: &Policy) -> Parts<S> {
+fn retention_parts(parts: Parts, policy: &Policy) -> Parts {
     match policy.has_retention() {
         true => parts.int(policy.retain_entries).int(policy.retain_hours.into()),
         false => parts,
@@ -193,53 +161,28 @@ fn retention_parts<S: Sink>(parts: Parts<S>, policy: &Policy) -> Parts<S> {
 }
 
 /// Nothing at all for a policy without turns. At least three numbers with them, so what may follow is told apart.
-fn turns_parts<S: Sink>(parts: Parts<S>, turns: Option<&Turns>) -> Parts<S> {
+fn turns_parts(parts: Parts, turns: Option<&Turns>) -> Parts {
     let Some(Turns { turn_ms, order }) = turns else { return parts };
     let parts = parts.int(u64::from(*turn_ms)).int(order.len() as u64);
     order.iter().fold(parts, |parts, client| parts.bytes(client.as_bytes()))
 }
 
-/// Takes in what is hashed.
-pub(crate) trait Sink {
-    fn take(&mut self, bytes: &[u8]);
-}
-
-impl Sink for Hasher {
-    fn take(&mut self, bytes: &[u8]) {
-        self.update(bytes);
-    }
-}
-
-impl Sink for Vec<u8> {
-    fn take(&mut self, bytes: &[u8]) {
-        self.extend_from_slice(bytes);
-    }
-}
-
-/// What is hashed, part by part: hashed as it comes, or gathered to be hashed together with others.
-pub(crate) struct Parts<S = Hasher>(S);
+/// Hashes a label and then one part after another.
+pub(crate) struct Parts(Context);
 
 impl Parts {
     pub(crate) fn new(label: &str) -> Self {
-        Parts(Hasher::new()).bytes(label.as_bytes())
+        Parts(Context::new(&SHA256)).bytes(label.as_bytes())
     }
 
     pub(crate) fn finish(self) -> [u8; 32] {
-        self.0.finish()
+        let mut hash = [0; 32];
+        hash.copy_from_slice(self.0.finish().as_ref());
+        hash
     }
-}
 
-impl Parts<Vec<u8>> {
-    fn gather(label: &str) -> Self {
-        Parts(Vec::with_capacity(2048)).bytes(label.as_bytes())
-    }
-}
-
-impl<S: Sink> Parts<S> {
     pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
-        let mut parts = self.int(bytes.len() as u64);
-        parts.0.take(bytes);
-        parts
+        self.int(bytes.len() as u64).fixed(bytes)
     }
 
     pub(crate) fn int(self, value: u64) -> Self {
@@ -247,7 +190,7 @@ impl<S: Sink> Parts<S> {
     }
 
     pub(crate) fn fixed(mut self, bytes: &[u8]) -> Self {
-        self.0.take(bytes);
+        self.0.update(bytes);
         self
     }
 }
@@ -260,7 +203,7 @@ mod tests {
     use crate::{GroupKind, MemoryLog, Submission};
 
     #[test]
-    fn expected_hashes_are_those_of_the_log_one_by_one_and_side_by_side() {
+    fn expected_hashes_are_those_of_the_log() {
         let (mut log, author) = (MemoryLog::new(), ClientId::new("ann").unwrap());
         let mut append = |epoch, content| {
             let (group_id, author) = (GroupId::new("group").unwrap(), author.clone());
@@ -268,7 +211,7 @@ mod tests {
             *log.current().unwrap()
         };
         let create = Create { kind: GroupKind::Mls, policy: Policy::default(), group_info: "info".into() };
-        let (mut head, mut all) = (append(0, Content::Create(create)), Vec::new());
+        let mut head = append(0, Content::Create(create));
         for length in 1..20 {
             let (message, (welcome, group_info, recipients)) =
                 (Bytes::from(vec![7; length * 37]), <_>::default());
@@ -278,9 +221,7 @@ mod tests {
             };
             let next = Next { head, author: author.clone(), content: content.clone() };
             head = append(head.epoch, content);
-            assert_eq!(Expected::of(&next).chain, head.chain);
-            all.push(next);
+            assert_eq!(Expected::of_all(&[next])[0].chain, head.chain);
         }
-        assert_eq!(Expected::side_by_side(&all), all.iter().map(Expected::of).collect::<Vec<_>>());
     }
 }

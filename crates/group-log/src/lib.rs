@@ -2,8 +2,7 @@
 //!
 //! The rules are deterministic: they use no I/O, clock, randomness, tasks or unordered collections. The same
 //! code runs in the cluster's replicated state machine, on a gateway's branch, in a client that verifies the
-//! log, and in exhaustive tests. The crate reads one environment variable, `CONCORDAT_SHA_INSTRUCTIONS`,
-//! which selects a SHA-256 implementation and does not affect results.
+//! log, and in exhaustive tests.
 //!
 //! [`apply`] takes a [`Submission`], reads the group through a [`View`], and returns a [`Decision`] and, for
 //! a new entry, the [`Change`] to store. Losing a race is a decision, not an error. Resubmitting the same

@@ -40,8 +40,8 @@ pub trait View {
         Ok(Pruned::default())
     }
 
-    /// Returns the precomputed hashes of the submission, if any. They are trusted if they were computed for
-    /// this head.
+    /// The rules never call this: they compute all hashes themselves.
+    #[deprecated = "has no effect"]
     fn expected(&self) -> Option<Expected> {
         None
     }

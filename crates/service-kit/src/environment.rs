@@ -11,7 +11,7 @@ use clap::Command;
 use crate::telemetry::{FILTER_VARIABLE, FORMAT_VARIABLE};
 
 const PREFIX: &str = "CONCORDAT_";
-/// Read by code, not by the command line.
+/// Variables without a flag. The last has no effect, and is accepted for compatibility.
 const WITHOUT_FLAG: [&str; 3] = [FILTER_VARIABLE, FORMAT_VARIABLE, "CONCORDAT_SHA_INSTRUCTIONS"];
 
 /// Kept until it is known in which format the process logs.

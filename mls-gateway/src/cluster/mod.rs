@@ -37,7 +37,7 @@ pub(crate) use pool::Pool;
 pub(crate) use quorum::QuorumBoard;
 pub(crate) use read::{HeadAnswer, LogReader, Reader};
 pub(crate) use resumable::Resumable;
-pub(crate) use router::{Final, Router, is_final};
+pub(crate) use router::{Decided, Final, Router, is_final};
 use service_kit::{net::SharedNetwork, rng::Randomness};
 use tokio_util::task::AbortOnDropHandle;
 pub(crate) use uplink::Uplink;

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use concordat_proto::{
     convert::refused,
-    log::v1::{Attachments, BranchEntry, CanonicalCursor, Head, Reason, Wakeup},
+    log::v1::{Attachments, BranchEntry, CanonicalCursor, Entry, Head, Reason, Wakeup},
     ordering::v1 as pb,
 };
 use futures::future::BoxFuture;
@@ -48,6 +48,9 @@ pub(crate) struct HeadAnswer {
     pub group_info_seq: u64,
     /// In place of `group_info`, if that lacks its ratchet tree.
     pub attachments: Option<Attachments>,
+    /// The entries of [`basis`](Self::basis), in order and with their attachments. Empty if the node did not send them all, because they are
+    /// too large or the node is older.
+    pub basis_entries: Vec<Entry>,
 }
 
 impl HeadAnswer {
@@ -55,6 +58,26 @@ impl HeadAnswer {
     pub(crate) fn basis(&self) -> Option<Basis> {
         let attachments = self.attachments.as_ref().filter(|_| self.group_info_epoch == self.head.epoch)?;
         Basis::following(self.group_info_seq, attachments)
+    }
+}
+
+impl TryFrom<pb::GetHeadResponse> for HeadAnswer {
+    type Error = GatewayError;
+
+    fn try_from(response: pb::GetHeadResponse) -> Result<Self, GatewayError> {
+        let mut answer = HeadAnswer {
+            head: response.head.ok_or(GatewayError::Protocol("a head is missing"))?,
+            group_info: response.group_info,
+            group_info_epoch: response.group_info_epoch,
+            group_info_seq: response.group_info_seq,
+            attachments: response.attachments,
+            basis_entries: Vec::new(),
+        };
+        let sent = response.basis_entries.iter().map(|entry| entry.seq);
+        if answer.basis().is_some_and(|basis| sent.eq(basis.entries)) {
+            answer.basis_entries = response.basis_entries;
+        }
+        Ok(answer)
     }
 }
 
@@ -74,7 +97,7 @@ pub(crate) trait LogReader: Send + Sync + 'static {
         group_id: &'a GroupId,
         after: u64,
         max: u32,
-    ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>>;
+    ) -> BoxFuture<'a, Result<Vec<Entry>, GatewayError>>;
 
     /// The entries after `after`, at most `max`, possibly fewer. Application messages may come without their bytes. A node that has none of them may lag behind the one that told of them, so
     /// then the quorum is asked.
@@ -84,7 +107,7 @@ pub(crate) trait LogReader: Send + Sync + 'static {
         after: u64,
         max: u32,
         linearizable: bool,
-    ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>>;
+    ) -> BoxFuture<'a, Result<Vec<Entry>, GatewayError>>;
 }
 
 /// Reads from the cluster.
@@ -156,7 +179,7 @@ impl Reader {
         (after, max): (u64, u32),
         linearizable: bool,
         max_proposal_bytes: u32,
-    ) -> Result<Vec<concordat_proto::log::v1::Entry>, GatewayError> {
+    ) -> Result<Vec<Entry>, GatewayError> {
         let read = |linearizable| {
             let request = entries_after(group_id, CanonicalCursor::new(after, None), max, linearizable);
             self.read_entries(
@@ -260,8 +283,8 @@ impl Reader {
         let request = pb::GetHeadRequest {
             group_id: group_id.to_bytes(),
             linearizable,
-            include_group_info: false,
             roster: Some(query),
+            ..Default::default()
         };
         self.get_head(group_id, request).await
     }
@@ -472,15 +495,10 @@ impl LogReader for Reader {
                 linearizable,
                 include_group_info,
                 roster: None,
+                // A site's link is too thin for entries that may not be needed.
+                max_basis_bytes: if self.pool.uplink.is_some() { 0 } else { u32::MAX },
             };
-            let answer = self.get_head(group_id, request).await?;
-            Ok(HeadAnswer {
-                head: answer.head.ok_or(GatewayError::Protocol("a head is missing"))?,
-                group_info: answer.group_info,
-                group_info_epoch: answer.group_info_epoch,
-                group_info_seq: answer.group_info_seq,
-                attachments: answer.attachments,
-            })
+            self.get_head(group_id, request).await?.try_into()
         })
     }
 
@@ -490,7 +508,7 @@ impl LogReader for Reader {
         after: u64,
         max: u32,
         linearizable: bool,
-    ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>> {
+    ) -> BoxFuture<'a, Result<Vec<Entry>, GatewayError>> {
         Box::pin(self.handshakes(group_id, (after, max), linearizable, 0))
     }
 
@@ -499,7 +517,7 @@ impl LogReader for Reader {
         group_id: &'a GroupId,
         after: u64,
         max: u32,
-    ) -> BoxFuture<'a, Result<Vec<concordat_proto::log::v1::Entry>, GatewayError>> {
+    ) -> BoxFuture<'a, Result<Vec<Entry>, GatewayError>> {
         Box::pin(self.handshakes(group_id, (after, max), false, SELF_REMOVE_BYTES_MAX))
     }
 }

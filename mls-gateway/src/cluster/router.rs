@@ -8,6 +8,7 @@ use bytes::Bytes;
 /// What became of a command: one for which [`is_final`] holds.
 pub(crate) use concordat_proto::ordering::v1::outcome::Outcome as Final;
 use concordat_proto::ordering::v1::{Command, command};
+use futures::TryFutureExt;
 use prost::Message;
 use service_kit::{backoff::Backoff, rng::Randomness};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -31,6 +32,13 @@ use crate::{
 /// anything.
 pub(crate) fn is_final(outcome: &Final) -> bool {
     !matches!(outcome, Final::NotLeader(_) | Final::Unknown(_) | Final::Overloaded(_))
+}
+
+/// A final outcome, and whether this submission caused it.
+pub(crate) struct Decided {
+    pub outcome: Final,
+    /// The last attempt appended the entry, so the log has the attachments that it carried. False if that is not known.
+    pub appended: bool,
 }
 
 /// Routes commands to leaders.
@@ -63,6 +71,15 @@ impl Router {
         shard: u32,
         command: &Command,
     ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
+        self.decide(shard, command).map_ok(|decided| decided.outcome)
+    }
+
+    /// Like [`submit`](Self::submit), and also tells whether the command appended an entry.
+    pub(crate) fn decide<'a>(
+        &'a self,
+        shard: u32,
+        command: &Command,
+    ) -> impl Future<Output = Result<Decided, GatewayError>> + use<'a> {
         let (lane, command) = (lane(command), Bytes::from(command.encode_to_vec()));
         async move {
             if command.len() > COMMAND_BYTES_MAX {
@@ -94,7 +111,7 @@ impl Router {
         lane: &Bytes,
         command: &Bytes,
         deadline: Instant,
-    ) -> Result<Final, GatewayError> {
+    ) -> Result<Decided, GatewayError> {
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         // An attempt was lost: the command may be applied although nobody said so.
         let mut in_doubt = false;
@@ -144,7 +161,7 @@ impl Router {
         lane: &Bytes,
         command: &Bytes,
         deadline: Instant,
-    ) -> Result<Final, Again> {
+    ) -> Result<Decided, Again> {
         let (node, attempt) = match &self.pool.uplink {
             // On the heap, so that submissions of other gateways take no room for it.
             Some(uplink) => Box::pin(self.attempt_over_line(uplink, shard, lane, command)).await?,
@@ -173,6 +190,7 @@ impl Router {
             Attempt::Lost => return Err(Again::Lost),
             Attempt::NotSent => return Err(Again::NotSent),
         };
+        let appended = outcome.appended;
         match outcome.outcome {
             Some(Final::NotLeader(hint)) => {
                 self.pool.board().not_leader(shard, &node.address, &hint);
@@ -182,7 +200,9 @@ impl Router {
                 message: overloaded.message,
                 after: Duration::from_millis(overloaded.retry_after_ms.into()),
             }),
-            outcome => outcome.filter(is_final).ok_or(Again::Lost),
+            outcome => {
+                outcome.filter(is_final).map(|outcome| Decided { outcome, appended }).ok_or(Again::Lost)
+            }
         }
     }
 

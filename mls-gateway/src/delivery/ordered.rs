@@ -19,7 +19,7 @@ use super::{Delivery, Group, Queued, Submission, submission::wrong_form};
 use crate::{
     access::{Access, Freshness, Roster, Standing, Version, recipients, sets_roles},
     attachments::{attach, inline},
-    cluster::{Final, HeadAnswer, LogReader},
+    cluster::{Decided, Final, HeadAnswer, LogReader},
     directory::Reach,
     error::GatewayError,
     fanout::verify_page,
@@ -76,20 +76,22 @@ impl Ordered {
             pending = Some(Box::pin(self.check(delivery, &mut submission, permission, roster)).await?);
         }
         let outsider = (permission == Permission::IfReadable).then(|| Box::new(submission.author.clone()));
-        let outcome = {
+        let decided = {
             let mut ordering = pin!(delivery.order(shard, submission.into_command(), &self.id));
             poll_fn(|context| {
                 // Polled once before the next in the queue may start: by then this one is on its way to its leader, if that is known.
                 let polled = ordering.as_mut().poll(context);
                 *queued = None;
-                polled.map(|outcome| for_client(outcome?))
+                polled
             })
             .await
         };
         match (outsider, pending) {
-            (Some(client), _) => Box::pin(self.if_readable(delivery, &client, outcome)).await,
-            (None, Some(pending)) => Box::pin(self.remember(delivery, shard, *pending, outcome)).await,
-            (None, None) => outcome,
+            (Some(client), _) => {
+                Box::pin(self.if_readable(delivery, &client, decided.and_then(for_client))).await
+            }
+            (None, Some(pending)) => Box::pin(self.remember(delivery, shard, *pending, decided)).await,
+            (None, None) => decided.and_then(for_client),
         }
     }
 
@@ -274,17 +276,19 @@ impl Ordered {
         delivery: &Delivery,
         shard: u32,
         mut pending: Pending,
-        mut outcome: Result<Outcome, GatewayError>,
+        mut decided: Result<Decided, GatewayError>,
     ) -> Result<Outcome, GatewayError> {
-        if matches!(&outcome, Err(GatewayError::Refused(refused)) if refused.metadata.contains_key(NEEDS_TREE))
+        if matches!(&decided, Err(GatewayError::Refused(refused)) if refused.metadata.contains_key(NEEDS_TREE))
             && let (Some(command), Some((infos, _))) =
                 (&mut pending.lean, pending.ticket.as_ref().and_then(Ticket::lean))
         {
             delivery.validator.keep_every_tree(&self.id).await;
             attach(command, infos, None)?;
-            outcome = delivery.order(shard, command.clone(), &self.id).await.and_then(for_client);
+            decided = delivery.order(shard, command.clone(), &self.id).await;
         }
-        let outcome = outcome?;
+        let decided = decided?;
+        let appended = decided.appended;
+        let outcome = for_client(decided)?;
         let Outcome::Accepted(accepted) = &outcome else { return Ok(outcome) };
         match pending.change {
             Some((roster, delta)) if accepted.epoch > roster.version.epoch => {
@@ -352,8 +356,8 @@ impl Ordered {
     }
 }
 
-fn for_client(outcome: Final) -> Result<Outcome, GatewayError> {
-    match outcome {
+fn for_client(decided: Decided) -> Result<Outcome, GatewayError> {
+    match decided.outcome {
         Final::Accepted(accepted) => Ok(Outcome::Accepted(accepted)),
         Final::Superseded(superseded) => Ok(Outcome::Superseded(superseded)),
         _ => Err(GatewayError::Protocol("an outcome that does not match the command")),

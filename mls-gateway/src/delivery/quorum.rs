@@ -4,11 +4,16 @@ use concordat_proto::{
     log::v1::{Accepted, Reason},
     ordering::v1::{Command, GroupSubmission, command},
 };
-use futures::{FutureExt, future::Either};
+use futures::{FutureExt, TryFutureExt, future::Either};
 use group_log::GroupId;
 
 use super::Delivery;
-use crate::{cluster::Final, demls::Paths, error::GatewayError, wakeups::News};
+use crate::{
+    cluster::{Decided, Final},
+    demls::Paths,
+    error::GatewayError,
+    wakeups::News,
+};
 
 impl Delivery {
     /// Where a group lives. Fails at once if nothing can be ordered there now.
@@ -39,9 +44,19 @@ impl Delivery {
         shard: u32,
         command: &Command,
     ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
+        self.decide(shard, command).map_ok(|decided| decided.outcome)
+    }
+
+    fn decide<'a>(
+        &'a self,
+        shard: u32,
+        command: &Command,
+    ) -> impl Future<Output = Result<Decided, GatewayError>> + use<'a> {
         match self.detour(shard) {
-            None => Either::Left(self.cluster.router.submit(shard, command)),
-            Some(paths) => Either::Right(Box::pin(paths.submit(shard, command))),
+            None => Either::Left(self.cluster.router.decide(shard, command)),
+            Some(paths) => Either::Right(
+                Box::pin(paths.submit(shard, command)).map_ok(|outcome| Decided { outcome, appended: false }),
+            ),
         }
     }
 
@@ -52,17 +67,12 @@ impl Delivery {
         shard: u32,
         submission: GroupSubmission,
         group_id: &'a GroupId,
-    ) -> impl Future<Output = Result<Final, GatewayError>> + use<'a> {
+    ) -> impl Future<Output = Result<Decided, GatewayError>> + use<'a> {
         let news = self.news_in(&submission);
         let command = Command { command: Some(command::Command::Group(submission)) };
-        self.bring(shard, &command).map(move |outcome| match outcome? {
-            Final::Accepted(accepted) => {
-                self.announce(news, false);
-                self.fanout.expect(group_id, accepted.seq);
-                Ok(Final::Accepted(accepted))
-            }
-            Final::Reconciling(_) => Err(GatewayError::Reconciling),
-            Final::Refused(refused) => {
+        self.decide(shard, &command).map(move |decided| match decided? {
+            Decided { outcome: Final::Reconciling(_), .. } => Err(GatewayError::Reconciling),
+            Decided { outcome: Final::Refused(refused), .. } => {
                 match refused.reason() {
                     Reason::WrongShard => self.cluster.locator.forget(group_id),
                     // The cluster's roster is newer than the one that let this pass.
@@ -71,7 +81,13 @@ impl Delivery {
                 }
                 Err(GatewayError::Refused(refused))
             }
-            outcome => Ok(outcome),
+            decided => {
+                if let Final::Accepted(accepted) = &decided.outcome {
+                    self.announce(news, false);
+                    self.fanout.expect(group_id, accepted.seq);
+                }
+                Ok(decided)
+            }
         })
     }
 
@@ -82,7 +98,7 @@ impl Delivery {
         submission: GroupSubmission,
         group_id: &GroupId,
     ) -> Result<Accepted, GatewayError> {
-        let Final::Accepted(accepted) = self.order(shard, submission, group_id).await? else {
+        let Final::Accepted(accepted) = self.order(shard, submission, group_id).await?.outcome else {
             return Err(GatewayError::Protocol("an outcome that does not match the command"));
         };
         if let Some(registry) = &self.demls {

@@ -142,6 +142,11 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             true => shard.reader().group_info(&request.group_id)?.unwrap_or_default(),
             false => Default::default(),
         };
+        let max_bytes = (request.max_basis_bytes as usize).min(limits::ENTRIES_BYTES);
+        let basis_entries = match info.epoch == head.epoch {
+            true => shard.reader().basis_entries(&request.group_id, &info, max_bytes)?,
+            false => Vec::new(),
+        };
         let head = shard.reader().log_head(&request.group_id, &head)?;
         let members = match &request.roster {
             Some(query) => shard.reader().roster(&request.group_id, &head, query)?,
@@ -169,6 +174,7 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             group_info_seq: info.seq,
             group_info: info.message,
             attachments: info.attachments,
+            basis_entries,
         })
     })
     .await

@@ -63,8 +63,7 @@ impl Log for SharedShard {
         let _ = self.raft.client_write_ff(proposed, Some(responder)).await;
     }
 
-    async fn write_many(&self, mut proposed: Vec<Proposed>) -> Result<Results, Fatal<TypeConfig>> {
-        self.reader().expect(&mut proposed);
+    async fn write_many(&self, proposed: Vec<Proposed>) -> Result<Results, Fatal<TypeConfig>> {
         self.raft.client_write_many(proposed).await
     }
 }
@@ -203,7 +202,7 @@ fn outcome(result: Result<Applied, ClientWriteError<TypeConfig>>) -> Outcome {
         }),
         Err(other) => Answer::Unknown(Unknown { message: other.to_string() }),
     };
-    Outcome { outcome: Some(answer) }
+    answer.into()
 }
 
 /// A part of what is under way, until it is dropped.

@@ -132,8 +132,8 @@ fn entry_out(entry: LogEntry) -> pb::LogEntry {
     use pb::log_entry::Payload;
     let payload = match entry.payload {
         EntryPayload::Blank => Payload::Blank(pb::Blank {}),
-        EntryPayload::Normal(Proposed { at_ms, command, hashes, .. }) => {
-            Payload::Command(pb::Command { at_ms, command, expected_hashes: hashes })
+        EntryPayload::Normal(Proposed { at_ms, command, .. }) => {
+            Payload::Command(pb::Command { at_ms, command, ..Default::default() })
         }
         EntryPayload::Membership(m) => Payload::Membership(membership_out(&m)),
     };
@@ -145,8 +145,8 @@ fn entry_in(entry: pb::LogEntry) -> Result<LogEntry, Malformed> {
     let log_id = log_id_in(entry.log_id.as_ref().ok_or(Malformed("an entry without its log id"))?);
     let payload = match entry.payload.ok_or(Malformed("an entry without a payload"))? {
         Payload::Blank(_) => EntryPayload::Blank,
-        Payload::Command(pb::Command { at_ms, command, expected_hashes: hashes }) => {
-            EntryPayload::Normal(Proposed::new(at_ms, command).expecting(hashes))
+        Payload::Command(pb::Command { at_ms, command, .. }) => {
+            EntryPayload::Normal(Proposed::new(at_ms, command))
         }
         Payload::Membership(m) => EntryPayload::Membership(membership_in(&m)?),
     };
@@ -192,7 +192,6 @@ mod tests {
     #[test]
     fn an_append_request_survives_the_wire() {
         let command = Proposed::new(9, Bytes::from_static(b"command"));
-        let command = command.expecting(Bytes::from_static(b"hashes"));
         let request = AppendRequest {
             vote: Vote::new_committed(3, 2),
             prev_log_id: Some(log_id(4)),

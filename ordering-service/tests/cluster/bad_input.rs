@@ -105,8 +105,7 @@ async fn reads_and_subscriptions() {
             ..Default::default()
         };
         check(client.read_entries(request).await.unwrap_err(), expected);
-        let request =
-            GetHeadRequest { group_id, linearizable: false, include_group_info: true, roster: None };
+        let request = GetHeadRequest { group_id, include_group_info: true, ..Default::default() };
         check(client.get_head(request).await.unwrap_err(), expected);
     }
     for (seq, chain_hash, expected) in [

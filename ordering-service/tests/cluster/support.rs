@@ -173,8 +173,7 @@ impl Cluster {
         name: &str,
         linearizable: bool,
     ) -> Result<Head, tonic::Status> {
-        let request =
-            GetHeadRequest { group_id: id(name), linearizable, include_group_info: false, roster: None };
+        let request = GetHeadRequest { group_id: id(name), linearizable, ..Default::default() };
         let answer = self.ordering(node_id).await.get_head(request).await?;
         Ok(answer.into_inner().head.unwrap())
     }

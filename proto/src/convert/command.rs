@@ -264,3 +264,9 @@ impl From<&BranchRefusal> for sequence_response::Outcome {
         sequence_response::Outcome::Refused(refused(reason, refusal, facts))
     }
 }
+
+impl From<Outcome> for wire::Outcome {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome: Some(outcome), appended: false }
+    }
+}

@@ -3,7 +3,7 @@
 use super::{Accepted, Decision, change::NewEntry};
 use crate::{
     content::{CommitRef, Content, Create, EntryKind, Record, Submission},
-    hash::{Expected, create_state_id, entry_id},
+    hash::{create_state_id, entry_id},
     head::Head,
     ids::{ClientId, EntryId, StateId},
     limits::TURNS_AHEAD,
@@ -41,7 +41,7 @@ fn decide_create<V: View>(
     let state_id = create_state_id(&submission.group_id, submission.epoch, &create.group_info);
     let id = entry_id(&state_id, &submission.content);
     if head.is_none() {
-        return Ok(new_entry(None, id, state_id, None));
+        return Ok(new_entry(None, id, state_id));
     }
     let first = record(view, 1)?;
     Ok(if first.id == id {
@@ -83,9 +83,8 @@ fn decide_commit<V: View>(
     if let Some(refusal) = out_of_turn(view, submission, offer, &head)? {
         return Ok(refused(refusal));
     }
-    let expected = view.expected().filter(|expected| expected.after == head.chain);
-    let id = expected.map_or_else(|| entry_id(&head.state_id, &submission.content), |expected| expected.id);
-    Ok(new_entry(Some(head), id, id.as_state(), expected))
+    let id = entry_id(&head.state_id, &submission.content);
+    Ok(new_entry(Some(head), id, id.as_state()))
 }
 
 /// In a group that takes turns, a commit that changes more than the members is for whoever's turn it is. Refused, not decided: the
@@ -130,17 +129,15 @@ fn decide_other<V: View>(
     if let Some(refusal) = outside(submission.epoch, head.first_epoch, &head) {
         return Ok(refused(refusal));
     }
-    let is_current = submission.epoch == head.epoch;
-    let expected = view.expected().filter(|expected| is_current && expected.after == head.chain);
     let state_id = match submission.epoch {
-        _ if is_current => head.state_id,
+        epoch if epoch == head.epoch => head.state_id,
         epoch => commit_ending(view, epoch)?.parent,
     };
     if let Some(refusal) = wrong_state(submission, &state_id) {
         return Ok(refused(refusal));
     }
     let kind = submission.content.kind();
-    let id = expected.map_or_else(|| entry_id(&state_id, &submission.content), |expected| expected.id);
+    let id = entry_id(&state_id, &submission.content);
     if let Some(seq) = known(view, kind, &id, &head)? {
         return Ok(accepted_before(seq, &record(view, seq)?));
     }
@@ -156,7 +153,7 @@ fn decide_other<V: View>(
     {
         return Ok(refused(refusal));
     }
-    Ok(new_entry(Some(head), id, state_id, expected))
+    Ok(new_entry(Some(head), id, state_id))
 }
 
 /// Sequence number of the entry that already carries this id.
@@ -204,9 +201,8 @@ fn accepted_before(seq: u64, record: &Record) -> Ruling {
     Ruling::Known(Decision::Accepted(Accepted::from_record(seq, record)))
 }
 
-fn new_entry(head: Option<Head>, id: EntryId, state_id: StateId, expected: Option<Expected>) -> Ruling {
-    let chain = expected.map(|expected| expected.chain);
-    Ruling::New(Box::new(NewEntry { head, id, state_id, chain }))
+fn new_entry(head: Option<Head>, id: EntryId, state_id: StateId) -> Ruling {
+    Ruling::New(Box::new(NewEntry { head, id, state_id, chain: None }))
 }
 
 pub(crate) fn record<V: View>(view: &V, seq: u64) -> Result<Record, ReadError<V::Error>> {

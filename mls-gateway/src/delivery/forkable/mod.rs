@@ -136,6 +136,7 @@ impl Forkable {
             group_info_epoch,
             group_info_seq: 0,
             attachments: None,
+            basis_entries: Vec::new(),
         })
     }
 

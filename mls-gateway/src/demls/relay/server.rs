@@ -171,7 +171,7 @@ impl RelayApi {
             .into());
         }
         let outcome = self.registry.paths().submit_directly(request.shard, &command).await?;
-        Ok(Outcome { outcome: Some(outcome) })
+        Ok(outcome.into())
     }
 }
 

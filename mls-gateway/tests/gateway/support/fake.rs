@@ -254,10 +254,8 @@ impl Ordering for FakeNode {
                         continue;
                     }
                     match shared.decide(node, &submission.command) {
-                        Some(outcome) => outcomes.push(pb::SubmissionOutcome {
-                            id: submission.id,
-                            outcome: Some(pb::Outcome { outcome: Some(outcome) }),
-                        }),
+                        Some(outcome) => outcomes
+                            .push(pb::SubmissionOutcome { id: submission.id, outcome: Some(outcome.into()) }),
                         None => {
                             let _ = answers.send(Err(Status::unavailable("the connection is gone"))).await;
                             return;

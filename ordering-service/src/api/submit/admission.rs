@@ -404,7 +404,7 @@ fn wrong_shard(node: &Node, shard: ShardId, kind: ShardKind) -> Refused {
 }
 
 pub(super) fn answer(kind: Answer) -> Outcome {
-    Outcome { outcome: Some(kind) }
+    kind.into()
 }
 
 /// Nobody can tell what became of the submission.

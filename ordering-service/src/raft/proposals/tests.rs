@@ -67,7 +67,7 @@ fn log_id() -> LogId {
 
 /// An outcome that can be told from others by a number.
 fn applied(left: u32) -> Applied {
-    Applied(Outcome { outcome: Some(Answer::WelcomesAcked(WelcomesAcked { left })) })
+    Applied(Answer::WelcomesAcked(WelcomesAcked { left }).into())
 }
 
 /// The tokens that were answered, each with the number of its outcome, or without one if nobody can tell.

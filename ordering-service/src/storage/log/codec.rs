@@ -87,7 +87,7 @@ pub(crate) fn entry_bytes(entry: &LogEntry) -> usize {
 /// Bytes of an entry's command; 0 for Raft's own entries.
 pub(crate) fn command_bytes(entry: &LogEntry) -> usize {
     match &entry.payload {
-        EntryPayload::Normal(proposed) => proposed.command.len() + proposed.hashes.len(),
+        EntryPayload::Normal(proposed) => proposed.command.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }

@@ -9,14 +9,13 @@ use concordat_proto::{
         ForgetDevice, Outcome, RulesUsed, UseRules, command::Command as Kind, outcome::Outcome as Answer,
     },
 };
-use group_log::hash::Expected;
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
 use super::{
     account_records, accounts,
     batch::Batch,
-    branches, deletion, departures, directory, expected, forks, groups, inbox, key_packages,
+    branches, deletion, departures, directory, forks, groups, inbox, key_packages,
     keys::RowKey,
     participants, prune, roster,
     shard::{Position, ShardState},
@@ -44,8 +43,6 @@ pub(crate) struct Origin {
     pub(crate) at_ms: u64,
     /// Somebody waits for the outcome, so a winner is read for it.
     pub(crate) wanted: bool,
-    /// The hashes of its entry, as the leader expected them.
-    pub(crate) expected: Option<Expected>,
 }
 
 /// An entry to apply, and whether somebody waits for what becomes of it.
@@ -71,7 +68,9 @@ pub(crate) fn apply(state: &ShardState, entries: &[Committed]) -> Result<Vec<Out
         }
         let outcome = apply_one(&mut batch, &mut position, entry, *wanted, &mut counts)?;
         position.last_applied = Some(entry.log_id);
-        outcomes.push(Outcome { outcome });
+        let appended =
+            batch.appended == Some(entry.log_id.index) && matches!(outcome, Some(Answer::Accepted(_)));
+        outcomes.push(Outcome { outcome, appended });
     }
     if position == before {
         return Ok(outcomes);
@@ -109,8 +108,7 @@ fn apply_one(
             Ok(None)
         }
         EntryPayload::Normal(proposed) => {
-            let expected = expected::read(&proposed.hashes).filter(|_| !batch.state.distrusts_leaders());
-            let origin = Origin { index, at_ms: proposed.at_ms, wanted, expected };
+            let origin = Origin { index, at_ms: proposed.at_ms, wanted };
             let (name, answer, referenced) = command(batch, proposed, origin)?;
             if !referenced {
                 batch.unreferenced(index);

@@ -6,11 +6,18 @@ use concordat_proto::{
     ordering::v1::GroupSubmission,
 };
 use group_log::{Change, EntryKind, Head, WelcomeRecipient};
+use prost::Message;
 
-use super::{batch::Batch, epochs, groups::record_row, payload::Payloads, reader::ShardReader};
+use super::{
+    batch::Batch,
+    epochs,
+    groups::record_row,
+    payload::Payloads,
+    reader::{GroupInfo, ShardReader},
+};
 use crate::{
     feature_level::{ATTACHMENTS, ENDS_AND_BEGINS},
-    storage::error::StorageError,
+    storage::{error::StorageError, limits::PAGE_ENTRIES},
 };
 
 /// What a submission brings beside its content, as far as the feature level knows of it.
@@ -56,6 +63,29 @@ impl Attached {
 }
 
 impl ShardReader {
+    /// The entries that rebuild the ratchet tree of `info`. Empty if it has its tree, if they exceed `max_bytes`, or if one is missing.
+    pub(crate) fn basis_entries(
+        &self,
+        group: &[u8],
+        info: &GroupInfo,
+        max_bytes: usize,
+    ) -> Result<Vec<log::Entry>, StorageError> {
+        let fits =
+            |of: &&log::Attachments| of.basis_bytes < max_bytes as u64 && of.basis.len() < PAGE_ENTRIES;
+        let Some(attachments) = info.attachments.as_ref().filter(fits) else { return Ok(Vec::new()) };
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for &seq in attachments.basis.iter().chain([&info.seq]) {
+            let entry = match self.entries(group, seq.saturating_sub(1), 1, 0) {
+                Err(StorageError::Pruned(_)) => None,
+                page => page?.pop().filter(|entry| entry.seq == seq),
+            };
+            bytes += entry.as_ref().map_or(0, Message::encoded_len);
+            let Some(entry) = entry.filter(|_| bytes <= max_bytes) else { return Ok(Vec::new()) };
+            entries.push(entry);
+        }
+        Ok(entries)
+    }
+
     /// How much of the entries up to `upto` may go, so that the ratchet tree can still be rebuilt of every state that is left, and of
     /// the one after the commit `needed`.
     pub(crate) fn sparing_checkpoints(

@@ -38,6 +38,8 @@ pub(crate) struct Batch<'a> {
     news: Vec<Advanced>,
     /// Welcomes dropped because an inbox was full.
     pub(crate) dropped: u64,
+    /// The log index of the last submission that became an entry of its group.
+    pub(super) appended: Option<u64>,
 }
 
 impl<'a> Batch<'a> {
@@ -55,6 +57,7 @@ impl<'a> Batch<'a> {
             inboxes,
             news: Vec::new(),
             dropped: 0,
+            appended: None,
         })
     }
 

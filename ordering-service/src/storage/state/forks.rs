@@ -232,7 +232,7 @@ pub(super) struct ForkedGroup<'a, 'b> {
 
 impl<'a, 'b> ForkedGroup<'a, 'b> {
     pub(super) fn new(batch: &'a Batch<'b>, group: &'a Bytes) -> Result<Self, StorageError> {
-        let view = GroupView { batch, group, head: batch.head(group)?, expected: None };
+        let view = GroupView { batch, group, head: batch.head(group)? };
         Ok(Self { view, payloads: Payloads::new(&batch.rows) })
     }
 

@@ -8,14 +8,14 @@ use concordat_proto::{
 };
 use group_log::{
     Change, ClientId, CommitRef, Content, Decision, EntryId, EntryKind, GroupKind, Head, Offer, Pruned,
-    ReadError, Record, Submission, View, hash::Expected,
+    ReadError, Record, Submission, View,
 };
 
 use super::{
     apply::Origin,
     attachments::Attached,
     batch::Batch,
-    deletion, epochs, expected, forks, heads, inbox,
+    deletion, epochs, forks, heads, inbox,
     keys::RowKey,
     participants,
     payload::Payloads,
@@ -79,14 +79,9 @@ pub(super) fn submit(
     if let (true, Some(_), Some(head)) = (is_commit, &claim, &head) {
         offer.members_only |= GroupRoster { batch, group: &group }.is_turn_of_nobody(head, origin.at_ms)?;
     }
-    let is_checked = expected::is_checked(origin.index);
-    let expected = origin.expected.filter(|_| !is_checked);
-    let view = GroupView { batch, group: &group, head, expected };
+    let view = GroupView { batch, group: &group, head };
     let (decision, change) =
         group_log::apply(&view, &submission, offer).map_err(|error| damaged(batch, error))?;
-    if let (true, Some(expected), Some(change)) = (is_checked, &origin.expected, &change) {
-        batch.state.check_expected(head.as_ref(), expected, &change.record);
-    }
     let referenced = change.is_some();
     let change = change.map(|change| attached.onto(if ends_group { change.ending_group() } else { change }));
     if let Some(change) = change {
@@ -211,6 +206,9 @@ pub(super) fn store(
     if heads::is_stored(&record, &head) {
         batch.put(&RowKey::Head { group }, head.encode());
     }
+    if place == (PayloadRef::Submission { index: origin.index }) {
+        batch.appended = Some(origin.index);
+    }
     let has_group_info = head.group_info_seq == seq;
     batch
         .put_with(&RowKey::Record { group, seq }, |out| RecordRow { place, has_group_info, record }.put(out));
@@ -282,8 +280,6 @@ pub(super) struct GroupView<'a, 'b> {
     pub(super) batch: &'a Batch<'b>,
     pub(super) group: &'a [u8],
     pub(super) head: Option<Head>,
-    /// The hashes of what is submitted, as the leader expected them.
-    pub(super) expected: Option<Expected>,
 }
 
 impl View for GroupView<'_, '_> {
@@ -315,9 +311,5 @@ impl View for GroupView<'_, '_> {
 
     fn pruned(&self) -> Result<Pruned, StorageError> {
         prune::pruned(self.batch, self.group)
-    }
-
-    fn expected(&self) -> Option<Expected> {
-        self.expected
     }
 }

@@ -13,7 +13,6 @@ mod departures;
 mod directory;
 mod epochs;
 mod erase;
-mod expected;
 mod forks;
 mod groups;
 mod heads;

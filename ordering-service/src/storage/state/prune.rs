@@ -43,7 +43,7 @@ pub(super) fn prune(
         Err(error) => return Ok(Outcome::Refused(Refused::from(&error))),
     };
     let head = batch.head(&group)?;
-    let view = GroupView { batch, group: &group, head, expected: None };
+    let view = GroupView { batch, group: &group, head };
     let has_branches = head.is_some_and(|head| head.kind == GroupKind::Demls);
     let step = match has_branches {
         true => prune_forks::step(batch, &group, command.upto_seq)?,

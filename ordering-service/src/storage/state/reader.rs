@@ -106,7 +106,7 @@ impl ShardReader {
         }
         // The rules decide as they would when applying; what they would change is dropped.
         let mut batch = Batch::new(&self.state)?;
-        let origin = Origin { index: 0, at_ms, wanted: true, expected: None };
+        let origin = Origin { index: 0, at_ms, wanted: true };
         let (answer, _) = groups::submit(&mut batch, commit.clone(), origin)?;
         let is_for_good = match &answer {
             Answer::Refused(refused) if takes_turns => refused.reason() == log::Reason::NotYourTurn,
@@ -117,7 +117,7 @@ impl ShardReader {
             // What this node does not know yet may be known to others.
             _ => !has_branches,
         };
-        Ok(is_for_good.then_some(Outcome { outcome: Some(answer) }))
+        Ok(is_for_good.then(|| answer.into()))
     }
 
     /// Entries of a group after `after_seq`, in order. Stops after `max_entries` (at most `PAGE_ENTRIES`), or when the next

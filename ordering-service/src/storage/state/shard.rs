@@ -7,7 +7,7 @@ use std::{
     ops::RangeInclusive,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
 };
 
@@ -55,8 +55,6 @@ pub(crate) struct ShardState {
     position: Mutex<Position>,
     /// Groups that changed lately. Written by whoever applies, after the rows.
     groups: Mutex<LruCache<Bytes, Known>>,
-    /// A leader has sent hashes that were wrong.
-    pub(super) distrusts_leaders: AtomicBool,
     /// The state up to before this log index is flushed.
     durable_before: AtomicU64,
     flushing: Mutex<()>,
@@ -127,7 +125,6 @@ impl ShardState {
             current: RwLock::new(Arc::new(current)),
             position: Mutex::new(position),
             groups: Mutex::new(growing_cache(NonZeroUsize::new(head_cache).unwrap_or(NonZeroUsize::MIN))),
-            distrusts_leaders: AtomicBool::new(false),
             durable_before,
             flushing: Mutex::new(()),
             next_generation: AtomicU64::new(generation.0 + 1),

@@ -37,7 +37,7 @@ pub(super) fn report(
         Ok((group, report)) => (group.to_bytes(), report),
         Err(error) => return Ok(Outcome::Refused(Refused::from(&error))),
     };
-    let view = GroupView { batch, group: &group, head: batch.head(&group)?, expected: None };
+    let view = GroupView { batch, group: &group, head: batch.head(&group)? };
     let (answer, effect) = void::report(&view, &report).map_err(|error| groups::damaged(batch, error))?;
     if effect.is_some()
         && let Some(removal) = (GroupRoster { batch, group: &group }).removal_after(report.commit)?

@@ -97,7 +97,7 @@ async fn read(answers: &mut Streaming<SubmitResponse>) -> Option<Vec<SubmissionO
 
 fn resolve(outcomes: Vec<SubmissionOutcome>, waiting: &mut HashMap<u64, oneshot::Sender<outcome::Outcome>>) {
     for SubmissionOutcome { id, outcome } in outcomes {
-        if let (Some(Outcome { outcome: Some(outcome) }), Some(answer)) = (outcome, waiting.remove(&id)) {
+        if let (Some(Outcome { outcome: Some(outcome), .. }), Some(answer)) = (outcome, waiting.remove(&id)) {
             // The caller may have given up.
             let _ = answer.send(outcome);
         }

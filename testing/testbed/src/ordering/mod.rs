@@ -128,12 +128,7 @@ impl OrderingClient {
         linearizable: bool,
     ) -> Result<GetHeadResponse, Status> {
         let channel = self.0.state.lock().channel(address);
-        let message = GetHeadRequest {
-            group_id: group.to_bytes(),
-            linearizable,
-            include_group_info: false,
-            roster: None,
-        };
+        let message = GetHeadRequest { group_id: group.to_bytes(), linearizable, ..Default::default() };
         let mut request = request(message);
         request.set_timeout(HTTP_DEADLINE);
         Wire::new(channel).get_head(request).await.map(tonic::Response::into_inner)

@@ -215,3 +215,14 @@ proptest! {
         prop_assert_eq!(machine.reader.head(b"g").unwrap().unwrap().seq, entries.len() as u64);
     }
 }
+
+#[test]
+fn only_the_attempt_that_adds_an_entry_is_marked_as_appended() {
+    let mut machine = Machine::new(1);
+    let commands = [create("g"), commit("g", 0, "won", &[]), message("g", 1, "hello")];
+    let first = machine.outcomes(commands.clone().into_iter().flat_map(|command| [command.clone(), command]));
+    assert_eq!(first.iter().map(|outcome| outcome.appended).collect::<Vec<_>>(), [true, false].repeat(3));
+    assert!(first.chunks(2).all(|pair| pair[0].outcome == pair[1].outcome));
+    let later = machine.outcomes(commands.into_iter().chain([commit("g", 0, "lost", &[])]));
+    assert!(later.iter().all(|outcome| !outcome.appended));
+}

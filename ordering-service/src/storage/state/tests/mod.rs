@@ -96,6 +96,10 @@ impl Machine {
 
     /// Applies commands in one batch. Their payloads are rows of the log, as they are in a node.
     fn apply(&mut self, commands: impl IntoIterator<Item = Bytes>) -> Vec<Answer> {
+        self.outcomes(commands).into_iter().map(|outcome| outcome.outcome.unwrap()).collect()
+    }
+
+    fn outcomes(&mut self, commands: impl IntoIterator<Item = Bytes>) -> Vec<Outcome> {
         let at_ms = self.at_ms;
         let entries: Vec<LogEntry> = commands
             .into_iter()
@@ -109,8 +113,7 @@ impl Machine {
         let stored = (self.state.shard, LogWrite::Append(entries.clone()));
         self.storage.0.medium.write(&[stored]).unwrap();
         let committed: Vec<_> = entries.into_iter().map(|entry| Committed { entry, wanted: true }).collect();
-        let outcomes = apply(&self.state, &committed).unwrap();
-        outcomes.into_iter().map(|Outcome { outcome }| outcome.unwrap()).collect()
+        apply(&self.state, &committed).unwrap()
     }
 
     fn apply_one(&mut self, command: Bytes) -> Answer {
