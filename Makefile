@@ -44,8 +44,8 @@ page: ## Build the page of `mls-gateway dev`, with the client in WebAssembly; ne
 	cd sdk/typescript && { [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund; } && npm run --silent page
 
 .PHONY: bench
-bench: ready ## Measure against etcd and JetStream on this machine; ARGS="peers --quick", ARGS=scale, ARGS=--help
-	$(CARGO) build --release --locked -p ordering-service -p mls-gateway -p concordat-bench
+bench: ready ## Measure against etcd and JetStream on this machine; ARGS="peers --quick", ARGS=scale, ARGS=costs, ARGS=--help
+	$(CARGO) build --release --locked -p ordering-service -p mls-gateway -p mls-client -p concordat-bench
 	bench/peers/fetch.sh
 	$(TARGET_DIR)/release/bench $(or $(ARGS),peers)
 

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
-use crate::{advise, peers, scale, systems, topology, voyage};
+use crate::{advise, costs, peers, scale, systems, topology, voyage};
 
 /// Measures Concordat on this machine: real processes, real sockets, real disks.
 #[derive(Debug, Parser)]
@@ -31,6 +31,9 @@ pub(crate) enum Command {
     /// Cost as work grows: groups, log length, subscribers, shards; each curve beside the growth that is expected.
     #[command(after_help = scale::HELP)]
     Scale(scale::Options),
+    /// What one operation costs: a commit by group size, an uncached group, a group's memory, a send, a large invitation.
+    #[command(after_help = costs::HELP)]
+    Costs(costs::Options),
     /// What an order costs as sites move apart: designs side by side on emulated topologies.
     #[command(after_help = topology::HELP)]
     Topology(topology::Options),
@@ -42,6 +45,9 @@ pub(crate) enum Command {
     /// One process of the floor that `bench peers` measures.
     #[command(hide = true)]
     FloorNode(systems::FloorNodeOptions),
+    /// The client whose syncs `bench costs` counts.
+    #[command(hide = true)]
+    Sender(costs::SenderOptions),
 }
 
 /// What every benchmark takes.

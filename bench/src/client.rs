@@ -21,7 +21,7 @@ use concordat_proto::{
 };
 use futures::{StreamExt, TryStreamExt};
 use group_log::Cursor;
-use openmls::prelude::MlsMessageOut;
+use openmls::prelude::{KeyPackage, MlsMessageOut};
 use parking_lot::Mutex;
 use prost::Message;
 use service_kit::{channel::Channel, status::StatusFacts};
@@ -88,14 +88,17 @@ impl Client {
     /// Uploads the KeyPackages of those who are added to groups of up to so many members: a gateway admits no other keys. Once for a cluster.
     pub(crate) async fn introduce(&self, members: usize) -> anyhow::Result<()> {
         let people = spawn_blocking(move || people(members)).await??;
-        let uploads = futures::stream::iter(&people).map(async |person| {
-            let key_package = MlsMessageOut::from(person.key_package.clone()).to_bytes()?;
-            let request = UploadKeyPackagesRequest { key_packages: vec![key_package.into()], replace: false };
-            let call =
-                async || self.wire.clone().upload_key_packages(self.set_up(&person.name, &request)).await;
-            self.retry("uploading a KeyPackage", call).await
-        });
+        let uploads =
+            futures::stream::iter(&people).map(|person| self.upload(&person.name, &person.key_package));
         uploads.buffer_unordered(CREATED_AT_ONCE).try_collect().await
+    }
+
+    /// Uploads a KeyPackage in the name of `client`.
+    pub(crate) async fn upload(&self, client: &str, key_package: &KeyPackage) -> anyhow::Result<()> {
+        let key_package = MlsMessageOut::from(key_package.clone()).to_bytes()?;
+        let request = UploadKeyPackagesRequest { key_packages: vec![key_package.into()], replace: false };
+        let call = async || self.wire.clone().upload_key_packages(self.set_up(client, &request)).await;
+        self.retry("uploading a KeyPackage", call).await
     }
 
     /// Creates the group of a chain, up to its first commit or message that is measured.
@@ -110,18 +113,24 @@ impl Client {
         group_info: &Bytes,
         commits: &[Made],
     ) -> anyhow::Result<()> {
-        let request = CreateGroupRequest {
-            group_info: group_info.clone(),
-            kind: GroupKind::Mls.into(),
-            policy: None,
-            ..Default::default()
-        };
-        let call = async || self.wire.clone().create_group(self.set_up(&name(id, 0), &request)).await;
-        self.retry("creating a group", call).await?;
+        self.create_as(id, group_info, GroupKind::Mls).await?;
         for made in commits {
             self.commit_alone(id, made, SETUP_ATTEMPT, SETUP_TIMEOUT).await?;
         }
         Ok(())
+    }
+
+    /// Creates a group of this kind in the name of its founder.
+    pub(crate) async fn create_as(
+        &self,
+        id: &str,
+        group_info: &Bytes,
+        kind: GroupKind,
+    ) -> anyhow::Result<()> {
+        let request =
+            CreateGroupRequest { group_info: group_info.clone(), kind: kind.into(), ..Default::default() };
+        let call = async || self.wire.clone().create_group(self.set_up(&name(id, 0), &request)).await;
+        self.retry("creating a group", call).await
     }
 
     /// From now on the first `members` of a group that was just created commit in turn.
@@ -189,7 +198,7 @@ impl Client {
                 Ok(response) => match response.into_inner().outcome {
                     Some(submit_response::Outcome::Accepted(_)) => return Ok(Some(Answer::Accepted)),
                     Some(submit_response::Outcome::Superseded(_)) => return Ok(Some(Answer::Superseded)),
-                    other => anyhow::bail!("a commit to a group of kind mls was answered with {other:?}"),
+                    other => anyhow::bail!("a commit was answered with {other:?}"),
                 },
                 Err(status) if is_temporary(&status) => {
                     self.failures.fetch_add(1, Ordering::Relaxed);

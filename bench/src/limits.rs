@@ -95,6 +95,9 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Members of a group, unless they are what grows.
 pub(crate) const MEMBERS: usize = 16;
 
+/// Listeners of each group, key or subject, in the rows that have them.
+pub(crate) const LISTENERS: usize = 4;
+
 /// Commits that are prepared for each second of a load: with one in flight, and at most. Between these it grows with the square root.
 pub(crate) const COMMITS_PREPARED: (f64, f64) = (1000.0, 6000.0);
 

@@ -3,6 +3,7 @@
 mod advise;
 mod args;
 mod client;
+mod costs;
 mod devices;
 mod limits;
 mod machine;
@@ -33,10 +34,12 @@ async fn main() -> ExitCode {
     let ran = match Args::parse().command {
         Command::Peers(options) => peers::run(options).await,
         Command::Scale(options) => scale::run(options).await,
+        Command::Costs(options) => costs::run(options).await,
         Command::Topology(options) => topology::run(options).await,
         Command::Voyage(options) => voyage::run(options).await,
         Command::Advise(options) => advise::run(&options),
         Command::FloorNode(options) => systems::run_floor_node(options).await,
+        Command::Sender(options) => costs::run_sender(options).await,
     };
     match ran {
         Ok(()) => ExitCode::SUCCESS,

@@ -65,14 +65,24 @@ pub(crate) fn cpu_time(ids: &[u32]) -> Duration {
     ids.iter().filter_map(|id| cpu_of(*id)).sum()
 }
 
-/// See proc_pid_stat(5): times are in ticks of 10 ms on Linux, whatever the kernel's own clock.
+/// Processor time of this process's children that have ended and were waited for.
+pub(crate) fn children_cpu_time() -> Duration {
+    times_at(std::process::id(), 13).unwrap_or_default()
+}
+
 fn cpu_of(id: u32) -> Option<Duration> {
+    times_at(id, 11)
+}
+
+/// The sum of a user time and the system time after it, by their position after the name in proc_pid_stat(5). Times are in ticks of 10 ms
+/// on Linux, whatever the kernel's own clock.
+fn times_at(id: u32, user: usize) -> Option<Duration> {
     const TICK: Duration = Duration::from_millis(10);
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
     // The name in parentheses may contain anything; what follows is separated by single spaces.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let ticks = |at: usize| fields.get(at)?.parse::<u32>().ok();
-    Some(TICK * (ticks(11)? + ticks(12)?))
+    Some(TICK * (ticks(user)? + ticks(user + 1)?))
 }
 
 /// Memory of a process, in bytes.

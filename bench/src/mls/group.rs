@@ -36,6 +36,18 @@ pub(crate) fn credential(name: &str) -> anyhow::Result<(SignatureKeyPair, Creden
     Ok((signer, credential))
 }
 
+/// The capabilities in the leaves of `mls-client`.
+pub(crate) fn client_capabilities() -> Capabilities {
+    /// Welcomes may omit the tree (docs/internals/large-groups.md).
+    const FETCHES_TREES: u16 = 0xf0c2;
+    let private = [group_log::roles::EXTENSION, FETCHES_TREES].map(ExtensionType::Unknown);
+    Capabilities::builder()
+        .ciphersuites(vec![SUITE])
+        .extensions([ExtensionType::LastResort].into_iter().chain(private).collect())
+        .proposals(vec![ProposalType::SelfRemove])
+        .build()
+}
+
 /// A KeyPackage for the member at this leaf, whose private keys go into `provider`.
 pub(crate) fn key_package(
     leaf: usize,
@@ -50,7 +62,7 @@ pub(crate) fn key_package(
 pub(crate) struct Person {
     pub(crate) name: String,
     pub(crate) key_package: KeyPackage,
-    signer: Arc<SignatureKeyPair>,
+    pub(super) signer: Arc<SignatureKeyPair>,
     /// Holds the private keys of the KeyPackage.
     provider: OpenMlsRustCrypto,
 }

@@ -1,6 +1,7 @@
 //! The commits and messages of the load: real ones, made with OpenMLS as `mls-client` makes them.
 
 mod chain;
+mod filled;
 mod group;
 mod signatures;
 
@@ -12,7 +13,8 @@ use testbed::ClusterOptions;
 
 pub(crate) use self::{
     chain::{Authors, Chain, Chains, Wanted},
-    group::{Group, Made, SUITE, copath, credential, key_package, name, people},
+    filled::{Filled, Kind},
+    group::{Group, Made, SUITE, client_capabilities, copath, credential, key_package, name, people},
     signatures::Signatures,
 };
 

@@ -4,11 +4,11 @@
 //! begins. Ratios are taken within a round, so that what the machine does meanwhile weighs on both sides, and their spread over the
 //! rounds is shown.
 
+mod results;
 mod supply;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -17,22 +17,24 @@ use std::{
 use anyhow::ensure;
 use bytes::Bytes;
 use clap::Args;
-use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 use rand::{RngCore, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use serde::Serialize;
 
-use self::supply::Supply;
+use self::{
+    results::{UNLIKE, VALIDATION, alone, by_size, levels, page, ratios, throughput, validation},
+    supply::Supply,
+};
 use crate::{
     args::{self, Common},
-    limits::{MEMBERS, SIZES_IN_FLIGHT},
+    limits::{LISTENERS, MEMBERS},
     machine::Machine,
     measure::{Measured, Window, closed_loop},
     mls::{Chain, Signatures},
-    page::{self, Line, Mark, bars, figure, lines},
+    page::figure,
     process::version,
     progress::Progress,
-    report::{self, Report, Spread},
+    report::{self, Report},
     systems::{Concordat, Running, Setup, System, Work},
 };
 
@@ -43,11 +45,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let started_at = report::now();
     let versions = plan.versions()?;
     let results = rounds(&plan).await?;
-    println!(
-        "{}{}\n",
-        machine.says(),
-        if plan.without_sha { "; Concordat without those for SHA-256" } else { "" }
-    );
+    println!("{}\n", machine.says());
     println!("{}", levels(&results));
     println!("{}", ratios(&results));
     println!("{}", alone(&results, &machine));
@@ -69,28 +67,37 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let out = args::results(options.common.out.as_deref())?;
     let [page, json, csv] = report.write(&out, &page(&report)?)?;
     let (title, levels) = ("Durable appends a second, three replicas on one machine", "in flight");
-    report.write_plot(&out, "throughput", &figure(title, levels, &throughput(&report.results), true)?)?;
+    report.write_plot(
+        &out,
+        "throughput",
+        &figure(title, levels, &throughput(&report.results, false), true)?,
+    )?;
+    let title = format!("Durable appends a second, each delivered to {LISTENERS} listeners");
+    report.write_plot(
+        &out,
+        "listeners",
+        &figure(&title, levels, &throughput(&report.results, true), true)?,
+    )?;
     report.write_plot(&out, "gateway", &figure(VALIDATION, "members", &by_size(&report.results), true)?)?;
     println!("seed {}; written to {}, {} and {}", plan.seed, page.display(), json.display(), csv.display());
     Ok(())
 }
-
-const UNLIKE: &str = "etcd, JetStream and the bare rows of Concordat run without TLS or tokens, and check nothing of what they store.";
-const VALIDATION: &str = "Processor time for one commit, us";
 
 pub(crate) const HELP: &str = "\
 The work: each client appends to a group (a key, a subject) of its own, three replicas on this machine, acknowledged after fsync on a \
 majority. `concordat-commits` and `concordat-messages` are what clients send to a deployment: real MLS, TLS, tokens, validation and \
 access control. They are prepared before the first round. etcd, JetStream and the bare rows `concordat` and `concordat-gateway` take \
 opaque bytes in plaintext and check nothing. `jetstream-default` acknowledges before it syncs. `floor` is no service: what passing an \
-append on, syncing and answering takes without agreeing on anything.
+append on, syncing and answering takes without agreeing on anything. In the rows `*-listeners` each group has 4 listeners \
+(members that call Listen, etcd watches, JetStream consumers), and an append ends when the last of them has it.
 
   bench/peers/fetch.sh                          fetch etcd and the NATS server
   bench peers --quick                           a first look
-  bench peers                                   five rounds at three levels: about ten minutes
+  bench peers                                   five rounds at three levels: about fifteen minutes
   bench peers --levels 256 --systems concordat-commits,etcd --rounds 9
   bench peers --systems concordat-commits --levels 1 --sizes 4,16,128
-  bench peers --without-sha                     as on a processor without instructions for SHA-256
+  bench peers --systems concordat-messages-listeners,jetstream-listeners,etcd-listeners
+  CONCORDAT_BIN_DIR=DIR bench peers             the programs in DIR, such as those of another version
 
 Use an idle machine. On a busy one the ratios hold better than the figures, but their spread grows.";
 
@@ -127,9 +134,6 @@ pub(crate) struct Options {
     /// Data shards of Concordat.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
     data_shards: u32,
-    /// Let Concordat's processes hash as on a processor that has no instructions for SHA-256.
-    #[arg(long)]
-    without_sha: bool,
     /// etcd's binary. By default the one that bench/peers/fetch.sh brought, or the one in PATH.
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
@@ -149,7 +153,6 @@ pub(super) struct Plan {
     pub(super) prepared: Option<usize>,
     pub(super) bytes: usize,
     pub(super) data_shards: u32,
-    pub(super) without_sha: bool,
     pub(super) seed: u64,
     pub(super) data: PathBuf,
     pub(super) etcd: Option<PathBuf>,
@@ -167,8 +170,6 @@ pub(crate) struct Configuration {
     sizes: Vec<usize>,
     bytes: usize,
     data_shards: u32,
-    /// Concordat's processes hashed as on a processor that has no instructions for SHA-256.
-    without_sha: bool,
 }
 
 impl Options {
@@ -181,14 +182,19 @@ impl Options {
         let levels = if self.levels.is_empty() { defaults } else { &self.levels };
         let needed = |system: &[System]| systems.iter().any(|s| system.contains(s));
         ensure!(!levels.is_empty() && !systems.is_empty(), "nothing to measure");
-        let etcd = needed(&[System::Etcd]).then(|| args::peer("etcd", self.etcd.as_deref()));
-        let nats = needed(&[System::Jetstream, System::JetstreamDefault])
+        let etcd =
+            needed(&[System::Etcd, System::EtcdListeners]).then(|| args::peer("etcd", self.etcd.as_deref()));
+        let nats = needed(&[System::Jetstream, System::JetstreamListeners, System::JetstreamDefault])
             .then(|| args::peer("nats-server", self.nats_server.as_deref()));
         let is_whole = self.systems.is_empty() && !quick;
         let sizes: &[u32] = if self.sizes.is_empty() && is_whole { &[4, 16, 128] } else { &self.sizes };
         ensure!(
             sizes.is_empty() || needed(&[System::ConcordatCommits]),
             "--sizes is measured with concordat-commits: add it to --systems"
+        );
+        ensure!(
+            self.members as usize > LISTENERS || !systems.iter().any(|s| s.is_ours() && s.has_listeners()),
+            "the rows with listeners need more than {LISTENERS} members: raise --members, or leave them out with --systems"
         );
         // Each has its own groups, which can be created only once.
         let distinct = |all: &[u32]| BTreeSet::from_iter(all).into_iter().map(|n| *n as usize).collect();
@@ -204,7 +210,6 @@ impl Options {
             },
             bytes: self.bytes as usize,
             data_shards: self.data_shards,
-            without_sha: self.without_sha,
             seed: self.common.seed.unwrap_or_else(rand::random),
             data: args::data(self.common.data_dir.as_deref())?,
             etcd: etcd.transpose()?,
@@ -241,7 +246,6 @@ impl Plan {
             sizes: self.sizes.clone(),
             bytes: self.bytes,
             data_shards: self.data_shards,
-            without_sha: self.without_sha,
         }
     }
 }
@@ -251,6 +255,8 @@ impl Plan {
 pub(crate) struct Row {
     pub(crate) system: System,
     pub(crate) durable: bool,
+    /// Of each group. With listeners, an append ends when the last of them has it.
+    pub(crate) listeners: usize,
     pub(crate) in_flight: usize,
     pub(crate) round: u32,
     pub(crate) accepted: u64,
@@ -285,6 +291,7 @@ impl Row {
         Self {
             system,
             durable: system.is_durable(),
+            listeners: if system.has_listeners() { LISTENERS } else { 0 },
             in_flight,
             round,
             accepted: measured.accepted,
@@ -328,7 +335,6 @@ async fn rounds(plan: &Plan) -> anyhow::Result<Vec<Row>> {
                 etcd: plan.etcd.clone(),
                 nats_server: plan.nats_server.clone(),
                 data_shards: plan.data_shards,
-                without_sha: plan.without_sha,
             };
             let running = Running::start(system, &setup).await?;
             let run = Run { plan, supply: &supply, payload: &payload, system, running: &running, round };
@@ -374,7 +380,7 @@ impl Run<'_> {
             ));
             rows.push(row);
         }
-        let Some((concordat, Work::Commits)) = real else { return Ok(rows) };
+        let (Some((concordat, _)), System::ConcordatCommits) = (real, system) else { return Ok(rows) };
         for (members, chains) in &self.supply.sizes {
             progress.now(format!("round {round}: {system}, groups of {members}"));
             let row = self.real(concordat, Work::Commits, chains, *members).await?;
@@ -395,7 +401,7 @@ impl Run<'_> {
         chains: &[Arc<Chain>],
         members: usize,
     ) -> anyhow::Result<Row> {
-        let slots = concordat.prepared_slots(chains, work).await?;
+        let slots = concordat.prepared_slots(chains, work, self.system.has_listeners()).await?;
         let measured = closed_loop(slots, self.payload, self.plan.window, &concordat.processes()).await?;
         let bytes = chains[0].messages.first().map_or(chains[0].commit_bytes(), |first| first.message.len());
         Ok(Row {
@@ -405,278 +411,13 @@ impl Run<'_> {
     }
 
     async fn opaque(&self, level: usize) -> anyhow::Result<Row> {
-        let (mut slots, mut payload) = (self.running.slots(level).await?, self.payload.clone());
+        let mut slots = self.running.slots(level, self.system.has_listeners()).await?;
+        let mut payload = self.payload.clone();
         if let (System::FloorCommits, Some((signatures, bytes))) = (self.system, &self.supply.floor) {
             slots = slots.into_iter().map(|slot| slot.checking(signatures)).collect();
             payload = payload.iter().copied().cycle().take(*bytes).collect();
         }
         let measured = closed_loop(slots, &payload, self.plan.window, &self.running.processes()).await?;
         Ok(Row::new(self.system, level, self.round, payload.len(), &measured))
-    }
-}
-
-/// Every system at every level: medians over the rounds, with their extremes.
-pub(super) fn levels(rows: &[Row]) -> Table {
-    let mut table = new_table(&[
-        "in flight",
-        "system",
-        "appends/s",
-        "p50 ms",
-        "p99 ms",
-        "server CPU us",
-        "gateway",
-        "clients",
-        "refused",
-    ]);
-    for (level, system) in cells(rows) {
-        let of = |value: fn(&Row) -> f64, digits| spread(rows, system, level, value, digits);
-        let refused: u64 = select(rows, system, level).map(|row| row.refused).sum();
-        table.add_row([
-            level.to_string(),
-            label(system),
-            of(|row| row.per_second, 0),
-            of(|row| row.p50_ms, 2),
-            of(|row| row.p99_ms, 2),
-            of(|row| row.server_cpu_us, 0),
-            show(Spread::of(select(rows, system, level).filter_map(|row| row.gateway_cpu_us)), 0),
-            of(|row| row.client_cpu_us, 0),
-            refused.to_string(),
-        ]);
-    }
-    table
-}
-
-/// What we build against everything else, within each round.
-pub(super) fn ratios(rows: &[Row]) -> Table {
-    let mut table = new_table(&["in flight", "of", "to", "throughput", "p50", "p99"]);
-    let all = cells(rows);
-    for (level, ours) in all.iter().filter(|(_, system)| system.is_ours()) {
-        // Only commits have signatures that a gateway can check.
-        let is_floor_of_others = |other| other == System::FloorCommits && *ours != System::ConcordatCommits;
-        for (_, other) in
-            all.iter().filter(|(l, other)| l == level && !other.is_ours() && !is_floor_of_others(*other))
-        {
-            let of = |value: fn(&Row) -> f64| ratio(rows, *ours, *other, *level, value);
-            table.add_row([
-                level.to_string(),
-                label(*ours),
-                other.to_string(),
-                of(|row| row.per_second),
-                of(|row| row.p50_ms),
-                of(|row| row.p99_ms),
-            ]);
-        }
-    }
-    table
-}
-
-/// The latency of one append alone, against the disk's own. Beside it what it takes to wake another core, which hops do.
-pub(super) fn alone(rows: &[Row], machine: &Machine) -> Table {
-    let mut table = new_table(&[
-        "system",
-        "p50 ms alone",
-        "times fdatasync",
-        "fdatasync ms (appending)",
-        "waking another core us",
-    ]);
-    for (level, system) in cells(rows).into_iter().filter(|(level, _)| *level == 1) {
-        let Some(p50) = Spread::of(select(rows, system, level).map(|row| row.p50_ms)) else { continue };
-        let sync = machine.disk.append_p50_us / 1e3;
-        table.add_row([
-            system.to_string(),
-            format!("{:.2}", p50.median),
-            format!("{:.1}", p50.median / sync),
-            format!("{sync:.3}"),
-            machine.wake_p50_us.map_or_else(String::new, |us| format!("{us:.0}")),
-        ]);
-    }
-    table
-}
-
-/// The gateway's processor time for a commit against that of its signatures, by the size of the group.
-fn validation(rows: &[Row]) -> Table {
-    let mut table = new_table(&[
-        "members",
-        "commit bytes",
-        &format!("commits/s, {SIZES_IN_FLIGHT} in flight"),
-        "gateway CPU us",
-        "signatures us",
-        "gateway to signatures",
-    ]);
-    for (members, rows) in sizes(rows) {
-        let of = |value: fn(&Row) -> Option<f64>, digits| {
-            show(Spread::of(rows.iter().copied().filter_map(value)), digits)
-        };
-        table.add_row([
-            members.to_string(),
-            rows[0].bytes.to_string(),
-            of(|row| Some(row.per_second), 0),
-            of(|row| row.gateway_cpu_us, 0),
-            of(|row| row.signatures_us, 0),
-            of(|row| Some(row.gateway_cpu_us? / row.signatures_us?), 2),
-        ]);
-    }
-    table
-}
-
-/// The rows of `--sizes`, by members.
-fn sizes(rows: &[Row]) -> BTreeMap<usize, Vec<&Row>> {
-    let mut sizes = BTreeMap::<_, Vec<_>>::new();
-    for row in rows.iter().filter(|row| row.signatures_us.is_some()) {
-        sizes.entry(row.members.unwrap_or_default()).or_default().push(row);
-    }
-    sizes
-}
-
-fn by_size(rows: &[Row]) -> Vec<Line> {
-    let line = |name: &str, value: fn(&Row) -> Option<f64>| {
-        let point = |(members, rows): (usize, Vec<&Row>)| {
-            Some((members as f64, Spread::of(rows.into_iter().filter_map(value))?.median))
-        };
-        (name.to_owned(), sizes(rows).into_iter().filter_map(point).collect())
-    };
-    vec![
-        line("the gateway", |row| row.gateway_cpu_us),
-        line("its three signatures alone", |row| row.signatures_us),
-    ]
-}
-
-/// The real path and the durable systems that one would use instead.
-fn throughput(rows: &[Row]) -> Vec<Line> {
-    let line = |(system, name): (System, &str)| {
-        let point = |(level, _)| {
-            Some((level as f64, Spread::of(select(rows, system, level).map(|row| row.per_second))?.median))
-        };
-        let points: Vec<_> =
-            cells(rows).into_iter().filter(|(_, of)| *of == system).filter_map(point).collect();
-        (!points.is_empty()).then(|| (name.to_owned(), points))
-    };
-    let shown = [
-        (System::ConcordatMessages, "Concordat: messages (TLS, tokens, access)"),
-        (System::Jetstream, "NATS JetStream (checks nothing)"),
-        (System::ConcordatCommits, "Concordat: commits (the same, validated)"),
-        (System::Etcd, "etcd (checks nothing)"),
-    ];
-    shown.into_iter().filter_map(line).collect()
-}
-
-fn label(system: System) -> String {
-    let remark = if system.is_bare() {
-        " (bare)"
-    } else if system.is_durable() {
-        ""
-    } else {
-        " (not durable)"
-    };
-    format!("{system}{remark}")
-}
-
-fn new_table(header: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_preset(ASCII_MARKDOWN).set_header(header);
-    for column in table.column_iter_mut().skip(2) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    table
-}
-
-fn cells(rows: &[Row]) -> BTreeSet<(usize, System)> {
-    rows.iter().filter(|row| row.signatures_us.is_none()).map(|row| (row.in_flight, row.system)).collect()
-}
-
-fn select(rows: &[Row], system: System, level: usize) -> impl Iterator<Item = &Row> {
-    rows.iter()
-        .filter(move |row| row.system == system && row.in_flight == level && row.signatures_us.is_none())
-}
-
-fn spread(rows: &[Row], system: System, level: usize, value: fn(&Row) -> f64, digits: usize) -> String {
-    show(Spread::of(select(rows, system, level).map(value)), digits)
-}
-
-fn ratio(rows: &[Row], ours: System, other: System, level: usize, value: fn(&Row) -> f64) -> String {
-    let pairs = select(rows, ours, level).filter_map(|our| {
-        let their = select(rows, other, level).find(|row| row.round == our.round)?;
-        Some(value(our) / value(their))
-    });
-    show(Spread::of(pairs), 2)
-}
-
-fn show(spread: Option<Spread>, digits: usize) -> String {
-    spread.map_or_else(String::new, |Spread { median, min, max }| {
-        format!("{median:.digits$} ({min:.digits$} to {max:.digits$})")
-    })
-}
-
-/// The whole page.
-pub(super) fn page(report: &Report<Configuration, Row>) -> anyhow::Result<String> {
-    let rows = &report.results;
-    let mut text = format!(
-        "<p>Each client appends to a group of its own, in a closed loop. {UNLIKE} Bars are medians over the rounds, whiskers the largest \
-         round.</p><h2>{VALIDATION}, by members</h2>{}",
-        lines(&by_size(rows))?
-    );
-    for (title, of) in [
-        ("Appends a second", (|row| row.per_second) as fn(&Row) -> f64),
-        ("Latency at the median, ms", |row| row.p50_ms),
-        ("Latency at p99, ms", |row| row.p99_ms),
-        ("Processor time of all servers for each append, us", |row| row.server_cpu_us),
-    ] {
-        write!(text, "<h2>{title}</h2>")?;
-        // A plot for each level: between levels lie orders of magnitude, and only systems at one level compare.
-        for level in cells(rows).into_iter().map(|(level, _)| level).collect::<BTreeSet<_>>() {
-            write!(text, "<h3>{level} in flight</h3>{}", bars(&medians(rows, level, of))?)?;
-        }
-    }
-    page::page(report, "The same appends on Concordat, etcd and NATS JetStream", &text)
-}
-
-fn medians(rows: &[Row], level: usize, of: fn(&Row) -> f64) -> Vec<Mark> {
-    let systems: BTreeSet<System> = rows.iter().map(|row| row.system).collect();
-    let mark = |(colour, system): (usize, System)| {
-        let (spread, label) = (Spread::of(select(rows, system, level).map(of))?, label(system));
-        Some(Mark { label, colour, value: spread.median, whisker: Some(spread.max), line: None })
-    };
-    systems.into_iter().enumerate().filter_map(mark).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn row(system: System, round: u32, per_second: f64) -> Row {
-        Row {
-            system,
-            durable: system.is_durable(),
-            in_flight: 64,
-            round,
-            accepted: 1,
-            per_second,
-            p50_ms: 1.0,
-            p90_ms: 1.0,
-            p99_ms: 1.0,
-            p999_ms: 1.0,
-            max_ms: 1.0,
-            refused: 0,
-            server_cpu_us: 1.0,
-            client_cpu_us: 1.0,
-            seconds: 1.0,
-            gateway_cpu_us: None,
-            members: None,
-            bytes: 1,
-            signatures_us: None,
-        }
-    }
-
-    #[test]
-    fn ratios_are_taken_within_a_round() {
-        let rows = [
-            row(System::Concordat, 1, 20.0),
-            row(System::Etcd, 1, 10.0),
-            Row { signatures_us: Some(1.0), ..row(System::Concordat, 1, 9000.0) },
-            row(System::Etcd, 2, 100.0),
-            row(System::Concordat, 2, 400.0),
-        ];
-        let shown = ratio(&rows, System::Concordat, System::Etcd, 64, |row| row.per_second);
-        assert_eq!(shown, "3.00 (2.00 to 4.00)");
     }
 }

@@ -308,7 +308,7 @@ pub(super) async fn shards(
                 .get("shards", IN_FLIGHT, Wanted::commits(MEMBERS, commits as usize / IN_FLIGHT))
                 .await?;
             system.client()?.introduce(MEMBERS).await?;
-            system.prepared_slots(&chains, Work::Commits).await?
+            system.prepared_slots(&chains, Work::Commits, false).await?
         } else {
             system.ordering_slots(IN_FLIGHT).await?.into_iter().map(Slot::Ordering).collect()
         };

@@ -18,7 +18,6 @@ use concordat_proto::{
     },
 };
 use futures::stream::poll_fn;
-use group_log::hash::INSTRUCTIONS_VARIABLE;
 use prost::Message;
 use testbed::{Cluster, ClusterOptions, cluster::Gateway, mls_bytes::group_info};
 use tokio::sync::mpsc;
@@ -55,9 +54,7 @@ pub(crate) struct Concordat {
 impl Concordat {
     /// Starts three nodes, and a gateway if the work goes through one.
     pub(crate) async fn start(setup: &Setup, path: Path, gateway: bool) -> anyhow::Result<Self> {
-        let off = setup.without_sha.then(|| (INSTRUCTIONS_VARIABLE.to_owned(), "off".to_owned()));
         Self::start_as(ClusterOptions {
-            env: off.into_iter().collect(),
             data_shards: setup.data_shards,
             gateways: u64::from(gateway),
             dir: Some(setup.data.clone()),

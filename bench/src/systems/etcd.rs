@@ -5,15 +5,19 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use testbed::Ports;
 use tokio::time::{Instant, sleep};
 use tonic::transport::{Channel, Endpoint};
 
-use super::{Append, Setup, Slot};
+use super::{
+    Append, Setup, Slot,
+    listeners::{Listeners, Positions},
+};
 use crate::{
-    limits::{CONNECTIONS, POLL_INTERVAL, START_DEADLINE},
+    limits::{CONNECTIONS, POLL_INTERVAL, SET_UP_AT_ONCE, START_DEADLINE},
     process::Process,
 };
 
@@ -23,15 +27,16 @@ mod pb {
 }
 
 use pb::{
-    Compare, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest, compare, kv_client::KvClient,
-    maintenance_client::MaintenanceClient, request_op::Request, response_op::Response,
+    Compare, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse, compare, kv_client::KvClient, maintenance_client::MaintenanceClient,
+    request_op::Request, response_op::Response, watch_client::WatchClient,
 };
 
 /// A running cluster of three.
 pub(crate) struct Etcd {
     nodes: Vec<Process>,
-    /// Connections to the leader, so that no follower has to forward.
-    leader: Vec<Channel>,
+    /// Clients connect to the leader, so that no follower has to forward.
+    leader: Endpoint,
     next_key: AtomicU64,
 }
 
@@ -50,10 +55,7 @@ impl Etcd {
         for (n, (client, peer)) in urls.iter().enumerate() {
             nodes.push(start_node(binary, &setup.data, n, client, peer, &members)?);
         }
-        let leader = find_leader(&urls, &nodes).await?;
-        let channels =
-            (0..CONNECTIONS).map(|_| Endpoint::from_shared(leader.clone()).map(|e| e.connect_lazy()));
-        let leader = channels.collect::<Result<_, _>>()?;
+        let leader = Endpoint::from_shared(find_leader(&urls, &nodes).await?)?;
         Ok(Self { nodes, leader, next_key: AtomicU64::new(0) })
     }
 
@@ -61,14 +63,34 @@ impl Etcd {
         self.nodes.iter().map(Process::id).collect()
     }
 
-    pub(super) fn slots(&self, count: usize) -> Vec<Slot> {
-        let slot = |n: usize| {
-            let number = self.next_key.fetch_add(1, Ordering::Relaxed);
-            let client = KvClient::new(self.leader[n % self.leader.len()].clone());
-            Slot::Etcd(EtcdSlot { client, key: format!("bench/{number:012}").into(), revision: 0 })
+    pub(super) async fn slots(&self, count: usize, has_listeners: bool) -> anyhow::Result<Vec<Slot>> {
+        let connect = |count| (0..count).map(|_| self.leader.connect_lazy()).collect::<Vec<_>>();
+        let (writers, watchers) = (connect(CONNECTIONS), connect(Listeners::connections(count)));
+        let slot = async |n: usize| {
+            let key = Bytes::from(format!("bench/{:012}", self.next_key.fetch_add(1, Ordering::Relaxed)));
+            let listeners = match has_listeners {
+                true => Listeners::open(n, &watchers, async |_, channel| watch(channel, &key).await).await?,
+                false => Listeners::default(),
+            };
+            let client = KvClient::new(writers[n % writers.len()].clone());
+            anyhow::Ok(Slot::Etcd(EtcdSlot { client, key, revision: 0, listeners }))
         };
-        (0..count).map(slot).collect()
+        stream::iter(0..count).map(slot).buffered(SET_UP_AT_ONCE).try_collect().await
     }
+}
+
+/// Watches a key on a stream of its own, and returns when the watch is active.
+async fn watch(channel: &Channel, key: &Bytes) -> anyhow::Result<Positions> {
+    let request = WatchRequest { create_request: Some(WatchCreateRequest { key: key.clone() }) };
+    let requests = stream::iter([request]).chain(stream::pending());
+    let mut responses = WatchClient::new(channel.clone()).watch(requests).await?.into_inner();
+    let first = responses.message().await?.context("etcd ended a watch")?;
+    ensure!(first.created && !first.canceled, "etcd refused a watch: {}", first.cancel_reason);
+    let revisions = |response: WatchResponse| {
+        let changed = response.events.into_iter().filter_map(|event| event.kv);
+        stream::iter(changed.map(|kv| anyhow::Ok(kv.mod_revision.cast_unsigned())))
+    };
+    Ok(responses.err_into::<anyhow::Error>().map_ok(revisions).try_flatten().boxed())
 }
 
 fn start_node(
@@ -125,6 +147,7 @@ pub(crate) struct EtcdSlot {
     key: Bytes,
     /// 0 while the key does not exist.
     revision: i64,
+    listeners: Listeners,
 }
 
 impl EtcdSlot {
@@ -149,6 +172,7 @@ impl EtcdSlot {
         };
         if answer.succeeded {
             self.revision = answer.header.context("an answer of etcd without a header")?.revision;
+            self.listeners.receive(self.revision.cast_unsigned()).await?;
             return Ok(Append::Done);
         }
         if let Some(Response::ResponseRange(found)) = answer.responses.into_iter().find_map(|r| r.response) {

@@ -14,17 +14,22 @@ use async_nats::{
     HeaderMap, header,
     jetstream::{
         self, Context, ErrorCode,
+        consumer::push::OrderedConfig,
         context::{PublishError, PublishErrorKind},
         stream::{Config, LastRawMessageErrorKind, StorageType},
     },
 };
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, future::try_join_all};
 use testbed::Ports;
 use tokio::time::{Instant, sleep};
 
-use super::{Append, Setup, Slot};
+use super::{
+    Append, Setup, Slot,
+    listeners::{Listeners, Positions},
+};
 use crate::{
-    limits::{ATTEMPTS_BEFORE_LOOKUP, CONNECTIONS, POLL_INTERVAL, START_DEADLINE},
+    limits::{ATTEMPTS_BEFORE_LOOKUP, CONNECTIONS, POLL_INTERVAL, SET_UP_AT_ONCE, START_DEADLINE},
     process::Process,
 };
 
@@ -62,19 +67,43 @@ impl JetStream {
         self.nodes.iter().map(Process::id).collect()
     }
 
-    pub(super) async fn slots(&self, count: usize) -> anyhow::Result<Vec<Slot>> {
-        let mut connections = Vec::new();
-        for _ in 0..CONNECTIONS.min(count) {
-            connections.push(jetstream::new(async_nats::connect(&self.leader).await?));
-        }
-        let slot = |n: usize| {
-            let number = self.next_subject.fetch_add(1, Ordering::Relaxed);
-            let context = connections[n % connections.len()].clone();
-            let subject = format!("{STREAM}.{number:012}");
-            Slot::JetStream(JetStreamSlot { context, subject, sequence: 0, refused: 0 })
+    pub(super) async fn slots(&self, count: usize, has_listeners: bool) -> anyhow::Result<Vec<Slot>> {
+        let connect = |count| try_join_all((0..count).map(|_| async_nats::connect(&self.leader)));
+        let writers = connect(CONNECTIONS.min(count)).await?;
+        let writers: Vec<_> = writers.into_iter().map(jetstream::new).collect();
+        let readers = connect(if has_listeners { Listeners::connections(count) } else { 0 }).await?;
+        let slot = async |n: usize| {
+            let subject = format!("{STREAM}.{:012}", self.next_subject.fetch_add(1, Ordering::Relaxed));
+            let listeners = match has_listeners {
+                true => {
+                    Listeners::open(n, &readers, async |_, client| consume(client, &subject).await).await?
+                }
+                false => Listeners::default(),
+            };
+            let context = writers[n % writers.len()].clone();
+            anyhow::Ok(Slot::JetStream(JetStreamSlot {
+                context,
+                subject,
+                sequence: 0,
+                refused: 0,
+                listeners,
+            }))
         };
-        Ok((0..count).map(slot).collect())
+        futures::stream::iter(0..count).map(slot).buffered(SET_UP_AT_ONCE).try_collect().await
     }
+}
+
+/// Follows a subject with an ordered push consumer. That is JetStream's cheapest: it is in memory, unreplicated and unacknowledged.
+async fn consume(client: &async_nats::Client, subject: &str) -> anyhow::Result<Positions> {
+    let (deliver_subject, filter_subject) = (client.new_inbox(), subject.to_owned());
+    let config = OrderedConfig { deliver_subject, filter_subject, ..OrderedConfig::default() };
+    let consumer = jetstream::new(client.clone()).create_consumer_on_stream(config, STREAM).await?;
+    let messages = consumer.messages().await?;
+    client.flush().await?;
+    let sequence = |message: jetstream::Message| {
+        message.info().map(|info| info.stream_sequence).map_err(anyhow::Error::from_boxed)
+    };
+    Ok(messages.map(move |message| sequence(message?)).boxed())
 }
 
 fn start_node(
@@ -146,6 +175,7 @@ pub(crate) struct JetStreamSlot {
     sequence: u64,
     /// Refusals in a row.
     refused: u32,
+    listeners: Listeners,
 }
 
 impl JetStreamSlot {
@@ -158,13 +188,14 @@ impl JetStreamSlot {
             Ok(ack) => {
                 self.sequence = ack.sequence;
                 self.refused = 0;
+                self.listeners.receive(ack.sequence).await?;
                 Ok(Append::Done)
             }
             // Seen although nobody else publishes on the subject: the server has not yet caught up with its own answer.
             Err(error) if is_wrong_last_sequence(&error) => {
                 self.refused += 1;
                 if self.refused.is_multiple_of(ATTEMPTS_BEFORE_LOOKUP) {
-                    self.sequence = self.look_up().await?;
+                    self.sequence = Self::look_up(&self.context, &self.subject).await?;
                 }
                 Ok(Append::Refused)
             }
@@ -172,9 +203,9 @@ impl JetStreamSlot {
         }
     }
 
-    async fn look_up(&self) -> anyhow::Result<u64> {
-        let stream = self.context.get_stream(STREAM).await?;
-        match stream.get_last_raw_message_by_subject(&self.subject).await {
+    async fn look_up(context: &Context, subject: &str) -> anyhow::Result<u64> {
+        let stream = context.get_stream(STREAM).await?;
+        match stream.get_last_raw_message_by_subject(subject).await {
             Ok(message) => Ok(message.sequence),
             Err(error) if error.kind() == LastRawMessageErrorKind::NoMessageFound => Ok(0),
             Err(error) => Err(error.into()),

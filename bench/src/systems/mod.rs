@@ -8,6 +8,7 @@ mod etcd;
 mod floor;
 mod gateway;
 mod jetstream;
+mod listeners;
 mod prepared;
 mod waiting;
 
@@ -36,14 +37,22 @@ pub(crate) enum System {
     ConcordatMessages,
     /// Concordat as it is deployed: real application messages, over a stream of submissions for each client.
     ConcordatMessagesStream,
+    /// Like concordat-commits, until the last of 4 listening members has the commit.
+    ConcordatCommitsListeners,
+    /// Like concordat-messages, until the last of 4 listening members has the message.
+    ConcordatMessagesListeners,
     /// Bare: opaque bytes in plaintext, straight to the leaders of Concordat's shards.
     Concordat,
     /// Bare: the same through one gateway, which checks only their framing.
     ConcordatGateway,
     /// etcd: one transaction an append.
     Etcd,
+    /// Like etcd, until the last of 4 watches on the key has the value.
+    EtcdListeners,
     /// JetStream, three replicas, synced before it acknowledges.
     Jetstream,
+    /// Like jetstream, until the last of 4 ordered consumers of the subject has the message.
+    JetstreamListeners,
     /// JetStream as it comes: it acknowledges what is not synced. NOT DURABLE.
     JetstreamDefault,
     /// No service: three processes that pass an append on, sync it and answer over gRPC, without agreeing on anything.
@@ -68,11 +77,22 @@ impl System {
         matches!(self, Self::Concordat | Self::ConcordatGateway)
     }
 
+    /// Whether an append ends only when its listeners have it.
+    pub(crate) fn has_listeners(self) -> bool {
+        matches!(
+            self,
+            Self::ConcordatCommitsListeners
+                | Self::ConcordatMessagesListeners
+                | Self::EtcdListeners
+                | Self::JetstreamListeners
+        )
+    }
+
     /// What its clients submit, if that is real and has to be prepared.
     pub(crate) fn work(self) -> Option<Work> {
         match self {
-            Self::ConcordatCommits => Some(Work::Commits),
-            Self::ConcordatMessages => Some(Work::Messages),
+            Self::ConcordatCommits | Self::ConcordatCommitsListeners => Some(Work::Commits),
+            Self::ConcordatMessages | Self::ConcordatMessagesListeners => Some(Work::Messages),
             Self::ConcordatMessagesStream => Some(Work::StreamedMessages),
             _ => None,
         }
@@ -96,8 +116,6 @@ pub(crate) struct Setup {
     pub(crate) nats_server: Option<PathBuf>,
     /// Data shards of Concordat.
     pub(crate) data_shards: u32,
-    /// Concordat hashes as on a processor without instructions for SHA-256.
-    pub(crate) without_sha: bool,
 }
 
 /// A running system of three nodes. It ends when this is dropped.
@@ -112,26 +130,32 @@ impl Running {
     /// Starts three nodes with empty disks, and returns when they have a leader.
     pub(crate) async fn start(system: System, setup: &Setup) -> anyhow::Result<Self> {
         Ok(match system {
-            System::ConcordatCommits | System::ConcordatMessages | System::ConcordatMessagesStream => {
+            System::ConcordatCommits
+            | System::ConcordatMessages
+            | System::ConcordatMessagesStream
+            | System::ConcordatCommitsListeners
+            | System::ConcordatMessagesListeners => {
                 Self::Concordat(Box::new(Concordat::start(setup, Path::Real, true).await?))
             }
             System::Concordat | System::ConcordatGateway => {
                 let gateway = system == System::ConcordatGateway;
                 Self::Concordat(Box::new(Concordat::start(setup, Path::Bare, gateway).await?))
             }
-            System::Etcd => Self::Etcd(Etcd::start(setup).await?),
-            System::Jetstream => Self::JetStream(JetStream::start(setup, true).await?),
+            System::Etcd | System::EtcdListeners => Self::Etcd(Etcd::start(setup).await?),
+            System::Jetstream | System::JetstreamListeners => {
+                Self::JetStream(JetStream::start(setup, true).await?)
+            }
             System::JetstreamDefault => Self::JetStream(JetStream::start(setup, false).await?),
             System::Floor | System::FloorCommits => Self::Floor(Floor::start(setup).await?),
         })
     }
 
-    /// Clients, each with a group of its own that nobody has used.
-    pub(crate) async fn slots(&self, count: usize) -> anyhow::Result<Vec<Slot>> {
+    /// Clients, each with a group of its own that nobody has used. Only etcd and JetStream can have listeners here.
+    pub(crate) async fn slots(&self, count: usize, has_listeners: bool) -> anyhow::Result<Vec<Slot>> {
         match self {
             Self::Concordat(it) => it.slots(count).await,
-            Self::Etcd(it) => Ok(it.slots(count)),
-            Self::JetStream(it) => it.slots(count).await,
+            Self::Etcd(it) => it.slots(count, has_listeners).await,
+            Self::JetStream(it) => it.slots(count, has_listeners).await,
             Self::Floor(it) => it.slots(count).await,
         }
     }

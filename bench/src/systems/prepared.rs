@@ -3,12 +3,19 @@
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use concordat_proto::gateway::v1::{gateway_client::GatewayClient, submit_response::Outcome};
+use concordat_proto::gateway::v1::{
+    ListenGroup, ListenRequest, ListenResponse, gateway_client::GatewayClient, listen_response::Event,
+    submit_response::Outcome,
+};
 use futures::{StreamExt, TryStreamExt, stream};
+use group_log::Cursor;
 use service_kit::channel::Channel;
-use tonic::{Extensions, Request, metadata::MetadataMap};
+use tonic::{Extensions, Request, Streaming, metadata::MetadataMap};
 
-use super::{Append, Concordat, Slot, Submissions};
+use super::{
+    Append, Concordat, Slot, Submissions,
+    listeners::{Listeners, Positions},
+};
 use crate::{
     limits::{CONNECTIONS, SET_UP_AT_ONCE},
     mls::{Chain, name},
@@ -33,6 +40,7 @@ pub(crate) struct PreparedSlot {
     calls: GatewayClient<Channel>,
     token: MetadataMap,
     stream: Option<Submissions>,
+    listeners: Listeners,
 }
 
 impl Concordat {
@@ -41,21 +49,63 @@ impl Concordat {
         &self,
         chains: &[Arc<Chain>],
         work: Work,
+        has_listeners: bool,
     ) -> anyhow::Result<Vec<Slot>> {
         let (client, dialer, address) = (self.client()?, self.cluster.client_dialer()?, self.gateway()?);
-        let connections: Vec<_> = (0..CONNECTIONS).map(|_| dialer.channel(address.address())).collect();
-        let slot = async |(chain, connection): (&Arc<Chain>, &Channel)| {
+        let connect = |count| (0..count).map(|_| dialer.channel(address.address())).collect::<Vec<_>>();
+        let (writers, readers) = (connect(CONNECTIONS), connect(Listeners::connections(chains.len())));
+        let slot = async |(number, chain): (usize, &Arc<Chain>)| {
             client.create(chain).await?;
+            let open = async |listener: usize, channel: &Channel| {
+                listen(channel, dialer.metadata(name(&chain.id, 1 + listener).as_bytes()), chain).await
+            };
+            let listeners = match has_listeners {
+                true => Listeners::open(number, &readers, open).await?,
+                false => Listeners::default(),
+            };
+            let connection = &writers[number % writers.len()];
             let token = dialer.metadata(name(&chain.id, 0).as_bytes());
             let stream = match work {
                 Work::StreamedMessages => Some(Submissions::open(connection.clone(), token.clone()).await?),
                 Work::Commits | Work::Messages => None,
             };
             let (chain, calls) = (Arc::clone(chain), GatewayClient::new(connection.clone()));
-            anyhow::Ok(Slot::Prepared(Box::new(PreparedSlot { chain, work, sent: 0, calls, token, stream })))
+            anyhow::Ok(Slot::Prepared(Box::new(PreparedSlot {
+                chain,
+                work,
+                sent: 0,
+                calls,
+                token,
+                stream,
+                listeners,
+            })))
         };
-        let all = stream::iter(chains.iter().zip(connections.iter().cycle()));
-        all.map(slot).buffered(SET_UP_AT_ONCE).try_collect().await
+        stream::iter(chains.iter().enumerate()).map(slot).buffered(SET_UP_AT_ONCE).try_collect().await
+    }
+}
+
+/// Follows a group from the end of its opening with `Listen`, as `mls-client` does, and returns when the stream is live.
+async fn listen(channel: &Channel, token: MetadataMap, chain: &Chain) -> anyhow::Result<Positions> {
+    let cursor = Some(Cursor::Canonical { seq: 1 + chain.epoch(0), chain: None }.into());
+    let group = ListenGroup { number: 1, group_id: chain.group_id.clone(), cursor, ..ListenGroup::default() };
+    let request = ListenRequest { groups: vec![group], ..ListenRequest::default() };
+    let request = Request::from_parts(token, Extensions::default(), request);
+    let mut events = GatewayClient::new(channel.clone()).listen(request).await?.into_inner();
+    while !matches!(next_event(&mut events).await?, Some(Event::AllCaughtUp(_))) {}
+    let entries = stream::try_unfold(events, |mut events| async move {
+        loop {
+            if let Some(Event::Entry(entry)) = next_event(&mut events).await? {
+                return Ok(Some((entry.seq, events)));
+            }
+        }
+    });
+    Ok(entries.boxed())
+}
+
+async fn next_event(events: &mut Streaming<ListenResponse>) -> anyhow::Result<Option<Event>> {
+    match events.message().await?.context("the gateway ended a listener's stream")?.event {
+        Some(Event::Ended(status)) => bail!("a member cannot listen: {}", String::from_utf8_lossy(&status)),
+        event => Ok(event),
     }
 }
 
@@ -80,10 +130,11 @@ impl PreparedSlot {
                 self.calls.submit(request).await.context("the gateway refused")?.into_inner()
             }
         };
-        let Some(Outcome::Accepted(_)) = response.outcome else {
+        let Some(Outcome::Accepted(accepted)) = response.outcome else {
             bail!("a correct submission was answered with {:?}", response.outcome);
         };
         self.sent += 1;
+        self.listeners.receive(accepted.seq).await?;
         Ok(Append::Done)
     }
 }
