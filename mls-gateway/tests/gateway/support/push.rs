@@ -127,11 +127,10 @@ impl PushService {
 
     /// Waits until so much was posted to a place, which must be no more.
     pub async fn posted(&self, place: &str, count: usize) -> Post {
-        until("a wake-up", async || self.posts(place).len() >= count).await;
-        let posts = self.posts(place);
-        assert_eq!(posts.len(), count, "to {place}");
-        posts[count - 1].clone()
+        assert_eq!(self.more_posted(place, count - 1).await, count, "to {place}");
+        self.posts(place).swap_remove(count - 1)
     }
+
     /// Waits until more than `before` was posted to a place, and says how much that is.
     pub async fn more_posted(&self, place: &str, before: usize) -> usize {
         until("a wake-up", async || self.posts(place).len() > before).await;

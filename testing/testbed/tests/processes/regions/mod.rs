@@ -2,8 +2,6 @@
 
 mod operator;
 mod people;
-// The gateway's own tests use more of it.
-#[allow(dead_code)]
 #[path = "../../../../../mls-gateway/tests/gateway/support/push.rs"]
 mod push;
 mod recovery;

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use concordat_proto::log::v1::Reason;
+use concordat_proto::{
+    gateway::v1::{ListWakeupsRequest, gateway_client::GatewayClient},
+    log::v1::Reason,
+};
 use mls_client::{Client, GroupKind, NewGroup, Notice, Policy, Rights, Role};
 use testbed::{check::check_access, room::Room};
 
@@ -108,7 +111,8 @@ async fn a_member_in_another_region_is_woken_and_is_told_what_retention_has_dele
         let policy = Policy { retain_entries: 3, ..Policy::default() };
         let group = writer.create_group(NewGroup { policy, ..NewGroup::default() }).await.unwrap();
         writer.invite(&group, &[sleeper.id().clone()]).await.unwrap();
-        push.posted(name, 1).await;
+        let post = push.posted(name, 1).await;
+        assert!(post.headers["content-encoding"] == "aes128gcm" && !post.body.is_empty());
         assert_eq!(
             sleeper.join_waiting(Duration::from_millis(200)).await.unwrap(),
             std::slice::from_ref(&group)
@@ -119,12 +123,22 @@ async fn a_member_in_another_region_is_woken_and_is_told_what_retention_has_dele
         until("a message", async || !sleeper.messages(&group, 0, 1).unwrap().is_empty()).await;
         running.stop().await;
         let woken = push.posts(name).len();
+        // The push service now reports the subscription as gone, and the far gateway has to delete it in both regions.
+        push.answer(410);
         // Until the gateway has noticed that the stream has ended, a message wakes nobody.
         until("a wake-up for a message", async || {
             writer.send(&group, "missed").await.unwrap();
             push.posts(name).len() > woken
         })
         .await;
+        let dialer = world.cluster.client_dialer().unwrap();
+        let mut wire = GatewayClient::new(dialer.channel(world.gateway(site).address()));
+        until("the subscription to be deleted", async || {
+            let listed = wire.list_wakeups(dialer.request(name.as_bytes(), ListWakeupsRequest {})).await;
+            listed.unwrap().into_inner().wakeups.is_empty()
+        })
+        .await;
+        push.answer(201);
 
         for _ in 0..4 {
             writer.update(&group).await.unwrap();
