@@ -22,7 +22,7 @@ use service_kit::cache::growing_cache;
 
 use super::{Standing, Tenure};
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, Prefetched},
     error::GatewayError,
     fanout::Fanout,
     limits::{MEMBER_BYTES, REMOVALS_REMEMBERED, ROSTERS_BYTES_MAX, ROSTERS_MAX},
@@ -52,6 +52,8 @@ pub(crate) enum Freshness {
     Entry(u64),
     /// As the group is now, as far as it is followed here; or else by a linearizable read.
     Current,
+    /// Of this epoch or a later one, and not older than the group's feed if there is one. This does not start a feed.
+    Epoch(u64),
 }
 
 impl Freshness {
@@ -145,6 +147,30 @@ impl Rosters {
             // On the heap: it is rare, and every submission would take as much room.
             None => Box::pin(self.look_up(group_id, client, freshness)).await,
         }
+    }
+
+    /// Reads the roster of a group that is not cached, and in the same call what the validation of a commit will need.
+    pub(crate) async fn prefetch<'a>(
+        &'a self,
+        group_id: &'a GroupId,
+    ) -> Result<Option<Prefetched<'a>>, GatewayError> {
+        let reading = self.reading.slot(group_id);
+        self.reading.account(group_id, 0);
+        // Of several commits that race for an epoch, only the first reads.
+        let _alone = reading.lock().await;
+        if self.is_cached(group_id) {
+            return Ok(None);
+        }
+        metrics::roster_read("shown");
+        let Some((head, roster, prefetched)) = self.cluster.reader.prefetch(group_id).await? else {
+            return Ok(None);
+        };
+        self.keep(group_id, replicated(&head, roster, None)?);
+        Ok(Some(prefetched))
+    }
+
+    pub(crate) fn is_cached(&self, group_id: &GroupId) -> bool {
+        self.cached.lock().rosters.contains(group_id)
     }
 
     /// Whether a client is known as a former member that may read the entry after `seq`.
@@ -243,6 +269,12 @@ impl Rosters {
             Freshness::Entry(seq) if roster.seq >= seq => Some(roster),
             Freshness::Entry(seq) => followed().filter(|last| *last >= seq).map(|_| Roster { seq, ..roster }),
             Freshness::Current => followed().map(|_| roster),
+            Freshness::Epoch(epoch) => {
+                let feed = self.fanout.peek_position(group_id);
+                let is_behind =
+                    feed.is_some_and(|(epoch, void_seq, _)| roster.version < Version { void_seq, epoch });
+                (roster.version.epoch >= epoch && !is_behind).then_some(roster)
+            }
         }
     }
 
@@ -296,6 +328,7 @@ impl Rosters {
         let is_behind = |seq, epoch| match freshness {
             Freshness::Version(version) => epoch < version.epoch,
             Freshness::Entry(last) => seq < last,
+            Freshness::Epoch(wanted) => epoch < wanted,
             Freshness::Current => false,
         };
         self.validator.read_ahead(group_id, is_behind).await;

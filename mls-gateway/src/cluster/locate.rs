@@ -26,12 +26,17 @@ impl Locator {
 
     /// The shard of a group that exists.
     pub async fn shard(&self, group_id: &GroupId) -> Result<u32, GatewayError> {
-        let by_tag = self.pool.board().cells.shard_by_tag(group_id.as_bytes());
-        if let Some(shard) = by_tag.or_else(|| self.known.lock().get(group_id).copied()) {
+        if let Some(shard) = self.known_shard(group_id) {
             return Ok(shard);
         }
         // On the heap: it is rare, and every submission would take as much room.
         Box::pin(self.find(group_id)).await
+    }
+
+    /// The shard of a group, if that needs no read.
+    pub(crate) fn known_shard(&self, group_id: &GroupId) -> Option<u32> {
+        let by_tag = self.pool.board().cells.shard_by_tag(group_id.as_bytes());
+        by_tag.or_else(|| self.known.lock().get(group_id).copied())
     }
 
     async fn find(&self, group_id: &GroupId) -> Result<u32, GatewayError> {

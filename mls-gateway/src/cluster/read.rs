@@ -1,7 +1,7 @@
 //! Reads: from the node that answered last, and from the others if it does not.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     future::Future,
     iter::repeat_n,
     sync::{
@@ -18,6 +18,7 @@ use concordat_proto::{
 };
 use futures::future::BoxFuture;
 use group_log::{ClientId, EntryId, GroupId, fork};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status};
 
@@ -113,14 +114,16 @@ pub(crate) trait LogReader: Send + Sync + 'static {
 /// Reads from the cluster.
 pub struct Reader {
     pub(super) pool: Arc<Pool>,
-    locator: Arc<Locator>,
+    pub(super) locator: Arc<Locator>,
+    /// See [`prefetch`](Self::prefetch).
+    pub(super) prefetched: Mutex<HashMap<GroupId, HeadAnswer>>,
     takes_attachments: AtomicBool,
 }
 
 impl Reader {
     /// Reads over `pool`.
     pub fn new(pool: Arc<Pool>, locator: Arc<Locator>) -> Self {
-        Self { pool, locator, takes_attachments: AtomicBool::new(false) }
+        Self { pool, locator, prefetched: Mutex::default(), takes_attachments: AtomicBool::new(false) }
     }
 
     /// Whether the cluster keeps what is attached to lean commits: an older leader would drop it without a word. Nodes say it with every
@@ -133,7 +136,7 @@ impl Reader {
             || (self.head(group_id, false, false).await.is_ok() && has_said())
     }
 
-    async fn get_head(
+    pub(super) async fn get_head(
         &self,
         group_id: &GroupId,
         request: pb::GetHeadRequest,
@@ -490,6 +493,12 @@ impl LogReader for Reader {
         include_group_info: bool,
     ) -> BoxFuture<'a, Result<HeadAnswer, GatewayError>> {
         Box::pin(async move {
+            if include_group_info
+                && !linearizable
+                && let Some(answer) = self.prefetched.lock().remove(group_id)
+            {
+                return Ok(answer);
+            }
             let request = pb::GetHeadRequest {
                 group_id: group_id.to_bytes(),
                 linearizable,

@@ -7,7 +7,10 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 /// What became of a command: one for which [`is_final`] holds.
 pub(crate) use concordat_proto::ordering::v1::outcome::Outcome as Final;
-use concordat_proto::ordering::v1::{Command, command};
+use concordat_proto::{
+    log::v1::Reason,
+    ordering::v1::{Command, command},
+};
 use futures::TryFutureExt;
 use prost::Message;
 use service_kit::{backoff::Backoff, rng::Randomness};
@@ -122,6 +125,12 @@ impl Router {
             }
             let mut changes = self.pool.board().changes();
             let again = match self.attempt(shard, lane, command, deadline).await {
+                // This attempt was not stored, but an earlier one may have been.
+                Ok(Decided { outcome: Final::Refused(refused), .. })
+                    if in_doubt && refused.reason() == Reason::OutcomeUnknown =>
+                {
+                    return Err(GatewayError::OutcomeUnknown);
+                }
                 Ok(outcome) => return Ok(outcome),
                 Err(again) => again,
             };

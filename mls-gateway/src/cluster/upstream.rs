@@ -20,7 +20,7 @@ use super::{
 };
 use crate::limits::SIGNALS_QUEUED;
 
-/// Starts and ends following. Clones share the streams.
+/// Subscribes to groups and inboxes at the nodes. Clones share the streams.
 #[derive(Clone)]
 pub struct Upstream {
     orders: mpsc::UnboundedSender<Order>,
@@ -28,14 +28,14 @@ pub struct Upstream {
     signals: broadcast::Sender<Signal>,
 }
 
-/// Ends following when dropped.
+/// Unsubscribes when dropped.
 pub struct FollowGuard {
     id: u64,
     orders: mpsc::UnboundedSender<Order>,
 }
 
 impl FollowGuard {
-    /// Nothing is followed any more, nor will be: the runtime is ending.
+    /// True once the task that owns the streams has stopped, which happens only at shutdown.
     pub fn is_over(&self) -> bool {
         self.orders.is_closed()
     }
@@ -50,7 +50,7 @@ impl Drop for FollowGuard {
 impl Upstream {
     /// Starts the task that owns the streams.
     pub(super) fn start(pool: Arc<Pool>) -> (Self, AbortOnDropHandle<()>) {
-        // One order per follow and unfollow; both are bounded by whoever follows.
+        // Each subscription sends two orders, and the callers limit the number of subscriptions.
         let (orders, incoming) = mpsc::unbounded_channel();
         let signals = broadcast::Sender::new(SIGNALS_QUEUED);
         let dispatcher = Dispatcher {
@@ -63,7 +63,7 @@ impl Upstream {
         (Self { orders, next_id: Arc::default(), signals }, handle)
     }
 
-    /// What is told about the groups that are followed.
+    /// Receives the signals of all followed groups.
     pub(crate) fn signals(&self) -> broadcast::Receiver<Signal> {
         self.signals.subscribe()
     }
@@ -86,12 +86,12 @@ impl Upstream {
     }
 }
 
-/// Passes orders on to the streams of the cells. A cell is named by its first shard.
+/// Forwards each order to the streams of the cells that it concerns. A cell is identified by its first shard.
 struct Dispatcher {
     pool: Arc<Pool>,
     signals: broadcast::Sender<Signal>,
     streams: BTreeMap<u32, (mpsc::UnboundedSender<Order>, AbortOnDropHandle<()>)>,
-    /// Everything that is followed, and in which cells: one bit for each.
+    /// Each subscription, with a bit mask of the cells in which it is active.
     followed: BTreeMap<u64, (Followed, u128)>,
 }
 
@@ -133,7 +133,7 @@ impl Dispatcher {
         self.followed = followed;
     }
 
-    /// Follows `what` in exactly the cells that it belongs in, and returns those.
+    /// Subscribes and unsubscribes so that `what` is active in exactly the cells that store it. Returns the new bit mask.
     fn place(&self, id: u64, what: Option<&Followed>, before: u128) -> u128 {
         let mut now = 0;
         for (cell, (stream, _)) in &self.streams {
@@ -141,7 +141,7 @@ impl Dispatcher {
                 Followed::Group(group) => self.pool.board().cells.first_shard_beside(group.shard) == *cell,
                 Followed::Inbox(_) => true,
             });
-            // Sending fails only when the runtime is ending.
+            // Sending fails only at shutdown.
             match (wanted, before & (1 << cell) != 0) {
                 (Some(what), false) => _ = stream.send(Order::Follow(id, what.clone())),
                 (None, true) => _ = stream.send(Order::Unfollow(id)),

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::{Delivery, Group};
 use crate::{
-    access::Freshness,
+    access::{Freshness, Roster},
     directory::Reach,
     error::GatewayError,
     limits::{DUE_BYTES_MAX, DUE_LIFETIME},
@@ -135,6 +135,13 @@ pub(super) enum Position {
     Forkable { state: StateId, handshake_seq: u64 },
 }
 
+impl From<&Roster> for Position {
+    fn from(roster: &Roster) -> Self {
+        let (epoch, void_seq) = (roster.version.epoch, roster.version.void_seq);
+        Self::Ordered { epoch, void_seq, changed_seq: roster.changed_seq }
+    }
+}
+
 struct Cached {
     position: Position,
     /// The version of the restrictions.
@@ -193,6 +200,27 @@ pub(super) fn from_stamps(epoch: u64, members: &Arc<BTreeSet<ClientId>>, stamps:
     state
 }
 
+impl Delivery {
+    fn has_no_due_leaf(&self, state: &State) -> bool {
+        self.directory.locally(|known| due_leaves(state, known)).is_ok_and(|due| due.is_empty())
+    }
+
+    /// Whether this roster and the local copy of the restrictions show that no leaf is due. False if that takes more to tell.
+    pub(super) fn is_nothing_due(&self, id: &GroupId, roster: &Roster) -> bool {
+        let (position, accounts) = (Position::from(roster), self.restrictions.version());
+        if let Some(due) = self.due.get(id, position, accounts) {
+            return due.standings.is_empty();
+        }
+        let epoch = roster.version.epoch;
+        let is_nothing_due = self.has_no_due_leaf(&from_stamps(epoch, &roster.members, &roster.stamps));
+        if is_nothing_due {
+            let due = Arc::new(Due { epoch, ..Due::default() });
+            self.due.put(id, Cached { position, accounts, until: Instant::now() + DUE_LIFETIME, due });
+        }
+        is_nothing_due
+    }
+}
+
 impl Group {
     /// What is due now. In a forkable group `at` is the state, by default the head of the log.
     pub(super) async fn due(
@@ -204,21 +232,17 @@ impl Group {
         let (position, roster) = match self {
             Self::Ordered(group) => {
                 let roster = delivery.rosters.roster(&group.id, Freshness::Current).await?;
-                let (epoch, void_seq) = (roster.version.epoch, roster.version.void_seq);
-                (Position::Ordered { epoch, void_seq, changed_seq: roster.changed_seq }, Some(roster))
+                (Position::from(&roster), Some(roster))
             }
             Self::Forkable(group) => (group.position(at).await?, None),
         };
         if let Some(due) = delivery.due.get(self.id(), position, accounts) {
             return Ok(due);
         }
-        let is_none = |state: &State| {
-            delivery.directory.locally(|known| due_leaves(state, known)).is_ok_and(|due| due.is_empty())
-        };
         let (state, reach) = match (self, position, roster) {
             (Self::Ordered(group), _, Some(roster)) => {
                 match from_stamps(roster.version.epoch, &roster.members, &roster.stamps) {
-                    quick if is_none(&quick) => {
+                    quick if delivery.has_no_due_leaf(&quick) => {
                         (State::with_members(quick.epoch, Arc::default()), Reach::Offline)
                     }
                     quick => match group.state(delivery).await {

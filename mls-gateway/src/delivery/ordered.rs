@@ -1,6 +1,9 @@
 //! Groups of kind `mls`: the cluster orders them and keeps their rosters, and the gateway only caches.
 
-use std::{future::poll_fn, pin::pin};
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+};
 
 use concordat_proto::{
     convert::{NEEDS_TREE, change_out},
@@ -59,8 +62,25 @@ impl Ordered {
         mut submission: Box<Submission>,
         queued: &mut Option<Queued>,
     ) -> Result<Outcome, GatewayError> {
+        let is_checkable = submission.message.public.is_some() || submission.lacks_tree();
+        let _prefetched = match (delivery.access, submission.message.kind) {
+            (Access::MembersOnly, MessageKind::Commit)
+                if is_checkable && !delivery.rosters.is_cached(&self.id) =>
+            {
+                delivery
+                    .cluster
+                    .locator
+                    .known_shard(&self.id)
+                    .map_or(Ok(()), |shard| delivery.check_mode(shard))?;
+                Box::pin(delivery.rosters.prefetch(&self.id)).await?
+            }
+            _ => None,
+        };
         // Before validation, which reads from a quorum, too.
         let shard = delivery.available(&self.id).await?;
+        if delivery.access == Access::MembersOnly && submission.message.kind == MessageKind::Application {
+            return self.send(delivery, shard, submission, queued).await;
+        }
         let (permission, roster) = match delivery.access {
             Access::MembersOnly => Box::pin(self.authorize(delivery, &mut submission)).await?,
             Access::Everybody => (Permission::Full, None),
@@ -71,21 +91,11 @@ impl Ordered {
             Permission::IfVerified | Permission::IfReadable => None,
         };
         let mut pending = None;
-        let is_checkable = submission.message.public.is_some() || submission.lacks_tree();
         if permission != Permission::IfReadable && (roster.is_some() || is_checkable) {
             pending = Some(Box::pin(self.check(delivery, &mut submission, permission, roster)).await?);
         }
         let outsider = (permission == Permission::IfReadable).then(|| Box::new(submission.author.clone()));
-        let decided = {
-            let mut ordering = pin!(delivery.order(shard, submission.into_command(), &self.id));
-            poll_fn(|context| {
-                // Polled once before the next in the queue may start: by then this one is on its way to its leader, if that is known.
-                let polled = ordering.as_mut().poll(context);
-                *queued = None;
-                polled
-            })
-            .await
-        };
+        let decided = in_turn(pin!(delivery.order(shard, submission.into_command(), &self.id)), queued).await;
         match (outsider, pending) {
             (Some(client), _) => {
                 Box::pin(self.if_readable(delivery, &client, decided.and_then(for_client))).await
@@ -93,6 +103,70 @@ impl Ordered {
             (None, Some(pending)) => Box::pin(self.remember(delivery, shard, *pending, decided)).await,
             (None, None) => decided.and_then(for_client),
         }
+    }
+
+    /// Submits an application message with access control.
+    ///
+    /// Knowing the current roster takes a feed of the group's log, or a linearizable read. So the message is authorized by the cached roster,
+    /// and the leader refuses it if that is out of date. After a refusal it is authorized again by the current roster, so that a former
+    /// member gets the same error as it would without a cache, and learns nothing about the group.
+    async fn send(
+        &self,
+        delivery: &Delivery,
+        shard: u32,
+        mut submission: Box<Submission>,
+        queued: &mut Option<Queued>,
+    ) -> Result<Outcome, GatewayError> {
+        let roster_seq = self.authorize_by_cache(delivery, &submission).await?;
+        if roster_seq.is_none() {
+            Box::pin(self.authorize(delivery, &mut submission)).await?;
+        }
+        let _under_way = delivery.meter.group(&self.id, submission.bytes)?;
+        let first = || GroupSubmission {
+            roster_seq,
+            sender: pb::Sender::Member.into(),
+            ..submission.command.clone()
+        };
+        let decided = in_turn(pin!(delivery.order(shard, first(), &self.id)), queued).await;
+        match decided {
+            Err(GatewayError::Refused(_)) if roster_seq.is_some() => {
+                Box::pin(self.resend(delivery, shard, submission)).await
+            }
+            Ok(decided) if roster_seq.is_some() && !decided.appended => {
+                // The leader may be too old to check the roster. A feed keeps the cache current for the next messages.
+                drop(Box::pin(delivery.fanout.feed(&self.id)).await);
+                for_client(decided)
+            }
+            decided => decided.and_then(for_client),
+        }
+    }
+
+    /// Authorizes an application message by a roster that may be out of date, and returns the `roster_seq` for the leader to check. `None` if
+    /// the current roster has to decide: the cluster keeps none for the group, or a leaf may be due.
+    async fn authorize_by_cache(
+        &self,
+        delivery: &Delivery,
+        submission: &Submission,
+    ) -> Result<Option<u64>, GatewayError> {
+        let freshness = Freshness::Epoch(submission.message.epoch);
+        let (standing, roster) = delivery.rosters.standing(&self.id, &submission.author, freshness).await?;
+        if standing != Standing::Member {
+            return Err(standing.refusal(Denial::Stranger));
+        }
+        let changed_seq = roster
+            .changed_seq
+            .filter(|_| roster.kind == GroupKind::Mls && delivery.is_nothing_due(&self.id, &roster));
+        Ok(changed_seq.map(|seq| seq.max(roster.version.void_seq)))
+    }
+
+    async fn resend(
+        &self,
+        delivery: &Delivery,
+        shard: u32,
+        mut submission: Box<Submission>,
+    ) -> Result<Outcome, GatewayError> {
+        self.authorize(delivery, &mut submission).await?;
+        for_client(delivery.order(shard, submission.into_command(), &self.id).await?)
     }
 
     /// Whether the author may submit this at all. For a handshake, returns the roster that it is to be held against.
@@ -354,6 +428,18 @@ impl Ordered {
         verify_page(seq, chain.or((seq == 0).then_some(ChainHash::START)), &entries)?;
         Ok(ReadEntriesResponse { entries, head })
     }
+}
+
+/// Polls `ordering` once before the next submission of the stream may start. By then this one is on its way to its leader, if that is known.
+fn in_turn<F: Future>(
+    mut ordering: Pin<&mut F>,
+    queued: &mut Option<Queued>,
+) -> impl Future<Output = F::Output> {
+    poll_fn(move |context| {
+        let polled = ordering.as_mut().poll(context);
+        *queued = None;
+        polled
+    })
 }
 
 fn for_client(decided: Decided) -> Result<Outcome, GatewayError> {

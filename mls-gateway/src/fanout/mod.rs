@@ -133,6 +133,11 @@ impl Fanout {
         followed.feed.live_position()
     }
 
+    /// Like [`live_position`](Self::live_position), but does not keep the group followed.
+    pub(crate) fn peek_position(&self, group_id: &GroupId) -> Option<(u64, u64, u64)> {
+        self.feeds.lock().get(group_id)?.feed.live_position()
+    }
+
     pub(crate) fn followed_groups(&self) -> usize {
         self.feeds.lock().len()
     }

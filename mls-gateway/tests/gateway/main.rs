@@ -6,6 +6,7 @@ mod admission;
 mod bad_input;
 mod bounded;
 mod branches;
+mod caches;
 mod dashboards;
 mod decoders;
 mod dimls;

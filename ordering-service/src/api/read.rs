@@ -44,10 +44,8 @@ pub(crate) async fn entries(
         0 => limits::READ_ENTRIES_DEFAULT,
         n => n.min(limits::READ_ENTRIES),
     };
-    let (shard, _) = group(node, &request.group_id, request.linearizable).await?;
-    let group_id = request.group_id;
-    blocking(move || {
-        let head = shard.reader().head(&group_id)?.ok_or_else(find::not_found)?;
+    let group_id = request.group_id.clone();
+    read_group(node, &request.group_id, request.linearizable, move |_, shard, head| {
         find::check_cursor(shard.reader(), &group_id, &head, seq, chain)??;
         let entries = match (request.handshakes_only, request.max_proposal_bytes as usize) {
             (false, _) => shard.reader().entries(&group_id, seq, max, limits::ENTRIES_BYTES)?,
@@ -72,8 +70,7 @@ pub(crate) async fn branch_entries(
     }
     let ids = request.ids.iter().map(|id| Ok(convert::entry_id("ids", id)?.0));
     let ids = ids.collect::<Result<Vec<_>, WireError>>().map_err(|error| Refused::from(&error))?;
-    let (shard, _) = group(node, &request.group_id, false).await?;
-    blocking(move || {
+    read_group(node, &request.group_id.clone(), false, move |_, shard, _| {
         let most = (request.max_bytes > 0).then_some(request.max_bytes as usize);
         let page = most.unwrap_or(usize::MAX).min(limits::ENTRIES_BYTES);
         let mut entries = shard.reader().branch_entries(&request.group_id, &ids, page)?;
@@ -96,8 +93,7 @@ pub(crate) async fn piece(
 ) -> Result<ReadPieceResponse, ApiError> {
     use concordat_proto::ordering::v1::read_piece_request::Entry;
     let ReadPieceRequest { group_id, entry, offset, max_bytes } = request;
-    let (shard, _) = group(node, &group_id, false).await?;
-    blocking(move || {
+    read_group(node, &group_id.clone(), false, move |_, shard, _| {
         let whole = match entry.ok_or_else(|| malformed("entry", "a number or an id", "nothing"))? {
             Entry::Seq(seq) => shard
                 .reader()
@@ -122,8 +118,7 @@ pub(crate) async fn pruned_entries(
     node: &Arc<Node>,
     request: ReadPrunedEntriesRequest,
 ) -> Result<ReadPrunedEntriesResponse, ApiError> {
-    let (shard, _) = group(node, &request.group_id, false).await?;
-    blocking(move || {
+    read_group(node, &request.group_id.clone(), false, move |_, shard, _| {
         Ok(shard.reader().pruned_entries(&request.group_id, request.after_seq, limits::ENTRIES_BYTES)?)
     })
     .await
@@ -131,22 +126,15 @@ pub(crate) async fn pruned_entries(
 
 /// A group's head.
 pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<GetHeadResponse, ApiError> {
-    let (shard, _) = group(node, &request.group_id, request.linearizable).await?;
-    // Only a client's standing depends on the directory.
-    let has_client = request.roster.as_ref().is_some_and(|query| !query.client_id.is_empty());
-    let directory = if has_client { node.readable_directory()? } else { node.shards()?.directory() }.clone();
-    blocking(move || {
+    let group_id = request.group_id.clone();
+    read_group(node, &group_id, request.linearizable, move |node, shard, head| {
         // A GroupInfo that is newer than the head says so by its epoch.
-        let head = shard.reader().head(&request.group_id)?.ok_or_else(find::not_found)?;
         let info = match request.include_group_info {
-            true => shard.reader().group_info(&request.group_id)?.unwrap_or_default(),
+            true => shard.reader().group_info_since(&request.group_id, head)?.unwrap_or_default(),
             false => Default::default(),
         };
         let max_bytes = (request.max_basis_bytes as usize).min(limits::ENTRIES_BYTES);
-        let basis_entries = match info.epoch == head.epoch {
-            true => shard.reader().basis_entries(&request.group_id, &info, max_bytes)?,
-            false => Vec::new(),
-        };
+        let basis_entries = shard.reader().basis_entries(&request.group_id, &head, &info, max_bytes)?;
         let head = shard.reader().log_head(&request.group_id, &head)?;
         let members = match &request.roster {
             Some(query) => shard.reader().roster(&request.group_id, &head, query)?,
@@ -156,6 +144,7 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             members.ok_or(ApiError::Overloaded { what: "changes of a roster that is read", limit: 1 })?;
         let asked = request.roster.and_then(|query| ClientId::new(query.client_id).ok());
         if let Some((standing, person)) = members.standing.as_mut().zip(asked.map(|client| client.person())) {
+            let directory = node.readable_directory()?;
             standing.person_has_joined = standing.has_joined || {
                 let account = directory.reader().account(&person)?;
                 let devices: Vec<_> =
@@ -169,7 +158,7 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             standing: members.standing,
             creator: members.creator,
             shard: shard.id(),
-            takes_attachments: feature_level::is_active(&shard, feature_level::ATTACHMENTS),
+            takes_attachments: feature_level::is_active(shard, feature_level::ATTACHMENTS),
             group_info_epoch: info.epoch,
             group_info_seq: info.seq,
             group_info: info.message,
@@ -364,24 +353,38 @@ pub(super) async fn directory(node: &Arc<Node>, linearizable: bool) -> Result<Sh
     Ok(directory)
 }
 
-/// The shard of a group, and its head.
-async fn group(
+/// Runs `read` on a blocking thread, with the shard and the head of a group.
+async fn read_group<T: Send + 'static>(
     node: &Arc<Node>,
     group_id: &Bytes,
     linearizable: bool,
-) -> Result<(SharedShard, Head), ApiError> {
+    read: impl FnOnce(&Node, &SharedShard, Head) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
     check_group_id(group_id)?;
-    if let Some((shard, head)) = lookup(node, group_id).await? {
-        if linearizable {
-            linearize(node, &shard).await?;
-        }
-        return Ok((shard, head));
+    let shard = if linearizable { Some(linearized(node, group_id).await?) } else { None };
+    let (node, group_id) = (node.clone(), group_id.clone());
+    blocking(move || {
+        let found = match shard {
+            Some(shard) => shard.reader().head(&group_id)?.map(|head| (shard, head)),
+            None => find::group(&node, &group_id)?,
+        };
+        let (shard, head) = found.ok_or_else(find::not_found)?;
+        read(&node, &shard, head)
+    })
+    .await
+}
+
+/// The shard of a group, once this node has applied everything that the shard accepted before the call.
+async fn linearized(node: &Arc<Node>, group_id: &Bytes) -> Result<SharedShard, ApiError> {
+    if let Some((shard, _)) = lookup(node, group_id).await? {
+        linearize(node, &shard).await?;
+        return Ok(shard);
     }
     // A deletion is for good, so no quorum is needed to tell of it.
-    if linearizable && !is_deleted(node, group_id).await? {
+    if !is_deleted(node, group_id).await? {
         find::catch_up(node, vec![group_id.clone()]).await?.into_iter().collect::<Result<(), _>>()?;
-        if let Some(found) = lookup(node, group_id).await? {
-            return Ok(found);
+        if let Some((shard, _)) = lookup(node, group_id).await? {
+            return Ok(shard);
         }
     }
     Err(find::not_found().into())

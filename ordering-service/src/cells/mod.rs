@@ -44,7 +44,7 @@ pub(crate) struct Cells {
 }
 
 impl Cells {
-    /// The view of a node that has not read its directory yet.
+    /// The initial state, before the node has read its copy of the directory.
     pub(crate) fn new(is_in_service: bool) -> Self {
         Self { is_in_service: is_in_service.into(), ..Self::default() }
     }
@@ -74,7 +74,7 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
     stop.run_until_cancelled(follow).await;
 }
 
-/// Reads the catalogue from the local copy of the directory, and opens the shards that it gives this node's cell.
+/// Reads the catalogue from the local copy of the directory, and opens the shards that it assigns to this node's cell.
 pub(crate) async fn refresh(node: &Node) -> Result<(), StartError> {
     let Some(shards) = node.shards.get() else { return Ok(()) };
     let _one_at_a_time = node.cells.refreshing.lock().await;
@@ -141,21 +141,21 @@ pub(crate) fn neighbours(node: &Node) -> BTreeMap<NodeId, NodeInfo> {
     nodes
 }
 
-/// Whether this node's view of a quorum depends on another node: that one is in the same cell, or leads the directory.
+/// Whether another node matters for this node's quorum checks, because it is in the same cell or leads the directory.
 pub(crate) fn is_close(node: &Node, id: NodeId, info: &NodeInfo) -> bool {
     let Some(catalogue) = node.catalogue() else { return true };
     rules::cell_of(&catalogue, &info.disk_id) == Some(node.config.cell.as_str())
         || node.shards.get().is_some_and(|shards| shards.directory().view().leader == Some(id))
 }
 
-/// A node as the catalogue describes it.
+/// Builds the catalogue entry of a node.
 pub(crate) fn member(node_id: NodeId, info: &NodeInfo, cell: &str, generation: u64) -> CellMember {
     let NodeInfo { peer_address, address, site, disk_id } = info.clone();
     let (disk_id, cell) = (disk_id.to_vec().into(), cell.to_owned());
     CellMember { node_id, disk_id, cell, generation, peer_address, address, site }
 }
 
-/// The catalogue as gateways and operators get it: with the current nodes of every cell, and without first voters.
+/// The catalogue for gateways and operators. It lists the current nodes of every cell, and omits the first voters.
 pub(crate) fn published(node: &Node) -> Option<Catalogue> {
     let mut catalogue = Catalogue::clone(&*node.catalogue()?);
     let current = |(node_id, NodeInfo { address, disk_id, .. })| {
@@ -167,7 +167,7 @@ pub(crate) fn published(node: &Node) -> Option<Catalogue> {
     Some(catalogue)
 }
 
-/// What this node knows about a shard of any cell, from its own replica or from pings.
+/// The leader and quorum status of a shard in any cell, from the local replica or from pings.
 pub(crate) fn observe(node: &Node, shard: ShardId) -> RemoteShard {
     if let Some(own) = node.quorum.latest().shards.iter().find(|own| own.shard == shard) {
         return RemoteShard { shard, leader_node_id: own.leader_node_id, has_quorum: own.has_quorum };

@@ -43,6 +43,8 @@ const STATE_MEMTABLE_BYTES: usize = 2 * 1024 * 1024;
 const STATE_MEMTABLES_FLUSHED: i32 = 4;
 /// ... and so many wait for that at most, before writes do.
 const STATE_MEMTABLES_MAX: i32 = 2 * STATE_MEMTABLES_FLUSHED;
+/// The size of a memtable's Bloom filter, as a fraction of the memtable: about 16 bits for a row of 100 bytes.
+const MEMTABLE_FILTER_RATIO: f64 = 0.02;
 /// So many files are merged into the level below at once, which reads and writes most of that level.
 const STATE_FILES_MERGED: i32 = 16;
 const MAX_OPEN_FILES: i32 = 2048;
@@ -298,6 +300,8 @@ fn family_options(name: &str, cache: &Cache) -> Options {
         options.set_level_zero_stop_writes_trigger(4 * STATE_FILES_MERGED);
         // Most lookups by message id find nothing.
         table.set_bloom_filter(10.0, false);
+        options.set_memtable_whole_key_filtering(true);
+        options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_RATIO);
     }
     options.set_block_based_table_factory(&table);
     // Files in which much was deleted are compacted soon: what retention gives up leaves the disk.

@@ -27,7 +27,7 @@ impl From<Submission> for GroupSubmission {
             group_quota: 0,
             refuse_if_due: false,
             has_due_leaves: false,
-            roster_void_seq: None,
+            roster_seq: None,
             attachments: None,
         }
     }

@@ -64,6 +64,8 @@ pub struct State {
     pub follows: HashMap<usize, usize>,
     /// Entries that were read in pages.
     pub read_entries: usize,
+    /// Calls of GetHead and Locate.
+    pub lookups: usize,
     /// Clients that listen nowhere, and where they can be woken.
     pub sleepers: BTreeMap<Bytes, log::PushSubscription>,
 }
@@ -378,6 +380,7 @@ impl Ordering for FakeNode {
         &self,
         request: Request<pb::GetHeadRequest>,
     ) -> Result<Response<pb::GetHeadResponse>, Status> {
+        self.shared.state().lookups += 1;
         let request = request.into_inner();
         let head = self.shared.head(&request.group_id)?;
         let state = self.shared.state();
@@ -410,6 +413,7 @@ impl Ordering for FakeNode {
         &self,
         request: Request<pb::LocateRequest>,
     ) -> Result<Response<pb::LocateResponse>, Status> {
+        self.shared.state().lookups += 1;
         let (state, group_id) = (self.shared.state(), request.into_inner().group_id);
         let found = state.logs.contains_key(&group_id) || state.forks.groups.contains_key(&group_id);
         drop(state);

@@ -240,7 +240,7 @@ impl Admission {
         }
         let Kind::Group(group) = command else { return Look::Propose(shard) };
         if !is_commit(group) {
-            return Look::Propose(shard);
+            return check_roster(shard, group);
         }
         match shard.reader().decided(group, self.node.clock.now_ms()) {
             Ok(Some(outcome)) => Look::decided(outcome),
@@ -360,6 +360,21 @@ impl Look<'_> {
 
     fn refuse(refusal: Refused) -> Self {
         Self::decided(answer(Answer::Refused(refusal)))
+    }
+}
+
+/// Proposes a message unless the gateway authorized it by an outdated roster. The check is not part of the state machine, which older
+/// nodes must be able to run with the same results.
+fn check_roster<'a>(shard: &'a SharedShard, message: &GroupSubmission) -> Look<'a> {
+    let Some(seq) = message.roster_seq else { return Look::Propose(shard) };
+    match shard.reader().is_roster_unchanged(&message.group_id, seq) {
+        Ok(true) => Look::Propose(shard),
+        Ok(false) => Look::refuse(convert::refused(
+            Reason::OutcomeUnknown,
+            "the gateway's roster of the group is out of date: read it again, and resubmit",
+            [("retry_after_ms", "0".into())],
+        )),
+        Err(error) => Look::decided(unknown(error)),
     }
 }
 

@@ -146,6 +146,11 @@ impl Follow {
         Response::Ended(Ended { place: Some(place) })
     }
 
+    /// Whether the next page is expected to need no read of the disk, because this is a live subscription that keeps up with its group.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        matches!(&self.place, Cursor::Group { shard, seq, caught_up: true, .. } if shard.reader().is_in_memory(&self.key, *seq))
+    }
+
     /// Reads the next page. Blocks for reads of the disk.
     pub(crate) fn read(self, node: &Arc<Node>) -> Page {
         let (confirmed, key) = (self.confirmed, self.key.clone());

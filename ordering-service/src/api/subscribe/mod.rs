@@ -205,8 +205,13 @@ impl Subscriber {
             .into_iter()
             .filter_map(|id| self.follows.get(&id).map(|follow| (id, follow.clone())))
             .collect();
-        let (node, dirty) = (self.node.clone(), self.dirty.clone());
-        let pages = blocking(move || Ok(read_pages(&node, &dirty, work))).await?;
+        // Handing over to another thread and back costs more than reading an entry that was just applied.
+        let pages = if work.iter().all(|(_, follow)| follow.is_in_memory()) {
+            read_pages(&self.node, &self.dirty, work)
+        } else {
+            let (node, dirty) = (self.node.clone(), self.dirty.clone());
+            blocking(move || Ok(read_pages(&node, &dirty, work))).await?
+        };
         for (id, page) in pages {
             self.node.metrics.entries_sent.increment(page.entries);
             let before = self.account_version(id);

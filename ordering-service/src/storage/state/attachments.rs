@@ -11,9 +11,11 @@ use prost::Message;
 use super::{
     batch::Batch,
     epochs,
-    groups::record_row,
+    groups::{self, record_row},
+    keys::RowKey,
     payload::Payloads,
-    reader::{GroupInfo, ShardReader},
+    reader::{GroupInfo, ShardReader, get_as},
+    rows::RecordRow,
 };
 use crate::{
     feature_level::{ATTACHMENTS, ENDS_AND_BEGINS},
@@ -63,27 +65,40 @@ impl Attached {
 }
 
 impl ShardReader {
-    /// The entries that rebuild the ratchet tree of `info`. Empty if it has its tree, if they exceed `max_bytes`, or if one is missing.
+    /// The entries that rebuild the ratchet tree of `info`. Empty if it has its tree or is not of the epoch of `head`, if they exceed
+    /// `max_bytes`, or if one is missing.
     pub(crate) fn basis_entries(
         &self,
         group: &[u8],
+        head: &Head,
         info: &GroupInfo,
         max_bytes: usize,
     ) -> Result<Vec<log::Entry>, StorageError> {
         let fits =
             |of: &&log::Attachments| of.basis_bytes < max_bytes as u64 && of.basis.len() < PAGE_ENTRIES;
-        let Some(attachments) = info.attachments.as_ref().filter(fits) else { return Ok(Vec::new()) };
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        for &seq in attachments.basis.iter().chain([&info.seq]) {
-            let entry = match self.entries(group, seq.saturating_sub(1), 1, 0) {
-                Err(StorageError::Pruned(_)) => None,
-                page => page?.pop().filter(|entry| entry.seq == seq),
-            };
-            bytes += entry.as_ref().map_or(0, Message::encoded_len);
-            let Some(entry) = entry.filter(|_| bytes <= max_bytes) else { return Ok(Vec::new()) };
-            entries.push(entry);
-        }
-        Ok(entries)
+        let Some(attachments) = info.attachments.as_ref().filter(|_| info.epoch == head.epoch).filter(fits)
+        else {
+            return Ok(Vec::new());
+        };
+        self.read(|rows| {
+            let (payloads, mut entries, mut bytes) = (Payloads::new(rows), Vec::new(), 0);
+            for &seq in attachments.basis.iter().chain([&info.seq]) {
+                let row = get_as(rows, &RowKey::Record { group, seq }, |row| RecordRow::decode(&row))?;
+                let entry = row.map(|row| groups::entry(&payloads, group, seq, row)).transpose();
+                let mut entry = match self.unless_pruned(rows, group, seq.saturating_sub(1), entry) {
+                    Ok(Some(entry)) => entry,
+                    Ok(None) | Err(StorageError::Pruned(_)) => return Ok(Vec::new()),
+                    Err(error) => return Err(error),
+                };
+                entry.ends_group = head.closed == Some(seq);
+                bytes += entry.encoded_len();
+                if bytes > max_bytes {
+                    return Ok(Vec::new());
+                }
+                entries.push(entry);
+            }
+            Ok(entries)
+        })
     }
 
     /// How much of the entries up to `upto` may go, so that the ratchet tree can still be rebuilt of every state that is left, and of

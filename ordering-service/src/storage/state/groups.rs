@@ -95,8 +95,8 @@ pub(super) fn submit(
         if let Some(claim) = claim {
             let (view, void_seq) =
                 (GroupRoster { batch, group: &group }, reopened.map_or(0, |reopened| reopened.seq));
-            match view.admit(&submission, claim, head.as_ref(), &change, void_seq)? {
-                Ok(admitted) => admitted.store(batch, &group, &change, origin)?,
+            match view.admit(&submission, claim, head.as_ref(), &change, void_seq, &mut past.roster)? {
+                Ok(admitted) => admitted.store(batch, &group, &change, origin, &mut past.roster)?,
                 Err(refused) => return Ok((Outcome::Refused(refused), false)),
             }
         }
@@ -212,6 +212,7 @@ pub(super) fn store(
     let has_group_info = head.group_info_seq == seq;
     batch
         .put_with(&RowKey::Record { group, seq }, |out| RecordRow { place, has_group_info, record }.put(out));
+    past.last_index = origin.index;
     batch.remember(group, Known { head, past });
     Ok(())
 }

@@ -31,7 +31,7 @@ use super::{
 use crate::{
     storage::{
         error::StorageError,
-        limits::PAGE_ENTRIES,
+        limits::{APPLIED_ENTRIES_CACHED, PAGE_ENTRIES},
         types::{LogId, StoredMembership},
         wire::DecodeError,
     },
@@ -86,6 +86,17 @@ impl ShardReader {
             Some(head) => Ok(Some(head)),
             None => self.read(|rows| heads::head(rows, group)),
         }
+    }
+
+    /// Whether the entries after `seq` are expected to be in memory: there are none, or only one that was applied just now.
+    pub(crate) fn is_in_memory(&self, group: &[u8], seq: u64) -> bool {
+        let Some((newest, index)) = self.state.peek(group, |known| (known.head.seq, known.past.last_index))
+        else {
+            return false;
+        };
+        let oldest_cached =
+            self.last_applied().map_or(0, |last| last.index).saturating_sub(APPLIED_ENTRIES_CACHED);
+        seq >= newest || (seq + 1 == newest && index > oldest_cached)
     }
 
     /// What became of a commit for an epoch that has ended: decided for good, so no consensus is needed to say it. Nothing if its
@@ -244,8 +255,17 @@ impl ShardReader {
 
     /// A group's newest GroupInfo. Nothing if there is no such group.
     pub fn group_info(&self, group: &[u8]) -> Result<Option<GroupInfo>, StorageError> {
+        self.head(group)?.map_or(Ok(None), |head| self.group_info_since(group, head))
+    }
+
+    /// The GroupInfo of `head`, or a newer one if retention has deleted that one meanwhile.
+    pub(crate) fn group_info_since(
+        &self,
+        group: &[u8],
+        head: Head,
+    ) -> Result<Option<GroupInfo>, StorageError> {
         self.read(|rows| {
-            let mut newest = heads::head(rows, group)?;
+            let mut newest = Some(head);
             loop {
                 let Some(head) = newest else { return Ok(None) };
                 match group_info_at(rows, group, &head) {

@@ -1,6 +1,6 @@
 //! Who is a member of an MLS group: the rules decide (`group_log::roster`), this stores what they say and reads it for gateways.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -37,6 +37,47 @@ pub(super) const LAST_CLIENT: [u8; 129] = [0xff; 129];
 
 /// Members are read again this often when a commit changes them meanwhile.
 const READ_ATTEMPTS: usize = 16;
+
+/// Senders of a group whose tenures are cached.
+const SENDERS_CACHED: usize = 4;
+
+/// Copies of the rows that each entry of a group is checked against. They are cached with the group's head, so every command that writes
+/// the roster or a tenure must update or reset them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CachedRoster {
+    /// The default roster if the group has none. `None` if it has not been read.
+    roster: Option<Roster>,
+    /// The most recently read first.
+    senders: Option<Arc<[(ClientId, Tenure)]>>,
+}
+
+impl CachedRoster {
+    fn roster(&mut self, rows: &GroupRoster<'_, '_>) -> Result<Roster, StorageError> {
+        match self.roster {
+            Some(roster) => Ok(roster),
+            None => Ok(*self.roster.insert(rows.stored()?.unwrap_or_default())),
+        }
+    }
+
+    fn tenure(&mut self, rows: &GroupRoster<'_, '_>, client: &ClientId) -> Result<&Tenure, StorageError> {
+        let mut senders = self.senders.take().unwrap_or_default();
+        let position = senders.iter().position(|(sender, _)| sender == client);
+        if position.is_none() {
+            // The id may be a slice of a large request, which the cache must not keep alive.
+            let copy = ClientId::new(client.as_bytes().to_vec()).unwrap_or_else(|_| client.clone());
+            let older = senders.iter().take(SENDERS_CACHED - 1).cloned();
+            senders = [(copy, rows.tenure(client)?)].into_iter().chain(older).collect();
+        }
+        Ok(&self.senders.insert(senders)[position.unwrap_or(0)].1)
+    }
+
+    fn update(&mut self, update: &Update) {
+        self.roster = Some(update.roster);
+        if !update.tenures.is_empty() {
+            self.senders = None;
+        }
+    }
+}
 
 /// What a gateway with access control says of a submission.
 pub(super) struct RosterClaim {
@@ -75,6 +116,7 @@ impl Admitted {
         group: &[u8],
         entry: &Change,
         origin: Origin,
+        cached: &mut CachedRoster,
     ) -> Result<(), StorageError> {
         let Admitted { mut update, change, restarts } = self;
         if let Some(update) = &mut update
@@ -94,6 +136,7 @@ impl Admitted {
                 update.roster.changed_seq = entry.seq;
             }
         }
+        update.iter().for_each(|update| cached.update(update));
         store(batch, group, update);
         Ok(())
     }
@@ -124,12 +167,13 @@ impl GroupRoster<'_, '_> {
         before: Option<&Head>,
         entry: &Change,
         void_seq: u64,
+        cached: &mut CachedRoster,
     ) -> Result<Result<Admitted, Refused>, StorageError> {
-        let stored = self.stored()?.unwrap_or_default();
+        let stored = cached.roster(self)?;
         let mut roster = stored;
         let is_current = before.is_some_and(|head| roster.describes(head.epoch));
         if is_current {
-            match roster.admit(claim.sender, &self.tenure(&submission.author)?) {
+            match roster.admit(claim.sender, cached.tenure(self, &submission.author)?) {
                 Ok(counted) => roster = counted,
                 Err(denied) => return Ok(Err(denied.into())),
             }
@@ -291,6 +335,10 @@ pub(super) fn set_join_requests(
         return Ok(Outcome::Refused(Denied::NotAMember.into()));
     }
     batch.put(&RowKey::Roster { group: &group }, roster.allowing_join_requests(command.per_epoch).encode());
+    if let Some(mut known) = batch.known(&group) {
+        known.past.roster = CachedRoster::default();
+        batch.remember(&group, known);
+    }
     Ok(Outcome::JoinRequestsSet(pb::JoinRequestsSet {}))
 }
 
@@ -303,6 +351,20 @@ pub(crate) struct RosterAnswer {
 }
 
 impl ShardReader {
+    /// Whether the group has a roster for its current epoch, and no change of its members or void is newer than the entry `seq`.
+    pub(crate) fn is_roster_unchanged(&self, group: &[u8], seq: u64) -> Result<bool, StorageError> {
+        let is_unchanged =
+            |roster: Roster, epoch| roster.describes(epoch) && roster.changed_seq.max(roster.void_seq) <= seq;
+        let cached =
+            self.state.peek(group, |known| Some(is_unchanged(known.past.roster.roster?, known.head.epoch)));
+        if let Some(answer) = cached.flatten() {
+            return Ok(answer);
+        }
+        let Some(head) = self.head(group)? else { return Ok(false) };
+        let roster = self.read(|rows| get_as(rows, &RowKey::Roster { group }, |row| Roster::decode(&row)))?;
+        Ok(roster.is_some_and(|roster| is_unchanged(roster, head.epoch)))
+    }
+
     /// The roster of `head`, which was read before, or a newer one. Nothing if the members changed during every attempt to read them.
     pub(crate) fn roster(
         &self,

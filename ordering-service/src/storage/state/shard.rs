@@ -21,6 +21,7 @@ use service_kit::cache::growing_cache;
 use super::{
     changes::Changes,
     keys::{RowKey, trailing_number},
+    roster::CachedRoster,
     rows::decode_number,
 };
 use crate::{
@@ -76,6 +77,9 @@ pub(crate) struct Past {
     pub(crate) only_forward: bool,
     /// A client of which it is stored that it came into the group.
     pub(crate) joined: Option<ClientId>,
+    pub(super) roster: CachedRoster,
+    /// The log index of the command that added the newest entry.
+    pub(super) last_index: u64,
 }
 
 /// The generation in force.
@@ -167,12 +171,17 @@ impl ShardState {
 
     /// The head of a group if it changed lately.
     pub(crate) fn cached_head(&self, group: &[u8]) -> Option<Head> {
-        self.groups.lock().peek(group).map(|known| known.head)
+        self.peek(group, |known| known.head)
+    }
+
+    /// Reads from the cache entry of a group, if it has one. `read` runs under the cache's lock.
+    pub(super) fn peek<T>(&self, group: &[u8], read: impl FnOnce(&Known) -> T) -> Option<T> {
+        self.groups.lock().peek(group).map(read)
     }
 
     /// All that is remembered of a group that changed lately.
     pub(crate) fn known(&self, group: &[u8]) -> Option<Known> {
-        self.groups.lock().peek(group).cloned()
+        self.peek(group, Known::clone)
     }
 
     /// The group's head is read from the rows from now on.

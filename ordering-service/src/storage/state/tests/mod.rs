@@ -1,6 +1,7 @@
 //! The state machine against its promises.
 
 mod against_memory;
+mod basis;
 mod batching;
 mod deletion;
 mod directory;
@@ -11,6 +12,7 @@ mod heads;
 mod inbox;
 mod key_packages;
 mod pruning;
+mod rosters;
 mod turns;
 mod unwritten;
 mod voids;
