@@ -68,12 +68,12 @@ impl Client {
         let mut read = queues.read(until_silent(self.watch_welcomes().await?, quiet), |_| false).await;
         queues.drain_unless_stalled().await;
         for _ in 0..INBOX_READS {
-            // A slow link is silent, too, so the gateway is asked for the rest.
+            // A quiet stream may only be slow, so ask the gateway for the remaining Welcomes.
             if read.is_ok() {
                 queues.reopen();
                 read = queues.read(self.unacknowledged_welcomes().try_flatten_stream(), |_| false).await;
             }
-            // The groups that are joined are not kept from the caller while another shard uses up the client's patience.
+            // Once one shard has finished, return the joined groups instead of waiting for a stalled shard to time out.
             while !queues.drain_unless_stalled().await && !queues.has_finished_a_shard() {}
             if read.is_err() || queues.failure.is_some() || !queues.needs_new_stream() {
                 break;
@@ -97,8 +97,8 @@ impl Client {
         Ok(coming.chain(self.unacknowledged_welcomes().try_flatten_stream()).boxed())
     }
 
-    /// What is in the inbox. It ends early at a gateway that is too old to say where the inbox ends, or that reaches no node. It lacks
-    /// the Welcomes of cells that the gateway does not hear, so nothing may be given up only because a Welcome is not among these.
+    /// Streams the Welcomes in the inbox. The stream ends early if the gateway is too old to report the end of the inbox, or reaches no
+    /// node. It omits the Welcomes of cells that the gateway cannot reach, so callers must not conclude that a missing Welcome does not exist.
     pub(super) async fn unacknowledged_welcomes(&self) -> Result<CallStream<PendingWelcome>, CallError> {
         let welcomes = Some(InboxCursor::default());
         let request = ListenRequest { welcomes, until_caught_up: true, ..ListenRequest::default() };
@@ -223,7 +223,7 @@ impl Client {
         Ok(false)
     }
 
-    /// Fails if the group's shard cannot be reached: its Welcomes may be missing from the inbox then.
+    /// Fails if the group's shard is unreachable, because the inbox may then lack the group's Welcomes.
     pub(super) async fn check_inbox_is_whole(&self, group: &GroupId) -> Result<(), Error> {
         let request = GetHeadRequest { group_id: group.to_bytes(), linearizable: true };
         match self.retry(|| self.transport().get_head(request.clone())).await {
@@ -364,7 +364,7 @@ impl Client {
             }
             joined => joined?,
         };
-        // If it was the one of last resort: the less often that one is used, the better.
+        // The Welcome used the last-resort KeyPackage. Replace it, because reuse weakens forward secrecy.
         if !used_up {
             self.retire_key_packages()?;
         }

@@ -47,11 +47,12 @@ pub struct KeyPackageCount {
     pub last_resort: bool,
 }
 
-/// What an upload does while the directory has no quorum.
+/// How an upload handles a directory without a quorum.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Quorum {
-    /// It is retried for as long as the client's patience lasts.
+    /// Retry until the call times out.
     Wait,
+    /// Fail immediately.
     GiveUp,
 }
 
@@ -64,8 +65,8 @@ impl Client {
     }
 
     /// Like [`publish_key_packages`](Client::publish_key_packages), but a client that has published before
-    /// does not wait for a quorum to upload more. In a region that is cut off it returns what the gateway
-    /// has, and others can still invite it. The next call of either method makes the upload.
+    /// does not wait for a quorum to upload more. In a disconnected region it returns the gateway's current
+    /// count, and others can still invite the client. The next call of either method retries the upload.
     pub async fn replenish_key_packages(&self) -> Result<KeyPackageCount, Error> {
         if !self.has_published_key_packages()? {
             return self.publish_key_packages().await;
@@ -77,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Asked before an upload, so that no keys are made while the gateway cannot be reached.
+    /// Called before an upload, so that no keys are generated while the gateway is unreachable.
     async fn key_package_count(&self) -> Result<KeyPackageCount, Error> {
         let status = self.retry(|| self.transport().key_package_status()).await?;
         Ok(KeyPackageCount { one_time: status.one_time_left, last_resort: status.has_last_resort })
@@ -98,7 +99,7 @@ impl Client {
         self.upload(one_time, !left.last_resort, false, quorum).await
     }
 
-    /// Makes the next publication replace all KeyPackages, also after a restart. Their private parts are kept, so they stay usable.
+    /// Makes the next upload replace all KeyPackages, even after a restart. Their private keys are kept, so they remain usable.
     pub(super) fn retire_key_packages(&self) -> Result<(), Error> {
         if self.has_published_key_packages()? {
             self.with_store(|store| store.set_key_packages_ms(Some(0)))?;
@@ -204,7 +205,7 @@ impl Client {
             let upload = || self.transport().upload_key_packages(request.clone()).inspect_err(note).boxed();
             let answer =
                 self.retry_unless(upload, |error| quorum == Quorum::GiveUp && error.lacks_quorum()).await;
-            // A cut can last for days, and each attempt would add its keys to the state.
+            // A partition can last for days, and each failed attempt would otherwise leave its keys in the state.
             if answer.is_err() && !may_be_stored.load(Relaxed) {
                 self.forget_key_packages(references)?;
             }
@@ -215,7 +216,7 @@ impl Client {
         Ok(count)
     }
 
-    /// Deletes the private parts of KeyPackages that nobody can have claimed.
+    /// Deletes the private keys of KeyPackages that were never published.
     fn forget_key_packages(&self, references: Vec<KeyPackageRef>) -> Result<(), Error> {
         self.with_store(|store| {
             let before = store.values(IDENTITY)?;

@@ -37,7 +37,7 @@ export class Client {
   readonly #followed = new Set<Group>()
   readonly #lifetimeMs: number
   #identity: Identity
-  /** How often KeyPackages were to be published since the last publication began. */
+  /** The number of requests to publish KeyPackages that no finished upload covers yet. */
   #publications = 0
 
   private constructor(store: Store, identity: Identity, engine: MlsEngine, transport: Transport, options: ClientOptions, closed: AbortController) {
@@ -225,7 +225,7 @@ export class Client {
     this.#republish()
   }
 
-  /** Uploads beside the inbox: a region that is cut off still delivers Welcomes, but takes no KeyPackages. */
+  /** Uploads in the background, so that the inbox does not wait: a disconnected region still delivers Welcomes, but rejects KeyPackages. */
   #republish(): void {
     const isRunning = this.#publications++ > 0
     if (isRunning) return
@@ -277,7 +277,7 @@ export class Client {
       // What is void since then the log tells.
       const afterVoid = head && head.voidSeq <= seq ? head.voidSeq : 0n
       await group.welcomed(mls, { seq, chainHash, stateId, pastEpochs, afterVoid }, own.lastResort ? undefined : `keys/${hex(own.ref)}`)
-      // The less often that one is used, the better. With a date in the past, the next publication replaces all, also after a restart.
+      // Reusing a last-resort KeyPackage weakens forward secrecy. A date in the past makes the next upload replace all, even after a restart.
       if (own.lastResort) await this.published(1)
       if (!head) await group.readUntilRemoval()
     } catch (cause) {
