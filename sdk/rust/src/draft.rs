@@ -187,16 +187,16 @@ impl Work<'_> {
         rows: &[StoredIntent],
         crypto: &RustCrypto,
     ) -> Result<bool, Error> {
-        let is_unusable = |mls: &MlsGroup, row: &StoredIntent| {
+        let requirements = self.look(group::Requirements::of)?;
+        let is_unusable = |row: &&StoredIntent| {
             // Validating twice would double the cost of a large invitation.
             let may_be_old =
                 !self.intents.is_attended(row) || row.attempts > 0 || row.origin == Origin::Create;
             let Action::Invite(invite) = &row.action else { return false };
             may_be_old
-                && invite.leaves.iter().any(|leaf| group::validate(crypto, mls, &leaf.invitee).is_err())
+                && invite.leaves.iter().any(|leaf| requirements.validate(crypto, &leaf.invitee).is_err())
         };
-        let unusable: Vec<_> = self
-            .look(|mls| rows.iter().filter(|row| is_unusable(mls, row)).map(StoredIntent::key).collect())?;
+        let unusable: Vec<_> = rows.iter().filter(is_unusable).map(StoredIntent::key).collect();
         for key in &unusable {
             if let Some(Action::Invite(invite)) = self.intents.action_mut(*key) {
                 invite.leaves.clear();

@@ -92,11 +92,11 @@ impl Client {
         if devices.is_empty() || draft.intent.len() > MAX_INTENT_MEMBERS / 2 {
             return draft;
         }
-        let members = group::members(mls);
+        let (members, requirements) = (group::members(mls), group::Requirements::of(mls));
         let people: BTreeSet<_> = members.iter().map(|(_, id)| person_of(id)).collect();
         for device in devices.into_iter().filter(|device| people.contains(person_of(&device.client_id.0))) {
             let id = &device.client_id;
-            let Ok((key_package, _)) = group::validate(&*self.inner.crypto, mls, &device) else { continue };
+            let Ok((key_package, _)) = requirements.validate(&*self.inner.crypto, &device) else { continue };
             let (key, seats) = (key_package.leaf_node().signature_key(), group::seats(mls, &id.0));
             if !joins_demls(&key_package) || seats.iter().any(|seat| seat.signature_key == key.as_slice()) {
                 continue;

@@ -6,7 +6,7 @@ use concordat_proto::{
     gateway::v1::{ListDevicesRequest, ReadEntriesRequest},
     log::v1::Reason,
 };
-use group_log::{GroupId, account::MAX_DEVICES};
+use group_log::{GroupId, account::MAX_DEVICES, person::person_of};
 use openmls::prelude::{Ciphersuite, ExtensionType, KeyPackage, MlsGroup};
 use tonic::Code;
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    group::{self, Invitee, MemberId, Seat},
+    group::{self, Invitee, MemberId, Requirements, Seat},
     identity::is_too_old,
     intents::{Action, Invite, Key, Log, NewLeaf, RevokedMembers, Target},
     limits::LISTED_PEOPLE,
@@ -47,9 +47,9 @@ struct Guest {
 }
 
 impl Guest {
-    fn look_at(&mut self, mls: &MlsGroup) {
+    /// `members` includes all members that the target covers.
+    fn look_at(&mut self, mls: &MlsGroup, members: &BTreeSet<Vec<u8>>) {
         let is_there = |id: &&Vec<u8>| self.invite.target.covers(id);
-        let members = group::identities(mls);
         let seats = members.iter().filter(is_there).flat_map(|id| group::seats(mls, id));
         self.is_present = !self.invite.replaces && seats.into_iter().any(|seat| !seat.leaving);
         for (id, seats) in self.devices.iter_mut().filter(|(id, _)| members.contains(&id.0)) {
@@ -73,7 +73,7 @@ impl Client {
         let mut guests = self.with(group, |work| Ok(guests(work, keys)))?;
         let mut suite = self.me().ciphersuite();
         if !is_new {
-            let members = self.look(group, group::identities)?;
+            let members = self.look(group, |mls| members_among(mls, &guests))?;
             let is_member = |guest: &Guest| {
                 members.iter().any(|id| id != self.id().as_bytes() && guest.invite.target.covers(id))
             };
@@ -102,9 +102,9 @@ impl Client {
         self.find_devices(&mut guests).await?;
         if !is_new {
             suite = self.look(group, |mls| {
-                let members = group::identities(mls);
+                let members = members_among(mls, &guests);
                 let is_known = |guest: &&mut Guest| members.iter().any(|id| guest.invite.target.covers(id));
-                guests.iter_mut().filter(is_known).for_each(|guest| guest.look_at(mls));
+                guests.iter_mut().filter(is_known).for_each(|guest| guest.look_at(mls, &members));
                 mls.ciphersuite()
             })?;
         }
@@ -122,8 +122,12 @@ impl Client {
         let are_welcomes_gone = guests.iter().flat_map(|guest| &guest.devices).any(has_untouched)
             && self.is_pruned(group).await?;
         self.with(group, |work| {
+            let requirements = match work.record.status {
+                Status::Joining => Ok(None),
+                _ => work.look(Requirements::of).map(Some),
+            };
             for guest in &guests {
-                let leaves = self.new_leaves(work, guest, &claimed, are_welcomes_gone);
+                let leaves = self.new_leaves(work, &requirements, guest, &claimed, are_welcomes_gone);
                 // It may have been cancelled meanwhile.
                 if work.intents.queued(&[guest.key]).next().is_none() {
                     continue;
@@ -190,6 +194,7 @@ impl Client {
     fn new_leaves(
         &self,
         work: &Work<'_>,
+        requirements: &Result<Option<Requirements>, Error>,
         guest: &Guest,
         claimed: &BTreeMap<MemberId, Vec<u8>>,
         are_welcomes_gone: bool,
@@ -199,7 +204,14 @@ impl Client {
             let at_hand = Some(&guest.invite.key_package).filter(|bytes| !bytes.is_empty());
             let invitee = at_hand.or(claimed.get(id)).ok_or_else(no_key_package).and_then(|key_package| {
                 let invitee = Invitee { client_id: id.clone(), key_package: key_package.clone() };
-                Ok((self.signature_key_of(work, &invitee)?, invitee))
+                Ok((
+                    self.signature_key_of(
+                        work,
+                        requirements.as_ref().map_err(Error::duplicate)?.as_ref(),
+                        &invitee,
+                    )?,
+                    invitee,
+                ))
             });
             match invitee {
                 Ok((key, invitee)) => {
@@ -216,12 +228,17 @@ impl Client {
         refusal.filter(|_| leaves.is_empty() && !guest.is_present).map_or(Ok(leaves), Err)
     }
 
-    /// Validates an invitee's KeyPackage, and returns its signature key.
-    fn signature_key_of(&self, work: &Work<'_>, invitee: &Invitee) -> Result<Vec<u8>, Error> {
+    /// Validates an invitee's KeyPackage, and returns its signature key. A group that is still to be created has no `requirements`.
+    fn signature_key_of(
+        &self,
+        work: &Work<'_>,
+        requirements: Option<&Requirements>,
+        invitee: &Invitee,
+    ) -> Result<Vec<u8>, Error> {
         let crypto = &*self.inner.crypto;
-        let key_package = match work.record.status {
-            Status::Joining => group::read_key_package(crypto, invitee)?,
-            _ => work.look(|mls| group::validate(crypto, mls, invitee))??.0,
+        let key_package = match requirements {
+            None => group::read_key_package(crypto, invitee)?,
+            Some(requirements) => requirements.validate(crypto, invitee)?.0,
         };
         let leaf = key_package.leaf_node();
         if work.record.may_branch() && !joins_demls(&key_package) {
@@ -242,6 +259,12 @@ impl Client {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// The members that some guest may name. Usually there are none, and no guest has to be compared with the whole group.
+fn members_among(mls: &MlsGroup, guests: &[Guest]) -> BTreeSet<Vec<u8>> {
+    let people: BTreeSet<_> = guests.iter().map(|guest| person_of(&guest.invite.target.id().0)).collect();
+    group::members(mls).into_iter().map(|(_, id)| id).filter(|id| people.contains(person_of(id))).collect()
 }
 
 /// Those of these invitations that no other run has prepared meanwhile.

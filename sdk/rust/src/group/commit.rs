@@ -1,26 +1,24 @@
 //! Building a commit. It is pending from the moment it is built, and stored before it is sent.
 
 use group_log::{StateId, hash};
-use openmls::prelude::tls_codec::Deserialize;
-use openmls::prelude::{
-    CommitBuilder, Complete, Extension, ExtensionType, KeyPackage, KeyPackageIn, LeafNode, MlsGroup,
-    MlsMessageBodyIn, MlsMessageIn, MlsMessageOut, Proposal, ProtocolVersion, StagedCommit,
+use openmls::{
+    prelude::{CommitBuilder, Complete, MlsGroup, MlsMessageOut, Proposal, ProtocolVersion, StagedCommit},
+    treesync::LeafNodeSource,
 };
-use openmls::treesync::LeafNodeSource;
-use openmls_traits::{OpenMlsProvider, crypto::OpenMlsCrypto};
+use openmls_traits::OpenMlsProvider;
 
 use super::{
-    intent::Invitee,
+    group_info,
     leaves::is_large,
     plan::{Draft, Plan, Refs, Waiting, is_taken},
     work::GroupWork,
 };
 use crate::{
     error::Error,
-    identity::{Identity, client_id_of},
+    identity::Identity,
     provider::Provider,
-    store::{Pending, PendingKind, Recipient},
-    work::{lost, mls_group_id},
+    store::{Pending, PendingKind},
+    work::lost,
 };
 
 /// Builds a commit that does what is left of `draft` in the current epoch. Returns the state that it leads to, or nothing if there
@@ -42,7 +40,8 @@ pub(crate) fn build(work: &mut GroupWork, draft: &Draft, me: &Identity) -> Resul
     let failed = |e: &dyn std::fmt::Display| Error::mls("building a commit", e);
     let bundle =
         staged(mls, provider, &plan, me, &left_out)?.stage_commit(provider).map_err(|e| failed(&e))?;
-    let (commit, welcome, group_info) = bundle.into_messages();
+    let (commit, welcome, group_info) = bundle.into_contents();
+    let welcome = welcome.map(|welcome| MlsMessageOut::from_welcome(welcome, ProtocolVersion::Mls10));
     let members_only = mls.pending_commit().is_some_and(changes_members_only);
 
     let message = encode(&commit)?;
@@ -50,24 +49,12 @@ pub(crate) fn build(work: &mut GroupWork, draft: &Draft, me: &Identity) -> Resul
     let mut pending = Pending::new(PendingKind::Commit, plan.rest, epoch, parent, state);
     pending.message = message;
     pending.welcome = welcome.as_ref().map(encode).transpose()?.unwrap_or_default();
-    pending.group_info = match group_info {
-        Some(group_info) => encode(&group_info)?,
-        None => group_info_after_pending(work, me)?,
-    };
+    let group_info = group_info.ok_or_else(|| failed(&"OpenMLS returned no GroupInfo"))?;
+    pending.group_info = group_info::with_pending_tree(provider.crypto(), mls, group_info, me.signer())?;
     pending.recipients = recipients;
     pending.members_only = members_only;
     work.record.pending = Some(pending);
     Ok(Some(state))
-}
-
-/// OpenMLS leaves the tree out of the Welcome and the GroupInfo together, and whoever resyncs needs it there.
-fn group_info_after_pending(work: &mut GroupWork, me: &Identity) -> Result<Vec<u8>, Error> {
-    let failed = |e: &dyn std::fmt::Display| Error::mls("making a GroupInfo", e);
-    let copy = work.copy_of_provider();
-    let next = MlsGroup::load(copy.storage(), &mls_group_id(&work.group)).map_err(|e| failed(&e))?;
-    let mut next = next.ok_or_else(lost)?;
-    next.merge_pending_commit(&copy).map_err(|e| failed(&e))?;
-    encode(&next.export_group_info(copy.crypto(), me.signer(), true).map_err(|e| failed(&e))?)
 }
 
 /// The commit, made and not yet kept.
@@ -93,7 +80,7 @@ fn staged<'a>(
         .force_self_update(!saves_path)
         .load_psks(provider.storage())
         .map_err(|e| failed(&e))?
-        .create_group_info(has_tree)
+        .create_group_info(true)
         .use_ratchet_tree_extension(has_tree)
         .build(provider.rand(), provider.crypto(), me.signer(), |queued| is_taken(queued, left_out))
         .map_err(|e| failed(&e))
@@ -120,55 +107,6 @@ fn changes_members_only(commit: &StagedCommit) -> bool {
         && proposals.all(|queued| {
             matches!(queued.proposal(), Proposal::Add(_) | Proposal::Remove(_) | Proposal::SelfRemove)
         })
-}
-
-/// Checks a KeyPackage that a gateway handed out: whole, valid, and of the client that was asked for.
-pub(crate) fn read_key_package(crypto: &impl OpenMlsCrypto, invitee: &Invitee) -> Result<KeyPackage, Error> {
-    let bad = |e: &dyn std::fmt::Display| Error::mls("reading a KeyPackage", e);
-    let message = MlsMessageIn::tls_deserialize_exact(&invitee.key_package).map_err(|e| bad(&e))?;
-    let MlsMessageBodyIn::KeyPackage(key_package) = message.extract() else {
-        return Err(bad(&"it has the wrong message type"));
-    };
-    let key_package: KeyPackageIn = key_package;
-    let key_package = key_package.validate(crypto, ProtocolVersion::Mls10).map_err(|e| bad(&e))?;
-    if client_id_of(key_package.leaf_node().credential()) != invitee.client_id.0 {
-        return Err(Error::ForeignKeyPackage);
-    }
-    Ok(key_package)
-}
-
-/// [`read_key_package`] for one that this group can use.
-pub(crate) fn validate(
-    crypto: &impl OpenMlsCrypto,
-    mls: &MlsGroup,
-    invitee: &Invitee,
-) -> Result<(KeyPackage, Recipient), Error> {
-    let key_package = read_key_package(crypto, invitee)?;
-    if let Some(why) = misfit(mls, &key_package) {
-        return Err(Error::mls("using a KeyPackage", why));
-    }
-    let reference = key_package.hash_ref(crypto).map_err(|e| Error::mls("reading a KeyPackage", e))?;
-    let key_package_ref = reference.as_slice().to_vec();
-    Ok((key_package, Recipient { client_id: invitee.client_id.0.clone(), key_package_ref }))
-}
-
-/// Why a group cannot use a KeyPackage, if so. OpenMLS would refuse the whole commit, and not say because of whom.
-fn misfit(mls: &MlsGroup, key_package: &KeyPackage) -> Option<&'static str> {
-    let leaf = key_package.leaf_node();
-    let takes = |by: &LeafNode, of: &LeafNode| {
-        by.capabilities().credentials().contains(&of.credential().credential_type())
-    };
-    if key_package.ciphersuite() != mls.ciphersuite() {
-        return Some("the group uses a different cipher suite");
-    }
-    if !mls.treesync().full_leaves().all(|(_, member)| takes(member, leaf) && takes(leaf, member)) {
-        return Some("not all members support its credential type, or it does not support theirs");
-    }
-    let required = mls.extensions().required_capabilities().map_or(&[][..], |all| all.extension_types());
-    let mut used = mls.extensions().iter().map(Extension::extension_type).chain(required.iter().copied());
-    let knows = |wanted| leaf.capabilities().extensions().contains(&wanted);
-    used.any(|wanted| matches!(wanted, ExtensionType::Unknown(_)) && !knows(wanted))
-        .then_some("the group uses an extension that it does not support")
 }
 
 pub(crate) fn encode(message: &MlsMessageOut) -> Result<Vec<u8>, Error> {

@@ -3,8 +3,10 @@
 mod commit;
 mod create;
 mod follow;
+mod group_info;
 mod intent;
 mod join;
+mod key_package;
 mod leaves;
 mod membership;
 mod message_provider;
@@ -17,10 +19,11 @@ mod work;
 
 pub use self::intent::{Intent, Invitee, MemberId};
 pub(crate) use self::{
-    commit::{build as build_commit, encode, read_key_package, validate},
+    commit::{build as build_commit, encode},
     create::{create, first_record, join_config, sender_ratchets, wire_format},
     follow::{apply, went_back},
     join::{External, ExternalJoinReason, Invitation, Published, join_external, join_welcome},
+    key_package::{Requirements, read_key_package},
     leaves::{DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, members, seats},
     membership::membership_state,
     plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},

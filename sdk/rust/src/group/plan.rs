@@ -13,8 +13,8 @@ use openmls::prelude::{
 use openmls_traits::crypto::OpenMlsCrypto;
 
 use super::{
-    commit::validate,
     intent::{Intent, MemberId},
+    key_package::Requirements,
     leaves::{former_leaves, identities, members, proposed_for_removal},
     membership::Commit,
     roles::{self, RoleChange},
@@ -103,8 +103,9 @@ impl Plan {
             return Ok(None);
         }
         let (mut added, mut recipients) = (Vec::new(), Vec::new());
+        let requirements = Requirements::of(mls);
         for invitee in &rest.add {
-            let (key_package, recipient) = validate(crypto, mls, invitee)?;
+            let (key_package, recipient) = requirements.validate(crypto, invitee)?;
             added.push(key_package);
             recipients.push(recipient);
         }

@@ -118,14 +118,6 @@ impl GroupWork {
         Ok((base.into_saved(db, changed)?, open))
     }
 
-    /// The state as it is now, to work on without changing it.
-    pub(super) fn copy_of_provider(&mut self) -> Provider {
-        self.secrets = self.provider.take_epoch_secrets().or(self.secrets.take());
-        let (secrets, values) =
-            (self.secrets.as_ref().or(self.old.as_ref().map(|old| &old.secrets)), self.provider.values());
-        self.provider.replace(secrets.map(|secrets| secrets.join(&values)).unwrap_or(values))
-    }
-
     /// Encrypts or decrypts an application message of the current epoch. Nothing if no state is held.
     pub(super) fn with_message<T>(
         &mut self,
