@@ -101,12 +101,14 @@ class People(unittest.IsolatedAsyncioTestCase):
         self.assertTrue(shows_text())
         with self.assertRaises(ConcordatError.Invalid):
             await self.meet("cem", state, state_key=b"a password")
+        with self.assertRaisesRegex(ConcordatError.State, "not encrypted"):
+            await self.meet("cem", state, state_key=key, require_encrypted_state=True)
         await (await self.meet("cem", state, state_key=key)).client.stop()
         self.assertFalse(shows_text())
         for wrong in None, os.urandom(32):
             with self.assertRaisesRegex(ConcordatError.State, "encrypted"):
                 await self.meet("cem", state, state_key=wrong)
-        cem = await self.meet("cem", state, state_key=key)
+        cem = await self.meet("cem", state, state_key=key, require_encrypted_state=True)
         [group] = await cem.client.groups()
         self.assertEqual([message.text for message in await group.page()], ["meet me at the old mill"])
         await cem.client.stop()

@@ -67,8 +67,9 @@ impl Client {
     /// `mls-gateway dev`. `ca` names a PEM file with the CAs to trust, in place of those of the system.
     ///
     /// `device` names this device, such as `phone`. Its client id is then `ann;device=phone`, and it joins the person's groups by itself.
-    /// `state_key` is 32 random bytes that encrypt the state. A plain state is converted.
-    #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None))]
+    /// `state_key` is 32 random bytes that encrypt the state. A plain state is converted or, with `require_encrypted_state`, refused.
+    #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None, require_encrypted_state = false))]
+    #[allow(clippy::too_many_arguments, reason = "callers pass them by name")]
     pub async fn connect(
         id: String,
         state: String,
@@ -77,10 +78,12 @@ impl Client {
         ca: Option<String>,
         device: Option<String>,
         state_key: Option<Vec<u8>>,
+        require_encrypted_state: bool,
     ) -> Result<Arc<Self>, ConcordatError> {
         let mut options = Connect::new(id, state);
         (options.device, options.state_key, options.security.ca) =
             (device, state_key.map(Zeroizing::new), ca.map(Into::into));
+        options.require_encrypted_state = require_encrypted_state;
         options.gateway = gateway.unwrap_or(options.gateway);
         options.settings.invitations = Invitations::List;
         work(async move {

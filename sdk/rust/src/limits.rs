@@ -145,6 +145,9 @@ pub(crate) const NEW_ID_WAIT: Duration = Duration::from_secs(2);
 /// The same for a client whose last attempt to connect has failed. The gateway may have come back since.
 pub(crate) const NEW_ID_WAIT_OFFLINE: Duration = Duration::from_millis(200);
 
+/// The time from a write to the checkpoint that erases the old data from the state's files. It leaves the checkpoint half of the promised second.
+pub(crate) const CHECKPOINT_DELAY: Duration = Duration::from_millis(500);
+
 /// How long to wait for another process to release the state file.
 pub const STATE_FILE_WAIT: Duration = Duration::from_secs(5);
 

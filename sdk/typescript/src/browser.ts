@@ -7,7 +7,7 @@ import { share } from "./core/tabs.js"
 import { identify } from "./gateway.js"
 import { IndexedDbStore } from "./indexeddb-store.js"
 import type { ClientOptions } from "./options.js"
-import { seal, unseal } from "./sealed-store.js"
+import { checkKeyIsGiven, seal, unseal } from "./sealed-store.js"
 import type { Store } from "./store.js"
 
 export * from "./index.js"
@@ -26,6 +26,8 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   const { gateway = location.origin, id, token, state } = options
   const transport = createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)] })
   if (typeof state !== "string") return Client.open(state, transport, options)
+  // A tab that joins another tab's client opens no store.
+  checkKeyIsGiven(options.stateKey, options.requireEncryptedState)
   const unlocked = await IndexedDbStore.openUnlocked(state)
   const isAlone = await unseal(unlocked, options.stateKey)
     .then((store) => isOfFormat1(store, options))
@@ -36,7 +38,7 @@ export async function connect(options: ConnectOptions): Promise<Client> {
     // Another tab may have the lock from then on.
     abandoned.addEventListener("abort", () => store.close())
     if (abandoned.aborted) await store.close()
-    const sealed = await seal(store, options.stateKey).catch(async (error) => {
+    const sealed = await seal(store, options.stateKey, options.requireEncryptedState).catch(async (error) => {
       await store.close()
       throw error
     })

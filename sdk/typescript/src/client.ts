@@ -75,7 +75,7 @@ export class Client {
     let store = given
     try {
       check(options)
-      store = await seal(given, options.stateKey)
+      store = await seal(given, options.stateKey, options.requireEncryptedState)
       if (await isOfFormat1(store, options)) {
         if (options.device !== undefined || options.invitations === "ask") throw needsCore("`device` or `invitations`")
         return new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))

@@ -14,6 +14,8 @@ export interface ClientOptions {
   readonly invitations?: "accept" | "ask"
   /** 32 secret bytes with which the state is encrypted. A plain state is converted. From then on it cannot be opened without them. */
   readonly stateKey?: Uint8Array
+  /** Refuses a plain state with `STATE_UNKNOWN` instead of converting it, because nothing authenticates such a state. Needs `stateKey`. Default: false. */
+  readonly requireEncryptedState?: boolean
   /** 32 secret bytes that all devices of the person have. They then share verified keys, and encrypt their read positions. Not stored. */
   readonly accountKey?: Uint8Array
   /** A JWT, or a function that returns a valid one for every call. A development gateway needs none. */

@@ -36,13 +36,21 @@ export async function unseal(store: Store, appKey: Uint8Array | undefined): Prom
   return new SealedStore(store, key)
 }
 
+export function checkKeyIsGiven(appKey: Uint8Array | undefined, refusesPlain = false): void {
+  if (refusesPlain && !appKey) throw new ConcordatError("MALFORMED", "`requireEncryptedState` needs a `stateKey`")
+}
+
 /** The state in `store` for whoever holds the store. With a key, a plain state is converted in one write: after a crash it is all plain or all encrypted. */
-export async function seal(store: Store, appKey: Uint8Array | undefined): Promise<Store> {
+export async function seal(store: Store, appKey: Uint8Array | undefined, refusesPlain = false): Promise<Store> {
+  checkKeyIsGiven(appKey, refusesPlain)
   const found = await unseal(store, appKey)
   if (found !== store || !appKey) return found
+  const plain = await store.list("")
+  if (refusesPlain && plain.length > 0) {
+    throw new ConcordatError("STATE_UNKNOWN", "this state is not encrypted: if you trust it, open it once without `requireEncryptedState`")
+  }
   const salt = randomBytes(SALT_BYTES)
   const key = await derive(appKey, salt)
-  const plain = await store.list("")
   const changes = await encryptAll(key, plain)
   // Deleting also makes a store drop the old values that it may still have.
   for (const [name] of plain) changes.set(name, undefined)

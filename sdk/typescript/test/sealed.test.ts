@@ -30,6 +30,9 @@ test(`a plain file is converted, keeps nothing readable, and opens only with its
   await plain.close()
   assert.ok((await readFile(path)).includes(WORDS))
 
+  await assert.rejects(connect({ requireEncryptedState: true }), { reason: "MALFORMED" })
+  await assert.rejects(connect({ stateKey, requireEncryptedState: true }), { reason: "STATE_UNKNOWN" })
+
   const converted = await connect({ stateKey })
   assert.ok(!(await readFile(path)).includes(WORDS))
   await converted.group(id)?.send(`again: ${WORDS}${WORDS}`)
@@ -42,13 +45,22 @@ test(`a plain file is converted, keeps nothing readable, and opens only with its
   for (const stateKey of [randomBytes(16), "x".repeat(32), null]) await assert.rejects(connect({ stateKey }), { reason: "MALFORMED" })
   assert.deepEqual(await readFile(path), sealed)
 
-  const again = await connect({ stateKey })
+  const again = await connect({ stateKey, requireEncryptedState: true })
   const said = await again.group(id)?.messages()
   await again.close()
   assert.deepEqual(
     said?.map(({ text }) => text),
     [WORDS + WORDS, `again: ${WORDS}${WORDS}`],
   )
+})
+
+test("`requireEncryptedState` refuses a plain state and accepts a new one", async () => {
+  const [plain, empty] = [new MemoryStore(), new MemoryStore()]
+  await put(plain, "a", Buffer.from("one"))
+  await assert.rejects(seal(plain, stateKey, true), { reason: "STATE_UNKNOWN" })
+  assert.equal(await read(plain, "a"), "one")
+  await put(await seal(empty, stateKey, true), "a", Buffer.from("two"))
+  assert.equal(await read(await seal(empty, stateKey, true), "a"), "two")
 })
 
 test("a conversion is one write, and one that fails leaves the plain state", async () => {

@@ -34,6 +34,8 @@ pub struct Connect {
     pub state: PathBuf,
     /// 32 random bytes that encrypt the state. A plain state is converted.
     pub state_key: Option<Zeroizing<Vec<u8>>>,
+    /// Refuses a plain state with [`ErrorReason::StateUnknown`] instead of converting it. Needs `state_key`.
+    pub require_encrypted_state: bool,
     /// The address of the gateway. The default is `CONCORDAT_GATEWAY`, or else [`DEV_GATEWAY`].
     pub gateway: String,
     /// The CAs to trust, and the token or certificate.
@@ -50,6 +52,7 @@ impl Connect {
             device: None,
             state: state.into(),
             state_key: None,
+            require_encrypted_state: false,
             gateway: env::var("CONCORDAT_GATEWAY").unwrap_or_else(|_| DEV_GATEWAY.into()),
             security: Security::default(),
             settings: Settings::default(),
@@ -61,8 +64,8 @@ impl Connect {
         let id = ClientId::new(self.person.clone()).map_err(Error::malformed)?;
         let id =
             self.device.iter().try_fold(id, |id, device| id.with_device(device)).map_err(Error::malformed)?;
-        let mut store =
-            open(&self.state, self.state_key.as_ref().map(|key| secret("a state key", key)).transpose()?)?;
+        let key = self.state_key.as_ref().map(|key| secret("a state key", key)).transpose()?;
+        let mut store = open(&self.state, key, self.require_encrypted_state)?;
         let Some(identity) = Identity::load(&store)? else {
             Identity::create(&mut store, id, DEFAULT_CIPHERSUITE)?;
             return Ok((store, true));
@@ -79,9 +82,19 @@ impl Connect {
     }
 }
 
-fn open(path: &Path, key: Option<&[u8; 32]>) -> Result<Store, Error> {
+fn open(path: &Path, key: Option<&[u8; 32]>, must_be_encrypted: bool) -> Result<Store, Error> {
     Ok(match key {
+        None if must_be_encrypted => {
+            return Err(Error::new(
+                ErrorReason::Malformed,
+                "an encrypted state is required; pass a state key",
+            ));
+        }
         None => Store::open(path)?,
+        #[cfg(unix)]
+        Some(key) if must_be_encrypted => {
+            Store::open_encrypted_only(path, key, crate::limits::STATE_FILE_WAIT)?
+        }
         #[cfg(unix)]
         Some(key) => Store::open_encrypted(path, key)?,
         #[cfg(not(unix))]

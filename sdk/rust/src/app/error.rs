@@ -111,6 +111,7 @@ impl From<StoreError> for Error {
         let reason = match (&error, error.key_error()) {
             (_, Some(KeyError::Missing)) => ErrorReason::StateKeyMissing,
             (_, Some(KeyError::Wrong)) => ErrorReason::StateKeyWrong,
+            (_, Some(KeyError::NotEncrypted)) => ErrorReason::StateUnknown,
             (StoreError::InUse { .. }, _) => ErrorReason::StateInUse,
             (StoreError::Foreign { .. } | StoreError::NewerSchema { .. } | StoreError::IdentityExists, _) => {
                 ErrorReason::StateUnknown

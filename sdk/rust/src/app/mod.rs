@@ -205,6 +205,7 @@ impl App {
             running.stop().await;
         }
         self.dgroups().stop().await;
+        self.client().with_store(crate::Store::checkpoint_or_warn);
     }
 
     /// This device's client id, such as `ann;device=phone`.

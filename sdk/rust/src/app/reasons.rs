@@ -100,7 +100,7 @@ pub enum ErrorReason {
     /// Another process or tab uses the state.
     /// Close the other client, or give each client its own state.
     StateInUse,
-    /// The state belongs to another client, another program or a newer version.
+    /// The state belongs to another client, another program or a newer version, or it is plain although encryption is required.
     /// Choose another state, or upgrade the library.
     StateUnknown,
     /// The state cannot be opened or read.

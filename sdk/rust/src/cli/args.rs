@@ -26,6 +26,11 @@ pub(crate) struct Args {
     #[arg(long, env = "CONCORDAT_STATE_KEY_FILE", value_name = "FILE", global = true)]
     state_key_file: Option<PathBuf>,
 
+    /// Refuse an unencrypted state file instead of encrypting it, because anyone who can write the file could have
+    /// put it there. Needs --state-key-file.
+    #[arg(long, env = "CONCORDAT_REQUIRE_ENCRYPTED_STATE", global = true)]
+    pub(super) require_encrypted_state: bool,
+
     /// File with an account key that all your devices share, in the same format as the state key. Your
     /// devices use it to sync verified keys, and to encrypt read positions. The service cannot read that data.
     #[arg(long, env = "CONCORDAT_ACCOUNT_KEY_FILE", value_name = "FILE", global = true)]
@@ -64,6 +69,10 @@ impl Args {
 
     /// Reads the state file's encryption key, if one is configured.
     pub(super) fn state_key(&self) -> anyhow::Result<Option<Zeroizing<[u8; 32]>>> {
+        anyhow::ensure!(
+            self.state_key_file.is_some() || !self.require_encrypted_state,
+            "--require-encrypted-state needs a key: pass --state-key-file"
+        );
         self.state_key_file.as_deref().map(|file| Args::key_in(file, "state")).transpose()
     }
 

@@ -49,7 +49,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     let typed = args.command.talks().then(|| Typed::new(lines_of(std::io::stdin()).into()));
     let mut deadline = Instant::now() + STATE_FILE_WAIT;
     loop {
-        match open(&state, key.as_deref(), &args.command) {
+        match open(&state, key.as_deref(), &args) {
             Ok(store) => {
                 let session = Session::over(&args, &state, store)?.at(Screen::Own, typed);
                 return handover::serve_during(&session, perform(&args.command, &session)).await;
@@ -89,13 +89,14 @@ fn is_plain(state: &Path) -> bool {
 }
 
 /// Opens the state file. Only whoever makes an identity makes a file for it.
-fn open(state: &Path, key: Option<&[u8; 32]>, command: &Command) -> Result<Store, Error> {
-    let new = match command {
+fn open(state: &Path, key: Option<&[u8; 32]>, args: &Args) -> Result<Store, Error> {
+    let new = match &args.command {
         Command::Identity { name: Some(name), device } => Some(own_id(name, device.as_deref())?),
         _ if !state.exists() => return Err(Error::NoIdentity),
         _ => None,
     };
     let mut store = match key {
+        Some(key) if args.require_encrypted_state => Store::open_encrypted_only(state, key, Duration::ZERO)?,
         Some(key) => Store::open_encrypted_within(state, key, Duration::ZERO)?,
         None => Store::open_within(state, Duration::ZERO)?,
     };

@@ -19,7 +19,7 @@ impl Client {
     /// Deletes a DiMLS group and its messages locally. The group must have no open session. Other members are
     /// not notified.
     pub fn forget_dgroup(&self, dgroup: &DgroupId) -> Result<(), Error> {
-        self.with_store(|store| store.forget_dgroup(dgroup))?;
+        self.with_store(|store| store.forget_dgroup(dgroup).inspect(|()| store.checkpoint_or_warn()))?;
         self.announce(AnyGroupId::Dimls(*dgroup), Scope::State);
         Ok(())
     }
@@ -59,6 +59,10 @@ impl Records for Client {
         })?;
         self.announce(AnyGroupId::Dimls(*dgroup), Scope::Timeline);
         Ok(())
+    }
+
+    fn apply_deferred(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError> {
+        self.with_store(|store| store.apply_deferred(dgroup, changes))
     }
 
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError> {

@@ -11,7 +11,10 @@ use concordat_proto::{
     log::v1 as pb,
 };
 use futures::{FutureExt, StreamExt};
-use group_log::{ChainError, EntryId, GroupId, fork::BranchEntry};
+use group_log::{
+    ChainError, Content, EntryId, GroupId,
+    fork::{BranchEntry, Item},
+};
 use prost::Message;
 use service_kit::backoff::Backoff;
 
@@ -21,7 +24,7 @@ use crate::{
     error::Error,
     limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BESIDE_CURSOR, KNOWN_BRANCH_ENTRIES},
     runtime::{Instant, timeout},
-    store::{Delivered, GroupRecord, Status, branch_entries},
+    store::{Delivered, Durability, GroupRecord, Status, branch_entries},
     transport::{CallError, CallStream},
     wire,
 };
@@ -40,6 +43,11 @@ fn owed_leaves(entry: &pb::Entry) -> Vec<u32> {
         Some(pb::content::Content::Side(side)) => side.owed_leaf_indices.clone(),
         _ => Vec::new(),
     }
+}
+
+/// Reading back an own message tells the app nothing new, and is simply repeated after a power loss. It must not add a sync to each send.
+fn durability(are_own_messages: bool) -> Durability {
+    if are_own_messages { Durability::Deferred } else { Durability::Synced }
 }
 
 /// What one subscription has said so far.
@@ -126,7 +134,13 @@ impl Client {
 
     fn apply_batch(&self, group: &GroupId, batch: &[Followed]) -> Result<(), Error> {
         let me = self.id();
-        let all = self.with(group, |work| batch.iter().try_for_each(|followed| work.apply(followed, me)));
+        let are_own_messages = batch.iter().all(|Followed { entry, .. }| {
+            entry.author.as_ref() == Some(me)
+                && matches!(entry.item, Item::Content(Content::Application { .. }))
+        });
+        let all = self.with_durability(durability(are_own_messages), group, |work| {
+            batch.iter().try_for_each(|followed| work.apply(followed, me))
+        });
         let Err(error) = all else { return Ok(()) };
         if batch.len() > 1 {
             return batch.iter().try_for_each(|one| self.apply_batch(group, std::slice::from_ref(one)));
@@ -198,7 +212,11 @@ impl Client {
             let encoded = entry.encode_to_vec();
             entries.push((BranchEntry::try_from(entry)?, encoded));
         }
-        self.with_branches(group, |work| {
+        let are_own_messages = entries
+            .iter()
+            .all(|(entry, _)| entry.author == *me && matches!(entry.content, Content::Application { .. }));
+        self.with_durability(durability(are_own_messages), group, |work| {
+            let work = work.branching()?;
             for (entry, encoded) in &entries {
                 branches::learn(work, entry, encoded, me)?;
             }

@@ -16,7 +16,7 @@ use crate::{
     error::Error,
     intents::{Action, Goal, Log},
     limits::GAP_ATTEMPTS,
-    store::{OutboxItem, Status, outbox::Special},
+    store::{Durability, OutboxItem, Status, Store, outbox::Special},
 };
 
 /// A sent message. It is in the log or, in a DeMLS group without a quorum, on a branch.
@@ -81,14 +81,26 @@ impl Client {
         self.enqueue(group, body, is_quiet.then_some(Special::Quiet))
     }
 
-    /// Speaking in a group accepts its invitation.
+    /// Adds a message to the outbox, durably.
     pub(super) fn enqueue(
         &self,
         group: &GroupId,
         body: Vec<u8>,
         special: Option<Special>,
     ) -> Result<u64, Error> {
-        let (accepted_at, id) = self.with(group, |work| {
+        self.with_store(Store::start_log)?;
+        self.enqueue_with(Durability::Synced, group, body, special)
+    }
+
+    /// Speaking in a group accepts its invitation.
+    fn enqueue_with(
+        &self,
+        durability: Durability,
+        group: &GroupId,
+        body: Vec<u8>,
+        special: Option<Special>,
+    ) -> Result<u64, Error> {
+        let (accepted_at, id) = self.with_durability(durability, group, |work| {
             Ok((work.record.unconfirmed.then_some(work.record.seq), work.enqueue(body, special)?))
         })?;
         if let Some(Err(error)) = accepted_at.map(|seq| self.share_consent(group, seq)) {
@@ -120,8 +132,13 @@ impl Client {
             self.catch_up_or_resync(group).await?;
             self.with(group, |work| work.check_active())?;
         }
-        let id = self.enqueue(group, body, special)?;
-        self.drive(group, Goal::Messages(Some(id))).await?;
+        // The only sync of a send is that of the transaction which encrypts the message, and it covers this one.
+        let id = self.enqueue_with(Durability::Deferred, group, body, special)?;
+        if let Err(error) = self.drive(group, Goal::Messages(Some(id))).await {
+            // The caller relies on the outbox, and the message may not have been encrypted.
+            self.with_store(Store::checkpoint_or_warn);
+            return Err(error);
+        }
         let sent = self.with_store(|store| store.sent_message(group, id))?;
         sent.map(|(seq, epoch)| Sent { seq, epoch }).ok_or_else(|| {
             Error::NotMember("the message was cancelled, or not sent before membership ended".into())
@@ -181,7 +198,10 @@ impl Client {
                 return Ok(Flow::Setback(None));
             }
             Ok(outcome) => {
-                self.with(group, |work| work.answered(item, &outcome, self.id()))?;
+                // After a power loss the item is back in the outbox with the same ciphertext, which the log recognizes.
+                self.with_durability(Durability::Deferred, group, |work| {
+                    work.answered(item, &outcome, self.id())
+                })?;
                 return Ok(Flow::Progress);
             }
             Err(error) => error,

@@ -89,7 +89,7 @@ use crate::{
     },
     open::OpenGroups,
     runtime,
-    store::{self, GroupRecord, Notice, Store, StoredMessage, groups},
+    store::{self, Durability, GroupRecord, Notice, SharedStore, Store, StoredMessage, groups},
     timeline::Kind,
     transport::{CallError, Transport},
     work::{GroupView, Saved, Work},
@@ -138,7 +138,7 @@ pub struct Client {
 }
 
 struct Inner {
-    store: Mutex<Store>,
+    store: SharedStore,
     /// Used only while the store is locked.
     open: Mutex<OpenGroups>,
     identity: Identity,
@@ -218,7 +218,7 @@ impl Client {
         transport.set_device(identity.device_proof());
         let next_expiry = watch::Sender::new(store::timeline::next_expiry(store.db())?);
         let inner = Inner {
-            store: Mutex::new(store),
+            store: SharedStore::new(store),
             open: Mutex::default(),
             identity,
             crypto: Arc::default(),
@@ -446,7 +446,7 @@ impl Client {
     /// Works on the store. Disk and cryptography take their time, so other tasks get a thread of their own meanwhile where there are
     /// several.
     pub(crate) fn with_store<T>(&self, work: impl FnOnce(&mut Store) -> T) -> T {
-        runtime::block(|| work(&mut lock(&self.inner.store)))
+        runtime::block(|| self.inner.store.with(work))
     }
 
     /// Loads a group, works on it, and stores all of it; or nothing, if the work fails.
@@ -455,11 +455,21 @@ impl Client {
         group: &GroupId,
         work: impl FnOnce(&mut Work<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        self.with_durability(Durability::Synced, group, work)
+    }
+
+    /// Like [`with`](Self::with), with a choice of durability.
+    fn with_durability<T>(
+        &self,
+        durability: Durability,
+        group: &GroupId,
+        work: impl FnOnce(&mut Work<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut has_notices = false;
         let (result, saved) = self.with_store(|store| {
             let mut groups = lock(&self.inner.open);
             let open = groups.take(group);
-            let (result, (mut saved, open)) = store.transaction(|db| {
+            let (result, (mut saved, open)) = store.transaction_with(durability, |db| {
                 let mut loaded =
                     Work::load(db, &self.inner.crypto, group, open)?.ok_or(Error::UnknownGroup)?;
                 self.mark_attended(Some(group), &mut loaded.intents);
@@ -489,17 +499,15 @@ impl Client {
         group: &GroupId,
         work: impl FnOnce(&mut BranchWork<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.with(group, |loaded| match loaded {
-            Work::Branching(loaded) => work(loaded),
-            Work::Single(_) => Err(Error::Protocol("an answer that only DeMLS groups get".into())),
-        })
+        self.with(group, |loaded| work(loaded.branching()?))
     }
 
     /// Begins, replaces or deletes groups. None stays open.
     fn transaction<T>(&self, work: impl FnOnce(&Connection) -> Result<T, Error>) -> Result<T, Error> {
         self.with_store(|store| {
             lock(&self.inner.open).clear();
-            store.transaction(|db| work(db))
+            // An app may exit right after it has deleted a group or the account, without closing the client.
+            store.transaction(|db| work(db)).inspect(|_| store.checkpoint_or_warn())
         })
     }
 

@@ -10,7 +10,7 @@ use super::{DgroupMessage, record};
 use crate::{
     AnyGroupId,
     store::{
-        Place, Store, StoreError, conversations, messages, pages,
+        Durability, Place, Store, StoreError, conversations, messages, pages,
         timeline::{self, NewRow},
     },
 };
@@ -89,6 +89,12 @@ pub trait Records {
         changes: &[Change],
         _: &[TimelineMessage],
     ) -> Result<(), RecordsError> {
+        self.apply(dgroup, changes)
+    }
+
+    /// Stores all changes atomically. The session can recover from their loss, so they need not be durable before the next
+    /// [`apply`](Records::apply).
+    fn apply_deferred(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError> {
         self.apply(dgroup, changes)
     }
 
@@ -179,32 +185,13 @@ impl Records for Store {
         changes: &[Change],
         messages: &[TimelineMessage],
     ) -> Result<(), RecordsError> {
-        let write = |tx: &rusqlite::Transaction<'_>| -> Result<(), StoreError> {
-            tx.execute_batch(
-                "CREATE TABLE IF NOT EXISTS dimls_records (
-                     dgroup BLOB NOT NULL,
-                     part INTEGER NOT NULL,
-                     key BLOB NOT NULL,
-                     value BLOB NOT NULL,
-                     PRIMARY KEY (dgroup, part, key)
-                 ) WITHOUT ROWID",
-            )?;
-            let mut put = tx.prepare_cached(
-                "INSERT INTO dimls_records (dgroup, part, key, value) VALUES (?1, ?2, ?3, ?4)
-                 ON CONFLICT (dgroup, part, key) DO UPDATE SET value = excluded.value",
-            )?;
-            let mut delete =
-                tx.prepare_cached("DELETE FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key = ?3")?;
-            for Change { part, key, value } in changes {
-                match value {
-                    Some(value) => put.execute(params![dgroup.0, part, key, value.as_slice()])?,
-                    None => delete.execute(params![dgroup.0, part, key])?,
-                };
-            }
-            messages.iter().try_for_each(|new| add_to_timeline(tx, dgroup, new))?;
-            conversations::catch_up(tx, &AnyGroupId::Dimls(*dgroup))
-        };
-        self.transaction(write).map_err(RecordsError::new)
+        self.start_log().map_err(RecordsError::new)?;
+        self.transaction(|tx| write(tx, dgroup, changes, messages)).map_err(RecordsError::new)
+    }
+
+    fn apply_deferred(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError> {
+        self.transaction_with(Durability::Deferred, |tx| write(tx, dgroup, changes, &[]))
+            .map_err(RecordsError::new)
     }
 
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError> {
@@ -239,6 +226,37 @@ impl Store {
             timeline::forget(tx, &AnyGroupId::Dimls(*dgroup))
         })
     }
+}
+
+fn write(
+    tx: &Connection,
+    dgroup: &DgroupId,
+    changes: &[Change],
+    messages: &[TimelineMessage],
+) -> Result<(), StoreError> {
+    tx.execute_batch(
+        "CREATE TABLE IF NOT EXISTS dimls_records (
+             dgroup BLOB NOT NULL,
+             part INTEGER NOT NULL,
+             key BLOB NOT NULL,
+             value BLOB NOT NULL,
+             PRIMARY KEY (dgroup, part, key)
+         ) WITHOUT ROWID",
+    )?;
+    let mut put = tx.prepare_cached(
+        "INSERT INTO dimls_records (dgroup, part, key, value) VALUES (?1, ?2, ?3, ?4)
+         ON CONFLICT (dgroup, part, key) DO UPDATE SET value = excluded.value",
+    )?;
+    let mut delete =
+        tx.prepare_cached("DELETE FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key = ?3")?;
+    for Change { part, key, value } in changes {
+        match value {
+            Some(value) => put.execute(params![dgroup.0, part, key, value.as_slice()])?,
+            None => delete.execute(params![dgroup.0, part, key])?,
+        };
+    }
+    messages.iter().try_for_each(|new| add_to_timeline(tx, dgroup, new))?;
+    conversations::catch_up(tx, &AnyGroupId::Dimls(*dgroup))
 }
 
 fn add_to_timeline(

@@ -60,8 +60,7 @@ pub enum StoreError {
     Sqlite(rusqlite::Error),
 }
 
-/// The reason why an encrypted state file cannot be opened. No data is lost: the file still opens with the
-/// correct key.
+/// The reason why a state file and the given key do not match. No data is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
@@ -71,6 +70,9 @@ pub enum KeyError {
     /// The wrong key was given.
     #[error("it is encrypted with another key")]
     Wrong,
+    /// The state is not encrypted, and the app does not allow a conversion.
+    #[error("it is not encrypted")]
+    NotEncrypted,
 }
 
 impl KeyError {
@@ -87,6 +89,9 @@ impl KeyError {
 
 fn advice(source: &std::io::Error) -> &'static str {
     match KeyError::within(source) {
+        Some(KeyError::NotEncrypted) => {
+            "if you trust the file, open it once without requiring an encrypted state"
+        }
         Some(_) => "provide the key that it was encrypted with",
         None => "choose another with --state",
     }

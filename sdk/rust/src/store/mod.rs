@@ -5,7 +5,8 @@
 //! with everything that belongs to it: cursor, head, pending commit, intents, outbox and decrypted messages. A crash leaves the state before
 //! or the state after, never half.
 //!
-//! What is deleted is gone: pages are overwritten (`secure_delete`), and the rollback journal is cut to nothing at every commit.
+//! What is deleted is gone: pages are overwritten (`secure_delete`), and a checkpoint empties the write-ahead log. A [`Store`] by itself
+//! checkpoints after every transaction. A [`Client`](crate::Client) does so within a second, and when it is dropped.
 
 pub(crate) mod account;
 pub(crate) mod admins;
@@ -30,13 +31,19 @@ pub(crate) mod outbox;
 pub(crate) mod pages;
 mod records;
 mod schema;
+mod shared;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod timeline;
 mod uint;
 mod version_9;
+mod wal;
 
-use std::{fmt, path::Path, time::Duration};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
@@ -58,12 +65,27 @@ pub(crate) use self::{
     history::Rank,
     messages::NewMessage,
     records::{Position, Resync},
+    shared::SharedStore,
 };
 use crate::limits::STATE_FILE_WAIT;
 
 /// One client's state file, open and locked.
 pub struct Store {
     db: Connection,
+    /// `None` in memory and in WebAssembly.
+    wal: Option<wal::Wal>,
+    /// A [`SharedStore`] schedules the checkpoints.
+    is_shared: bool,
+}
+
+/// When a transaction reaches the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Durability {
+    /// Before its commit returns.
+    Synced,
+    /// With the next synced transaction or checkpoint. Only for changes that the client can recover after a power loss, and never for
+    /// the use of a key.
+    Deferred,
 }
 
 impl Store {
@@ -75,49 +97,58 @@ impl Store {
 
     /// Like [`open`](Store::open), with another time to wait.
     pub fn open_within(path: &Path, wait: Duration) -> Result<Store, StoreError> {
-        #[cfg(not(target_family = "wasm"))]
-        create_private(path)?;
-        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let db = Connection::open_with_flags(path, flags).map_err(|e| StoreError::open(path, e))?;
-        Self::prepare(db, wait).map_err(|error| match error {
-            #[cfg(unix)]
-            StoreError::Damaged { .. } if encrypted::is_encrypted(path) => KeyError::Missing.at(path),
-            error => error.named(path),
-        })
+        let mut db = connect(path, wait)?;
+        if !wal::is_in_wal_mode(&db)? {
+            use_rollback_journal(&db)?;
+        }
+        // First, so that another program's database is not switched to a write-ahead log.
+        schema::migrate(&mut db).map_err(|error| error.named(path))?;
+        if cfg!(target_family = "wasm") {
+            return Ok(Store::without_wal(db));
+        }
+        Store::with_wal(db, path, wal::WAL)
     }
 
     /// A store that lives as long as the process.
     pub fn in_memory() -> Result<Store, StoreError> {
-        Self::prepare(Connection::open_in_memory()?, Duration::ZERO)
-    }
-
-    fn prepare(mut db: Connection, wait: Duration) -> Result<Store, StoreError> {
-        db.busy_timeout(wait)?;
-        // Reading one message of a DeMLS group uses more statements than the default of 16.
-        db.set_prepared_statement_cache_capacity(128);
-        // Exclusive from the first access on, so that two processes never work on one state.
-        db.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
-        db.pragma_update(None, "journal_mode", "TRUNCATE")?;
-        db.pragma_update(None, "synchronous", "FULL")?;
-        // On Apple's systems a plain fsync leaves the data in the disk's cache.
-        db.pragma_update(None, "fullfsync", "ON")?;
-        db.pragma_update(None, "secure_delete", "ON")?;
-        db.pragma_update(None, "temp_store", "MEMORY")?;
-        db.pragma_update(None, "foreign_keys", "ON")?;
+        let mut db = Connection::open_in_memory()?;
+        configure(&db, Duration::ZERO)?;
         schema::migrate(&mut db)?;
-        Ok(Store { db })
+        Ok(Store::without_wal(db))
     }
 
-    /// Runs `work` in one transaction: all of it is stored, or nothing if it fails.
+    fn without_wal(db: Connection) -> Store {
+        Store { db, wal: None, is_shared: false }
+    }
+
+    /// Runs `work` in one synced transaction: all of it is stored, or nothing if it fails.
     pub(crate) fn transaction<T, E: From<StoreError>>(
         &mut self,
         work: impl FnOnce(&rusqlite::Transaction<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let tx = self.db.transaction_with_behavior(TransactionBehavior::Immediate);
-        let tx = tx.map_err(StoreError::from)?;
-        let result = work(&tx)?;
-        tx.commit().map_err(StoreError::from)?;
-        Ok(result)
+        self.transaction_with(Durability::Synced, work)
+    }
+
+    /// Like [`transaction`](Store::transaction), with a choice of durability.
+    pub(crate) fn transaction_with<T, E: From<StoreError>>(
+        &mut self,
+        durability: Durability,
+        work: impl FnOnce(&rusqlite::Transaction<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.set_durability(durability)?;
+        let result = (|| {
+            let tx = self.db.transaction_with_behavior(TransactionBehavior::Immediate);
+            let tx = tx.map_err(StoreError::from)?;
+            let result = work(&tx)?;
+            tx.commit().map_err(StoreError::from)?;
+            Ok(result)
+        })();
+        // For single statements outside a transaction. If it fails, the next transaction tries again and reports the error.
+        _ = self.set_durability(Durability::Synced);
+        if !self.is_shared {
+            self.checkpoint_or_warn();
+        }
+        result
     }
 
     pub(crate) fn db(&self) -> &Connection {
@@ -129,6 +160,56 @@ impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Store")
     }
+}
+
+/// Opens and locks a plain state, without changing it.
+fn connect(path: &Path, wait: Duration) -> Result<Connection, StoreError> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    #[cfg(target_family = "wasm")]
+    let db = Connection::open_with_flags(path, flags);
+    #[cfg(not(target_family = "wasm"))]
+    let db = {
+        use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+        create_private(path)?;
+        // A power loss can take the whole sector that is being written. With `psow=0` SQLite pads each synced commit in the log to the
+        // end of its sector, so that no later write touches it.
+        let name = percent_encode(path.as_os_str().as_encoded_bytes(), NON_ALPHANUMERIC);
+        Connection::open_with_flags(format!("file:{name}?psow=0"), flags | OpenFlags::SQLITE_OPEN_URI)
+    };
+    let db = db.map_err(|error| StoreError::open(path, error))?;
+    let locked = configure(&db, wait).and_then(|()| Ok(db.execute_batch("BEGIN EXCLUSIVE; ROLLBACK")?));
+    match locked {
+        Ok(()) => Ok(db),
+        #[cfg(unix)]
+        Err(StoreError::Damaged { .. }) if encrypted::is_encrypted(path) => Err(KeyError::Missing.at(path)),
+        Err(error) => Err(error.named(path)),
+    }
+}
+
+fn configure(db: &Connection, wait: Duration) -> Result<(), StoreError> {
+    db.busy_timeout(wait)?;
+    // Reading one message of a DeMLS group uses more statements than the default of 16.
+    db.set_prepared_statement_cache_capacity(128);
+    // Exclusive from the first access on, so that two processes never work on one state. The log then needs no `-shm` file.
+    db.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
+    db.pragma_update(None, "synchronous", "FULL")?;
+    // On Apple's systems a plain fsync leaves the data in the disk's cache.
+    db.pragma_update(None, "fullfsync", "ON")?;
+    db.pragma_update(None, "secure_delete", "ON")?;
+    db.pragma_update(None, "temp_store", "MEMORY")?;
+    db.pragma_update(None, "foreign_keys", "ON")?;
+    Ok(())
+}
+
+/// Uses a journal that keeps no old pages after a commit. A write-ahead log is checkpointed and deleted.
+fn use_rollback_journal(db: &Connection) -> Result<(), StoreError> {
+    Ok(db.pragma_update(None, "journal_mode", "TRUNCATE")?)
+}
+
+fn beside(path: &Path, ending: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(ending);
+    name.into()
 }
 
 /// Creates the file with access for its owner only, so that secrets are never readable in between.

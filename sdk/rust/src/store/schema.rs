@@ -259,12 +259,11 @@ const VERSIONS: [&str; 11] = [
     ",
 ];
 
-/// Brings the file to the newest version.
-pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
-    let tx = db.transaction_with_behavior(TransactionBehavior::Exclusive)?;
-    let version: i32 = tx.pragma_query_value(None, "user_version", |row| row.get(0))?;
-    let application: i32 = tx.pragma_query_value(None, "application_id", |row| row.get(0))?;
-    let tables: i64 = tx.query_row("SELECT count(*) FROM sqlite_master", [], |row| row.get(0))?;
+/// Returns the file's version. Fails if the file belongs to another application or to a newer program.
+pub(super) fn check(db: &Connection) -> Result<i32, StoreError> {
+    let version: i32 = db.pragma_query_value(None, "user_version", |row| row.get(0))?;
+    let application: i32 = db.pragma_query_value(None, "application_id", |row| row.get(0))?;
+    let tables: i64 = db.query_row("SELECT count(*) FROM sqlite_master", [], |row| row.get(0))?;
     let known = VERSIONS.len() as i32;
     if application != APPLICATION_ID && (application != 0 || version != 0 || tables != 0) {
         return Err(StoreError::Foreign { expected: APPLICATION_ID, got: application });
@@ -272,6 +271,13 @@ pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
     if version > known {
         return Err(StoreError::NewerSchema { known, got: version });
     }
+    Ok(version)
+}
+
+/// Brings the file to the newest version.
+pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
+    let tx = db.transaction_with_behavior(TransactionBehavior::Exclusive)?;
+    let (version, known) = (check(&tx)?, VERSIONS.len() as i32);
     for script in VERSIONS.iter().skip(version.max(0) as usize) {
         tx.execute_batch(script)?;
     }
@@ -286,10 +292,14 @@ pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
     }
     if version != known {
         tx.pragma_update(None, "application_id", APPLICATION_ID)?;
-        tx.pragma_update(None, "user_version", known)?;
+        write_version(&tx)?;
     }
     tx.commit()?;
     Ok(())
+}
+
+pub(super) fn write_version(db: &Connection) -> Result<(), StoreError> {
+    Ok(db.pragma_update(None, "user_version", VERSIONS.len() as i32)?)
 }
 
 #[cfg(test)]

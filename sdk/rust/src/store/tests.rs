@@ -117,11 +117,11 @@ fn a_crash_in_the_middle_of_writing_leaves_what_was_before() {
             tx.execute("DELETE FROM groups", [])?;
             // What a process that dies here leaves behind.
             fs::copy(&path, &copy).unwrap();
-            fs::copy(path.with_file_name("state-journal"), copy.with_file_name("copy-journal")).unwrap();
+            fs::copy(path.with_file_name("state-wal"), copy.with_file_name("copy-wal")).unwrap();
             Ok(())
         })
         .unwrap();
-    assert_ne!(fs::read(&path).unwrap(), fs::read(&copy).unwrap());
+    assert!(fs::metadata(copy.with_file_name("copy-wal")).unwrap().len() > 50_000);
     let restarted = Store::open(&copy).unwrap();
     let loaded = restarted.load_group(&group()).unwrap().unwrap();
     assert_eq!(loaded.values, values(&[("a", &old), ("b", &old)]));

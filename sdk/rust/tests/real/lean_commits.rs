@@ -52,8 +52,8 @@ async fn members_get_the_commit_alone_and_joiners_the_whole_tree_also_at_a_new_g
         drop(others);
         let open =
             |service: &Service, name| service.open(service.store(name, name), name, Options::default());
-        // Several checkpoints, and each place between two of them.
-        for round in 0..10 {
+        // Enough commits to reach the next checkpoint, so that the head is at every distance from one.
+        for round in 0..24 {
             open(&service, ["ann", "bob"][round % 2]).update(&group).await.unwrap();
             assert_eq!(members_in_group_info(&*service.transport("cy"), &group).await, 8, "{kind:?}");
             service = service.replace_gateway(&format!("gateway-{round}")).await;
@@ -65,7 +65,7 @@ async fn members_get_the_commit_alone_and_joiners_the_whole_tree_also_at_a_new_g
         cy.send(&group, "back").await.unwrap();
         assert_eq!(read(&ann, &group).await, ["cy: back"]);
         let commits = commits(&*service.transport("ann"), &group).await;
-        assert_eq!(commits.len(), 14);
+        assert_eq!(commits.len(), 28);
         for commit in commits {
             assert_eq!(commit, Commit { message: commit.message.clone(), ..Commit::default() }, "{kind:?}");
         }
@@ -74,27 +74,59 @@ async fn members_get_the_commit_alone_and_joiners_the_whole_tree_also_at_a_new_g
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_library_commits_lean_or_whole_and_a_forged_group_info_is_refused() {
+async fn another_library_commits_lean_or_whole_and_a_forged_group_info_is_never_served() {
     let service = Service::start().await;
     let (calls, none) = (service.transport("mal"), ExtensionList::new);
     let group = GroupId::new(&b"mal's"[..]).unwrap();
     let mut mls = person("mal").create_group_with_id(b"mal's".to_vec(), none(), none(), None).unwrap();
     calls.create_group(create(&mls)).await.unwrap();
-    for is_lean in [true, false, true] {
+    let mut commit = || {
         let message = bytes(&mls.commit(Vec::new()).unwrap().commit_message);
         mls.apply_pending_commit().unwrap();
         let whole = create(&mls).group_info;
-        let mut lean = without_tree(&whole).unwrap();
-        let submit = |group_info| {
-            calls.submit(SubmitRequest { message: message.clone(), group_info, ..Default::default() })
-        };
-        let group_info = if is_lean { lean.clone().into() } else { whole.clone() };
-        *lean.last_mut().unwrap() ^= 1;
-        let refusal = submit(lean.into()).await.unwrap_err();
+        let (lean, mut forged) = (without_tree(&whole).unwrap(), without_tree(&whole).unwrap());
+        *forged.last_mut().unwrap() ^= 1;
+        [whole, lean.into(), forged.into()].map(|group_info| SubmitRequest {
+            message: message.clone(),
+            group_info,
+            ..Default::default()
+        })
+    };
+    let served = async || {
+        calls
+            .get_group_info(group.to_bytes())
+            .await
+            .map(|answer| answer.group_info)
+            .map_err(|error| error.reason)
+    };
+    let assert_refused = |refusal: mls_client::CallError| {
         assert_eq!((refusal.reason, &refusal.facts["field"][..]), (Some(Reason::Malformed), "group_info"));
-        assert!(matches!(submit(group_info).await.unwrap(), Outcome::Accepted(_)));
-        assert_eq!(calls.get_group_info(group.to_bytes()).await.unwrap().group_info, whole);
-        assert_eq!(commits(&*calls, &group).await.last().unwrap().group_info.is_empty(), is_lean);
+    };
+
+    // A member's first commit is checked at once.
+    let [whole, lean, forged] = commit();
+    assert_refused(calls.submit(forged).await.unwrap_err());
+    assert!(matches!(calls.submit(lean).await.unwrap(), Outcome::Accepted(_)));
+    assert_eq!(served().await, Ok(whole.group_info));
+    assert!(commits(&*calls, &group).await.last().unwrap().group_info.is_empty());
+
+    let [whole, ..] = commit();
+    assert!(matches!(calls.submit(whole.clone()).await.unwrap(), Outcome::Accepted(_)));
+    assert_eq!(served().await, Ok(whole.group_info.clone()));
+    assert_eq!(commits(&*calls, &group).await.last().unwrap().group_info, whole.group_info);
+
+    // Later key updates are checked when their GroupInfo is requested, or when one of them has to become a checkpoint.
+    for deferred in 0.. {
+        let [whole, lean, forged] = commit();
+        if let Err(refusal) = calls.submit(forged).await {
+            assert_refused(refusal);
+            assert!(matches!(calls.submit(lean).await.unwrap(), Outcome::Accepted(_)));
+            assert_eq!(served().await, Ok(whole.group_info));
+            assert!(deferred > 0);
+            break;
+        }
+        assert_eq!(served().await, Err(Some(Reason::GroupInfoBehind)));
+        assert!(deferred <= 128, "no commit became a checkpoint");
     }
     service.stop().await;
 }

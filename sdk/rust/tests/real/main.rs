@@ -9,6 +9,8 @@ mod demls_retention;
 mod devices;
 mod dimls_commands;
 mod dimls_gateways;
+#[cfg(target_os = "linux")]
+mod durability;
 mod forks;
 mod gateway;
 mod lean_commits;

@@ -158,6 +158,10 @@ async fn a_state_is_encrypted_with_the_first_key_and_needs_it_from_then_on() {
     });
     has(&ann.fail(&["status", &short]).await, "is not a valid key file");
 
+    has(&ann.fail(&["status", "--require-encrypted-state"]).await, "needs a key");
+    has(&ann.fail(&["status", &right, "--require-encrypted-state"]).await, "it is not encrypted");
+    assert!(shows("in plain sight"));
+
     let mut watch = ann.spawn(&["watch", &right]);
     let mut shown = lines(watch.stdout.take());
     read_until(&mut shown, "you: in plain sight").await;
@@ -166,7 +170,7 @@ async fn a_state_is_encrypted_with_the_first_key_and_needs_it_from_then_on() {
     has(&ann.fail(&["history"]).await, "--state-key-file");
     has(&ann.fail(&["history", &wrong]).await, "another key");
 
-    // The disk is full in the middle of the journal's second block.
+    // The disk is full after the header of the write-ahead log.
     #[cfg(target_os = "linux")]
     {
         crate::commands::on(&watch, "prlimit", &["--fsize=6000:", "--pid"]).await;
@@ -176,7 +180,7 @@ async fn a_state_is_encrypted_with_the_first_key_and_needs_it_from_then_on() {
     }
     watch.kill().await.unwrap();
     assert!(!["annabelle", "in plain sight", "under cover"].into_iter().any(shows));
-    let history = ann.run(&["history", &right]).await;
+    let history = ann.run(&["history", &right, "--require-encrypted-state"]).await;
     has(&history, "you: under cover");
     assert!(!history.contains("lost"), "{history}");
     service.stop().await;

@@ -155,6 +155,8 @@ fn all_members_have_the_same_timeline_after_random_partitions() {
             BTreeSet::from_iter(expected.iter().map(|item| &item.id)),
             posted.iter().map(|(id, _)| id).collect()
         );
+        // The time within which a client erases deleted messages from its files.
+        sleep(Duration::from_secs(1)).await;
         for (id, text) in posted {
             let is_deleted = groups[0].item(&id).unwrap().unwrap().is_deleted;
             NAMES

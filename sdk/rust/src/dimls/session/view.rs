@@ -133,13 +133,14 @@ impl<R: Records> Session<R> {
         if done.is_empty() {
             return Ok(());
         }
-        self.operate(|session| {
-            for seq in done {
-                session.outbox.remove(&seq);
-                session.changes.push(record::delete(OUTBOX, seq));
-            }
-            Ok(())
-        })
+        if self.poisoned {
+            return Err(DimlsError::Poisoned);
+        }
+        // After a power loss the same items are submitted again, and gateways ignore duplicates.
+        let changes: Vec<_> = done.into_iter().map(|seq| record::delete(OUTBOX, seq)).collect();
+        self.records.apply_deferred(&self.id, &changes)?;
+        self.outbox.retain(|waiting, _| *waiting > seq);
+        Ok(())
     }
 
     /// Returns up to `most` received messages with numbers greater than `after`.

@@ -1,7 +1,7 @@
 //! A state file that is encrypted with a key from the app.
 //!
 //! The file is a header (`MAGIC`, the format, a salt, a value that shows whether a key is the right one) and SQLite's pages, each sealed by itself
-//! ([`blocks`]). Its rollback journal is sealed in the same way. Without the key one learns the size, and which pages change. A page that
+//! ([`blocks`]). Its write-ahead log is sealed in the same way. Without the key one learns the size, and which pages change. A page that
 //! was altered or moved is noticed when it is read. An older copy of the file, or of a page in its place, is not.
 
 mod blocks;
@@ -11,19 +11,22 @@ mod vfs;
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Read},
+    io,
     os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
-    path::{Path, PathBuf},
+    path::Path,
     thread,
     time::{Duration, Instant},
 };
 
+use rusqlite::Connection;
 use rustix::fs::{FlockOperation, flock};
 
 use self::blocks::{BLOCK_BYTES, Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC};
-use super::{KeyError, Store, StoreError};
+use super::{KeyError, Store, StoreError, beside, configure, connect, schema, use_rollback_journal};
 
-/// Ends the name of the journal. Not SQLite's own ending: a program without the key would take the journal for garbage, and empty it.
+/// Ends the name of the write-ahead log. Not SQLite's own ending: a program without the key would take the log for garbage, and delete it.
+const LOG: &str = "-redo";
+/// Ends the name of the rollback journal of formats 1 and 2.
 const JOURNAL: &str = "-undo";
 /// Ends the name of the copy of a plain or older state, until it takes that one's place.
 const UNFINISHED: &str = "-encrypting";
@@ -46,26 +49,55 @@ impl Store {
 
     /// Like [`open_encrypted`](Store::open_encrypted), but waits up to `wait` for the file's lock.
     pub fn open_encrypted_within(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
-        // SQLite looks first: to open and close a plain state here would drop the lock of a `Store` that this process has on it.
-        match Store::open_within(path, wait) {
-            Ok(plain) => convert(plain, path, key, None)?,
-            Err(error) if error.key_error().is_some() => {}
-            Err(error) => return Err(error),
-        }
-        // Once for an older format, and once because another process has replaced that file while this one waited for it.
-        for _ in 0..3 {
-            match open(path, key, wait)? {
-                Some((store, FORMAT)) => return Ok(store),
-                Some((store, older)) => convert(store, path, key, Some(older))?,
-                None => {}
-            }
-        }
-        Err(StoreError::InUse { path: path.to_owned() })
+        open_or_convert(path, key, wait, true)
+    }
+
+    /// Like [`open_encrypted_within`](Store::open_encrypted_within), but does not convert an unencrypted state. A missing or empty file
+    /// becomes a new state.
+    ///
+    /// Nothing authenticates an unencrypted state, so whoever can write to `path` could put a state with their own keys there. Use this
+    /// function once all of the app's states are encrypted.
+    ///
+    /// # Errors
+    /// If the state is not encrypted, [`StoreError::key_error`] returns [`KeyError::NotEncrypted`] and its content is unchanged.
+    pub fn open_encrypted_only(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
+        open_or_convert(path, key, wait, false)
     }
 }
 
+fn open_or_convert(path: &Path, key: &[u8; 32], wait: Duration, converts: bool) -> Result<Store, StoreError> {
+    // SQLite looks first: to open and close a plain state here would drop the lock of a `Store` that this process has on it.
+    match connect(path, wait) {
+        Ok(plain) => {
+            // A new state has no tables until it is encrypted, so a crash never leaves one that would be refused.
+            if !converts
+                && plain.query_row("SELECT EXISTS (SELECT 1 FROM sqlite_master)", [], |row| row.get(0))?
+            {
+                return Err(KeyError::NotEncrypted.at(path));
+            }
+            schema::check(&plain)?;
+            use_rollback_journal(&plain)?;
+            convert(plain, path, key, None)?;
+        }
+        Err(error) if error.key_error().is_some() => {}
+        Err(error) => return Err(error),
+    }
+    // Once for an older format, and once because another process has replaced that file while this one waited for it.
+    for _ in 0..3 {
+        match open(path, key, wait)? {
+            Some((mut db, FORMAT)) => {
+                schema::migrate(&mut db)?;
+                return Store::with_wal(db, path, LOG);
+            }
+            Some((db, older)) => convert(db, path, key, Some(older))?,
+            None => {}
+        }
+    }
+    Err(StoreError::InUse { path: path.to_owned() })
+}
+
 /// An encrypted state and its format. `None` if the file was replaced before its lock was had.
-fn open(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Option<(Store, u8)>, StoreError> {
+fn open(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Option<(Connection, u8)>, StoreError> {
     let io = |source| StoreError::File { path: path.to_owned(), source };
     let real = path.canonicalize().map_err(io)?;
     let file = OpenOptions::new().read(true).write(true).open(&real).map_err(io)?;
@@ -81,45 +113,56 @@ fn open(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Option<(Store, u8
     if file.metadata().map_err(io)?.ino() != fs::metadata(&real).map_err(io)?.ino() {
         return Ok(None);
     }
-    let journal = private().open(beside(&real, JOURNAL)).map_err(io)?;
+    let log = (format == FORMAT).then(|| beside(&real, LOG));
+    let journal = private().open(log.clone().unwrap_or_else(|| beside(&real, JOURNAL))).map_err(io)?;
     let [pages, journal] = Blocks::open(format, [file, journal], &keys);
     // SQLite would take it for a new one.
     if pages.count().map_err(io)? == 0 {
         return Err(StoreError::damaged("it was cut off", "no page is left"));
     }
     sync_folder(&real).map_err(io)?;
-    let db = vfs::connect(vfs::State { pages, journal, _lock: lock })?;
-    Ok(Some((Store::prepare(db, Duration::ZERO)?, format)))
+    let db = vfs::connect(vfs::State { pages, journal, log, _lock: lock })?;
+    configure(&db, Duration::ZERO)?;
+    Ok(Some((db, format)))
 }
 
 /// Whether the file is an encrypted state. Only for one that SQLite has refused, so that this process holds no POSIX lock on it.
 pub(super) fn is_encrypted(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| begins_with_magic(&file).unwrap_or(false))
+}
+
+fn begins_with_magic(file: &File) -> io::Result<bool> {
     let mut begin = [0; MAGIC.len()];
-    File::open(path).and_then(|mut file| file.read_exact(&mut begin)).is_ok() && begin == *MAGIC
+    match file.read_exact_at(&mut begin, 0) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+        read => read.map(|()| begin == *MAGIC),
+    }
 }
 
 /// Puts a copy in the current format in the place of an open state, which is plain or has an older `format`.
-fn convert(store: Store, path: &Path, key: &[u8; 32], format: Option<u8>) -> Result<(), StoreError> {
+fn convert(db: Connection, path: &Path, key: &[u8; 32], format: Option<u8>) -> Result<(), StoreError> {
     let io = |source| StoreError::File { path: path.to_owned(), source };
     let real = path.canonicalize().map_err(io)?;
     // Open to the end: closing it drops SQLite's lock.
     let old = OpenOptions::new().read(true).write(true).open(&real).map_err(io)?;
-    let mut begin = [0; MAGIC.len()];
-    old.read_exact_at(&mut begin, 0).map_err(io)?;
-    if format.is_none() && begin == *MAGIC {
+    if format.is_none() && begins_with_magic(&old).map_err(io)? {
         // Another process was first, and the lock is on the file that it has replaced.
         return Ok(());
     }
     let unfinished = beside(&real, UNFINISHED);
     let copy = || {
-        let (new, state) = empty_state(&unfinished, key).map_err(io)?;
-        vfs::export(&store.db, state)?;
+        let (new, pages, state) = empty_state(&unfinished, key).map_err(io)?;
+        vfs::export(&db, state)?;
+        pages.select_write_ahead_log().map_err(io)?;
         new.sync_data().map_err(io)?;
-        // Nothing in it is needed: SQLite has rolled back what was unfinished.
-        match fs::remove_file(beside(&real, "-journal")) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io(error)),
-            _ => fs::rename(&unfinished, &real).map_err(io),
+        // Nothing in them is needed: SQLite has rolled back what was unfinished.
+        for journal in ["-journal", JOURNAL] {
+            match fs::remove_file(beside(&real, journal)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
+                _ => {}
+            }
         }
+        fs::rename(&unfinished, &real).map_err(io)
     };
     copy().inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
     sync_folder(&real).map_err(io)?;
@@ -136,14 +179,15 @@ fn convert(store: Store, path: &Path, key: &[u8; 32], format: Option<u8>) -> Res
 }
 
 /// A new file with only its header. Its journal has no name, because an unfinished copy is never used.
-fn empty_state(path: &Path, key: &[u8; 32]) -> io::Result<(File, vfs::State)> {
+fn empty_state(path: &Path, key: &[u8; 32]) -> io::Result<(File, Blocks, vfs::State)> {
     let ((header, keys), file) = (Keys::new(key)?, private().truncate(true).open(path)?);
     file.write_all_at(&header, 0)?;
     let journal = private().truncate(true).open(beside(path, JOURNAL))?;
     fs::remove_file(beside(path, JOURNAL))?;
     let lock = Lock(file.try_clone()?);
-    let [pages, journal] = Blocks::open(FORMAT, [file.try_clone()?, journal], &keys);
-    Ok((file, vfs::State { pages, journal, _lock: lock }))
+    // Format 2 has the same pages, and the rollback journal that SQLite needs for the copy.
+    let [pages, journal] = Blocks::open(2, [file.try_clone()?, journal], &keys);
+    Ok((file, pages.try_clone()?, vfs::State { pages, journal, log: None, _lock: lock }))
 }
 
 /// Keeps everybody else off a file, in this process too.
@@ -175,12 +219,6 @@ fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).mode(0o600);
     options
-}
-
-fn beside(path: &Path, ending: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(ending);
-    name.into()
 }
 
 fn sync_folder(file: &Path) -> io::Result<()> {

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
+use std::io::Read;
+
 use super::*;
 
 const KEY: &[u8; 32] = &[7; 32];
@@ -7,10 +9,10 @@ const SECRET: &str = "meet me at the old mill";
 const ROWS: u32 = 300;
 
 /// Some dozens of pages with the secret in them.
-fn fill(store: &Store) {
+fn fill(db: &Connection) {
     let rows = format!("WITH RECURSIVE n(i) AS (VALUES (1) UNION SELECT i + 1 FROM n WHERE i < {ROWS})");
     let fill = format!("{rows} INSERT INTO said SELECT '{SECRET}', zeroblob(500) FROM n");
-    store.db.execute_batch(&format!("CREATE TABLE said (text, more); {fill}")).unwrap();
+    db.execute_batch(&format!("CREATE TABLE said (text, more); {fill}")).unwrap();
 }
 
 /// Reads every page, and counts the rows with the secret.
@@ -32,10 +34,18 @@ fn shows_secret(bytes: &[u8]) -> bool {
     String::from_utf8_lossy(bytes).contains(SECRET)
 }
 
-/// Begins a change that is too large for SQLite's cache, so that the file and its journal are written to.
-fn begin_large_change(store: &Store) {
+/// Begins a change that is too large for SQLite's cache, so that it is written to disk before its commit.
+fn begin_large_change(db: &Connection) {
     let change = "PRAGMA cache_size = 5; BEGIN; UPDATE said SET text = 'changed', more = zeroblob(900)";
-    store.db.execute_batch(change).unwrap();
+    db.execute_batch(change).unwrap();
+}
+
+/// A state of format 2, as the version that wrote this format opened it.
+fn with_rollback_journal(path: &Path) -> Connection {
+    fs::write(path, include_bytes!("../samples/encrypted-2.state")).unwrap();
+    let (db, _) = open(path, KEY, Duration::ZERO).unwrap().unwrap();
+    use_rollback_journal(&db).unwrap();
+    db
 }
 
 fn page(number: usize) -> usize {
@@ -43,20 +53,66 @@ fn page(number: usize) -> usize {
 }
 
 #[test]
-fn neither_the_file_nor_its_journal_shows_what_is_stored() {
+fn neither_the_file_nor_its_log_shows_what_is_stored() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");
     let store = Store::open_encrypted(&path, KEY).unwrap();
-    fill(&store);
-    begin_large_change(&store);
-    assert!(fs::metadata(beside(&path, JOURNAL)).unwrap().len() > 10 * BLOCK_BYTES as u64);
+    fill(&store.db);
+    begin_large_change(&store.db);
+    assert!(fs::metadata(beside(&path, LOG)).unwrap().len() > 10 * BLOCK_BYTES as u64);
     assert!(!files(folder.path()).iter().any(|bytes| shows_secret(bytes)));
     store.db.execute_batch("ROLLBACK").unwrap();
     assert_eq!(secrets(&store).unwrap(), ROWS);
-    for file in [path.clone(), beside(&path, JOURNAL)] {
-        assert_eq!(fs::metadata(file).unwrap().mode() & 0o777, 0o600);
+    assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn a_log_whose_frames_were_rewritten_is_recovered_also_after_attempts_without_the_key() {
+    let (folder, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (path, copy) = (folder.path().join("state"), crashed.path().join("state"));
+    let store = Store::open_encrypted(&path, KEY).unwrap();
+    fill(&store.db);
+    begin_large_change(&store.db);
+    store.db.execute_batch("ROLLBACK").unwrap();
+    begin_large_change(&store.db);
+    store.db.execute_batch(&format!("UPDATE said SET text = '{SECRET}' WHERE rowid > 1; COMMIT")).unwrap();
+    fs::copy(&path, &copy).unwrap();
+    fs::copy(beside(&path, LOG), beside(&copy, LOG)).unwrap();
+
+    let found = files(crashed.path());
+    assert_eq!(Store::open(&copy).unwrap_err().key_error(), Some(KeyError::Missing));
+    assert_eq!(Store::open_encrypted(&copy, &[8; 32]).unwrap_err().key_error(), Some(KeyError::Wrong));
+    assert!(files(crashed.path()) == found);
+    assert_eq!(secrets(&Store::open_encrypted(&copy, KEY).unwrap()).unwrap(), ROWS - 1);
+}
+
+#[test]
+fn a_frame_that_was_altered_is_not_checkpointed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    let mut store = Store::open_encrypted(&path, KEY).unwrap();
+    fill(&store.db);
+    let log = OpenOptions::new().write(true).open(beside(&path, LOG)).unwrap();
+    log.write_all_at(&[0; 100], 20 * 2 * BLOCK_BYTES as u64).unwrap();
+    assert!(matches!(store.checkpoint(), Err(StoreError::Damaged { .. })));
+}
+
+#[test]
+fn a_plain_state_is_refused_on_request_and_a_new_one_is_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let (plain, new) = (folder.path().join("plain"), folder.path().join("new"));
+    fill(&Store::open(&plain).unwrap().db);
+    let found = files(folder.path());
+    let refused = Store::open_encrypted_only(&plain, KEY, Duration::ZERO).unwrap_err();
+    assert_eq!(refused.key_error(), Some(KeyError::NotEncrypted));
+    assert!(files(folder.path()) == found);
+
+    fill(&Store::open_encrypted_only(&new, KEY, Duration::ZERO).unwrap().db);
+    drop(Store::open_encrypted(&plain, KEY).unwrap());
+    for path in [plain, new] {
+        assert_eq!(secrets(&Store::open_encrypted_only(&path, KEY, Duration::ZERO).unwrap()).unwrap(), ROWS);
+        assert!(is_encrypted(&path));
     }
-    assert_eq!(fs::metadata(beside(&path, JOURNAL)).unwrap().len(), 0);
 }
 
 #[test]
@@ -65,11 +121,12 @@ fn a_plain_state_is_converted_also_after_an_attempt_that_crashed() {
         let folder = tempfile::tempdir().unwrap();
         let (path, link) = (folder.path().join("state"), folder.path().join("link"));
         let plain = Store::open(&path).unwrap();
-        fill(&plain);
-        plain.db.execute_batch(&format!("PRAGMA page_size = {page_bytes}; VACUUM")).unwrap();
+        fill(&plain.db);
         let in_use = Store::open_encrypted_within(&path, KEY, Duration::ZERO);
         assert!(matches!(in_use, Err(StoreError::InUse { .. })), "{in_use:?}");
         drop(plain);
+        let resize = format!("PRAGMA journal_mode = DELETE; PRAGMA page_size = {page_bytes}; VACUUM");
+        Connection::open(&path).unwrap().execute_batch(&resize).unwrap();
         assert!(shows_secret(&fs::read(&path).unwrap()));
         fs::write(beside(&path, UNFINISHED), vec![1; 1 << 20]).unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
@@ -86,13 +143,13 @@ fn a_plain_state_is_converted_also_after_an_attempt_that_crashed() {
 }
 
 #[test]
-fn a_crash_that_tears_blocks_is_rolled_back_also_after_attempts_without_the_key() {
+fn in_format_2_a_crash_that_tears_blocks_is_rolled_back_also_after_attempts_without_the_key() {
     let (folder, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (path, copy) = (folder.path().join("state"), crashed.path().join("state"));
-    let store = Store::open_encrypted(&path, KEY).unwrap();
-    fill(&store);
+    let db = with_rollback_journal(&path);
+    fill(&db);
     let before = fs::read(&path).unwrap();
-    begin_large_change(&store);
+    begin_large_change(&db);
     // The first page is in the journal as soon as the file grows.
     let mut pages = fs::read(&path).unwrap();
     assert!(pages.len() > before.len());
@@ -114,13 +171,13 @@ fn a_crash_that_tears_blocks_is_rolled_back_also_after_attempts_without_the_key(
 }
 
 #[test]
-fn a_power_loss_that_takes_every_sector_which_was_written_to_is_rolled_back() {
+fn in_format_2_a_power_loss_that_takes_every_sector_which_was_written_to_is_rolled_back() {
     let (folder, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (path, copy) = (folder.path().join("state"), crashed.path().join("state"));
-    let store = Store::open_encrypted(&path, KEY).unwrap();
-    fill(&store);
+    let db = with_rollback_journal(&path);
+    fill(&db);
     let before = fs::read(&path).unwrap();
-    begin_large_change(&store);
+    begin_large_change(&db);
     let mut after = fs::read(&path).unwrap();
     let written = after.chunks_mut(4096).zip(before.chunks(4096)).filter(|(after, before)| after != before);
     assert!(written.map(|(sector, _)| sector.fill(0)).count() > 10);
@@ -129,12 +186,14 @@ fn a_power_loss_that_takes_every_sector_which_was_written_to_is_rolled_back() {
     assert_eq!(secrets(&Store::open_encrypted(&copy, KEY).unwrap()).unwrap(), ROWS);
 }
 
-/// Both samples are of the client `ann`, with a group in which she has said "hello".
+/// All samples are of the client `ann`, with a group in which she has said "hello".
 #[test]
-fn states_of_formats_1_and_2_open_and_are_of_format_2_then() {
-    for sample in
-        [&include_bytes!("../samples/encrypted-1.state")[..], include_bytes!("../samples/encrypted-2.state")]
-    {
+fn states_of_all_formats_open_and_are_of_the_newest_format_then() {
+    for sample in [
+        &include_bytes!("../samples/encrypted-1.state")[..],
+        include_bytes!("../samples/encrypted-2.state"),
+        include_bytes!("../samples/encrypted-3.state"),
+    ] {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state");
         fs::write(&path, sample).unwrap();
@@ -148,7 +207,7 @@ fn states_of_formats_1_and_2_open_and_are_of_format_2_then() {
                     .body,
                 b"hello"
             );
-            assert_eq!(fs::read(&path).unwrap()[MAGIC.len()], 2);
+            assert_eq!(fs::read(&path).unwrap()[MAGIC.len()], FORMAT);
         }
     }
 }
@@ -157,7 +216,7 @@ fn states_of_formats_1_and_2_open_and_are_of_format_2_then() {
 fn a_page_that_was_altered_moved_or_cut_off_is_noticed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");
-    fill(&Store::open_encrypted(&path, KEY).unwrap());
+    fill(&Store::open_encrypted(&path, KEY).unwrap().db);
     let whole = fs::read(&path).unwrap();
     let last = whole.len() / BLOCK_BYTES - 2;
     type Change<'a> = &'a dyn Fn(&mut Vec<u8>);

@@ -1,12 +1,14 @@
-//! Shows SQLite the plain form of an encrypted state and of its journal.
+//! Shows SQLite the plain form of an encrypted state and of its write-ahead log or, for older formats, its rollback journal.
 //!
-//! A crash can tear the block that is being written. SQLite is told that a block is a sector, which it expects to lose as a whole: it
-//! never writes to a sector of the journal that it relies on, and it restores a torn page from the journal without reading it.
+//! A crash can tear the block that is being written. In the log each frame is one block, so a torn block takes no other frame with it. It
+//! reads as zeros, where SQLite takes the log to end. With a rollback journal SQLite is told that a block is a sector, which it expects to
+//! lose as a whole. In both cases it restores a torn page without reading it.
 
 use std::{
     collections::BTreeMap,
     ffi::c_int,
-    io,
+    fs, io,
+    path::PathBuf,
     sync::{
         Arc, LazyLock, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -16,20 +18,21 @@ use std::{
 
 use ring::rand::{SecureRandom, SystemRandom};
 use rsqlite_vfs::{
-    AccessMode, LockLevel, OpenOptions, OpenRequest, OpenedFile, OsCallback, SQLiteIoMethods, SQLiteVfs,
-    SectorSize, SyncOptions, VfsError, VfsErrorCode, VfsFile, VfsResult, VfsStore, register_vfs,
+    AccessMode, DeviceCharacteristics, LockLevel, OpenOptions, OpenRequest, OpenedFile, OsCallback,
+    SQLiteIoMethods, SQLiteVfs, SectorSize, SyncOptions, VfsError, VfsErrorCode, VfsFile, VfsResult,
+    VfsStore, register_vfs,
 };
 use rusqlite::{Connection, OpenFlags, ffi};
-use zeroize::Zeroizing;
 
 use super::{
     Lock,
-    blocks::{BLOCK_BYTES, Block, Blocks, OVERHEAD_BYTES},
+    blocks::{BLOCK_BYTES, Block, Blocks, FRAME_BYTES, OVERHEAD_BYTES},
 };
 use crate::store::StoreError;
 
 const NAME: &str = "concordat-encrypted";
-const BLOCK: u64 = BLOCK_BYTES as u64;
+/// SQLite's log begins with a header of 32 bytes. It is stored at the end of block 0, so that frame N is block N.
+const LOG_SHIFT: u64 = FRAME_BYTES as u64 - 32;
 /// What SQLite reads of a database before it has looked for a journal, for a first guess at the size of pages.
 const FIRST_LOOK_BYTES: usize = 100;
 const _: () = assert!(SectorSize::DEFAULT.bytes() as usize == BLOCK_BYTES);
@@ -38,7 +41,18 @@ const _: () = assert!(SectorSize::DEFAULT.bytes() as usize == BLOCK_BYTES);
 pub(super) struct State {
     pub(super) pages: Blocks,
     pub(super) journal: Blocks,
+    /// The path of `journal` if that is a write-ahead log.
+    pub(super) log: Option<PathBuf>,
     pub(super) _lock: Lock,
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        // A closed state is a single file. The lock is still held, and an empty log that stays does no harm.
+        if let Some(log) = self.log.as_ref().filter(|_| self.journal.is_empty()) {
+            _ = fs::remove_file(log);
+        }
+    }
 }
 
 /// By the names that SQLite knows them under, which are not paths.
@@ -103,9 +117,26 @@ struct File {
 
 impl File {
     fn named(name: &str) -> Option<File> {
-        let of_journal = name.strip_suffix("-journal");
-        let state = states().get(of_journal.unwrap_or(name))?.clone();
-        Some(File { state, is_journal: of_journal.is_some(), last: None })
+        let (of_state, ending) = name.split_once('-').unwrap_or((name, ""));
+        let state = states().get(of_state)?.clone();
+        let is_journal = ending == if state.log.is_some() { "wal" } else { "journal" };
+        (is_journal || ending.is_empty()).then_some(File { state, is_journal, last: None })
+    }
+
+    fn is_log(&self) -> bool {
+        self.is_journal && self.state.log.is_some()
+    }
+
+    /// Where in the blocks SQLite's file begins.
+    fn shift(&self) -> u64 {
+        if self.is_log() { LOG_SHIFT } else { 0 }
+    }
+
+    /// The block that `offset` is in, where in it, and how many of `length` bytes are in it.
+    fn piece(&self, offset: u64, length: usize) -> (u64, usize, usize) {
+        let (at, size) = (offset + self.shift(), self.blocks().size);
+        let within = (at % size as u64) as usize;
+        (at / size as u64, within, length.min(size - within))
     }
 
     fn blocks(&self) -> &Blocks {
@@ -123,14 +154,10 @@ impl File {
         }
         match self.blocks().read(number).map_err(failed(VfsErrorCode::IoRead))? {
             Some(block) => Ok(block),
-            None if may_be_torn => Ok(zeros()),
+            None if may_be_torn => Ok(self.blocks().zeros()),
             None => Err(VfsError::new(VfsErrorCode::Corrupt, "a page was altered".into())),
         }
     }
-}
-
-fn zeros() -> Block {
-    Zeroizing::new([0; BLOCK_BYTES])
 }
 
 fn failed(code: VfsErrorCode) -> impl Fn(io::Error) -> VfsError {
@@ -140,18 +167,16 @@ fn failed(code: VfsErrorCode) -> impl Fn(io::Error) -> VfsError {
     }
 }
 
-/// The block that `offset` is in, where in it, and how many of `length` bytes are in it.
-fn piece(offset: u64, length: usize) -> (u64, usize, usize) {
-    let within = (offset % BLOCK) as usize;
-    (offset / BLOCK, within, length.min(BLOCK_BYTES - within))
-}
-
 impl VfsFile for File {
     fn read(&mut self, into: &mut [u8], offset: u64) -> VfsResult<usize> {
-        let may_be_torn = self.is_journal || (offset, into.len()) == (0, FIRST_LOOK_BYTES);
+        let may_be_torn = match self.is_journal {
+            // Recovery reads whole frames and verifies their checksums. Later SQLite reads only the page, and trusts it.
+            true => !self.is_log() || into.len() != BLOCK_BYTES,
+            false => (offset, into.len()) == (0, FIRST_LOOK_BYTES),
+        };
         let (count, mut done) = (self.count()?, 0);
         while done < into.len() {
-            let (number, within, length) = piece(offset + done as u64, into.len() - done);
+            let (number, within, length) = self.piece(offset + done as u64, into.len() - done);
             if number >= count {
                 break;
             }
@@ -164,15 +189,21 @@ impl VfsFile for File {
     fn write(&mut self, data: &[u8], offset: u64) -> VfsResult<()> {
         let (count, mut done) = (self.count()?, 0);
         // A hole would pass for a block that was altered.
-        for number in count..offset / BLOCK {
-            self.blocks().write(number, &zeros()).map_err(failed(VfsErrorCode::IoWrite))?;
+        for number in count..self.piece(offset, 0).0 {
+            self.blocks().write(number, &self.blocks().zeros()).map_err(failed(VfsErrorCode::IoWrite))?;
         }
         while done < data.len() {
-            let (number, within, length) = piece(offset + done as u64, data.len() - done);
-            let keeps_some = length < BLOCK_BYTES && number < count;
-            let mut block = if keeps_some { self.block(number, self.is_journal)? } else { zeros() };
+            let (number, within, length) = self.piece(offset + done as u64, data.len() - done);
+            let size = self.blocks().size;
+            let is_stored = number < count || self.last.as_ref().is_some_and(|(last, _)| *last == number);
+            let mut block = match length < size && is_stored {
+                true => self.block(number, self.is_journal)?,
+                false => self.blocks().zeros(),
+            };
             block[within..][..length].copy_from_slice(&data[done..][..length]);
-            let written = self.blocks().write(number, &block);
+            // The header of a new frame waits for its page, which SQLite writes next.
+            let waits = self.is_log() && number >= count && within + length < size;
+            let written = if waits { Ok(()) } else { self.blocks().write(number, &block) };
             self.last = self.is_journal.then_some((number, block));
             written.map_err(failed(VfsErrorCode::IoWrite))?;
             done += length;
@@ -182,11 +213,20 @@ impl VfsFile for File {
 
     fn truncate(&mut self, size: u64) -> VfsResult<()> {
         self.last = None;
-        self.blocks().truncate(size.div_ceil(BLOCK)).map_err(failed(VfsErrorCode::IoTruncate))
+        let count = size.checked_sub(1).map_or(0, |last| self.piece(last, 0).0 + 1);
+        self.blocks().truncate(count).map_err(failed(VfsErrorCode::IoTruncate))
     }
 
     fn size(&self) -> VfsResult<u64> {
-        Ok(self.count()? * BLOCK)
+        Ok((self.count()? * self.blocks().size as u64).saturating_sub(self.shift()))
+    }
+
+    fn device_characteristics(&self) -> DeviceCharacteristics {
+        // No page or frame shares a sector with another, so SQLite need not pad its commits.
+        match self.state.log {
+            Some(_) => DeviceCharacteristics::POWERSAFE_OVERWRITE,
+            None => DeviceCharacteristics::NONE,
+        }
     }
 
     fn sync(&mut self, _: SyncOptions) -> VfsResult<()> {
@@ -237,6 +277,9 @@ impl VfsStore for Files {
 
     fn delete_file((): &(), name: &str, _: bool) -> VfsResult<()> {
         let Some(file) = File::named(name).filter(|file| file.is_journal) else { return Ok(()) };
+        if file.blocks().is_empty() {
+            return Ok(());
+        }
         file.blocks().truncate(0).and_then(|()| file.blocks().sync()).map_err(failed(VfsErrorCode::IoDelete))
     }
 }

@@ -1,11 +1,16 @@
 //! What is deleted is gone.
 
-use std::fs;
+use std::{fs, time::Duration};
+
+use tokio::time::sleep;
 
 use super::story::{at_three_sites, heal_and_check, story};
 
 /// What a client's file holds: the keys of its groups' states (with their PPRF), all else of those states in pieces, and its KeyPackages.
-fn pieces(name: &str) -> [Vec<Vec<u8>>; 3] {
+async fn pieces(name: &str) -> [Vec<Vec<u8>>; 3] {
+    // Within this time a client empties its write-ahead log.
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(fs::metadata(format!("{name}-wal")).unwrap().len(), 0);
     fs::copy(name, "copy").unwrap();
     let db = rusqlite::Connection::open("copy").unwrap();
     let key_packages = "SELECT value FROM key_values WHERE namespace = 1";
@@ -32,11 +37,11 @@ fn what_is_deleted_at_stable_is_really_gone_from_the_file() {
         cy.transport.faults().lose_answer = true;
         cy.update(group).await.unwrap_err();
         assert!(cy.group(group).unwrap().retained_states >= 3);
-        let [keys, chunks, _] = pieces("cy");
+        let [keys, chunks, _] = pieces("cy").await;
         let file = |name| fs::read(name).unwrap();
         assert!(keys.iter().all(|keys| contains(&file("cy"), &keys[..64])));
         heal_and_check(service, group, &members).await;
-        let [_, kept, key_packages] = pieces("cy");
+        let [_, kept, key_packages] = pieces("cy").await;
         let kept: Vec<_> = kept.into_iter().chain(key_packages).collect();
         let file = file("cy");
         // No epoch name, handle, init secret or punctured path of any of those states.
