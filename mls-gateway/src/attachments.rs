@@ -11,7 +11,7 @@ use group_log::{group_info, limits::MAX_COMMIT_BYTES};
 use prost::Message;
 
 use crate::{
-    limits::CHECKPOINT_COMMITS_MAX,
+    limits::{CHECKPOINT_BYTES_MIN, CHECKPOINT_COMMITS_MAX},
     mls::{GroupInfos, Outline, ParseError, Problem},
     wire,
 };
@@ -65,7 +65,7 @@ pub(crate) fn attach(
         (command.welcome, command.recipients) = (welcome, recipients);
     }
     command.attachments = None;
-    let fits = check_size(command.encoded_len() + infos.whole.len());
+    let fits = check_size(command.encoded_len() + infos.whole_len());
     // A basis names no proposals, so a commit that refers to some could not be replayed.
     let stands_alone = Outline::of(&message).is_some_and(|outline| outline.references == 0);
     let without_tree = basis
@@ -75,10 +75,11 @@ pub(crate) fn attach(
             basis: basis.entries.clone(),
             basis_bytes: basis.bytes.saturating_add(message.len() as u64),
         });
-    // A checkpoint is due when the commits are twice as large as the tree: so trees and indexes together take less of the disk than commits.
+    // With a checkpoint whenever the commits are twice as large as the tree, trees and indexes take less disk space than commits.
+    let due_bytes = (2 * infos.whole_len()).max(CHECKPOINT_BYTES_MIN) as u64;
     let attachments = match without_tree {
-        Some(lean) if lean.basis_bytes < 2 * infos.whole.len() as u64 || fits.is_err() => lean,
-        _ => fits.map(|()| Attachments { group_info: infos.whole.clone(), ..Attachments::default() })?,
+        Some(lean) if lean.basis_bytes < due_bytes || fits.is_err() => lean,
+        _ => Attachments { group_info: fits.and_then(|()| infos.whole())?, ..Attachments::default() },
     };
     command.attachments = Some(Box::new(attachments));
     Ok(())
@@ -119,7 +120,7 @@ mod tests {
     }
 
     fn infos(whole: usize) -> GroupInfos {
-        GroupInfos { without_tree: "lean".into(), whole: vec![0; whole].into() }
+        GroupInfos::verified("lean".into(), vec![0; whole].into())
     }
 
     /// Which of so many commits become checkpoints.
@@ -136,7 +137,8 @@ mod tests {
 
     #[test]
     fn a_checkpoint_comes_when_the_commits_have_outgrown_the_tree_or_are_too_many() {
-        assert_eq!(checkpoints(45, &command(&[], 100, 0), &infos(1000)), [20, 40]);
+        assert_eq!(checkpoints(45, &command(&[], 10_000, 0), &infos(100_000)), [20, 40]);
+        assert_eq!(checkpoints(25, &command(&[], CHECKPOINT_BYTES_MIN / 8, 0), &infos(1000)), [8, 16, 24]);
         let most = CHECKPOINT_COMMITS_MAX as u64;
         assert_eq!(checkpoints(2 * most, &command(&[], 100, 0), &infos(1 << 20)), [most + 1]);
     }
@@ -159,6 +161,9 @@ mod tests {
         attach(&mut command, &infos, Some(&Basis::checkpoint(1))).unwrap();
         attach(&mut command, &infos, None).unwrap();
         assert!(commit_in(&mut command).unwrap().welcome.is_empty());
-        assert_eq!((command.welcome.len(), command.attachments.unwrap().group_info), (9, infos.whole));
+        assert_eq!(
+            (command.welcome.len(), command.attachments.unwrap().group_info),
+            (9, infos.whole().unwrap())
+        );
     }
 }

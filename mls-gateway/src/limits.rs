@@ -143,7 +143,9 @@ pub(crate) const LOOK_BACK_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub(crate) const CATCH_UP_PAGE: u32 = 256;
 /// Lean commits in a row without a checkpoint: so many are replayed at most to rebuild a ratchet tree.
 pub(crate) const CHECKPOINT_COMMITS_MAX: usize = 128;
-/// Entries that are read side by side for that.
+/// The commits between two checkpoints total at least this many bytes. Replaying them costs less than storing a small tree more often.
+pub(crate) const CHECKPOINT_BYTES_MIN: usize = 16 * 1024;
+/// Entries of a basis that are read concurrently.
 pub(crate) const BASIS_READS_AT_ONCE: usize = 16;
 /// What a commit takes for each member where the parent nodes are blank, in bytes. A group grows only while that fits beside its tree.
 pub(crate) const PATH_BYTES_PER_MEMBER: usize = 128;

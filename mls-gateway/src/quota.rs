@@ -174,7 +174,7 @@ impl Meter {
 
     /// Takes the ratchet tree that a lean commit left out from its author's quota: it is hashed, and may be stored, as if it had come.
     pub(crate) fn tree(&self, author: &ClientId, infos: &GroupInfos) -> Result<(), GatewayError> {
-        self.bytes(author, Traffic::Writes, infos.whole.len().saturating_sub(infos.without_tree.len()))
+        self.bytes(author, Traffic::Writes, infos.whole_len().saturating_sub(infos.without_tree.len()))
     }
 
     /// Takes one submission from a client's quota. Asked before the group's, so that a flood of one client uses up nothing of that.

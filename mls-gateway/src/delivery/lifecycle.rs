@@ -90,7 +90,6 @@ impl Delivery {
         is_provisional: bool,
     ) -> Result<log::Accepted, GatewayError> {
         let info = mls::group_info(&request.group_info)?;
-        info.check_first()?;
         info.require_whole()?;
         let (group_id, epoch) = (info.group_id.clone(), info.epoch);
         self.meter.submission(&author)?;

@@ -267,7 +267,7 @@ impl Ordered {
                 attach(&mut submission.command, infos, basis)?;
                 lean = Some(submission.command.clone());
             } else {
-                inline(&mut submission.command, infos.whole.clone())?;
+                inline(&mut submission.command, infos.whole()?)?;
             }
         }
         Ok(Box::new(Pending { ticket, change, lean }))
@@ -374,7 +374,7 @@ impl Ordered {
         }
         if let Some(ticket) = pending.ticket {
             let attachments = pending.lean.and_then(|command| command.attachments);
-            delivery.validator.accepted(ticket, accepted, attachments.as_deref()).await;
+            delivery.validator.accepted(ticket, accepted, attachments.as_deref(), appended).await;
         }
         Ok(outcome)
     }

@@ -49,7 +49,7 @@ impl Group {
             let looked = Self::look_now(&id, states, &entry)?;
             entry.facts = looked.facts.clone();
             if let (Content::Commit(commit), Some(infos)) = (&mut entry.content, &looked.group_infos) {
-                commit.group_info = infos.whole.clone();
+                commit.group_info = infos.whole().map_err(LookError::from)?;
             }
             Ok((entry, looked))
         })

@@ -30,13 +30,13 @@ use crate::{
     },
     mls::{
         Checked, CommitInvalid, GroupInfoIn, GroupInfos, MessageIn, MessageKind, Outline, ParseError,
-        Problem, PublicState, Step, TreeView, without_state,
+        Problem, PublicState, SignatureCheck, Step, TreeView, without_state,
     },
     wire,
 };
 
 /// What a handshake is, as far as it can be seen.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Looked {
     /// For a commit, what it does to the membership; empty where that is not known.
     pub facts: CommitFacts,
@@ -99,6 +99,8 @@ pub(crate) type Members = Arc<BTreeSet<ClientId>>;
 /// Where a state comes from.
 struct Source {
     group_info: Bytes,
+    /// The GroupInfo is among the attachments of a log entry, so a gateway has verified it and the commit.
+    is_attached: bool,
     /// The commit that leads to it, and the state before; absent for the first state.
     commit: Option<(Bytes, StateId)>,
     /// Number of its entry, if it is canonical.
@@ -161,7 +163,7 @@ impl States {
             return Ok(Some(group_info).filter(|info| !info.is_empty()));
         }
         self.keep_state(at)?;
-        let tree = self.kept.get(at).and_then(PublicState::tree);
+        let tree = self.kept.get(at).map(PublicState::tree);
         Ok(tree.and_then(|tree| with_tree(&group_info, &tree)).map(Bytes::from))
     }
 
@@ -240,7 +242,8 @@ impl States {
             }
             let unverified = || Ok((state.examine(message.kind, bytes, group_info), None));
             let Some(public) = message.public.as_deref() else { return unverified() };
-            match state.verify(message.kind, public.clone(), group_info, welcome) {
+            // A branch stores each commit with its whole GroupInfo.
+            match state.verify(message.kind, public, (group_info, SignatureCheck::Now), welcome) {
                 Ok(checked) => return Ok((Evidence::Verified(state.effect(&checked)), Some(checked))),
                 Err(LookError::Invalid(error)) if error.lacks_proposal && state.hidden_proposals => {
                     return unverified();
@@ -324,14 +327,15 @@ impl States {
                 break (kept, false);
             }
             let proposals = self.proposals(&at, source.seq)?;
-            if let Some(built) = PublicState::load(&source.group_info) {
+            if let Some(built) = PublicState::load(&source.group_info, source.is_attached) {
                 way.push(proposals);
                 break (built, at == *wanted);
             }
             let Some((commit, parent)) = source.commit.filter(|_| way.len() < REPLAY_COMMITS_MAX) else {
                 return Ok(None);
             };
-            way.push([vec![Step::Commit(commit)], proposals].concat());
+            let attached_info = source.is_attached.then_some(source.group_info);
+            way.push([vec![Step::Commit { message: commit, attached_info }], proposals].concat());
             at = parent;
         };
         Ok(state.replay(way.into_iter().rev().flatten()).map(|state| (state, is_new)))
@@ -342,7 +346,7 @@ impl States {
         let mut at = *state;
         for _ in 0..=REPLAY_COMMITS_MAX {
             let Some(source) = self.source(&at)? else { return Ok(None) };
-            if PublicState::load(&source.group_info).is_some() {
+            if PublicState::load(&source.group_info, source.is_attached).is_some() {
                 return Ok(source.seq);
             }
             let Some((_, parent)) = source.commit else { return Ok(None) };
@@ -356,16 +360,17 @@ impl States {
         if let Some(Recorded::Canonical { seq, is_state: true, .. }) = self.rows.recorded(&id)? {
             let Some(stored) = self.rows.entry(seq)? else { return Ok(None) };
             let group_info = wire::group_info(&stored.entry).cloned().unwrap_or_default();
-            let basis = Basis::after(&stored.entry);
+            let (basis, is_attached) = (Basis::after(&stored.entry), stored.entry.attachments.is_some());
             let content = stored.entry.content.map(Content::try_from);
             let before = |record: Record| record.state_after;
             return Ok(match content {
                 Some(Ok(Content::Create(_))) => {
-                    Some(Source { group_info, commit: None, seq: Some(seq), basis })
+                    Some(Source { group_info, is_attached, commit: None, seq: Some(seq), basis })
                 }
                 Some(Ok(Content::Commit(commit))) => {
                     self.rows.record(seq.saturating_sub(1))?.map(|record| Source {
                         group_info,
+                        is_attached,
                         commit: Some((commit.message, before(record))),
                         seq: Some(seq),
                         basis,
@@ -381,6 +386,7 @@ impl States {
         Ok(entry.and_then(|BranchEntry { parent, content, .. }| match content {
             Content::Commit(commit) => Some(Source {
                 group_info: commit.group_info,
+                is_attached: false,
                 commit: Some((commit.message, parent)),
                 seq: None,
                 basis: None,

@@ -20,7 +20,7 @@ use group_log::{
     key_package::KeyPackage,
     limits::{MAX_COMMIT_BYTES, MAX_SEQ},
 };
-use mls_rs::{MlsMessageDescription, group::Sender};
+use public_group::wire::Credential;
 use service_kit::shutdown::Drain;
 use tonic::{Request, Response, Status};
 
@@ -36,7 +36,7 @@ use crate::{
     identity::while_proven,
     limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX},
     metrics,
-    mls::{self, MessageKind},
+    mls::{self, MessageKind, Outline},
     quota::Meter,
 };
 
@@ -328,12 +328,7 @@ pub(crate) fn check(dgroup: &DgroupId, setup: &Setup, item: DimlsItem) -> Result
         if message.group_id != dgroup.send_group(&owner) {
             return Err(GatewayError::NotYours("only the owner of a Send Group can write to it"));
         }
-        if let Some(public) = &message.public
-            && !matches!(
-                public.description(),
-                MlsMessageDescription::PublicProtocolMessage { sender: Sender::Member(0), .. }
-            )
-        {
+        if message.public.as_deref().and_then(Outline::of).is_some_and(|outline| outline.sender != Some(0)) {
             return Err(GatewayError::NotYours("only the owner, at leaf 0, can commit in a Send Group"));
         }
         message.kind == MessageKind::Commit
@@ -350,7 +345,7 @@ pub(crate) fn check(dgroup: &DgroupId, setup: &Setup, item: DimlsItem) -> Result
 fn key_package_of(owner: &ClientId, message: &[u8]) -> Result<(), GatewayError> {
     let bad = |got: String| GatewayError::bad_field("item.message", "a KeyPackage of the owner", got);
     let package = KeyPackage::read(message).map_err(|e| bad(e.to_string()))?;
-    match mls::client_of(&package.credential) {
+    match mls::client_of(Credential { kind: package.credential.kind, content: &package.credential.content }) {
         Some(client) if client != owner.as_bytes() => Err(bad("one of another client".into())),
         _ => Ok(()),
     }

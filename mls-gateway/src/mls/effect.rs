@@ -8,16 +8,9 @@ use group_log::{
     membership::{Act, Extensions, Leaf, NewLeaf},
     roles::{EXTENSION, Roles},
 };
-use mls_rs::{
-    ExtensionList,
-    extension::{ExtensionType, built_in::RequiredCapabilitiesExt},
-    group::proposal::Proposal,
-    identity::SigningIdentity,
-};
+use public_group::wire::{self, LeafNode, Proposal, extension_type::REQUIRED_CAPABILITIES};
 
-use super::{credential::client_in, key_package::reference_of};
-
-const ROLES: ExtensionType = ExtensionType::new(EXTENSION);
+use super::{credential::client_of, key_package::reference_of};
 
 /// What the membership rules need of a public state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,9 +21,9 @@ pub struct TreeView {
     pub roles: Option<Roles>,
 }
 
-pub(super) fn leaf(identity: &SigningIdentity) -> Leaf {
-    let client = client_in(identity).and_then(|id| ClientId::new(id).ok());
-    Leaf::new(client, Bytes::copy_from_slice(&identity.signature_key))
+pub(super) fn leaf(node: &LeafNode<'_>) -> Leaf {
+    let client = client_of(node.credential).and_then(|id| ClientId::new(id).ok());
+    Leaf::new(client, Bytes::copy_from_slice(node.signature_key))
 }
 
 pub(super) fn new_leaf(leaf: Leaf, index: Option<u32>) -> NewLeaf {
@@ -40,47 +33,40 @@ pub(super) fn new_leaf(leaf: Leaf, index: Option<u32>) -> NewLeaf {
 }
 
 /// The roles among the extensions of a GroupContext.
-pub(super) fn roles_in(extensions: &ExtensionList) -> Option<Roles> {
-    extensions
-        .iter()
-        .find(|extension| extension.extension_type == ROLES)
-        .map(|extension| Roles::read(&extension.extension_data))
+pub(super) fn roles_in(extensions: wire::Extensions<'_>) -> Option<Roles> {
+    extensions.get(EXTENSION).map(Roles::read)
 }
 
 /// The extensions `new`, which replace `old`.
-pub(super) fn extensions(new: &ExtensionList, old: &ExtensionList) -> Extensions {
-    let required =
-        |all: &ExtensionList| all.get_as::<RequiredCapabilitiesExt>().ok().flatten().unwrap_or_default();
-    let others = |all: &ExtensionList| {
-        let is_other = |kind| ![ROLES, ExtensionType::REQUIRED_CAPABILITIES].contains(&kind);
-        let others = all.iter().filter(|of| is_other(of.extension_type));
+pub(super) fn extensions<'a>(new: wire::Extensions<'a>, old: wire::Extensions<'a>) -> Extensions {
+    let required = |all: wire::Extensions<'a>| all.required_capabilities().unwrap_or_default();
+    let others = |all: wire::Extensions<'a>| {
         let others: BTreeMap<_, _> =
-            others.map(|of| (of.extension_type, of.extension_data.clone())).collect();
-        let mut required = required(all);
-        required.extensions.retain(|kind| *kind != ROLES);
-        (others, required)
+            all.iter().filter(|(kind, _)| ![EXTENSION, REQUIRED_CAPABILITIES].contains(kind)).collect();
+        let required = required(all);
+        let extensions: Vec<u16> = required.extensions.iter().filter(|kind| *kind != EXTENSION).collect();
+        (others, extensions, required.proposals, required.credentials)
     };
     Extensions {
         roles: roles_in(new),
-        requires_roles: required(new).extensions.contains(&ROLES),
+        requires_roles: required(new).extensions.contains(EXTENSION),
         changes_others: others(new) != others(old),
     }
 }
 
-/// What a proposal does in a state with the extensions `old`; `None` if it concerns nobody else. `proposer` is its leaf, if it has one.
-pub(super) fn act(proposal: &Proposal, proposer: Option<u32>, old: &ExtensionList) -> Option<Act> {
+/// What a proposal does in a state with the extensions `old`, or `None` if it concerns no other member. `added` is the leaf that an Add
+/// proposal fills, if that is known.
+pub(super) fn act<'a>(proposal: &Proposal<'a>, added: Option<u32>, old: wire::Extensions<'a>) -> Option<Act> {
     Some(match proposal {
-        Proposal::Add(add) => {
-            let mut new = new_leaf(leaf(add.signing_identity()), None);
-            new.reference = reference_of(add.key_package()).ok().map(Bytes::from);
+        Proposal::Add(package) => {
+            let mut new = new_leaf(leaf(&package.leaf_node), added);
+            new.reference = Some(reference_of(package).into());
             Act::Add(new)
         }
-        Proposal::Remove(remove) => Act::Remove(remove.to_remove()),
-        Proposal::SelfRemove(_) => Act::Remove(proposer?),
-        Proposal::GroupContextExtensions(new) => Act::SetExtensions(extensions(new, old)),
-        Proposal::ReInit(_) => Act::ReInit,
-        Proposal::Update(_) | Proposal::Psk(_) | Proposal::ExternalInit(_) => return None,
-        _ if roles_in(old).is_some() => Act::Unknown,
-        _ => return None,
+        Proposal::Remove(leaf) => Act::Remove(*leaf),
+        Proposal::GroupContextExtensions(new) => Act::SetExtensions(extensions(*new, old)),
+        Proposal::ReInit { .. } => Act::ReInit,
+        Proposal::Other(_) => Act::Unknown,
+        Proposal::Update(_) | Proposal::PreSharedKey { .. } | Proposal::ExternalInit => return None,
     })
 }

@@ -8,7 +8,7 @@ use group_log::{
     membership::{Act, Effect, Evidence, Leaf, Origin, Proposal, Proposer},
 };
 
-use super::{effect::new_leaf, outline::Outline, parse::GroupInfoIn};
+use super::{GroupInfoIn, Outline, effect::new_leaf};
 
 /// The evidence of a message that cannot be held against any state.
 pub(crate) fn without_state(message: &[u8], group_info: Option<&GroupInfoIn>) -> Evidence {

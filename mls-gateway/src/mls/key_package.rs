@@ -1,23 +1,18 @@
 //! Reads and checks KeyPackages (RFC 9420 section 10).
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use group_log::key_package::KeyPackage;
-use mls_rs::{error::MlsError, mls_rs_codec::MlsEncode};
+use public_group::{
+    Invalid, verify_key_package,
+    wire::{KeyPackage, Message},
+};
 use sha2::{Digest, Sha256, Sha384, Sha512};
-use tls_codec::{Serialize, VLBytes};
+use tls_codec::vlen::write_length;
 
 use super::{
     credential::client_of,
-    footprint::Reader,
-    parse::{ParseError, Problem, decode, undecodable},
-    public_state::observer,
+    parse::{ParseError, Problem, WireFormat, decode, undecodable},
 };
 use crate::limits::KEY_PACKAGE_BYTES_MAX;
-
-/// The beginning of an MLSMessage: its version and wire format.
-const MESSAGE_HEADER_BYTES: usize = 4;
 
 /// What the directory needs to know of a KeyPackage.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,8 +31,12 @@ pub struct ParsedKeyPackage {
 pub fn key_package(bytes: &Bytes, now: u64) -> Result<ParsedKeyPackage, ParseError> {
     const WHAT: &str = "key_packages";
     let invalid = |detail: String| ParseError::new(WHAT, Problem::Invalid { detail });
-    let message = decode(WHAT, bytes, KEY_PACKAGE_BYTES_MAX, &[5], "mls_key_package")?;
-    let read = KeyPackage::read(bytes).map_err(|error| undecodable(WHAT, error))?;
+    let Message::KeyPackage(package) = decode(WHAT, bytes, KEY_PACKAGE_BYTES_MAX, WireFormat::KEY_PACKAGE)?
+    else {
+        return Err(undecodable(WHAT, "it is not a KeyPackage"));
+    };
+    // The nodes parse it with this function, so it has to succeed as well.
+    let read = group_log::key_package::KeyPackage::read(bytes).map_err(|error| undecodable(WHAT, error))?;
     // One that begins later is taken: its owner's clock is ahead, or this one is behind.
     let valid_at = now.max(read.not_before);
     if read.not_after < valid_at {
@@ -46,31 +45,28 @@ pub fn key_package(bytes: &Bytes, now: u64) -> Result<ParsedKeyPackage, ParseErr
             read.not_before, read.not_after
         )));
     }
-    match observer().validate_key_package(message, Some(Duration::from_secs(valid_at).into())) {
-        Ok(_) | Err(MlsError::UnsupportedCipherSuite(_)) => {}
+    match verify_key_package(&package) {
+        Ok(()) | Err(Invalid::UnsupportedSuite(_)) => {}
         Err(error) => return Err(invalid(error.to_string())),
     }
     Ok(ParsedKeyPackage {
-        key_package_ref: reference(&bytes[MESSAGE_HEADER_BYTES..])
-            .map_err(|error| undecodable(WHAT, error))?
-            .into(),
+        key_package_ref: reference_of(&package).into(),
         last_resort: read.last_resort,
-        client: client_of(&read.credential),
+        client: client_of(package.leaf_node.credential),
     })
-}
-
-/// The KeyPackageRef of a KeyPackage.
-pub(super) fn reference_of(package: &mls_rs::KeyPackage) -> Result<Vec<u8>, tls_codec::Error> {
-    let bytes = package.mls_encode_to_vec();
-    let bytes = bytes.map_err(|error| tls_codec::Error::EncodingError(error.to_string()))?;
-    reference(&bytes)
 }
 
 impl ParsedKeyPackage {
     /// The KeyPackageRef of an MLSMessage with a KeyPackage.
     pub fn reference(message: &[u8]) -> Option<Bytes> {
-        reference(message.get(MESSAGE_HEADER_BYTES..)?).ok().map(Bytes::from)
+        let Ok((Message::KeyPackage(package), _)) = Message::read(message) else { return None };
+        Some(reference_of(&package).into())
     }
+}
+
+/// The KeyPackageRef of a KeyPackage.
+pub(super) fn reference_of(package: &KeyPackage<'_>) -> Vec<u8> {
+    reference(package.encoded, package.cipher_suite, package.init_key.len())
 }
 
 /// Lengths of public keys, in bytes.
@@ -79,16 +75,15 @@ const ML_KEM_1024: usize = 1568;
 const X_WING: usize = 1216;
 
 /// RFC 9420 section 5.2, with the hash of the cipher suite; SHA-256 where that is not known.
-fn reference(package: &[u8]) -> Result<Vec<u8>, tls_codec::Error> {
-    let mut fields = Reader(package);
-    let (Ok(_version), Ok(cipher_suite), Ok(init_key)) = (fields.u16(), fields.u16(), fields.vector()) else {
-        return Err(tls_codec::Error::EndOfStream);
-    };
-    let mut input = VLBytes::new(b"MLS 1.0 KeyPackage Reference".to_vec()).tls_serialize_detached()?;
-    VLBytes::new(package.to_vec()).tls_serialize(&mut input)?;
+fn reference(package: &[u8], cipher_suite: u16, init_key_bytes: usize) -> Vec<u8> {
+    let mut input = Vec::with_capacity(package.len() + 40);
+    for vector in [b"MLS 1.0 KeyPackage Reference", package] {
+        write_length(&mut input, vector.len()).expect("a message is shorter than the longest vector");
+        input.extend_from_slice(vector);
+    }
     // Post-quantum suites have no registered numbers yet. ts-mls and OpenMLS use the same ones for different suites, which the length of
     // the key tells apart.
-    Ok(match (cipher_suite, init_key.0.len()) {
+    match (cipher_suite, init_key_bytes) {
         (4..=6 | 0x0906, _) | (81 | 82 | 85 | 86, ML_KEM_1024) | (83 | 84 | 87 | 88, X_WING) => {
             Sha512::digest(input).to_vec()
         }
@@ -96,7 +91,7 @@ fn reference(package: &[u8]) -> Result<Vec<u8>, tls_codec::Error> {
             Sha384::digest(input).to_vec()
         }
         _ => Sha256::digest(input).to_vec(),
-    })
+    }
 }
 
 #[cfg(test)]
@@ -123,10 +118,8 @@ mod tests {
             (82, X_WING, 48),
             (0x0a0a, 32, 32),
         ] {
-            let init_key = VLBytes::new(vec![1; key_bytes]).tls_serialize_detached().unwrap();
-            let package = [&[0, 1][..], &suite.to_be_bytes(), &init_key].concat();
             assert_eq!(
-                reference(&package).unwrap().len(),
+                reference(b"package", suite, key_bytes).len(),
                 hash_bytes,
                 "suite {suite}, a key of {key_bytes} bytes"
             );

@@ -1,29 +1,31 @@
-//! What the gateway understands of MLS: it reads what is on the wire, and holds public handshakes against the public state of a group. It
-//! holds no secrets, and reads no log: `validation` does.
+//! Connects the crate `public-group` to the gateway: it parses what clients submit, and describes verified handshakes in the terms of the
+//! membership rules. This module has no secrets and does not read the log; `validation` does that.
 
 mod credential;
-mod crypto;
 mod effect;
 mod evidence;
-pub mod footprint;
+mod group_info;
 mod key_package;
-mod outline;
 mod parse;
 mod public_state;
 mod replay;
 mod resync;
-mod unknown;
+mod staged;
+#[cfg(test)]
+mod tests;
 
 pub use credential::client_of;
 pub use effect::TreeView;
 pub(crate) use evidence::{only_concerns, without_state};
+pub use group_info::{GroupInfoIn, GroupInfos, group_info};
+pub(crate) use group_info::{signed_with_tree, stored_group_info};
 pub use group_log::roster::Sender;
 pub use key_package::{ParsedKeyPackage, key_package};
-pub(crate) use outline::Outline;
-pub(crate) use parse::stored_group_info;
 pub use parse::{
-    GroupInfoIn, MessageIn, MessageKind, ParseError, Problem, check_recipients, group_info, message, welcome,
+    MessageIn, MessageKind, ParseError, Problem, check_recipients, is_self_remove, message, welcome,
 };
-pub use public_state::{Checked, CommitInvalid, GroupInfos, Membership, PublicState};
+pub(crate) use public_group::wire::Outline;
+pub use public_state::{Checked, CommitInvalid, PublicState};
 pub(crate) use replay::Step;
-pub use unknown::is_self_remove;
+pub use staged::Membership;
+pub(crate) use staged::SignatureCheck;

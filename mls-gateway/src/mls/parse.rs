@@ -1,44 +1,26 @@
-//! Reads MLSMessages (RFC 9420 section 6) and says exactly what is wrong with those that cannot be read.
-//!
-//! Who is in a ratchet tree (RFC 9420 section 12.4.3.3), as it stands there: read without cryptography, so of every cipher suite and at
-//! any time. What it says is its author's word; `public_state.rs` holds it against signatures and hashes where those are known.
+//! Parses MLSMessages (RFC 9420 section 6), and reports exactly what is wrong with those that cannot be parsed.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use concordat_proto::log::v1::{Reason, WelcomeRecipient};
 use group_log::{
-    ClientId, GroupId,
-    key_package::LeafNode,
+    GroupId,
     limits::{
         MAX_CLIENT_ID_BYTES, MAX_COMMIT_BYTES, MAX_KEY_PACKAGE_REF_BYTES, MAX_MESSAGE_BYTES,
         MAX_WELCOME_RECIPIENTS,
     },
     roster::Sender,
 };
-use mls_rs::{
-    MlsMessage, MlsMessageDescription,
-    extension::ExtensionType,
-    group::{ContentType, Sender as MlsSender},
-    mls_rs_codec,
-    mls_rs_codec::MlsDecode,
+use public_group::{
+    Malformed,
+    wire::{self, Content, ContentType, MLS10, Message, Proposal, SELF_REMOVE},
 };
-use tls_codec::{Deserialize, Error, VLBytes};
+use tls_codec::{Deserialize, VLBytes};
 
-use super::{
-    credential::client_of,
-    footprint::{Footprint, Unfit},
-    unknown,
-};
 use crate::limits::DMLS_EPOCH_BYTES;
 
-/// MLS 1.0 on the wire.
-const MLS10: u16 = 1;
 const SHA_256_BYTES: usize = 32;
-/// How an MLSMessage with a PublicMessage begins.
-pub(super) const PUBLIC_MESSAGE: [u8; 4] = [0, 1, 0, 1];
-/// How an MLSMessage with a TargetedMessage begins.
-const TARGETED_MESSAGE: [u8; 4] = [0, 1, 0, 6];
 /// Names of the wire formats (RFC 9420 section 17.2, and draft-ietf-mls-targeted-messages), by number.
 const WIRE_FORMATS: [&str; 7] = [
     "none",
@@ -49,6 +31,17 @@ const WIRE_FORMATS: [&str; 7] = [
     "mls_key_package",
     "mls_targeted_message",
 ];
+
+/// The wire formats that a field accepts, and their description in an error.
+#[derive(Clone, Copy)]
+pub(super) struct WireFormat(&'static [u16], &'static str);
+
+impl WireFormat {
+    const MESSAGE: Self = Self(&[1, 2, 6], "a public or private message");
+    const WELCOME: Self = Self(&[3], WIRE_FORMATS[3]);
+    pub(super) const GROUP_INFO: Self = Self(&[4], WIRE_FORMATS[4]);
+    pub(super) const KEY_PACKAGE: Self = Self(&[5], WIRE_FORMATS[5]);
+}
 
 /// An MLSMessage is not what it has to be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -222,88 +215,58 @@ pub struct MessageIn {
     pub kind: MessageKind,
     /// Who says to have made it.
     pub sender: Sender,
-    /// The message itself, if it is a PublicMessage; a PrivateMessage stays closed, and so does one with proposals that are not known here.
-    pub public: Option<Box<MlsMessage>>,
+    /// The message, if it can be verified: it is a PublicMessage, and all its proposals are of types that RFC 9420 defines.
+    pub public: Option<Bytes>,
     /// It is a DMLSMessage: an MLSMessage followed by `opaque dmls_epoch<V>`. What that claims decides nothing here.
     pub dmls: bool,
-    /// Memory that `public` holds, in bytes: what a cached proposal counts for.
-    pub memory_bytes: usize,
 }
 
 /// Reads a proposal, a commit or an application message, as an MLSMessage or a DMLSMessage.
 pub fn message(bytes: &Bytes) -> Result<MessageIn, ParseError> {
     const WHAT: &str = "message";
-    let unknown = match bytes.get(..TARGETED_MESSAGE.len()) {
-        Some(header) if header == PUBLIC_MESSAGE && bytes.len() <= MAX_COMMIT_BYTES => {
-            unknown::read(bytes).ok().flatten()
-        }
-        Some(header) if header == TARGETED_MESSAGE => {
-            check_size(WHAT, bytes.len(), MAX_MESSAGE_BYTES)?;
-            Some(unknown::targeted(bytes).map_err(|error| undecodable(WHAT, error))?)
-        }
-        _ => None,
-    };
-    let mut memory_bytes = 0;
-    let (group_id, epoch, kind, sender, public, rest) = match unknown {
-        Some(of) => (of.group_id, of.epoch, of.kind, of.sender, None, of.rest),
-        None => {
-            let (body, footprint, rest) =
-                decode_first(WHAT, bytes, MAX_COMMIT_BYTES, &[1, 2], "a public or private message")?;
-            let (group_id, epoch, content_type, sender) = match body.description() {
-                MlsMessageDescription::PublicProtocolMessage {
-                    group_id,
-                    epoch_id,
-                    content_type,
-                    sender,
-                    ..
-                } => (group_id.to_vec(), epoch_id, content_type, Some(sender)),
-                MlsMessageDescription::PrivateProtocolMessage { group_id, epoch_id, content_type } => {
-                    (group_id.to_vec(), epoch_id, content_type, None)
-                }
-                _ => return Err(wrong_type(WHAT, "a public or private message", "another")),
-            };
-            let public = sender.is_some().then(|| Box::new(body));
-            memory_bytes = public.as_ref().map_or(0, |_| size_of::<MlsMessage>() + footprint.memory_bytes());
-            (group_id, epoch, kind_of(content_type), sender_of(sender), public, rest)
-        }
+    let (message, rest) = decode_first(WHAT, bytes, MAX_COMMIT_BYTES, WireFormat::MESSAGE)?;
+    let (header, public) = match &message {
+        Message::Public(public) => (public.header, Some(public)),
+        Message::Private(header) | Message::Targeted(header) => (*header, None),
+        _ => return Err(wrong_type(WHAT, WireFormat::MESSAGE.1, "another")),
     };
     let dmls = is_dmls_epoch(rest);
     if !dmls {
         ends(WHAT, bytes, rest)?;
     }
-    if kind == MessageKind::Application && public.is_some() {
+    let kind = match header.content_type {
+        ContentType::Proposal => MessageKind::Proposal,
+        ContentType::Commit => MessageKind::Commit,
         // RFC 9420 section 6: application messages must be encrypted.
-        return Err(wrong_type(WHAT, "an application message as mls_private_message", WIRE_FORMATS[1]));
-    }
+        ContentType::Application if public.is_some() => {
+            return Err(wrong_type(WHAT, "an application message as mls_private_message", WIRE_FORMATS[1]));
+        }
+        ContentType::Application => MessageKind::Application,
+    };
     if kind != MessageKind::Commit {
         check_size(WHAT, bytes.len(), MAX_MESSAGE_BYTES)?;
     }
+    let sender = match public.map(|public| public.sender) {
+        None | Some(wire::Sender::Member(_)) => Sender::Member,
+        Some(wire::Sender::External(_)) => Sender::External,
+        Some(wire::Sender::NewMemberProposal) => Sender::NewMemberProposal,
+        Some(wire::Sender::NewMemberCommit) => Sender::NewMemberCommit,
+    };
+    let public = public.filter(|public| public.is_standard_handshake()).map(|_| bytes.clone());
     Ok(MessageIn {
-        group_id: check_group_id(WHAT, group_id)?,
-        epoch,
+        group_id: check_group_id(WHAT, header.group_id)?,
+        epoch: header.epoch,
         kind,
         sender,
         public,
         dmls,
-        memory_bytes,
     })
 }
 
-fn kind_of(content: ContentType) -> MessageKind {
-    match content {
-        ContentType::Proposal => MessageKind::Proposal,
-        ContentType::Commit => MessageKind::Commit,
-        ContentType::Application => MessageKind::Application,
-    }
-}
-
-fn sender_of(sender: Option<MlsSender>) -> Sender {
-    match sender {
-        None | Some(MlsSender::Member(_)) => Sender::Member,
-        Some(MlsSender::NewMemberCommit) => Sender::NewMemberCommit,
-        Some(MlsSender::NewMemberProposal) => Sender::NewMemberProposal,
-        Some(_) => Sender::External,
-    }
+/// Whether an MLSMessage is a public SelfRemove proposal, which an external commit may include, too.
+pub fn is_self_remove(message: &[u8]) -> bool {
+    let Ok((Message::Public(public), _)) = Message::read(message) else { return false };
+    public.content == Content::Proposal(Proposal::Other(SELF_REMOVE))
 }
 
 /// The bytes are `opaque dmls_epoch<V>` and nothing else.
@@ -312,112 +275,13 @@ fn is_dmls_epoch(mut bytes: &[u8]) -> bool {
     bytes.is_empty() && epoch.is_ok_and(|epoch| DMLS_EPOCH_BYTES.contains(&epoch.as_slice().len()))
 }
 
-/// Memory that the public state of a new group may hold, in bytes: this much, and a multiple of its GroupInfo's length. A tree without
-/// blank leaves takes less than 20 times its length.
-const FIRST_STATE_BYTES_FREE: usize = 2 * 1024 * 1024;
-const FIRST_STATE_BYTES_PER_BYTE: usize = 32;
-
-/// A GroupInfo and what is visible of it.
-#[derive(Debug, Clone)]
-pub struct GroupInfoIn {
-    /// The group that it describes.
-    pub group_id: GroupId,
-    /// The epoch that it describes.
-    pub epoch: u64,
-    /// Who is in its ratchet tree, if it carries one (RFC 9420 section 12.4.3.3). Not verified yet.
-    pub members: Option<BTreeSet<ClientId>>,
-    /// Its bytes, if its ratchet tree was left out ([`group_log::group_info`]).
-    pub without_tree: Option<Bytes>,
-    /// The ratchet tree that followed it, if it was signed without one.
-    pub tree_apart: Option<Bytes>,
-    /// The GroupInfo itself, its signature not verified yet.
-    pub message: MlsMessage,
-    /// Length on the wire, in bytes.
-    pub bytes: usize,
-    /// Memory that the public state holds which is built from it, in bytes.
-    pub memory_bytes: usize,
-    /// Memory that is taken beside that while the state is built, in bytes.
-    pub build_bytes: usize,
-}
-
-impl GroupInfoIn {
-    /// Bounds the GroupInfo that creates a group. Anybody can send one and has a public state built from it, and a new group has not lost
-    /// members yet: its tree need not be as blank as a commit may leave one.
-    pub fn check_first(&self) -> Result<(), ParseError> {
-        let limit = FIRST_STATE_BYTES_FREE + FIRST_STATE_BYTES_PER_BYTE * self.bytes;
-        if self.memory_bytes <= limit {
-            return Ok(());
-        }
-        let parts = "bytes of memory for the mostly blank ratchet tree of a new group";
-        Err(ParseError::new("group_info", Problem::TooMany { parts, limit }))
-    }
-
-    /// Refuses one whose ratchet tree was left out, where that cannot be put back.
-    pub(crate) fn require_whole(&self) -> Result<(), ParseError> {
-        let problem = Problem::Unexpected(
-            "its ratchet tree is omitted, which is allowed only with a commit that the gateway can verify: submit the whole GroupInfo",
-        );
-        self.without_tree.as_ref().map_or(Ok(()), |_| Err(ParseError::new("group_info", problem)))
-    }
-}
-
-/// Reads a GroupInfo.
-pub fn group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
-    let (message, footprint, rest) =
-        decode_first("group_info", bytes, MAX_COMMIT_BYTES, &[4], WIRE_FORMATS[4])?;
-    read_group_info(bytes, message, &footprint, rest)
-}
-
-/// Reads a GroupInfo from a log. Lean commits can grow a tree beyond what one request may hold, and a gateway has held that tree in
-/// memory when it accepted them. If the limits of a request applied here, a member could make every gateway lose the group's state.
-pub(crate) fn stored_group_info(bytes: &Bytes) -> Result<GroupInfoIn, ParseError> {
-    let mut rest: &[u8] = bytes;
-    let message = MlsMessage::mls_decode(&mut rest).map_err(|error| undecodable("group_info", error))?;
-    read_group_info(bytes, message, &Footprint::new(bytes.len()), rest)
-}
-
-fn read_group_info(
-    bytes: &Bytes,
-    message: MlsMessage,
-    footprint: &Footprint,
-    rest: &[u8],
-) -> Result<GroupInfoIn, ParseError> {
-    const WHAT: &str = "group_info";
-    let tree_apart = group_log::group_info::split(bytes).1;
-    if tree_apart != Some(rest) {
-        ends(WHAT, bytes, rest)?;
-    }
-    let Some(info) = message.as_group_info() else {
-        return Err(wrong_type(WHAT, WIRE_FORMATS[4], "another"));
-    };
-    let context = info.group_context();
-    let tree = info.extensions().get(ExtensionType::RATCHET_TREE);
-    let lacks_tree = tree.as_ref().is_some_and(|tree| tree.extension_data.is_empty());
-    let members = tree
-        .as_ref()
-        .filter(|_| !lacks_tree)
-        .map(|tree| &tree.extension_data[..])
-        .or(tree_apart)
-        .map(members)
-        .transpose();
-    Ok(GroupInfoIn {
-        group_id: check_group_id(WHAT, context.group_id.clone())?,
-        epoch: context.epoch,
-        members: members.map_err(|error| undecodable(WHAT, error))?,
-        without_tree: lacks_tree.then(|| bytes.clone()),
-        tree_apart: tree_apart.map(|tree| bytes.slice_ref(tree)),
-        message,
-        bytes: bytes.len(),
-        memory_bytes: footprint.memory_bytes(),
-        build_bytes: footprint.memory_bytes() + footprint.rehash_bytes(),
-    })
-}
-
 /// Reads a Welcome and returns the KeyPackageRefs that it is for (RFC 9420 section 12.4.3.1).
 pub fn welcome(bytes: &Bytes) -> Result<Vec<Vec<u8>>, ParseError> {
     const WHAT: &str = "welcome";
-    let message = decode(WHAT, bytes, MAX_COMMIT_BYTES, &[3], WIRE_FORMATS[3])?;
-    Ok(message.welcome_key_package_references().into_iter().map(|of| of.to_vec()).collect())
+    match decode(WHAT, bytes, MAX_COMMIT_BYTES, WireFormat::WELCOME)? {
+        Message::Welcome(welcome) => Ok(welcome.new_members().map(<[u8]>::to_vec).collect()),
+        _ => Err(wrong_type(WHAT, WireFormat::WELCOME.1, "another")),
+    }
 }
 
 /// Checks that a Welcome is for exactly these recipients: everybody it names gets it, and nobody is sent one that they cannot open.
@@ -466,21 +330,19 @@ pub fn check_recipients(welcome_refs: &[Vec<u8>], recipients: &[WelcomeRecipient
     ))
 }
 
-/// Decodes one MLSMessage of one of the wire formats `allowed`, which must fill `bytes` exactly.
-pub(crate) fn decode(
+/// Decodes one MLSMessage, which must fill `bytes` exactly.
+pub(super) fn decode<'b>(
     what: &'static str,
-    bytes: &Bytes,
+    bytes: &'b [u8],
     limit: usize,
-    allowed: &[u16],
-    expected: &'static str,
-) -> Result<MlsMessage, ParseError> {
-    let (body, _, rest) = decode_first(what, bytes, limit, allowed, expected)?;
-    ends(what, bytes, rest)?;
-    Ok(body)
+    format: WireFormat,
+) -> Result<Message<'b>, ParseError> {
+    let (message, rest) = decode_first(what, bytes, limit, format)?;
+    ends(what, bytes, rest).map(|()| message)
 }
 
 /// Nothing follows the message.
-fn ends(what: &'static str, bytes: &Bytes, rest: &[u8]) -> Result<(), ParseError> {
+pub(super) fn ends(what: &'static str, bytes: &[u8], rest: &[u8]) -> Result<(), ParseError> {
     if rest.is_empty() {
         return Ok(());
     }
@@ -488,14 +350,13 @@ fn ends(what: &'static str, bytes: &Bytes, rest: &[u8]) -> Result<(), ParseError
     Err(ParseError::new(what, Problem::TrailingBytes { expected, got: bytes.len() }))
 }
 
-/// Decodes the MLSMessage that `bytes` begin with, once its parts are counted, and gives what follows it.
-fn decode_first<'b>(
+/// Decodes the MLSMessage at the start of `bytes`, and returns it with the bytes that follow it.
+pub(super) fn decode_first<'b>(
     what: &'static str,
-    bytes: &'b Bytes,
+    bytes: &'b [u8],
     limit: usize,
-    allowed: &[u16],
-    expected: &'static str,
-) -> Result<(MlsMessage, Footprint, &'b [u8]), ParseError> {
+    WireFormat(allowed, expected): WireFormat,
+) -> Result<(Message<'b>, &'b [u8]), ParseError> {
     if bytes.is_empty() {
         return Err(ParseError::new(what, Problem::Missing));
     }
@@ -513,16 +374,18 @@ fn decode_first<'b>(
             return Err(wrong_type(what, expected, name));
         }
     }
-    let footprint = Footprint::of(bytes).map_err(|unfit| match unfit {
-        Unfit::TooMany { parts, limit } => ParseError::new(what, Problem::TooMany { parts, limit }),
-        unfit => undecodable(what, unfit),
-    })?;
-    let mut rest: &[u8] = bytes;
-    let message = MlsMessage::mls_decode(&mut rest).map_err(|error| match error {
-        mls_rs_codec::Error::UnexpectedEOF => undecodable(what, "it ends too early"),
+    Message::read(bytes).map_err(|error| malformed(what, error))
+}
+
+pub(super) fn malformed(what: &'static str, error: Malformed) -> ParseError {
+    match error {
+        Malformed::TooMany { parts, limit } => ParseError::new(what, Problem::TooMany { parts, limit }),
         error => undecodable(what, error),
-    })?;
-    Ok((message, footprint, rest))
+    }
+}
+
+pub(super) fn invalid(what: &'static str, error: impl ToString) -> ParseError {
+    ParseError::new(what, Problem::Invalid { detail: error.to_string() })
 }
 
 pub(super) fn undecodable(what: &'static str, detail: impl ToString) -> ParseError {
@@ -533,43 +396,12 @@ fn check_size(what: &'static str, got: usize, limit: usize) -> Result<(), ParseE
     if got > limit { Err(ParseError::new(what, Problem::TooLarge { limit, got })) } else { Ok(()) }
 }
 
-fn check_group_id(what: &'static str, id: Vec<u8>) -> Result<GroupId, ParseError> {
-    GroupId::new(id).map_err(|e| {
+pub(super) fn check_group_id(what: &'static str, id: &[u8]) -> Result<GroupId, ParseError> {
+    GroupId::new(id.to_vec()).map_err(|e| {
         ParseError::mismatch(what, "group id length", format_args!("1 to {} bytes", e.max), e.got)
     })
 }
 
 fn wrong_type(what: &'static str, expected: &'static str, got: impl Into<String>) -> ParseError {
     ParseError::new(what, Problem::Type { expected, got: got.into() })
-}
-
-const LEAF: u8 = 1;
-const PARENT: u8 = 2;
-
-/// The clients in the extension `ratchet_tree`. A leaf that names no client belongs to nobody here.
-pub(super) fn members(extension: &[u8]) -> Result<BTreeSet<ClientId>, Error> {
-    let mut rest = extension;
-    let nodes = VLBytes::tls_deserialize(&mut rest)?;
-    if !rest.is_empty() {
-        return Err(Error::TrailingData);
-    }
-    let (mut rest, mut members) = (nodes.as_slice(), BTreeSet::new());
-    while !rest.is_empty() {
-        if u8::tls_deserialize(&mut rest)? == 0 {
-            continue;
-        }
-        match u8::tls_deserialize(&mut rest)? {
-            LEAF => {
-                let leaf = LeafNode::read(&mut rest)?;
-                members.extend(client_of(&leaf.credential).and_then(|client| ClientId::new(client).ok()));
-            }
-            PARENT => {
-                for _part in ["encryption key", "parent hash", "unmerged leaves"] {
-                    VLBytes::tls_deserialize(&mut rest)?;
-                }
-            }
-            other => return Err(Error::DecodingError(format!("no node is of type {other}"))),
-        }
-    }
-    Ok(members)
 }

@@ -9,31 +9,17 @@ use group_log::{
     group_info::{lacks_tree, tree},
 };
 
-use super::{Known, Position, Validator};
+use super::{Known, Position, Validator, load};
 use crate::{
     attachments::Basis,
     cluster::HeadAnswer,
     error::GatewayError,
-    limits::{
-        BLOCKING_VALIDATION_BYTES, CATCH_UP_ENTRIES_MAX, CATCH_UP_PAGE, LOOK_BACK_BYTES_MAX,
-        LOOK_BACK_ENTRIES_MAX,
-    },
-    mls::{self, GroupInfoIn, ParseError, PublicState, Step, is_self_remove},
+    limits::{CATCH_UP_ENTRIES_MAX, CATCH_UP_PAGE, LOOK_BACK_BYTES_MAX, LOOK_BACK_ENTRIES_MAX},
+    mls::{PublicState, Step, is_self_remove},
     wire::{content, group_info, payload_bytes},
 };
 
 impl Validator {
-    pub(super) async fn build(
-        &self,
-        info: GroupInfoIn,
-    ) -> Result<Result<Option<PublicState>, ParseError>, GatewayError> {
-        if info.bytes < BLOCKING_VALIDATION_BYTES {
-            return Ok(PublicState::build(info));
-        }
-        let built = tokio::task::spawn_blocking(move || PublicState::build(info)).await;
-        built.map_err(|_| GatewayError::Protocol("validation ended early"))
-    }
-
     /// A node that lags may not know a new group yet.
     pub(super) async fn head(
         &self,
@@ -63,7 +49,7 @@ impl Validator {
         if head.seq.saturating_sub(from) > CATCH_UP_ENTRIES_MAX {
             return self.rebuild(known, group_id, true).await;
         }
-        let mut newest_info = None;
+        let mut newest_commit = None;
         let mut after = from;
         while after < head.seq {
             let page = match self.log.entries(group_id, after, CATCH_UP_PAGE, linearizable).await {
@@ -77,16 +63,27 @@ impl Validator {
                 // The state to go back to is not kept, and its GroupInfo is the newest again.
                 return self.rebuild(known, group_id, true).await;
             }
-            for entry in &page {
-                self.take_in(known, entry, &mut newest_info);
-            }
+            page.iter().for_each(|entry| take_in(known, entry));
+            newest_commit = page.into_iter().rfind(is_commit).or(newest_commit);
             after = last;
         }
-        let is_lost = known.position.as_ref().is_some_and(|position| position.state.is_none());
-        if is_lost && newest_info.as_ref().is_some_and(|(_, info)| lacks_tree(info)) {
-            return self.rebuild(known, group_id, true).await;
+        // A state that could not follow starts over at the GroupInfo of the last commit.
+        let Some(position) = known.position.as_mut().filter(|position| position.state.is_none()) else {
+            return Ok(());
+        };
+        let Some(commit) = newest_commit.filter(|commit| commit.epoch + 1 == position.epoch) else {
+            return Ok(());
+        };
+        match group_info(&commit) {
+            Some(info) if lacks_tree(info) => return self.rebuild(known, group_id, true).await,
+            Some(info) => {
+                position.state = load(info.clone(), commit.attachments.is_some()).await?;
+                position.fresh = true;
+                known.generation += 1;
+            }
+            None => {}
         }
-        self.recover_from(known, newest_info).await
+        Ok(())
     }
 
     /// Applies the next page of the log to a cached state, if `is_behind` holds for its last entry and its epoch. The group's next
@@ -106,54 +103,10 @@ impl Validator {
         if last_entry(&known) != Some(after) || page.iter().any(is_void) {
             return;
         }
-        for entry in &page {
-            self.take_in(&mut known, entry, &mut None);
-        }
+        page.iter().for_each(|entry| take_in(&mut known, entry));
         // A state that could not follow is rebuilt on its next use.
         known.position.take_if(|position| position.state.is_none());
         self.settle(group_id, &known);
-    }
-
-    /// A state that could not follow begins again at the newest GroupInfo that the entries carried, if it is of the epoch reached.
-    async fn recover_from(&self, known: &mut Known, info: Option<(u64, Bytes)>) -> Result<(), GatewayError> {
-        let Some(position) = known.position.as_mut().filter(|p| p.state.is_none()) else { return Ok(()) };
-        if let Some((epoch, bytes)) = info
-            && epoch == position.epoch
-            && let Ok(info) = mls::stored_group_info(&bytes)
-        {
-            position.state = self.build(info).await?.unwrap_or(None);
-            position.fresh = true;
-            known.generation += 1;
-        }
-        Ok(())
-    }
-
-    /// Takes in one accepted entry.
-    fn take_in(&self, known: &mut Known, entry: &pb::Entry, newest_info: &mut Option<(u64, Bytes)>) {
-        let Some(position) = known.position.as_mut() else { return };
-        if entry.seq != position.seq + 1 {
-            return;
-        }
-        position.seq = entry.seq;
-        match content(entry) {
-            Some(Content::Proposal(proposal)) => {
-                if let Some(state) = &mut position.state {
-                    state.take_in_proposal(&proposal.message);
-                }
-            }
-            Some(Content::Commit(commit)) => {
-                known.generation += 1;
-                position.epoch = entry.epoch + 1;
-                position.fresh = false;
-                position.has_tree = group_info(entry).is_some_and(|info| tree(info).is_some());
-                (position.basis, position.unread_commit) = (Basis::after(entry), None);
-                position.state = position.state.take().and_then(|state| state.after_commit(&commit.message));
-                if let Some(info) = group_info(entry) {
-                    *newest_info = Some((entry.epoch + 1, info.clone()));
-                }
-            }
-            _ => {}
-        }
     }
 
     /// Starts over from the newest GroupInfo.
@@ -167,17 +120,16 @@ impl Validator {
         known.generation += 1;
         known.position = None;
         let (seq, epoch) = (answer.head.seq, answer.head.epoch);
-        let info = mls::stored_group_info(&answer.group_info).ok().filter(|info| info.members.is_some());
         let mut basis = answer.basis();
         let has_tree = answer.group_info_epoch == epoch
             && (answer.attachments.is_some() || tree(&answer.group_info).is_some());
-        let mut state = match (info.filter(|_| answer.group_info_epoch == epoch), &basis) {
-            (Some(info), _) => {
+        let mut state = match &basis {
+            _ if answer.group_info_epoch == epoch && is_whole(&answer.group_info) => {
                 basis = (answer.group_info_seq > 0).then(|| Basis::checkpoint(answer.group_info_seq));
-                self.build(info).await?.unwrap_or(None)
+                load(answer.group_info, false).await?
             }
-            (None, Some(basis)) => self.state_from(group_id, basis).await?,
-            (None, None) => None,
+            Some(basis) => self.state_from(group_id, basis, answer.basis_entries).await?,
+            None => None,
         };
         let fresh = state.is_some();
         if !fresh {
@@ -194,20 +146,12 @@ impl Validator {
         last: u64,
         linearizable: bool,
     ) -> Result<Option<PublicState>, GatewayError> {
-        let with_tree = |entry: &pb::Entry| {
-            mls::stored_group_info(group_info(entry)?).ok().filter(|info| info.members.is_some())
-        };
-        let has_tree = |entry: &pb::Entry| with_tree(entry).is_some();
+        let has_tree = |entry: &pb::Entry| whole_group_info(entry).is_some();
         let found = self.look_back(group_id, last, LOOK_BACK_ENTRIES_MAX, linearizable, has_tree).await?;
-        let Some((info, handshakes)) = found.and_then(|(first, later)| Some((with_tree(&first)?, later)))
-        else {
-            return Ok(None);
-        };
-        Ok(self
-            .build(info)
-            .await?
-            .unwrap_or(None)
-            .and_then(|state| state.replay(handshakes.iter().filter_map(Step::of))))
+        let Some((first, handshakes)) = found else { return Ok(None) };
+        let Some(info) = whole_group_info(&first) else { return Ok(None) };
+        let state = load(info.clone(), first.attachments.is_some()).await?;
+        Ok(state.and_then(|state| state.replay(handshakes.iter().filter_map(Step::of))))
     }
 
     /// Adds the proposals of the current epoch that were accepted before the state was built.
@@ -310,6 +254,33 @@ impl Validator {
         }
         Ok(None)
     }
+}
+
+/// Applies the next entry of the log.
+fn take_in(known: &mut Known, entry: &pb::Entry) {
+    let Some(position) = known.position.as_mut().filter(|position| entry.seq == position.seq + 1) else {
+        return;
+    };
+    position.seq = entry.seq;
+    if is_commit(entry) {
+        known.generation += 1;
+        position.epoch = entry.epoch + 1;
+        position.fresh = false;
+        position.has_tree = group_info(entry).is_some_and(|info| tree(info).is_some());
+        (position.basis, position.unread_commit) = (Basis::after(entry), None);
+    }
+    if let Some(step) = Step::of(entry) {
+        position.state = position.state.take().and_then(|state| state.after(step));
+    }
+}
+
+/// The GroupInfo of an entry, if it includes the ratchet tree.
+fn whole_group_info(entry: &pb::Entry) -> Option<&Bytes> {
+    group_info(entry).filter(|info| is_whole(info))
+}
+
+fn is_whole(group_info: &[u8]) -> bool {
+    tree(group_info).is_some_and(|tree| !tree.is_empty())
 }
 
 fn is_void(entry: &pb::Entry) -> bool {

@@ -26,11 +26,14 @@ use crate::{
     attachments::Basis,
     cluster::LogReader,
     error::GatewayError,
-    limits::{MERGE_TIMEOUT, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX, REBUILT_TREES_BYTES_MAX},
+    limits::{
+        BLOCKING_VALIDATION_BYTES, MERGE_TIMEOUT, PUBLIC_STATES_BYTES_MAX, PUBLIC_STATES_MAX,
+        REBUILT_TREES_BYTES_MAX,
+    },
     metrics::{self, Validation},
     mls::{
-        Checked, GroupInfoIn, GroupInfos, MessageIn, Outline, PublicState, TreeView, only_concerns,
-        without_state,
+        Checked, GroupInfoIn, GroupInfos, MessageIn, Outline, PublicState, SignatureCheck, TreeView,
+        only_concerns, without_state,
     },
 };
 
@@ -134,8 +137,8 @@ struct Position {
     fresh: bool,
     /// Where its ratchet tree can be rebuilt from.
     basis: Option<Basis>,
-    /// The commit that led here, while `basis` is still to be read from its entry. That this gateway has submitted it with a tree says
-    /// nothing: the same commit may have been accepted before, without one.
+    /// The commit that led here, while `basis` is still to be read from its entry. This gateway submitted it with a tree, but the same
+    /// commit may have been accepted before without one.
     unread_commit: Option<u64>,
 }
 
@@ -228,7 +231,8 @@ impl Validator {
                 None => return Ok(unverified(Some(position), handshake)),
             };
             let checked = public.as_deref().map(|message| {
-                state.verify::<GatewayError>(*kind, message.clone(), handshake.group_info, handshake.welcome)
+                let info = (handshake.group_info, SignatureCheck::MayDefer);
+                state.verify::<GatewayError>(*kind, message, info, handshake.welcome)
             });
             let error = match checked.transpose() {
                 Ok(Some(checked)) => {
@@ -273,12 +277,14 @@ impl Validator {
         }
     }
 
-    /// Goes on to the state after a handshake that the cluster has accepted.
+    /// Advances to the state after a handshake that the cluster has accepted. `appended` says that this submission created the entry, so
+    /// that the log has these `attachments`.
     pub(crate) async fn accepted(
         &self,
         ticket: Ticket,
         accepted: &pb::Accepted,
         attachments: Option<&pb::Attachments>,
+        appended: bool,
     ) {
         let slot = self.cache.slot(&ticket.group_id);
         // Whoever waits for the answer must not wait for another's validation; the log tells the same later.
@@ -292,15 +298,17 @@ impl Validator {
         match ticket.checked {
             Checked::Proposal(proposal) => {
                 // Entries in between are still to be read, so the position stays; the same proposal twice does no harm.
-                state.add_proposal(*proposal);
+                state.add_proposal(proposal);
             }
             Checked::Commit(staged) if accepted.epoch == ticket.epoch + 1 => {
                 known.generation += 1;
                 position.seq = accepted.seq;
                 position.epoch = accepted.epoch;
                 position.fresh = false;
-                position.basis =
-                    attachments.and_then(|attachments| Basis::following(accepted.seq, attachments));
+                position.basis = attachments.and_then(|attachments| {
+                    Basis::following(accepted.seq, attachments)
+                        .or_else(|| appended.then(|| Basis::checkpoint(accepted.seq)))
+                });
                 position.unread_commit = position.basis.is_none().then_some(accepted.seq);
                 state.merge(*staged);
             }
@@ -325,7 +333,7 @@ impl Validator {
         &self,
         info: GroupInfoIn,
     ) -> Result<Option<PublicState>, GatewayError> {
-        Ok(self.build(info).await??)
+        Ok(offload(info.bytes.len(), move || PublicState::build(&info)).await??)
     }
 
     /// Remembers the state of a group whose creation the cluster has accepted.
@@ -355,6 +363,22 @@ impl Validator {
             self.settle(group_id, &known);
         }
     }
+}
+
+/// Runs work on an input of this many bytes, on a blocking thread if the input is large.
+async fn offload<T: Send + 'static>(
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, GatewayError> {
+    if bytes < BLOCKING_VALIDATION_BYTES {
+        return Ok(work());
+    }
+    tokio::task::spawn_blocking(work).await.map_err(|_| GatewayError::Protocol("validation ended early"))
+}
+
+/// [`PublicState::load`], on a blocking thread if the GroupInfo is large.
+async fn load(group_info: Bytes, is_verified: bool) -> Result<Option<PublicState>, GatewayError> {
+    offload(group_info.len(), move || PublicState::load(&group_info, is_verified)).await
 }
 
 fn unverified(position: Option<&Position>, handshake: &Handshake<'_>) -> (Validated, Validation) {

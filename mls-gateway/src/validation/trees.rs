@@ -3,23 +3,21 @@
 use bytes::Bytes;
 use concordat_proto::log::v1::Entry;
 use futures::{StreamExt, TryStreamExt, stream};
-use group_log::{
-    GroupId,
-    group_info::{self, with_tree},
-};
+use group_log::{GroupId, group_info};
+use prost::Message;
 
-use super::{Known, Validator};
+use super::{Known, Validator, offload};
 use crate::{
     attachments::Basis,
     cluster::HeadAnswer,
     error::GatewayError,
     limits::{BASIS_READS_AT_ONCE, CHECKPOINT_COMMITS_MAX, REBUILT_TREES_PER_GROUP_MAX},
-    mls::{PublicState, Step},
+    mls::{PublicState, signed_with_tree},
     wire,
 };
 
 impl Validator {
-    /// The head with its whole GroupInfo, as the cluster has them now.
+    /// The head with its whole GroupInfo, as the cluster has them now. The GroupInfo is empty if its signature is invalid.
     pub(crate) async fn group_info(&self, group_id: &GroupId) -> Result<HeadAnswer, GatewayError> {
         let answer = self.log.head(group_id, true, true).await?;
         let (Some(basis), Some(attachments)) = (answer.basis(), &answer.attachments) else {
@@ -28,7 +26,7 @@ impl Validator {
         let tree_in = |known: &Known| {
             let position =
                 known.position.as_ref().filter(|position| position.basis.as_ref() == Some(&basis))?;
-            position.state.as_ref()?.tree()
+            position.state.as_ref().map(PublicState::tree)
         };
         let slot = self.cache.slot(group_id);
         let mut known = slot.lock().await;
@@ -39,13 +37,15 @@ impl Validator {
             tree = tree_in(&known);
         }
         drop(known);
-        let tree = match tree {
+        let tree: Option<Bytes> = match tree {
             Some(tree) => Some(tree.into()),
             // The group has gone on meanwhile.
             None => self.rebuilt_tree(group_id, answer.group_info_seq, &basis).await?,
         };
-        let whole = tree.and_then(|tree| with_tree(&attachments.group_info, &tree));
-        Ok(HeadAnswer { group_info: whole.unwrap_or_default().into(), ..answer })
+        // The signature of a lean commit's GroupInfo may not have been verified when the commit was accepted.
+        let (without_tree, tree) = (attachments.group_info.clone(), tree.unwrap_or_default());
+        let whole = offload(tree.len(), move || signed_with_tree(&without_tree, &tree)).await?;
+        Ok(HeadAnswer { group_info: whole.unwrap_or_default(), ..answer })
     }
 
     /// The ratchet tree of the state after a commit or a create, if it came with one.
@@ -73,8 +73,8 @@ impl Validator {
         if let Some((_, tree)) = trees.iter().find(|(of, _)| *of == seq) {
             return Ok(Some(tree.clone()));
         }
-        let rebuilt = self.state_from(group_id, basis).await;
-        let tree = rebuilt.map(|state| state.and_then(|state| state.tree()).map(Bytes::from));
+        let rebuilt = self.state_from(group_id, basis, Vec::new()).await;
+        let tree = rebuilt.map(|state| state.map(|state| Bytes::from(state.tree())));
         if let Ok(Some(tree)) = &tree {
             trees.truncate(REBUILT_TREES_PER_GROUP_MAX - 1);
             trees.push_front((seq, tree.clone()));
@@ -104,26 +104,26 @@ impl Validator {
         Ok(position.basis.clone())
     }
 
-    /// The state after the last entry of `basis`, without the proposals of its epoch.
+    /// The state after the last entry of `basis`, without the proposals of its epoch. If `entries` is empty, they are read from the log.
     pub(super) async fn state_from(
         &self,
         group_id: &GroupId,
         basis: &Basis,
+        mut entries: Vec<Entry>,
     ) -> Result<Option<PublicState>, GatewayError> {
-        let wanted = stream::iter(basis.entries.clone()).take(CHECKPOINT_COMMITS_MAX + 1);
-        let entries = wanted.map(|seq| self.entry(group_id, seq)).buffered(BASIS_READS_AT_ONCE);
-        let entries: Vec<Option<Entry>> = entries.try_collect().await?;
-        let rebuild = move || {
-            let entries: Vec<Entry> = entries.into_iter().collect::<Option<_>>()?;
-            let (checkpoint, commits) = entries.split_first()?;
-            let mut state = PublicState::load(wire::group_info(checkpoint)?)?
-                .replay(commits.iter().filter_map(Step::of))?;
-            state.has_all_proposals = false;
-            Some(state)
-        };
-        tokio::task::spawn_blocking(rebuild)
-            .await
-            .map_err(|_| GatewayError::Protocol("validation ended early"))
+        if entries.is_empty() {
+            let wanted = stream::iter(basis.entries.clone()).take(CHECKPOINT_COMMITS_MAX + 1);
+            let read = wanted.map(|seq| self.entry(group_id, seq)).buffered(BASIS_READS_AT_ONCE);
+            let Some(read) = read.try_collect::<Vec<_>>().await?.into_iter().collect() else {
+                return Ok(None);
+            };
+            entries = read;
+        }
+        let mut state =
+            offload(entries.iter().map(Entry::encoded_len).sum(), move || PublicState::from_basis(&entries))
+                .await?;
+        state.iter_mut().for_each(|state| state.has_all_proposals = false);
+        Ok(state)
     }
 
     /// An entry that was accepted. Nothing if retention has deleted it.

@@ -43,32 +43,35 @@ pub fn removals(count: usize) -> Bytes {
     commit(&[1, 0, 3, 0, 0, 0, 1].repeat(count), &[0])
 }
 
-/// Each by its name, of 100 to 600 kB.
+fn parent(unmerged_leaves: &[u8]) -> Vec<u8> {
+    [vec![1, 2, 0, 0], vector(unmerged_leaves)].concat()
+}
+
+/// Messages of 100 to 600 kB that exceed a limit, by name.
 pub fn all() -> Vec<(&'static str, Bytes)> {
     let path = |nodes: &[u8]| [vec![1], leaf(&[]), vector(nodes)].concat();
-    let unmerged = |leaves: &[u8]| [vec![1, 2, 0, 0], vector(leaves)].concat();
-    // Every parent of the lowest level has an unmerged leaf that no ancestor has.
-    let lonely =
-        (0..4000u32).flat_map(|pair| [vec![0], unmerged(&(2 * pair).to_be_bytes()), vec![0, 0]].concat());
     vec![
         ("blank nodes", sparse_tree((1 << 19) - 1)),
         ("empty leaves", group_info(&[], &[leaf_node(&[]), vec![0]].concat().repeat(30_000))),
-        ("empty parents", group_info(&[], &[vec![0], unmerged(&[])].concat().repeat(80_000))),
-        ("parents to rehash", group_info(&[], &lonely.chain(leaf_node(&[])).collect::<Vec<_>>())),
+        ("empty parents", group_info(&[], &[vec![0], parent(&[])].concat().repeat(80_000))),
         (
             "unmerged leaves",
-            group_info(&[], &[leaf_node(&[]), unmerged(&[0; 400_000]), leaf_node(&[])].concat()),
+            group_info(&[], &[leaf_node(&[]), parent(&[0; 400_000]), leaf_node(&[])].concat()),
         ),
         ("extensions of a group", group_info(&extensions(32_000), &leaf_node(&[]))),
-        (
-            "extensions of leaves",
-            group_info(&[], &[leaf_node(&extensions(256)), vec![0]].concat().repeat(600)),
-        ),
-        ("external senders", group_info(&extension(5, &[0, 0, 1, 0].repeat(100_000)), &leaf_node(&[]))),
         ("removals", removals(70_000)),
         ("references", commit(&[2, 0].repeat(250_000), &[0])),
         ("path nodes", commit(&[], &path(&[0; 500_000]))),
         ("ciphertexts", commit(&[], &path(&[vec![0], vector(&[0; 500_000])].concat()))),
         ("secrets of a Welcome", [&[0, 1, 0, 3, 0, 1][..], &vector(&[0; 510_000]), &[0]].concat().into()),
+    ]
+}
+
+/// Invalid GroupInfos that no limit rejects, by name.
+pub fn within_limits() -> Vec<(&'static str, Bytes)> {
+    vec![
+        ("a sparse tree", sparse_tree(2 * 8192 - 1)),
+        ("extensions of leaves", group_info(&[], &vec![leaf_node(&extensions(256)); 600].join(&0))),
+        ("external senders", group_info(&extension(5, &[0, 0, 1, 0].repeat(100_000)), &leaf_node(&[]))),
     ]
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use concordat_proto::log::v1::Reason;
-use mls_gateway::mls::{self, PublicState};
+use mls_gateway::mls::{self, MessageKind, PublicState};
 
 use crate::{ALONE, Gauge, KIB, hostile, support::member::Member};
 
@@ -30,34 +30,39 @@ fn a_group_of_thousands_may_lose_all_but_two_members_at_once() {
 }
 
 #[test]
-fn a_new_group_does_not_begin_with_a_large_blank_tree() {
+fn a_message_of_many_empty_parts_within_the_limits_takes_little_memory() {
     let _alone = ALONE.blocking_lock();
-    let first = |nodes| mls::group_info(&hostile::sparse_tree(nodes)).unwrap().check_first();
-    first(2 * 1024 - 1).unwrap();
-    assert_eq!(first(2 * 8192 - 1).unwrap_err().reason(), Reason::TooLarge);
+    for (name, bytes) in hostile::within_limits() {
+        let gauge = Gauge::start();
+        PublicState::build(&mls::group_info(&bytes).expect(name)).err().expect(name);
+        assert!(gauge.peak() <= 10 * bytes.len(), "{name}: {} bytes for {}", gauge.peak(), bytes.len());
+    }
 }
 
 #[test]
-fn the_figures_of_a_group_info_are_what_its_state_takes() {
+fn a_state_takes_at_most_its_estimate_and_three_times_its_group_info() {
     let _alone = ALONE.blocking_lock();
-    let check = |name: &str, bytes: &Bytes| {
+    let check = |name: &str, ann: &mut Member, bytes: &Bytes| {
+        let update = ann.commit(&[], &[]).message;
+        ann.merge();
         let gauge = Gauge::start();
-        let info = mls::group_info(bytes).unwrap();
-        let (memory, build) = (info.memory_bytes, info.build_bytes);
-        info.check_first().unwrap();
-        let _state = Box::new(PublicState::build(info).unwrap().unwrap());
-        let (held, peak) = (gauge.held(), gauge.peak());
-        println!(
-            "{name}: {} bytes hold {held} (figure {memory}), and take {peak} at most ({build} more)",
-            bytes.len()
-        );
-        assert!(held <= memory && memory <= 2 * held + 16 * KIB, "{name}");
-        assert!(peak <= memory + build, "{name}");
+        let state = Box::new(PublicState::build(&mls::group_info(bytes).unwrap()).unwrap().unwrap());
+        // This builds the index of keys.
+        state.check(MessageKind::Commit, &update).map(drop).unwrap();
+        let (held, estimate) = (gauge.held(), state.estimated_bytes());
+        println!("{name}: {} bytes take {held}, estimated as {estimate}", bytes.len());
+        assert!(held <= estimate && estimate <= 2 * held + 4 * KIB, "{name}");
+        assert!(held <= 3 * bytes.len() + 4 * KIB, "{name}");
     };
     let mut ann = Member::new("ann");
-    check("one member", &ann.create(b"group"));
+    let created = ann.create(b"group");
+    check("one member", &mut ann, &created);
     let others: Vec<_> = (1..300).map(|_| ("bob", Member::new("bob").key_package(false))).collect();
-    check("300 members", &ann.commit(&others, &[]).group_info);
-    ann.merge();
-    check("the outermost two of them", &ann.commit(&[], &(1..299).collect::<Vec<_>>()).group_info);
+    for (name, adds, removes) in
+        [("300 members", &others[..], 0..0), ("the outermost two of them", &[], 1..299)]
+    {
+        let group_info = ann.commit(adds, &removes.collect::<Vec<_>>()).group_info;
+        ann.merge();
+        check(name, &mut ann, &group_info);
+    }
 }

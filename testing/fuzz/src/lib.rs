@@ -18,7 +18,7 @@ pub fn mls(input: &[u8]) -> bool {
     mls::is_self_remove(input);
     let results = [
         mls::message(&bytes).map(drop),
-        mls::group_info(&bytes).map(|info| _ = PublicState::build(info)),
+        mls::group_info(&bytes).map(|info| _ = PublicState::build(&info)),
         mls::welcome(&bytes).map(drop),
         mls::key_package(&bytes, 0).map(drop),
     ];

@@ -245,7 +245,7 @@ impl Forkable {
                     attach(&mut submission, infos, None)?
                 }
                 true => attach(&mut submission, infos, looked.basis.as_ref())?,
-                false => inline(&mut submission, infos.whole.clone())?,
+                false => inline(&mut submission, infos.whole()?)?,
             }
         }
         Ok(Prepared { _waits: waits, entry, looked, unchecked, submission, after_seq })

@@ -1,0 +1,87 @@
+//! The validation of proposals and of a commit's list of proposals (RFC 9420 sections 12.1 and 12.2).
+
+use std::collections::BTreeSet;
+
+use super::{Place, check_extensions, check_leaf, verify_key_package, verify_leaf};
+use crate::{
+    commit::CommittedProposal,
+    epoch::Epoch,
+    error::{Invalid, ensure},
+    wire::{LeafSource, MLS10, Proposal, Sender},
+};
+
+/// The only usage of a resumption PSK that a proposal may have.
+const APPLICATION: u8 = 1;
+
+/// Makes the checks that a member makes when it receives a proposal. The others depend on the commit that includes it.
+pub(crate) fn check_proposal(epoch: &Epoch, sender: Sender, proposal: &Proposal<'_>) -> Result<(), Invalid> {
+    match proposal {
+        Proposal::Add(package) => {
+            ensure(package.cipher_suite == epoch.suite as u16, Invalid::KeyPackageSuite)?;
+            verify_key_package(package)
+        }
+        Proposal::Update(leaf) => {
+            let index = sender.leaf().ok_or(Invalid::SenderType)?;
+            ensure(leaf.source == LeafSource::Update, Invalid::LeafSource)?;
+            verify_leaf(
+                leaf,
+                &epoch.suite.signature_key(leaf.signature_key),
+                epoch.context().group_id,
+                index,
+            )?;
+            check_leaf(leaf, epoch.suite)
+        }
+        Proposal::ExternalInit => ensure(!matches!(sender, Sender::External(_)), Invalid::SenderType),
+        Proposal::GroupContextExtensions(extensions) | Proposal::ReInit { extensions, .. } => {
+            check_extensions(*extensions, Place::GroupContext)
+        }
+        Proposal::Remove(_) | Proposal::PreSharedKey { .. } => Ok(()),
+        Proposal::Other(_) => Err(Invalid::UnsupportedContent),
+    }
+}
+
+/// Checks which proposals a commit combines. The tree rejects changes to blank leaves and repeated changes to one leaf.
+pub(crate) fn check_proposal_list(
+    epoch: &Epoch,
+    committer: Sender,
+    list: &[CommittedProposal],
+    has_path: bool,
+) -> Result<(), Invalid> {
+    let is_external = committer == Sender::NewMemberCommit;
+    let (mut removes, mut external_inits, mut extension_changes) = (0, 0, 0);
+    let (mut psks, mut needs_path) = (BTreeSet::new(), list.is_empty());
+    for committed in list {
+        let proposal = committed.proposal();
+        let suits_external =
+            matches!(proposal, Proposal::ExternalInit | Proposal::Remove(_) | Proposal::PreSharedKey { .. });
+        ensure(!is_external || (suits_external && !committed.is_by_reference), Invalid::ExternalProposals)?;
+        needs_path |=
+            !matches!(proposal, Proposal::Add(_) | Proposal::PreSharedKey { .. } | Proposal::ReInit { .. });
+        match proposal {
+            Proposal::Update(_) => ensure(committed.sender != committer, Invalid::ChangesCommitter)?,
+            Proposal::Remove(leaf) => {
+                ensure(Sender::Member(leaf) != committer, Invalid::ChangesCommitter)?;
+                removes += 1;
+            }
+            Proposal::PreSharedKey { id, usage, nonce } => {
+                let is_valid =
+                    usage.is_none_or(|usage| usage == APPLICATION) && nonce.len() == epoch.suite.hash_bytes();
+                ensure(is_valid, Invalid::PreSharedKey)?;
+                ensure(psks.insert(id), Invalid::DuplicatePreSharedKey)?;
+            }
+            Proposal::ReInit { version, .. } => {
+                ensure(list.len() == 1, Invalid::ReInitNotAlone)?;
+                ensure(version >= MLS10, Invalid::ReInitVersion)?;
+            }
+            Proposal::ExternalInit => external_inits += 1,
+            Proposal::GroupContextExtensions(_) => extension_changes += 1,
+            Proposal::Add(_) | Proposal::Other(_) => {}
+        }
+    }
+    ensure(extension_changes <= 1, Invalid::ExtensionsChangedTwice)?;
+    match is_external {
+        true => ensure(external_inits == 1 && removes <= 1, Invalid::ExternalProposals)?,
+        false => ensure(external_inits == 0, Invalid::ExternalInitByMember)?,
+    }
+    ensure(has_path || !needs_path, Invalid::MissingPath)
+}

@@ -1,0 +1,193 @@
+//! The public operations of the supported cipher suites (RFC 9420 sections 5.1 and 17.1).
+
+use std::{ops::Deref, sync::LazyLock};
+
+use curve25519_dalek::{MontgomeryPoint, constants::EIGHT_TORSION};
+use ed25519_dalek::Verifier;
+use sha2::{Digest as _, Sha256, Sha384};
+
+use crate::{codec::Sink, error::Invalid};
+
+const DIGEST_BYTES_MAX: usize = 48;
+
+/// A cipher suite whose hashes and signatures this crate can verify.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Suite {
+    /// `MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519`
+    X25519Aes = 1,
+    /// `MLS_128_DHKEMP256_AES128GCM_SHA256_P256`
+    P256 = 2,
+    /// `MLS_128_DHKEMX25519_CHACHA20POLY1305_SHA256_Ed25519`
+    X25519ChaCha = 3,
+    /// `MLS_256_DHKEMP384_AES256GCM_SHA384_P384`
+    P384 = 7,
+}
+
+impl TryFrom<u16> for Suite {
+    type Error = Invalid;
+
+    fn try_from(id: u16) -> Result<Self, Invalid> {
+        let all = [Self::X25519Aes, Self::P256, Self::X25519ChaCha, Self::P384];
+        all.into_iter().find(|suite| *suite as u16 == id).ok_or(Invalid::UnsupportedSuite(id))
+    }
+}
+
+/// The output of a cipher suite's hash function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Digest {
+    pub(crate) padded: [u8; DIGEST_BYTES_MAX],
+    pub(crate) suite: Suite,
+}
+
+impl Deref for Digest {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.padded[..self.suite.hash_bytes()]
+    }
+}
+
+pub(crate) enum Hasher {
+    Sha256(Sha256),
+    Sha384(Sha384),
+}
+
+impl Sink for Hasher {
+    fn put(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Sha256(hasher) => hasher.update(bytes),
+            Self::Sha384(hasher) => hasher.update(bytes),
+        }
+    }
+}
+
+impl Suite {
+    pub(crate) fn hash_bytes(self) -> usize {
+        if self == Self::P384 { 48 } else { 32 }
+    }
+
+    /// Hashes what `write` writes.
+    pub(crate) fn hash(self, write: impl FnOnce(&mut Hasher)) -> Digest {
+        let mut hasher =
+            if self == Self::P384 { Hasher::Sha384(Sha384::new()) } else { Hasher::Sha256(Sha256::new()) };
+        write(&mut hasher);
+        let mut padded = [0; DIGEST_BYTES_MAX];
+        match hasher {
+            Hasher::Sha256(hasher) => padded[..32].copy_from_slice(&hasher.finalize()),
+            Hasher::Sha384(hasher) => padded.copy_from_slice(&hasher.finalize()),
+        }
+        Digest { padded, suite: self }
+    }
+
+    /// Whether HPKE can encrypt to `key` (RFC 9180 section 7.1.4).
+    pub fn is_hpke_key(self, key: &[u8]) -> bool {
+        match self {
+            Self::X25519Aes | Self::X25519ChaCha => key.try_into().is_ok_and(|key| {
+                // Multiplying by the cofactor 8 gives zero exactly for the points of small order.
+                MontgomeryPoint(key).mul_bits_be([true, false, false, false].into_iter()).to_bytes()
+                    != [0; 32]
+            }),
+            Self::P256 => p256::PublicKey::from_sec1_bytes(key).is_ok(),
+            Self::P384 => p384::PublicKey::from_sec1_bytes(key).is_ok(),
+        }
+    }
+
+    /// Decodes a signature key. That costs a tenth of a verification, so callers decode a key once for all its signatures.
+    pub(crate) fn signature_key(self, key: &[u8]) -> SignatureKey {
+        let decoded = match self {
+            Self::X25519Aes | Self::X25519ChaCha => ed25519_dalek::VerifyingKey::try_from(key)
+                .ok()
+                .filter(|key| !key.is_weak())
+                .map(SignatureKey::Ed25519),
+            Self::P256 => p256::ecdsa::VerifyingKey::from_sec1_bytes(key).ok().map(SignatureKey::P256),
+            Self::P384 => p384::ecdsa::VerifyingKey::from_sec1_bytes(key).ok().map(SignatureKey::P384),
+        };
+        decoded.unwrap_or(SignatureKey::Unusable)
+    }
+}
+
+pub(crate) enum SignatureKey {
+    Ed25519(ed25519_dalek::VerifyingKey),
+    P256(p256::ecdsa::VerifyingKey),
+    P384(p384::ecdsa::VerifyingKey),
+    /// No signature is valid for this key.
+    Unusable,
+}
+
+/// The canonical encodings of the Ed25519 points of small order.
+static SMALL_ORDER: LazyLock<[[u8; 32]; 8]> = LazyLock::new(|| EIGHT_TORSION.map(|point| point.compress().0));
+
+impl SignatureKey {
+    /// `VerifyWithLabel` (RFC 9420 section 5.1.2) over the concatenation of `content`.
+    pub(crate) fn verifies(&self, label: &str, content: &[&[u8]], signature: &[u8]) -> bool {
+        const PREFIX: &[u8] = b"MLS 1.0 ";
+        let length: usize = content.iter().map(|part| part.len()).sum();
+        let mut signed = Vec::with_capacity(PREFIX.len() + label.len() + length + 5);
+        signed.put_length(PREFIX.len() + label.len());
+        signed.put(PREFIX);
+        signed.put(label.as_bytes());
+        signed.put_length(length);
+        content.iter().for_each(|part| signed.put(part));
+        match self {
+            // OpenMLS calls `verify_strict`, which also rejects a key or an R of small order. `verify` accepts only a canonical R, so a
+            // table lookup gives the same result and saves decompressing R.
+            Self::Ed25519(key) => ed25519_dalek::Signature::from_slice(signature).is_ok_and(|signature| {
+                !SMALL_ORDER.contains(signature.r_bytes()) && key.verify(&signed, &signature).is_ok()
+            }),
+            Self::P256(key) => p256::ecdsa::Signature::from_der(signature)
+                .is_ok_and(|signature| key.verify(&signed, &signature).is_ok()),
+            Self::P384(key) => p384::ecdsa::Signature::from_der(signature)
+                .is_ok_and(|signature| key.verify(&signed, &signature).is_ok()),
+            Self::Unusable => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use curve25519_dalek::{EdwardsPoint, Scalar};
+    use sha2::Sha512;
+
+    use super::*;
+
+    /// Keys and nonces with every combination of small-order components, including the secret 0 and the nonce 0.
+    #[test]
+    fn section_5_1_2_ed25519_accepts_exactly_what_strict_verification_accepts() {
+        let (mut accepted, mut only_lenient) = (0, 0);
+        let scalars = [Scalar::ZERO, Scalar::from(7u8)];
+        let points = || {
+            scalars.into_iter().flat_map(|scalar| {
+                EIGHT_TORSION.map(|small| (scalar, EdwardsPoint::mul_base(&scalar) + small))
+            })
+        };
+        for ((secret, key), (nonce, r)) in points().flat_map(|key| points().map(move |r| (key, r))) {
+            for content in 0..4 {
+                let (key, r, signed) =
+                    (key.compress().0, r.compress().0, [b"\x09MLS 1.0 x\x01", &[content][..]].concat());
+                let challenge = Scalar::from_bytes_mod_order_wide(
+                    &Sha512::digest([&r, &key, &signed[..]].concat()).into(),
+                );
+                let signature =
+                    ed25519_dalek::Signature::from_components(r, (nonce + challenge * secret).to_bytes());
+                let library = ed25519_dalek::VerifyingKey::from_bytes(&key).unwrap();
+                let ours =
+                    Suite::X25519Aes.signature_key(&key).verifies("x", &[&[content]], &signature.to_bytes());
+                assert_eq!(ours, library.verify_strict(&signed, &signature).is_ok());
+                accepted += usize::from(ours);
+                only_lenient += usize::from(!ours && library.verify(&signed, &signature).is_ok());
+            }
+        }
+        assert!(accepted > 0 && only_lenient > 0, "{accepted}, {only_lenient}");
+    }
+
+    #[test]
+    fn an_x25519_key_of_small_order_or_of_the_wrong_length_is_unusable() {
+        for point in EIGHT_TORSION {
+            assert!(!Suite::X25519Aes.is_hpke_key(point.to_montgomery().as_bytes()));
+        }
+        assert_eq!(
+            [31, 32, 33].map(|length| Suite::X25519Aes.is_hpke_key(&vec![9; length])),
+            [false, true, false]
+        );
+    }
+}
