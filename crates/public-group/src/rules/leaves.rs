@@ -32,10 +32,9 @@ pub(crate) fn verify_leaf(
 /// Checks that a leaf's capabilities cover the cipher suite and everything that the leaf itself uses.
 pub(crate) fn check_leaf(leaf: &LeafNode<'_>, suite: Suite) -> Result<(), Invalid> {
     let listed = &leaf.capabilities;
-    ensure(
-        listed.versions.contains(MLS10) && listed.cipher_suites.contains(suite as u16),
-        Invalid::SuiteNotListed,
-    )?;
+    // Section 7.3 omits this check, but OpenMLS members make it. They do not support suite 7, for which some implementations fail it.
+    let lists_suite = suite == Suite::P384 || listed.cipher_suites.contains(suite as u16);
+    ensure(listed.versions.contains(MLS10) && lists_suite, Invalid::SuiteNotListed)?;
     let lists_default = listed.extensions.iter().any(extension_type::is_default)
         || listed.proposals.iter().any(Proposal::is_default_type);
     ensure(!lists_default, Invalid::DefaultListed)?;

@@ -292,6 +292,12 @@ fn a_key_stays_known_when_the_index_is_rebuilt() {
 }
 
 #[test]
+fn section_7_2_a_leaf_of_suite_7_need_not_list_it() {
+    let mut world = World::new(Suite::P384);
+    world.advance(&world.update(0).edit_leaf(|leaf| leaf.suites = vec![1]));
+}
+
+#[test]
 fn the_only_member_can_rejoin() {
     let mut world = World::new(Suite::X25519Aes);
     world.advance(&world.rejoin(0));
