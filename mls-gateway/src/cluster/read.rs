@@ -47,6 +47,8 @@ pub(crate) struct HeadAnswer {
     pub group_info_epoch: u64,
     /// The entry that it came with. 0 from nodes that do not say it.
     pub group_info_seq: u64,
+    /// A gateway has verified the tree in `group_info`. False if that is not known.
+    pub is_checkpoint: bool,
     /// In place of `group_info`, if that lacks its ratchet tree.
     pub attachments: Option<Attachments>,
     /// The entries of [`basis`](Self::basis), in order and with their attachments. Empty if the node did not send them all, because they are
@@ -71,6 +73,7 @@ impl TryFrom<pb::GetHeadResponse> for HeadAnswer {
             group_info: response.group_info,
             group_info_epoch: response.group_info_epoch,
             group_info_seq: response.group_info_seq,
+            is_checkpoint: response.is_checkpoint,
             attachments: response.attachments,
             basis_entries: Vec::new(),
         };

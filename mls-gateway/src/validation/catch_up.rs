@@ -126,7 +126,7 @@ impl Validator {
         let mut state = match &basis {
             _ if answer.group_info_epoch == epoch && is_whole(&answer.group_info) => {
                 basis = (answer.group_info_seq > 0).then(|| Basis::checkpoint(answer.group_info_seq));
-                load(answer.group_info, false).await?
+                load(answer.group_info, answer.is_checkpoint).await?
             }
             Some(basis) => self.state_from(group_id, basis, answer.basis_entries).await?,
             None => None,

@@ -161,6 +161,7 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             takes_attachments: feature_level::is_active(shard, feature_level::ATTACHMENTS),
             group_info_epoch: info.epoch,
             group_info_seq: info.seq,
+            is_checkpoint: info.is_checkpoint,
             group_info: info.message,
             attachments: info.attachments,
             basis_entries,

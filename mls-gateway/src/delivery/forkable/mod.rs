@@ -135,6 +135,7 @@ impl Forkable {
             group_info,
             group_info_epoch,
             group_info_seq: 0,
+            is_checkpoint: false,
             attachments: None,
             basis_entries: Vec::new(),
         })

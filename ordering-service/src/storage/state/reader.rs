@@ -63,6 +63,8 @@ pub struct GroupInfo {
     pub message: Bytes,
     /// If it does: it, and where the tree comes from.
     pub attachments: Option<log::Attachments>,
+    /// `message` comes from the attachments of a lean commit.
+    pub is_checkpoint: bool,
 }
 
 impl ShardReader {
@@ -485,15 +487,16 @@ fn group_info_at(rows: &Rows<'_>, group: &[u8], head: &Head) -> Result<GroupInfo
         return Err(rows.bad_row("the record of a GroupInfo", "it is missing"));
     };
     let entry = Payloads::new(rows).payload(group, seq, row.place)?;
+    let is_checkpoint = entry.attachments.as_ref().is_some_and(|attachments| attachments.basis.is_empty());
     let (message, attachments) = match (entry.attachments, entry.content.and_then(|content| content.content))
     {
-        (Some(checkpoint), _) if checkpoint.basis.is_empty() => (checkpoint.group_info, None),
+        (Some(checkpoint), _) if is_checkpoint => (checkpoint.group_info, None),
         (Some(attachments), _) => (Bytes::new(), Some(*attachments)),
         (None, Some(Content::Create(create))) => (create.group_info, None),
         (None, Some(Content::Commit(commit))) => (commit.group_info, None),
         _ => return Err(rows.bad_row("the entry of a GroupInfo", "it holds none")),
     };
-    Ok(GroupInfo { epoch: head.group_info_epoch, seq, message, attachments })
+    Ok(GroupInfo { epoch: head.group_info_epoch, seq, message, attachments, is_checkpoint })
 }
 
 pub(super) fn get_as<T, E: std::fmt::Display>(
