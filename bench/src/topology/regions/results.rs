@@ -66,9 +66,6 @@ impl Results<'_> {
         sheet.add(&format!("{cut} local commits"), 0, |home| with.cut[home].commits as f64);
         sheet.add(&format!("{cut} failed attempts"), 0, |home| with.cut[home].failed as f64);
         sheet.add(&format!("{cut} slowest local commit (ms)"), 1, |home| with.cut[home].slowest_ms);
-        sheet.add(&format!("{cut} slowest sync of a plain file (ms)"), 1, |home| {
-            with.cut[home].slowest_sync_ms
-        });
         sheet.add(&format!("{cut} create a group (ms)"), 1, |home| {
             (home == away).then_some(with.setup_in_cut.create_ms)
         });
@@ -108,7 +105,6 @@ impl Results<'_> {
             });
         }
         sheet.add("Local commit during the cut, p50 (ms)", 1, |home| with.cut[home].p50_ms);
-        sheet.add("Slowest local commit, time into the cut (s)", 2, |home| with.cut[home].slowest_at);
         for (what, shared, unit) in
             [("Disk (kB)", &with.disk, 1e3), ("CPU above idle (µs per commit)", &with.cpu, 1.0)]
         {
