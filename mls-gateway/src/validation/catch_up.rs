@@ -49,7 +49,7 @@ impl Validator {
         if head.seq.saturating_sub(from) > CATCH_UP_ENTRIES_MAX {
             return self.rebuild(known, group_id, true).await;
         }
-        let mut newest_commit = None;
+        let mut published = None;
         let mut after = from;
         while after < head.seq {
             let page = match self.log.entries(group_id, after, CATCH_UP_PAGE, linearizable).await {
@@ -64,24 +64,20 @@ impl Validator {
                 return self.rebuild(known, group_id, true).await;
             }
             page.iter().for_each(|entry| take_in(known, entry));
-            newest_commit = page.into_iter().rfind(is_commit).or(newest_commit);
+            published = page.into_iter().rfind(|entry| group_info(entry).is_some()).or(published);
             after = last;
         }
-        // A state that could not follow starts over at the GroupInfo of the last commit.
-        let Some(position) = known.position.as_mut().filter(|position| position.state.is_none()) else {
-            return Ok(());
-        };
-        let Some(commit) = newest_commit.filter(|commit| commit.epoch + 1 == position.epoch) else {
-            return Ok(());
-        };
-        match group_info(&commit) {
-            Some(info) if lacks_tree(info) => return self.rebuild(known, group_id, true).await,
-            Some(info) => {
-                position.state = load(info.clone(), commit.attachments.is_some()).await?;
-                position.fresh = true;
-                known.generation += 1;
-            }
-            None => {}
+        // A state that could not follow starts over at the newest GroupInfo.
+        let lost = known.position.as_mut().filter(|position| position.state.is_none());
+        let Some((position, commit)) = lost.zip(published) else { return Ok(()) };
+        let info = group_info(&commit).cloned().unwrap_or_default();
+        if lacks_tree(&info) {
+            return self.rebuild(known, group_id, true).await;
+        }
+        if commit.epoch + 1 == position.epoch {
+            position.state = load(info, commit.attachments.is_some()).await?;
+            position.fresh = true;
+            known.generation += 1;
         }
         Ok(())
     }
