@@ -121,7 +121,7 @@ pub(crate) struct Setup {
 /// A running system of three nodes. It ends when this is dropped.
 pub(crate) enum Running {
     Concordat(Box<Concordat>),
-    Etcd(Etcd),
+    Etcd(Box<Etcd>),
     JetStream(JetStream),
     Floor(Floor),
 }
@@ -141,7 +141,7 @@ impl Running {
                 let gateway = system == System::ConcordatGateway;
                 Self::Concordat(Box::new(Concordat::start(setup, Path::Bare, gateway).await?))
             }
-            System::Etcd | System::EtcdListeners => Self::Etcd(Etcd::start(setup).await?),
+            System::Etcd | System::EtcdListeners => Self::Etcd(Box::new(Etcd::start(setup).await?)),
             System::Jetstream | System::JetstreamListeners => {
                 Self::JetStream(JetStream::start(setup, true).await?)
             }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The memory of a stored proposal beside its encoding, in bytes.
-const PROPOSAL_BYTES: usize = 256;
+const PROPOSAL_BYTES: usize = 320;
 
 /// A proposal whose signature and content have been verified.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ pub struct PublicGroup {
     epoch: Epoch,
     keys: KeyIndex,
     /// The proposals of this epoch, by their ProposalRef.
-    proposals: BTreeMap<Box<[u8]>, (Sender, Arc<[u8]>)>,
+    proposals: BTreeMap<Box<[u8]>, VerifiedProposal>,
     proposal_bytes: usize,
 }
 
@@ -91,8 +91,7 @@ impl PublicGroup {
     /// Stores a proposal that was verified in the current epoch. Storing it again has no effect.
     pub fn add_proposal(&mut self, proposal: VerifiedProposal) {
         let bytes = PROPOSAL_BYTES + proposal.encoded.len();
-        if self.proposals.insert(proposal.reference[..].into(), (proposal.sender, proposal.encoded)).is_none()
-        {
+        if self.proposals.insert(proposal.reference[..].into(), proposal).is_none() {
             self.proposal_bytes += bytes;
         }
     }
@@ -183,7 +182,8 @@ impl PublicGroup {
             }
             ProposalOrRef::Reference(reference) => {
                 ensure(references.insert(reference), Invalid::DuplicateReference)?;
-                let (sender, encoded) = self.proposals.get(reference).ok_or(Invalid::UnknownProposal)?;
+                let VerifiedProposal { sender, encoded, .. } =
+                    self.proposals.get(reference).ok_or(Invalid::UnknownProposal)?;
                 Ok(CommittedProposal::new(*sender, true, Arc::clone(encoded)))
             }
             ProposalOrRef::Other(_) => Err(Invalid::UnsupportedContent),

@@ -79,7 +79,7 @@ impl Ordered {
         // Before validation, which reads from a quorum, too.
         let shard = delivery.available(&self.id).await?;
         if delivery.access == Access::MembersOnly && submission.message.kind == MessageKind::Application {
-            return self.send(delivery, shard, submission, queued).await;
+            return Box::pin(self.send(delivery, shard, submission, queued)).await;
         }
         let (permission, roster) = match delivery.access {
             Access::MembersOnly => Box::pin(self.authorize(delivery, &mut submission)).await?,

@@ -24,6 +24,9 @@ impl Node {
     }
 }
 
+/// A new key, with the resolution of its copath child.
+pub type PathNode = (Vec<u8>, Vec<usize>);
+
 /// A full tree: the array has 2^n - 1 nodes.
 #[derive(Clone, Debug)]
 pub struct Model {
@@ -119,13 +122,8 @@ impl Model {
         leaf
     }
 
-    /// Sets the filtered direct path of a leaf. Returns the leaf's parent hash, and from the root down each new key with the resolution
-    /// of its copath child.
-    pub fn set_path(
-        &mut self,
-        leaf: u32,
-        mut new_key: impl FnMut() -> Vec<u8>,
-    ) -> (Vec<u8>, Vec<(Vec<u8>, Vec<usize>)>) {
+    /// Sets the filtered direct path of a leaf. Returns the leaf's parent hash, and the new nodes from the root down.
+    pub fn set_path(&mut self, leaf: u32, mut new_key: impl FnMut() -> Vec<u8>) -> (Vec<u8>, Vec<PathNode>) {
         let (mut parent_hash, mut filtered) = (Vec::new(), Vec::new());
         for (node, other) in self.path(leaf) {
             self.nodes[node] = Node::Blank;
