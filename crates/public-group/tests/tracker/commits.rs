@@ -274,6 +274,10 @@ cases! { openmls_is_too_strict:
         change_leaf(w, 1, |l| l.extension_types.clear());
         w.update(0).with(Proposal::Remove(1)).with(Proposal::Extensions(vec![required(&[SUPPORTED], &[], &[])]))
     } => "RequiredExtensionNotSupportedByAllMembers";
+    section_7_3_a_credential_type_that_the_commit_removes_need_not_be_supported: |w| {
+        change_leaf(w, 1, |l| l.credential.0 = SUPPORTED);
+        w.update(0).with(Proposal::Remove(1)).edit_leaf(|l| l.credential_types = vec![1])
+    } => "UnsupportedCredentials";
     section_13_5_a_key_package_may_have_an_unlisted_grease_extension:
         |w| w.update(0).with(w.add_with(|p| p.extensions.push((0x1a1a, vec![])))) => "UnsupportedExtension";
 }

@@ -25,10 +25,12 @@ use public_group::{
 };
 use tls_codec::{Deserialize, Serialize};
 
-/// What the tracker accepts and OpenMLS rejects, by OpenMLS' error.
-const MORE_LENIENT: [&str; 1] = [
+/// What the tracker and mls-rs accept and OpenMLS rejects, by OpenMLS' error.
+const MORE_LENIENT: [&str; 2] = [
     // The tracker has no clock, and what it accepted once must stay valid.
     "Lifetime",
+    // OpenMLS also counts the credential types of the leaves that the commit replaces or removes.
+    "UnsupportedCredentials",
 ];
 
 /// What the tracker rejects and both oracles accept.
@@ -61,7 +63,9 @@ impl Verdict {
     #[track_caller]
     pub fn assert_consistent(&self) {
         let is_consistent = match (&self.tracker, &self.openmls) {
-            (Ok(()), Some(Err(error))) => MORE_LENIENT.iter().any(|known| error.contains(known)),
+            (Ok(()), Some(Err(error))) => {
+                self.mls_rs.is_ok() && MORE_LENIENT.iter().any(|known| error.contains(known))
+            }
             (Err(violation), Some(Ok(()))) => self.mls_rs.is_err() || STRICTER.contains(violation),
             _ => true,
         };
