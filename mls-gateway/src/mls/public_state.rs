@@ -176,7 +176,7 @@ impl PublicState {
         };
         let proposal = |committed: &CommittedProposal| {
             let act = effect::act(&committed.proposal(), committed.added_leaf, old)?;
-            // The committer answers for the end of the group, whoever has proposed it.
+            // A ReInit needs the permission of the committer, even if another member proposed it.
             let by = match committed.is_by_reference && act != Act::ReInit {
                 true => committed.sender.leaf().map_or(Proposer::Outsider, Proposer::Leaf),
                 false => Proposer::Signer,

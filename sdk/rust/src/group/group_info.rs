@@ -17,7 +17,7 @@ const LABEL: &[u8] = b"MLS 1.0 GroupInfoTBS";
 
 /// Encodes the GroupInfo of the group's pending commit as an MLSMessage. If it lacks the ratchet tree, adds that and signs again.
 ///
-/// OpenMLS leaves the tree out of the Welcome and the GroupInfo together, and whoever resyncs needs it in the GroupInfo. To have OpenMLS
+/// OpenMLS leaves the tree out of the Welcome and the GroupInfo together, and a member that resyncs needs it in the GroupInfo. To have OpenMLS
 /// export one, a second copy of the group would have to be loaded and merged, which takes longer than building the commit.
 pub(super) fn with_pending_tree(
     crypto: &impl OpenMlsCrypto,

@@ -55,7 +55,7 @@ impl Store {
     /// Like [`open_encrypted_within`](Store::open_encrypted_within), but does not convert an unencrypted state. A missing or empty file
     /// becomes a new state.
     ///
-    /// Nothing authenticates an unencrypted state, so whoever can write to `path` could put a state with their own keys there. Use this
+    /// Nothing authenticates an unencrypted state, so anyone who can write to `path` could put a state with their own keys there. Use this
     /// function once all of the app's states are encrypted.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Shows SQLite the plain form of an encrypted state and of its write-ahead log or, for older formats, its rollback journal.
 //!
 //! A crash can tear the block that is being written. In the log each frame is one block, so a torn block takes no other frame with it. It
-//! reads as zeros, where SQLite takes the log to end. With a rollback journal SQLite is told that a block is a sector, which it expects to
+//! reads as zeros, which SQLite treats as the end of the log. With a rollback journal SQLite is told that a block is a sector, which it expects to
 //! lose as a whole. In both cases it restores a torn page without reading it.
 
 use std::{
