@@ -110,6 +110,9 @@ impl Ordered {
     /// Knowing the current roster takes a feed of the group's log, or a linearizable read. So the message is authorized by the cached roster,
     /// and the leader refuses it if that is out of date. After a refusal it is authorized again by the current roster, so that a former
     /// member gets the same error as it would without a cache, and learns nothing about the group.
+    ///
+    /// A message that may be submitted twice keeps its place in a stream until it is decided, or the next one could overtake it. That would
+    /// allow only one message per round trip, so pipelined messages use the feed.
     async fn send(
         &self,
         delivery: &Delivery,
@@ -117,7 +120,11 @@ impl Ordered {
         mut submission: Box<Submission>,
         queued: &mut Option<Queued>,
     ) -> Result<Outcome, GatewayError> {
-        let roster_seq = self.authorize_by_cache(delivery, &submission).await?;
+        let uses_feed = queued
+            .as_ref()
+            .is_some_and(|queued| queued.has_waited() || delivery.fanout.peek_position(&self.id).is_some());
+        let roster_seq =
+            if uses_feed { None } else { self.authorize_by_cache(delivery, &submission).await? };
         if roster_seq.is_none() {
             Box::pin(self.authorize(delivery, &mut submission)).await?;
         }
@@ -127,7 +134,8 @@ impl Ordered {
             sender: pb::Sender::Member.into(),
             ..submission.command.clone()
         };
-        let decided = in_turn(pin!(delivery.order(shard, first(), &self.id)), queued).await;
+        let mut released = if roster_seq.is_none() { queued.take() } else { None };
+        let decided = in_turn(pin!(delivery.order(shard, first(), &self.id)), &mut released).await;
         match decided {
             Err(GatewayError::Refused(_)) if roster_seq.is_some() => {
                 Box::pin(self.resend(delivery, shard, submission)).await

@@ -176,19 +176,28 @@ fn group_info_after(commit: &MessageIn, bytes: &Bytes) -> Result<GroupInfoIn, Pa
 /// A submission's place among those of one stream for one group. The next may go on when it is dropped.
 pub(crate) struct Queued {
     before: Option<oneshot::Receiver<()>>,
+    has_waited: bool,
     _done: oneshot::Sender<()>,
 }
 
 impl Queued {
     pub(crate) fn new(before: Option<oneshot::Receiver<()>>, done: oneshot::Sender<()>) -> Self {
-        Self { before, _done: done }
+        Self { before, has_waited: false, _done: done }
     }
 
     /// Waits until the one before it is on its way.
     pub(super) async fn wait(&mut self) {
-        if let Some(before) = self.before.take() {
+        if let Some(mut before) = self.before.take()
+            && before.try_recv() == Err(oneshot::error::TryRecvError::Empty)
+        {
+            self.has_waited = true;
             // Answered by being dropped.
             let _ = before.await;
         }
+    }
+
+    /// Whether it arrived before its predecessor was on its way, which shows that the client pipelines submissions to this group.
+    pub(super) fn has_waited(&self) -> bool {
+        self.has_waited
     }
 }

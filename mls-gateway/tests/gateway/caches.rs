@@ -1,10 +1,16 @@
 //! What a submission costs in reads, and that a cached roster never lets a former member send.
 
+use concordat_proto::gateway::v1::SubmitStreamRequest;
+use futures::{TryStreamExt, stream};
 use mls_gateway::server::Gateway;
 use tonic::Code;
 
-use crate::support::{
-    RealCluster, accepted, assert_refused, client, fake::FakeCluster, gateway, member::Member, pair, submit,
+use crate::{
+    submit_stream::seq,
+    support::{
+        RealCluster, accepted, assert_refused, client, fake::FakeCluster, gateway, member::Member, pair,
+        soon, submit,
+    },
 };
 
 const GROUP: &[u8] = b"group";
@@ -35,6 +41,25 @@ async fn a_gateway_follows_a_group_for_a_sender_only_after_its_roster_was_out_of
     let sent = accepted(submit(&mut bobs, bob.say("unaware of cat")).await);
     assert_eq!(sent.seq, added.seq + 1);
     assert_eq!(west.followed_groups(), 1, "the leader did not check the roster");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_of_a_stream_keep_their_order_when_the_cached_roster_is_out_of_date() {
+    let cluster = RealCluster::start().await;
+    let ([east, west], mut alice, mut bob) = two_gateways(&cluster.addresses()).await;
+    let add = alice.commit(&[("cat", Member::new("cat").key_package(false))], &[]);
+    let added = accepted(submit(&mut client(&east, b"alice"), add.clone()).await);
+    // The cached roster is of the first message's epoch. The second message makes the gateway read the roster again.
+    let mut messages = vec![bob.say("unaware of cat")];
+    bob.process_message(&add.message);
+    messages.extend((1..50).map(|_| bob.say("hello, cat")));
+    let requests =
+        (0..).zip(messages).map(|(id, request)| SubmitStreamRequest { id, request: Some(request) });
+    let answers = client(&west, b"bob").submit_stream(stream::iter(requests)).await.unwrap().into_inner();
+    let places = answers.map_ok(|answer| (answer.id, seq(answer))).try_collect::<Vec<_>>();
+    let mut places = soon("the end of the stream", places).await.unwrap();
+    places.sort_unstable();
+    assert_eq!(places, Vec::from_iter((0..50).zip(added.seq + 1..)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

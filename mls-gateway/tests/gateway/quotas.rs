@@ -16,8 +16,8 @@ use service_kit::{clock::ManualClock, status::decode};
 use tonic::{Code, Status};
 
 use crate::support::{
-    Client, RealCluster, accepted, assert_refused, client, create_request, fake::FakeCluster, gateway,
-    gateway_with, member::Member, pair, soon, submit, until,
+    Client, Events, RealCluster, accepted, assert_refused, client, create_request, fake::FakeCluster,
+    gateway, gateway_with, member::Member, pair, soon, submit, until,
 };
 
 /// Of one length, so that where one does not fit no other does.
@@ -44,6 +44,9 @@ async fn a_flood_on_one_group_takes_no_place_that_another_group_needs() {
     let (mut flooding, mut calls) = (client(&gateway, b"alice"), client(&gateway, b"bob"));
     flooding.create_group(create_request(flooder.create(b"flooded"))).await.unwrap();
     calls.create_group(create_request(other.create(b"quiet"))).await.unwrap();
+    // In a group that the gateway does not follow, each stream would wait for the outcome of its first message.
+    let mut events = Events::open(&mut flooding, b"flooded", None).await;
+    events.caught_up().await;
     cluster.set(|state| _ = state.stalled.insert(Bytes::from_static(b"flooded")));
 
     // More than the way to the node holds.

@@ -13,7 +13,7 @@ use crate::support::{
 const GROUP: &[u8] = b"group";
 
 /// Where a submission is in its group's log.
-fn seq(answer: SubmitStreamResponse) -> u64 {
+pub fn seq(answer: SubmitStreamResponse) -> u64 {
     match answer.result {
         Some(submit_stream_response::Result::Response(response)) => accepted(response.outcome.unwrap()).seq,
         other => panic!("expected a response, got {other:?}"),
