@@ -63,6 +63,13 @@ pub enum GroupError {
     Store(#[from] StoreError),
 }
 
+impl GroupError {
+    /// Whether a commit was refused because it refers to a proposal that this gateway does not have.
+    pub(crate) fn lacks_proposal(&self) -> bool {
+        matches!(self, Self::Look(LookError::Invalid(invalid)) if invalid.lacks_proposal)
+    }
+}
+
 /// A DeMLS group. Clones of the `Arc` share everything.
 pub struct Group {
     pub id: GroupId,

@@ -68,7 +68,7 @@ impl Forkable {
 
     /// Nobody is refused on the word of a copy that is behind: waits until it has what the cluster has, if that can be asked, or until
     /// something new has come to a branch, for a moment.
-    async fn catch_up(&self, delivery: &Delivery) {
+    pub(super) async fn catch_up(&self, delivery: &Delivery) {
         let mut changes = self.copy.changes();
         self.until_live().await;
         if delivery.detour(self.copy.shard).is_some() || self.linearize(delivery).await.is_err() {

@@ -224,7 +224,14 @@ impl Forkable {
             return Err(GroupError::from(BranchRefusal::UnknownParent { parent }).into());
         }
         let entry = BranchEntry { parent, author, content, facts: group_log::fork::CommitFacts::default() };
-        let (entry, looked) = group.look(entry).await?;
+        let (entry, looked) = match group.look(entry.clone()).await {
+            // The copy may also be behind the proposal that a commit refers to, even one that was submitted here.
+            Err(error) if error.lacks_proposal() => {
+                Box::pin(self.catch_up(delivery)).await;
+                group.look(entry).await?
+            }
+            looked => looked?,
+        };
         let refuse_if_due = std::mem::take(&mut submission.refuse_if_due);
         let Authorized { change, unchecked } =
             self.authorize_submission(delivery, (&entry, &looked), refuse_if_due).await?;

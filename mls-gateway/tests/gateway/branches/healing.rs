@@ -153,6 +153,28 @@ async fn whose_commit_is_superseded_as_the_partition_begins_goes_on() {
 }
 
 #[tokio::test]
+async fn a_commit_waits_for_an_accepted_proposal_that_the_gateway_has_not_copied_yet() {
+    let cluster = FakeCluster::start(1).await;
+    let (site, mut calls) = alone(&cluster).await;
+    let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
+    let first = create(&mut calls, &mut alice).await;
+    let second = add(&mut calls, &mut alice, &mut bob, &first).await;
+    site.registered(&cluster).await;
+    cluster.set(|state| state.laggard = Some((0, site.group().log_seq().unwrap())));
+
+    let proposal = bob.propose_update();
+    alice.process_message(&proposal.message);
+    let proposed = accepted(submit(&mut site.client(b"bob"), made_in(&second, proposal)).await);
+    let lookups = cluster.get(|state| state.lookups);
+    let end_the_lag = async {
+        until("the gateway asks for the head", async || cluster.get(|state| state.lookups) > lookups).await;
+        cluster.set(|state| state.laggard = None);
+    };
+    let (answer, ()) = tokio::join!(submit(&mut calls, made_in(&second, alice.update())), end_the_lag);
+    assert_eq!(accepted(answer).seq, proposed.seq + 1);
+}
+
+#[tokio::test]
 async fn a_group_that_did_not_choose_it_never_forks() {
     let cluster = FakeCluster::start(3).await;
     let (_site, mut calls) = alone(&cluster).await;
