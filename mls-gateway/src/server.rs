@@ -19,7 +19,6 @@ use service_kit::{
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tonic_web::GrpcWebLayer;
-use tower_http::cors::CorsLayer;
 
 use crate::{
     access::{Access, Rosters},
@@ -45,7 +44,7 @@ use crate::{
     revocations,
     validation::Validator,
     wakeups::{Waker, WakeupParts, Wakeups},
-    web::{Pages, cors},
+    web::{BrowserCorsLayer, Pages, cors},
 };
 
 /// What `grpc.health.v1` answers for. Without a way to the leaders a gateway still serves reads, DeMLS and DiMLS groups.
@@ -413,7 +412,7 @@ impl Drop for Gateway {
 
 /// What stands between the clients' connections and the services.
 struct Front {
-    cors: CorsLayer,
+    cors: BrowserCorsLayer,
     heartbeat: HeartbeatLayer,
     key_refresh: KeyRefreshLayer,
     readiness: Readiness,

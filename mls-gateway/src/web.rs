@@ -1,9 +1,17 @@
 //! Pages in browsers: they speak gRPC-Web on the API's own port, and only pages of allowed origins may.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{
+    fmt,
+    str::FromStr,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
-use http::{HeaderName, HeaderValue, Method, Uri, header, uri::Scheme};
-use tower_http::cors::{AllowOrigin, CorsLayer};
+use futures::future::Either;
+use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header, uri::Scheme};
+use tower::{Layer, Service};
+use tower_http::cors::{AllowOrigin, CorsLayer, ResponseFuture};
 
 use crate::identity::{CLIENT_KEY, DEVICE_KEY};
 
@@ -64,7 +72,7 @@ impl FromStr for Origin {
 
 /// Answers browsers that ask what a page may do. Credentials are tokens, which a page adds itself: nothing that a browser adds by itself
 /// counts.
-pub(crate) fn cors(pages: Pages) -> CorsLayer {
+pub(crate) fn cors(pages: Pages) -> BrowserCorsLayer {
     let origins = match pages {
         Pages::Of(origins) if origins.iter().any(|origin| origin.0 == "*") => AllowOrigin::any(),
         Pages::Of(origins) => AllowOrigin::list(origins.into_iter().map(|origin| origin.0)),
@@ -80,14 +88,54 @@ pub(crate) fn cors(pages: Pages) -> CorsLayer {
         named("x-grpc-web"),
     ];
     let told = ["grpc-status", "grpc-message", "grpc-status-details-bin"];
-    CorsLayer::new()
+    let layer = CorsLayer::new()
         .allow_origin(origins)
         .allow_methods([Method::POST])
         .allow_headers(
             asked.into_iter().chain([header::USER_AGENT, named("x-user-agent")]).collect::<Vec<_>>(),
         )
         .expose_headers(told.map(named))
-        .max_age(REMEMBERED)
+        .max_age(REMEMBERED);
+    BrowserCorsLayer(Arc::new(layer))
+}
+
+/// Applies CORS to everything but a POST without an `Origin`. Such a call is not from a page, and its response needs no extra headers.
+#[derive(Debug, Clone)]
+pub(crate) struct BrowserCorsLayer(Arc<CorsLayer>);
+
+#[derive(Debug, Clone)]
+pub(crate) struct BrowserCors<S> {
+    cors: Arc<CorsLayer>,
+    inner: S,
+}
+
+impl<S> Layer<S> for BrowserCorsLayer {
+    type Service = BrowserCors<S>;
+
+    fn layer(&self, inner: S) -> BrowserCors<S> {
+        BrowserCors { cors: Arc::clone(&self.0), inner }
+    }
+}
+
+impl<S, In, Out> Service<Request<In>> for BrowserCors<S>
+where
+    S: Service<Request<In>, Response = Response<Out>>,
+    Out: Default,
+{
+    type Response = Response<Out>;
+    type Error = S::Error;
+    type Future = Either<S::Future, ResponseFuture<S::Future>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<In>) -> Self::Future {
+        if request.method() == Method::POST && !request.headers().contains_key(header::ORIGIN) {
+            return Either::Left(self.inner.call(request));
+        }
+        Either::Right(self.cors.layer(&mut self.inner).call(request))
+    }
 }
 
 fn is_loopback(origin: &HeaderValue) -> bool {

@@ -39,11 +39,11 @@ where
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::default())
+        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_MIN, SEND_FROM))
     }
 }
 
-/// The least that a buffer holds. Each open stream keeps one, and most of them are idle.
+/// The initial size of a buffer. Each call allocates one per direction, and most streams are idle. tonic's default is 8 KiB.
 const BUFFER_MIN: usize = 64;
 /// From here on, what was encoded is sent before more is.
 const SEND_FROM: usize = 32 * 1024;
