@@ -1,7 +1,7 @@
 //! What the figures were taken on.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     os::unix::fs::FileExt,
     path::Path,
     sync::atomic::{AtomicU32, Ordering},
@@ -100,12 +100,10 @@ fn instructions() -> Vec<String> {
 impl Disk {
     /// Syncs [`DISK_SAMPLES`] times in each way.
     pub(crate) fn measure(data: &Path) -> anyhow::Result<Self> {
-        let path = data.join("disk-probe");
-        let file = OpenOptions::new().create(true).truncate(true).write(true).open(&path);
-        let file = file.with_context(|| format!("creating {}", path.display()))?;
+        let file =
+            tempfile::tempfile_in(data).with_context(|| format!("creating a file in {}", data.display()))?;
         let append = sorted(sync_times(&file, |i| i as u64 * 1024)?);
         let overwrite = sorted(sync_times(&file, |i| (i % 64) as u64 * 1024)?);
-        fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
         let at = |times: &[f64], q: f64| times[((times.len() - 1) as f64 * q) as usize];
         Ok(Self {
             append_p50_us: at(&append, 0.5),

@@ -145,6 +145,9 @@ fn cluster(dir: &TempDir, kind: Kind) -> ClusterOptions {
     if kind == Kind::Demls {
         options.gateway_args.extend(["--data-dir".into(), dir.path().join("gateway").display().to_string()]);
     }
+    if kind == Kind::MlsRetention {
+        options.node_args.extend(["--retain-hours".into(), "720".into()]);
+    }
     options
 }
 

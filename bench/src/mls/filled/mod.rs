@@ -41,6 +41,8 @@ pub(crate) enum Kind {
     Mls,
     /// An `mls` group whose creator is its admin.
     MlsRoles,
+    /// An `mls` group in a cluster with retention, where every commit is a checkpoint.
+    MlsRetention,
     /// A `demls` group without roles.
     Demls,
 }
