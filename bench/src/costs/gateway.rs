@@ -110,7 +110,7 @@ pub(super) async fn commit(plan: &Plan, progress: &Progress) -> anyhow::Result<V
         progress.now(format!("{kind}: uploading KeyPackages"));
         client.introduce(plan.members.last().copied().unwrap_or_default()).await?;
         let mut sizes = Vec::new();
-        for members in plan.members.iter().copied() {
+        for members in plan.sizes(kind) {
             let subject = Subject { row: Row::Commit, kind, members };
             let lengths =
                 vec![AUTHORS + plan.rounds * commits_per_round(plan, kind, members); plan.in_flight];

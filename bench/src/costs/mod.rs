@@ -4,11 +4,12 @@ mod gateway;
 mod invite;
 mod send;
 
-use std::{fmt, path::PathBuf};
+use std::{collections::BTreeSet, fmt, path::PathBuf};
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
+use group_log::limits::MAX_COMMIT_LEAVES;
 use serde::Serialize;
 use tempfile::TempDir;
 use testbed::ClusterOptions;
@@ -48,7 +49,8 @@ pub(crate) struct Options {
     /// Kinds of groups for `commit`, separated by commas. By default all.
     #[arg(long, value_enum, value_delimiter = ',')]
     kinds: Vec<Kind>,
-    /// Group sizes for `commit`, separated by commas. The smallest is the baseline. By default 16,1000,10000; quick: 16,128.
+    /// Group sizes for `commit`, separated by commas. The smallest is the baseline, and `demls` groups have at most 4096 members. By
+    /// default 16,1000,10000; quick: 16,128.
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(16..=10_000))]
     members: Vec<u32>,
     /// Groups of each size that commit at the same time in `commit`.
@@ -125,11 +127,17 @@ impl Options {
 impl Plan {
     fn steps(&self) -> usize {
         let steps = |row: &Row| match row {
-            Row::Commit => self.kinds.len() * self.rounds * self.members.len(),
+            Row::Commit => self.kinds.iter().map(|kind| self.rounds * self.sizes(*kind).len()).sum(),
             Row::Send => send::KINDS.len(),
             Row::Uncached | Row::Memory | Row::Invite => 1,
         };
         self.rows.iter().map(steps).sum()
+    }
+
+    /// The group sizes of `commit`. Its groups are created with all their members, which limits the size of a DeMLS group.
+    fn sizes(&self, kind: Kind) -> BTreeSet<usize> {
+        let most = if kind == Kind::Demls { MAX_COMMIT_LEAVES } else { usize::MAX };
+        self.members.iter().map(|members| most.min(*members)).collect()
     }
 
     /// A folder for data, which is removed when it is dropped.

@@ -137,6 +137,8 @@ async fn create_stream(clients: &HashMap<String, String>, nodes: &[Process]) -> 
         subjects: vec![format!("{STREAM}.>")],
         num_replicas: 3,
         storage: StorageType::File,
+        // Since NATS 2.15 the default is 1000, fewer than the listeners of 256 clients.
+        max_consumers: i32::MAX,
         ..Config::default()
     };
     let mut last = "no server answers".to_owned();
