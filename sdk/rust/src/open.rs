@@ -8,20 +8,27 @@ use openmls::prelude::MlsGroup;
 use crate::{
     branches::OpenStates,
     group::OpenState,
+    intents::StoredIntent,
     limits::{OPEN_GROUPS, OPEN_MEMBERS},
 };
 
 /// One group, exactly as it is stored.
-pub(crate) enum Open {
+pub(crate) struct Open {
+    pub(crate) state: OpenKind,
+    /// Completed invitations stay among them until another member uses their epoch, so there can be hundreds while a group is idle.
+    pub(crate) intents: Vec<StoredIntent>,
+}
+
+pub(crate) enum OpenKind {
     Single(Box<OpenState>),
     Branching(Box<OpenStates>),
 }
 
 impl Open {
     fn mls(&self) -> &MlsGroup {
-        match self {
-            Open::Single(open) => &open.mls,
-            Open::Branching(open) => open.last.mls(),
+        match &self.state {
+            OpenKind::Single(open) => &open.mls,
+            OpenKind::Branching(open) => open.last.mls(),
         }
     }
 }

@@ -33,6 +33,10 @@ impl Queue {
         &self.rows
     }
 
+    pub(crate) fn into_rows(self) -> Vec<StoredIntent> {
+        self.rows
+    }
+
     pub(crate) fn open(&self) -> impl Iterator<Item = &StoredIntent> + Clone {
         self.rows.iter().filter(|row| row.is_open())
     }

@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     Identity, MemberId, MessageId,
     group::RoleChange,
-    intents::{Action, State, Target},
+    intents::{Action, Origin, State, Target},
     provider::Values,
     timeline::Kind,
     work::Work,
@@ -446,4 +446,25 @@ fn other_files_are_refused_with_the_reason() {
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
     assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 11, got: 99 })));
+}
+
+#[test]
+fn an_open_group_has_its_stored_intents_without_decoding_them_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("samples/version-7.state")).unwrap();
+    let mut store = Store::open(&path).unwrap();
+    let (group, crypto) = (store.group_ids().unwrap().remove(0), Arc::default());
+    let push = |db: &rusqlite::Transaction<'_>| {
+        let mut work = Work::load(db, &crypto, &group, None)?.unwrap();
+        work.push_intents(Origin::User, false, vec![Action::Update]);
+        work.suspend(db)
+    };
+    let (_, open) = store.transaction(push).unwrap();
+    let stored = intents::read(store.db(), Some(&group)).unwrap();
+    assert!(!stored.is_empty());
+
+    store.db().execute("UPDATE intents SET intent = x'00'", []).unwrap();
+    assert!(Work::load(store.db(), &crypto, &group, None).is_err());
+    assert_eq!(Work::load(store.db(), &crypto, &group, open).unwrap().unwrap().intents.rows(), stored);
 }

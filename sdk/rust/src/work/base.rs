@@ -48,6 +48,8 @@ pub(crate) struct Saved {
     pub(crate) ended: Vec<Ended>,
     /// It has stored failures of the user's intents.
     pub(crate) has_failures: bool,
+    /// The intents as they are now stored.
+    pub(super) intents: Vec<StoredIntent>,
 }
 
 impl Base {
@@ -70,9 +72,13 @@ impl Base {
     }
 
     pub(super) fn load_intents(&mut self, db: &Connection) -> Result<(), Error> {
-        self.stored_intents = intents::read(db, Some(&self.group))?;
-        self.intents = Queue::new(self.stored_intents.clone());
+        self.set_stored_intents(intents::read(db, Some(&self.group))?);
         Ok(())
+    }
+
+    pub(super) fn set_stored_intents(&mut self, stored: Vec<StoredIntent>) {
+        self.intents = Queue::new(stored.clone());
+        self.stored_intents = stored;
     }
 
     /// Stores intents as a new call, and returns its id.
@@ -167,6 +173,7 @@ impl Base {
         }
         let group = self.group;
         let events = self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect();
-        Ok(Saved { events, changed, is_reordered: self.is_reordered, ended, has_failures })
+        let intents = self.intents.into_rows();
+        Ok(Saved { events, changed, is_reordered: self.is_reordered, ended, has_failures, intents })
     }
 }

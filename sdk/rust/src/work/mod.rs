@@ -24,7 +24,7 @@ use crate::{
     branches::{self, BranchWork, Followed},
     error::Error,
     group::{self, GroupWork},
-    open::Open,
+    open::{Open, OpenKind},
     store::{Status, StoreError, groups},
 };
 
@@ -48,14 +48,19 @@ impl<'a> Work<'a> {
         let Some(record) = groups::read_record(db, group)? else { return Ok(None) };
         let branching =
             |record, open| BranchWork::resume(db, crypto, group, record, open).map(Work::Branching);
-        let mut work = match open {
-            Some(Open::Single(open)) => Some(Work::Single(GroupWork::resume(group, record, *open))),
-            Some(Open::Branching(open)) => Some(branching(record, Some(*open))?),
+        let (state, intents) = open.map(|Open { state, intents }| (state, intents)).unzip();
+        let work = match state {
+            Some(OpenKind::Single(open)) => Some(Work::Single(GroupWork::resume(group, record, *open))),
+            Some(OpenKind::Branching(open)) => Some(branching(record, Some(*open))?),
             None if record.may_branch() => Some(branching(record, None)?),
             None => GroupWork::load(db, crypto, group)?.map(Work::Single),
         };
-        work.as_mut().map(|work| work.load_intents(db)).transpose()?;
-        Ok(work)
+        let Some(mut work) = work else { return Ok(None) };
+        match intents {
+            Some(intents) => work.set_stored_intents(intents),
+            None => work.load_intents(db)?,
+        }
+        Ok(Some(work))
     }
 
     /// Writes what has changed.
@@ -71,14 +76,16 @@ impl<'a> Work<'a> {
             self.note_admins()?;
         }
         self.tell_name();
-        match self {
+        let (mut saved, state) = match self {
             Work::Single(work) => {
-                work.save(db).map(|(saved, open)| (saved, open.map(Box::new).map(Open::Single)))
+                work.save(db).map(|(saved, open)| (saved, open.map(Box::new).map(OpenKind::Single)))
             }
             Work::Branching(work) => {
-                work.save().map(|(saved, open)| (saved, open.map(Box::new).map(Open::Branching)))
+                work.save().map(|(saved, open)| (saved, open.map(Box::new).map(OpenKind::Branching)))
             }
-        }
+        }?;
+        let intents = std::mem::take(&mut saved.intents);
+        Ok((saved, state.map(|state| Open { state, intents })))
     }
 
     /// Applies the next entry of the log. An entry that was applied before changes nothing.
