@@ -58,7 +58,9 @@ async fn no_bytes_whatsoever_harm_a_node() {
         for method in raw::methods(service) {
             let mut inputs = junk::classics();
             inputs.extend((0..RANDOM_MESSAGES).map(|_| junk::plausible(&mut rng, 3)));
-            let time_limit = if method.streams_answers { STREAM_TIMEOUT } else { DEADLINE };
+            // Random bytes can be a valid long poll, which waits for up to an hour.
+            let may_wait = method.streams_answers || method.path.ends_with("/ReadRestrictions");
+            let time_limit = if may_wait { STREAM_TIMEOUT } else { DEADLINE };
             for input in inputs {
                 let length = input.len();
                 match raw::call(&channel, &method, vec![input], MetadataMap::new(), time_limit).await {
@@ -79,11 +81,7 @@ async fn no_bytes_whatsoever_harm_a_node() {
                         );
                     }
                     RawAnswer::Silent => {
-                        assert!(
-                            method.streams_answers,
-                            "{} with {length} bytes was not answered",
-                            method.path
-                        );
+                        assert!(may_wait, "{} with {length} bytes was not answered", method.path);
                     }
                 }
             }
