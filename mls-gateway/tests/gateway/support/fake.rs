@@ -64,7 +64,7 @@ pub struct State {
     pub follows: HashMap<usize, usize>,
     /// Entries that were read in pages.
     pub read_entries: usize,
-    /// Calls of GetHead and Locate.
+    /// Calls of GetHead, and of Locate for a group that exists. Gateways also call Locate in the background, to measure a node's distance.
     pub lookups: usize,
     /// Clients that listen nowhere, and where they can be woken.
     pub sleepers: BTreeMap<Bytes, log::PushSubscription>,
@@ -413,9 +413,9 @@ impl Ordering for FakeNode {
         &self,
         request: Request<pb::LocateRequest>,
     ) -> Result<Response<pb::LocateResponse>, Status> {
-        self.shared.state().lookups += 1;
-        let (state, group_id) = (self.shared.state(), request.into_inner().group_id);
+        let (mut state, group_id) = (self.shared.state(), request.into_inner().group_id);
         let found = state.logs.contains_key(&group_id) || state.forks.groups.contains_key(&group_id);
+        state.lookups += usize::from(found);
         drop(state);
         Ok(Response::new(pb::LocateResponse { found, shard: DATA_SHARD, ..Default::default() }))
     }
