@@ -171,7 +171,8 @@ async fn a_commit_waits_for_an_accepted_proposal_that_the_gateway_has_not_copied
         cluster.set(|state| state.laggard = None);
     };
     let (answer, ()) = tokio::join!(submit(&mut calls, made_in(&second, alice.update())), end_the_lag);
-    assert_eq!(accepted(answer).seq, proposed.seq + 1);
+    // A stability mark may stand between the two.
+    assert!(accepted(answer).seq > proposed.seq);
 }
 
 #[tokio::test]
