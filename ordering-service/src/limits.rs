@@ -171,8 +171,10 @@ pub(crate) const LANE_BYTES: usize = 16 << 20;
 pub(crate) const LANES_PER_STREAM: usize = 1_024;
 /// Messages of a replication stream that wait for the network, in each direction.
 pub(crate) const PEER_QUEUE: usize = 64;
-/// What was committed is told to a follower with the next entries, or alone after this time.
+/// How long a new commit index waits to be piggybacked on a follower's next entries.
 pub(crate) const COMMIT_NOTICE: Duration = Duration::from_millis(1);
+/// The commit index waits only after entries have followed it within [`COMMIT_NOTICE`] this many times in a row.
+pub(crate) const COMMIT_NOTICE_STREAK: u32 = 8;
 /// The delay of a commit notice after more than [`PROPOSED_SINGLY`] entries at once: the next round is near, and takes longer to put together.
 pub(crate) const COMMIT_NOTICE_BUSY: Duration = Duration::from_millis(5);
 /// Entries of one append request between nodes.

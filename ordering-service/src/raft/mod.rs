@@ -1,6 +1,7 @@
 //! Raft: the types, the network between nodes, the shards of one node.
 
 pub(crate) mod clocks;
+mod commit_notice;
 pub(crate) mod compaction;
 pub(crate) mod confirmations;
 pub(crate) mod identity;

@@ -24,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::{
+    commit_notice::NoticeDelay,
     confirmations::{Confirmations, Stamp},
     peer::{Peer, PeerError},
     wire,
@@ -167,8 +168,7 @@ struct Session<S> {
     sent: Option<Option<LogId>>,
     /// A notice of what was committed, which waits for entries to go with, and until when.
     notice: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
-    /// How long the next notice does so.
-    notice_waits: Duration,
+    notice_delay: NoticeDelay,
     ended: bool,
 }
 
@@ -195,7 +195,7 @@ impl Lane {
             deadline: Instant::now() + progress_limit,
             sent: None,
             notice: None,
-            notice_waits: limits::COMMIT_NOTICE,
+            notice_delay: NoticeDelay::default(),
             ended: false,
         };
         futures::stream::unfold(session, |mut session| async move {
@@ -236,16 +236,19 @@ where
             self.input_ended = true;
             return self.send_notice().await;
         };
+        let (now, waiting) = (Instant::now(), self.notice.take());
         // What was sent before proves that the logs match up to here: this says only that more is committed. Entries that come
         // soon say so, too; their answer stands for both.
         if request.entries.is_empty() && self.sent.as_ref() == Some(&request.prev_log_id) {
-            let at = self.notice.take().map_or_else(|| Instant::now() + self.notice_waits, |(_, at)| at);
-            self.notice = Some((request, at));
-            return Ok(());
+            let delay = self.notice_delay.on_commit(now);
+            // Not through the timer, which rounds up to the next millisecond.
+            if !delay.is_zero() {
+                self.notice = Some((request, waiting.map_or(now + delay, |(_, at)| at)));
+                return Ok(());
+            }
+        } else {
+            self.notice_delay.on_entries(now, request.entries.len(), waiting.is_some());
         }
-        self.notice = None;
-        let is_busy = request.entries.len() > limits::PROPOSED_SINGLY;
-        self.notice_waits = if is_busy { limits::COMMIT_NOTICE_BUSY } else { limits::COMMIT_NOTICE };
         self.send(request).await
     }
 
