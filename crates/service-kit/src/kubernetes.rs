@@ -27,7 +27,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{net::SharedNetwork, tls::install_crypto_provider};
+use crate::{net::SharedNetwork, tls::crypto_provider};
 
 /// What Kubernetes puts into pods that may ask it: `token`, `ca.crt` and `namespace`.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -106,7 +106,9 @@ fn server(variable: impl Fn(&str) -> Option<String>) -> Option<(String, String)>
 
 /// TLS with a server that shows one of these certificates, or one that they have signed.
 fn tls(trusted: Vec<CertificateDer<'static>>) -> io::Result<Arc<ClientConfig>> {
-    let mut config = ClientConfig::builder()
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Trusted::new(trusted)?))
         .with_no_client_auth();
@@ -123,10 +125,11 @@ struct Trusted {
 
 impl Trusted {
     fn new(itself: Vec<CertificateDer<'static>>) -> io::Result<Self> {
-        install_crypto_provider();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(itself.iter().cloned());
-        let signed = WebPkiServerVerifier::builder(Arc::new(roots)).build().map_err(io::Error::other)?;
+        let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider())
+            .build()
+            .map_err(io::Error::other)?;
         Ok(Self { itself, signed })
     }
 }

@@ -43,7 +43,10 @@ impl Service {
         fs::write(&ca, authority.certificate()).unwrap();
         let chain = vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
-        let tls = ServerConfig::builder_with_protocol_versions(&[&TLS12]).with_no_client_auth();
+        let tls = ServerConfig::builder_with_provider(service_kit::tls::crypto_provider())
+            .with_protocol_versions(&[&TLS12])
+            .unwrap()
+            .with_no_client_auth();
         let tls = TlsAcceptor::from(Arc::new(tls.with_single_cert(chain, key).unwrap()));
         let (listener, paths) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Log::default());
         let (address, seen) = (listener.local_addr().unwrap(), Arc::clone(&paths));

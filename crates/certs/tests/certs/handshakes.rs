@@ -52,7 +52,9 @@ async fn handshake(
     tokio::spawn(incoming.collect::<Vec<_>>());
     let (mut roots, asked) = (RootCertStore::empty(), Arc::new(WasAsked::default()));
     roots.add(CertificateDer::from_pem_slice(authority.certificate().as_bytes()).unwrap()).unwrap();
-    let mut config = ClientConfig::builder_with_protocol_versions(&[version])
+    let mut config = ClientConfig::builder_with_provider(service_kit::tls::crypto_provider())
+        .with_protocol_versions(&[version])
+        .unwrap()
         .with_root_certificates(roots)
         .with_client_cert_resolver(asked.clone());
     config.alpn_protocols = offered.iter().map(|name| name.as_bytes().to_vec()).collect();
@@ -99,7 +101,9 @@ async fn clients_reach_a_server_that_has_only_tls_1_2_and_the_cluster_does_not()
     ];
     let issued = authority.issue(&Role::Node(Some(1)), &hosts(), Lifetime::days(1)).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()];
-    let config = ServerConfig::builder_with_protocol_versions(&[&TLS12])
+    let config = ServerConfig::builder_with_provider(service_kit::tls::crypto_provider())
+        .with_protocol_versions(&[&TLS12])
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(chain, PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap());
     let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));

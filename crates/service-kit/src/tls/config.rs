@@ -3,7 +3,8 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
+    ClientConfig, ConfigBuilder, ConfigSide, RootCertStore, ServerConfig, SupportedProtocolVersion,
+    WantsVerifier, WantsVersions,
     client::{Resumption, WebPkiServerVerifier},
     pki_types::{CertificateDer, UnixTime},
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 
 use super::{
     credentials::{Contents, Files},
+    crypto_provider,
     error::TlsError,
     identity::PeerIdentity,
     pem,
@@ -59,7 +61,6 @@ pub(super) fn build(
     lists: &Lists,
     now: u64,
 ) -> Result<Configs, TlsError> {
-    super::install_crypto_provider();
     let path = || files.certificate.clone();
     let chain = certificates("certificate", &files.certificate, &contents.certificate)?;
     let identity = PeerIdentity::of_certificate(&chain[0])
@@ -71,7 +72,7 @@ pub(super) fn build(
     let revoked = Arc::clone(&lists.borrow());
     let roots = roots(&files.ca, authorities, &revoked)?;
     let verifier = |optional: bool| {
-        let builder = WebPkiClientVerifier::builder(Arc::clone(&roots));
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider());
         let builder = if optional { builder.allow_unauthenticated() } else { builder };
         builder.build().map_err(|error| content("CA file", &files.ca, &error.to_string()))
     };
@@ -97,7 +98,7 @@ pub(super) fn build(
 
     let pair = |error: rustls::Error| TlsError::Pair { path: path(), problem: error.to_string() };
     let server = |versions: Versions, protocols: &[&[u8]], verifier: Arc<dyn ClientCertVerifier>| {
-        let mut config = ServerConfig::builder_with_protocol_versions(versions)
+        let mut config = with_versions(ServerConfig::builder_with_provider(crypto_provider()), versions)?
             .with_client_cert_verifier(Arc::new(Clients { verifier, lists: lists.clone() }))
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(pair)?;
@@ -109,7 +110,7 @@ pub(super) fn build(
     };
     let servers = servers(&files.ca, Arc::clone(&roots), lists.clone())?;
     let client = |versions: Versions| {
-        let config = ClientConfig::builder_with_protocol_versions(versions)
+        let config = with_versions(ClientConfig::builder_with_provider(crypto_provider()), versions)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::clone(&servers) as _)
             .with_client_auth_cert(chain.clone(), key.clone_key());
@@ -149,8 +150,7 @@ pub(super) fn revoked(ca: (&Path, &[u8]), crl: Option<(&Path, &[u8])>) -> Result
 
 /// A client that shows nothing, and takes servers of these CAs (PEM), or of those that the system trusts.
 pub(super) fn anonymous_client(ca: Option<(&Path, &[u8])>) -> Result<ClientConfig, TlsError> {
-    super::install_crypto_provider();
-    let builder = ClientConfig::builder_with_protocol_versions(PUBLIC);
+    let builder = with_versions(ClientConfig::builder_with_provider(crypto_provider()), PUBLIC)?;
     let builder = match ca {
         Some((path, bytes)) => {
             let revoked = revoked((path, bytes), None)?;
@@ -187,6 +187,17 @@ fn system_roots() -> Vec<rustls::pki_types::CertificateDer<'static>> {
     }
 }
 
+fn with_versions<Side: ConfigSide>(
+    builder: ConfigBuilder<Side, WantsVersions>,
+    versions: Versions,
+) -> Result<ConfigBuilder<Side, WantsVerifier>, TlsError> {
+    builder.with_protocol_versions(versions).map_err(|_| {
+        TlsError::Arguments(
+            "the installed rustls CryptoProvider has no cipher suite for the required TLS versions",
+        )
+    })
+}
+
 fn for_grpc(mut config: ClientConfig) -> ClientConfig {
     config.alpn_protocols = vec![H2.to_vec()];
     config.resumption = Resumption::disabled();
@@ -194,7 +205,7 @@ fn for_grpc(mut config: ClientConfig) -> ClientConfig {
 }
 
 fn servers(path: &Path, roots: Arc<RootCertStore>, lists: Lists) -> Result<Arc<Servers>, TlsError> {
-    let verifier = WebPkiServerVerifier::builder(roots).build();
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots, crypto_provider()).build();
     let verifier = verifier.map_err(|error| content("CA file", path, &error.to_string()))?;
     Ok(Arc::new(Servers { verifier, lists }))
 }

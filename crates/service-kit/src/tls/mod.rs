@@ -22,6 +22,8 @@ mod verifiers;
 
 pub use access::Gatekeeper;
 #[cfg(feature = "server")]
+use std::sync::Arc;
+
 pub use args::{Security, TlsArgs};
 pub use credentials::{Credentials, Files};
 pub use error::TlsError;
@@ -30,9 +32,15 @@ pub use identity::{IdentityError, PeerIdentity, Role, RoleKind};
 pub use metrics::{DESCRIPTIONS, describe};
 pub use network::{ClientProof, TlsNetwork, public_client, public_client_network};
 pub use revocation::Revocation;
+use rustls::crypto::CryptoProvider;
 
-/// Chooses the cryptography of every TLS connection of this process. Called by everything here; more than once does no harm.
-pub(crate) fn install_crypto_provider() {
-    // Fails only if one is installed already, which then serves as well.
+/// The cryptography of every TLS connection of this process: ring, unless an app has installed another provider.
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but the rest of the workspace uses it, too"
+)]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    // Fails only if one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
+    Arc::clone(CryptoProvider::get_default().expect("a provider was just installed"))
 }
