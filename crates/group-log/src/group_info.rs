@@ -36,6 +36,14 @@ pub fn split(message: &[u8]) -> (&[u8], Option<&[u8]>) {
     start_of_tree().map_or((message, None), |at| (&message[..at], Some(&message[at..])))
 }
 
+/// Returns the encoded GroupContext and the confirmation tag, which together identify the state that a
+/// GroupInfo describes. Returns `None` if `message` is not an MLSMessage with a GroupInfo.
+pub fn state(message: &[u8]) -> Option<(&[u8], &[u8])> {
+    let extensions = extensions(message)?;
+    let confirmation_tag = Vector::at(message, extensions.content.end)?;
+    Some((&message[HEADER.len()..extensions.start], &message[confirmation_tag.content]))
+}
+
 /// Whether the tree was left out.
 pub fn lacks_tree(message: &[u8]) -> bool {
     tree(message).is_some_and(<[u8]>::is_empty)
@@ -142,6 +150,15 @@ mod tests {
             assert_eq!(tree(&whole), Some(&nodes[..]));
             assert_eq!(with_tree(&lean, &nodes), Some(whole));
         }
+    }
+
+    #[test]
+    fn the_state_of_a_group_info_does_not_depend_on_its_extensions() {
+        let (whole, bare) = (group_info(&[(2, b"tree")]), group_info(&[]));
+        let (context, tag) = state(&whole).unwrap();
+        assert_eq!((context.len(), tag), (4 + 2 + 8 + 33 + 33 + 1, &b"tag"[..]));
+        assert_eq!(state(&bare), Some((context, tag)));
+        assert_eq!(state(&bare[..HEADER.len() + context.len() + 2]), None);
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl Delivery {
     async fn delete(&self, id: &GroupId, author: &ClientId) -> Result<(), GatewayError> {
         let group = self.open(id.clone(), author).await?;
         let shard = group.available(self).await?;
-        let head = group.head(self, self.detour(shard).is_none()).await?;
+        let (head, _) = group.head(self, self.detour(shard).is_none()).await?;
         group.require_member(self, author, Freshness::Version((&head).into())).await?;
         // Being in a branch is not enough: the log may have removed it.
         if let (Access::MembersOnly, Group::Forkable(group)) = (self.access, &group)

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{ReadEntriesResponse, SubmitResponse, submit_response::Outcome},
     log::v1::{GroupKind, Head},
@@ -10,6 +11,7 @@ use group_log::{
     ChainHash, ClientId, GroupId, StateId,
     membership::{Denial, Event, State},
     roles::{Right, Role},
+    roster::Handshakes,
 };
 use service_kit::traces::{self, Stage};
 
@@ -268,7 +270,34 @@ impl Group {
         }
     }
 
-    pub(super) async fn head(&self, delivery: &Delivery, linearizable: bool) -> Result<Head, GatewayError> {
+    /// Whether the key of every leaf was verified when the leaf was added. `None` until the first commit has decided that.
+    pub(super) async fn has_verified_leaves(
+        &self,
+        delivery: &Delivery,
+        reader: &ClientId,
+        freshness: Freshness,
+    ) -> Result<Option<bool>, GatewayError> {
+        Ok(match self {
+            // Without access control, every name is taken on trust.
+            _ if delivery.access == Access::Everybody => Some(true),
+            Self::Ordered(group) => match delivery.rosters.roster(&group.id, freshness).await?.handshakes {
+                Handshakes::Undecided => None,
+                handshakes => Some(handshakes == Handshakes::Verified),
+            },
+            Self::Forkable(group) => {
+                let head = group.copy.head()?.map(|head| head.state_id);
+                let state = self.state_of(reader).await?.or(head);
+                state.map(|state| group.copy.has_verified_leaves(&state)).transpose()?
+            }
+        })
+    }
+
+    /// The head, and the client that created the group.
+    pub(super) async fn head(
+        &self,
+        delivery: &Delivery,
+        linearizable: bool,
+    ) -> Result<(Head, Bytes), GatewayError> {
         match self {
             Self::Ordered(group) => group.head(delivery, linearizable).await,
             Self::Forkable(group) => group.head(delivery, linearizable).await,

@@ -5,6 +5,7 @@ use std::{
     pin::{Pin, pin},
 };
 
+use bytes::Bytes;
 use concordat_proto::{
     convert::{NEEDS_TREE, change_out},
     gateway::v1::{ReadEntriesResponse, submit_response::Outcome},
@@ -22,7 +23,7 @@ use super::{Delivery, Group, Queued, Submission, submission::wrong_form};
 use crate::{
     access::{Access, Freshness, Roster, Standing, Version, recipients, sets_roles},
     attachments::{attach, inline},
-    cluster::{Decided, Final, HeadAnswer, LogReader},
+    cluster::{Decided, Final, HeadAnswer},
     directory::Reach,
     error::GatewayError,
     fanout::verify_page,
@@ -406,12 +407,18 @@ impl Ordered {
         group.require_reader(delivery, client, before, Freshness::ANY).await.and(outcome)
     }
 
-    pub(super) async fn head(&self, delivery: &Delivery, linearizable: bool) -> Result<Head, GatewayError> {
+    pub(super) async fn head(
+        &self,
+        delivery: &Delivery,
+        linearizable: bool,
+    ) -> Result<(Head, Bytes), GatewayError> {
         if linearizable {
             delivery.available(&self.id).await?;
         }
-        let read = |linearizable| delivery.cluster.reader.head(&self.id, linearizable, false);
-        Ok(confirmed(linearizable, read).await?.head)
+        let read =
+            |linearizable| delivery.cluster.reader.roster(&self.id, pb::RosterQuery::default(), linearizable);
+        let answer = confirmed(linearizable, read).await?;
+        Ok((answer.head.ok_or(GatewayError::Protocol("a head is missing"))?, answer.creator))
     }
 
     pub(super) async fn group_info(&self, delivery: &Delivery) -> Result<HeadAnswer, GatewayError> {

@@ -7,10 +7,11 @@ use concordat_proto::{
         GetRatchetTreeResponse, ListGroupsRequest, ListGroupsResponse, ListedGroup, ReadEntriesRequest,
         ReadEntriesResponse,
     },
+    log::v1::Provenance,
     ordering::v1::{ClientGroup, RosterQuery},
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use group_log::ClientId;
+use group_log::{ClientId, group_info};
 use prost::Message;
 
 use super::{Delivery, Group, group_id, subscription::canonical};
@@ -21,7 +22,7 @@ use crate::{
     limits::{LISTED_GROUPS_AT_ONCE, LISTED_GROUPS_MAX, READ_DEADLINE, READ_PAGE_DEFAULT, READ_PAGE_MAX},
     mls,
     quota::Traffic,
-    wire::changes_members,
+    wire::{self, changes_members},
 };
 
 impl Delivery {
@@ -80,8 +81,13 @@ impl Delivery {
         request: GetHeadRequest,
     ) -> Result<GetHeadResponse, GatewayError> {
         let group = self.open(group_id(&request.group_id)?, reader).await?;
-        let head = group.head(self, request.linearizable).await?;
-        group.require_person(self, reader, Freshness::Version((&head).into())).await?;
+        let (mut head, creator) = group.head(self, request.linearizable).await?;
+        let freshness = Freshness::Version((&head).into());
+        group.require_person(self, reader, freshness).await?;
+        let has_verified_leaves = group.has_verified_leaves(self, reader, freshness).await?;
+        head.provenance = has_verified_leaves
+            .filter(|_| !creator.is_empty())
+            .map(|has_verified_leaves| Provenance { creator, has_verified_leaves });
         Ok(GetHeadResponse { head: Some(head) })
     }
 
@@ -117,11 +123,22 @@ impl Delivery {
         let no_tree =
             || GatewayError::bad_field("seq", "a commit that came with a ratchet tree, and is kept", seq);
         group.require_reader(self, reader, seq, Freshness::ANY).await?;
+        let answer = |info: &[u8], ratchet_tree| GetRatchetTreeResponse {
+            ratchet_tree,
+            group_info: group_info::without_tree(info)
+                .unwrap_or_else(|| group_info::split(info).0.into())
+                .into(),
+        };
         if let Group::Forkable(group) = &group {
-            match group.own_tree(reader, seq).await? {
-                Some(ratchet_tree) => return Ok(GetRatchetTreeResponse { ratchet_tree }),
-                None if seq == 0 || group.copy.provisional.is_some() => return Err(no_tree()),
-                None => {}
+            if let Some(info) = group.copied_group_info(reader, seq, request.omit_tree).await? {
+                match group_info::tree(&info) {
+                    _ if request.omit_tree => return Ok(answer(&info, Bytes::new())),
+                    Some(tree) if !tree.is_empty() => return Ok(answer(&info, info.slice_ref(tree))),
+                    _ => {}
+                }
+            }
+            if seq == 0 || group.copy.provisional.is_some() {
+                return Err(no_tree());
             }
         }
         let entry = self.validator.entry(group.id(), seq).await?.ok_or_else(no_tree)?;
@@ -129,11 +146,14 @@ impl Delivery {
             group.copy.wait_for_entry(seq, READ_DEADLINE).await?;
         }
         group.require_reader(self, reader, seq, Freshness::Entry(seq)).await?;
+        let info = wire::group_info(&entry).ok_or_else(no_tree)?;
+        if request.omit_tree {
+            return Ok(answer(info, Bytes::new()));
+        }
         // The commits that are replayed for it cost as much as if they had been submitted.
         let replayed = entry.attachments.as_ref().map_or(0, |attachments| attachments.basis_bytes);
         self.meter.bytes(reader, Traffic::Writes, replayed as usize)?;
-        let ratchet_tree = self.validator.tree_after(group.id(), &entry).await?.ok_or_else(no_tree)?;
-        Ok(GetRatchetTreeResponse { ratchet_tree })
+        Ok(answer(info, self.validator.tree_after(group.id(), &entry).await?.ok_or_else(no_tree)?))
     }
 
     pub(crate) async fn list_groups(

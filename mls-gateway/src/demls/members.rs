@@ -141,6 +141,18 @@ impl Group {
         }
     }
 
+    /// Whether the gateways could verify every commit that leads to a state. The leaf ids are derived from verified commits only, and
+    /// stay unknown after any other.
+    pub(crate) fn has_verified_leaves(&self, state: &StateId) -> Result<bool, StoreError> {
+        // Those of old states in the log are deleted, but the head follows from them.
+        let head = match self.rows.recorded(&(*state).into())? {
+            Some(Recorded::Canonical { .. }) => self.rows.head()?.map(|head| head.state_id),
+            _ => None,
+        };
+        Ok(self.rows.leaves(state)?.is_some()
+            || head.map(|head| self.rows.leaves(&head)).transpose()?.flatten().is_some())
+    }
+
     /// The group owes the removal of one of these leaves, or another client has removed it on a branch that is not decided yet.
     pub(crate) async fn is_being_removed(
         &self,

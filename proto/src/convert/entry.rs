@@ -103,6 +103,7 @@ impl From<&Head> for wire::Head {
             closed: head.is_closed(),
             turn: head.turn.map(Into::into),
             void_seq: 0,
+            provenance: None,
         }
     }
 }

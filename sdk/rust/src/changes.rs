@@ -93,7 +93,10 @@ impl Base {
         let is_own_message =
             |event: &EventKind| matches!(event, EventKind::MessageReceived { sender, .. } if is_own(sender));
         self.owes_name |= self.notices[notices..].iter().any(is_own_device);
-        self.record.unconfirmed &= !self.events[events..].iter().any(is_own_message);
+        // The author of an uploaded message is only as certain as the name in its leaf.
+        if !self.record.has_unverified_leaves() {
+            self.record.unconfirmed &= !self.events[events..].iter().any(is_own_message);
+        }
     }
 
     /// Tells that a close entry has ended the group.
@@ -119,7 +122,8 @@ impl Work<'_> {
             self.record.has_known_keys = true;
         }
         for key in keys {
-            let seen = known_keys::remember(db, &self.group, &key.member, &key.signature_key)?;
+            let is_claim = self.record.has_unverified_leaves();
+            let seen = known_keys::remember(db, &self.group, &key.member, &key.signature_key, is_claim)?;
             let is_new_device = self.notices.contains(&Notice::NewDevice { member: key.member.clone() });
             let is_news = match seen {
                 Seen::Nothing => false,

@@ -120,11 +120,21 @@ pub enum Error {
 }
 
 const CHECKING_THE_STATE: &str = "checking the state that the gateway offers";
+const CHECKING_A_WELCOME: &str = "checking a Welcome against the log";
 
 impl Error {
     pub(crate) fn foreign_state() -> Self {
         let reason = "it is not signed by any member that this client knows, so it may be forged. If all members have changed, run `forget --anyway` on the group and ask for an invitation";
         Error::Mls { what: CHECKING_THE_STATE, reason: reason.into() }
+    }
+
+    pub(crate) fn unproven_welcome(reason: impl std::fmt::Display) -> Self {
+        Error::mls(CHECKING_A_WELCOME, reason)
+    }
+
+    /// A Welcome could not be matched with the log. That is no sign of a lost KeyPackage.
+    pub(crate) fn is_unproven_welcome(&self) -> bool {
+        matches!(self, Error::Mls { what: CHECKING_A_WELCOME, .. })
     }
 
     /// Returns whether a gateway offered a group state that cannot be linked to this client's own state.

@@ -9,7 +9,8 @@ use group_log::{
 
 use crate::{
     error::Error,
-    store::{GroupRecord, OutboxItem, Pending, PendingKind},
+    group::MemberId,
+    store::{GroupRecord, OutboxItem, Pending, PendingKind, Provenance},
 };
 
 impl From<WireError> for Error {
@@ -33,6 +34,14 @@ pub(crate) fn kind(wire: i32) -> Result<GroupKind, Error> {
 /// The policy of a group.
 pub(crate) fn policy(wire: Option<pb::Policy>) -> Policy {
     bounded(wire.unwrap_or_default().into())
+}
+
+/// The provenance of a group, if the gateway reports it.
+pub(crate) fn provenance(head: &pb::Head) -> Option<Provenance> {
+    head.provenance.as_ref().map(|of| Provenance {
+        creator: MemberId(of.creator.to_vec()),
+        has_verified_leaves: of.has_verified_leaves,
+    })
 }
 
 /// No gateway makes this client keep keys for longer than any policy may.

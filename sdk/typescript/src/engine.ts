@@ -67,6 +67,12 @@ export interface MlsGroup {
   readonly hasProposals: boolean
   /** Among that is something that this client can commit: another member's removal or update. */
   readonly hasCommittable: boolean
+  /**
+   * Whether this is the state that the log has accepted. It has the GroupContext and the confirmation tag of `groupInfo`. Without a
+   * GroupInfo, it has `ratchetTree`, and the confirmation tag of `commit` if that is public. Each part is empty if the log does not show it.
+   * An engine without this method believes every Welcome.
+   */
+  matches?(accepted: { readonly commit: Uint8Array; readonly groupInfo: Uint8Array; readonly ratchetTree: Uint8Array }): boolean
   save(): Uint8Array
   /** With the extensions `external_pub` and `ratchet_tree`. */
   groupInfo(): Promise<Uint8Array>

@@ -14,6 +14,7 @@ import { createApplicationMessage, createProposal } from "ts-mls/createMessage.j
 import type { Credential } from "ts-mls/credential.js"
 import { type CiphersuiteImpl, type CiphersuiteName, getCiphersuiteFromName } from "ts-mls/crypto/ciphersuite.js"
 import { getCiphersuiteImpl } from "ts-mls/crypto/getCiphersuiteImpl.js"
+import { encodeGroupContext } from "ts-mls/groupContext.js"
 import { type GroupInfo, ratchetTreeFromExtension, verifyGroupInfoSignature } from "ts-mls/groupInfo.js"
 import type { IncomingMessageCallback } from "ts-mls/incomingMessageAction.js"
 import { generateKeyPackageWithKey, type KeyPackage, makeKeyPackageRef, type PrivateKeyPackage, verifyKeyPackage } from "ts-mls/keyPackage.js"
@@ -25,7 +26,7 @@ import { decryptSenderData } from "ts-mls/privateMessage.js"
 import { processPrivateMessage, processPublicMessage } from "ts-mls/processMessages.js"
 import type { Proposal } from "ts-mls/proposal.js"
 import { emptyPskIndex } from "ts-mls/pskIndex.js"
-import type { RatchetTree } from "ts-mls/ratchetTree.js"
+import { encodeRatchetTree, type RatchetTree } from "ts-mls/ratchetTree.js"
 import { hex, isEqual } from "./bytes.js"
 import type { Built, KeyPackageInfo, Made, MemberKey, MlsEngine, MlsGroup, MlsMember, OwnKeys, Received } from "./engine.js"
 import { ConcordatError } from "./error.js"
@@ -300,6 +301,20 @@ class Group implements MlsGroup {
 
   #removesSelf(proposal: Proposal): boolean {
     return proposal.proposalType === "remove" && proposal.remove.removed === this.#ownLeaf
+  }
+
+  matches({ commit, groupInfo, ratchetTree }: Parameters<NonNullable<MlsGroup["matches"]>>[0]): boolean {
+    const { groupContext, confirmationTag } = this.state
+    if (groupInfo.length > 0) {
+      const accepted = decodeMessage(groupInfo, "a GroupInfo", "mls_group_info").groupInfo
+      const isSameContext = isEqual(encodeGroupContext(accepted.groupContext), encodeGroupContext(groupContext))
+      return isSameContext && isEqual(accepted.confirmationTag, confirmationTag)
+    }
+    if (ratchetTree.length > 0 && !isEqual(ratchetTree, encodeRatchetTree(this.state.ratchetTree))) return false
+    const message = decodeMessage(commit, "a commit", "mls_public_message", "mls_private_message")
+    if (message.wireformat === "mls_private_message") return true
+    const { auth } = message.publicMessage
+    return auth.contentType === "commit" && isEqual(auth.confirmationTag, confirmationTag)
   }
 
   save(): Uint8Array {

@@ -5,7 +5,8 @@ import { join } from "node:path"
 import { after, before, test } from "node:test"
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
 import type { GetGroupInfoResponse } from "../gen/concordat/gateway/v1/gateway_pb.js"
-import { fromHex, idOf, nameOf, utf8 } from "../src/bytes.js"
+import { GroupKind } from "../gen/concordat/log/v1/log_pb.js"
+import { fromHex, hex, idOf, nameOf, utf8 } from "../src/bytes.js"
 import { identify } from "../src/gateway.js"
 import { FileStore, type Group, MemoryStore, tsMls } from "../src/node.js"
 import { agree, LEGACY, open, type Person, plainApi } from "./people.js"
@@ -105,6 +106,24 @@ test("a member does not resync into a group that was made up under the same id, 
   await agree(group, doras)
   await api("cem").setPolicy({ groupId: fromHex(group.id), epoch: BigInt(group.epoch), policy: { pastEpochs: 60 } })
   assert.equal((await dora.next("keysKeptLonger")).pastEpochs, 60)
+})
+
+test("a Welcome that leads to another state than its commit is not used", async () => {
+  const [invitee, mls, eve] = [await meet("fay"), tsMls(), api("eve")]
+  for (const name of ["eve", "gil;device=tablet"]) {
+    const groupId = crypto.getRandomValues(new Uint8Array(16))
+    const alone = async (leaf: string) => mls.create(await mls.newIdentity(utf8(leaf)), groupId, Date.now() + 3600_000, 5)
+    const real = await alone("eve")
+    await eve.createGroup({ groupInfo: await real.groupInfo(), kind: GroupKind.MLS })
+    const claimed = (await eve.claimKeyPackage({ clientId: utf8("fay") })).keyPackage
+    assert.ok(claimed)
+    const { message, groupInfo } = await real.commit([claimed.keyPackage], [])
+    const { welcome } = await (await alone(name)).commit([claimed.keyPackage], [])
+    await eve.submit({ message, groupInfo, welcome, recipients: [{ clientId: utf8("fay"), keyPackageRef: claimed.keyPackageRef }] })
+    const { group } = await invitee.next("joined", (event) => event.group.id === hex(groupId))
+    assert.deepEqual([...group.members].sort(), ["eve", "fay"])
+    assert.ok(group.epoch >= 2, "it joined by an external commit")
+  }
 })
 
 test("messages and invitations that failed for now are made as soon as they can be", async () => {

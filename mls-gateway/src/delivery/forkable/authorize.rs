@@ -49,7 +49,11 @@ impl Forkable {
             if self.copy.is_member(client).await? {
                 return Ok(Standing::Member);
             }
-            if after <= self.copy.log_seq()? && self.copy.was_member_at(client, after).await? {
+            // It may read the commit that added it, too: it checks its Welcome against that.
+            if after <= self.copy.log_seq()?
+                && (self.copy.was_member_at(client, after).await?
+                    || self.copy.was_member_at(client, after + 1).await?)
+            {
                 return Ok(Standing::Former(Tenure { since: after, until: after + 1 }));
             }
             if !is_last {

@@ -10,14 +10,14 @@ use concordat_proto::{
         ReadBranchEntriesResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
     },
 };
-use group_log::{ClientId, EntryId, fork::BranchEntry};
+use group_log::{ClientId, EntryId, fork::BranchEntry, membership::Evidence};
 use prost::Message;
 
 use super::Forkable;
 use crate::{
-    access::Freshness,
+    access::{Access, Freshness},
     delivery::{Delivery, Group, group_id},
-    demls::{PlacedEntry, branch_entries, branch_event},
+    demls::{Looked, PlacedEntry, branch_entries, branch_event},
     error::GatewayError,
     limits::{BRANCH_IDS_MAX, CLIENT_PAGE_BYTES},
 };
@@ -81,7 +81,12 @@ impl Delivery {
         self.meter.submission(client)?;
         let group = &self.open_branches(&request.group_id, client).await?;
         let _under_way = self.meter.group(&group.copy.id, bytes)?;
-        let admit = |entry, looked| async move { group.authorize_upload(self, &entry, &looked).await };
+        let admit = |entry: BranchEntry, looked| async move {
+            if self.access == Access::MembersOnly && entry.author != *client {
+                group.require_provable_author(&entry, &looked)?;
+            }
+            group.authorize_upload(self, &entry, &looked).await
+        };
         let new_entries = group.copy.take_in_if(branch_entries(request.entries)?, admit).await?;
         Ok(UploadBranchEntriesResponse { new_entries })
     }
@@ -99,6 +104,18 @@ impl Delivery {
 }
 
 impl Forkable {
+    /// Only a signature shows who made another client's entry, and that needs a leaf whose key was verified. Otherwise anybody could
+    /// invite people, accept invitations and write in any name, from a leaf that they have made up in a group of their own.
+    fn require_provable_author(&self, entry: &BranchEntry, looked: &Looked) -> Result<(), GatewayError> {
+        let is_private = matches!(looked.evidence, Some(Evidence::Private(_)));
+        if is_private || !self.copy.has_verified_leaves(&entry.parent)? {
+            return Err(GatewayError::denied(
+                "the gateway cannot verify who made this branch entry, so only its author can upload it",
+            ));
+        }
+        Ok(())
+    }
+
     /// From a node: the copy of the log here does not reach back to where it was put aside.
     async fn put_aside(
         &self,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concordat_proto::{gateway::v1::ReadEntriesResponse, log::v1::Head};
-use group_log::{ChainHash, ClientId, Cursor, GroupId, check_cursor};
+use group_log::{ChainHash, ClientId, Cursor, GroupId, View, check_cursor};
 pub(crate) use residents::Residents;
 use tokio::time::timeout;
 
@@ -119,8 +119,14 @@ impl Forkable {
         Err(GatewayError::EpochAhead { head_epoch: head.epoch, got: epoch })
     }
 
-    pub(super) async fn head(&self, delivery: &Delivery, linearizable: bool) -> Result<Head, GatewayError> {
-        Ok((&self.read_head(delivery, linearizable).await?).into())
+    pub(super) async fn head(
+        &self,
+        delivery: &Delivery,
+        linearizable: bool,
+    ) -> Result<(Head, Bytes), GatewayError> {
+        let head = self.read_head(delivery, linearizable).await?;
+        let creator = self.copy.rows.record(1)?.and_then(|create| create.author);
+        Ok(((&head).into(), creator.map(|creator| creator.to_bytes()).unwrap_or_default()))
     }
 
     /// Where only another gateway reaches the quorum, the copy follows the log through that one, and is the newest that can be had.

@@ -13,7 +13,6 @@ use group_log::{
     ClientId, Content, GroupId, StateId, View,
     account::Restriction,
     fork::ForkView,
-    group_info,
     membership::{State, may_repeat, standing},
 };
 use tokio::time::timeout;
@@ -25,6 +24,7 @@ use crate::{
     directory::Reach,
     error::GatewayError,
     limits::{NEWCOMERS_MAX, PARENT_TIMEOUT},
+    wire,
 };
 
 /// How many inviters in a row are followed who have themselves come in on the lost branch.
@@ -91,35 +91,32 @@ impl Delivery {
 }
 
 impl Forkable {
-    /// The ratchet tree after the entry `seq` at a site, or for 0 after the commit that has added the reader on a branch.
-    pub(in crate::delivery) async fn own_tree(
+    /// The GroupInfo of the entry `seq` from this gateway's copy, or for 0 that of the commit that has added the reader on a branch. Only a
+    /// site restores an omitted tree, because other gateways can ask the cluster.
+    pub(in crate::delivery) async fn copied_group_info(
         &self,
         reader: &ClientId,
         seq: u64,
+        omit_tree: bool,
     ) -> Result<Option<Bytes>, GatewayError> {
         let copy = &self.copy;
-        let group_info = if seq == 0 {
+        if seq == 0 {
             let commit = match copy.branch_invitation(reader).await? {
                 None => copy.lost_invitation(reader).await?,
                 commit => commit,
             };
-            commit.and_then(|commit| {
-                if let Content::Commit(commit) = commit.entry.content {
-                    Some(commit.group_info)
-                } else {
-                    None
-                }
-            })
-        } else {
-            match copy.rows.record(seq)?.filter(|record| copy.is_site() && record.epoch_after > record.epoch)
-            {
-                Some(record) => copy.group_info(record.state_after).await?,
-                None => None,
-            }
-        };
-        Ok(group_info.and_then(|info| {
-            group_info::tree(&info).filter(|tree| !tree.is_empty()).map(|tree| info.slice_ref(tree))
-        }))
+            return Ok(match commit.map(|commit| commit.entry.content) {
+                Some(Content::Commit(commit)) => Some(commit.group_info),
+                _ => None,
+            });
+        }
+        if omit_tree {
+            return Ok(copy.rows.entry(seq)?.and_then(|stored| wire::group_info(&stored.entry).cloned()));
+        }
+        match copy.rows.record(seq)?.filter(|record| copy.is_site() && record.epoch_after > record.epoch) {
+            Some(record) => Ok(copy.group_info(record.state_after).await?),
+            None => Ok(None),
+        }
     }
 
     /// The devices that a member should add in a state: those that have signed in at this site and cannot join by themselves, and those

@@ -136,7 +136,7 @@ pub fn get_group_info(story: &Story) -> Bytes {
 
 /// Of a state after everybody's removal.
 pub fn get_ratchet_tree(story: &Story) -> Bytes {
-    bytes(GetRatchetTreeRequest { group_id: story.group_id.clone(), seq: 1000 })
+    bytes(GetRatchetTreeRequest { group_id: story.group_id.clone(), seq: 1000, omit_tree: false })
 }
 
 /// No commit, so that the group stays as it is.

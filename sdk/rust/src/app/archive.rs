@@ -166,7 +166,7 @@ impl App {
         let peer = group
             .peer
             .as_deref()
-            .filter(|peer| !is_held && direct::peer(id.as_bytes(), me, &[], None, Some(peer)).is_some());
+            .filter(|peer| !is_held && direct::peer(id.as_bytes(), me, &[], &[], Some(peer)).is_some());
         conversations::set_archived(db, &id, kind.tag(), group.name.as_deref(), peer)?;
         let (first, mut count) = (pages::numbers(db, &id)?.0.min(0) - group.messages.len() as i64, 0);
         for (number, archived) in (first..).zip(group.messages) {

@@ -14,8 +14,8 @@ use crate::{
     demls::{DemlsGroup, epoch_in, states::StateChange},
     error::Error,
     event::EventKind,
-    group::{External, Invitation, MemberId, Published, encode, join_config},
-    identity::{Identity, capabilities, client_id_of},
+    group::{External, Invitation, Published, encode, join_config},
+    identity::{Identity, capabilities},
     provider::Provider,
     store::{BranchWelcome, GroupRecord, Position, Resolution, Status, branch_entries::KnownEntry},
 };
@@ -36,7 +36,7 @@ pub(crate) fn join_welcome<'a>(
     let welcome = invitation.read()?;
     let key_package = take_key_package(provider, &welcome)?;
     let config = join_config(policy, private_handshakes);
-    let mut joined = DemlsGroup::join(crypto, &config, welcome, &key_package, invitation.tree.clone())?;
+    let mut joined = DemlsGroup::join(crypto, &config, welcome, &key_package, invitation.entry.tree.clone())?;
     invitation.check(joined.mls())?;
     let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
     let provisional = invitation.seq == 0;
@@ -74,7 +74,6 @@ pub(crate) fn join_welcome<'a>(
     } else {
         work.fork.note_in_log();
     }
-    work.record.inviter = joined.welcomed_by().map(|inviter| MemberId(client_id_of(inviter).to_vec()));
     // Branch entries that were passed over may be readable now.
     work.fork.delivered = None;
     work.make_room(&state)?;

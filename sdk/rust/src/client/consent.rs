@@ -17,7 +17,7 @@ use crate::{
 pub struct Invitation {
     /// The group.
     pub group: GroupId,
-    /// The member who signed the Welcome. Empty if this client joined without one.
+    /// The client that submitted the commit which added this one, as the gateway authenticated it. Empty if it is not known.
     pub inviter: Vec<u8>,
 }
 
@@ -37,7 +37,7 @@ impl Client {
         Ok(waiting)
     }
 
-    /// Returns the member who signed the Welcome that this client joined with.
+    /// Returns the client that submitted the commit which added this one, as the gateway authenticated it.
     pub fn inviter(&self, group: &GroupId) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.record(group)?.inviter.map(|id| id.0))
     }

@@ -11,6 +11,7 @@ use crate::{
     limits::MAX_DEFERRED_INVITATIONS,
     name,
     store::{LeftReason, Status, groups},
+    timeline::direct,
     work::Work,
 };
 
@@ -130,7 +131,8 @@ impl Client {
                 return Err(Error::GroupExists);
             }
             groups::delete(db, &id)?;
-            let private = self.options().private_handshakes;
+            // Only a group with verified handshakes can be a direct conversation.
+            let private = self.options().private_handshakes && direct::random_part(id.as_bytes()).is_none();
             let (_, mut work) =
                 Work::create(db, crypto, self.me(), id.clone(), new.kind, new.policy, private)?;
             let call = work.push_intents(Origin::Create, true, actions);

@@ -288,6 +288,7 @@ impl Client {
         backoff: &mut Backoff,
     ) -> Result<(), Error> {
         self.bring_branches(group).await?;
+        self.learn_provenance(group).await?;
         let mut progress = Progress::new(&self.record(group)?);
         let mut stream = self.hear(handle, self.subscription(group)?).await?;
         while let Some(first) = stream.next().await {

@@ -7,7 +7,7 @@ use concordat_proto::{
         AckWelcomesRequest, GetHeadRequest, GetRatchetTreeRequest, ListenRequest, ListenResponse,
         ReadBranchEntriesRequest, WatchWelcomesRequest, listen_response,
     },
-    log::v1::{InboxCursor, PendingWelcome, Reason},
+    log::v1::{Head, InboxCursor, PendingWelcome, Reason},
 };
 use futures::{
     FutureExt, StreamExt, TryFutureExt, TryStreamExt,
@@ -156,13 +156,13 @@ impl Client {
         let accepted = {
             let shared = self.shared(group);
             let _guard = shared.lock.lock().await;
-            self.accept(group, welcome).await
+            self.accept(group, welcome.clone()).await
         };
         match accepted {
             // The commit that removed this device has added another one under its name: the Welcome is for that one.
             Err(Error::Mls { .. } | Error::Demls(_)) if self.was_removed_by(group, seq) => Ok(false),
             Err(error @ (Error::Mls { .. } | Error::Demls(_))) if !error.is_storage() => {
-                self.join_without_welcome(group, seq == 0, &error).await
+                self.join_without_welcome(group, &welcome, &error).await
             }
             accepted => accepted,
         }
@@ -174,27 +174,33 @@ impl Client {
     }
 
     /// The Welcome may be for a KeyPackage that this client does not hold: of a device that it had before, or published after its state file
-    /// was copied. It is a member all the same, so it joins by an external commit, and those KeyPackages are replaced.
+    /// was copied. Those KeyPackages are replaced. Or it leads to another state than its commit. This client is a member all the same, so
+    /// it joins by an external commit.
     async fn join_without_welcome(
         &self,
         group: &GroupId,
-        provisional: bool,
+        welcome: &PendingWelcome,
         error: &Error,
     ) -> Result<bool, Error> {
-        if !self.inner.replaced_key_packages.swap(true, Relaxed) {
+        if !error.is_unproven_welcome() && !self.inner.replaced_key_packages.swap(true, Relaxed) {
             self.retire_key_packages()?;
             self.replenish_key_packages().await?;
         }
-        let refusal = if provisional {
+        let refusal = if welcome.seq == 0 {
             "there is no quorum".to_owned()
         } else {
-            match timeout(FALLBACK_JOIN_TIMEOUT, self.join(group, ExternalJoinReason::Invited)).await {
+            let join = async {
+                let inviter =
+                    self.accepted_entry(group, welcome).await.ok().flatten().map(|entry| entry.author);
+                self.join(group, ExternalJoinReason::Invited, inviter).await
+            };
+            match timeout(FALLBACK_JOIN_TIMEOUT, join).await {
                 Ok(Ok(())) => return Ok(true),
                 Ok(Err(error)) if is_outage(&error) => return Err(error),
                 Ok(Err(refusal)) => refusal.to_string(),
                 Err(_) => {
                     // Fails if an outage is the reason, and not the group.
-                    self.policy_of(group, GroupKind::Mls).await?;
+                    self.head_of(group, GroupKind::Mls).await?;
                     "the group did not accept it in time".to_owned()
                 }
             }
@@ -321,16 +327,17 @@ impl Client {
     ) -> Result<bool, Error> {
         let kind = wire::kind(welcome.kind)?;
         // Whoever was removed since may still read what was said while it was a member.
-        let (policy, is_removed) = match self.policy_of(group, kind).await {
-            Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => {
-                (Policy::default(), true)
-            }
-            policy => (policy?, false),
+        let (head, is_removed) = match self.head_of(group, kind).await {
+            Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => (None, true),
+            head => (head?, false),
         };
+        let Some(entry) = self.accepted_entry(group, &welcome).await? else { return Ok(false) };
+        let provenance = head.as_ref().and_then(wire::provenance);
+        let policy = head.map_or_else(Policy::default, |head| wire::policy(head.policy));
         let broken = |e: group_log::HashLengthError| Error::Protocol(e.to_string());
         let fork_point =
             welcome.fork_point.clone().filter(|_| welcome.seq == 0).map(Accepted::try_from).transpose()?;
-        let invitation = Invitation {
+        let mut invitation = Invitation {
             fork_point: fork_point.map(|at| Position {
                 seq: at.seq,
                 chain: at.chain,
@@ -341,7 +348,8 @@ impl Client {
             group: group.clone(),
             kind,
             welcome: welcome.welcome.to_vec(),
-            tree: None,
+            entry,
+            provenance,
             seq: welcome.seq,
             // On a branch there is none.
             chain: match welcome.seq {
@@ -358,9 +366,11 @@ impl Client {
         let read_up_to = self.record(group).map_or(0, |record| record.seq);
         let used_up = match join(invitation.clone()) {
             // Whether a Welcome has the ratchet tree shows only when it is decrypted.
-            Err(error @ (Error::Mls { .. } | Error::Demls(_))) if !error.is_storage() => {
-                let tree = self.ratchet_tree(group, welcome.seq).await?.ok_or(error)?;
-                join(Invitation { tree: Some(tree), ..invitation })?
+            Err(error @ (Error::Mls { .. } | Error::Demls(_)))
+                if !error.is_storage() && !error.is_unproven_welcome() =>
+            {
+                invitation.entry.tree = Some(self.ratchet_tree(group, welcome.seq).await?.ok_or(error)?);
+                join(invitation)?
             }
             joined => joined?,
         };
@@ -383,7 +393,7 @@ impl Client {
 
     /// The ratchet tree after the commit in the entry `seq`, if the gateway has it. Joining verifies it.
     async fn ratchet_tree(&self, group: &GroupId, seq: u64) -> Result<Option<RatchetTreeIn>, Error> {
-        let request = GetRatchetTreeRequest { group_id: group.to_bytes(), seq };
+        let request = GetRatchetTreeRequest { group_id: group.to_bytes(), seq, omit_tree: false };
         match self.retry(|| self.transport().get_ratchet_tree(request.clone())).await {
             Ok(answer) => Ok(RatchetTreeIn::tls_deserialize_exact(answer.ratchet_tree).ok()),
             Err(error) if error.is_temporary() => Err(error.into()),
@@ -411,17 +421,15 @@ impl Client {
         }
     }
 
-    /// The policy decides for how many epochs secrets are kept. Later changes of it are in the log. In a DeMLS group it matters for nothing
-    /// that the log could not make good, and perhaps there is no quorum to ask.
-    async fn policy_of(&self, group: &GroupId, kind: GroupKind) -> Result<Policy, Error> {
+    /// The head has the group's provenance, and the policy, which decides for how many epochs secrets are kept. A DeMLS group may have no
+    /// quorum to ask, and both can be learned later.
+    async fn head_of(&self, group: &GroupId, kind: GroupKind) -> Result<Option<Head>, Error> {
         let linearizable = kind != GroupKind::Demls;
         let request = GetHeadRequest { group_id: group.to_bytes(), linearizable };
         let head = || self.transport().get_head(request.clone());
         match self.retry_unless(head, |_| !linearizable).await {
-            Ok(head) => Ok(wire::policy(head.policy)),
-            Err(error) if !linearizable || error.reason == Some(Reason::GroupNotFound) => {
-                Ok(Policy::default())
-            }
+            Ok(head) => Ok(Some(head)),
+            Err(error) if !linearizable || error.reason == Some(Reason::GroupNotFound) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }

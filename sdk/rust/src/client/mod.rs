@@ -23,6 +23,7 @@ mod messages;
 mod new_devices;
 mod own_groups;
 mod prepare;
+mod provenance;
 mod read_positions;
 mod resync;
 mod retry;
@@ -108,8 +109,8 @@ pub struct Options {
     pub max_commit_attempts: u32,
     /// One-time KeyPackages kept with the gateway.
     pub one_time_key_packages: u32,
-    /// Handshake messages are encrypted, except in groups that have had public ones. Gateways cannot validate commits then, and do not
-    /// see who does what.
+    /// Handshake messages are encrypted, except in direct conversations and in groups that have had public ones. Gateways cannot validate
+    /// commits then, and do not see who does what.
     pub private_handshakes: bool,
     /// While running: commit what other members have proposed.
     pub commit_proposals: bool,

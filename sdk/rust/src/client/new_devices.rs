@@ -74,7 +74,10 @@ impl Client {
         group: &GroupId,
         mut devices: Vec<MemberId>,
     ) -> Result<Vec<Invitee>, Error> {
-        devices.retain(|id| id.0 != self.id().as_bytes());
+        // A device that its own person has added takes the group for accepted.
+        let is_unconfirmed = self.record(group)?.unconfirmed;
+        let is_own = |id: &MemberId| person_of(&id.0) == person_of(self.id().as_bytes());
+        devices.retain(|id| id.0 != self.id().as_bytes() && !(is_unconfirmed && is_own(id)));
         devices.sort_unstable();
         devices.dedup();
         devices.truncate(MAX_INTENT_MEMBERS / 4);

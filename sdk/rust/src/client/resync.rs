@@ -42,14 +42,14 @@ impl Client {
     ///
     /// A member that has proposed to [leave](Client::leave) gets [`Error::Leaving`], and keeps its state.
     pub async fn rejoin(&self, group: &GroupId) -> Result<(), Error> {
-        self.join(group, ExternalJoinReason::Requested).await
+        self.join(group, ExternalJoinReason::Requested, None).await
     }
 
     /// Like [`rejoin`](Client::rejoin), but accepts any state that the gateway offers. Use it when all
     /// members of the group have changed. This trusts the gateway about who is in the group, so show the
     /// member list to the user.
     pub async fn rejoin_unvouched(&self, group: &GroupId) -> Result<(), Error> {
-        self.join(group, ExternalJoinReason::Unvouched).await
+        self.join(group, ExternalJoinReason::Unvouched, None).await
     }
 
     /// Applies everything that was accepted before the call. A member that cannot go on from there comes back by itself.
@@ -74,6 +74,7 @@ impl Client {
             Err(error) if error.is_out_of_place() => return Ok(false),
             read => read?,
         }
+        self.learn_provenance(group).await?;
         self.mark_checked(group);
         Ok(true)
     }
@@ -186,7 +187,12 @@ impl Client {
     }
 
     /// Joins by an external commit.
-    pub(super) async fn join(&self, group: &GroupId, reason: ExternalJoinReason) -> Result<(), Error> {
+    pub(super) async fn join(
+        &self,
+        group: &GroupId,
+        reason: ExternalJoinReason,
+        inviter: Option<MemberId>,
+    ) -> Result<(), Error> {
         let guard = Arc::clone(&self.shared(group).lock).lock_owned().await;
         if self.record(group).is_ok_and(|record| record.status == Status::Active) {
             match self.catch_up(group, 0).await {
@@ -199,7 +205,7 @@ impl Client {
                 return Err(Error::Leaving);
             }
         }
-        self.begin_to_join(group, reason, None).await?;
+        self.begin_to_join(group, reason, inviter).await?;
         self.finish_joining(group, guard).await
     }
 
@@ -275,7 +281,10 @@ impl Client {
             work.record.date_pending(self.now_ms());
             if reason == ExternalJoinReason::OwnGroup && is_first_try {
                 (work.record.unconfirmed, work.record.inviter) = (inviter.is_some(), inviter);
+            } else if reason == ExternalJoinReason::Invited && is_first_try {
+                work.record.inviter = inviter;
             }
+            work.record.provenance = wire::provenance(&head).or(work.record.provenance.take());
             if is_voided || repairs.is_some() {
                 work.intents.repeat(|intent| matches!(intent.state, State::Voidable(_)));
             }

@@ -8,18 +8,15 @@ use openmls::prelude::{
 use openmls_traits::OpenMlsProvider;
 
 use super::{
-    commit::encode,
-    create::join_config,
-    intent::{Intent, MemberId},
-    leaves::has_leaf,
+    accepted::AcceptedEntry, commit::encode, create::join_config, intent::Intent, leaves::has_leaf,
     work::GroupWork,
 };
 use crate::{
     error::Error,
     event::EventKind,
-    identity::{Identity, ROLES, capabilities, client_id_of},
+    identity::{Identity, ROLES, capabilities},
     provider::{Provider, Values},
-    store::{GroupRecord, Pending, PendingKind, Position, Status},
+    store::{GroupRecord, Pending, PendingKind, Position, Provenance, Status},
     work::mls_group_id,
 };
 
@@ -29,8 +26,8 @@ pub(crate) struct Invitation {
     pub(crate) group: GroupId,
     pub(crate) kind: GroupKind,
     pub(crate) welcome: Vec<u8>,
-    /// If the Welcome has none.
-    pub(crate) tree: Option<RatchetTreeIn>,
+    pub(crate) entry: AcceptedEntry,
+    pub(crate) provenance: Option<Provenance>,
     pub(crate) seq: u64,
     pub(crate) chain: ChainHash,
     pub(crate) epoch: u64,
@@ -51,12 +48,12 @@ impl Invitation {
         }
     }
 
-    /// Refuses a Welcome that leads elsewhere.
+    /// Refuses a Welcome that leads to another state than the accepted one.
     pub(crate) fn check(&self, joined: &MlsGroup) -> Result<(), Error> {
         if *joined.group_id() != mls_group_id(&self.group) || joined.epoch().as_u64() != self.epoch {
             return Err(Error::Protocol("the Welcome's group or epoch does not match its envelope".into()));
         }
-        Ok(())
+        self.entry.check(joined)
     }
 
     /// Its place in the log.
@@ -177,12 +174,10 @@ pub(crate) fn join_welcome(
         ProcessedWelcome::new_from_welcome(&provider, &config, welcome).map_err(|e| failed(&e))?;
     // Other members' leaves may be older than the lifetimes that they once had: whoever is silent keeps nobody out.
     let mut builder = JoinBuilder::new(&provider, processed).skip_lifetime_validation();
-    if let Some(tree) = invitation.tree.clone() {
+    if let Some(tree) = invitation.entry.tree.clone() {
         builder = builder.with_ratchet_tree(tree);
     }
     let staged = builder.build().map_err(|e| failed(&e))?;
-    let inviter =
-        MemberId(client_id_of(staged.welcome_sender().map_err(|e| failed(&e))?.credential()).to_vec());
     let mls = staged.into_group(&provider).map_err(|e| failed(&e))?;
     invitation.check(&mls)?;
 
@@ -194,7 +189,6 @@ pub(crate) fn join_welcome(
         .ok_or_else(|| failed(&"lost"))?;
     let record = GroupRecord::new(Status::Active, invitation.kind, policy, invitation.position());
     let mut work = GroupWork::begin(invitation.group, record, provider, mls, old);
-    work.record.inviter = Some(inviter);
     work.events.push(EventKind::Joined { epoch: invitation.epoch });
     Ok((identity, work))
 }

@@ -1,5 +1,6 @@
 //! A group that is never split, and everything that may happen to it: it has one state at a time.
 
+mod accepted;
 mod commit;
 mod create;
 mod follow;
@@ -19,6 +20,7 @@ mod work;
 
 pub use self::intent::{Intent, Invitee, MemberId};
 pub(crate) use self::{
+    accepted::AcceptedEntry,
     commit::{build as build_commit, encode},
     create::{create, first_record, join_config, sender_ratchets, wire_format},
     follow::{apply, went_back},

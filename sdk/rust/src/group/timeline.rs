@@ -9,7 +9,7 @@ use crate::{
     AnyGroupId,
     error::Error,
     intents::Action,
-    store::{Status, conversations, timeline},
+    store::{GroupRecord, Status, conversations, timeline},
     timeline::direct,
     work::Work,
 };
@@ -58,8 +58,13 @@ impl Work<'_> {
             Err(_) => return Ok(()),
         };
         let present: Vec<_> = members.into_iter().map(|(_, id)| id).chain(invited).collect();
-        let inviter = self.record.inviter.as_ref().map(|inviter| &inviter.0[..]);
-        let found = direct::peer(self.group.as_bytes(), &me, &present, inviter, known.map(|(peer, _)| peer));
+        let GroupRecord { inviter, provenance, .. } = &self.record;
+        let creator = provenance.as_ref().map(|provenance| &provenance.creator);
+        let authors: Vec<_> = creator.into_iter().chain(inviter).map(|author| &author.0[..]).collect();
+        // A conversation that an older version has stored stays one until the gateway reports the group's provenance.
+        let is_trusted = provenance.as_ref().map_or(known.is_some(), |of| of.has_verified_leaves);
+        let found = direct::peer(self.group.as_bytes(), &me, &present, &authors, known.map(|(peer, _)| peer))
+            .filter(|_| is_trusted);
         let found =
             found.map(|(peer, pair)| (peer, if self.is_leaving() { direct::Pair::Incomplete } else { pair }));
         if found != known {

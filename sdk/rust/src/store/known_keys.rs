@@ -22,12 +22,14 @@ pub(crate) enum Seen {
     OfVerifiedPerson,
 }
 
-/// Notes a key that is seen in a group. A new one takes the mark from all keys of its name.
+/// Notes a key that is seen in a group. A new one takes the mark from all keys of its name, unless the service has not verified it
+/// (`is_claim`): any stranger can make such a leaf.
 pub(crate) fn remember(
     db: &Connection,
     group: &GroupId,
     member: &[u8],
     key: &[u8],
+    is_claim: bool,
 ) -> Result<Seen, StoreError> {
     let mut insert = db.prepare_cached(
         "INSERT OR IGNORE INTO known_keys (member, signature_key, group_id) VALUES (?1, ?2, ?3)",
@@ -42,8 +44,10 @@ pub(crate) fn remember(
             AND ?1 != (SELECT client_id FROM identity)",
     )?;
     let is_news: Option<bool> = elsewhere.query_row(params![member, group.as_bytes()], |row| row.get(0))?;
-    db.prepare_cached("UPDATE known_keys SET is_verified = 0 WHERE member = ?1 AND is_verified")?
-        .execute([member])?;
+    if !is_claim {
+        db.prepare_cached("UPDATE known_keys SET is_verified = 0 WHERE member = ?1 AND is_verified")?
+            .execute([member])?;
+    }
     Ok(match is_news {
         Some(true) => Seen::UnderKnownName,
         _ if has_verified_device(db, person_of(member))? => Seen::OfVerifiedPerson,

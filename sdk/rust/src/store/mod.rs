@@ -64,7 +64,7 @@ pub(crate) use self::{
     groups::GroupUpdate,
     history::Rank,
     messages::NewMessage,
-    records::{Position, Resync},
+    records::{Position, Provenance, Resync},
     shared::SharedStore,
 };
 use crate::limits::STATE_FILE_WAIT;

@@ -89,9 +89,12 @@ pub struct GroupRecord {
     /// The last entry of this client's previous stay in the group, or 0. What the service says about that stay is out of date.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) last_stay_end: u64,
-    /// Who has signed that Welcome.
+    /// The authenticated author of the commit that added this client. Older versions stored the name in the leaf that signed the Welcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inviter: Option<MemberId>,
+    /// `None` if the group was joined by an older version, or through an older gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) provenance: Option<Provenance>,
     /// What all members call the group, as far as the log has decided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<SharedName>,
@@ -116,6 +119,14 @@ pub struct GroupRecord {
     /// This client's position among the branches and its pending repairs. DeMLS groups only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<ForkRecord>,
+}
+
+/// What the service has authenticated about a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Provenance {
+    pub(crate) creator: MemberId,
+    /// Gateways check the key of each new leaf against the directory. Otherwise a leaf can have any name.
+    pub(crate) has_verified_leaves: bool,
 }
 
 /// The last state that a client held before a resync: the new one is checked and compared against it.
@@ -356,6 +367,7 @@ impl GroupRecord {
             unconfirmed: false,
             last_stay_end: 0,
             inviter: None,
+            provenance: None,
             name: None,
             provisional_names: Vec::new(),
             newest_member_epoch: 0,
@@ -422,6 +434,11 @@ impl GroupRecord {
             Status::Joining => self.pending.as_ref().map(Pending::state_id),
             Status::Left(_) | Status::Closed | Status::Waiting => None,
         }
+    }
+
+    /// Whether the names in the group's leaves are known to be mere claims.
+    pub(crate) fn has_unverified_leaves(&self) -> bool {
+        self.provenance.as_ref().is_some_and(|provenance| !provenance.has_verified_leaves)
     }
 
     /// The group may go on without a quorum, on branches.

@@ -47,12 +47,13 @@ pub(crate) fn random_part(group: &[u8]) -> Option<[u8; RANDOM_BYTES]> {
 }
 
 /// The other person of a direct conversation. `present` are its members and those whose invitations wait; `former` is the peer that was known
-/// before. A group with a third person, or to which a third person has invited this one, is an ordinary group.
+/// before. `authors` are the authenticated clients that created the group and invited this one. A group in which a third person is a member
+/// or an author is an ordinary group, whatever names its leaves have.
 pub(crate) fn peer<'a>(
     group: &[u8],
     me: &[u8],
     present: &'a [Vec<u8>],
-    inviter: Option<&[u8]>,
+    authors: &[&[u8]],
     former: Option<&'a [u8]>,
 ) -> Option<(&'a [u8], Pair)> {
     let others = || present.iter().map(|client| person_of(client)).filter(|person| *person != person_of(me));
@@ -61,7 +62,7 @@ pub(crate) fn peer<'a>(
     let is_of_pair = |client| [peer, person_of(me)].contains(&person_of(client));
     let is_direct = id(random_part(group)?, me, peer) == group
         && others().all(|other| other == peer)
-        && inviter.is_none_or(is_of_pair);
+        && authors.iter().copied().all(is_of_pair);
     is_direct.then_some((peer, pair))
 }
 
@@ -78,7 +79,7 @@ mod tests {
                 &group,
                 b"ann;device=1",
                 &present,
-                inviter.map(str::as_bytes),
+                inviter.map(str::as_bytes).as_slice(),
                 former.map(str::as_bytes),
             );
             found.map(|(peer, pair)| (peer.to_vec(), pair))

@@ -11,9 +11,9 @@ use crate::{
     branches::{self, BranchWork},
     error::Error,
     group::{self, External, ExternalJoinReason, GroupWork, Invitation, Roster},
-    identity::{Identity, client_id_of},
+    identity::Identity,
     provider::{Provider, Values},
-    store::{GroupRecord, IDENTITY, LeftReason, Resync, Status, groups, namespace},
+    store::{GroupRecord, IDENTITY, LeftReason, Provenance, Resync, Status, groups, namespace, timeline},
 };
 
 impl<'a> Work<'a> {
@@ -27,13 +27,17 @@ impl<'a> Work<'a> {
         policy: Policy,
         private: bool,
     ) -> Result<(StateId, Self), Error> {
-        if kind == GroupKind::Demls {
+        let (state, mut work) = if kind == GroupKind::Demls {
             let (state, work) = branches::create(db, crypto, me, group, policy, private)?;
-            return Ok((state, Work::Branching(work)));
-        }
-        let provider = Provider::new(Arc::clone(crypto), Values::default());
-        let (state, work) = group::create(provider, me, group, kind, policy, private)?;
-        Ok((state, Work::Single(work)))
+            (state, Work::Branching(work))
+        } else {
+            let provider = Provider::new(Arc::clone(crypto), Values::default());
+            let (state, work) = group::create(provider, me, group, kind, policy, private)?;
+            (state, Work::Single(work))
+        };
+        work.record.provenance =
+            Some(Provenance { creator: me.client_id().into(), has_verified_leaves: !private });
+        Ok((state, work))
     }
 
     /// Joins by an external commit. Returns the state after it, which is held, and pending until the log has the commit.
@@ -84,6 +88,8 @@ impl<'a> Work<'a> {
         let known = known.filter(|_| !invitation.leaves_branch);
         let is_new_stay = is_new_stay(db, &invitation.group)?;
         let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
+        let (inviter, shows_leaves) = (invitation.entry.author.clone(), invitation.entry.shows_leaves());
+        let provenance = invitation.entry.provenance(invitation.provenance.clone(), invitation.epoch);
         let provider = Provider::new(Arc::clone(crypto), before.clone());
         let (after, mut work) = if invitation.kind == GroupKind::Demls {
             let old = BranchWork::load(db, crypto, &invitation.group)?;
@@ -103,14 +109,12 @@ impl<'a> Work<'a> {
             work.record.resync = Some(known);
             work.finish_resync(seq, &vouched.ok_or_else(Error::foreign_state)?);
         }
-        let own = work
-            .look(|mls| mls.own_leaf_node().map(|leaf| client_id_of(leaf.credential()).to_vec()))
-            .ok()
-            .flatten();
-        let is_by_own_device = own
-            .zip(work.record.inviter.as_ref())
-            .is_some_and(|(own, by)| person_of(&own) == person_of(&by.0));
+        work.record.provenance = provenance.or(work.record.provenance.take());
+        let is_by_own_device = shows_leaves
+            && !work.record.has_unverified_leaves()
+            && person_of(&inviter.0) == person_of(&timeline::own_id(db)?);
         work.record.unconfirmed |= is_new_stay && !is_by_own_device;
+        work.record.inviter = Some(inviter);
         work.tell_longer_retention(old_policy.unwrap_or_default());
         namespace::write(db, IDENTITY, &before, &after)?;
         Ok((before != after, work))
@@ -148,6 +152,7 @@ impl Base {
                 _ => old.record.last_stay_end,
             };
             record.inviter.clone_from(&old.record.inviter);
+            record.provenance.clone_from(&old.record.provenance);
             record.name.clone_from(&old.record.name);
             record.provisional_names.clone_from(&old.record.provisional_names);
             record.number_after(&old.record);

@@ -17,6 +17,7 @@ mod gateway;
 mod lean_commits;
 mod people;
 mod people_commands;
+mod provenance;
 mod running;
 mod service;
 mod successor;

@@ -42,7 +42,7 @@ async fn a_new_member_fetches_the_tree_of_its_welcome_and_a_removed_one_gets_no_
 
         service = service.replace_gateway("another").await;
         let tree = async |name, seq| {
-            let request = GetRatchetTreeRequest { group_id: group.to_bytes(), seq };
+            let request = GetRatchetTreeRequest { group_id: group.to_bytes(), seq, omit_tree: false };
             service.transport(name).get_ratchet_tree(request).await.map(|answer| answer.ratchet_tree)
         };
         for name in late {

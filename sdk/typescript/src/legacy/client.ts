@@ -18,6 +18,7 @@ import { PAST_EPOCHS } from "./chain.js"
 import { Directory } from "./directory.js"
 import { Gateway } from "./gateway.js"
 import { Group } from "./group.js"
+import { checkWelcome } from "./welcome.js"
 
 const FORMAT = 1
 /** Reasons that whoever has sent a Welcome can keep up for ever. Other Welcomes do not wait for them to pass. */
@@ -252,7 +253,8 @@ export class Client {
     return this.groups.find(({ next }) => next === id)
   }
 
-  async #join(group: Group, { groupId, seq, chainHash, stateId, welcome, keyPackageRefs }: PendingWelcome): Promise<void> {
+  async #join(group: Group, pending: PendingWelcome): Promise<void> {
+    const { groupId, seq, chainHash, stateId, welcome, keyPackageRefs } = pending
     // Perhaps this client was removed and then added again: the log tells, and is read up to there first.
     if (group.isFollowed) await group.sync()
     // Anybody can make a Welcome from a published KeyPackage, so none replaces a state that follows the log.
@@ -274,6 +276,7 @@ export class Client {
       })
       if (mls.groupId && !isEqual(mls.groupId, groupId))
         throw new ConcordatError("WELCOME_UNUSABLE", `the Welcome to ${group.id} leads to another group`)
+      await checkWelcome(this.gateway, pending, mls)
       // What is void since then the log tells.
       const afterVoid = head && head.voidSeq <= seq ? head.voidSeq : 0n
       await group.welcomed(mls, { seq, chainHash, stateId, pastEpochs, afterVoid }, own.lastResort ? undefined : `keys/${hex(own.ref)}`)

@@ -14,3 +14,4 @@ mod running;
 mod splits;
 mod support;
 mod timelines;
+mod welcomes;

@@ -60,6 +60,10 @@ pub(crate) struct Faults {
     pub(crate) group_info: Option<pb::GetGroupInfoResponse>,
     /// Delivered once, before those of the inbox.
     pub(crate) welcomes: Vec<PendingWelcome>,
+    /// Delivered in the place of the Welcome in each envelope.
+    pub(crate) wrong_welcome: Option<Bytes>,
+    /// The Welcome of the last submission, also if that was lost.
+    pub(crate) last_welcome: Bytes,
     /// The tags with which `NewGroupId` answers, by region. The gateway's own region has the empty name.
     pub(crate) tags: BTreeMap<&'static str, [u8; 8]>,
     /// `NewGroupId` gets no answer.
@@ -178,6 +182,7 @@ impl FaultyTransport {
 
     /// A submission, which the history learns of, with its answer.
     fn submission<'a>(&'a self, request: &pb::SubmitRequest, call: Call<'a, Outcome>) -> Call<'a, Outcome> {
+        self.faults().last_welcome = request.welcome.clone();
         if self.faults().lose_submissions {
             return async { Err(lost()) }.boxed();
         }
@@ -428,7 +433,12 @@ impl Transport for FaultyTransport {
             if let Some(early) = &mut self.history.lock().early_welcomes {
                 extra.extend(early.remove(self.client.as_bytes()).unwrap_or_default());
             }
-            stream::iter(extra).map(placeless).chain(inbox).boxed()
+            let wrong = self.faults().wrong_welcome.clone();
+            let swap = move |of: PendingWelcome| PendingWelcome {
+                welcome: wrong.clone().unwrap_or(of.welcome),
+                ..of
+            };
+            stream::iter(extra).map(placeless).chain(inbox).map_ok(swap).boxed()
         };
         self.delayed(self.call(self.gateway().watch_welcomes(request))).map_ok(with_extra).boxed()
     }

@@ -1,0 +1,59 @@
+//! A Welcome that was made for another commit than the one that it is delivered with.
+
+use mls_client::{Change, EventKind, GroupId, GroupKind, NewGroup};
+
+use crate::{
+    branches::story::{at_three_sites, story},
+    support::{Member, QUIET, assert_agreement, gather, id, impatient, simulate},
+};
+
+/// `forger` and `inviter` both add zoe with one KeyPackage, and only the commit of `inviter` is submitted. Zoe gets the Welcome of `forger`
+/// in the envelope of that commit.
+async fn invite_with_wrong_welcome(
+    group: &GroupId,
+    [inviter, forger, zoe]: [&Member; 3],
+    before_commit: impl AsyncFnOnce(),
+) {
+    zoe.publish_key_packages().await.unwrap();
+    let key_package = inviter.claim_key_package(&id("zoe")).await.unwrap();
+    let invitation = || Change::new().invite_with(id("zoe"), key_package.clone());
+    forger.transport.faults().lose_submissions = true;
+    forger.commit(group, invitation()).await.unwrap_err();
+    before_commit().await;
+    inviter.commit(group, invitation()).await.unwrap();
+    let welcome = forger.transport.faults().last_welcome.clone();
+    assert!(!welcome.is_empty() && welcome != inviter.transport.faults().last_welcome);
+    zoe.transport.faults().wrong_welcome = Some(welcome);
+}
+
+#[test]
+fn a_client_joins_the_accepted_state_instead_of_the_one_in_a_wrong_welcome() {
+    for kind in [GroupKind::Mls, GroupKind::Demls] {
+        simulate(async |service| {
+            let members = ["ann", "mal"].map(|name| service.open(name, 0, impatient()));
+            let group = gather(&members, NewGroup { kind, ..NewGroup::default() }).await;
+            let ([ann, mal], zoe) = (&members, service.client("zoe"));
+            invite_with_wrong_welcome(&group, [ann, mal, &zoe], async || {}).await;
+            assert_eq!(zoe.join_waiting(QUIET).await.unwrap(), std::slice::from_ref(&group));
+            assert_agreement(&[ann, &zoe], &group).await;
+            assert_eq!(zoe.inviter(&group).unwrap().unwrap(), b"ann");
+            assert!(!zoe.is_confirmed(&group).unwrap());
+        });
+    }
+}
+
+#[test]
+fn a_wrong_welcome_to_a_branch_is_reported_and_not_used() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["mal", "bob", "cy"]).await;
+        let ([mal, _, cy], zoe) = (&members[..], service.open("zoe", 2, impatient())) else { unreachable!() };
+        service.history.lock().early_welcomes = Some(Default::default());
+        let split = async || service.split(&[0, 0, 1], Some(0)).await;
+        invite_with_wrong_welcome(&group, [cy, mal, &zoe], split).await;
+        let mut events = zoe.events();
+        assert_eq!(zoe.join_waiting(QUIET).await.unwrap_or_default(), []);
+        let mut events = std::iter::from_fn(|| events.try_recv().ok());
+        assert!(events.any(|event| matches!(event.kind, EventKind::WelcomeUnusable { .. })));
+        assert!(zoe.group(&group).is_err());
+    });
+}
