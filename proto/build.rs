@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".concordat.ordering.v1.GroupSubmission.roster")
         .boxed(".concordat.ordering.v1.GroupSubmission.attachments")
         .boxed(".concordat.log.v1.CommitFacts.membership")
+        .boxed(".concordat.log.v1.CommitFacts.removals")
         .boxed(".concordat.log.v1.Entry.attachments")
         .boxed(".concordat.log.v1.Entry.omitted")
         .codec_path("crate::codec::SizedCodec")

@@ -38,6 +38,8 @@ pub(crate) const MEMBERSHIP: u32 = 8;
 pub(crate) const OFFLINE_CHANGES: u32 = 9;
 /// The directory has a catalogue of cells, and a data shard assigns the group ids with its tag.
 pub(crate) const CELLS: u32 = 10;
+/// A removal on a losing branch is owed only if the roles at the head permit it.
+pub(crate) const PERMITTED_REMOVALS: u32 = 11;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

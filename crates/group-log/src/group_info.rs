@@ -1,4 +1,4 @@
-//! Removes and restores the ratchet tree of a GroupInfo (RFC 9420 section 12.4.3).
+//! Removes and restores the ratchet tree of a GroupInfo (RFC 9420 section 12.4.3), and reads its roles.
 //!
 //! The committer signs the full GroupInfo and then empties its `ratchet_tree` extension. Any party that
 //! tracks the group's public state can restore the tree and so recover the signed bytes. The tree then needs
@@ -7,6 +7,8 @@
 use std::ops::Range;
 
 use tls_codec::vlen::{read_length, write_length};
+
+use crate::roles::{self, Roles};
 
 /// How an MLSMessage with a GroupInfo begins.
 const HEADER: [u8; 4] = [0, 1, 0, 4];
@@ -69,6 +71,13 @@ pub fn with_tree(message: &[u8], tree: &[u8]) -> Option<Vec<u8>> {
     Some(changed)
 }
 
+/// Returns the roles in the GroupContext, or `None` if it has none or `message` is not an MLSMessage with a
+/// GroupInfo.
+pub fn roles(message: &[u8]) -> Option<Roles> {
+    let found = extension(message, &context_extensions(message)?, roles::EXTENSION.to_be_bytes())?;
+    Some(Roles::read(&message[found.content]))
+}
+
 /// Where a variable-length vector lies in a message.
 struct Vector {
     /// Of its length.
@@ -91,24 +100,33 @@ struct Found {
     tree: Vector,
 }
 
-fn extensions(message: &[u8]) -> Option<Vector> {
+fn context_extensions(message: &[u8]) -> Option<Vector> {
     message.strip_prefix(&HEADER)?;
     let end_of = |start| Vector::at(message, start).map(|vector| vector.content.end);
     // The GroupContext: version and cipher suite, group id, epoch, tree hash, transcript hash, extensions.
     let epoch = end_of(HEADER.len() + 4)?;
-    Vector::at(message, end_of(end_of(end_of(epoch + 8)?)?)?)
+    Vector::at(message, end_of(end_of(epoch + 8)?)?)
+}
+
+fn extensions(message: &[u8]) -> Option<Vector> {
+    Vector::at(message, context_extensions(message)?.content.end)
+}
+
+/// The data of the first extension of this type in a list.
+fn extension(message: &[u8], list: &Vector, kind: [u8; 2]) -> Option<Vector> {
+    let (within, mut at) = (&message[..list.content.end], list.content.start);
+    loop {
+        let data = Vector::at(within, at + 2)?;
+        if within[at..data.start] == kind {
+            return Some(data);
+        }
+        at = data.content.end;
+    }
 }
 
 fn find(message: &[u8]) -> Option<Found> {
     let extensions = extensions(message)?;
-    let (within, mut at) = (&message[..extensions.content.end], extensions.content.start);
-    loop {
-        let data = Vector::at(within, at + 2)?;
-        if within[at..data.start] == RATCHET_TREE {
-            return Some(Found { extensions, tree: data });
-        }
-        at = data.content.end;
-    }
+    Some(Found { tree: extension(message, &extensions, RATCHET_TREE)?, extensions })
 }
 
 #[cfg(test)]

@@ -150,8 +150,9 @@ impl Group {
         let mut refused = Ok(());
         for entry in entries {
             let take = async {
-                let Some((entry, looked)) = self.look_if_new(entry).await? else { return Ok(false) };
+                let Some((mut entry, looked)) = self.look_if_new(entry).await? else { return Ok(false) };
                 admit(entry.clone(), looked.clone()).await?;
+                self.overrule(&mut entry, &looked).await.map_err(GroupError::from)?;
                 Ok::<_, E>(self.insert(&mut *self.core.lock().await, entry, &looked)?)
             };
             match take.await {

@@ -265,19 +265,18 @@ impl Lane<'_> {
         complete: bool,
     ) -> Result<wire::Command, GatewayError> {
         let mut changes = Vec::new();
-        if let Some(directory) = self.directory {
-            for entry in &entries {
-                changes.push(self.group.change_of(directory, entry).await?);
-            }
+        for entry in &entries {
+            changes.push(self.group.reported_facts(self.directory, entry).await?);
         }
         let mut command = self.command(entries, complete);
         let mut room = COMMAND_BYTES_MAX.saturating_sub(command.encoded_len());
         if let Some(command::Command::ReportBranches(report)) = &mut command.command {
             for (entry, change) in report.entries.iter_mut().zip(changes) {
-                // An accepted entry must reach the log. Without its change, its leaves are judged by their keys.
-                let bytes = change.as_ref().map_or(usize::MAX, |change| change.encoded_len() + FRAMING_BYTES);
-                if let Some(left) = room.checked_sub(bytes) {
-                    (room, entry.facts.get_or_insert_default().membership) = (left, change);
+                // An accepted entry must reach the log. Without its change, its leaves are judged by their keys, and its removals need an admin.
+                let bytes = change.encoded_len();
+                if let Some(left) = room.checked_sub(bytes + FRAMING_BYTES).filter(|_| bytes > 0) {
+                    let facts = entry.facts.get_or_insert_default();
+                    (room, facts.membership, facts.removals) = (left, change.membership, change.removals);
                 }
             }
         }

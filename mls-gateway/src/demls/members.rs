@@ -161,8 +161,9 @@ impl Group {
     ) -> Result<bool, StoreError> {
         let owed = self.rows.fork()?.owed;
         let core = self.core.lock().await;
-        let of_others =
-            core.unrecorded_commits().map(|(_, entry)| entry).filter(|entry| entry.author != *client);
+        let counts =
+            |entry: &&BranchEntry| entry.author != *client && entry.facts.author != Some(LeafId::NOBODY);
+        let of_others = core.unrecorded_commits().map(|(_, entry)| entry).filter(counts);
         Ok(of_others.flat_map(|entry| &entry.facts.removes).chain(&owed).any(|leaf| leaves.contains(leaf)))
     }
 

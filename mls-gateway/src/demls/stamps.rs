@@ -8,9 +8,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use concordat_proto::{convert, log::v1 as pb};
 use group_log::{
     ClientId, Content, EntryKind, StateId, View,
-    fork::{BranchEntry, ForkView},
+    fork::{BranchEntry, ForkView, LeafId},
     membership::{
-        Change, Denial, Doors, Event, Evidence, Handshake, Recipient, Route, Stamp, State, Stay, Tree,
+        Accounts, Change, Denial, Doors, Event, Evidence, Handshake, LostRemovals, NoAccounts, Recipient,
+        Route, Stamp, State, Stay, Tree,
     },
 };
 
@@ -70,18 +71,16 @@ impl Group {
         self.core.lock().await.handshake_seq
     }
 
-    /// Decides about a handshake in the state that it was made in.
-    pub(crate) async fn judge(
+    /// A handshake and the state that it was made in. `None` for an application message.
+    async fn handshake(
         self: &Arc<Self>,
-        (directory, reach): (&Directory, Reach),
         (entry, looked): (&BranchEntry, &Looked),
         route: Route,
-        doors: Doors,
-    ) -> Result<Result<Change, Denial>, GatewayError> {
-        let Some(evidence) = looked.evidence.clone() else { return Ok(Ok(Change::default())) };
+    ) -> Result<Option<(State, Handshake)>, StoreError> {
+        let Some(evidence) = looked.evidence.clone() else { return Ok(None) };
         let only = if let Evidence::Verified(effect) = &evidence { only_concerns(effect) } else { None };
         let mut state = self.membership(&entry.parent, only).await?;
-        (state.handshakes, state.doors) = (looked.handshakes, doors);
+        state.handshakes = looked.handshakes;
         let is_commit = looked.kind == MessageKind::Commit;
         let mut handshake = Handshake::new(entry.author.clone(), route, is_commit, looked.sender, evidence);
         if let Content::Commit(commit) = &entry.content {
@@ -92,24 +91,80 @@ impl Group {
             handshake.recipients = commit.recipients.iter().map(recipient).collect();
         }
         handshake.published = looked.published;
+        Ok(Some((state, handshake)))
+    }
+
+    /// Decides about a handshake in the state that it was made in.
+    pub(crate) async fn judge(
+        self: &Arc<Self>,
+        (directory, reach): (&Directory, Reach),
+        of: (&BranchEntry, &Looked),
+        route: Route,
+        doors: Doors,
+    ) -> Result<Result<Change, Denial>, GatewayError> {
+        let Some((mut state, handshake)) = self.handshake(of, route).await? else {
+            return Ok(Ok(Change::default()));
+        };
+        state.doors = doors;
         Ok(directory.decide(reach, &state, &Event::Handshake(handshake)).await?.map(|delta| delta.change))
     }
 
-    /// What an entry of a branch changes, as it is reported. This is when leaves are checked that were added without the directory.
-    pub(super) async fn change_of(
+    /// The `membership` and `removals` that are reported with an entry of a branch. This is when leaves are checked that were added without
+    /// the directory. A gateway without access control has no `directory`.
+    pub(super) async fn reported_facts(
         self: &Arc<Self>,
-        directory: &Directory,
+        directory: Option<&Directory>,
         entry: &BranchEntry,
-    ) -> Result<Option<Box<pb::MembershipChange>>, GatewayError> {
+    ) -> Result<pb::CommitFacts, GatewayError> {
+        let mut facts = pb::CommitFacts::default();
         let only_renews_keys =
             entry.facts.author.is_some() && entry.facts.adds.is_empty() && entry.facts.removes.is_empty();
-        if entry.content.kind() == EntryKind::Application || only_renews_keys {
-            return Ok(None);
+        let is_needed = directory.is_some() || !entry.facts.removes.is_empty();
+        if entry.content.kind() == EntryKind::Application || only_renews_keys || !is_needed {
+            return Ok(facts);
         }
         // It was accepted, so it is reported also if its state is gone by now.
-        let Ok((entry, looked)) = self.look(entry.clone()).await else { return Ok(None) };
-        let change =
-            self.judge((directory, Reach::Ask), (&entry, &looked), Route::Recorded, Doors::default()).await?;
-        Ok(change.ok().as_ref().and_then(convert::change_out).map(Box::new))
+        let Ok((entry, looked)) = self.look(entry.clone()).await else { return Ok(facts) };
+        let Some((state, handshake)) = self.handshake((&entry, &looked), Route::Recorded).await? else {
+            return Ok(facts);
+        };
+        if !entry.facts.removes.is_empty() {
+            let leaves = self.rows.leaves(&entry.parent)?.unwrap_or_default();
+            let list =
+                |accounts: &dyn Accounts| LostRemovals::of(&state, accounts, &handshake, |at| leaves.get(at));
+            let removals = match directory {
+                Some(directory) => Some(directory.run(Reach::Ask, list).await?),
+                None => list(&NoAccounts).ok(),
+            };
+            facts.removals = removals.as_ref().map(convert::removals_out).map(Box::new);
+        }
+        if let Some(directory) = directory {
+            let delta = directory.decide(Reach::Ask, &state, &Event::Handshake(handshake)).await?;
+            facts.membership = delta.ok().and_then(|delta| convert::change_out(&delta.change)).map(Box::new);
+        }
+        Ok(facts)
+    }
+
+    /// Overrules a commit whose branch has lost already, if the roles at the head of this copy do not permit its removals. The cluster
+    /// would do the same, but until then the commit would hold back a site's messages and the resync of the members that it removes.
+    pub(super) async fn overrule(
+        self: &Arc<Self>,
+        entry: &mut BranchEntry,
+        looked: &Looked,
+    ) -> Result<(), StoreError> {
+        let Some(head) = self.head()?.filter(|_| !entry.facts.removes.is_empty()) else { return Ok(()) };
+        if self.place([entry.clone()]).await?.pop().is_none_or(|placed| placed.fork == head.state_id) {
+            return Ok(());
+        }
+        let view = self.with_states(move |states| states.view(&head.state_id, Some(0))).await?;
+        let Some(roles) = view.and_then(|view| view.roles) else { return Ok(()) };
+        let leaves = self.rows.leaves(&entry.parent)?.unwrap_or_default();
+        if let Some((state, commit)) = self.handshake((&*entry, looked), Route::Recorded).await?
+            && let Ok(removals) = LostRemovals::of(&state, &NoAccounts, &commit, |index| leaves.get(index))
+            && !removals.are_permitted(&roles, |leaf| self.rows.is_member(leaf))?
+        {
+            entry.facts.author = Some(LeafId::NOBODY);
+        }
+        Ok(())
     }
 }

@@ -48,6 +48,7 @@ impl From<&CommitFacts> for wire::CommitFacts {
     fn from(facts: &CommitFacts) -> Self {
         wire::CommitFacts {
             membership: None,
+            removals: None,
             author: facts.author.map(|leaf| Bytes::copy_from_slice(&leaf.0)).unwrap_or_default(),
             removes: leaves(&facts.removes),
             adds: leaves(&facts.adds),

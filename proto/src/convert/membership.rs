@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use group_log::{
     ClientId,
-    membership::{Change, Departure, Mark, Stamp, Stamped, Stamps, Stay},
+    membership::{Change, Departure, LostRemoval, LostRemovals, Mark, Stamp, Stamped, Stamps, Stay},
 };
 
-use super::{WireError, client_id, refused};
+use super::{WireError, client_id, leaf_id, refused};
 use crate::log::v1::{self as log, Reason};
 
 /// Metadata key of the error for a message encrypted for a leaf that is due for removal.
@@ -94,6 +94,37 @@ pub fn change_in(wire: Option<&log::MembershipChange>) -> Result<Change, WireErr
     }
     change.banned = wire.banned.iter().map(person).collect::<Result<_, _>>()?;
     Ok(change)
+}
+
+/// Encodes the removals of a commit on a branch for its report.
+pub fn removals_out(lost: &LostRemovals) -> log::LostRemovals {
+    let removal = |of: &LostRemoval| {
+        let member = of.member.as_ref().map(ClientId::to_bytes).unwrap_or_default();
+        let proposer = of.proposer.as_ref();
+        let proposer = proposer.map(|(leaf, client)| (Bytes::copy_from_slice(&leaf.0), client.to_bytes()));
+        let (proposer_leaf, proposer) = proposer.unwrap_or_default();
+        log::LostRemoval { member, proposer_leaf, proposer }
+    };
+    log::LostRemovals { removals: lost.removals.iter().map(removal).collect() }
+}
+
+/// Reads the removals of a reported commit. A missing or malformed value never permits more than the real
+/// one would.
+pub fn removals_in(committer: ClientId, facts: &log::CommitFacts) -> LostRemovals {
+    let client = |id: &Bytes| ClientId::new(id.clone()).ok();
+    let listed = |of: &log::LostRemoval| {
+        let proposer = leaf_id("proposer_leaf", &of.proposer_leaf).ok().zip(client(&of.proposer));
+        LostRemoval::new(client(&of.member), proposer)
+    };
+    let removals = match (&facts.removals, &facts.membership) {
+        (Some(lost), _) => lost.removals.iter().map(listed).collect(),
+        // An older gateway reports only whose leaves were removed.
+        (None, Some(change)) if change.removed.len() == facts.removes.len() => {
+            change.removed.iter().map(|of| LostRemoval::new(client(&of.client_id), None)).collect()
+        }
+        (None, _) => vec![LostRemoval::default()],
+    };
+    LostRemovals::new(committer, removals)
 }
 
 impl From<Option<Departure>> for log::Participation {

@@ -19,7 +19,9 @@ use bytes::Bytes;
 pub use command::{DEPARTURES, GroupCommand, RECONCILING_RETRY_MS};
 pub use content::recipients;
 use group_log::{ChainHash, ClientId, GroupId, StateId};
-pub use membership::{DUE, change_in, change_out, encrypted_for_due, stamp_out, stamps_in};
+pub use membership::{
+    DUE, change_in, change_out, encrypted_for_due, removals_in, removals_out, stamp_out, stamps_in,
+};
 pub use refusal::{
     BRANCH_LOST, CUT_OFF, DELETED_FACT, LOST_JOIN, LOST_WAIT, LOST_WITHDRAWN, NEEDS_TREE, NOT_CREATED,
     REVOKED, refused, shut_out,

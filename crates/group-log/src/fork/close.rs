@@ -137,9 +137,7 @@ fn losers<'c>(candidates: &'c [Candidate], adopted: &BTreeSet<EntryId>, fork_epo
 /// Records entries as readable, but lost, and what is owed because of them.
 pub(super) fn put_aside<V: ForkView>(draft: &mut Draft<'_, V>, losers: &[Loser<'_>]) -> Read<(), V> {
     for chunk in losers.chunks(MAX_MARK_IDS) {
-        for loser in chunk {
-            obligations::add(draft, loser.facts)?;
-        }
+        obligations::add(draft, chunk)?;
         let Some(head) = draft.head else { return Ok(()) };
         let ids = chunk.iter().map(|loser| loser.id).collect();
         let owed = draft.fork.owed.iter().copied().collect();

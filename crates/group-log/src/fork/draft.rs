@@ -1,5 +1,7 @@
 //! The uncommitted changes of one command. Later steps see the changes of earlier ones.
 
+use std::collections::BTreeSet;
+
 use crate::{
     content::{CommitRef, Content, EntryKind, Record},
     fork::{
@@ -17,11 +19,12 @@ use crate::{
 };
 
 pub(super) struct Draft<'a, V: ForkView> {
-    view: &'a V,
+    pub(super) view: &'a V,
     before: ForkState,
     pub(super) head: Option<Head>,
     pub(super) fork: ForkState,
     pub(super) change: ForkChange,
+    pub(super) overruled: BTreeSet<EntryId>,
 }
 
 pub(super) type Read<T, V> = Result<T, ReadError<<V as View>::Error>>;
@@ -29,7 +32,14 @@ pub(super) type Read<T, V> = Result<T, ReadError<<V as View>::Error>>;
 impl<'a, V: ForkView> Draft<'a, V> {
     pub(super) fn new(view: &'a V) -> Read<Self, V> {
         let (head, fork) = (view.head()?, view.fork()?);
-        Ok(Draft { view, before: fork.clone(), head, fork, change: ForkChange::default() })
+        Ok(Draft {
+            view,
+            before: fork.clone(),
+            head,
+            fork,
+            change: ForkChange::default(),
+            overruled: BTreeSet::new(),
+        })
     }
 
     /// What to store, if anything changed.

@@ -21,6 +21,9 @@ use crate::{
 pub struct LeafId(pub [u8; 32]);
 
 impl LeafId {
+    /// Never a member. It replaces the author in the facts of an [overruled](super::Applied::overruled) commit.
+    pub const NOBODY: LeafId = LeafId([0; 32]);
+
     /// The leaf at `index` that appeared in the state `added_in`: H("concordat leaf v1", state, index).
     pub fn new(added_in: &StateId, index: u32) -> LeafId {
         LeafId(Parts::new("concordat leaf v1").fixed(&added_in.0).int(index.into()).finish())

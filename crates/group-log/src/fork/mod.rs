@@ -43,7 +43,9 @@ pub use state::{BranchEntry, Candidate, Collecting, Dead, ForkState, Recorded, R
 pub use tree::{BranchRefusal, BranchTree};
 pub use view::{Appended, ForkChange, ForkView, Payload};
 
-use crate::{content::Submission, view::ReadError};
+use std::collections::BTreeSet;
+
+use crate::{content::Submission, ids::EntryId, view::ReadError};
 use draft::Draft;
 
 /// A command for one group's replicated state. All commands are idempotent.
@@ -99,11 +101,30 @@ pub enum Command {
     },
 }
 
+/// The result of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Applied {
+    /// The response.
+    pub answer: Answer,
+    /// The change to store.
+    pub change: Option<ForkChange>,
+    /// Commits that lost, and whose removals are not owed because the [roles](ForkView::roles) at the head do
+    /// not permit them. Serve these with [`LeafId::NOBODY`] as the author in their facts: [`follow`] then
+    /// computes the same owed removals without knowing the roles.
+    pub overruled: BTreeSet<EntryId>,
+}
+
 /// Decides a command and returns the change to store. Answers such as [`Answer::Rejected`] have no change.
 pub fn apply<V: ForkView>(
     view: &V,
     command: &Command,
 ) -> Result<(Answer, Option<ForkChange>), ReadError<V::Error>> {
+    decide(view, command).map(|applied| (applied.answer, applied.change))
+}
+
+/// Like [`apply`], for a view that knows the group's [roles](ForkView::roles).
+pub fn decide<V: ForkView>(view: &V, command: &Command) -> Result<Applied, ReadError<V::Error>> {
     let mut draft = Draft::new(view)?;
     let answer = match command {
         Command::Submit { submission, facts } => submit::submit(&mut draft, submission, facts)?,
@@ -118,5 +139,6 @@ pub fn apply<V: ForkView>(
         Command::Release { gateway, registration } => stable::release(&mut draft, *gateway, *registration)?,
         Command::Evict { gateway } => stable::evict(&mut draft, *gateway)?,
     };
-    Ok((answer, draft.finish()))
+    let overruled = std::mem::take(&mut draft.overruled);
+    Ok(Applied { answer, change: draft.finish(), overruled })
 }

@@ -1,11 +1,16 @@
 //! Owed removals. A member removed on a branch that lost must be removed again before the group continues.
 //! Otherwise a removed member could return by provoking a partition.
 
-use crate::fork::{
-    draft::{Draft, Read},
-    facts::CommitFacts,
-    state::ForkState,
-    view::ForkView,
+use crate::{
+    fork::{
+        close::Loser,
+        draft::{Draft, Read},
+        facts::CommitFacts,
+        state::ForkState,
+        view::ForkView,
+    },
+    ids::EntryId,
+    roles::Roles,
 };
 
 /// Returns `true` if the commit makes all owed removals and its author is not among the members to remove.
@@ -20,18 +25,35 @@ pub(super) fn settle(fork: &mut ForkState, facts: &CommitFacts) {
     }
 }
 
-/// A commit went to the side. Whom it removed is owed a removal if both it and the author are still the members they were, and
-/// somebody who is not owed one would be left. Two who removed each other both go.
-pub(super) fn add<V: ForkView>(draft: &mut Draft<'_, V>, facts: &CommitFacts) -> Read<(), V> {
-    let Some(author) = facts.author else { return Ok(()) };
-    if !draft.is_member(&author)? {
-        return Ok(());
-    }
-    for leaf in &facts.removes {
-        let one_would_be_left = draft.fork.owed.len() as u64 + 1 < draft.fork.members;
-        if one_would_be_left && draft.is_member(leaf)? {
-            draft.fork.owed.insert(*leaf);
+/// Commits have lost. A leaf that one of them removed is owed a removal if both it and the author are still members, the roles at the head
+/// permit the commit's removals, and a member who is not owed one would be left. Two members who removed each other both go.
+pub(super) fn add<V: ForkView>(draft: &mut Draft<'_, V>, losers: &[Loser<'_>]) -> Read<(), V> {
+    let mut removing = losers.iter().filter(|loser| !loser.facts.removes.is_empty()).peekable();
+    let roles = match draft.head {
+        Some(head) if removing.peek().is_some() => draft.view.roles(&head.state_id)?,
+        _ => None,
+    };
+    for Loser { id, facts, .. } in removing {
+        if !facts.author.map_or(Ok(false), |author| draft.is_member(&author))? {
+            continue;
+        }
+        if let Some(roles) = &roles
+            && !is_permitted(draft, id, roles)?
+        {
+            draft.overruled.insert(*id);
+            continue;
+        }
+        for leaf in &facts.removes {
+            let one_would_be_left = draft.fork.owed.len() as u64 + 1 < draft.fork.members;
+            if one_would_be_left && draft.is_member(leaf)? {
+                draft.fork.owed.insert(*leaf);
+            }
         }
     }
     Ok(())
+}
+
+fn is_permitted<V: ForkView>(draft: &Draft<'_, V>, commit: &EntryId, roles: &Roles) -> Read<bool, V> {
+    let Some(removals) = draft.view.lost_removals(commit)? else { return Ok(false) };
+    removals.are_permitted(roles, |leaf| draft.is_member(leaf))
 }

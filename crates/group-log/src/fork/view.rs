@@ -9,7 +9,9 @@ use crate::{
         marks::Mark,
         state::{Candidate, ForkState, Recorded},
     },
-    ids::EntryId,
+    ids::{EntryId, StateId},
+    membership::LostRemovals,
+    roles::Roles,
     rules::Change,
     view::View,
 };
@@ -33,6 +35,18 @@ pub trait ForkView: View {
 
     /// Returns `true` if the leaf is a member at the head.
     fn is_member(&self, leaf: &LeafId) -> Result<bool, Self::Error>;
+
+    /// The roles in the head's state, or in the state after a candidate. With `None`, the default, no commit is
+    /// [overruled](super::Applied::overruled). A replica that only follows a log keeps the default.
+    fn roles(&self, _state: &StateId) -> Result<Option<Roles>, Self::Error> {
+        Ok(None)
+    }
+
+    /// The removals of a commit that is a candidate, or is in the report that is being applied. Called only if
+    /// there are [`roles`](Self::roles). With `None`, the commit is overruled.
+    fn lost_removals(&self, _commit: &EntryId) -> Result<Option<LostRemovals>, Self::Error> {
+        Ok(None)
+    }
 }
 
 /// The changes made by one command. Store them atomically.

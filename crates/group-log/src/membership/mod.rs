@@ -30,7 +30,7 @@ pub use self::{
         Act, Claim, Create, Effect, Event, Evidence, Extensions, Handshake, NewLeaf, Origin, Proposal,
         Proposer, Published, Recipient, Route,
     },
-    lost::{LostAddition, may_repeat},
+    lost::{LostAddition, LostRemoval, LostRemovals, may_repeat},
     state::{
         Accounts, Doors, Due, KeyCheck, KeyQuery, Leaf, Life, Mark, NoAccounts, Proof, Stamp, State, Stay,
         Tree,

@@ -35,6 +35,8 @@ pub enum Invariant {
     AdminCanAct,
     /// An addition on a lost branch is repeated exactly if its inviter could still make it, or if it is a participant's new device.
     LostAdditionsStand,
+    /// A lost branch costs a live leaf only if a member that made the removal could still make it in the log. Then it always does.
+    BranchesGiveNoPower,
 }
 
 pub type Checked = Result<(), (Invariant, &'static str)>;
@@ -213,6 +215,35 @@ pub fn of_step(before: &World, handshake: &Handshake, after: &World) -> Checked 
         require(is_explained, Invariant::RemovalTakesTheRight, "a stranger to a live leaf makes it due")?;
     }
     Ok(())
+}
+
+/// What holds when the branch of `before` has lost.
+pub fn of_healing(before: &World, after: &World) -> Checked {
+    let (branch, live) = (before.branch.as_ref().unwrap(), after.live());
+    let may_remove = |by: &TrueLeaf, leaf: &TrueLeaf| {
+        let right = if before.is_admin(&leaf.client) { Right::GiveRoles } else { Right::Remove };
+        before.has(by) && (by.client.person() == leaf.client.person() || before.has_right(&by.client, right))
+    };
+    let is_permitted =
+        |(leaf, by): &(TrueLeaf, TrueLeaf)| may_remove(&branch.author, leaf) || may_remove(by, leaf);
+    for leaf in before.live().difference(&live).map(|index| &before.group.tree[index]) {
+        let mut removals = branch.removed.iter().filter(|(of, _)| of.client.person() == leaf.client.person());
+        let is_replaced = leaf.device.is_some_and(|device| before.devices[device].fate == Fate::Replaced)
+            && branch.added.iter().any(|added| added.invitee == leaf.client);
+        require(
+            is_replaced || removals.any(is_permitted),
+            Invariant::BranchesGiveNoPower,
+            "a lost branch removes a member without the right",
+        )?;
+    }
+    let counts = before.has(&branch.author) && branch.removed.iter().all(is_permitted);
+    let stays =
+        |(leaf, _): &(TrueLeaf, _)| live.iter().any(|index| after.group.tree[index].serial == leaf.serial);
+    require(
+        !counts || !branch.removed.iter().any(stays),
+        Invariant::BranchesGiveNoPower,
+        "a permitted removal is lost with its branch",
+    )
 }
 
 /// What holds about a refused handshake of `zed`.

@@ -8,7 +8,7 @@ use group_log::{
     membership::{
         Act, Effect, Evidence, Extensions, Handshake, NewLeaf, Origin, Proposal, Proposer, Recipient, Route,
     },
-    roles::{Role, Roles},
+    roles::{Rights, Role, Roles},
     roster::Sender,
 };
 
@@ -218,6 +218,12 @@ impl World {
         if !self.has_gone_back {
             moves.extend(removing.iter().map(|acts| Move::OnBranch(self.commit_of(signer, acts.clone()))));
         }
+        if self.is_admin(&id("zed")) && !self.has_gone_back {
+            moves.extend(self.abuses(signer).into_iter().map(Move::OnBranch));
+        }
+        if self.branch.is_some() && self.is_admin(author) && !is_of(author, "zed") {
+            commits.extend(self.other_roles().map(|roles| vec![set(Some(roles))]));
+        }
         commits.retain(|acts| !acts.is_empty());
         let mut proposals = vec![Act::Remove(signer)];
         for (key, client) in self.devices_in_use() {
@@ -247,6 +253,31 @@ impl World {
                 }
             }
         }
+    }
+
+    /// How an admin takes power away while a branch is undecided: it demotes `zed`, protects `bob`, or withdraws the members' rights.
+    fn other_roles(&self) -> impl Iterator<Item = Roles> {
+        let mut strict = self.group.roles.clone().unwrap_or_default();
+        strict.member_rights = Rights::ADMINS_ONLY;
+        let changed = [self.roles_with("zed", Role::Member), self.roles_with("bob", Role::Admin), strict];
+        changed.into_iter().filter(|roles| Some(roles) != self.group.roles.as_ref())
+    }
+
+    /// What `zed` does on a branch while it is an admin: it bans `ann`, or has another member commit its proposal to remove her.
+    fn abuses(&self, signer: u32) -> Vec<Handshake> {
+        let (author, removal) = (&self.group.tree[&signer].client, self.removal_of("ann"));
+        if removal.is_empty() || is_of(author, "ann") {
+            return Vec::new();
+        }
+        if is_of(author, "zed") {
+            let ban = set(Some(self.roles_with("ann", Role::Banned)));
+            return vec![self.commit_of(signer, removal.into_iter().chain([ban]))];
+        }
+        let by_reference = |(zed, _)| {
+            let proposals = removal.iter().map(|act| Proposal { by: Proposer::Leaf(zed), act: act.clone() });
+            self.handshake(author, Origin::Leaf(signer), proposals.collect())
+        };
+        self.leaves_of(&id("zed")).map(by_reference).collect()
     }
 
     /// What members do for a device that has no leaf: they add it on a branch, or in place of its person's due and replaced leaves.

@@ -69,7 +69,10 @@ impl Search {
             Move::Erase(person) => after.erase(person),
             Move::DayPasses => after.let_a_day_pass(),
             Move::Void(count) => after.void(*count),
-            _ => after.heal(),
+            _ => {
+                after.heal();
+                self.holds(invariants::of_healing(world, &after));
+            }
         }
         Some(after)
     }
@@ -156,6 +159,29 @@ fn the_invariants_hold_without_roles() {
     assert_holds(&group(Rules::Current, None, false), 3);
 }
 
+fn with_zed_as_admin() -> Option<Roles> {
+    let mut roles = roles(Rights::ADMINS_ONLY)?;
+    roles.assign(b"zed", Role::Admin);
+    Some(roles)
+}
+
+#[test]
+fn the_invariants_hold_where_a_dishonest_admin_is_demoted() {
+    assert_holds(&group(Rules::Current, with_zed_as_admin(), false), 3);
+}
+
+#[test]
+fn the_rules_of_feature_level_10_let_a_branch_use_power_that_the_log_has_taken_away() {
+    for roles in [None, with_zed_as_admin(), roles(Rights::EVERYBODY)] {
+        let (mut world, mut search) = (group(Rules::Current, roles, false), Search::default());
+        world.checks_lost_removals = false;
+        search.explore(&world, 2);
+        println!("{:#?}", search.found);
+        let expected = (Invariant::BranchesGiveNoPower, "a lost branch removes a member without the right");
+        assert_eq!(search.found.into_keys().collect::<Vec<_>>(), [expected]);
+    }
+}
+
 #[test]
 fn the_rules_of_feature_level_7_break_every_invariant_that_applies_to_them() {
     let starts = [roles([Right::Add].into_iter().collect()), None];
@@ -166,5 +192,5 @@ fn the_rules_of_feature_level_7_break_every_invariant_that_applies_to_them() {
     println!("{found:#?}");
     let mut broken: Vec<u8> = found.keys().map(|(invariant, _)| *invariant as u8).collect();
     broken.dedup();
-    assert_eq!(broken, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
+    assert_eq!(broken, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12]);
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     sync::Arc,
 };
 
@@ -9,10 +10,11 @@ use bytes::Bytes;
 use group_log::{
     ClientId,
     account::{Account, Presented, REPLACEMENT_GRACE_SECONDS},
+    fork::LeafId,
     membership::{
         self, Accounts, Act, Change, Claim, Create, Decision, Effect, Event, Evidence, Handshake, KeyCheck,
-        KeyQuery, Leaf, Life, LostAddition, NewLeaf, Origin, Proof, Proposal, Proposer, Published, Route,
-        Stamps, State,
+        KeyQuery, Leaf, Life, LostAddition, LostRemovals, NewLeaf, Origin, Proof, Proposal, Proposer,
+        Published, Route, Stamps, State,
     },
     roles::{Role, Roles},
     roster::Handshakes,
@@ -79,6 +81,12 @@ pub struct TrueLeaf {
     pub since: (u64, u32),
 }
 
+impl TrueLeaf {
+    fn id(&self) -> LeafId {
+        LeafId([u8::try_from(self.serial).unwrap(); 32])
+    }
+}
+
 /// What a void or a lost fork takes back.
 #[derive(Clone, Default)]
 pub struct Group {
@@ -95,18 +103,23 @@ pub struct Group {
 #[derive(Clone)]
 pub struct Branch {
     epoch: u64,
-    author: u32,
-    removed: BTreeSet<u32>,
+    pub author: TrueLeaf,
+    /// The leaves that it removes, each with its proposer.
+    pub removed: Vec<(TrueLeaf, TrueLeaf)>,
+    /// The same, as a gateway reports it.
+    reported: LostRemovals,
     expelled: BTreeSet<ClientId>,
     /// The people who have a leaf after it.
     staying: BTreeSet<ClientId>,
-    added: Vec<LostAddition>,
+    pub added: Vec<LostAddition>,
     change: Change,
 }
 
 #[derive(Clone)]
 pub struct World {
     pub rules: Rules,
+    /// False for the rules up to feature level 10, which owe a removal whatever the roles at the head are.
+    pub checks_lost_removals: bool,
     now: u64,
     accounts: Arc<BTreeMap<ClientId, Account>>,
     pub devices: Vec<Device>,
@@ -177,6 +190,7 @@ impl World {
         accounts.get_mut(&id("cat")).unwrap().set_blocked(&id("cat"), &id("zed"), true).unwrap();
         let mut world = World {
             rules,
+            checks_lost_removals: rules == Rules::Current,
             now: 1,
             accounts: Arc::new(accounts),
             devices: Vec::new(),
@@ -333,6 +347,11 @@ impl World {
 
     pub fn has_right(&self, client: &ClientId, right: group_log::roles::Right) -> bool {
         self.group.roles.as_ref().is_none_or(|roles| roles.check(client.as_bytes(), right).is_ok())
+    }
+
+    /// Whether this leaf is in the tree.
+    pub fn has(&self, leaf: &TrueLeaf) -> bool {
+        self.group.tree.values().any(|of| of.serial == leaf.serial)
     }
 
     pub fn is_admin(&self, client: &ClientId) -> bool {
@@ -499,7 +518,7 @@ impl World {
     pub fn fork(&mut self, handshake: &Handshake, change: Change) {
         let effect = effect(handshake);
         let Origin::Leaf(author) = effect.origin else { unreachable!() };
-        let serial = |index: &u32| self.group.tree[index].serial;
+        let leaf = |index: u32| self.group.tree[&index].clone();
         let inviter_key = Some(Bytes::from(vec![self.group.tree[&author].key]));
         let added = additions(effect).into_iter().map(|(_, leaf)| {
             let invitee = leaf.client.clone().unwrap();
@@ -509,11 +528,16 @@ impl World {
         });
         let staying =
             self.members_after(effect).into_iter().map(|client| ClientId::new(client).unwrap().person());
-        let (author, removed) = (serial(&author), removals(effect).keys().map(serial).collect());
+        let proposer = |by| leaf(if let Proposer::Leaf(index) = by { index } else { author });
+        let removed = removals(effect).into_iter().map(|(index, by)| (leaf(index), proposer(by))).collect();
+        let (state, directory) = (self.state(&handshake.author), Directory { world: self, is_reached: true });
+        let reported =
+            LostRemovals::of(&state, &directory, handshake, |index| Some(leaf(index).id())).unwrap();
         self.branch = Some(Branch {
             epoch: self.group.epoch,
-            author,
+            author: leaf(author),
             removed,
+            reported,
             expelled: self.expelled(effect),
             staying: staying.collect(),
             added: added.collect(),
@@ -522,11 +546,17 @@ impl World {
         self.has_gone_back = true;
     }
 
-    /// The branch loses. Its removals are owed, unless its author was removed on the winning side.
+    /// The branch loses. Its removals are owed, unless the winning side has removed its author or does not permit them.
     pub fn heal(&mut self) {
-        let Branch { epoch, author, removed, expelled, staying, added, change } = self.branch.take().unwrap();
+        let Branch { epoch, author, removed, reported, expelled, staying, added, change } =
+            self.branch.take().unwrap();
         self.lost = added;
-        if self.group.tree.values().any(|leaf| leaf.serial == author) {
+        let removed: BTreeSet<u32> = removed.iter().map(|(leaf, _)| leaf.serial).collect();
+        let is_member =
+            |id: &LeafId| Ok::<_, Infallible>(self.group.tree.values().any(|leaf| leaf.id() == *id));
+        let roles = self.group.roles.as_ref().filter(|_| self.checks_lost_removals);
+        if self.has(&author) && roles.is_none_or(|roles| reported.are_permitted(roles, is_member) == Ok(true))
+        {
             let owed: Vec<_> =
                 self.group.tree.iter().filter(|(_, leaf)| removed.contains(&leaf.serial)).collect();
             self.kept.extend(

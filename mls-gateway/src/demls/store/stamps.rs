@@ -2,7 +2,7 @@
 
 use concordat_proto::{convert::change_in, log::v1 as pb};
 use group_log::{
-    EntryKind,
+    EntryKind, View,
     fork::{BranchEntry, ForkChange, ForkView, LogEntry, Recorded},
     membership::{Change, Stamps},
 };
@@ -29,7 +29,15 @@ impl GroupRows {
         facts: Option<&pb::CommitFacts>,
         bodies: &[pb::BranchEntry],
     ) -> Result<(), StoreError> {
-        let (kind, change) = (entry.item.kind(), change_of(facts));
+        let (kind, mut change) = (entry.item.kind(), change_of(facts));
+        if let Some(head) =
+            self.head()?.filter(|head| kind == EntryKind::Proposal && entry.epoch < head.epoch)
+        {
+            // A reported proposal names the leaves of an older state, and other members may have their indices now.
+            let then = self.leaves_at_epoch(entry.epoch)?.unwrap_or_default();
+            let now = self.leaves_at_epoch(head.epoch)?.unwrap_or_default();
+            change.marked.retain(|index, _| then.get(*index) == now.get(*index));
+        }
         let stamps = match kind {
             EntryKind::Create | EntryKind::Commit | EntryKind::Proposal if change.has_stamps => {
                 let mut stamps = self.stamps()?;

@@ -4,10 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concordat_proto::{
-    gateway::v1::{SubmitRequest, submit_response::Outcome},
-    log::v1::content::Content,
+    gateway::v1::{SubmitRequest, UploadBranchEntriesRequest, submit_response::Outcome},
+    log::v1::{self as log, content::Content},
 };
-use group_log::{StateId, fork::Mode, hash};
+use group_log::{
+    StateId,
+    fork::{ForkView, Mode},
+    hash,
+    roles::{Role, Roles},
+};
 use tonic::Code;
 
 use super::site::{GROUP, Site, add, after, branch_entry, create, in_front_of, made_in, provisional, times};
@@ -55,6 +60,35 @@ impl Voyage {
 
     fn say(&mut self, text: &str) -> SubmitRequest {
         made_in(&self.state, self.alice.say(text))
+    }
+
+    /// Alice's commit goes from the ship into the log.
+    async fn commit(&mut self, commit: SubmitRequest) {
+        let commit = made_in(&self.state, commit);
+        self.state = after(&self.state, &commit);
+        submit(&mut self.aboard(), commit).await;
+        self.alice.merge();
+        until("the log has the commit", async || {
+            self.ship.group().head().unwrap().unwrap().state_id == self.state
+        })
+        .await;
+    }
+
+    /// Alice brings an entry of Bob's to the ship.
+    async fn upload(&self, parent: &StateId, content: Content) {
+        let content = Some(log::Content { content: Some(content) });
+        let entry = log::BranchEntry {
+            parent_state_id: parent.to_bytes(),
+            author: "bob".into(),
+            content,
+            facts: None,
+        };
+        let request = UploadBranchEntriesRequest { group_id: GROUP.into(), entries: vec![entry] };
+        assert_eq!(self.aboard().upload_branch_entries(request).await.unwrap().into_inner().new_entries, 1);
+    }
+
+    async fn until_reported(&self) {
+        until("the log has everything", async || self.ship.group().unrecorded().await.is_empty()).await;
     }
 
     fn id_of(&self, message: &Bytes) -> Bytes {
@@ -197,4 +231,44 @@ async fn a_site_that_restarts_while_cut_off_is_ready_and_shows_its_backlog() {
             .all(|part| status.contains(part))
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_from_before_the_roles_neither_silences_a_site_nor_removes_the_admin() {
+    let mut voyage = Voyage::begin(Some(LEASE)).await;
+    // A registered gateway that is down keeps the old state from becoming stable.
+    voyage.shore.is_counted_on().await;
+    voyage.shore.kill().await;
+    let (old, mut roles) = (voyage.state, Roles::default());
+    let SubmitRequest { message, group_info, .. } = made_in(&old, voyage.bob.commit(&[], &[0]));
+    roles.assign(b"alice", Role::Admin);
+    let first_roles = voyage.alice.give_roles(&roles);
+    voyage.commit(first_roles).await;
+
+    voyage.cut().await;
+    voyage.upload(&old, Content::Commit(log::Commit { message, group_info, ..Default::default() })).await;
+    let said = voyage.say("still here");
+    provisional(submit(&mut voyage.aboard(), said).await);
+    voyage.ship.mend();
+    voyage.until_reported().await;
+    assert_eq!(voyage.ship.group().rows.fork().unwrap().owed, [].into());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_proposal_to_leave_does_not_revive_the_leaf_that_has_its_index_now() {
+    let mut voyage = Voyage::begin(None).await;
+    voyage.shore.is_counted_on().await;
+    voyage.shore.kill().await;
+    let (old, mut carol) = (voyage.state, Member::new("carol"));
+    let message = made_in(&old, voyage.bob.propose_own_removal()).message;
+    let swap = voyage.alice.commit(&[("carol", carol.key_package(false))], &[1]);
+    carol.join(&swap.welcome);
+    voyage.commit(swap).await;
+    let (update, mut carols) = (made_in(&voyage.state, carol.update()), voyage.ship.client(b"carol"));
+    carol.abandon();
+    accepted(submit(&mut carols, made_in(&voyage.state, carol.propose_own_removal())).await);
+
+    voyage.upload(&old, Content::Proposal(log::Proposal { message })).await;
+    voyage.until_reported().await;
+    assert_refused(&carols.submit(update).await.unwrap_err(), Code::PermissionDenied, "PERMISSION_DENIED");
 }

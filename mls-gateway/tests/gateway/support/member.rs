@@ -229,6 +229,12 @@ impl Member {
         SubmitRequest { message: message.to_bytes().unwrap().into(), ..SubmitRequest::default() }
     }
 
+    /// Asks to be removed by a Remove proposal, which a gateway can verify.
+    pub fn propose_own_removal(&mut self) -> SubmitRequest {
+        let message = self.group.as_mut().unwrap().leave_group(&self.provider, &self.signer).unwrap();
+        SubmitRequest { message: message.to_bytes().unwrap().into(), ..SubmitRequest::default() }
+    }
+
     /// Joins by an external commit to this GroupInfo.
     pub fn join_external(&mut self, group_info: &[u8]) -> SubmitRequest {
         self.join_external_without(group_info, &[])

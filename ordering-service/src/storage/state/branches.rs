@@ -11,7 +11,7 @@ use concordat_proto::{
 };
 use group_log::{
     EntryKind,
-    fork::{Answer, Collecting, Command, ForkState, GatewayId},
+    fork::{Answer, Collecting, Command, ForkState, GatewayId, LeafId},
 };
 use prost::Message;
 
@@ -377,10 +377,17 @@ impl ShardReader {
             let payloads = Payloads::new(rows);
             let (mut entries, mut bytes) = (Vec::new(), 0);
             for id in ids {
-                let Some(at) = get_as(rows, &RowKey::Reported { group, id }, ReportedAt::decode)? else {
-                    continue;
-                };
-                let entry = payloads.reported(at)?;
+                // Read first: a close writes both rows at once.
+                let is_decided = rows.get(&RowKey::Recorded { group, id }.encode())?.is_some();
+                let row = get_as(rows, &RowKey::Reported { group, id }, ReportedAt::decode_with_verdict)?;
+                let Some((at, is_overruled)) = row else { continue };
+                let mut entry = payloads.reported(at)?;
+                match &mut entry.facts {
+                    Some(facts) if is_overruled => facts.author = Bytes::from_static(&LeafId::NOBODY.0),
+                    // This node lags behind the close, which may have overruled the commit.
+                    Some(facts) if !is_decided && !facts.removes.is_empty() => continue,
+                    _ => {}
+                }
                 bytes += entry.encoded_len();
                 if bytes > max_bytes && !entries.is_empty() {
                     break;

@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use concordat_proto::{
-    convert::{GroupCommand, change_in, facts_in},
-    log::v1::{self as log, Refused},
+    convert::{GroupCommand, change_in, facts_in, removals_in},
+    log::v1::{self as log, Refused, content},
     ordering::v1::{command, outcome::Outcome},
 };
 use group_log::{
-    ClientId, CommitRef, Content, Decision, EntryId, EntryKind, Head, Record, Submission, View,
+    ClientId, CommitRef, Content, Decision, EntryId, EntryKind, Head, Record, StateId, Submission, View,
     fork::{
-        Answer, Appended, BranchEntry, Candidate, Command, ForkChange, ForkState, ForkView, LeafId, Payload,
-        Recorded, Report, apply,
+        Answer, Appended, Applied, BranchEntry, Candidate, Command, ForkChange, ForkState, ForkView, LeafId,
+        Payload, Recorded, Report, decide,
     },
-    membership,
+    group_info,
+    membership::{self, LostRemovals},
+    roles::Roles,
 };
 use prost::Message;
 
@@ -31,14 +33,16 @@ use super::{
     place::{PayloadRef, ReportedAt},
 };
 use crate::{
-    feature_level::{MEMBERSHIP, SITES},
+    feature_level::{MEMBERSHIP, PERMITTED_REMOVALS, SITES},
     storage::error::StorageError,
 };
 
-/// What comes with a submission beside what the fork rules read.
+/// The parts of a command that its form in the fork rules lacks.
 struct Submitted<'a> {
     attached: &'a Attached,
     membership: membership::Change,
+    /// The removals of the commits in a report.
+    removals: BTreeMap<EntryId, LostRemovals>,
 }
 
 /// Decides about a submission to a DeMLS group. True if the state now refers to the log entry.
@@ -55,7 +59,8 @@ pub(super) fn submit(
         Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
     };
     let group = submission.group_id.to_bytes();
-    run(batch, &group, &Command::Submit { submission, facts }, Submitted { attached, membership }, origin)
+    let submitted = Submitted { attached, membership, removals: BTreeMap::new() };
+    run(batch, &group, &Command::Submit { submission, facts }, submitted, origin)
 }
 
 /// Decides about a command on a group's branches or gateways. True if the state now refers to the log entry.
@@ -64,13 +69,13 @@ pub(super) fn command(
     command: command::Command,
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
-    let lease = LeaseChange::of(&command);
+    let (lease, removals) = (LeaseChange::of(&command), reported_removals(&command));
     let (group, command) = match GroupCommand::try_from(command) {
         Ok(GroupCommand { group_id, command }) => (group_id.to_bytes(), command),
         Err(error) => return Ok((Outcome::Refused(Refused::from(&error)), false)),
     };
-    let nothing = Submitted { attached: &Attached::default(), membership: Default::default() };
-    let (mut outcome, referenced) = run(batch, &group, &command, nothing, origin)?;
+    let submitted = Submitted { attached: &Attached::default(), membership: Default::default(), removals };
+    let (mut outcome, referenced) = run(batch, &group, &command, submitted, origin)?;
     if let Command::Report(Report { gateway, .. }) | Command::Register { gateway, .. } = &command {
         let is_registered = fork_state(batch, &group)?.gateways.contains_key(gateway);
         if let Some(lease) = lease.filter(|_| is_registered) {
@@ -83,19 +88,37 @@ pub(super) fn command(
     Ok((outcome, referenced))
 }
 
+fn reported_removals(command: &command::Command) -> BTreeMap<EntryId, LostRemovals> {
+    let command::Command::ReportBranches(report) = command else { return BTreeMap::new() };
+    // In reverse, because the first copy of an entry is the one that is recorded.
+    report.entries.iter().rev().filter_map(removals_of).collect()
+}
+
+fn removals_of(wire: &log::BranchEntry) -> Option<(EntryId, LostRemovals)> {
+    let facts = wire.facts.as_ref().filter(|facts| !facts.removes.is_empty())?;
+    let entry = BranchEntry::try_from(wire.clone()).ok()?;
+    Some((entry.id(), removals_in(entry.author, facts)))
+}
+
 fn run(
     batch: &mut Batch<'_>,
     group: &Bytes,
     command: &Command,
-    submitted: Submitted<'_>,
+    mut submitted: Submitted<'_>,
     origin: Origin,
 ) -> Result<(Outcome, bool), StorageError> {
-    let view = ForkedGroup::new(batch, group)?;
-    let (answer, change) = apply(&view, command).map_err(|error| groups::damaged(batch, error))?;
+    let removals = std::mem::take(&mut submitted.removals);
+    let view = ForkedGroup { removals, ..ForkedGroup::new(batch, group)? };
+    let Applied { answer, change, overruled, .. } =
+        decide(&view, command).map_err(|error| groups::damaged(batch, error))?;
     let referenced = match change {
         Some(change) => store(batch, group, change, submitted, origin)?,
         None => false,
     };
+    for id in &overruled {
+        let row = need_reported(batch, group, id)?.encode_overruled();
+        batch.put(&RowKey::Reported { group, id: &id.0 }, row);
+    }
     branches::seen(batch, command, &answer, origin)?;
     let outcome = match answer {
         Answer::Decided(Decision::Superseded { winner_seq }) => {
@@ -111,7 +134,7 @@ fn store(
     batch: &mut Batch<'_>,
     group: &Bytes,
     change: ForkChange,
-    Submitted { attached, membership }: Submitted<'_>,
+    Submitted { attached, membership, .. }: Submitted<'_>,
     origin: Origin,
 ) -> Result<bool, StorageError> {
     let ForkChange { appended, fork, recorded, candidates_cleared, candidates, kept, members } = change;
@@ -228,12 +251,14 @@ fn need_reported(batch: &Batch<'_>, group: &[u8], id: &EntryId) -> Result<Report
 pub(super) struct ForkedGroup<'a, 'b> {
     view: GroupView<'a, 'b>,
     payloads: Payloads<'a>,
+    /// The removals in the report that is being applied, which is not stored yet.
+    removals: BTreeMap<EntryId, LostRemovals>,
 }
 
 impl<'a, 'b> ForkedGroup<'a, 'b> {
     pub(super) fn new(batch: &'a Batch<'b>, group: &'a Bytes) -> Result<Self, StorageError> {
         let view = GroupView { batch, group, head: batch.head(group)? };
-        Ok(Self { view, payloads: Payloads::new(&batch.rows) })
+        Ok(Self { view, payloads: Payloads::new(&batch.rows), removals: BTreeMap::new() })
     }
 
     fn row<T>(
@@ -306,5 +331,34 @@ impl ForkView for ForkedGroup<'_, '_> {
     fn is_member(&self, leaf: &LeafId) -> Result<bool, StorageError> {
         let key = RowKey::Member { group: self.view.group, leaf: &leaf.0 };
         Ok(self.view.batch.get(&key)?.is_some())
+    }
+
+    /// Read from the GroupInfo, whose GroupContext a gateway has verified, so groups of older versions need no migration.
+    fn roles(&self, state: &StateId) -> Result<Option<Roles>, StorageError> {
+        let (batch, group) = (self.view.batch, self.view.group);
+        if batch.rules()? < PERMITTED_REMOVALS {
+            return Ok(None);
+        }
+        let (seq, place) = match self.view.head.filter(|head| head.state_id == *state) {
+            Some(Head { group_info_seq: seq, .. }) => {
+                (seq, groups::record_row(batch, group, seq)?.map(|row| row.place))
+            }
+            None => (0, reported_at(batch, group, &(*state).into())?.map(PayloadRef::Report)),
+        };
+        let Some(place) = place.filter(|place| *place != PayloadRef::Pruned) else { return Ok(None) };
+        let entry = self.payloads.payload(group, seq, place)?;
+        Ok(match (entry.attachments, entry.content.and_then(|content| content.content)) {
+            (Some(attachments), _) => group_info::roles(&attachments.group_info),
+            (None, Some(content::Content::Create(create))) => group_info::roles(&create.group_info),
+            (None, Some(content::Content::Commit(commit))) => group_info::roles(&commit.group_info),
+            _ => None,
+        })
+    }
+
+    fn lost_removals(&self, commit: &EntryId) -> Result<Option<LostRemovals>, StorageError> {
+        Ok(match reported_at(self.view.batch, self.view.group, commit)? {
+            Some(at) => removals_of(&self.payloads.reported(at)?).map(|(_, removals)| removals),
+            None => self.removals.get(commit).cloned(),
+        })
     }
 }

@@ -8,6 +8,9 @@ const REPORT: u64 = 1 << 62;
 const MARK: u64 = 2 << 62;
 const PRUNED: u64 = 3 << 62;
 
+const REPORTED_BYTES: usize = 12;
+const OVERRULED: u8 = 1;
+
 /// Where the payload of an entry is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PayloadRef {
@@ -65,20 +68,34 @@ impl PayloadRef {
 
 impl ReportedAt {
     pub(crate) fn encode(self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(12);
+        let mut bytes = Vec::with_capacity(REPORTED_BYTES);
         bytes.put_int(self.index);
         bytes.put_int32(self.position);
         bytes
     }
 
+    /// The row of a commit that the roles have overruled. Written from feature level 11 on.
+    pub(crate) fn encode_overruled(self) -> Vec<u8> {
+        [self.encode(), vec![OVERRULED]].concat()
+    }
+
     pub(crate) fn decode(bytes: bytes::Bytes) -> Result<Self, DecodeError> {
+        Ok(Self::decode_with_verdict(bytes)?.0)
+    }
+
+    /// Also returns whether the entry was overruled.
+    pub(crate) fn decode_with_verdict(mut bytes: bytes::Bytes) -> Result<(Self, bool), DecodeError> {
+        let is_overruled = bytes.get(REPORTED_BYTES..) == Some(&[OVERRULED][..]);
+        if is_overruled {
+            bytes.truncate(REPORTED_BYTES);
+        }
         let mut fields = crate::storage::wire::Fields::new(bytes);
         let place = ReportedAt {
             index: fields.int("log index of a report")?,
             position: fields.int32("position in a report")?,
         };
         fields.end()?;
-        Ok(place)
+        Ok((place, is_overruled))
     }
 }
 
@@ -106,5 +123,15 @@ mod tests {
         }
         assert!(PayloadRef::split(&[0xff; 12]).is_err());
         assert_eq!(ReportedAt::decode(reported.encode().into()), Ok(reported));
+    }
+
+    #[test]
+    fn a_reported_row_is_read_with_and_without_a_verdict() {
+        let reported = ReportedAt { index: 7, position: 1 };
+        let row = |end: &[u8]| [&[0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 1], end].concat();
+        assert_eq!((reported.encode(), reported.encode_overruled()), (row(&[]), row(&[1])));
+        assert_eq!(ReportedAt::decode_with_verdict(row(&[]).into()), Ok((reported, false)));
+        assert_eq!(ReportedAt::decode_with_verdict(row(&[1]).into()), Ok((reported, true)));
+        assert!(ReportedAt::decode(row(&[2]).into()).is_err());
     }
 }

@@ -4,9 +4,11 @@ use bytes::Bytes;
 
 use super::Commit;
 use crate::{
+    fork::LeafId,
     ids::ClientId,
     membership::{
-        Act, Denial, Due, Extensions, KeyCheck, NewLeaf, Origin, Proof, Proposal, Proposer, Published, Route,
+        Act, Denial, Departure, Due, Extensions, KeyCheck, LostRemoval, NewLeaf, Origin, Proof, Proposal,
+        Proposer, Published, Route,
     },
     roles::{Denied, Right, Role, Roles, check_state},
     roster::Handshakes,
@@ -97,6 +99,29 @@ impl Commit<'_> {
             }
             required => Ok(required?),
         }
+    }
+
+    /// The removals that not every member could make.
+    pub(in crate::membership) fn lost_removals(
+        &self,
+        leaf_id: impl Fn(u32) -> Option<LeafId>,
+    ) -> Vec<LostRemoval> {
+        let (judge, departed) = (self.judge, self.delta().change.departed);
+        let removal = |(&index, &by): (&u32, &Proposer)| {
+            let member = judge.client(index).cloned();
+            let is_open_to_all = by == Proposer::Leaf(index)
+                || !judge.is_live(index)
+                || (by == Proposer::Signer && self.acts_for_device(&Act::Remove(index)));
+            // Expelling a person also makes the leaves due that it has in the log, even if those on the branch were due already.
+            let expels =
+                member.as_ref().and_then(|of| departed.get(&of.person())) == Some(&Departure::Removed);
+            let proposer = match by {
+                Proposer::Leaf(by) if by != index => leaf_id(by).zip(judge.client(by).cloned()),
+                _ => None,
+            };
+            (expels || !is_open_to_all).then_some(LostRemoval { member, proposer })
+        };
+        self.removed.iter().filter_map(removal).collect()
     }
 
     /// Whether an act only does what a participant's current device could do by an external commit, which no branch takes.

@@ -75,7 +75,7 @@ pub(super) fn on_branch(parent: StateId, content: LogContent, facts: CommitFacts
     BranchEntry { parent, author: author(), content, facts }
 }
 
-fn submit(
+pub(super) fn submit(
     machine: &mut Machine,
     parent: StateId,
     epoch: u64,
@@ -87,15 +87,15 @@ fn submit(
     machine.apply_one(group_command(ForkCommand::Submit { submission, facts }))
 }
 
-fn report(machine: &mut Machine, gateway: GatewayId, entries: Vec<BranchEntry>) -> Answer {
+pub(super) fn report(machine: &mut Machine, gateway: GatewayId, entries: Vec<BranchEntry>) -> Answer {
     machine.apply_one(group_command(ForkCommand::Report(Report { gateway, entries, complete: true })))
 }
 
-fn close(machine: &mut Machine, collection: u64) -> Answer {
+pub(super) fn close(machine: &mut Machine, collection: u64) -> Answer {
     machine.apply_one(group_command(ForkCommand::Close(Close { collection, nonce: [7; 32] })))
 }
 
-fn forked() -> (Machine, StateId) {
+pub(super) fn forked() -> (Machine, StateId) {
     let mut machine = Machine::new(1);
     machine.apply_one(group_command(create_forked(Kinds::Demls)));
     for gateway in [GATEWAY, OTHER] {

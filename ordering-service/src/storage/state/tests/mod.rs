@@ -11,6 +11,7 @@ mod groups;
 mod heads;
 mod inbox;
 mod key_packages;
+mod lost_removals;
 mod pruning;
 mod rosters;
 mod turns;

@@ -6,5 +6,6 @@ mod history;
 mod idle;
 mod people;
 mod repairs;
+mod roles;
 mod running;
 pub(crate) mod story;
