@@ -222,6 +222,39 @@ fn who_has_asked_to_leave_cannot_rejoin_and_stays_a_member_until_it_is_removed()
 }
 
 #[test]
+fn a_leave_that_a_crash_interrupts_never_lets_rejoin_discard_the_state() {
+    for kind in [GroupKind::Mls, GroupKind::Demls] {
+        simulate(async |service| {
+            let ann = service.client("ann");
+            let (mut refusals, mut calls) = (0, 0);
+            loop {
+                let name = format!("bob{calls}");
+                let bob = service.open(&name, 0, Options::default());
+                bob.publish_key_packages().await.unwrap();
+                let group = ann.create_group(NewGroup { kind, ..NewGroup::default() }).await.unwrap();
+                ann.invite(&group, &[id(&name)]).await.unwrap();
+                bob.join_waiting(QUIET).await.unwrap();
+                bob.transport.faults().crash_in = Some(calls);
+                let has_crashed = bob.transport.unless_crashed(bob.leave(&group)).await.is_none();
+                drop(bob);
+                let bob = service.open(&name, 0, Options::default());
+                match bob.rejoin(&group).await {
+                    Err(Error::Leaving) => refusals += 1,
+                    rejoined => rejoined.unwrap(),
+                }
+                assert_eq!(bob.group(&group).unwrap().status, Status::Active, "after {calls} calls");
+                assert_eq!(assert_agreement(&[&ann, &bob], &group).await.members.len(), 2);
+                if !has_crashed {
+                    break;
+                }
+                calls += 1;
+            }
+            assert!(refusals > 1, "no crash came after the proposal");
+        });
+    }
+}
+
+#[test]
 fn members_ahead_of_a_restored_cluster_come_back_with_what_they_want_to_say() {
     simulate(async |service| {
         let (clients, group) = group_of(service, &["ann", "bob"]).await;
