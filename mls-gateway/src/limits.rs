@@ -278,7 +278,7 @@ pub(crate) const LOG_ENTRIES_PER_TURN: usize = 4;
 
 // --- Sites ---
 
-/// The longest lease that can be asked for, in days.
+/// The longest lease that can be asked for, in days. The lifetime of the client's KeyPackages depends on it.
 pub(crate) const AWAY_DAYS_MAX: u32 = 365;
 /// The backlog of one group, in bytes.
 pub(crate) const SITE_BACKLOG_BYTES_MAX: usize = 16 << 30;

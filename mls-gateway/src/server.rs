@@ -302,7 +302,12 @@ impl Gateway {
         let rosters = Rosters::new(Arc::clone(&cluster), Arc::clone(&validator), Arc::clone(&fanout));
         let meter = Arc::new(Meter::new(parts.quotas, Arc::clone(&parts.clock)));
         let admission = Admission::new(authenticator, Arc::clone(&meter));
-        let dimls = DimlsApi { store: streams, meter: Arc::clone(&meter), drain: drain.clone() };
+        let dimls = DimlsApi {
+            store: streams,
+            site: directory.site.clone(),
+            meter: Arc::clone(&meter),
+            drain: drain.clone(),
+        };
         let delivery = Arc::new(Delivery {
             cluster,
             validator,

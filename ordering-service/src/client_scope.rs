@@ -7,7 +7,7 @@ use concordat_proto::{
     log::v1::{Reason, Refused},
     ordering::v1::command::Command,
 };
-use group_log::person::{is_like, person_of};
+use group_log::person::{is_like, is_misleading, person_of};
 use serde::{Deserialize, Serialize};
 use service_kit::{net::PeerInfo, tls::Role};
 use tonic::Extensions;
@@ -63,7 +63,7 @@ impl From<ScopeRule> for String {
 
 impl ScopeRule {
     fn covers(&self, client: &[u8]) -> bool {
-        is_like(client, &self.clients)
+        !is_misleading(client) && is_like(client, &self.clients)
     }
 }
 
@@ -146,6 +146,8 @@ mod tests {
             (b"east/bob", false, true),
             (b"ann@west.example.org", false, false),
             (b"guests", false, false),
+            (b"ann@west.example;device=phone", true, false),
+            (b"east/bob;device=phone@west.example", false, false),
             (b"\xff@west.example", true, false),
             (b"", false, false),
         ] {

@@ -4,12 +4,18 @@ use std::time::Duration;
 
 // What clients may send.
 
-/// Groups of one resident, in each shard, whose members are copied to its site.
+/// Accepted groups of one resident, in each shard, whose members are copied to its site.
 pub(crate) const SITE_GROUPS_PER_RESIDENT: usize = 2000;
+/// Unanswered invitations of all residents whose groups are considered for the copy.
+pub(crate) const SITE_INVITATIONS: usize = 100_000;
+/// People of one group who are considered for the copy.
+pub(crate) const SITE_PEOPLE_PER_GROUP: usize = 100_000;
 /// Waiting Welcomes of one device that are looked at for its site, the largest one that is copied, and the bytes of all that are.
 pub(crate) const SITE_WELCOMES_PER_DEVICE: usize = 32;
 pub(crate) const SITE_WELCOME_BYTES: usize = 256 * 1024;
 pub(crate) const SITE_WELCOMES_BYTES: usize = 16 * 1024 * 1024;
+/// The part of those bytes that one inviter can use who has no accepted group in common with a resident.
+pub(crate) const SITE_WELCOMES_BYTES_PER_STRANGER: usize = SITE_WELCOMES_BYTES / 4;
 /// A response with entries for a site is sent once it is this large.
 pub(crate) const SITE_PAGE_BYTES: usize = 16 * 1024;
 /// The least pause between two looks for changes of a site's copy, and the pause as a multiple of the time that the last look took.

@@ -121,6 +121,9 @@ fn run(command: Command) -> anyhow::Result<()> {
             );
         }
         Command::Issue { dir, role, hosts, days } => {
+            if let Role::Client(id) = &role {
+                check_person(id)?;
+            }
             let path = opened(&dir)?.issue(&role, &hosts, Lifetime::days(days))?;
             println!("{0}.pem and {0}.key", path.display());
         }
@@ -135,9 +138,19 @@ fn run(command: Command) -> anyhow::Result<()> {
             print!("{}", release.secrets(opened(&dir)?.authority(), Lifetime::days(days))?);
         }
         Command::Token { dir, client, audience, seconds } => {
+            check_person(client.as_bytes())?;
             println!("{}", opened(&dir)?.tokens().sign(&client, &audience, seconds.into())?);
         }
     }
+    Ok(())
+}
+
+/// Gateways would reject the token or certificate.
+fn check_person(id: &[u8]) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !String::from_utf8_lossy(id).contains(";device="),
+        "a person's id must not contain `;device=`: name the person, whose devices all use the same token or certificate"
+    );
     Ok(())
 }
 

@@ -50,6 +50,12 @@ pub fn person_of(id: &[u8]) -> &[u8] {
     split(id).0
 }
 
+/// Returns `true` if an id contains [`DEVICE_MARK`] but is not a valid device id. It reads like a device of another person, so no
+/// client may have it.
+pub fn is_misleading(id: &[u8]) -> bool {
+    find_mark(person_of(id)).is_some()
+}
+
 /// Returns `true` if a person id matches a pattern, in which one `*` matches any bytes.
 pub fn is_like(person: &[u8], pattern: &str) -> bool {
     match pattern.split_once('*') {
@@ -120,9 +126,11 @@ mod tests {
             "a;device=b;device=c",
         ] {
             assert_eq!((id(text).person(), id(text).device()), (id(text), None));
+            assert_eq!(is_misleading(text.as_bytes()), text.contains(DEVICE_MARK), "{text}");
         }
         let phone = id("ann").with_device("phone").unwrap();
         assert_eq!((phone.person(), phone.device()), (id("ann"), Some("phone")));
+        assert!(!is_misleading(phone.as_bytes()));
     }
 
     #[test]

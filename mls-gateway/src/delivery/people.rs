@@ -141,8 +141,7 @@ impl Delivery {
 
     pub(crate) async fn account(&self, client: &ClientId) -> Result<GetAccountResponse, GatewayError> {
         self.meter.read(client)?;
-        let account = self.directory.accounts(client, &[client.person()]).await?;
-        Ok(GetAccountResponse { devices: account.devices, blocked: account.blocked })
+        self.directory.own_account(client).await
     }
 
     /// One who has blocked the reader looks like one who is not known.

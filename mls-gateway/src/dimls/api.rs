@@ -19,6 +19,7 @@ use group_log::{
     dimls::{DgroupId, Setup},
     key_package::KeyPackage,
     limits::{MAX_COMMIT_BYTES, MAX_SEQ},
+    person::is_misleading,
 };
 use public_group::wire::Credential;
 use service_kit::shutdown::Drain;
@@ -32,6 +33,7 @@ use super::{
 };
 use crate::{
     admission::principal,
+    directory::SiteDirectory,
     error::GatewayError,
     identity::while_proven,
     limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX},
@@ -45,6 +47,7 @@ use crate::{
 pub(crate) struct DimlsApi {
     /// Nothing in a gateway that keeps no data.
     pub(crate) store: Option<Arc<DimlsStore>>,
+    pub(crate) site: Option<Arc<SiteDirectory>>,
     pub(crate) meter: Arc<Meter>,
     pub(crate) drain: Drain,
 }
@@ -155,12 +158,40 @@ impl DimlsApi {
         }
         let setup = Setup::decode(&setup)
             .map_err(|e| GatewayError::bad_field("setup", "the setup of a DGroup", e))?;
+        if setup.members().iter().any(|member| is_misleading(member.as_bytes())) {
+            return Err(GatewayError::bad_field(
+                "setup",
+                "ids of people or devices",
+                "an invalid device name",
+            ));
+        }
         if setup.number(&caller).is_none() {
             return Err(GatewayError::NotYours("only a member of a DGroup can create it"));
         }
         let id = setup.id();
         let create = move |store: &DimlsStore| store.standing(&store.create(&setup, &caller)?, &caller);
         may_use(on_disk(self.store()?, create).await?.ok_or(GatewayError::GroupNotFound)?).map(|()| id)
+    }
+
+    /// Clients enforce blocks, but a site cannot always tell them whom they have blocked. So it omits such invitations itself.
+    async fn list(&self, caller: ClientId) -> Result<Vec<Bytes>, GatewayError> {
+        let account = self.site.as_ref().and_then(|site| site.view(&caller.person()));
+        on_disk(self.store()?, move |store| {
+            let all = store.setups_of(&caller)?;
+            let Some(account) = account else { return Ok(all) };
+            let mut listed = Vec::new();
+            for bytes in all {
+                let setup = Setup::decode(&bytes).map_err(|_| StoreError::Damaged("a setup"))?;
+                let names_blocked = setup.members().iter().any(|member| account.blocks(&caller, member));
+                if !names_blocked
+                    || matches!(store.standing(&setup.id(), &caller)?, Some((Standing::Joined, _)))
+                {
+                    listed.push(bytes);
+                }
+            }
+            Ok(listed)
+        })
+        .await
     }
 
     async fn submit(&self, caller: ClientId, request: SubmitItemRequest) -> Result<u64, GatewayError> {
@@ -232,8 +263,7 @@ impl DimlsGroups for DimlsApi {
     ) -> Result<Response<ListDgroupsResponse>, Status> {
         let caller = principal(&request)?.client.clone();
         self.meter.read(&caller)?;
-        let setups = on_disk(self.store()?, move |store| store.setups_of(&caller)).await?;
-        Ok(Response::new(ListDgroupsResponse { setups }))
+        Ok(Response::new(ListDgroupsResponse { setups: self.list(caller).await? }))
     }
 
     async fn submit_item(

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use concordat_proto::{
     convert,
+    gateway::v1::GetAccountResponse,
     log::v1::AccountRecord,
     ordering::v1::{
         ChangeAccount, Command, GetKeyPackageStatusResponse, KeyPackagesUploaded, ReadAccountsResponse,
@@ -126,6 +127,16 @@ impl Directory {
             )
         };
         self.read(people, ask(true), |site| site.accounts(reader, people), ask(false)).await
+    }
+
+    /// The devices of a client's person, and the people whom it has blocked.
+    pub(crate) async fn own_account(&self, client: &ClientId) -> Result<GetAccountResponse, GatewayError> {
+        let ask = |linearizable| async move {
+            let ReadAccountsResponse { devices, blocked } =
+                self.cluster.reader.accounts(client, vec![client.person().to_bytes()], linearizable).await?;
+            Ok(GetAccountResponse { devices, blocked, blocked_is_partial: false })
+        };
+        self.read(&[client.person()], ask(true), |site| site.own_account(client), ask(false)).await
     }
 
     /// Which KeyPackages of a client are left, as `reader` may know that.

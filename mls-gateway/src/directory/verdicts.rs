@@ -8,6 +8,7 @@ use group_log::{
     membership::{
         self, Accounts, Decision, Delta, Denial, Event, KeyCheck, KeyQuery, Life, Missing, Proof, State,
     },
+    person::is_misleading,
 };
 
 use super::{Directory, SiteDirectory};
@@ -54,6 +55,10 @@ impl Accounts for Known<'_> {
     }
 
     fn check(&self, query: &KeyQuery) -> KeyCheck {
+        // Nobody can sign in under such a name, and the directory takes any key for a person without an account.
+        if is_misleading(query.client.as_bytes()) {
+            return KeyCheck::Blocked;
+        }
         if self.reach == Reach::Ask {
             return self.answers.get(query).copied().unwrap_or(KeyCheck::NotAsked);
         }

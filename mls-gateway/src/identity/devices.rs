@@ -16,7 +16,7 @@ use futures::{FutureExt, future::BoxFuture};
 use group_log::{
     ClientId,
     account::{Denied, Digest, Presented, Restriction, digest},
-    person::person_of,
+    person::{DEVICE_MARK, is_misleading, person_of},
 };
 use http::HeaderMap;
 use parking_lot::RwLock;
@@ -225,9 +225,10 @@ impl Authenticator for Devices {
             GatewayError::Unauthenticated(format!("the device was rejected: {why}"))
         };
         // Where people choose what their tokens say, one could otherwise pass for another's device.
-        if principal.expires_at.is_some() && principal.client.device().is_some() {
+        let names_device = principal.expires_at.is_some() && principal.client.device().is_some();
+        if names_device || is_misleading(principal.client.as_bytes()) {
             return Err(refuse(&format_args!(
-                "a token or certificate names a person, not a device; specify the device in `{DEVICE_KEY}`"
+                "a token or certificate names a person, whose id must not contain `{DEVICE_MARK}`; specify the device in `{DEVICE_KEY}`"
             )));
         }
         let mut secret = None;

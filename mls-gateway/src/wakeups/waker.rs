@@ -12,7 +12,7 @@ use concordat_proto::ordering::v1::{
     command::Command as Kind,
 };
 use futures::{StreamExt, stream};
-use group_log::{ClientId, GroupId, fork::Mode};
+use group_log::{ClientId, GroupId, fork::Mode, membership::refuted_clients};
 use lru::LruCache;
 use service_kit::{clock::ticker, tls::TlsError};
 use tokio::{
@@ -152,9 +152,12 @@ impl Waker {
     async fn members_but(&self, group: GroupId, author: Option<ClientId>) -> Vec<Bytes> {
         match self.delivery.members(&group).await {
             Ok(members) => {
+                let stamps = self.delivery.copy(&group).and_then(|copy| copy.rows.stamps().ok());
                 self.wakeups.agenda.lock().looked_at(group, members.len(), Instant::now());
+                let refuted = refuted_clients(stamps.iter().flat_map(|stamps| stamps.0.values()));
                 let others = members
                     .iter()
+                    .filter(|member| !refuted.contains(member))
                     .filter(|member| Some(member.person()) != author.as_ref().map(ClientId::person));
                 others.map(ClientId::to_bytes).collect()
             }

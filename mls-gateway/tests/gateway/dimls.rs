@@ -109,3 +109,18 @@ async fn the_log_refuses_kind_dimls_and_names_the_right_call() {
     let error = calls(&gateway).create_dgroup(by("ann", CreateDgroupRequest { setup })).await.unwrap_err();
     assert!(error.message().contains("--data-dir"), "{error}");
 }
+
+#[tokio::test]
+async fn a_setup_has_no_name_that_only_reads_like_a_device() {
+    let (cluster, disk) = (FakeCluster::start(1).await, tempfile::tempdir().unwrap());
+    let gateway = gateway_with(&cluster.addresses(), |parts| {
+        parts.dimls = Some(DimlsParts::new(disk.path().join("dimls")))
+    })
+    .await;
+    for (other, is_valid) in [("bob;device=phone", true), ("bob;device=phone@aurora", false)] {
+        let members = ["ann", other].map(|name| ClientId::new(name).unwrap());
+        let setup = Setup::new([9; 16], members, [1], 32).unwrap().encode().into();
+        let created = calls(&gateway).create_dgroup(by("ann", CreateDgroupRequest { setup })).await;
+        assert_eq!(created.is_ok(), is_valid, "{created:?}");
+    }
+}

@@ -130,6 +130,25 @@ async fn the_token_of_a_revoked_device_opens_no_other_device() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_only_reads_like_a_device_neither_signs_in_nor_gets_a_leaf() {
+    let cluster = RealCluster::start().await;
+    let gateway = gateway(&cluster.addresses()).await;
+    let (mal, mut member) = (Device::new("mal"), Member::new("mal"));
+    mal.calls(&gateway).create_group(create_request(member.create(&GROUP))).await.unwrap();
+    for id in ["ann;device=phone@aurora", "ann;device=", ";device=phone", "ann;device=a;device=b"] {
+        let refused = Device::new(id).listed(&gateway).await.unwrap_err();
+        assert!(!is_revoked(&refused) && refused.message().contains("names a person"), "{id}");
+    }
+    let id = "ann;device=phone@aurora";
+    let add = member.commit(&[(id, Member::new(id).key_package(false))], &[]);
+    assert_refused(
+        &mal.calls(&gateway).submit(add).await.unwrap_err(),
+        Code::PermissionDenied,
+        "PERMISSION_DENIED",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn beyond_the_limit_a_new_device_takes_the_place_of_the_one_that_was_silent_longest() {
     let cluster = RealCluster::start().await;
     let gateway = gateway(&cluster.addresses()).await;

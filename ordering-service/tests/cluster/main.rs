@@ -13,6 +13,7 @@ mod operating;
 mod reads;
 mod retention;
 mod services;
+mod site_copy;
 mod stopping;
 mod submit;
 mod subscribe;

@@ -117,23 +117,51 @@ impl fmt::Debug for DeviceProof {
     }
 }
 
-/// The lifetime of a KeyPackage, unless a policy says otherwise.
-pub(crate) const KEY_PACKAGE_LIFETIME: Duration = Duration::from_secs(2 * READING_MARGIN.as_secs());
+/// The lifetime of a KeyPackage, unless a policy says otherwise. It can be added for 90 days, and a member can read that Add after the
+/// longest lease and another 90 days.
+pub(crate) const KEY_PACKAGE_LIFETIME: Duration =
+    Duration::from_secs(2 * READING_MARGIN.as_secs() + LONGEST_LEASE.as_secs());
 
-/// OpenMLS checks an Add's lifetime against the clock of each member that reads it. So this much of it has to be left when the Add is made:
-/// the longest that a site may be away by default.
+/// OpenMLS checks an Add's lifetime against the clock of each member that reads it. So this much of it has to be left when the Add is made.
 const READING_MARGIN: Duration = Duration::from_secs(90 * 86_400);
 
+/// The longest that a site can be cut off. Meanwhile neither side gets new KeyPackages from the other, or reads its Adds.
+const LONGEST_LEASE: Duration = Duration::from_secs(365 * 86_400);
+
 /// For how much of its lifetime a KeyPackage is used. A short one, as older clients and other libraries make them, has no room for the margin.
-pub(crate) fn usable_part(lifetime: Duration) -> Duration {
-    if lifetime >= KEY_PACKAGE_LIFETIME { lifetime - READING_MARGIN } else { lifetime }
+fn usable_part(lifetime: Duration) -> Duration {
+    if lifetime >= 2 * READING_MARGIN { lifetime - READING_MARGIN } else { lifetime }
+}
+
+/// The part of that in which a KeyPackage also outlasts every lease, if its lifetime has room for one.
+pub(crate) fn fresh_part(lifetime: Duration) -> Duration {
+    usable_part(lifetime) - if lifetime >= KEY_PACKAGE_LIFETIME { LONGEST_LEASE } else { Duration::ZERO }
+}
+
+fn length(lifetime: &Lifetime) -> Duration {
+    Duration::from_secs(lifetime.not_after().saturating_sub(lifetime.not_before()))
+}
+
+fn is_past(part: fn(Duration) -> Duration, lifetime: &Lifetime, now_ms: u64) -> bool {
+    let part = part(length(lifetime));
+    part < length(lifetime) && now_ms / 1000 > lifetime.not_before().saturating_add(part.as_secs())
 }
 
 /// Whether a KeyPackage is too near its end to be added now.
 pub(crate) fn is_too_old(lifetime: &Lifetime, now_ms: u64) -> bool {
-    let length = Duration::from_secs(lifetime.not_after().saturating_sub(lifetime.not_before()));
-    usable_part(length) < length
-        && now_ms / 1000 > lifetime.not_before().saturating_add(usable_part(length).as_secs())
+    is_past(usable_part, lifetime, now_ms)
+}
+
+/// Whether a KeyPackage's device has been out of use for long, or on the other side of a site's outage.
+pub(crate) fn is_stale(lifetime: &Lifetime, now_ms: u64) -> bool {
+    is_past(fresh_part, lifetime, now_ms)
+}
+
+/// Until when the private keys of a KeyPackage are kept, in seconds since 1970. An invitation may wait for as long again as its
+/// KeyPackage could be used, up to the reading margin.
+pub(crate) fn kept_until(lifetime: &Lifetime) -> u64 {
+    let usable = usable_part(length(lifetime)).as_secs();
+    lifetime.not_before().saturating_add(usable).saturating_add(usable.min(READING_MARGIN.as_secs()))
 }
 
 /// How far the clocks of others may be behind.
@@ -168,4 +196,16 @@ pub(crate) fn capabilities_with(ciphersuite: Ciphersuite, extension: Option<Exte
 /// The client id in a credential. Credentials of other types show their raw content.
 pub(crate) fn client_id_of(credential: &Credential) -> &[u8] {
     credential.serialized_content()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_keys_are_kept_for_as_long_as_an_invitation_can_be_read() {
+        for (days, kept_days) in [(10, 20), (180, 180), (545, 545)] {
+            assert_eq!(kept_until(&Lifetime::init(0, days * 86_400)), kept_days * 86_400);
+        }
+    }
 }

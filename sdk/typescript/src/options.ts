@@ -24,7 +24,7 @@ export interface ClientOptions {
   readonly patienceMs?: number
   /** How many KeyPackages the service keeps. Each invitation uses one. Default: 20. */
   readonly keyPackages?: number
-  /** The lifetime of KeyPackages, in milliseconds. They are renewed when a third is left. Default and maximum: 180 days, of which the last 90 are for members who read the addition late. On ts-mls: 84 days. */
+  /** The lifetime of KeyPackages, in milliseconds. They are renewed when a third is left, or earlier. Default and maximum: 545 days, which outlast the longest outage of a site. On ts-mls: 84 days. */
   readonly keyLifetimeMs?: number
   /** How many messages are kept of each group. The oldest are deleted. Default: 10 000. */
   readonly keptMessages?: number

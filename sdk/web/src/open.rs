@@ -42,7 +42,7 @@ impl Open {
         let mut keys = KeyPolicy::default();
         if let Some(lifetime) = given.key_lifetime_ms.map(Duration::from_millis) {
             keys.key_package_lifetime = keys.key_package_lifetime.min(lifetime);
-            keys.renew_after = keys.key_package_lifetime * 2 / 3;
+            keys.renew_after = (keys.key_package_lifetime * 2 / 3).min(4 * keys.renew_after);
         }
         // Opening the client erases what has expired.
         let (erasures, host) = (store.erasures()?, Arc::new(ThroughHost));

@@ -48,6 +48,12 @@ pub fn digest(id: &[u8]) -> Digest {
     key_digest(id, &[])
 }
 
+/// Returns a hash by which a site recognizes that `owner` has blocked the owner of the client `other`, without storing that name.
+pub fn block_hash(owner: &ClientId, other: &ClientId) -> u64 {
+    let hash = key_digest(person_of(owner.as_bytes()), &[b"blocks ", person_of(other.as_bytes())].concat());
+    (u128::from_be_bytes(hash) >> 64) as u64
+}
+
 fn key_digest(client: &[u8], key: &[u8]) -> Digest {
     let mut hash = Context::new(&SHA256);
     for part in [b"concordat device v1", &(client.len() as u64).to_be_bytes()[..], client, key] {

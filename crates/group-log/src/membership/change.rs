@@ -31,6 +31,18 @@ pub struct Stamped {
     pub stamp: Stamp,
 }
 
+/// Returns the clients whose leaves are all [unproven](Mark::Unproven), for example because they have blocked the inviter. A branch
+/// cannot be refused, so such a leaf is in the tree until a member removes it, but nothing of the group may reach its owner.
+pub fn refuted_clients<'a>(leaves: impl IntoIterator<Item = &'a Stamped>) -> BTreeSet<&'a ClientId> {
+    let (refuted, others): (Vec<_>, Vec<_>) =
+        leaves.into_iter().partition(|leaf| leaf.stamp.mark == Some(Mark::Unproven));
+    let mut clients: BTreeSet<_> = refuted.into_iter().map(|leaf| &leaf.client).collect();
+    for leaf in others {
+        clients.remove(&leaf.client);
+    }
+    clients
+}
+
 /// Why a person is no longer a participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]

@@ -24,7 +24,7 @@ mod unverified;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::{
-    change::{Change, Delta, Departure, Stamped, Stamps},
+    change::{Change, Delta, Departure, Stamped, Stamps, refuted_clients},
     denial::Denial,
     event::{
         Act, Claim, Create, Effect, Event, Evidence, Extensions, Handshake, NewLeaf, Origin, Proposal,

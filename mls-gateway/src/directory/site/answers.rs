@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use concordat_proto::{
+    gateway::v1::GetAccountResponse,
     log::v1::{Device, InboxCursor, KeyPackage, KeyPackageInfo, PendingWelcome},
     ordering::v1::{GetKeyPackageStatusResponse, ReadAccountsResponse},
 };
@@ -33,7 +34,7 @@ impl SiteDirectory {
     /// The same for another person, who must not be able to tell a block from not being known.
     fn view_for(&self, reader: &ClientId, person: &ClientId) -> Option<View> {
         let view = self.view(person).or_else(|| (*person == reader.person()).then(View::default));
-        view.filter(|view| !view.account.blocks(reader.as_bytes()))
+        view.filter(|view| !view.blocks(person, reader))
     }
 
     pub(in crate::directory) fn lists(&self, device: &Presented) -> bool {
@@ -55,6 +56,18 @@ impl SiteDirectory {
             }
         }
         Some(answer)
+    }
+
+    /// A client's own account. The copy names all blocks only of those who were residents while the line was up.
+    pub(in crate::directory) fn own_account(&self, client: &ClientId) -> Option<GetAccountResponse> {
+        let person = client.person();
+        let blocked_is_partial = {
+            let state = self.state.lock();
+            let entry = state.person(&person).and_then(|known| known.entry.as_ref());
+            entry.is_none_or(|entry| !entry.hashed_blocks.is_empty())
+        };
+        let ReadAccountsResponse { devices, blocked } = self.accounts(client, &[person])?;
+        Some(GetAccountResponse { devices, blocked, blocked_is_partial })
     }
 
     pub(in crate::directory) fn own_key_packages(&self, owner: &ClientId) -> GetKeyPackageStatusResponse {
@@ -96,7 +109,7 @@ impl SiteDirectory {
     /// The copy has no one-time KeyPackages, so it refutes a key only where that decides between two devices under one name.
     pub(in crate::directory) fn check(&self, KeyQuery { client, key, adder }: &KeyQuery) -> Option<KeyCheck> {
         let view = self.view(&client.person())?;
-        if view.account.blocks(adder.as_bytes()) {
+        if view.blocks(client, adder) {
             return Some(KeyCheck::Blocked);
         }
         let last_resorts = view.last_resorts(client);

@@ -13,7 +13,7 @@ use concordat_proto::{
 };
 use group_log::{
     ClientId,
-    account::{self, Account, Conflict, Offline, Presented},
+    account::{self, Account, Conflict, Offline, Presented, block_hash},
     limits::MAX_SITE_LAST_RESORT_BYTES,
 };
 use prost::Message;
@@ -62,6 +62,8 @@ pub(crate) struct View {
     pub account: Account,
     /// By client id.
     pub key_packages: BTreeMap<Bytes, DeviceKeyPackages>,
+    /// The blocks that `account` omits.
+    hashed_blocks: BTreeSet<u64>,
 }
 
 impl Person {
@@ -155,6 +157,7 @@ impl Person {
         if let Some(entry) = &self.entry {
             view.account = Account::decode(&entry.account).unwrap_or_default();
             view.key_packages = entry.devices.iter().map(|of| (of.client_id.clone(), of.clone())).collect();
+            view.hashed_blocks = entry.hashed_blocks.iter().copied().collect();
         }
         view.account.start_generations();
         for (wire, offline) in self.changes() {
@@ -312,6 +315,12 @@ impl View {
                 .insert(client_id.clone(), DeviceKeyPackages { client_id, last_resorts, one_time_left });
         }
         Ok(())
+    }
+
+    /// Whether `owner`, whose account this is, has blocked the owner of the client `other`.
+    pub(crate) fn blocks(&self, owner: &ClientId, other: &ClientId) -> bool {
+        self.account.blocks(other.as_bytes())
+            || (!self.hashed_blocks.is_empty() && self.hashed_blocks.contains(&block_hash(owner, other)))
     }
 
     /// The KeyPackages of last resort of a device, the newest last.

@@ -162,7 +162,7 @@ impl SiteDirectory {
         let summary = fingerprints(&state).fold(0_u64, |sum, (_, fingerprint)| sum.wrapping_add(fingerprint));
         let reported = state.pending().filter(|known| !known.sent.is_empty());
         state.requests.people = reported.map(|known| (known.person.id.clone(), true)).collect();
-        WatchDirectoryRequest { add, summary, ..Default::default() }
+        WatchDirectoryRequest { add, summary, keeps_hashed_blocks: true, ..Default::default() }
     }
 
     fn next_request(&self) -> WatchDirectoryRequest {

@@ -3,7 +3,9 @@
 //! The node remembers what the site has, compares that with its own replicas whenever they have changed, and sends the difference. So
 //! an idle line carries nothing, and no state is replicated for a site.
 
+mod contacts;
 mod scan;
+mod shares;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -29,7 +31,7 @@ use tokio::{
 };
 use tonic::{Status, Streaming};
 
-use self::scan::Item;
+use self::scan::{Item, Site};
 use super::read::directory;
 use crate::{
     client_scope::ClientScope,
@@ -45,8 +47,7 @@ const KNOWN_BYTES: usize = 24;
 
 struct Watch {
     node: Arc<Node>,
-    scope: ClientScope,
-    residents: Arc<BTreeSet<ClientId>>,
+    site: Arc<Site>,
     /// The fingerprints of what the site has.
     known: HashMap<Digest, u64>,
     responses: mpsc::Sender<Result<WatchDirectoryResponse, Status>>,
@@ -61,8 +62,8 @@ pub(super) fn serve(
         return Err(Status::resource_exhausted("this node has too many streams: use another one"));
     }
     let (responses, sent) = mpsc::channel(1);
-    let (residents, known) = Default::default();
-    let mut watch = Watch { node: node.clone(), scope, residents, known, responses: responses.clone() };
+    let site = Arc::new(Site { scope, residents: BTreeSet::new(), keeps_hashed_blocks: false });
+    let mut watch = Watch { node: node.clone(), site, known: HashMap::new(), responses: responses.clone() };
     tokio::spawn(async move {
         tokio::select! {
             ended = watch.run(requests) => if let Err(status) = ended {
@@ -80,6 +81,7 @@ pub(super) fn serve(
 impl Watch {
     async fn run(&mut self, mut requests: Streaming<WatchDirectoryRequest>) -> Result<(), Status> {
         let Some(first) = requests.message().await? else { return Ok(()) };
+        Arc::make_mut(&mut self.site).keeps_hashed_blocks = first.keeps_hashed_blocks;
         self.change_residents(&first)?;
         // A replica that lags would take the copy back in time.
         for shard in self.node.shards()?.iter() {
@@ -137,11 +139,11 @@ impl Watch {
             let id = convert::client_id("add", Bytes::copy_from_slice(id));
             id.map(|id| id.person()).map_err(|error| Refused::from(&error))
         };
-        let (residents, mut added) = (Arc::make_mut(&mut self.residents), Vec::new());
+        let (Site { scope, residents, .. }, mut added) = (Arc::make_mut(&mut self.site), Vec::new());
         for id in &request.remove {
             residents.remove(&person(id)?);
         }
-        for id in request.add.iter().filter(|id| self.scope.check(id).is_ok()) {
+        for id in request.add.iter().filter(|id| scope.check(id).is_ok()) {
             let person = person(id)?;
             residents.insert(person.clone());
             added.push(person);
@@ -159,8 +161,13 @@ impl Watch {
     }
 
     async fn scan(&self) -> Result<Vec<(Digest, u64, Item)>, ApiError> {
-        let (node, residents) = (self.node.clone(), self.residents.clone());
-        blocking(move || scan::wanted(&node, &residents)).await
+        let (node, site) = (self.node.clone(), self.site.clone());
+        blocking(move || {
+            let (directory, data) = (node.readable_directory()?, node.readable_data()?);
+            let data: Vec<_> = data.iter().map(|shard| shard.reader()).collect();
+            Ok(scan::wanted(directory.reader(), &data, &site)?)
+        })
+        .await
     }
 
     async fn send_changes(&mut self, wanted: Vec<(Digest, u64, Item)>) -> Result<(), Status> {
@@ -185,9 +192,9 @@ impl Watch {
     async fn send_items(&mut self, items: Vec<Item>, number: u64) -> Result<(), Status> {
         let mut items = items.into_iter();
         loop {
-            let (node, residents, index) = (self.node.clone(), self.residents.clone(), self.applied()?[0]);
+            let (node, site, index) = (self.node.clone(), self.site.clone(), self.applied()?[0]);
             let mut page;
-            (page, items) = blocking(move || Ok((next_page(&node, &residents, &mut items)?, items))).await?;
+            (page, items) = blocking(move || Ok((next_page(&node, &site, &mut items)?, items))).await?;
             self.known.extend(page.entries.iter().map(|entry| (digest(&entry.person), entry.fingerprint)));
             self.known.retain(|id, _| !page.dropped.iter().any(|dropped| dropped[..] == id[..]));
             let is_last = items.len() == 0;
@@ -208,13 +215,13 @@ impl Watch {
 
 fn next_page(
     node: &Node,
-    residents: &BTreeSet<ClientId>,
+    site: &Site,
     items: &mut impl Iterator<Item = Item>,
 ) -> Result<WatchDirectoryResponse, ApiError> {
     let (directory, mut page) = (node.readable_directory()?.reader(), WatchDirectoryResponse::default());
     while page.encoded_len() < limits::SITE_PAGE_BYTES {
         match items.next() {
-            Some(Item::Entry(person)) => match scan::entry(directory, &person, residents)? {
+            Some(Item::Entry(person)) => match scan::entry(directory, &person, site)? {
                 Some(entry) => page.entries.push(entry),
                 None => page.dropped.push(digest(person.as_bytes()).to_vec().into()),
             },

@@ -4,24 +4,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use concordat_proto::{
-    log::v1::{GroupKind, Participation},
+    log::v1::GroupKind,
     ordering::v1::{CopiedWelcome, DeviceKeyPackages, DirectoryEntry},
 };
 use group_log::{
     ClientId,
-    account::{Digest, digest},
+    account::{Digest, block_hash, digest},
     limits::{MAX_SITE_LAST_RESORT_BYTES, MAX_SITE_PEOPLE, MAX_SITE_WELCOMES},
 };
 use prost::Message;
 
+use super::{contacts, shares::Shares};
 use crate::{
-    api::read::read_inbox,
-    error::ApiError,
+    client_scope::ClientScope,
     limits,
-    node::Node,
-    raft::shard::SharedShard,
     storage::{ShardReader, StorageError},
 };
+
+/// The site that a copy is for.
+#[derive(Clone)]
+pub(super) struct Site {
+    pub scope: ClientScope,
+    pub residents: BTreeSet<ClientId>,
+    /// An older site would drop the hashes but keep the entry's fingerprint, and so would not get them after its upgrade.
+    pub keeps_hashed_blocks: bool,
+}
 
 /// One thing in the copy. An entry is read again when it is sent, so that a scan holds few bytes for each person.
 #[derive(Clone)]
@@ -32,52 +39,50 @@ pub(super) enum Item {
 
 /// Everything in the copy with its id and its fingerprint, residents first.
 pub(super) fn wanted(
-    node: &Node,
-    residents: &BTreeSet<ClientId>,
-) -> Result<Vec<(Digest, u64, Item)>, ApiError> {
-    let (directory, data) = (node.readable_directory()?, node.readable_data()?);
-    let (mut items, mut room) = (Vec::new(), (MAX_SITE_WELCOMES, limits::SITE_WELCOMES_BYTES));
-    for person in residents.iter().chain(&fellows(&data, residents)?) {
-        let Some(entry) = entry(directory.reader(), person, residents)? else { continue };
-        items.push((digest(person.as_bytes()), entry.fingerprint, Item::Entry(person.clone())));
-        for device in entry.devices.iter().filter(|_| residents.contains(person)) {
-            items.extend(welcomes(&data, &device.client_id, &mut room)?);
+    directory: &ShardReader,
+    data: &[&ShardReader],
+    site: &Site,
+) -> Result<Vec<(Digest, u64, Item)>, StorageError> {
+    let contacts = contacts::of(data, &site.residents)?;
+    let accepted: BTreeSet<_> =
+        site.residents.iter().chain(&contacts.accepted).map(ClientId::as_bytes).collect();
+    let (mut items, mut devices, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for person in site.residents.iter().chain(&contacts.accepted).chain(&contacts.invited) {
+        if items.len() >= MAX_SITE_PEOPLE {
+            break;
+        }
+        if !seen.insert(person) {
+            continue;
+        }
+        let Some(entry) = entry(directory, person, site)? else { continue };
+        // An inviter can make up any number of names.
+        if !entry.devices.is_empty() || entry.restriction > 0 || accepted.contains(person.as_bytes()) {
+            items.push((digest(person.as_bytes()), entry.fingerprint, Item::Entry(person.clone())));
+        }
+        if site.residents.contains(person) {
+            devices.extend(entry.devices.into_iter().map(|device| device.client_id));
         }
     }
+    items.extend(welcomes(data, &devices, &accepted)?);
     Ok(items)
-}
-
-/// The other people in the groups of the residents.
-fn fellows(data: &[SharedShard], residents: &BTreeSet<ClientId>) -> Result<BTreeSet<ClientId>, StorageError> {
-    let (mut people, room) = (BTreeSet::new(), MAX_SITE_PEOPLE.saturating_sub(residents.len()));
-    for reader in data.iter().map(|shard| shard.reader()) {
-        let mut groups = BTreeSet::new();
-        for resident in residents {
-            let own = reader.own_groups(resident.as_bytes(), None, limits::SITE_GROUPS_PER_RESIDENT)?;
-            let joined = own.into_iter().filter(|group| group.participation() == Participation::Member);
-            groups.extend(joined.map(|group| group.group_id));
-        }
-        for group in groups {
-            for person in reader.participants(&group, MAX_SITE_PEOPLE)? {
-                if people.len() >= room {
-                    return Ok(people);
-                }
-                people.extend(Some(person).filter(|person| !residents.contains(person)));
-            }
-        }
-    }
-    Ok(people)
 }
 
 /// The entry of a person; `None` if its account was deleted.
 pub(super) fn entry(
     directory: &ShardReader,
     person: &ClientId,
-    residents: &BTreeSet<ClientId>,
+    site: &Site,
 ) -> Result<Option<DirectoryEntry>, StorageError> {
     let ((restriction, account), is_resident) =
-        (directory.numbered_account(person)?, residents.contains(person));
-    let account = account.for_site(|blocked| is_resident || residents.contains(blocked));
+        (directory.numbered_account(person)?, site.residents.contains(person));
+    let is_named = |blocked: &ClientId| is_resident || site.residents.contains(blocked);
+    // Either of the two may first call the site while it is cut off.
+    let may_call =
+        |person: &ClientId| site.keeps_hashed_blocks && site.scope.check(person.as_bytes()).is_ok();
+    let hashed = account.blocked().iter().filter(|of| !is_named(of) && (may_call(person) || may_call(of)));
+    // Sorted by hash, since the order of the names would tell something about them.
+    let hashed_blocks: BTreeSet<_> = hashed.map(|blocked| block_hash(person, blocked)).collect();
+    let account = account.for_site(is_named);
     if account.is_erased() {
         return Ok(None);
     }
@@ -85,6 +90,7 @@ pub(super) fn entry(
         person: person.to_bytes(),
         account: account.encode().into(),
         restriction,
+        hashed_blocks: hashed_blocks.into_iter().collect(),
         ..DirectoryEntry::default()
     };
     for client in account.devices().iter().map(|device| &device.client) {
@@ -100,26 +106,54 @@ pub(super) fn entry(
     Ok(Some(entry))
 }
 
-/// The Welcomes to DeMLS groups that wait for a device. `room` is how many more fit into the copy, and how many bytes.
+/// The Welcomes to DeMLS groups that wait for these devices. Those from `contacts` come first, and inviters take turns.
 fn welcomes(
-    data: &[SharedShard],
-    client: &Bytes,
-    room: &mut (usize, usize),
-) -> Result<Vec<(Digest, u64, Item)>, ApiError> {
-    let mut items = Vec::new();
-    for welcome in read_inbox(data, client, &BTreeMap::new(), limits::SITE_WELCOMES_PER_DEVICE)?.welcomes {
-        let bytes = welcome.encoded_len();
-        if welcome.kind() == GroupKind::Demls && room.0 > 0 && bytes <= room.1.min(limits::SITE_WELCOME_BYTES)
+    data: &[&ShardReader],
+    devices: &[Bytes],
+    contacts: &BTreeSet<&[u8]>,
+) -> Result<Vec<(Digest, u64, Item)>, StorageError> {
+    let rank = |inviter: &Bytes| usize::from(!contacts.contains(&inviter[..]));
+    let mut all = [(); 2].map(|()| Shares::new(MAX_SITE_WELCOMES));
+    for client in devices {
+        let mut own = [(); 2].map(|()| Shares::new(limits::SITE_WELCOMES_PER_DEVICE));
+        for (shard, reader) in data.iter().enumerate() {
+            for (position, inviter) in reader.demls_inviters(client)? {
+                own[rank(&inviter)].offer(&inviter, (shard, position, inviter.clone()));
+            }
+        }
+        for (shard, position, inviter) in
+            own.into_iter().flat_map(Shares::select).take(limits::SITE_WELCOMES_PER_DEVICE)
         {
-            *room = (room.0 - 1, room.1 - bytes);
-            // Too long for a person's id, so it is no entry's.
-            let id = digest(&[&[0; 128][..], &welcome.state_id, client].concat());
-            let copied =
-                CopiedWelcome { id: id.to_vec().into(), client_id: client.clone(), welcome: Some(welcome) };
-            items.push((id, fingerprint(&id), Item::Welcome(Box::new(copied))));
+            all[rank(&inviter)].offer(&inviter, (client, shard, position, inviter.clone()));
         }
     }
-    Ok(items)
+    let (mut items, mut room, mut spent) = (BTreeMap::new(), limits::SITE_WELCOMES_BYTES, BTreeMap::new());
+    for (client, shard, position, inviter) in all.into_iter().flat_map(Shares::select).take(MAX_SITE_WELCOMES)
+    {
+        let spent: &mut usize = spent.entry(inviter.clone()).or_default();
+        if *spent >= limits::SITE_WELCOMES_BYTES_PER_STRANGER && !contacts.contains(&inviter[..]) {
+            continue;
+        }
+        for welcome in data[shard].inbox(client, position.saturating_sub(1), 1)? {
+            let bytes = welcome.encoded_len();
+            *spent += bytes;
+            if welcome.kind() == GroupKind::Demls
+                && items.len() < MAX_SITE_WELCOMES
+                && bytes <= room.min(limits::SITE_WELCOME_BYTES)
+            {
+                room -= bytes;
+                // Too long for a person's id, so it is no entry's.
+                let id = digest(&[&[0; 128][..], &welcome.state_id, client].concat());
+                let copied = CopiedWelcome {
+                    id: id.to_vec().into(),
+                    client_id: client.clone(),
+                    welcome: Some(welcome),
+                };
+                items.insert(id, Box::new(copied));
+            }
+        }
+    }
+    Ok(items.into_iter().map(|(id, copied)| (id, fingerprint(&id), Item::Welcome(copied))).collect())
 }
 
 fn fingerprint(hash: &Digest) -> u64 {

@@ -33,7 +33,7 @@ use super::{
     place::{PayloadRef, ReportedAt},
 };
 use crate::{
-    feature_level::{MEMBERSHIP, PERMITTED_REMOVALS, SITES},
+    feature_level::{MEMBERSHIP, PERMITTED_REMOVALS, REFUTED_INVITATIONS, SITES},
     storage::error::StorageError,
 };
 
@@ -159,6 +159,12 @@ fn store(
             let submitted = matches!(payload, Payload::Submission).then_some(&membership);
             if let Some(of) = own.as_ref().or(submitted) {
                 participants::depart(batch, group, of, origin)?;
+            }
+            if let Some(own) = own
+                && batch.rules()? >= REFUTED_INVITATIONS
+            {
+                let refuted = membership::refuted_clients(own.entered.values());
+                change.welcomes.retain(|note| !refuted.contains(&note.client_id));
             }
         }
         let place = match payload {

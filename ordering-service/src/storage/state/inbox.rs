@@ -11,16 +11,17 @@ use concordat_proto::{
     log::v1::Refused,
     ordering::v1::{AckWelcomes, WelcomesAcked, outcome::Outcome},
 };
-use group_log::{ClientId, person::person_of};
+use group_log::{ClientId, GroupKind, person::person_of};
 
 use super::{
     batch::Batch,
     keys::{RowKey, trailing_number},
+    reader::{ShardReader, get_as},
     rows::{InboxRow, WelcomeRow},
 };
 use crate::{
     feature_level::{INBOX_START, ROSTERS},
-    storage::{error::StorageError, limits::INBOX_WELCOMES_PER_CLIENT},
+    storage::{error::StorageError, limits::INBOX_WELCOMES_PER_CLIENT, wire::DecodeError},
 };
 
 /// Welcomes that a full inbox drops at once, so that it is not read through for each one that comes.
@@ -153,4 +154,29 @@ fn remove(
 
 fn inbox(batch: &Batch<'_>, client: &[u8]) -> Result<InboxRow, StorageError> {
     Ok(batch.get_as(&RowKey::Inbox { client }, "an inbox", InboxRow::decode)?.unwrap_or_default())
+}
+
+impl ShardReader {
+    /// The positions of the Welcomes to DeMLS groups that wait for a client, each with the inviting person if that is known. Reads no
+    /// payload.
+    pub(crate) fn demls_inviters(&self, client: &[u8]) -> Result<Vec<(u64, Bytes)>, StorageError> {
+        self.read(|rows| {
+            let mut found = Vec::new();
+            let inbox = get_as(rows, &RowKey::Inbox { client }, InboxRow::decode)?;
+            let Some(inbox) = inbox.filter(|inbox| inbox.waiting > 0) else { return Ok(found) };
+            let [start, end] = [inbox.after.saturating_add(1), u64::MAX]
+                .map(|position| RowKey::Welcome { client, position }.encode());
+            rows.scan(&start, end, INBOX_WELCOMES_PER_CLIENT as usize, |key, value| {
+                let bad = |error: DecodeError| rows.bad_row("a waiting Welcome", error);
+                let position = trailing_number(key).map_err(bad)?;
+                let welcomes = WelcomeRow::decode_all(Bytes::copy_from_slice(value)).map_err(bad)?;
+                if welcomes.iter().any(|welcome| welcome.kind == GroupKind::Demls) {
+                    let inviter = rows.get(&RowKey::Inviter { client, position }.encode())?;
+                    found.push((position, inviter.map_or(Bytes::new(), |row| Bytes::copy_from_slice(&row))));
+                }
+                Ok(true)
+            })?;
+            Ok(found)
+        })
+    }
 }

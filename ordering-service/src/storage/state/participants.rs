@@ -165,17 +165,22 @@ impl ShardReader {
     }
 
     /// The people who are in a group now, at most `max`.
-    pub(crate) fn participants(&self, group: &[u8], max: usize) -> Result<Vec<ClientId>, StorageError> {
+    pub(crate) fn participants(
+        &self,
+        group: &[u8],
+        max: usize,
+    ) -> Result<Vec<(ClientId, Participant)>, StorageError> {
         self.read(|rows| {
             let [start, end] = [&[][..], &LAST_CLIENT].map(|client| RowKey::Party { group, client }.encode());
             let mut people = Vec::new();
             rows.scan(&start, end, usize::MAX, |key, _| {
                 let bad = |error: &dyn std::fmt::Display| rows.bad_row("a participant", error);
                 let person = trailing_name(key, 2 + group.len()).map_err(|error| bad(&error))?;
-                if let Some(row) = rows.get(&RowKey::Participant { person: &person, group }.encode())?
-                    && Participant::decode(&row).map_err(|error| bad(&error))?.departure.is_none()
-                {
-                    people.push(ClientId::new(person).map_err(|error| bad(&error))?);
+                if let Some(row) = rows.get(&RowKey::Participant { person: &person, group }.encode())? {
+                    let stay = Participant::decode(&row).map_err(|error| bad(&error))?;
+                    if stay.departure.is_none() {
+                        people.push((ClientId::new(person).map_err(|error| bad(&error))?, stay));
+                    }
                 }
                 Ok(people.len() < max)
             })?;

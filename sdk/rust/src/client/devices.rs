@@ -103,7 +103,13 @@ impl Client {
 
     /// Reads the account, and keeps its list of blocked people.
     pub(super) async fn account(&self) -> Result<GetAccountResponse, Error> {
-        let read = self.retry(|| self.transport().get_account(GetAccountRequest {})).await?;
+        let mut read = self.retry(|| self.transport().get_account(GetAccountRequest {})).await?;
+        if read.blocked_is_partial {
+            let known = self.with_store(|store| account::blocked(store.db()))?;
+            read.blocked.extend(known.into_iter().map(Into::into));
+            read.blocked.sort();
+            read.blocked.dedup();
+        }
         let blocked = read.blocked.iter().map(|person| &person[..]);
         self.with_store(|store| store.transaction(|db| account::replace_blocked(db, blocked)))?;
         Ok(read)

@@ -6,7 +6,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -28,7 +27,7 @@ use super::{Client, prepare::named};
 use crate::{
     error::Error,
     group::MemberId,
-    identity::{FETCHES_TREES, capabilities_with, lifetime, usable_part},
+    identity::{FETCHES_TREES, capabilities_with, kept_until, lifetime},
     limits::{CLAIM_CLIENTS, UPLOAD_BATCH},
     provider::Provider,
     store::IDENTITY,
@@ -258,19 +257,16 @@ impl Client {
 
 /// Nothing is left by which a client could be added.
 pub(super) fn no_key_package() -> Error {
-    let message = "that client has no KeyPackage left that the group can use; it must publish new ones, which it does at startup";
+    let message = "that client has no KeyPackage left that the group can use; it must publish new ones, which it does at startup. At a \
+                   disconnected site they must outlast the site's lease, which may require upgrading that client";
     CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()
 }
 
-/// Deletes the private parts of KeyPackages that nobody can have used lately. An invitation may wait for as long again as its KeyPackage
-/// could be used.
+/// Deletes the private parts of KeyPackages that nobody can have used lately.
 fn forget_unusable(provider: &Provider, now: u64) -> Result<(), Error> {
     let failed = |e: &dyn std::fmt::Display| Error::mls("deleting an old KeyPackage", e);
     for bundle in provider.key_packages() {
-        let lifetime = bundle.key_package().life_time();
-        let length = lifetime.not_after().saturating_sub(lifetime.not_before());
-        let usable = usable_part(Duration::from_secs(length)).as_secs();
-        if now > lifetime.not_before().saturating_add(usable.saturating_mul(2)).max(lifetime.not_after()) {
+        if now > kept_until(bundle.key_package().life_time()) {
             let reference = bundle.key_package().hash_ref(provider.crypto()).map_err(|e| failed(&e))?;
             provider.storage().delete_key_package(&reference).map_err(|e| failed(&e))?;
         }

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     error::Error,
     group::{self, Invitee, MemberId, Requirements, Seat},
-    identity::is_too_old,
+    identity::{is_stale, is_too_old},
     intents::{Action, Invite, Key, Log, NewLeaf, RevokedMembers, Target},
     limits::LISTED_PEOPLE,
     store::Status,
@@ -199,7 +199,7 @@ impl Client {
         claimed: &BTreeMap<MemberId, Vec<u8>>,
         are_welcomes_gone: bool,
     ) -> Result<Vec<NewLeaf>, Error> {
-        let (mut leaves, mut refusal) = (Vec::new(), None);
+        let (mut leaves, mut stale, mut refusal) = (Vec::new(), Vec::new(), None);
         for (id, seats) in &guest.devices {
             let at_hand = Some(&guest.invite.key_package).filter(|bytes| !bytes.is_empty());
             let invitee = at_hand.or(claimed.get(id)).ok_or_else(no_key_package).and_then(|key_package| {
@@ -214,27 +214,32 @@ impl Client {
                 ))
             });
             match invitee {
-                Ok((key, invitee)) => {
+                Ok(((key, is_stale), invitee)) => {
                     // A member has a new phone, is about to be removed, or never came and has lost its Welcome with the old log.
                     let is_needed = guest.invite.replaces
                         || seats.iter().all(|seat| seat.leaving || seat.signature_key != key)
                         || (are_welcomes_gone && seats.iter().all(|seat| seat.untouched));
                     let replaces = guest.invite.replaces || !seats.is_empty();
-                    leaves.extend(is_needed.then_some(NewLeaf { invitee, replaces }));
+                    let list = if is_stale && at_hand.is_none() { &mut stale } else { &mut leaves };
+                    list.extend(is_needed.then_some(NewLeaf { invitee, replaces }));
                 }
                 Err(error) => refusal = refusal.or(Some(named(id, error))),
             }
         }
+        // Next to a device in use, a stale one is probably abandoned. If all are stale, an outage of a site may be the reason.
+        if leaves.is_empty() && !guest.is_present {
+            leaves = stale;
+        }
         refusal.filter(|_| leaves.is_empty() && !guest.is_present).map_or(Ok(leaves), Err)
     }
 
-    /// Validates an invitee's KeyPackage, and returns its signature key. A group that is still to be created has no `requirements`.
+    /// Validates an invitee's KeyPackage, and returns its signature key and whether it is stale. A group that is still to be created has no `requirements`.
     fn signature_key_of(
         &self,
         work: &Work<'_>,
         requirements: Option<&Requirements>,
         invitee: &Invitee,
-    ) -> Result<Vec<u8>, Error> {
+    ) -> Result<(Vec<u8>, bool), Error> {
         let crypto = &*self.inner.crypto;
         let key_package = match requirements {
             None => group::read_key_package(crypto, invitee)?,
@@ -247,7 +252,7 @@ impl Client {
         if is_too_old(key_package.life_time(), self.now_ms()) {
             return Err(no_key_package());
         }
-        Ok(leaf.signature_key().as_slice().to_vec())
+        Ok((leaf.signature_key().as_slice().to_vec(), is_stale(key_package.life_time(), self.now_ms())))
     }
 
     /// Whether retention has deleted entries of the log, and so their Welcomes.

@@ -11,7 +11,7 @@ use super::Client;
 use crate::{
     error::Error,
     group::is_large,
-    identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME, usable_part},
+    identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME, fresh_part},
     limits::{FIRST_UPDATE_SPREAD, UPKEEP_INTERVAL},
     runtime::sleep,
     store::Status,
@@ -26,7 +26,8 @@ pub struct KeyPolicy {
     /// rotate its keys, except those that only add members to a large group.
     pub renew_after: Duration,
     /// The lifetime of this client's KeyPackages. It should be much longer than `renew_after`. If it is 180
-    /// days or more, the last 90 days are reserved for members who process the Add late.
+    /// days or more, the last 90 days are reserved for members who process the Add late. The default of 545
+    /// days also outlasts the longest outage of a disconnected site.
     pub key_package_lifetime: Duration,
 }
 
@@ -135,7 +136,7 @@ impl Client {
         let published = self.with_store(|store| store.key_packages_ms())?;
         // Those of a clock that was ahead are not valid yet.
         let age = published.and_then(|at| (self.now_ms() + CLOCK_MARGIN.as_millis() as u64).checked_sub(at));
-        let longest = self.keys().renew_after.min(usable_part(self.keys().key_package_lifetime) * 2 / 3);
+        let longest = self.keys().renew_after.min(fresh_part(self.keys().key_package_lifetime) * 2 / 3);
         Ok(age.is_none_or(|age| age >= (longest + CLOCK_MARGIN).as_millis() as u64))
     }
 }
@@ -166,6 +167,6 @@ mod tests {
         assert_eq!(policy.longest_ms(&[0xff, 0xff]), month - month / 4);
         let days: BTreeSet<_> = (0..=255).map(|n| policy.longest_ms(&[7, n]) / 86_400_000).collect();
         assert!(days.len() >= 7, "{days:?}");
-        assert!(policy.renew_after * 2 < usable_part(policy.key_package_lifetime));
+        assert!(policy.renew_after * 2 < fresh_part(policy.key_package_lifetime));
     }
 }

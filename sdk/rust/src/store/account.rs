@@ -25,6 +25,11 @@ pub(crate) fn is_blocked(db: &Connection, person: &[u8]) -> Result<bool, StoreEr
     Ok(db.prepare_cached("SELECT 1 FROM blocked WHERE person = ?1")?.exists([person])?)
 }
 
+pub(crate) fn blocked(db: &Connection) -> Result<Vec<Vec<u8>>, StoreError> {
+    let mut query = db.prepare_cached("SELECT person FROM blocked")?;
+    Ok(query.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
+}
+
 pub(crate) fn set_blocked(db: &Connection, person: &[u8], is_blocked: bool) -> Result<(), StoreError> {
     let sql = match is_blocked {
         true => "INSERT OR IGNORE INTO blocked (person) VALUES (?1)",

@@ -3,10 +3,11 @@
 use std::{fs, process::Command, sync::Arc};
 
 use concordat_certs::TokenSigner;
+use group_log::dimls::Setup;
 use links::{Cut, Quality};
 use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GrpcTransport, Identity, Options, Randomness,
-    Store,
+    Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GrpcTransport, Identity, NewGroup,
+    Options, Randomness, Store, Transport,
 };
 use testbed::{
     check::Views,
@@ -154,6 +155,94 @@ async fn a_site_holds_no_stranger_no_erased_person_and_no_one_time_key_package()
         matches!(&refused, Err(Error::Call(error)) if error.is_cut_off() && error.message.contains("cut off")),
         "{refused:?}"
     );
+}
+
+async fn demls_group(founder: &Client) -> GroupId {
+    founder.create_group(NewGroup { kind: GroupKind::Demls, ..NewGroup::default() }).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_holds_between_people_who_first_call_the_site_while_it_is_cut_off() {
+    let ship = Ship::start(options()).await.unwrap();
+    let (ann, cid, eve) =
+        (aboard(&ship, "ann").await, ashore(&ship, "cid").await, ClientId::new("eve").unwrap());
+    cid.block(&eve).await.unwrap();
+    let _running = [ann.start(), cid.start()];
+    found_group(&[&ann, &cid]).await.unwrap();
+    until_copied(&ship, "cid").await;
+    // The site does not know Dee. She has blocked Eve ashore, and comes aboard with that state.
+    let state = ship.cluster.dir().join("dee.state");
+    let dee = ship.client("dee", &ship.ashore(), Store::open(&state).unwrap()).await.unwrap();
+    dee.block(&eve).await.unwrap();
+    let id = dee.id().clone();
+    drop(dee);
+
+    ship.line.cut(Cut::Reset).unwrap();
+    let (clients, gateway) = (ship.cluster.clients(), ship.aboard(0));
+    let eve = aboard(&ship, "eve").await;
+    let group = demls_group(&eve).await;
+    eve.invite(&group, &[ann.id().clone()]).await.unwrap();
+    assert!(eve.invite(&group, &[cid.id().clone()]).await.is_err());
+
+    let remote = |id: &ClientId| clients.remote(id, gateway.address()).unwrap();
+    let [wanted, unwanted] = [&ann, &eve]
+        .map(|founder| Setup::new([1; 16], [founder.id().clone(), cid.id().clone()], [1], 32).unwrap());
+    remote(ann.id()).create(&wanted).await.unwrap();
+    remote(eve.id()).create(&unwanted).await.unwrap();
+    assert_eq!(remote(cid.id()).list().await.unwrap(), [wanted]);
+
+    let (url, security) = clients.connection(&id, gateway.address()).unwrap();
+    let transport = Arc::new(GrpcTransport::secured(&url, &id, &security).unwrap());
+    let dee = Client::new(Store::open(&state).unwrap(), transport, Options::default(), Randomness::from_os())
+        .unwrap();
+    assert_eq!(dee.blocked().await.unwrap(), [eve.id().clone()]);
+    let unwanted = Setup::new([2; 16], [eve.id().clone(), id], [1], 32).unwrap();
+    assert_eq!(dee.without_blocked(vec![unwanted]).await.unwrap(), []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invitation_at_sea_does_not_reach_who_has_meanwhile_blocked_the_inviter_ashore() {
+    let ship = Ship::start(options()).await.unwrap();
+    let (eve, cid, dee) =
+        (aboard(&ship, "eve").await, ashore(&ship, "cid").await, ashore(&ship, "dee").await);
+    let running = [eve.start(), cid.start(), dee.start()];
+    found_group(&[&eve, &cid, &dee]).await.unwrap();
+    until_copied(&ship, "cid").await;
+    until_copied(&ship, "dee").await;
+    // No running client removes the leaf, so only the cluster can keep the invitation from Cid.
+    for running in running {
+        running.stop().await;
+    }
+
+    ship.line.cut(Cut::Reset).unwrap();
+    cid.block(eve.id()).await.unwrap();
+    let group = demls_group(&eve).await;
+    eve.invite(&group, &[cid.id().clone(), dee.id().clone()]).await.unwrap();
+    ship.line.up(Quality::default()).unwrap();
+
+    // Both invitations would come with one entry of the log.
+    let is_invited = async |client: &Client| {
+        let (url, security) =
+            ship.cluster.clients().connection(client.id(), ship.ashore().address()).unwrap();
+        let transport = GrpcTransport::secured(&url, client.id(), &security).unwrap();
+        let groups = transport.list_own_groups(Default::default()).await.unwrap().groups;
+        groups.iter().any(|own| own.group_id == group.as_bytes())
+    };
+    eventually("Dee's invitation", STANDSTILL, async || is_invited(&dee).await.then_some(())).await.unwrap();
+    assert!(!is_invited(&cid).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn people_are_invited_at_a_site_with_the_longest_lease() {
+    let ship = Ship::prepare(ShipOptions { has_lease: false, ..options() }).unwrap();
+    ship.aboard(0).service().add_args(["--away-days", "365"].map(str::to_owned));
+    ship.cluster.launch().await.unwrap();
+    let (ann, bob) = (aboard(&ship, "ann").await, aboard(&ship, "bob").await);
+    until_copied(&ship, "bob").await;
+    ship.line.cut(Cut::Reset).unwrap();
+    let (group, _running) = (demls_group(&ann).await, bob.start());
+    ann.invite(&group, &[bob.id().clone()]).await.unwrap();
+    until_joined(&bob, &group).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

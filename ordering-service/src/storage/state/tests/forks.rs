@@ -125,6 +125,43 @@ fn kinds(machine: &Machine) -> Vec<&'static str> {
 }
 
 #[test]
+fn a_winning_branch_invites_no_refuted_client_once_all_nodes_agree_on_that() {
+    use group_log::membership::{self, Stamp, Stamped, Stay};
+
+    use crate::feature_level::REFUTED_INVITATIONS;
+
+    for (rules, is_invited) in [(REFUTED_INVITATIONS - 1, true), (REFUTED_INVITATIONS, false)] {
+        let (mut machine, first) = forked();
+        machine.apply_one(encode(Cmd::UseRules(UseRules { rules })));
+        let mut change = membership::Change::default();
+        change.has_stamps = true;
+        for (index, name, mark) in [(3, "cid", Some(membership::Mark::Unproven)), (4, "dan", None)] {
+            let stamp = Stamp { generation: None, stay: Stay { epoch: 1, order: index }, mark };
+            change.entered.insert(index, Stamped { client: ClientId::new(name).unwrap(), stamp });
+        }
+        let entries = vec![on_branch(first, a_commit("adds", &["cid", "dan"]), by(1))];
+        let command =
+            group_command(ForkCommand::Report(Report { gateway: GATEWAY, entries, complete: true }));
+        let Some(Cmd::ReportBranches(mut report)) = Command::decode(command).unwrap().command else {
+            unreachable!()
+        };
+        report.entries[0].facts.get_or_insert_default().membership =
+            convert::change_out(&change).map(Box::new);
+        machine.apply_one(encode(Cmd::ReportBranches(report)));
+        close(&mut machine, 1);
+        for (client, expected) in [(b"cid", is_invited), (b"dan", true)] {
+            let reader = &machine.reader;
+            let found = [
+                reader.inbox(client, 0, 10).unwrap().len(),
+                reader.own_groups(client, None, 10).unwrap().len(),
+                reader.joined(client, None, 10).unwrap().len(),
+            ];
+            assert_eq!(found, [usize::from(expected); 3], "level {rules}");
+        }
+    }
+}
+
+#[test]
 fn a_branch_becomes_canonical_and_the_other_is_readable_on_the_side() {
     let (mut machine, first) = forked();
     let won = on_branch(first, a_commit("won", &["dan"]), by(1));

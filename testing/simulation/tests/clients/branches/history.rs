@@ -429,28 +429,50 @@ fn a_gateway_is_neither_offered_nor_asked_for_what_it_has_exchanged_before() {
     });
 }
 
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// A client that has published KeyPackages `age` days ago, and has not run since.
+async fn published(service: &Service, name: &str, age: u32, lifetime: Option<u32>) {
+    let mut store = Store::in_memory().unwrap();
+    Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();
+    let mut keys = KeyPolicy::default();
+    keys.key_package_lifetime = lifetime.map_or(keys.key_package_lifetime, |days| DAY * days);
+    let then = ManualClock::at_ms(SystemClock.now_ms() - (DAY * age).as_millis() as u64);
+    let (transport, rng) = (service.transport(name, 0), service.rng.fork());
+    let guest = Client::with_key_policy(store, transport, Options::default(), rng, keys, Arc::new(then));
+    guest.unwrap().publish_key_packages().await.unwrap();
+}
+
 #[test]
 fn a_key_package_is_added_only_while_a_member_that_is_away_for_90_days_can_still_read_that() {
-    const DAY: Duration = Duration::from_secs(86_400);
     simulate(async |service| {
         let (members, group) = group_of(service, &["ann", "bob"]).await;
         let ([ann, bob], group) = (&members[..], &group) else { unreachable!() };
-        for (name, age, lifetime, is_added) in
-            [("cy", 88, 180, true), ("dan", 92, 180, false), ("old", 80, 83, true)]
-        {
-            let mut store = Store::in_memory().unwrap();
-            Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();
-            let mut keys = KeyPolicy::default();
-            assert_eq!(keys.key_package_lifetime, DAY * 180);
-            keys.key_package_lifetime = DAY * lifetime;
-            let then = ManualClock::at_ms(SystemClock.now_ms() - (DAY * age).as_millis() as u64);
-            let (transport, rng) = (service.transport(name, 0), service.rng.fork());
-            let guest =
-                Client::with_key_policy(store, transport, Options::default(), rng, keys, Arc::new(then));
-            guest.unwrap().publish_key_packages().await.unwrap();
+        for (name, age, lifetime, is_added) in [
+            ("cy", 88, Some(180), true),
+            ("dan", 92, Some(180), false),
+            ("old", 80, Some(83), true),
+            ("wintered", 88 + 365, None, true),
+            ("gone", 92 + 365, None, false),
+        ] {
+            published(service, name, age, lifetime).await;
             assert_eq!(ann.invite(group, &[id(name)]).await.is_ok(), is_added, "{name}");
         }
-        assert_eq!(assert_agreement(&[ann, bob], group).await.members.len(), 4);
+        assert_eq!(assert_agreement(&[ann, bob], group).await.members.len(), 5);
+    });
+}
+
+#[test]
+fn a_device_that_has_not_run_for_90_days_is_left_out_if_its_person_has_another() {
+    simulate(async |service| {
+        let (members, group) = group_of(service, &["ann", "bob"]).await;
+        let ([ann, bob], group) = (&members[..], &group) else { unreachable!() };
+        published(service, "cy;device=old", 92, None).await;
+        published(service, "cy;device=new", 88, None).await;
+        ann.invite(group, &[id("cy")]).await.unwrap();
+        let members = assert_agreement(&[ann, bob], group).await.members;
+        assert_eq!(members.len(), 3);
+        assert!(members.iter().any(|member| member[..] == *b"cy;device=new"));
     });
 }
 
