@@ -24,6 +24,8 @@ mod identity;
 pub(crate) mod intents;
 pub(crate) mod known_keys;
 pub(crate) mod late;
+#[cfg(unix)]
+mod lock;
 pub(crate) mod messages;
 pub(crate) mod namespace;
 pub(crate) mod notices;
@@ -69,6 +71,12 @@ pub(crate) use self::{
 };
 use crate::limits::STATE_FILE_WAIT;
 
+#[cfg(unix)]
+type LockFile = lock::LockFile;
+/// Elsewhere SQLite's own lock is enough.
+#[cfg(not(unix))]
+enum LockFile {}
+
 /// One client's state file, open and locked.
 pub struct Store {
     db: Connection,
@@ -76,6 +84,8 @@ pub struct Store {
     wal: Option<wal::Wal>,
     /// A [`SharedStore`] schedules the checkpoints.
     is_shared: bool,
+    /// Of a plain state. The last field, so that it is released after the database is closed.
+    _lock: Option<LockFile>,
 }
 
 /// When a transaction reaches the disk.
@@ -97,7 +107,13 @@ impl Store {
 
     /// Like [`open`](Store::open), with another time to wait.
     pub fn open_within(path: &Path, wait: Duration) -> Result<Store, StoreError> {
-        let mut db = connect(path, wait)?;
+        let (lock, db) = connect(path, wait)?;
+        let mut store = Store::of_plain(db, path)?;
+        store._lock = lock;
+        Ok(store)
+    }
+
+    fn of_plain(mut db: Connection, path: &Path) -> Result<Store, StoreError> {
         if !wal::is_in_wal_mode(&db)? {
             use_rollback_journal(&db)?;
         }
@@ -118,7 +134,7 @@ impl Store {
     }
 
     fn without_wal(db: Connection) -> Store {
-        Store { db, wal: None, is_shared: false }
+        Store { db, wal: None, is_shared: false, _lock: None }
     }
 
     /// Runs `work` in one synced transaction: all of it is stored, or nothing if it fails.
@@ -162,15 +178,20 @@ impl fmt::Debug for Store {
     }
 }
 
-/// Opens and locks a plain state, without changing it.
-fn connect(path: &Path, wait: Duration) -> Result<Connection, StoreError> {
+/// Opens and locks a plain state, without changing it. The lock file has to outlive the connection.
+fn connect(path: &Path, wait: Duration) -> Result<(Option<LockFile>, Connection), StoreError> {
+    #[cfg(not(target_family = "wasm"))]
+    create_private(path)?;
+    #[cfg(unix)]
+    let lock = Some(LockFile::take(path, wait)?);
+    #[cfg(not(unix))]
+    let lock = None;
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     #[cfg(target_family = "wasm")]
     let db = Connection::open_with_flags(path, flags);
     #[cfg(not(target_family = "wasm"))]
     let db = {
         use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-        create_private(path)?;
         // A power loss can take the whole sector that is being written. With `psow=0` SQLite pads each synced commit in the log to the
         // end of its sector, so that no later write touches it.
         let name = percent_encode(path.as_os_str().as_encoded_bytes(), NON_ALPHANUMERIC);
@@ -179,7 +200,7 @@ fn connect(path: &Path, wait: Duration) -> Result<Connection, StoreError> {
     let db = db.map_err(|error| StoreError::open(path, error))?;
     let locked = configure(&db, wait).and_then(|()| Ok(db.execute_batch("BEGIN EXCLUSIVE; ROLLBACK")?));
     match locked {
-        Ok(()) => Ok(db),
+        Ok(()) => Ok((lock, db)),
         #[cfg(unix)]
         Err(StoreError::Damaged { .. }) if encrypted::is_encrypted(path) => Err(KeyError::Missing.at(path)),
         Err(error) => Err(error.named(path)),

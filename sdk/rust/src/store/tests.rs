@@ -163,6 +163,40 @@ fn two_processes_do_not_use_one_file() {
     Store::open(&path).unwrap();
 }
 
+#[test]
+fn a_client_that_waits_gets_the_state_and_then_holds_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    let holders = std::sync::atomic::AtomicUsize::new(0);
+    drop(Store::open(&path).unwrap());
+    let take_turns = || {
+        for _ in 0..10 {
+            let _store = Store::open_within(&path, Duration::from_secs(60)).unwrap();
+            assert_eq!(holders.fetch_add(1, std::sync::atomic::Ordering::SeqCst), 0);
+            #[cfg(unix)]
+            assert!(matches!(lock::LockFile::take(&path, Duration::ZERO), Err(StoreError::InUse { .. })));
+            holders.fetch_sub(1, std::sync::atomic::Ordering::SeqCst);
+        }
+    };
+    std::thread::scope(|scope| (0..3).for_each(|_| drop(scope.spawn(take_turns))));
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "a closed state is one file");
+}
+
+#[test]
+fn a_client_that_knows_only_the_lock_of_sqlite_excludes_and_is_excluded() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    let store = Store::open(&path).unwrap();
+    let older = Connection::open(&path).unwrap();
+    let lock = || {
+        configure(&older, Duration::ZERO).and_then(|()| Ok(older.execute_batch("BEGIN EXCLUSIVE; ROLLBACK")?))
+    };
+    assert!(matches!(lock(), Err(StoreError::InUse { .. })));
+    drop(store);
+    lock().unwrap();
+    assert!(matches!(Store::open_within(&path, Duration::ZERO), Err(StoreError::InUse { .. })));
+}
+
 #[cfg(unix)]
 #[test]
 fn only_its_owner_can_read_the_file() {

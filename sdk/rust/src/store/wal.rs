@@ -59,7 +59,7 @@ impl Store {
             is_started: false,
             skips_syncs: false,
         };
-        let mut store = Store { db, wal: Some(wal), is_shared: false };
+        let mut store = Store { db, wal: Some(wal), is_shared: false, _lock: None };
         store.checkpoint_or_warn();
         Ok(store)
     }

@@ -202,6 +202,23 @@ async fn a_state_stays_locked_after_its_own_process_has_opened_it_in_vain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_state_stays_locked_after_its_own_process_has_copied_it() {
+    let service = Service::start().await;
+    let ann = Person::new(&service, "ann", "ann").await;
+    let by_link = Person { url: service.url(), state: service.folder.join("link") };
+    std::os::unix::fs::symlink(&ann.state, &by_link.state).unwrap();
+    let held = Store::open(&ann.state).unwrap();
+    for name in ["ann", "ann-wal", "ann-lock"] {
+        fs::read(service.folder.join(name)).unwrap();
+    }
+    let (directly, through_link) = tokio::join!(ann.fail(&["identity"]), by_link.fail(&["identity"]));
+    assert!(directly.contains("in use") && through_link.contains("in use"), "{directly} {through_link}");
+    drop(held);
+    by_link.run(&["identity"]).await;
+    service.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dimls_message_reaches_all_who_have_joined_and_the_others_are_named() {
     let service = Service::start().await;
     let (ann, bob) = (Person::new(&service, "ann", "ann").await, Person::new(&service, "bob", "bob").await);

@@ -12,17 +12,19 @@ mod vfs;
 use std::{
     fs::{self, File, OpenOptions},
     io,
-    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
+    os::unix::fs::{FileExt, MetadataExt},
     path::Path,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use rusqlite::Connection;
-use rustix::fs::{FlockOperation, flock};
 
 use self::blocks::{BLOCK_BYTES, Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC};
-use super::{KeyError, Store, StoreError, beside, configure, connect, schema, use_rollback_journal};
+use super::{
+    KeyError, Store, StoreError, beside, configure, connect,
+    lock::{Lock, private},
+    schema, use_rollback_journal,
+};
 
 /// Ends the name of the write-ahead log. Not SQLite's own ending: a program without the key would take the log for garbage, and delete it.
 const LOG: &str = "-redo";
@@ -30,8 +32,6 @@ const LOG: &str = "-redo";
 const JOURNAL: &str = "-undo";
 /// Ends the name of the copy of a plain or older state, until it takes that one's place.
 const UNFINISHED: &str = "-encrypting";
-/// Pause before a file that is in use is tried again.
-const PAUSE: Duration = Duration::from_millis(20);
 
 impl Store {
     /// Like [`open`](Store::open), but encrypts the whole file. `key` must be random, not a password. Keep it
@@ -68,7 +68,7 @@ impl Store {
 fn open_or_convert(path: &Path, key: &[u8; 32], wait: Duration, converts: bool) -> Result<Store, StoreError> {
     // SQLite looks first: to open and close a plain state here would drop the lock of a `Store` that this process has on it.
     match connect(path, wait) {
-        Ok(plain) => {
+        Ok((_lock, plain)) => {
             // A new state has no tables until it is encrypted, so a crash never leaves one that would be refused.
             if !converts
                 && plain.query_row("SELECT EXISTS (SELECT 1 FROM sqlite_master)", [], |row| row.get(0))?
@@ -184,41 +184,10 @@ fn empty_state(path: &Path, key: &[u8; 32]) -> io::Result<(File, Blocks, vfs::St
     file.write_all_at(&header, 0)?;
     let journal = private().truncate(true).open(beside(path, JOURNAL))?;
     fs::remove_file(beside(path, JOURNAL))?;
-    let lock = Lock(file.try_clone()?);
+    let lock = Lock::take(&file, Duration::ZERO)?.ok_or(io::ErrorKind::WouldBlock)?;
     // Format 2 has the same pages, and the rollback journal that SQLite needs for the copy.
     let [pages, journal] = Blocks::open(2, [file.try_clone()?, journal], &keys);
     Ok((file, pages.try_clone()?, vfs::State { pages, journal, log: None, _lock: lock }))
-}
-
-/// Keeps everybody else off a file, in this process too.
-struct Lock(File);
-
-impl Lock {
-    /// Nothing if somebody else has it for longer than `wait`.
-    fn take(file: &File, wait: Duration) -> io::Result<Option<Lock>> {
-        let begun = Instant::now();
-        loop {
-            match flock(file, FlockOperation::NonBlockingLockExclusive) {
-                Ok(()) => return Ok(Some(Lock(file.try_clone()?))),
-                Err(rustix::io::Errno::WOULDBLOCK) if begun.elapsed() < wait => thread::sleep(PAUSE),
-                Err(rustix::io::Errno::WOULDBLOCK) => return Ok(None),
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // Closing is not enough while a child that is being started has the descriptor.
-        let _ = flock(&self.0, FlockOperation::Unlock);
-    }
-}
-
-fn private() -> OpenOptions {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).mode(0o600);
-    options
 }
 
 fn sync_folder(file: &Path) -> io::Result<()> {

@@ -1,0 +1,99 @@
+//! Locks that keep a second client off a state, in this process too.
+//!
+//! SQLite's own lock is not enough. It is a POSIX lock, which a process loses when it closes any descriptor of the file, as an app does when it
+//! makes a backup. `flock` belongs to one descriptor.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    thread,
+    time::{Duration, Instant},
+};
+
+use rustix::fs::{FlockOperation, flock};
+
+use super::{StoreError, beside};
+
+/// Ends the name of a plain state's lock file.
+const LOCK: &str = "-lock";
+/// Pause before a file that is in use is tried again.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// An exclusive `flock` on a file.
+pub(super) struct Lock(File);
+
+impl Lock {
+    /// `None` if the file stays locked for longer than `wait`.
+    pub(super) fn take(file: &File, wait: Duration) -> io::Result<Option<Lock>> {
+        let begun = Instant::now();
+        loop {
+            match flock(file, FlockOperation::NonBlockingLockExclusive) {
+                Ok(()) => return Ok(Some(Lock(file.try_clone()?))),
+                Err(rustix::io::Errno::WOULDBLOCK) if begun.elapsed() < wait => thread::sleep(PAUSE),
+                Err(rustix::io::Errno::WOULDBLOCK) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough while a child that is being started has the descriptor.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+/// A locked file next to a plain state, which exists while the state is open.
+///
+/// The state itself cannot take the `flock`: on BSD, Apple's systems and NFS it would conflict with SQLite's lock, which has to stay because
+/// older clients know no other.
+pub(super) struct LockFile {
+    path: PathBuf,
+    _lock: Lock,
+}
+
+impl LockFile {
+    /// Locks the existing file `state`, however its path is spelled. Waits up to `wait` for another client.
+    pub(super) fn take(state: &Path, wait: Duration) -> Result<LockFile, StoreError> {
+        let real =
+            state.canonicalize().map_err(|source| StoreError::File { path: state.to_owned(), source })?;
+        let path = beside(&real, LOCK);
+        match lock_current(&path, wait) {
+            Ok(Some(lock)) => Ok(LockFile { path, _lock: lock }),
+            Ok(None) => Err(StoreError::InUse { path: state.to_owned() }),
+            Err(source) => Err(StoreError::File { path, source }),
+        }
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        // While it is still locked. A file that stays behind, as after a crash, locks nobody out.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// Locks the file that is at `path` when this returns. The previous holder deletes the one that a waiting client has opened.
+fn lock_current(path: &Path, wait: Duration) -> io::Result<Option<Lock>> {
+    let begun = Instant::now();
+    loop {
+        let file = private().open(path)?;
+        let Some(lock) = Lock::take(&file, wait.saturating_sub(begun.elapsed()))? else { return Ok(None) };
+        match fs::metadata(path) {
+            Ok(current) if current.ino() == file.metadata()?.ino() => return Ok(Some(lock)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ if begun.elapsed() > wait.saturating_add(PAUSE) => return Ok(None),
+            _ => {}
+        }
+    }
+}
+
+/// Opens a file, or creates it with access for its owner only.
+pub(super) fn private() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).mode(0o600);
+    options
+}
