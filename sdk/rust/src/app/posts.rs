@@ -6,7 +6,7 @@ use group_log::roles::Role;
 
 use super::{
     Attachment, Error, ErrorReason, Group,
-    timeline::{WITH_REACTIONS, message_id, thread_id, unknown_message},
+    timeline::{WITH_REACTIONS, WITHOUT_REACTIONS, message_id, thread_id, unknown_message},
 };
 use crate::{
     AnyGroupId, MessageId,
@@ -52,7 +52,7 @@ impl Group {
         let files = attachments.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
         let part = compose(&text, files)
             .ok_or_else(|| Error::malformed("a post is empty; give it text or an attachment"))?;
-        let in_reply_to = reply_to.as_deref().map(message_id).transpose()?;
+        let in_reply_to = reply_to.as_deref().map(|id| self.replied_version(id)).transpose()?;
         let topic = thread.as_deref().map(thread_id).transpose()?.unwrap_or_default();
         let expires =
             expires_in.map(|lifetime| expiration(self.app.client().now_ms(), lifetime)).transpose()?;
@@ -124,6 +124,16 @@ impl Group {
             group.take_back(about_it)?;
         }
         group.retract(&message, Part::RENDER).await
+    }
+
+    /// The id that a reply names: that of the message's newest version, as MIMI content asks. An unknown id stays as it is.
+    fn replied_version(&self, id: &str) -> Result<MessageId, Error> {
+        let id = message_id(id)?;
+        self.read(|timeline| {
+            let Some((part, message)) = timeline.find(&id)? else { return Ok(id) };
+            let related = timeline.parts[part].related(&message, WITHOUT_REACTIONS)?;
+            Ok(related.last_sent_edit(&message).map_or(id, |edit| edit.header.id))
+        })
     }
 
     fn is_admin(&self) -> Result<bool, Error> {

@@ -198,6 +198,11 @@ impl Related {
         (!self.is_deleted(message)).then(|| self.edits(message).next_back().unwrap_or(message))
     }
 
+    /// The last edit that other members can know. One in the outbox may still be cancelled.
+    pub(crate) fn last_sent_edit<'a>(&'a self, message: &'a Message) -> Option<&'a Message> {
+        self.edits(message).rfind(|edit| !matches!(edit.stage, Stage::Outbox { .. }))
+    }
+
     /// The reactions to all versions of a message in the order of the log, each with its text.
     pub(crate) fn reactions<'a>(&'a self, message: &'a Message) -> Vec<(&'a Message, String)> {
         let versions = [message].into_iter().chain(self.edits(message)).filter(|_| !self.is_deleted(message));

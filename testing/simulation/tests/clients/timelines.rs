@@ -191,6 +191,47 @@ fn a_deletion_counts_only_if_its_sender_is_an_admin_at_its_place_in_the_log() {
 }
 
 #[test]
+fn a_reply_names_the_newest_sent_version_and_is_shown_as_a_reply_to_the_message() {
+    at_three_sites(async |service| {
+        let (members, id) = story(service, &["ann", "bob"]).await;
+        let [ann, bob] = &handles(&members, &id)[..] else { panic!() };
+        let post = ann.post("at noon").await.unwrap();
+        let reply = |text: &str| Post { reply_to: Some(post.clone()), ..Post::from(text) };
+        ann.post(reply("to the first")).await.unwrap();
+        for text in ["at one", "at two"] {
+            ann.edit(&post, text).await.unwrap();
+        }
+        exchange(&members, &id).await;
+        bob.post(reply("to the third")).await.unwrap();
+        exchange(&members, &id).await;
+        ann.edit(&post, "at three").await.unwrap();
+        ann.post(reply("not to the queued one")).await.unwrap();
+        exchange(&members, &id).await;
+
+        let sent = members[1].messages(&id, 0, 100).unwrap();
+        let sent: Vec<_> =
+            sent.iter().filter_map(|sent| Some((sent, Content::decode(&sent.body).ok()?))).collect();
+        let version = |text| {
+            let (sent, content) =
+                sent.iter().find(|(_, content)| content.part == Part::text(Part::RENDER, text)).unwrap();
+            let (sender, room) = (content::sender_uri(b"ann"), content::room_uri(&AnyGroupId::from(&id)));
+            content::message_id(&sender, &room, &sent.body, &content.salt)
+        };
+        let named: Vec<_> = sent.iter().filter_map(|(_, content)| content.in_reply_to).collect();
+        assert_eq!(named, ["at noon", "at two", "at two"].map(version));
+
+        let quotes = |group| {
+            let replies = items(group).into_iter().filter(|item| item.reply_to.as_ref() == Some(&post));
+            replies.map(|item| item.quote.map(|quote| quote.text)).collect::<Vec<_>>()
+        };
+        assert_eq!([quotes(ann), quotes(bob)], [(); 2].map(|()| vec![Some("at three".to_owned()); 3]));
+        ann.delete_message(&post).await.unwrap();
+        exchange(&members, &id).await;
+        assert_eq!([quotes(ann), quotes(bob)], [(); 2].map(|()| vec![None; 3]));
+    });
+}
+
+#[test]
 fn a_member_cannot_edit_delete_or_sign_the_message_of_another() {
     at_three_sites(async |service| {
         let (members, id) = story(service, &["ann", "bob", "eve"]).await;
