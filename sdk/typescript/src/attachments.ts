@@ -94,7 +94,7 @@ export class AttachmentStore {
     } catch (cause) {
       signal?.throwIfAborted()
       if (cause instanceof ConcordatError) throw cause
-      const message = "the attachment store cannot be reached: check its address, the network and, in a browser, its CORS headers"
+      const message = "the attachment store cannot be reached, or redirects: check its address, the network and, in a browser, its CORS headers"
       throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, {}, true, 0, { cause })
     } finally {
       abort()
@@ -133,7 +133,9 @@ function putByXhr(url: string, body: Uint8Array<ArrayBuffer>, { headers, signal,
     for (const [name, value] of Object.entries(headers)) request.setRequestHeader(name, value)
     request.setRequestHeader("content-type", "application/octet-stream")
     request.upload.onprogress = ({ loaded }) => onProgress(loaded, body.length)
-    request.onload = () => resolve(request.status)
+    // XMLHttpRequest follows redirects, after a 303 with a GET, so the status may be that of a sign-in page.
+    const isRedirected = () => request.responseURL && request.responseURL !== new URL(url).href
+    request.onload = () => (isRedirected() ? reject(new Error(`redirected to ${request.responseURL}`)) : resolve(request.status))
     request.onerror = request.onabort = reject
     signal.addEventListener("abort", () => request.abort())
     request.send(body)

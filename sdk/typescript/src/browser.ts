@@ -4,6 +4,7 @@ import { Client, isOfFormat1 } from "./client.js"
 import { Host } from "./core/host.js"
 import type { Tell } from "./core/protocol.js"
 import { share } from "./core/tabs.js"
+import { requireSecureContext } from "./error.js"
 import { identify } from "./gateway.js"
 import { IndexedDbStore } from "./indexeddb-store.js"
 import type { ClientOptions } from "./options.js"
@@ -24,6 +25,9 @@ export interface ConnectOptions extends ClientOptions {
 /** Opens the state, or creates it, and starts to send and receive. A new client can be invited when this returns. */
 export async function connect(options: ConnectOptions): Promise<Client> {
   const { gateway = location.origin, id, token, state } = options
+  if (typeof state === "string") requireSecureContext("a state in IndexedDB")
+  if (options.stateKey !== undefined) requireSecureContext("an encrypted state")
+  if (options.engine) requireSecureContext("a client on ts-mls")
   const transport = createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)] })
   if (typeof state !== "string") return Client.open(state, transport, options)
   // A tab that joins another tab's client opens no store.

@@ -31,6 +31,12 @@ export const DEVICE_REVOKED = "DEVICE_REVOKED"
 export const needsCore = (what: string) =>
   new ConcordatError("UNSUPPORTED", `${what} needs the built-in core, and this client runs on ts-mls: begin a new state, without \`engine\``)
 
+/** Browsers give Web Locks and Web Crypto only to a secure context. */
+export function requireSecureContext(what: string): void {
+  if (globalThis.isSecureContext !== false) return
+  throw new ConcordatError("UNSUPPORTED", `${what} needs a secure context: serve the page over https, or from localhost`)
+}
+
 /** Whether the gateway says that the group was deleted. */
 export function isDeleted(error: ConcordatError): boolean {
   return error.reason === "GROUP_CLOSED" && "deleted" in error.facts

@@ -1,5 +1,5 @@
 // The store of a client in a browser: a database of its own in IndexedDB.
-import { ConcordatError } from "./error.js"
+import { ConcordatError, requireSecureContext } from "./error.js"
 import type { Store } from "./store.js"
 
 const VERSION = 1
@@ -120,6 +120,7 @@ export const lockOf = (name: string) => `concordat ${name}`
 
 /** Held until it is released or the tab is gone. */
 function claim(name: string): Promise<() => void> {
+  requireSecureContext("a state in IndexedDB")
   return new Promise((resolve, reject) => {
     const holding = navigator.locks.request(lockOf(name), { ifAvailable: true }, (lock) => {
       if (!lock) throw new ConcordatError("STATE_IN_USE", `another tab uses the state ${name}: each client needs one of its own`)

@@ -36,7 +36,7 @@ async function bundle(contents: string, splitting = false): Promise<Uint8Array> 
 
 before(async () => {
   const scripts = new Map([
-    ["/client.js", await bundle(`export { connect } from "@concordat/client"`)],
+    ["/client.js", await bundle(`export { connect, IndexedDbStore, MemoryStore } from "@concordat/client"`)],
     ["/woken.js", await bundle(WOKEN)],
   ])
   pages = createServer((request, response) => {
@@ -180,6 +180,46 @@ test("only pages of allowed origins may call", async () => {
   }
   assert.equal(await ask("http://localhost:5173"), "http://localhost:5173")
   assert.equal(await ask("https://chat.example"), null)
+})
+
+test("a page that is no secure context is told to use https", async () => {
+  const tab = await (await browser.newContext()).newPage()
+  await tab.goto(`http://insecure.test:${(pages.address() as AddressInfo).port}/`)
+  const failures = await tab.evaluate(async (script) => {
+    const { connect, IndexedDbStore, MemoryStore } = (await import(script)) as typeof library
+    const results = await Promise.allSettled([
+      connect({ id: "ida", state: "ida" }),
+      connect({ id: "ida", state: new MemoryStore(), stateKey: new Uint8Array(32) }),
+      connect({ id: "ida", state: new MemoryStore(), engine: {} as library.MlsEngine }),
+      IndexedDbStore.open("ida"),
+    ])
+    return results.map((result) => (result.status === "rejected" ? `${result.reason.reason}: ${result.reason.message}` : "succeeds"))
+  }, "/client.js")
+  for (const failure of failures) assert.match(failure, /^UNSUPPORTED: .* https/)
+})
+
+test("an upload that the store redirects fails", async (t) => {
+  const cors = { "access-control-allow-origin": "*", "access-control-allow-methods": "PUT", "access-control-allow-headers": "content-type" }
+  const store = createServer((request, response) => {
+    const status = (request.method === "PUT" && Number(request.url?.split("/")[1])) || 200
+    request.resume().on("end", () => response.writeHead(status, { ...cors, location: "/sign-in" }).end())
+  }).listen(0, "127.0.0.1")
+  t.after(() => store.close())
+  await once(store, "listening")
+  const context = await browser.newContext()
+  t.after(() => context.close())
+  const tab = await context.newPage()
+  await visit(tab, "uma")
+  const upload = (path: string) =>
+    tab.evaluate(
+      async (url) => {
+        const [result] = await Promise.allSettled([client.attachmentStore(url).upload(new Uint8Array(1000))])
+        return result.status === "rejected" ? result.reason.reason : "stored"
+      },
+      `http://127.0.0.1:${(store.address() as AddressInfo).port}/${path}`,
+    )
+  assert.equal(await upload("201/für alle"), "stored")
+  for (const status of ["302", "303", "307"]) assert.equal(await upload(status), "ATTACHMENT_UNAVAILABLE", status)
 })
 
 const say = (page: Page, text: string) =>

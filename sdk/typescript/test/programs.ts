@@ -36,6 +36,8 @@ export interface Running extends Process {
 /** Chromium, without its calls home. */
 export function launch(): Promise<Browser> {
   const args = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
+  // A name for pages that are no secure context.
+  args.push("--host-resolver-rules=MAP insecure.test 127.0.0.1")
   return chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args })
 }
 

@@ -119,7 +119,7 @@ pub enum ErrorReason {
     /// Connect again. Queued messages and changes are sent then.
     Canceled,
     /// This platform, or the TypeScript client on ts-mls, lacks the feature.
-    /// On ts-mls, connect with a new state and without `engine`.
+    /// On ts-mls, connect with a new state and without `engine`. In a browser, serve the page over https.
     Unsupported,
     /// The library has met an unexpected condition.
     /// Connect again, and report the message as a bug.
