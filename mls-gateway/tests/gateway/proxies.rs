@@ -172,6 +172,32 @@ async fn grpc_web_over_http_1_1_needs_no_proxy() {
     site.grpc_web_works(site.gateway.address().port()).await;
 }
 
+/// As some cloud load balancers do. h2 ends a connection after 100 empty frames that it does not excuse.
+#[tokio::test]
+async fn a_connection_survives_an_empty_data_frame_after_each_request() {
+    let site = Site::start().await;
+    let network = public_client_network(tcp_network(), Some(&site.ca())).unwrap();
+    let socket = network.dial(site.gateway.address().to_string()).await.unwrap();
+    let (mut connection, driver) = h2::client::handshake(socket).await.unwrap();
+    tokio::spawn(driver);
+    for call in 0..150 {
+        let request = Request::post("https://localhost/concordat.gateway.v1.Gateway/GetKeyPackageStatus")
+            .header("content-type", "application/grpc")
+            .header("authorization", &site.token);
+        connection = connection.ready().await.unwrap();
+        let (response, mut body) = connection.send_request(request.body(()).unwrap(), false).unwrap();
+        for (data, is_last) in [(&[0_u8; 5][..], false), (&[], false), (&[], true)] {
+            body.send_data(Bytes::from_static(data), is_last).unwrap();
+        }
+        let response =
+            soon("a response", response).await.unwrap_or_else(|error| panic!("call {call}: {error}"));
+        let mut response = response.into_body();
+        while let Some(data) = soon("its end", response.data()).await {
+            data.unwrap();
+        }
+    }
+}
+
 #[tokio::test]
 async fn calls_and_quiet_streams_pass_nginx() {
     let site = Site::start().await;
