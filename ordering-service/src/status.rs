@@ -61,7 +61,7 @@ fn shard_status(node: &Node, shard: &Shard) -> ShardStatus {
         term: view.term,
         leader_node_id: view.leader.unwrap_or(0),
         voters: addresses(membership, membership.voter_ids()),
-        learners: addresses(membership, membership.learner_ids()),
+        learners: addresses(membership, membership.non_write_voter_ids()),
         last_log_index: metrics.last_log_index.unwrap_or(0),
         committed_index: index(metrics.cluster_committed),
         applied_index: index(metrics.last_applied),

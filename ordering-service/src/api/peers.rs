@@ -172,7 +172,8 @@ impl Peers for PeersApi {
         let (from, request) = (proven(&request), request.into_inner());
         let shard = self.shard(from, request.hello.as_ref(), request.shard)?;
         let ask = wire::vote_request_in(&request).map_err(ApiError::from)?;
-        let answer = shard.vote(ask, request.pre_vote).await.map_err(ApiError::from)?;
+        let answer =
+            shard.vote(ask, request.pre_vote, request.leadership_transfer).await.map_err(ApiError::from)?;
         Ok(Response::new(pb::VoteResponse {
             vote: Some(wire::vote_out(&answer.vote)),
             granted: answer.vote_granted,

@@ -3,7 +3,6 @@
 pub(crate) mod clocks;
 mod commit_notice;
 pub(crate) mod compaction;
-pub(crate) mod confirmations;
 pub(crate) mod identity;
 pub(crate) mod network;
 pub(crate) mod peer;

@@ -16,19 +16,18 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use service_kit::rng::Randomness;
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    confirmations::Confirmations,
     peer::{Peer, PeerError, Peers},
     timing::Timing,
     wire,
@@ -54,7 +53,6 @@ pub(crate) struct ShardNetwork {
     pub timing: Arc<Timing>,
     /// For pauses that differ from node to node.
     pub randomness: Randomness,
-    pub confirmations: Arc<Confirmations>,
 }
 
 /// What a client is for.
@@ -119,9 +117,8 @@ impl PeerClient {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let peer = self.peer()?;
-        let stamp = self.network.confirmations.stamp(&request);
         let request = pb::HeartbeatRequest {
             hello: peer.hello(),
             shard: self.network.shard,
@@ -130,10 +127,7 @@ impl PeerClient {
         let mut client = peer.fast();
         let answer = peer.ask(limit, client.heartbeat(request)).await;
         let answer = answer.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
-        let answer =
-            wire::result_in(answer).map_err(|malformed| RPCError::Network(NetworkError::new(&malformed)))?;
-        self.network.confirmations.record(self.target, stamp, &answer);
-        Ok(answer)
+        wire::result_in(answer).map_err(|malformed| RPCError::Network(NetworkError::new(&malformed)))
     }
 
     async fn ask_vote(
@@ -148,7 +142,7 @@ impl PeerClient {
             shard: self.network.shard,
             vote: Some(wire::vote_out(&request.vote)),
             last_log_id: request.last_log_id.as_ref().map(wire::log_id_out),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
             pre_vote,
         };
         let mut client = peer.fast();
@@ -171,8 +165,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.heartbeat(request, option.soft_ttl()).await?.into())
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        self.heartbeat(request, option.soft_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -181,10 +175,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -200,14 +191,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let peer = self.peer()?;
             let lane =
                 peer.stream().open_lane(peer.clone(), self.network.shard, self.network.timing.peer_request);
-            let lane = lane.await;
-            if lane.is_err() {
-                // openraft pauses only when a request is taken from `input`: it would dial again at once, thousands of times a second.
-                sleep(self.network.timing.ping).await;
-            }
-            let lane = lane.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
-            let answers =
-                lane.run(input, self.network.timing.append_progress, self.network.confirmations.clone());
+            let lane = lane.await.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
+            let answers = lane.run(input, self.network.timing.append_progress);
             let this = &*self;
             Ok(answers.map(move |r| r.map_err(|error| this.error(error, RPCTypes::AppendEntries))).boxed())
         })

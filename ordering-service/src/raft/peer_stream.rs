@@ -25,7 +25,6 @@ use tonic::Streaming;
 
 use super::{
     commit_notice::NoticeDelay,
-    confirmations::{Confirmations, Stamp},
     peer::{Peer, PeerError},
     wire,
 };
@@ -158,9 +157,8 @@ struct Session<S> {
     lane: Lane,
     input: S,
     input_ended: bool,
-    confirmations: Arc<Confirmations>,
-    /// Bytes and stamp of each request that is not answered yet, oldest first.
-    under_way: VecDeque<(usize, Stamp)>,
+    /// Bytes of each request that is not answered yet, oldest first.
+    under_way: VecDeque<usize>,
     bytes_under_way: usize,
     progress_limit: Duration,
     deadline: Instant,
@@ -179,7 +177,6 @@ impl Lane {
         self,
         input: S,
         progress_limit: Duration,
-        confirmations: Arc<Confirmations>,
     ) -> impl Stream<Item = Result<wire::AppendResult, PeerError>> + Send
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -188,7 +185,6 @@ impl Lane {
             lane: self,
             input,
             input_ended: false,
-            confirmations,
             under_way: VecDeque::new(),
             bytes_under_way: 0,
             progress_limit,
@@ -262,13 +258,9 @@ where
     fn answered(&mut self, event: Option<LaneEvent>) -> Result<wire::AppendResult, PeerError> {
         match event {
             Some(LaneEvent::Result(result)) => {
-                let answer = wire::result_in(result).map_err(|malformed| self.lane.peer.broken(malformed))?;
-                if let Some((bytes, stamp)) = self.under_way.pop_front() {
-                    self.bytes_under_way -= bytes;
-                    self.confirmations.record(self.lane.peer.node_id(), stamp, &answer);
-                }
+                self.bytes_under_way -= self.under_way.pop_front().unwrap_or(0);
                 self.deadline = Instant::now() + self.progress_limit;
-                Ok(answer)
+                wire::result_in(result).map_err(|malformed| self.lane.peer.broken(malformed))
             }
             Some(LaneEvent::Failed(message)) => Err(self.lane.peer.broken(message)),
             None => Err(self.lane.peer.broken("the replication stream ended")),
@@ -277,7 +269,6 @@ where
 
     async fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), PeerError> {
         self.sent = Some(request.entries.last().map(|last| last.log_id).or(request.prev_log_id));
-        let stamp = self.confirmations.stamp(&request);
         let append = wire::append_out(request);
         let bytes = prost::Message::encoded_len(&append);
         let request = LaneAppend { lane: self.lane.id, shard: self.lane.shard, append: Some(append) };
@@ -290,7 +281,7 @@ where
         if self.under_way.is_empty() {
             self.deadline = Instant::now() + self.progress_limit;
         }
-        self.under_way.push_back((bytes, stamp));
+        self.under_way.push_back(bytes);
         self.bytes_under_way += bytes;
         Ok(())
     }

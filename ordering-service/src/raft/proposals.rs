@@ -15,7 +15,7 @@ use concordat_proto::ordering::v1::{NotLeader, Outcome, Unknown, outcome::Outcom
 use futures::{Stream, StreamExt, stream::BoxStream};
 use openraft::{
     errors::{ClientWriteError, Fatal},
-    raft::{ClientWriteResult, WriteResult},
+    raft::{ClientWriteResult, WriteOption, WriteResult},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -64,7 +64,7 @@ impl Log for SharedShard {
     }
 
     async fn write_many(&self, proposed: Vec<Proposed>) -> Result<Results, Fatal<TypeConfig>> {
-        self.raft.client_write_many(proposed).await
+        self.raft.client_write_many(proposed, WriteOption::default()).await
     }
 }
 

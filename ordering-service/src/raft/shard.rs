@@ -16,17 +16,12 @@ use openraft::{
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, LinearizableReadError, RaftError},
     metrics::{RaftDataMetrics, RaftServerMetrics},
-    raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse},
+    raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
     type_config::alias::WatchReceiverOf,
 };
 use tokio::time::Instant;
 
-use super::{
-    compaction::Compaction,
-    confirmations::{Confirmations, Stamp},
-    reach::is_quorum,
-    wire,
-};
+use super::{compaction::Compaction, wire};
 use crate::{
     storage::{
         ShardReader, Snapshot, StateMachine,
@@ -53,7 +48,6 @@ pub struct Shard {
     id: ShardId,
     pub(super) raft: Raft,
     reader: ShardReader,
-    confirmations: Arc<Confirmations>,
     server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
     /// The last log entry that was on disk when the node started.
@@ -92,7 +86,7 @@ pub struct Progress {
 
 impl Shard {
     /// Wraps a running Raft group.
-    pub fn new(id: ShardId, raft: Raft, reader: ShardReader, confirmations: Arc<Confirmations>) -> Self {
+    pub fn new(id: ShardId, raft: Raft, reader: ShardReader) -> Self {
         let started_with = raft.metrics().borrow_watched().last_log_index;
         let (server, data, feature_level) = (raft.server_metrics(), raft.data_metrics(), AtomicU32::new(0));
         Self {
@@ -101,7 +95,6 @@ impl Shard {
             data,
             raft,
             reader,
-            confirmations,
             started_with,
             started_at: Instant::now(),
             is_recovered: AtomicBool::new(false),
@@ -269,46 +262,14 @@ impl Shard {
 
     /// Up to where the log has to be applied for a read to see everything that was accepted before, if this node leads.
     pub(crate) async fn read_index(&self) -> Result<ReadIndex, Stopped> {
-        let reads = self.confirmations.begin_read();
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _)) => {
-                // A read log id is at least the first entry of its leader, so it has that leader's term.
-                let term = read.log_id().committed_leader_id().term;
-                Ok(if self.is_confirmed(Stamp { term, reads }).await {
-                    ReadIndex::ReadLogId(wire::log_id_out(read.log_id()))
-                } else {
-                    ReadIndex::NoQuorum("no quorum has answered since the read began".into())
-                })
-            }
+            Ok((read, _)) => Ok(ReadIndex::ReadLogId(wire::log_id_out(read.log_id()))),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                 Ok(ReadIndex::LeaderNodeId(to.leader_id.unwrap_or(0)))
             }
             Err(RaftError::APIError(other)) => Ok(ReadIndex::NoQuorum(other.to_string())),
             Err(RaftError::Fatal(why)) => Err(self.stopped(why)),
         }
-    }
-
-    /// Waits until a quorum has confirmed the leadership since `read` began; [`super::confirmations`] says why openraft's word is not enough.
-    /// Whenever openraft is right, this is so already.
-    async fn is_confirmed(&self, read: Stamp) -> bool {
-        let mut changes = self.confirmations.changes();
-        let confirmed = async {
-            loop {
-                let mut nodes = self.confirmations.since(read);
-                {
-                    let server = self.server.borrow_watched();
-                    nodes.insert(server.id);
-                    if is_quorum(server.membership_config.membership(), &nodes) {
-                        return true;
-                    }
-                }
-                if changes.changed().await.is_err() {
-                    return false;
-                }
-            }
-        };
-        let lease = Duration::from_millis(self.raft.config().election_timeout_max);
-        tokio::time::timeout(lease, confirmed).await.unwrap_or(false)
     }
 
     /// Has the log purged up to `index` however short it is, because it holds deleted messages.
@@ -350,12 +311,19 @@ impl Shard {
         }
     }
 
-    /// A candidate asks for this node's vote, or whether it would get it.
+    /// A candidate asks for this node's vote, or whether it would get it. `is_transfer` says that a leader has asked for the election.
     pub async fn vote(
         &self,
-        request: VoteRequest<TypeConfig>,
+        mut request: VoteRequest<TypeConfig>,
         pre_vote: bool,
+        is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, Stopped> {
+        if is_transfer {
+            // openraft waives only the lease of the leader that is named here. Waiving the current one is safe even for a delayed request,
+            // because no read relies on a lease.
+            let current = self.raft.with_raft_state(|state| *state.vote_ref()).await;
+            request.leadership_transfer_from = Some(current.map_err(|why| self.stopped(why))?);
+        }
         let answer = if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         answer.map_err(|why| self.stopped(why))
     }
@@ -374,18 +342,15 @@ impl Shard {
         Ok(installed.map_err(|why| self.stopped(why))?.vote)
     }
 
-    /// Takes in a single request of the leader.
+    /// Answers a heartbeat, once the entries received so far are on disk. openraft would answer earlier, and a node whose disk hangs would
+    /// count for a quorum that commits nothing.
     pub async fn append(&self, request: wire::AppendRequest) -> Result<wire::AppendResult, Stopped> {
-        let (prev, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
-        Ok(match self.raft.append_entries(request).await.map_err(|why| self.stopped(why))? {
-            AppendEntriesResponse::Success => Ok(last.or(prev)),
-            AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
-            AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-            AppendEntriesResponse::Conflict => match prev {
-                Some(at) => Err(StreamAppendError::Conflict(at)),
-                None => return Err(self.stopped("an empty log can not conflict")),
-            },
-        })
+        let answer = self.raft.append_entries(request).await.map_err(|why| self.stopped(why))?;
+        let last = self.data.borrow_watched().last_log;
+        if let Some(last) = last.filter(|_| answer.is_ok()) {
+            self.reader.wait_stored(last.index).await.map_err(|why| self.stopped(why))?;
+        }
+        Ok(answer)
     }
 }
 

@@ -8,7 +8,6 @@ use std::{
 use service_kit::rng::Randomness;
 
 use super::{
-    confirmations::Confirmations,
     network::ShardNetwork,
     peer::Peers,
     shard::{Raft, Shard, SharedShard},
@@ -140,18 +139,17 @@ async fn start_one(
     config: &Arc<openraft::Config>,
 ) -> Result<SharedShard, StartError> {
     let opened = parts.storage.shard(id)?;
-    let confirmations = Arc::new(Confirmations::default());
     let network = ShardNetwork {
         shard: id,
         peers: parts.peers.clone(),
         timing: parts.timing.clone(),
         randomness: parts.randomness.fork(),
-        confirmations: confirmations.clone(),
     };
     let node_id = parts.peers.identity().node_id;
-    let raft = Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine).await;
+    // Boxed, or the futures of callers are nested too deeply for the compiler.
+    let raft = Box::pin(Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine)).await;
     let raft = raft.map_err(|e| StartError::Raft { shard: id, message: e.to_string() })?;
-    Ok(Arc::new(Shard::new(id, raft, opened.reader, confirmations)))
+    Ok(Arc::new(Shard::new(id, raft, opened.reader)))
 }
 
 impl SharedShards {

@@ -26,13 +26,12 @@ pub(crate) fn raft_config(
         enable_leader_restore: Some(false),
         max_payload_entries: limits::REPLICATION_ENTRIES,
         max_append_entries: Some(limits::APPEND_ENTRIES),
-        api_batch_capacity: limits::PROPOSAL_BATCH,
+        api_batch_capacity: Some(limits::PROPOSAL_BATCH),
         install_snapshot_timeout: ms(limits::SNAPSHOT_PROGRESS_TIMEOUT),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_every.max(1)),
         // It lets go of nothing by itself: `compaction` says why.
         max_in_snapshot_log_to_keep: u64::MAX,
         removed_leader_step_down: StepDownPolicy::After(ms(timing.election_min)),
-        backoff: "20ms 40ms 80ms ..1000ms".into(),
         ..openraft::Config::default()
     }
     .validate()

@@ -18,7 +18,7 @@ pub struct Malformed(pub &'static str);
 /// What a leader asks a follower to append.
 pub(crate) type AppendRequest = rpc::AppendEntriesRequest<TypeConfig>;
 /// What became of one append request of a stream.
-pub(crate) type AppendResult = rpc::StreamAppendResult<TypeConfig>;
+pub(crate) type AppendResult = rpc::AppendResult<TypeConfig>;
 
 pub(crate) fn log_id_out(id: &LogId) -> pb::LogId {
     pb::LogId { term: id.leader_id.term, leader_node_id: id.leader_id.node_id, index: id.index }
@@ -42,12 +42,9 @@ pub(crate) fn vote_in(vote: Option<&pb::Vote>) -> Result<Vote, Malformed> {
     })
 }
 
+/// The wire says only that a leader has asked for the election, not which one. [`Shard::vote`](super::shard::Shard::vote) fills that in.
 pub(crate) fn vote_request_in(request: &pb::VoteRequest) -> Result<rpc::VoteRequest<TypeConfig>, Malformed> {
-    Ok(rpc::VoteRequest {
-        vote: vote_in(request.vote.as_ref())?,
-        last_log_id: request.last_log_id.as_ref().map(log_id_in),
-        leadership_transfer: request.leadership_transfer,
-    })
+    Ok(rpc::VoteRequest::new(vote_in(request.vote.as_ref())?, request.last_log_id.as_ref().map(log_id_in)))
 }
 
 pub(crate) fn transfer_in(
@@ -106,15 +103,16 @@ pub(crate) fn disk_id_in(bytes: &[u8]) -> Result<[u8; 16], Malformed> {
 
 /// To the wire. The command's bytes are shared, not copied.
 pub(crate) fn append_out(request: AppendRequest) -> pb::AppendRequest {
-    // In openraft before 0.10.2 the stream of a leader that was just deposed can pair its old entries with the commit index of the next
-    // leader, and a follower would apply an entry that was replaced. An entry of the sender's own term is certain to be in the log that it
-    // sends, and a leader commits nothing before one of those.
-    let leader_commit = request.leader_commit.filter(|commit| commit.leader_id == request.vote.leader_id);
+    // With a later leader's commit index, a follower would apply entries of this leader that were replaced.
+    debug_assert!(
+        request.leader_commit.is_none_or(|commit| commit.leader_id <= request.vote.leader_id),
+        "the commit index of a later leader: {request}"
+    );
     pb::AppendRequest {
         vote: Some(vote_out(&request.vote)),
         prev_log_id: request.prev_log_id.as_ref().map(log_id_out),
         entries: request.entries.into_iter().map(entry_out).collect(),
-        leader_commit: leader_commit.as_ref().map(log_id_out),
+        leader_commit: request.leader_commit.as_ref().map(log_id_out),
     }
 }
 
@@ -157,8 +155,8 @@ pub(crate) fn result_out(result: AppendResult) -> pb::AppendResult {
     use pb::append_result::Result;
     let result = match result {
         Ok(log_id) => Result::Matched(pb::Matched { log_id: log_id.as_ref().map(log_id_out) }),
-        Err(rpc::StreamAppendError::Conflict(at)) => Result::Conflict(log_id_out(&at)),
-        Err(rpc::StreamAppendError::HigherVote(vote)) => Result::HigherVote(vote_out(&vote)),
+        Err(rpc::AppendError::Conflict { log_id, hint: _ }) => Result::Conflict(log_id_out(&log_id)),
+        Err(rpc::AppendError::HigherVote(vote)) => Result::HigherVote(vote_out(&vote)),
     };
     pb::AppendResult { result: Some(result) }
 }
@@ -167,8 +165,8 @@ pub(crate) fn result_in(result: pb::AppendResult) -> Result<AppendResult, Malfor
     use pb::append_result::Result;
     Ok(match result.result.ok_or(Malformed("an append result without a result"))? {
         Result::Matched(m) => Ok(m.log_id.as_ref().map(log_id_in)),
-        Result::Conflict(at) => Err(rpc::StreamAppendError::Conflict(log_id_in(&at))),
-        Result::HigherVote(vote) => Err(rpc::StreamAppendError::HigherVote(vote_in(Some(&vote))?)),
+        Result::Conflict(at) => Err(rpc::AppendError::Conflict { log_id: log_id_in(&at), hint: None }),
+        Result::HigherVote(vote) => Err(rpc::AppendError::HigherVote(vote_in(Some(&vote))?)),
     })
 }
 
@@ -209,18 +207,18 @@ mod tests {
         assert_eq!(back.leader_commit, request.leader_commit);
     }
 
+    /// The assertion watches every request of the tests with real nodes and of the simulation.
+    #[cfg(debug_assertions)]
     #[test]
-    fn a_leader_never_sends_the_commit_index_of_another_leader() {
-        for (term, node_id, is_sent) in [(3, 2, true), (2, 2, false), (3, 1, false), (4, 1, false)] {
-            let vote = Vote::new_committed(term, node_id);
-            let request = AppendRequest {
-                vote,
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: Some(log_id(3)),
-            };
-            assert_eq!(append_out(request).leader_commit.is_some(), is_sent, "{vote}");
-        }
+    #[should_panic(expected = "the commit index of a later leader")]
+    fn a_leader_that_sends_the_commit_index_of_a_later_leader_is_noticed() {
+        let vote = Vote::new_committed(2, 2);
+        append_out(AppendRequest {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: Some(log_id(3)),
+        });
     }
 
     #[test]
@@ -228,8 +226,8 @@ mod tests {
         for result in [
             Ok(None),
             Ok(Some(log_id(8))),
-            Err(rpc::StreamAppendError::Conflict(log_id(2))),
-            Err(rpc::StreamAppendError::HigherVote(Vote::new(7, 1))),
+            Err(rpc::AppendError::Conflict { log_id: log_id(2), hint: None }),
+            Err(rpc::AppendError::HigherVote(Vote::new(7, 1))),
         ] {
             assert_eq!(result_in(result_out(result.clone())), Ok(result));
         }

@@ -19,7 +19,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Proposed, NodeId, NodeInfo>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, NodeInfo>;
+    type Payload = openraft::EntryPayload<Proposed, Membership>;
     type Entry =
         openraft::impls::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = openraft::impls::TokioRuntime;

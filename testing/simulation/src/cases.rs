@@ -42,6 +42,8 @@ pub enum Case {
     NeighbourDown,
     /// A leader is cut off and deposed. While it is asked for a linearizable read, old answers of its followers arrive.
     DelayedAnswers,
+    /// The disks of both followers hang, while their networks work.
+    HungDisks,
     /// All machines stand still for a night.
     Night,
     /// Under access control, a member of an mls group poses as others, is removed, and tries to come back.
@@ -85,6 +87,7 @@ impl Case {
                 sleep(Duration::from_secs(1)).await;
             }
             Self::DelayedAnswers => delayed_answers(world).await?,
+            Self::HungDisks => hung_disks(world, leader, others).await?,
             Self::DishonestMember => dishonest::play(world, GroupKind::Mls).await?,
             Self::DishonestDemlsMember => dishonest::play(world, GroupKind::Demls).await?,
             Self::Night => machine::stand_still(Duration::from_secs(8 * 3600)),
@@ -135,6 +138,23 @@ async fn delayed_answers(world: &World) -> anyhow::Result<()> {
     );
     let is_stale = read.is_ok_and(|answer| !answer.get_ref().found);
     anyhow::ensure!(!is_stale, "a linearizable read misses what was accepted before it began");
+    Ok(())
+}
+
+/// The leader can commit nothing, so it must not report a quorum: DeMLS groups would wait instead of continuing on branches.
+async fn hung_disks(world: &World, leader: u64, followers: [u64; 2]) -> anyhow::Result<()> {
+    const SYNC: Duration = Duration::from_secs(5);
+    let hosts = followers.into_iter().map(|id| world.host(id).context("a follower has ended"));
+    let hosts = hosts.collect::<Result<Vec<_>, _>>()?;
+    hosts.iter().for_each(|host| host.set_disk(SYNC, Syncs::Sound));
+    let has_noticed = || {
+        let shards = world.node(leader)?.quorum.latest().shards;
+        shards.iter().any(|shard| shard.shard == 1 && !shard.has_quorum).then_some(())
+    };
+    until("the leader to miss its quorum", SERVED_WITHIN, has_noticed).await?;
+    hosts.into_iter().for_each(|host| world.mend_disk(host));
+    // The syncs that have begun still take their time.
+    sleep(SYNC).await;
     Ok(())
 }
 

@@ -70,6 +70,11 @@ fn delayed_answers_confirm_no_read_at_a_deposed_leader() {
 }
 
 #[test]
+fn followers_whose_disks_hang_are_no_quorum() {
+    holds("hung-disks");
+}
+
+#[test]
 fn machines_that_stood_still_for_a_night_go_on_at_once() {
     holds("night");
 }

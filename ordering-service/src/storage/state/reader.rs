@@ -68,6 +68,11 @@ pub struct GroupInfo {
 }
 
 impl ShardReader {
+    /// Returns when the Raft entry at `index` is on this node's disk, or at once if the log does not hold it.
+    pub(crate) async fn wait_stored(&self, index: u64) -> Result<(), StorageError> {
+        self.state.log.wait_stored(index).await
+    }
+
     pub fn shard(&self) -> ShardId {
         self.state.shard
     }
