@@ -1,4 +1,4 @@
-# The wire formats as a module of buf. sdk/typescript/test.sh lints it, and looks for changes that would break programs.
+# The wire formats as a module of buf. sdk/typescript/test.sh lints it, and `make compatibility` compares it with the last release.
 version: v2
 lint:
   use: [STANDARD]

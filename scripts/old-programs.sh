@@ -1,20 +1,29 @@
 #!/usr/bin/env bash
 # Builds the programs of the last release, once for this machine, and prints their folder. The rolling upgrade starts from them.
-# With --print, it only prints the folder.
+#
+#   --print      only prints the folder
+#   --packages   also builds the release's wheel and jar, into its subfolder `packages`
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-release=c455596
+release=$(scripts/last-release.sh commit)
 dir=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/programs-$release
+[[ ${1:-} == --packages ]] && wanted=$dir/packages || wanted=$dir
 
-if [[ ${1:-} != --print && ! -d $dir ]]; then
-  git cat-file -e "$release^{commit}" 2>/dev/null || { echo "This clone lacks the commit $release: git fetch --unshallow" >&2; exit 1; }
+if [[ ${1:-} != --print && ! -d $wanted ]]; then
   echo "Building the programs of $release ..." >&2
   work=$dir.work
-  mkdir -p "$work/programs"
-  git archive "$release" | tar -x -C "$work"
-  CARGO_TARGET_DIR=$work/target make -C "$work" programs >&2
-  cp "$work"/target/debug/{ordering-service,mls-gateway,mls-client} "$work/programs"
-  mv "$work/programs" "$dir"
+  scripts/last-release.sh unpack "$work"
+  export CARGO_TARGET_DIR=$work/target
+  make -C "$work" programs >&2
+  if [[ ! -d $dir ]]; then
+    mkdir -p "$work/programs"
+    cp "$work"/target/debug/{ordering-service,mls-gateway,mls-client} "$work/programs"
+    mv "$work/programs" "$dir"
+  fi
+  if [[ ! -d $wanted ]]; then
+    PROFILE=dev "$work/sdk/apps/build.sh" "$work/packages" >&2
+    mv "$work/packages" "$wanted"
+  fi
   rm -rf "$work"
 fi
 echo "$dir"
