@@ -95,8 +95,9 @@ references: programs ## Generate the pages on the gRPC API, the settings and the
 	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --lib --test processes references::
 
 .PHONY: nightly
-nightly: ## Everything that is too slow for every change: new seeds, planted bugs, feature sets, lints of WebAssembly, the mesh, all packages, Kubernetes, installation, fuzzing, a rolling upgrade; hours
-	$(MAKE) --keep-going new-seeds bugs features lint-web demo-mesh demo-regions packages kubernetes install-check fuzz upgrade-check
+nightly: ## Everything that is too slow for every change (docs/internals/testing.md); a flaky test fails it; hours
+	FAIL_ON_FLAKY=1 $(MAKE) --keep-going new-seeds bugs features lint-web demo-mesh demo-regions packages kubernetes install-check fuzz \
+		compatibility upgrade-check
 
 .PHONY: new-seeds
 new-seeds: ## All tests, the search of the fork rules and an hour of simulation with voyages, from one new seed
@@ -111,8 +112,8 @@ packages: programs ## Make the packages for TypeScript, Python and Kotlin, and r
 	CONCORDAT_BIN=$(abspath $(TARGET_DIR))/debug sdk/test.sh
 
 .PHONY: kubernetes
-kubernetes: programs ## The whole life of a release on a Kubernetes of its own, where one can be started
-	helm/e2e/here $(TARGET_DIR)/debug all
+kubernetes: $(if $(wildcard ../shared/k8s),programs) ## The whole life of a release on a Kubernetes of its own: that of ../shared/k8s, or else kind; ARGS=quick
+	helm/e2e/here $(TARGET_DIR)/debug $(or $(ARGS),all)
 
 .PHONY: install-check
 install-check: ## Install from git and from every package, outside the checkout, and talk through each; PROFILE=dev, ARGS="programs crate"
@@ -122,6 +123,10 @@ install-check: ## Install from git and from every package, outside the checkout,
 .PHONY: fuzz
 fuzz: ready ## Fuzz the parsers with libFuzzer, under a cap on memory; `make test` runs the same targets briefly
 	testing/fuzz/run $(ARGS)
+
+.PHONY: compatibility
+compatibility: ## Compare the public APIs with those of the last release; ARGS="proto rust typescript python kotlin"
+	scripts/compatibility/run $(ARGS)
 
 .PHONY: upgrade-check
 upgrade-check: programs ## A rolling upgrade from the programs of the last release, under load and with its clients. From then on `make test` has it, too
@@ -167,9 +172,10 @@ lint-web: ## The same for what is compiled to WebAssembly only
 	sdk/web/build.sh --lint
 
 .PHONY: lint-docs
-lint-docs: ## Check the links of the manual, and that its snippets are those that the tests run
+lint-docs: ## Check the links of the manual, that its snippets are those that the tests run, and that the changelog names the last release
 	scripts/check-docs.py
 	scripts/snippets.py --check
+	scripts/last-release.sh check
 
 .PHONY: api-docs
 api-docs: ## Generate the API reference of each client library, in target/api-docs

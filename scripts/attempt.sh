@@ -3,7 +3,8 @@
 #
 # A check that fails is final, unless .config/depends-on-load.txt names it and explains every failure in its output: then it gets one more
 # try. Second tries, and lines with the word SKIPPED, are added to the file that TEST_REPORT names; the last lines of a check that has failed,
-# to the one that TEST_FAILURES names; and its seconds, to the one that TEST_TIMES names.
+# to the one that TEST_FAILURES names; and its seconds, to the one that TEST_TIMES names. With FAIL_ON_FLAKY, as in the nightly run, a check
+# that passes only at the second try fails.
 set -uo pipefail
 list=$(dirname "${BASH_SOURCE[0]}")/../.config/depends-on-load.txt
 name=$1 minutes=$2
@@ -53,6 +54,10 @@ if ! try "$@"; then
   printf '\n%s failed in a way that load explains. Second and last try:\n' "$name"
   first=$(failures | head -n 1 | cut -c 1-200)
   try "$@" || fail
-  echo "FLAKY: $name passed at the second try, after: $first" >>"${TEST_REPORT:-/dev/null}"
+  echo "FLAKY: $name passed at the second try, after: $first" | tee -a "${TEST_REPORT:-/dev/null}"
+  if [[ -n ${FAIL_ON_FLAKY:-} ]]; then
+    printf '\n%s failed: it is flaky, and FAIL_ON_FLAKY is set.\n' "$name" | tee -a "${TEST_FAILURES:-/dev/null}"
+    exit 1
+  fi
 fi
 grep -aw SKIPPED "$log" >>"${TEST_REPORT:-/dev/null}" || true

@@ -9,6 +9,9 @@ trap report EXIT
 # Where that fails, the tests that need a proxy say so.
 if proxies=$(scripts/proxies.sh); then PATH=$PATH:$proxies; fi
 
+TEST_VECTORS=$(scripts/vectors.sh)
+export TEST_VECTORS
+
 (($# > 0)) || [[ -n ${SLOW:-} ]] || export WITHOUT_NIGHTLY_TESTS=1
 
 # With other packages than the whole workspace, dependencies get other features and are compiled again.

@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          # The .proto files are compared with older ones.
+          # The APIs are compared with those of the last release.
           fetch-depth: 0
       # RocksDB takes longest to compile, and changes seldom.
       - uses: actions/cache@v5
@@ -28,7 +28,7 @@ jobs:
           path: |
             ~/.cache/concordat/rocksdb-*
             ~/.cache/concordat/tools
-          key: tools-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
+          key: tools-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', '.config/last-release', 'scripts/*.sh', 'scripts/compatibility/compare') }}
           restore-keys: tools-${{ runner.os }}-
       # The rolling upgrade runs if the programs of the last release are there. nightly.yml builds them, and the paths have to be its paths.
       - uses: actions/cache/restore@v5
@@ -37,7 +37,7 @@ jobs:
             ~/.cache/concordat/rocksdb-*
             ~/.cache/concordat/programs-*
             ~/.cache/concordat/tools
-          key: nightly-upgrade-check-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
+          key: nightly-upgrade-check-${{ hashFiles('Cargo.lock', '.cargo/config.toml', '.config/last-release', 'scripts/*.sh', 'scripts/compatibility/compare') }}
           restore-keys: nightly-upgrade-check-
       - run: .ci/run
         env:
@@ -57,14 +57,12 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0
       - uses: actions/cache/restore@v5
         with:
           path: |
             ~/.cache/concordat/rocksdb-*
             ~/.cache/concordat/tools
-          key: tools-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
+          key: tools-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', '.config/last-release', 'scripts/*.sh', 'scripts/compatibility/compare') }}
       - run: make packages
         env:
           CARGO_INCREMENTAL: 0
@@ -78,13 +76,7 @@ jobs:
         with:
           # An older chart is upgraded.
           fetch-depth: 0
-      - run: scripts/chart-tools.sh --e2e
-      - name: Build the image, and take the programs out of it
-        run: |
-          docker build --tag concordat:0.1.0 .
-          docker cp "$(docker create concordat:0.1.0):/usr/local/bin" "$RUNNER_TEMP/programs"
       - uses: helm/kind-action@v1
         with:
-          cluster_name: concordat
-      - run: kind load docker-image --name concordat concordat:0.1.0
-      - run: helm/e2e/run "$RUNNER_TEMP/programs" all
+          install_only: true
+      - run: make kubernetes

@@ -16,11 +16,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [new-seeds, bugs, features, demo-mesh, demo-regions, install-check, fuzz, upgrade-check]
+        part: [new-seeds, bugs, features, lint-web, demo-mesh, demo-regions, install-check, fuzz, compatibility, upgrade-check]
     steps:
       - uses: actions/checkout@v6
         with:
-          # The upgrade starts from an older commit.
+          # The upgrade and the comparisons need the commit of the last release.
           fetch-depth: 0
       - uses: actions/cache@v5
         with:
@@ -28,7 +28,7 @@ jobs:
             ~/.cache/concordat/rocksdb-*
             ~/.cache/concordat/programs-*
             ~/.cache/concordat/tools
-          key: nightly-${{ matrix.part }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', 'scripts/*.sh') }}
+          key: nightly-${{ matrix.part }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', '.config/last-release', 'scripts/*.sh', 'scripts/compatibility/compare') }}
           restore-keys: nightly-${{ matrix.part }}-
       # In CI, `make test` fails without them.
       - if: matrix.part == 'new-seeds'
@@ -36,3 +36,4 @@ jobs:
       - run: make ${{ matrix.part }}
         env:
           CARGO_INCREMENTAL: 0
+          FAIL_ON_FLAKY: 1

@@ -58,7 +58,9 @@ test("the scenarios of the manual run in Chromium", async (t) => {
   await check("chromium", async (address) => (await browser.newPage({ ignoreHTTPSErrors: true })).goto(address))
 })
 
-test("the scenarios of the manual run in Firefox", { skip: !process.env.FIREFOX && "install Firefox, or name it in FIREFOX" }, async (t) => {
+const withoutFirefox = !process.env.FIREFOX && "SKIPPED: install Firefox, or name it in FIREFOX"
+
+test("the scenarios of the manual run in Firefox", { skip: withoutFirefox }, async (t) => {
   const profile = await newFolder()
   const { fingerprint256 } = new X509Certificate(await readFile(join(gateway.certs, "gateway-1.pem")))
   await writeFile(join(profile, "cert_override.txt"), `${new URL(gateway.address).host}:\tOID.2.16.840.1.101.3.4.2.1\t${fingerprint256}\t\n`)

@@ -105,7 +105,9 @@ test("a file has one client, however its path is spelt and whoever has tried in 
   for (const opened of both) if (opened.status === "fulfilled") await opened.value.close()
 })
 
-test("a write for which the disk has too little room fails, and spoils nothing", { skip: process.platform !== "linux" }, async () => {
+const withoutLinux = process.platform !== "linux" && "SKIPPED: needs Linux"
+
+test("a write for which the disk has too little room fails, and spoils nothing", { skip: withoutLinux }, async () => {
   const path = await newPath()
   const store = await FileStore.open(path)
   await store.write(changes({ a: "before" }))
