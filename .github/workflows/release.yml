@@ -1,4 +1,4 @@
-# A tag such as v0.2.0 makes an image in this repository's registry, and a release with the programs out of that image.
+# A tag such as v0.2.0 makes an image in this repository's registry, and a release with the programs out of that image. RELEASING.md has the procedure.
 name: Release
 
 on:
@@ -8,6 +8,9 @@ on:
 permissions:
   contents: write
   packages: write
+  # For signing.
+  id-token: write
+  attestations: write
 
 jobs:
   release:
@@ -22,6 +25,7 @@ jobs:
         run: |
           version=${TAG#v}
           grep -qx "version = \"$version\"" Cargo.toml || { echo "Cargo.toml does not have the version $version"; exit 1; }
+          grep -q "^## $version (" CHANGELOG.md || { echo "CHANGELOG.md has no section for $version"; exit 1; }
           echo "VERSION=$version" >>"$GITHUB_ENV"
           # Names of images are in small letters.
           echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}:$version" >>"$GITHUB_ENV"
@@ -37,10 +41,23 @@ jobs:
           "./$name/ordering-service" --version
           tar -czf "$name.tar.gz" "$name"
           sha256sum "$name.tar.gz" >"$name.tar.gz.sha256"
-      - name: Publish both
+      - name: Publish the image
+        id: image
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$IMAGE"
+          pushed=$(docker inspect --format '{{index .RepoDigests 0}}' "$IMAGE")
+          printf 'name=%s\ndigest=%s\n' "${pushed%@*}" "${pushed#*@}" >>"$GITHUB_OUTPUT"
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ steps.image.outputs.name }}
+          subject-digest: ${{ steps.image.outputs.digest }}
+          push-to-registry: true
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: concordat-*.tar.gz
+      - name: Publish the programs
+        run: |
           gh release create "$TAG" --verify-tag --title "Concordat $VERSION" \
             --notes "See CHANGELOG.md. The programs need glibc 2.36 or newer (Debian 12, Ubuntu 24.04). Image: $IMAGE" concordat-*.tar.gz*
 
@@ -55,6 +72,9 @@ jobs:
           name=concordat-${GITHUB_REF_NAME#v}-api-docs
           scripts/api-docs.sh "$name"
           tar -czf "$name.tar.gz" "$name"
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: concordat-*-api-docs.tar.gz
       - run: gh release upload "$GITHUB_REF_NAME" concordat-*-api-docs.tar.gz
         env:
           GH_TOKEN: ${{ github.token }}
@@ -73,6 +93,9 @@ jobs:
           cp -r sdk/apps/kotlin/made/sources android/kotlin
           cp -r sdk/apps/python/notices android/notices
           zip -r concordat-android.zip android
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: concordat-android.zip
       - run: gh release upload "$GITHUB_REF_NAME" concordat-android.zip
         env:
           GH_TOKEN: ${{ github.token }}
@@ -98,6 +121,9 @@ jobs:
           done
           xcodebuild -create-xcframework "${libraries[@]}" -output ios/concordatFFI.xcframework
           zip -r concordat-ios.zip ios
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: concordat-ios.zip
       - run: gh release upload "$GITHUB_REF_NAME" concordat-ios.zip
         env:
           GH_TOKEN: ${{ github.token }}

@@ -1,4 +1,5 @@
-//! `mls-client` for apps in Kotlin, Python and Swift: MLS, DeMLS and DiMLS groups with one way to use them.
+//! `mls-client` for apps in Kotlin and Python: MLS, DeMLS and DiMLS groups with one way to use them. Swift sources are generated too, but
+//! have never been compiled.
 //!
 //! It converts the types of `mls_client::app`. UniFFI generates the code of each language from what is exported here, and its documentation
 //! from these comments. No call blocks its thread. Cancelling a call does not stop the operation.
