@@ -17,7 +17,6 @@ fn visit_all(node: &Node, span: Span, visit: &mut impl FnMut(&Node, Span)) {
 }
 
 #[test]
-#[ignore = "needs the working group's files"]
 fn tree_math() {
     for vector in load("tree-math") {
         let (whole, mut nodes) = (Span { first: 0, height: vector["n_leaves"].as_u64().unwrap().ilog2() }, 0);
@@ -35,7 +34,6 @@ fn tree_math() {
 }
 
 #[test]
-#[ignore = "needs the working group's files"]
 fn tree_validation() {
     for (suite, vector) in supported("tree-validation") {
         let tree = Tree::decode(suite, &bytes(&vector["tree"])).unwrap();
@@ -56,7 +54,6 @@ fn tree_validation() {
 }
 
 #[test]
-#[ignore = "needs the working group's files"]
 fn tree_operations() {
     for (suite, vector) in supported("tree-operations") {
         let mut tree = Tree::decode(suite, &bytes(&vector["tree_before"])).unwrap();

@@ -106,15 +106,18 @@ proptest! {
     }
 }
 
-/// The examples belong to the draft's author. `MIMI_EXAMPLES` names a folder with them, and with `ids.tsv`: a file name and an id on each line.
+/// The examples belong to the draft's author. `scripts/vectors.sh` provides them, with their ids in `ids.tsv`.
 #[test]
-#[ignore = "needs the examples of the draft: see docs/reference/message-format.md"]
 fn the_examples_of_the_draft_encode_to_the_same_bytes_and_have_its_ids() {
-    let folder = env::var("MIMI_EXAMPLES").unwrap();
-    let ids = fs::read_to_string(Path::new(&folder).join("ids.tsv")).unwrap();
+    let vectors = env::var("TEST_VECTORS").unwrap_or_default();
+    if vectors.is_empty() {
+        return eprintln!("MIMI examples: SKIPPED, the files are missing: see scripts/vectors.sh");
+    }
+    let folder = Path::new(&vectors).join("mimi-content");
+    let ids = fs::read_to_string(folder.join("ids.tsv")).unwrap();
     assert_eq!(ids.lines().count(), 14);
     for (name, id) in ids.lines().map(|line| line.split_once('\t').unwrap()) {
-        let bytes = fs::read(Path::new(&folder).join(name)).unwrap();
+        let bytes = fs::read(folder.join(name)).unwrap();
         let content = Content::decode(&bytes).unwrap();
         assert_eq!(content.encode(), bytes, "{name}");
         let (sender, room) = (content.sender_uri.unwrap(), content.room_uri.unwrap());
