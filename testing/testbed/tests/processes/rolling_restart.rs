@@ -2,15 +2,17 @@
 //! upgrade from those of the last release. The upgraded cluster then gets a region.
 
 use std::{
-    env, fs,
+    env,
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use concordat_proto::ordering::v1::{WatchQuorumRequest, ordering_client::OrderingClient};
 use links::Links;
 use mls_client::ClientId;
+use service_kit::tls::Role;
 use testbed::{
     Cluster, ClusterOptions, Placement, Service,
     check::check_residency,
@@ -99,25 +101,26 @@ async fn a_rolling_upgrade_under_load_fails_no_commit_and_old_clients_miss_no_me
     // These gateways have no mesh.
     old.reads("bob-dimls", 0, &["dgroup", "watch"], &sent).await;
     add_a_region(&cluster, &old).await;
-    // Last, because a busy machine can cause this, and it would hide everything above.
+    // Last, because it would hide everything above.
     assert_eq!(failed, 0, "a call failed while nodes were restarted");
 }
 
-/// An old gateway keeps the upgraded cluster from getting a region, and is refused once it has one. Old clients need no change.
+/// A gateway from before regions keeps the upgraded cluster from getting one, and is refused once it has one. Released clients need no change.
 async fn add_a_region(cluster: &Cluster, old: &OldClients<'_>) {
     let options = CellOptions { nodes: 1, site: "here".into(), ..CellOptions::of("eu") };
     let eu = cluster.plan_cell(options).unwrap();
     let mut watching = old.watch("bob-mls", 0, &["watch"]);
-    // Its certificate calls it `2`.
-    let gateway = &cluster.gateways()[1];
-    let (laggard, names_it) = (gateway.service(), ["too old for regions", ": 2.", "Upgrade all gateways"]);
-    laggard.stop(STOP_DEADLINE).await.unwrap();
-    // The old program cannot read what the new one has stored.
-    fs::remove_dir_all(gateway.data_dir()).unwrap();
-    laggard.set_binary(old.programs.join("mls-gateway"));
-    laggard.start().unwrap();
-    laggard.wait_ready().await.unwrap();
+    // Nodes recognize such a gateway by calls that name no version of the catalogue.
+    let dialer = cluster.dialer(&Role::Gateway("laggard".into())).unwrap();
+    let watch_as_laggard = async |address: &str| {
+        OrderingClient::new(dialer.channel(address)).watch_quorum(WatchQuorumRequest::default()).await
+    };
+    let mut laggard = Vec::new();
+    for node in cluster.nodes() {
+        laggard.push(watch_as_laggard(node.address()).await.unwrap());
+    }
 
+    let names_it = ["too old for regions", ": laggard.", "Upgrade all gateways"];
     let add_shards = ["add-shards", "--cell", "main/1", "--total", "3"];
     assert_refused(cluster.operate(&cluster.node(1), &add_shards).await, &names_it);
     cluster.join(&eu.nodes).unwrap();
@@ -125,13 +128,13 @@ async fn add_a_region(cluster: &Cluster, old: &OldClients<'_>) {
     assert_eq!(cluster.node(1).admin().status().await.unwrap().catalogue, None);
 
     // The node keeps asking, so nothing has to be repeated.
-    laggard.stop(STOP_DEADLINE).await.unwrap();
+    drop(laggard);
     cluster.complete_cell(&eu).await.unwrap();
     old.run("ann-mls", &["send", "eu has joined"]).await;
     watching.reads("eu has joined").await;
     drop(watching);
 
-    // An old client draws its own id. Its group goes to its gateway's region, and is used through the other gateway too.
+    // A released client's group goes to its gateway's region, and is used through the other gateway too.
     let in_eu = cluster.gateways().len() - 1;
     for kind in ["mls", "demls"] {
         let (cid, dee) = (format!("cid-{kind}"), format!("dee-{kind}"));
@@ -152,10 +155,9 @@ async fn add_a_region(cluster: &Cluster, old: &OldClients<'_>) {
         assert_eq!(check_residency(cluster, group, &eu.name).await.unwrap(), [""; 0]);
     }
 
-    laggard.start().unwrap();
-    logs(cluster.node(1).service(), &["refused a gateway that is too old", "gateway=\"2\""]).await;
-    assert!(!laggard.is_ready().await);
-    restart(laggard, "mls-gateway").await;
+    let refused = watch_as_laggard(cluster.node(1).address()).await.unwrap_err();
+    assert!(refused.message().contains("gateway laggard is too old"), "{refused}");
+    logs(cluster.node(1).service(), &["refused a gateway that is too old", "gateway=\"laggard\""]).await;
     old.reads("dee-mls", 1, &["watch"], &["from eu".to_owned()]).await;
 }
 
