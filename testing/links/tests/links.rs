@@ -155,9 +155,11 @@ fn what_is_on_its_way_when_a_cut_comes_does_not_slip_through() {
     let links = links(Quality::delay(100 * MS));
     let mut stream = connect(&echo(&links));
     ping(&mut stream).unwrap();
+    let sent = Instant::now();
     stream.write_all(b"ping").unwrap();
     thread::sleep(20 * MS);
     links.cut("a", "b", Cut::Stall).unwrap();
+    assert!(sent.elapsed() < 100 * MS, "the machine is too slow to cut in time");
     assert!(is_silent(&mut stream) && is_silent(&mut stream));
     let healed = Instant::now();
     links.heal("a", "b").unwrap();

@@ -179,9 +179,3 @@ fn of_conflicting_decisions_aboard_and_ashore_the_more_restrictive_holds() {
 fn nobody_repeats_the_addition_of_an_inviter_who_has_lost_the_right() {
     arrives("newcomers", "3");
 }
-
-/// Among the faults of this seed, one kills a node in the very moment in which another one has started it.
-#[test]
-fn a_node_that_is_killed_as_it_starts_does_not_live_on() {
-    assert!(told("1122").starts_with("seed 1122: 8 faults"));
-}

@@ -92,7 +92,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let library = match compile(dir.path()) {
             Ok(library) => library,
-            Err(unavailable) => return eprintln!("skipped: {unavailable}"),
+            Err(unavailable) => return eprintln!("disk faults: SKIPPED: {unavailable}"),
         };
         let data = dir.path().canonicalize().unwrap().join("data");
         fs::create_dir(&data).unwrap();

@@ -8,6 +8,7 @@ mod deferred;
 mod intents;
 mod interleavings;
 mod large_groups;
+mod machines;
 mod people;
 mod regions;
 mod running;

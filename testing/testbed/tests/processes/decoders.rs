@@ -8,10 +8,22 @@ use proptest::prelude::*;
 use prost::Message;
 use testbed::{junk, seed};
 
+/// The types that some bytes were accepted as.
+#[derive(Debug, Default)]
+struct Decoded {
+    /// Protobuf messages, which need only be well formed.
+    messages: Vec<&'static str>,
+    /// Types of the rules, whose fields are checked.
+    values: Vec<&'static str>,
+}
+
 /// Decodes the bytes as everything that comes in over the wire.
-fn decode_as_everything(bytes: &Bytes) {
+fn decode_as_everything(bytes: &Bytes) -> Decoded {
+    let mut decoded = Decoded::default();
     macro_rules! decode {
-        ($($kind:ty),* $(,)?) => { $( let _ = <$kind>::decode(bytes.clone()); )* };
+        ($($kind:ty),* $(,)?) => { $(
+            decoded.messages.extend(<$kind>::decode(bytes.clone()).ok().map(|_| stringify!($kind)));
+        )* };
     }
     decode!(
         ordering::SubmitRequest,
@@ -29,30 +41,38 @@ fn decode_as_everything(bytes: &Bytes) {
         gateway::UploadKeyPackagesRequest,
         gateway::SubscribeResponse,
         raft::IdentifyResponse,
+        log::Entry,
+        log::Content,
+        log::Accepted,
+        log::Cursor,
+        ordering::Command,
     );
-    if let Ok(entry) = log::Entry::decode(bytes.clone()) {
-        let _ = Entry::try_from(entry);
-    }
-    if let Ok(content) = log::Content::decode(bytes.clone()) {
-        let _ = Content::try_from(content);
-    }
-    if let Ok(accepted) = log::Accepted::decode(bytes.clone()) {
-        let _ = group_log::Accepted::try_from(accepted);
-    }
-    if let Ok(cursor) = log::Cursor::decode(bytes.clone()) {
-        let _ = group_log::Cursor::try_from(cursor);
-    }
-    if let Ok(command) = ordering::Command::decode(bytes.clone())
-        && let Some(ordering::command::Command::Group(submission)) = command.command
-        && let Ok(submission) = Submission::try_from(submission)
-    {
-        let wire = ordering::GroupSubmission::from(submission.clone());
-        assert_eq!(Submission::try_from(wire).as_ref(), Ok(&submission));
-    }
     let _ = service_kit::status::decode(bytes);
-    let _ = group_log::Head::decode(bytes);
-    let _ = group_log::Record::decode(bytes);
-    let _ = group_log::CommitRef::decode(bytes);
+
+    let submission = match ordering::Command::decode(bytes.clone()).map(|command| command.command) {
+        Ok(Some(ordering::command::Command::Group(submission))) => Submission::try_from(submission).ok(),
+        _ => None,
+    };
+    if let Some(submission) = &submission {
+        let wire = ordering::GroupSubmission::from(submission.clone());
+        assert_eq!(Submission::try_from(wire).as_ref(), Ok(submission));
+    }
+    let values = [
+        ("Submission", submission.is_some()),
+        ("Entry", converts::<log::Entry, Entry>(bytes)),
+        ("Content", converts::<log::Content, Content>(bytes)),
+        ("Accepted", converts::<log::Accepted, group_log::Accepted>(bytes)),
+        ("Cursor", converts::<log::Cursor, group_log::Cursor>(bytes)),
+        ("Head", group_log::Head::decode(bytes).is_ok()),
+        ("Record", group_log::Record::decode(bytes).is_ok()),
+        ("CommitRef", group_log::CommitRef::decode(bytes).is_ok()),
+    ];
+    decoded.values.extend(values.into_iter().filter_map(|(name, is_accepted)| is_accepted.then_some(name)));
+    decoded
+}
+
+fn converts<Wire: Message + Default, Value: TryFrom<Wire>>(bytes: &Bytes) -> bool {
+    Wire::decode(bytes.clone()).is_ok_and(|wire| Value::try_from(wire).is_ok())
 }
 
 fn good_submission() -> Vec<u8> {
@@ -81,7 +101,20 @@ fn good_submission() -> Vec<u8> {
 
 #[test]
 fn the_classics_of_bad_input_decode_to_errors() {
-    junk::classics().iter().for_each(decode_as_everything);
+    let good = decode_as_everything(&good_submission().into());
+    assert!(good.messages.contains(&"ordering::Command") && good.values.contains(&"Submission"), "{good:?}");
+
+    let mut malformed = 0;
+    for (number, bytes) in junk::classics().iter().enumerate() {
+        let decoded = decode_as_everything(bytes);
+        assert_eq!(decoded.values, [""; 0], "classic {number}");
+        // A message without fields accepts exactly what is well formed. Such input can only fail in the conversions above.
+        if <()>::decode(bytes.clone()).is_err() {
+            assert_eq!(decoded.messages, [""; 0], "classic {number}");
+            malformed += 1;
+        }
+    }
+    assert_eq!(malformed, 9);
 }
 
 proptest! {

@@ -1,0 +1,40 @@
+//! The simulated machines themselves.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use simulation::machine::Host;
+
+use crate::support::simulate;
+
+/// Starts a process as the world starts a node: on a new thread, which enters its host in its first turn. Returns whether it has run.
+fn start_on(host: Host) -> Arc<AtomicBool> {
+    let has_run = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&has_run);
+    thread::spawn(move || {
+        host.enter();
+        flag.store(true, Ordering::SeqCst);
+    });
+    has_run
+}
+
+#[test]
+fn a_node_that_is_killed_as_it_starts_does_not_live_on() {
+    simulate(async |_| {
+        let (spared, killed) = (Host::boot(false), Host::boot(false));
+        let [spared_has_run, killed_has_run] = [spared, killed].map(start_on);
+        // This thread has not waited since, so the new ones have had no turn.
+        killed.halt();
+        assert!(!killed_has_run.load(Ordering::SeqCst), "the kill came too late to test anything");
+
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(spared_has_run.load(Ordering::SeqCst), "a new thread got no turn");
+        assert!(!killed_has_run.load(Ordering::SeqCst), "the process ran after it was killed");
+    });
+}
