@@ -16,6 +16,7 @@ pub mod limits;
 pub mod message;
 pub mod pprf;
 mod provider;
+pub mod public_keys;
 pub mod secret;
 mod state;
 pub mod states;

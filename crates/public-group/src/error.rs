@@ -86,6 +86,16 @@ pub enum Invalid {
     KeyPackageSuite,
     #[error("the init key of a KeyPackage is not a valid public key (RFC 9420 section 10)")]
     InitKey,
+    #[error("the encryption key of a leaf node is not a valid public key (RFC 9420 sections 7.2 and 10)")]
+    LeafKey,
+    #[error("the encryption key of a parent node is not a valid public key (RFC 9420 sections 7.1 and 7.6)")]
+    ParentKey,
+    #[error("the kem_output of an ExternalInit proposal is not a valid public key (RFC 9420 section 8.3)")]
+    KemOutput,
+    #[error("the external_pub extension has no valid public key (RFC 9420 section 12.4.3.2)")]
+    ExternalPub,
+    #[error("the signature key of an external sender is not a valid public key (RFC 9420 section 12.1.8.1)")]
+    ExternalSenderKey,
 
     #[error("the commit refers to a proposal that is not in this epoch (RFC 9420 section 12.4.2)")]
     UnknownProposal,

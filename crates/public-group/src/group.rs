@@ -10,7 +10,7 @@ use crate::{
     commit::{CommittedProposal, StagedCommit},
     epoch::Epoch,
     error::{Invalid, Malformed, ensure},
-    rules::{KeyIndex, check_proposal, check_proposal_list},
+    rules::{KeyIndex, check_new_keys, check_proposal, check_proposal_list},
     suite::{Digest, SignatureKey},
     wire::{Commit, Content, Credential, Proposal, ProposalOrRef, PublicMessage, Sender},
 };
@@ -118,6 +118,39 @@ impl PublicGroup {
         let staged = StagedCommit::apply(&self.epoch, message, commit, proposals)?;
         staged.check_new_nodes(&self.epoch, &self.keys, commit, &sender_key, is_same_client)?;
         Ok(staged)
+    }
+
+    /// Makes the checks that apply only to a handshake that is not in a log yet. Members follow a message that fails them, so a tracker
+    /// has to follow it as well once it has been accepted.
+    ///
+    /// The message need not be verifiable: the checks cover its path and its [readable proposals](Self::readable_proposals).
+    ///
+    /// # Errors
+    /// Returns the first violation.
+    pub fn check_submission(&self, message: &PublicMessage<'_>) -> Result<(), Invalid> {
+        check_new_keys(&self.epoch, self.readable_proposals(message), message.path())
+    }
+
+    /// The proposals of a message, up to the first one of an unknown type. References that are unknown or repeated are skipped.
+    pub fn readable_proposals<'a>(
+        &'a self,
+        message: &PublicMessage<'a>,
+    ) -> impl Iterator<Item = Proposal<'a>> + use<'a> {
+        let (alone, list) = match message.content {
+            Content::Proposal(proposal) => (Some(proposal), &[][..]),
+            Content::Commit(commit) => (None, commit.proposals),
+            Content::Application => (None, &[][..]),
+        };
+        let mut references = BTreeSet::new();
+        let listed = items(list, ProposalOrRef::read).map_while(move |entry| match entry.ok()? {
+            ProposalOrRef::Proposal(encoded) => Some(Some(Proposal::reread(encoded))),
+            ProposalOrRef::Reference(reference) => {
+                let known = self.proposals.get(reference).filter(|_| references.insert(reference));
+                Some(known.map(VerifiedProposal::proposal))
+            }
+            ProposalOrRef::Other(_) => None,
+        });
+        alone.into_iter().chain(listed.flatten())
     }
 
     /// Computes the next epoch from a commit that has been verified before. This skips the signatures and the rules.

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - A commit that [`PublicGroup::verify_commit`] accepts passes every check of RFC 9420 that needs neither a secret nor a clock. The
-//!   resulting tree and GroupContext equal those of the members, byte for byte.
+//! - A commit that [`PublicGroup::verify_commit`] and [`PublicGroup::check_submission`] accept passes every check of RFC 9420 that needs
+//!   neither a secret nor a clock. The resulting tree and GroupContext equal those of the members, byte for byte.
 //! - Verification never changes the state. Several commits can be staged on one state, and they share its tree.
 //! - A key update costs time and memory in proportion to the height of the tree, not to the number of members.
 //! - Parsing borrows from the input and allocates nothing.

@@ -2,13 +2,26 @@
 
 use std::{ops::Deref, sync::LazyLock};
 
-use curve25519_dalek::{MontgomeryPoint, constants::EIGHT_TORSION};
+use curve25519_dalek::constants::EIGHT_TORSION;
 use ed25519_dalek::Verifier;
 use sha2::{Digest as _, Sha256, Sha384};
 
 use crate::{codec::Sink, error::Invalid};
 
 const DIGEST_BYTES_MAX: usize = 48;
+/// The first byte of an uncompressed point of a NIST curve, which is the only form that HPKE allows.
+const UNCOMPRESSED: u8 = 4;
+
+/// The 255-bit encodings of the X25519 points of small order. A lookup is much faster than a multiplication by the cofactor.
+static X25519_SMALL_ORDER: LazyLock<Vec<[u8; 32]>> = LazyLock::new(|| {
+    // With p = 2^255 - 19, these are p - 1, which lies on the twist, and the unreduced forms of 0 and 1.
+    let around_p = [0xec, 0xed, 0xee].map(|low| {
+        let mut bytes = [0xff; 32];
+        (bytes[0], bytes[31]) = (low, 0x7f);
+        bytes
+    });
+    EIGHT_TORSION.iter().map(|point| point.to_montgomery().0).chain(around_p).collect()
+});
 
 /// A cipher suite whose hashes and signatures this crate can verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,14 +92,15 @@ impl Suite {
         Digest { padded, suite: self }
     }
 
-    /// Whether HPKE can encrypt to `key` (RFC 9180 section 7.1.4).
+    /// Whether HPKE can encrypt to `key` (RFC 9180 sections 7.1.1 and 7.1.4).
     pub fn is_hpke_key(self, key: &[u8]) -> bool {
         match self {
-            Self::X25519Aes | Self::X25519ChaCha => key.try_into().is_ok_and(|key| {
-                // Multiplying by the cofactor 8 gives zero exactly for the points of small order.
-                MontgomeryPoint(key).mul_bits_be([true, false, false, false].into_iter()).to_bytes()
-                    != [0; 32]
+            Self::X25519Aes | Self::X25519ChaCha => <[u8; 32]>::try_from(key).is_ok_and(|mut key| {
+                // X25519 ignores the highest bit (RFC 7748 section 5).
+                key[31] &= 0x7f;
+                !X25519_SMALL_ORDER.contains(&key)
             }),
+            Self::P256 | Self::P384 if key.first() != Some(&UNCOMPRESSED) => false,
             Self::P256 => p256::PublicKey::from_sec1_bytes(key).is_ok(),
             Self::P384 => p384::PublicKey::from_sec1_bytes(key).is_ok(),
         }
@@ -145,7 +159,7 @@ impl SignatureKey {
 
 #[cfg(test)]
 mod tests {
-    use curve25519_dalek::{EdwardsPoint, Scalar};
+    use curve25519_dalek::{EdwardsPoint, MontgomeryPoint, Scalar};
     use sha2::Sha512;
 
     use super::*;
@@ -182,9 +196,18 @@ mod tests {
 
     #[test]
     fn an_x25519_key_of_small_order_or_of_the_wrong_length_is_unusable() {
-        for point in EIGHT_TORSION {
-            assert!(!Suite::X25519Aes.is_hpke_key(point.to_montgomery().as_bytes()));
+        let extremes = (0..=255)
+            .flat_map(|low| [0, 0xff].map(|rest| std::array::from_fn(|i| if i == 0 { low } else { rest })));
+        let mut unusable = std::collections::BTreeSet::new();
+        for mut key in EIGHT_TORSION.map(|point| point.to_montgomery().0).into_iter().chain(extremes) {
+            for _ in 0..2 {
+                key[31] ^= 0x80;
+                let has_secret = MontgomeryPoint(key).mul_clamped([7; 32]).0 != [0; 32];
+                assert_eq!(Suite::X25519Aes.is_hpke_key(&key), has_secret, "{key:?}");
+                unusable.extend((!has_secret).then_some(key));
+            }
         }
+        assert_eq!(unusable.len(), 14);
         assert_eq!(
             [31, 32, 33].map(|length| Suite::X25519Aes.is_hpke_key(&vec![9; length])),
             [false, true, false]

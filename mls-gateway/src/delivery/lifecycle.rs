@@ -120,7 +120,7 @@ impl Delivery {
         }
         let registry = is_demls.then(|| self.demls.as_ref().ok_or(GatewayError::NoStorage)).transpose()?;
         let mut first = Create::new(author.clone(), epoch, info.members.clone());
-        let state = self.validator.check_group_info(info.clone()).await?;
+        let state = self.validator.check_new_group(info.clone()).await?;
         match &state {
             Some(state) => (first.leaves, first.extensions) = (Some(state.leaves()), state.extensions()),
             // Without a verified tree nobody could be told from a stranger in a DeMLS group.

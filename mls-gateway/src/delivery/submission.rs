@@ -170,7 +170,7 @@ fn group_info_after(commit: &MessageIn, bytes: &Bytes) -> Result<GroupInfoIn, Pa
     if info.epoch != expected {
         return Err(ParseError::mismatch(WHAT, "epoch", expected, info.epoch));
     }
-    Ok(info)
+    info.admit().map(|()| info)
 }
 
 /// A submission's place among those of one stream for one group. The next may go on when it is dropped.

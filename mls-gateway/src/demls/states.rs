@@ -53,6 +53,8 @@ pub struct Looked {
     /// For a lean commit: its GroupInfo, and the basis of the state that it was made in.
     pub group_infos: Option<GroupInfos>,
     pub basis: Option<Basis>,
+    /// Whether a client may submit or upload it. An entry that another gateway has accepted is kept regardless.
+    pub admission: Result<(), CommitInvalid>,
 }
 
 /// Why a handshake is refused.
@@ -180,11 +182,15 @@ impl States {
             published: Published::default(),
             group_infos: None,
             basis: None,
+            admission: Ok(()),
         };
         if kind == MessageKind::Application {
             return Ok(looked);
         }
         let (evidence, checked) = self.examine(handshake)?;
+        if let Some(state) = self.kept.peek(&handshake.parent) {
+            looked.admission = state.admit(kind, handshake.bytes);
+        }
         if sets_roles(&evidence) {
             looked.handshakes = self.handshakes(&handshake.parent)?;
         }

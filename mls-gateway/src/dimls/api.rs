@@ -206,6 +206,7 @@ impl DimlsApi {
         }
         item.owner = caller.to_bytes();
         let item = check(&id, &setup, item)?;
+        mls::admit_dimls_item(&item.message)?;
         let seq = item.seq;
         let stored = on_disk(self.store()?, move |store| store.submit(id, item)).await?;
         let refused = |reason, message: &str, facts: [(&str, String); 2]| {

@@ -67,6 +67,6 @@ pub(super) fn act<'a>(proposal: &Proposal<'a>, added: Option<u32>, old: wire::Ex
         Proposal::GroupContextExtensions(new) => Act::SetExtensions(extensions(*new, old)),
         Proposal::ReInit { .. } => Act::ReInit,
         Proposal::Other(_) => Act::Unknown,
-        Proposal::Update(_) | Proposal::PreSharedKey { .. } | Proposal::ExternalInit => return None,
+        Proposal::Update(_) | Proposal::PreSharedKey { .. } | Proposal::ExternalInit { .. } => return None,
     })
 }

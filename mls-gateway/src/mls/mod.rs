@@ -1,6 +1,7 @@
 //! Connects the crate `public-group` to the gateway: it parses what clients submit, and describes verified handshakes in the terms of the
 //! membership rules. This module has no secrets and does not read the log; `validation` does that.
 
+mod admission;
 mod credential;
 mod effect;
 mod evidence;
@@ -14,6 +15,7 @@ mod staged;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use admission::admit_dimls_item;
 pub use credential::client_of;
 pub use effect::TreeView;
 pub(crate) use evidence::{only_concerns, without_state};

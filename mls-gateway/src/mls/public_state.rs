@@ -60,7 +60,7 @@ impl CommitInvalid {
 
 /// The public state of a group in one epoch.
 pub struct PublicState {
-    group: PublicGroup,
+    pub(super) group: PublicGroup,
     proposed: Proposed,
     /// A private proposal, or one of an unknown type, was accepted in this epoch: a commit may refer to what nobody here can read.
     pub hidden_proposals: bool,
@@ -303,7 +303,7 @@ impl PublicState {
 }
 
 /// The PublicMessage at the start of an MLSMessage or a DMLSMessage.
-fn public(bytes: &[u8]) -> Result<PublicMessage<'_>, Invalid> {
+pub(super) fn public(bytes: &[u8]) -> Result<PublicMessage<'_>, Invalid> {
     match Message::read(bytes)? {
         (Message::Public(message), _) => Ok(message),
         _ => Err(Invalid::UnsupportedContent),

@@ -70,9 +70,9 @@ impl Staged {
     /// (RFC 9420 section 12.4) do not count.
     pub fn changes_members_only(&self) -> bool {
         !self.commit.proposals.is_empty()
-            && self
-                .proposals()
-                .all(|of| matches!(of, Proposal::Add(_) | Proposal::Remove(_) | Proposal::ExternalInit))
+            && self.proposals().all(|of| {
+                matches!(of, Proposal::Add(_) | Proposal::Remove(_) | Proposal::ExternalInit { .. })
+            })
     }
 
     /// Checks that a GroupInfo describes exactly the state after this commit and is signed by the committer, so that nobody joins or

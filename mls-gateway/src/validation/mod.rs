@@ -234,7 +234,14 @@ impl Validator {
                 let info = (handshake.group_info, SignatureCheck::MayDefer);
                 state.verify::<GatewayError>(*kind, message, info, handshake.welcome)
             });
-            let error = match checked.transpose() {
+            let checked = match checked.transpose() {
+                Err(GatewayError::CommitInvalid(error)) if error.lacks_proposal && state.hidden_proposals => {
+                    Ok(None)
+                }
+                checked => checked,
+            };
+            let admit = |checked| Ok(state.admit(*kind, handshake.bytes).map(|()| checked)?);
+            let error = match checked.and_then(admit) {
                 Ok(Some(checked)) => {
                     let effect = state.effect(&checked);
                     let (tree, evidence) =
@@ -248,9 +255,6 @@ impl Validator {
                     return Ok((Validated { evidence, ticket: Some(ticket), tree }, Validation::Passed));
                 }
                 Ok(None) => None,
-                Err(GatewayError::CommitInvalid(error)) if error.lacks_proposal && state.hidden_proposals => {
-                    None
-                }
                 Err(error) => Some(error),
             };
             effort = match (effort, error) {
@@ -328,12 +332,20 @@ impl Validator {
         Ok(known.position.as_ref().map(|position| position.seen(None)).unwrap_or_default())
     }
 
-    /// Validates a GroupInfo by itself, if it shows a ratchet tree. The state is for [`Validator::created`].
+    /// Validates a GroupInfo by itself, if it shows a ratchet tree.
     pub(crate) async fn check_group_info(
         &self,
         info: GroupInfoIn,
     ) -> Result<Option<PublicState>, GatewayError> {
         Ok(offload(info.bytes.len(), move || PublicState::build(&info)).await??)
+    }
+
+    /// Validates the GroupInfo of a new group. The state is for [`Validator::created`].
+    pub(crate) async fn check_new_group(
+        &self,
+        info: GroupInfoIn,
+    ) -> Result<Option<PublicState>, GatewayError> {
+        Ok(offload(info.bytes.len(), move || PublicState::admit_first(&info)).await??)
     }
 
     /// Remembers the state of a group whose creation the cluster has accepted.

@@ -15,6 +15,7 @@ use mls_gateway::{
 use service_kit::net::tcp_network;
 use tonic::{Code, transport::Channel};
 
+use crate::public_keys::{assert_names_the_key, with_invalid_key};
 use crate::support::{
     assert_refused, channel, client, create_request, credentials::by, fake::FakeCluster, gateway,
     gateway_with, member::Member, soon,
@@ -123,4 +124,21 @@ async fn a_setup_has_no_name_that_only_reads_like_a_device() {
         let created = calls(&gateway).create_dgroup(by("ann", CreateDgroupRequest { setup })).await;
         assert_eq!(created.is_ok(), is_valid, "{created:?}");
     }
+}
+
+#[tokio::test]
+async fn a_key_package_with_an_invalid_key_does_not_enter_a_stream() {
+    let (cluster, folder) = (FakeCluster::start(1).await, tempfile::tempdir().unwrap());
+    let dimls = DimlsParts::new(folder.path().join("dimls"));
+    let gateway = gateway_with(&cluster.addresses(), |parts| parts.dimls = Some(dimls)).await;
+    let create = CreateDgroupRequest { setup: setup().encode().into() };
+    calls(&gateway).create_dgroup(by("ann", create)).await.unwrap();
+    let announce = async |message| {
+        let item = Some(DimlsItem { seq: 1, message, ..DimlsItem::default() });
+        calls(&gateway)
+            .submit_item(by("ann", SubmitItemRequest { dgroup_id: setup().id().to_bytes(), item }))
+            .await
+    };
+    assert_names_the_key(&announce(with_invalid_key("ann")).await.unwrap_err(), "MALFORMED");
+    announce(Member::new("ann").key_package(true)).await.unwrap();
 }

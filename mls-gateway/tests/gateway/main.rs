@@ -22,6 +22,7 @@ mod oidc;
 mod people;
 mod providers;
 mod proxies;
+mod public_keys;
 mod quotas;
 mod reach;
 mod secured;

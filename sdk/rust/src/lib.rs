@@ -69,6 +69,7 @@ pub mod transport;
 
 mod any_group;
 mod changes;
+mod crypto;
 mod draft;
 mod group;
 mod identity;

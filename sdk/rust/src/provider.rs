@@ -15,7 +15,10 @@ use openmls_rust_crypto::RustCrypto;
 use openmls_traits::OpenMlsProvider;
 use zeroize::Zeroize;
 
-use crate::store::epoch_secrets::{self, EpochSecrets};
+use crate::{
+    crypto::Crypto,
+    store::epoch_secrets::{self, EpochSecrets},
+};
 
 /// OpenMLS's key-value pairs. They are zeroized on drop.
 #[derive(Default, Clone, PartialEq, Eq)]
@@ -75,7 +78,7 @@ pub struct Changes<'a> {
 
 /// The OpenMLS provider of one operation.
 pub(crate) struct Provider {
-    crypto: Arc<RustCrypto>,
+    crypto: Crypto,
     storage: MemoryStorage,
     /// The values may differ from what is stored.
     is_touched: AtomicBool,
@@ -85,12 +88,16 @@ impl Provider {
     /// Works on `values`, a namespace that was loaded from the state file.
     pub(crate) fn new(crypto: Arc<RustCrypto>, mut values: Values) -> Self {
         let values = std::mem::take(&mut values.0);
-        Provider { crypto, storage: MemoryStorage { values: values.into() }, is_touched: true.into() }
+        Provider {
+            crypto: Crypto(crypto),
+            storage: MemoryStorage { values: values.into() },
+            is_touched: true.into(),
+        }
     }
 
     /// This provider's crypto over other values.
     pub(crate) fn replace(&self, values: Values) -> Self {
-        Provider::new(Arc::clone(&self.crypto), values)
+        Provider::new(Arc::clone(&self.crypto.0), values)
     }
 
     /// A copy of what OpenMLS has stored.
@@ -140,7 +147,7 @@ impl fmt::Debug for Provider {
 }
 
 impl OpenMlsProvider for Provider {
-    type CryptoProvider = RustCrypto;
+    type CryptoProvider = Crypto;
     type RandProvider = RustCrypto;
     type StorageProvider = MemoryStorage;
 
@@ -149,11 +156,11 @@ impl OpenMlsProvider for Provider {
         &self.storage
     }
 
-    fn crypto(&self) -> &RustCrypto {
+    fn crypto(&self) -> &Crypto {
         &self.crypto
     }
 
     fn rand(&self) -> &RustCrypto {
-        &self.crypto
+        &self.crypto.0
     }
 }

@@ -84,6 +84,33 @@ function membersIn(groupInfo: GroupInfo): MlsMember[] {
   return membersOf(tree)
 }
 
+/** Whether HPKE can encrypt to these keys (RFC 9180 section 7.1.4). ts-mls accepts any bytes, and fails only when it encrypts. */
+async function areValidKeys({ hpke }: CiphersuiteImpl, ...keys: Uint8Array[]): Promise<boolean> {
+  try {
+    for (const key of keys) await hpke.seal(await hpke.importPublicKey(key), new Uint8Array(1), new Uint8Array())
+    return true
+  } catch {
+    return false
+  }
+}
+
+/**
+ * The cipher suite for a commit, which an invalid key in the tree must not prevent. Nobody can decrypt with such a key, so its ciphertext
+ * is made for a new key pair whose private key is discarded.
+ */
+function forCommit(crypto: CiphersuiteImpl): CiphersuiteImpl {
+  const { hpke } = crypto
+  const discarded = async () => (await hpke.generateKeyPair()).publicKey
+  return {
+    ...crypto,
+    hpke: {
+      ...hpke,
+      importPublicKey: (key) => hpke.importPublicKey(key).catch(discarded),
+      seal: (key, ...rest) => hpke.seal(key, ...rest).catch(async () => hpke.seal(await discarded(), ...rest)),
+    },
+  }
+}
+
 function config(pastEpochs: number): ClientConfig {
   return {
     keyRetentionConfig: {
@@ -155,6 +182,7 @@ class Engine implements MlsEngine {
     if (!(await verifyKeyPackage(keyPackage, crypto.signature))) throw invalid("a KeyPackage with a valid signature")
     const { leafNode } = keyPackage
     if (leafNode.leafNodeSource !== "key_package") throw invalid("a KeyPackage")
+    if (!(await areValidKeys(crypto, keyPackage.initKey, leafNode.hpkePublicKey))) throw invalid("a KeyPackage with valid public keys")
     return {
       ref: await makeKeyPackageRef(keyPackage, crypto.hash),
       clientId: clientIdOf(leafNode.credential),
@@ -186,15 +214,16 @@ class Engine implements MlsEngine {
     const [clientId] = unpack(identity, 3) as [Uint8Array]
     const isMember = membersIn(groupInfo).some((member) => isEqual(member.clientId, clientId))
     const crypto = await this.crypto
+    const { hpke } = forCommit(crypto)
     const importPublicKey: typeof crypto.hpke.importPublicKey = (key) =>
-      crypto.hpke.importPublicKey(key === published ? (decodeVarLenData(key, 0)?.[0] ?? key) : key)
+      key === published ? crypto.hpke.importPublicKey(decodeVarLenData(key, 0)?.[0] ?? key) : hpke.importPublicKey(key)
     const { publicPackage, privatePackage } = await this.#newKeys(identity, Date.now() + CLOCK_TOLERANCE_MS)
     const { publicMessage, newState } = await joinGroupExternal(
       groupInfo,
       publicPackage,
       privatePackage,
       isMember,
-      { ...crypto, hpke: { ...crypto.hpke, importPublicKey } },
+      { ...crypto, hpke: { ...hpke, importPublicKey } },
       undefined,
       { ...config(pastEpochs), keyPackageEqualityConfig: SAME_CLIENT },
     )
@@ -347,6 +376,10 @@ class Group implements MlsGroup {
 
   async commit(add: readonly Uint8Array[], remove: readonly number[]): Promise<Built> {
     const proposed = this.#committable()
+    const crypto = await this.#engine.crypto
+    for (const [reference, { proposal }] of Object.entries(proposed)) {
+      if (proposal.proposalType === "update" && !(await areValidKeys(crypto, proposal.update.leafNode.hpkePublicKey))) delete proposed[reference]
+    }
     const own = (proposals: typeof proposed): Proposal[] => {
       const removed = Object.values(proposals).flatMap(({ proposal }) => (proposal.proposalType === "remove" ? [proposal.remove.removed] : []))
       return [
@@ -365,7 +398,7 @@ class Group implements MlsGroup {
 
   async #commit(unappliedProposals: ClientState["unappliedProposals"], extraProposals: Proposal[]): Promise<Built> {
     const { newState, commit, welcome } = await createCommit(
-      { state: { ...this.state, unappliedProposals }, cipherSuite: await this.#engine.crypto },
+      { state: { ...this.state, unappliedProposals }, cipherSuite: forCommit(await this.#engine.crypto) },
       { wireAsPublicMessage: true, extraProposals, ratchetTreeExtension: true },
     )
     const all = [...Object.values(unappliedProposals).map(({ proposal }) => proposal), ...extraProposals]

@@ -1,6 +1,9 @@
 import assert from "node:assert/strict"
 import { test } from "node:test"
-import { decodeMlsMessage } from "ts-mls/message.js"
+import { getCiphersuiteFromName } from "ts-mls/crypto/ciphersuite.js"
+import { getCiphersuiteImpl } from "ts-mls/crypto/getCiphersuiteImpl.js"
+import { generateKeyPackage } from "ts-mls/keyPackage.js"
+import { decodeMlsMessage, encodeMlsMessage } from "ts-mls/message.js"
 import { nameOf, utf8 } from "../src/bytes.js"
 import type { MlsGroup } from "../src/engine.js"
 import { tsMls } from "../src/ts-mls.js"
@@ -91,4 +94,34 @@ test("a leaf is renewed by a commit", async () => {
   assert.equal(renewed.next.leafUntilMs, undefined)
   assert.equal(renewed.isMembersOnly, false)
   await handshake(ann, renewed.message)
+})
+
+/** A correctly signed KeyPackage whose leaf has this encryption key. */
+async function keyPackageWith(leafKey: Uint8Array): Promise<Uint8Array> {
+  const crypto = await getCiphersuiteImpl(getCiphersuiteFromName("MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519"))
+  // The key of the leaf is exported first.
+  const keys = [leafKey]
+  const { publicPackage } = await generateKeyPackage(
+    { credentialType: "basic", identity: utf8("mal") },
+    { versions: ["mls10"], ciphersuites: [crypto.name], extensions: [], proposals: [], credentials: ["basic"] },
+    { notBefore: 0n, notAfter: 2n ** 40n },
+    [],
+    { ...crypto, hpke: { ...crypto.hpke, exportPublicKey: async (key) => keys.pop() ?? crypto.hpke.exportPublicKey(key) } },
+  )
+  assert.equal(publicPackage.leafNode.hpkePublicKey, leafKey)
+  return encodeMlsMessage({ version: "mls10", wireformat: "mls_key_package", keyPackage: publicPackage })
+}
+
+test("a KeyPackage with an invalid key is refused, and a leaf with one prevents no commit", async () => {
+  for (const key of [new Uint8Array(32), new Uint8Array(31).fill(9)]) {
+    const keyPackage = await keyPackageWith(key)
+    await assert.rejects(engine.readKeyPackage(keyPackage), /valid public keys/)
+    const [ann, bob] = await groupOf("bob")
+    const added = await ann.commit([keyPackage], [])
+    const update = await (await handshake(bob as MlsGroup, added.message)).commit([], [])
+    const resync = await engine.joinExternal(await engine.newIdentity(utf8("bob")), update.groupInfo, 5)
+    const removal = await (await handshake(await handshake(added.next, update.message), resync.message)).commit([], [2])
+    const after = await handshake(resync.next, removal.message)
+    assert.deepEqual([names(after), after.authenticator], [["ann", "bob"], removal.next.authenticator])
+  }
 })

@@ -20,6 +20,7 @@ pub mod history;
 mod http;
 pub mod in_process;
 pub mod junk;
+pub mod key_package;
 pub mod limits;
 pub mod load;
 pub mod mls_bytes;

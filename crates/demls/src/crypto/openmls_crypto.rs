@@ -10,7 +10,7 @@ use openmls_traits::{
 };
 
 use super::{Backend, CIPHERSUITES, DemlsCrypto, EpochSecret, Path, Placeholder, Role};
-use crate::{error::DemlsError, kdf::KdfLabel, secret::Secret};
+use crate::{error::DemlsError, kdf::KdfLabel, public_keys, secret::Secret};
 
 impl<B: Backend> OpenMlsCrypto for DemlsCrypto<'_, B> {
     fn supports(&self, ciphersuite: Ciphersuite) -> Result<(), CryptoError> {
@@ -101,6 +101,17 @@ impl<B: Backend> OpenMlsCrypto for DemlsCrypto<'_, B> {
         self.backend.derive_hpke_keypair(config, resolved.as_ref().map_or(ikm, Secret::as_slice))
     }
 
+    fn hpke_seal(
+        &self,
+        config: HpkeConfig,
+        pk_r: &[u8],
+        info: &[u8],
+        aad: &[u8],
+        ptxt: &[u8],
+    ) -> Result<HpkeCiphertext, CryptoError> {
+        public_keys::seal(self.backend, config, pk_r, info, aad, ptxt)
+    }
+
     // Everything below passes through.
 
     fn hmac(&self, hash: HashType, key: &[u8], message: &[u8]) -> Result<SecretVLBytes, CryptoError> {
@@ -149,17 +160,6 @@ impl<B: Backend> OpenMlsCrypto for DemlsCrypto<'_, B> {
 
     fn sign(&self, alg: SignatureScheme, data: &[u8], key: &[u8]) -> Result<Vec<u8>, CryptoError> {
         self.backend.sign(alg, data, key)
-    }
-
-    fn hpke_seal(
-        &self,
-        config: HpkeConfig,
-        pk_r: &[u8],
-        info: &[u8],
-        aad: &[u8],
-        ptxt: &[u8],
-    ) -> Result<HpkeCiphertext, CryptoError> {
-        self.backend.hpke_seal(config, pk_r, info, aad, ptxt)
     }
 
     fn hpke_open(

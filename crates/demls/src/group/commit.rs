@@ -16,6 +16,7 @@ use crate::{
     message::DemlsMessage,
     pprf::Copath,
     provider::DemlsProvider,
+    public_keys::has_valid_keys,
     secret::Secret,
     state::EpochState,
 };
@@ -97,7 +98,8 @@ impl DemlsGroup {
     }
 
     /// Creates a commit with only those queued proposals for which `takes` returns `true`. Pre-shared keys
-    /// are not stored, so proposals that need one are dropped.
+    /// are not stored, so proposals that need one are dropped. Queued proposals with an invalid public key are left out, and adding a
+    /// KeyPackage with one fails.
     pub fn commit_those<B: Backend>(
         &mut self,
         backend: &B,
@@ -133,11 +135,17 @@ impl DemlsGroup {
         &mut self,
         backend: &B,
         signer: &impl Signer,
-        takes: impl FnMut(&QueuedProposal) -> bool,
+        mut takes: impl FnMut(&QueuedProposal) -> bool,
         configure: impl FnOnce(
             CommitBuilder<'_, Initial>,
         ) -> Result<CommitBuilder<'_, Initial>, CreateCommitError>,
     ) -> Result<OwnCommit, DemlsError> {
+        let suite = self.mls.ciphersuite();
+        let is_valid = |queued: &QueuedProposal| has_valid_keys(suite, queued.proposal());
+        // OpenMLS also passes the proposals that `configure` adds through the filter.
+        let stored: Vec<_> =
+            self.mls.pending_proposals().filter(|queued| !is_valid(queued)).cloned().collect();
+        let takes = |queued: &QueuedProposal| !stored.contains(queued) && takes(queued);
         let keys = self.state.keys.as_ref().ok_or(DemlsError::Removed)?;
         let provider = DemlsProvider::new(backend, Role::Author, Some(keys), &self.state.values);
         let built = configure(self.mls.commit_builder())
@@ -157,6 +165,10 @@ impl DemlsGroup {
             Some(reason) => reason,
             None => DemlsError::mls("the commit cannot be made")(error),
         })?;
+        if self.mls.pending_commit().is_some_and(|commit| !commit.queued_proposals().all(is_valid)) {
+            let reason = "a KeyPackage has an invalid public key: ask its client for a new one";
+            return Err(DemlsError::mls("the commit cannot be made")(reason.into()));
+        }
         // Without an evaluation this would be a commit that nobody else can process.
         let parent_input = outcome.parent_input.take().ok_or(DemlsError::KeysMismatch)?;
         let pending = self.mls.pending_commit().and_then(StagedCommit::epoch_authenticator);

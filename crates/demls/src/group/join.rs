@@ -15,6 +15,7 @@ use crate::{
     kv::{Kind, KvStorage},
     message::DemlsMessage,
     provider::DemlsProvider,
+    public_keys::check_external_pub,
 };
 
 /// An external commit and the resulting state.
@@ -75,6 +76,7 @@ impl DemlsGroup {
         credential: CredentialWithKey,
         leaf: LeafNodeParameters,
     ) -> Result<ExternalJoin, DemlsError> {
+        check_external_pub(&group_info).map_err(DemlsError::mls("the external commit cannot be made"))?;
         let values = KvStorage::default();
         let provider = DemlsProvider::new(backend, Role::Author, None, &values);
         let mut builder =

@@ -4,6 +4,7 @@
 mod common;
 mod forward_secrecy;
 mod groups;
+mod public_keys;
 mod states;
 mod traps;
 mod vectors;

@@ -60,6 +60,12 @@ fn is_grease(value: u16) -> bool {
 /// # Errors
 /// Returns the first violation, or [`Invalid::UnsupportedSuite`] if the KeyPackage cannot be verified.
 pub fn verify_key_package(package: &KeyPackage<'_>) -> Result<(), Invalid> {
+    check_key_package(package)?;
+    package.check_keys()
+}
+
+/// The checks of a KeyPackage that members make when they process its Add proposal.
+pub(crate) fn check_key_package(package: &KeyPackage<'_>) -> Result<(), Invalid> {
     let (suite, leaf) = (Suite::try_from(package.cipher_suite)?, &package.leaf_node);
     ensure(package.version == MLS10, Invalid::Version)?;
     ensure(leaf.source == LeafSource::KeyPackage, Invalid::LeafSource)?;
@@ -69,7 +75,6 @@ pub fn verify_key_package(package: &KeyPackage<'_>) -> Result<(), Invalid> {
         key.verifies("KeyPackageTBS", &[package.signed], package.signature),
         Invalid::KeyPackageSignature,
     )?;
-    ensure(suite.is_hpke_key(package.init_key), Invalid::InitKey)?;
     ensure(package.init_key != leaf.encryption_key, Invalid::DuplicateEncryptionKey)?;
     check_leaf(leaf, suite)?;
     check_extensions(package.extensions, Place::KeyPackage)?;

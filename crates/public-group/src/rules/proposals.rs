@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Place, check_extensions, check_leaf, verify_key_package, verify_leaf};
+use super::{Place, check_extensions, check_key_package, check_leaf, verify_leaf};
 use crate::{
     commit::CommittedProposal,
     epoch::Epoch,
@@ -18,7 +18,7 @@ pub(crate) fn check_proposal(epoch: &Epoch, sender: Sender, proposal: &Proposal<
     match proposal {
         Proposal::Add(package) => {
             ensure(package.cipher_suite == epoch.suite as u16, Invalid::KeyPackageSuite)?;
-            verify_key_package(package)
+            check_key_package(package)
         }
         Proposal::Update(leaf) => {
             let index = sender.leaf().ok_or(Invalid::SenderType)?;
@@ -31,7 +31,7 @@ pub(crate) fn check_proposal(epoch: &Epoch, sender: Sender, proposal: &Proposal<
             )?;
             check_leaf(leaf, epoch.suite)
         }
-        Proposal::ExternalInit => ensure(!matches!(sender, Sender::External(_)), Invalid::SenderType),
+        Proposal::ExternalInit { .. } => ensure(!matches!(sender, Sender::External(_)), Invalid::SenderType),
         Proposal::GroupContextExtensions(extensions) | Proposal::ReInit { extensions, .. } => {
             check_extensions(*extensions, Place::GroupContext)
         }
@@ -52,8 +52,10 @@ pub(crate) fn check_proposal_list(
     let (mut psks, mut needs_path) = (BTreeSet::new(), list.is_empty());
     for committed in list {
         let proposal = committed.proposal();
-        let suits_external =
-            matches!(proposal, Proposal::ExternalInit | Proposal::Remove(_) | Proposal::PreSharedKey { .. });
+        let suits_external = matches!(
+            proposal,
+            Proposal::ExternalInit { .. } | Proposal::Remove(_) | Proposal::PreSharedKey { .. }
+        );
         ensure(!is_external || (suits_external && !committed.is_by_reference), Invalid::ExternalProposals)?;
         needs_path |=
             !matches!(proposal, Proposal::Add(_) | Proposal::PreSharedKey { .. } | Proposal::ReInit { .. });
@@ -73,7 +75,7 @@ pub(crate) fn check_proposal_list(
                 ensure(list.len() == 1, Invalid::ReInitNotAlone)?;
                 ensure(version >= MLS10, Invalid::ReInitVersion)?;
             }
-            Proposal::ExternalInit => external_inits += 1,
+            Proposal::ExternalInit { .. } => external_inits += 1,
             Proposal::GroupContextExtensions(_) => extension_changes += 1,
             Proposal::Add(_) | Proposal::Other(_) => {}
         }

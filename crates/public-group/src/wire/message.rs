@@ -1,6 +1,6 @@
 //! Message framing (RFC 9420 section 6).
 
-use super::{Commit, GroupInfo, KeyPackage, MLS10, Proposal, SELF_REMOVE, Welcome};
+use super::{Commit, GroupInfo, KeyPackage, MLS10, Proposal, SELF_REMOVE, UpdatePath, Welcome};
 use crate::{
     codec::Reader,
     error::{Malformed, ensure},
@@ -181,6 +181,11 @@ impl<'a> PublicMessage<'a> {
             Content::Proposal(_) => true,
             Content::Commit(commit) => commit.is_standard,
         }
+    }
+
+    /// The UpdatePath, if this is a commit that has one.
+    pub fn path(&self) -> Option<UpdatePath<'a>> {
+        if let Content::Commit(commit) = self.content { commit.path } else { None }
     }
 
     /// The wire format and the FramedContent, which start an AuthenticatedContent and a ConfirmedTranscriptHashInput.

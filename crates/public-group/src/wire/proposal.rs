@@ -30,7 +30,9 @@ pub enum Proposal<'a> {
         version: u16,
         extensions: Extensions<'a>,
     },
-    ExternalInit,
+    ExternalInit {
+        kem_output: &'a [u8],
+    },
     GroupContextExtensions(Extensions<'a>),
     /// A type that RFC 9420 does not define. Its length is unknown, so decoding stops after the type.
     Other(u16),
@@ -47,7 +49,7 @@ impl<'a> Proposal<'a> {
                 let (group_id, version, _cipher_suite) = (rest.vector()?, rest.u16()?, rest.u16()?);
                 Self::ReInit { group_id, version, extensions: Extensions::read(rest)? }
             }
-            6 => rest.vector().map(|_kem_output| Self::ExternalInit)?,
+            6 => Self::ExternalInit { kem_output: rest.vector()? },
             7 => Self::GroupContextExtensions(Extensions::read(rest)?),
             other => Self::Other(other),
         })

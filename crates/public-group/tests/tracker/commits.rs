@@ -199,9 +199,9 @@ cases! { oracles_agree:
     section_12_2_extensions_change_once:
         |w| w.update(0).with(Proposal::Extensions(vec![])).with(Proposal::Extensions(vec![])) => Err(ExtensionsChangedTwice);
     section_12_2_reinit_stands_alone: |w| w.update(0).with(Proposal::ReInit { version: 1 }).with(w.add()) => Err(ReInitNotAlone);
-    section_12_2_a_member_has_no_external_init: |w| w.update(0).with(Proposal::ExternalInit) => Err(ExternalInitByMember);
+    section_12_2_a_member_has_no_external_init: |w| w.update(0).with(w.external_init()) => Err(ExternalInitByMember);
     section_12_2_a_joiner_has_an_external_init: |w| w.join().edit(|c| c.proposals.clear()) => Err(ExternalProposals);
-    section_12_2_a_joiner_has_one_external_init: |w| w.join().with(Proposal::ExternalInit) => Err(ExternalProposals);
+    section_12_2_a_joiner_has_one_external_init: |w| w.join().with(w.external_init()) => Err(ExternalProposals);
     section_12_2_a_joiner_removes_at_most_one_leaf: |w| w.rejoin(1).with(Proposal::Remove(2)) => Err(ExternalProposals);
     section_12_2_a_joiner_removes_only_itself: |w| w.join().with(Proposal::Remove(2)) => Err(OtherClient);
     section_12_2_a_joiner_adds_nobody: |w| w.join().with(w.add()) => Err(ExternalProposals);

@@ -6,5 +6,6 @@ mod histories;
 mod members;
 mod parsing;
 mod proposals;
+mod public_keys;
 mod support;
 mod trees;

@@ -55,9 +55,7 @@ fn section_12_1_8_an_external_sender_is_listed_in_the_group() {
 
 #[test]
 fn section_12_1_8_an_external_sender_proposes_no_update_and_no_external_init() {
-    assert_rejected(Invalid::SenderType, |w| {
-        (w.frame(Sender::External(0), w.service()), Proposal::ExternalInit)
-    });
+    assert_rejected(Invalid::SenderType, |w| (w.frame(Sender::External(0), w.service()), w.external_init()));
     assert_rejected(Invalid::SenderType, |w| {
         (w.frame(Sender::External(0), w.service()), Proposal::Update(w.renewed(0, Source::Update)))
     });

@@ -81,7 +81,8 @@ impl Delivery {
         self.meter.submission(client)?;
         let group = &self.open_branches(&request.group_id, client).await?;
         let _under_way = self.meter.group(&group.copy.id, bytes)?;
-        let admit = |entry: BranchEntry, looked| async move {
+        let admit = |entry: BranchEntry, looked: Looked| async move {
+            looked.admission.clone()?;
             if self.access == Access::MembersOnly && entry.author != *client {
                 group.require_provable_author(&entry, &looked)?;
             }

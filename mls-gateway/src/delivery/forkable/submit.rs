@@ -232,6 +232,10 @@ impl Forkable {
             }
             looked => looked?,
         };
+        // A repeated submission gets the answer of the first.
+        if looked.admission.is_err() && !group.has(&entry.id())? {
+            looked.admission.clone()?;
+        }
         let refuse_if_due = std::mem::take(&mut submission.refuse_if_due);
         let Authorized { change, unchecked } =
             self.authorize_submission(delivery, (&entry, &looked), refuse_if_due).await?;

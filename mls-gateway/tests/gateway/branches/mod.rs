@@ -5,6 +5,7 @@ mod healing;
 mod leaving;
 mod lies;
 mod members;
+mod public_keys;
 mod real_cluster;
 mod registration;
 mod relay;

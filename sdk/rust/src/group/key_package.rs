@@ -5,6 +5,7 @@ use openmls::prelude::{
     MlsMessageBodyIn, MlsMessageIn, ProtocolVersion, tls_codec::Deserialize,
 };
 use openmls_traits::crypto::OpenMlsCrypto;
+use public_group::wire::Message;
 
 use super::intent::Invitee;
 use crate::{error::Error, identity::client_id_of, store::Recipient};
@@ -12,6 +13,7 @@ use crate::{error::Error, identity::client_id_of, store::Recipient};
 /// Checks a KeyPackage that a gateway handed out: whole, valid, and of the client that was asked for.
 pub(crate) fn read_key_package(crypto: &impl OpenMlsCrypto, invitee: &Invitee) -> Result<KeyPackage, Error> {
     let bad = |e: &dyn std::fmt::Display| Error::mls("reading a KeyPackage", e);
+    check_addable(&invitee.key_package).map_err(|e| bad(&e))?;
     let message = MlsMessageIn::tls_deserialize_exact(&invitee.key_package).map_err(|e| bad(&e))?;
     let MlsMessageBodyIn::KeyPackage(key_package) = message.extract() else {
         return Err(bad(&"it has the wrong message type"));
@@ -22,6 +24,14 @@ pub(crate) fn read_key_package(crypto: &impl OpenMlsCrypto, invitee: &Invitee) -
         return Err(Error::ForeignKeyPackage);
     }
     Ok(key_package)
+}
+
+/// Makes the checks of an encoded KeyPackage without which OpenMLS would add it and fail later.
+pub(crate) fn check_addable(message: &[u8]) -> Result<(), String> {
+    let (Message::KeyPackage(package), _) = Message::read(message).map_err(|e| e.to_string())? else {
+        return Err("it has the wrong message type".into());
+    };
+    package.check_keys().map_err(|e| e.to_string())
 }
 
 /// What a group requires of a new leaf. Collecting it takes a pass over all members, which all invitees of a commit share.

@@ -25,7 +25,7 @@ pub(crate) use self::{
     create::{create, first_record, join_config, sender_ratchets, wire_format},
     follow::{apply, went_back},
     join::{External, ExternalJoinReason, Invitation, Published, join_external, join_welcome},
-    key_package::{Requirements, read_key_package},
+    key_package::{Requirements, check_addable, read_key_package},
     leaves::{DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, members, seats},
     membership::membership_state,
     plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},

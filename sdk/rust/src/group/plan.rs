@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use demls::public_keys::has_valid_keys;
 use group_log::{
     flags::Flags,
     roles::{Role, Roles},
@@ -207,10 +208,12 @@ impl Plan {
     }
 }
 
-/// Proposals of members are committed; those of outsiders are not, and nobody can commit its own removal.
+/// Proposals of members are committed; those of outsiders and those with an invalid key are not, and nobody can commit its own
+/// removal.
 fn is_for_us(mls: &MlsGroup, queued: &QueuedProposal) -> bool {
     let own = mls.own_leaf_index();
     matches!(queued.sender(), Sender::Member(_))
+        && has_valid_keys(mls.ciphersuite(), queued.proposal())
         && !matches!(queued.proposal(), Proposal::Remove(remove) if remove.removed() == own)
 }
 

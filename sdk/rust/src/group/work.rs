@@ -125,7 +125,7 @@ impl GroupWork {
     ) -> Option<T> {
         self.secrets = self.provider.take_epoch_secrets().or(self.secrets.take());
         let before = self.secrets.as_ref().or(self.old.as_ref().map(|old| &old.secrets))?;
-        let provider = MessageProvider::new(self.provider.crypto(), before);
+        let provider = MessageProvider::new(&self.provider.crypto().0, before);
         let result = work(self.mls.as_mut()?, &provider);
         self.secrets = provider.into_written().or(self.secrets.take());
         Some(result)

@@ -58,6 +58,8 @@ impl<'a> Work<'a> {
             return Err(Error::foreign_state());
         }
         reason.check(&published.tree, me)?;
+        demls::public_keys::check_external_pub(&published.group_info)
+            .map_err(|e| Error::mls("joining by an external commit", e))?;
         let (state, mut work) = if external.kind == GroupKind::Demls {
             let (state, work) = branches::join_external(db, crypto, me, external, published, private)?;
             (state, Work::Branching(work))

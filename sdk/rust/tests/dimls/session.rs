@@ -1,6 +1,7 @@
 //! A DGroup over links that work: what its members can do, and what a crash leaves.
 
-use mls_client::dimls::{Event, Policy, Session};
+use mls_client::dimls::{Event, Item, Policy, Session};
+use testbed::key_package::ForgedKeyPackage;
 
 use super::world::{HOUR, MINUTE, World, client, policy};
 
@@ -162,5 +163,28 @@ fn a_group_lives_for_a_year_with_members_who_only_read() {
             let heard = world.read(number).into_iter().filter(|(_, _, body)| *body == said).count();
             assert_eq!(heard, speakers, "member {number}");
         }
+    }
+}
+
+#[test]
+fn a_member_whose_key_package_cannot_be_used_is_not_added_and_blocks_nobody() {
+    let valid = || ForgedKeyPackage::new(client(2).as_bytes());
+    for (package, is_added) in [
+        (valid(), true),
+        (ForgedKeyPackage { init_key: vec![0; 32], ..valid() }, false),
+        (ForgedKeyPackage { encryption_key: vec![9; 31], ..valid() }, false),
+    ] {
+        let mut world = World::new(3, policy());
+        world.members.truncate(2);
+        let item = Item { owner: client(2), seq: 1, message: package.encode(), welcome: Default::default() };
+        (0..2).for_each(|number| world.give(number, &item));
+        world.settle();
+        world.members[0].update(world.now).unwrap();
+        world.members[0].protect(b"hello").unwrap();
+        world.settle();
+        assert_eq!(world.read(1).last().unwrap().2, b"hello");
+        let added = world.members[0].view().peers.iter().filter(|peer| peer.in_own_group).count();
+        let all = world.members[0].view().peers.len();
+        assert_eq!(added == all, is_added, "{package:?}");
     }
 }

@@ -18,6 +18,7 @@ mod lean_commits;
 mod people;
 mod people_commands;
 mod provenance;
+mod public_keys;
 mod running;
 mod service;
 mod successor;

@@ -15,6 +15,8 @@ pub struct Recorder {
     pub hmacs: Mutex<Vec<(Vec<u8>, Vec<u8>)>>,
     /// What HKDF gave.
     pub derived: Mutex<Vec<Derived>>,
+    /// Public keys that replace those of the next HPKE key pairs, last first. `None` leaves a key as it is.
+    pub public_keys: Mutex<Vec<Option<Vec<u8>>>>,
 }
 
 /// An output of HKDF with 32 bytes, and whence it came.
@@ -171,6 +173,8 @@ impl OpenMlsCrypto for Recorder {
         self.here().hpke_setup_receiver_and_export(config, enc, sk, info, context, length)
     }
     fn derive_hpke_keypair(&self, config: HpkeConfig, ikm: &[u8]) -> Result<HpkeKeyPair, CryptoError> {
-        self.here().derive_hpke_keypair(config, ikm)
+        let pair = self.here().derive_hpke_keypair(config, ikm)?;
+        let replaced = self.public_keys.lock().unwrap().pop().flatten();
+        Ok(HpkeKeyPair { public: replaced.unwrap_or(pair.public), ..pair })
     }
 }

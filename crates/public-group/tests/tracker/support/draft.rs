@@ -125,7 +125,8 @@ pub enum Proposal {
     ReInit {
         version: u16,
     },
-    ExternalInit,
+    /// With its `kem_output`.
+    ExternalInit(Vec<u8>),
     Extensions(ExtensionList),
 }
 
@@ -142,7 +143,7 @@ impl Proposal {
             Self::ReInit { version } => {
                 (5, [vector(b"successor"), version.to_be_bytes().to_vec(), vec![0, 1, 0]].concat())
             }
-            Self::ExternalInit => (6, vector(&[9; 32])),
+            Self::ExternalInit(kem_output) => (6, vector(kem_output)),
             Self::Extensions(list) => (7, extensions(list)),
         };
         [vec![0, kind], content].concat()

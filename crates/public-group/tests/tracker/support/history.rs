@@ -4,7 +4,7 @@ use public_group::{Suite, wire::Sender};
 
 use super::{
     draft::{Commit, Leaf, Proposal, SUPPORTED, Source, external_sender, required},
-    judges::{Judges, Verdict},
+    judges::{Judges, STRICTER, Verdict},
     model::Node,
     primitives::Noise,
     world::World,
@@ -173,7 +173,7 @@ impl<F: FnMut(usize) -> usize> History<F> {
             }
         };
         let (verdict, reference) = self.world.keep_proposal(frame, proposal);
-        if verdict.tracker.is_ok() {
+        if verdict.tracker.err().is_none_or(|violation| STRICTER.contains(&violation)) {
             return self.record(&verdict);
         }
         // The oracles make some checks only when a commit includes the proposal.

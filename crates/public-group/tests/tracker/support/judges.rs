@@ -34,10 +34,16 @@ const MORE_LENIENT: [&str; 2] = [
 ];
 
 /// What the tracker rejects and both oracles accept.
-const STRICTER: [Invalid; 2] = [
+pub const STRICTER: [Invalid; 7] = [
     // Members notice both when they use their secrets, which the oracles do not have.
     Invalid::TagLength,
     Invalid::CiphertextCount,
+    // Members notice an invalid key only when they use it.
+    Invalid::InitKey,
+    Invalid::LeafKey,
+    Invalid::ParentKey,
+    Invalid::KemOutput,
+    Invalid::ExternalSenderKey,
 ];
 
 /// The results of the three judges. OpenMLS does not support cipher suite 7.
@@ -97,7 +103,8 @@ pub fn load_epoch(group_info: &[u8]) -> Result<Epoch, Invalid> {
     let Message::GroupInfo(info) = read(group_info)? else { return Err(Invalid::UnsupportedContent) };
     let epoch = Epoch::load(&info, info.extensions.get(2).unwrap_or_default())?;
     epoch.authenticate(&info)?;
-    epoch.check_conformance().map(|()| epoch)
+    epoch.check_conformance()?;
+    epoch.check_keys().map(|()| epoch)
 }
 
 /// Submits a handshake message to a tracker. With `keep`, a valid one is stored or merged.
@@ -105,9 +112,11 @@ pub fn track(group: &mut PublicGroup, message: &[u8], keep: bool) -> Result<(), 
     let Message::Public(message) = read(message)? else { return Err(Invalid::UnsupportedContent) };
     if let Content::Commit(_) = message.content {
         let staged = group.verify_commit(&message, |old, new| old.content == new.content)?;
+        group.check_submission(&message)?;
         keep.then(|| group.merge(staged));
     } else {
         let proposal = group.verify_proposal(&message)?;
+        group.check_submission(&message)?;
         keep.then(|| group.add_proposal(proposal));
     }
     Ok(())

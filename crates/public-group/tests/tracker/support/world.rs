@@ -103,6 +103,10 @@ impl World {
         Proposal::Add(package)
     }
 
+    pub fn external_init(&self) -> Proposal {
+        Proposal::ExternalInit(self.key().public())
+    }
+
     pub fn psk(&self, usage: Option<u8>) -> Proposal {
         Proposal::Psk { usage, nonce: hash(self.suite, &self.key().1.to_be_bytes()) }
     }
@@ -134,14 +138,14 @@ impl World {
     /// The external commit of a new client.
     pub fn join(&self) -> Commit {
         let leaf = Leaf { source: Source::Commit, ..self.package().leaf };
-        Self::commit_of(self.frame(Sender::NewMemberCommit, leaf.signer), leaf).with(Proposal::ExternalInit)
+        Self::commit_of(self.frame(Sender::NewMemberCommit, leaf.signer), leaf).with(self.external_init())
     }
 
     /// The external commit by which a member replaces its own leaf.
     pub fn rejoin(&self, member: u32) -> Commit {
         let leaf = self.renewed(member, Source::Commit);
         let commit = Self::commit_of(self.frame(Sender::NewMemberCommit, leaf.signer), leaf);
-        commit.with(Proposal::ExternalInit).with(Proposal::Remove(member))
+        commit.with(self.external_init()).with(Proposal::Remove(member))
     }
 
     /// Returns the message, and its wire format, content and signature.
@@ -177,11 +181,16 @@ impl World {
 
     /// Submits a proposal, which the judges that accept it keep. Also returns its reference.
     pub fn keep_proposal(&mut self, frame: Frame, proposal: Proposal) -> (Verdict, Vec<u8>) {
+        let (message, reference) = self.encode_proposal(frame, proposal);
+        (self.judges.submit(&message, true), reference)
+    }
+
+    /// The message and its reference, to which commits can refer from now on.
+    pub fn encode_proposal(&mut self, frame: Frame, proposal: Proposal) -> (Vec<u8>, Vec<u8>) {
         let (message, content) = self.sign(&frame, 2, &proposal.encode(frame.sender));
-        let verdict = self.judges.submit(&message, true);
         let reference = hash(self.suite, &[vector(b"MLS 1.0 Proposal Reference"), vector(&content)].concat());
         self.pending.insert(reference.clone(), (frame.sender, proposal));
-        (verdict, reference)
+        (message, reference)
     }
 
     /// Submits a commit without merging it.

@@ -235,7 +235,7 @@ impl<R: Records> Session<R> {
     }
 
     /// The signature key in a KeyPackage (an MLSMessage) that is whole, a last resort, and of this member; and the KeyPackage, unless it can
-    /// not be used now: somebody who was silent for long, or whose clock is wrong, is a member all the same.
+    /// not be used now: somebody who was silent for long, or whose clock or key is wrong, is a member all the same.
     pub(super) fn read_package(
         &self,
         member: Member,
@@ -246,13 +246,14 @@ impl<R: Records> Session<R> {
         if about.cipher_suite != u16::from(self.ciphersuite) || !about.last_resort {
             return Err(bad(&"expected a last-resort KeyPackage with the DGroup's ciphersuite"));
         }
+        let is_addable = crate::group::check_addable(message).is_ok();
         let message = MlsMessageIn::tls_deserialize_exact(message).map_err(|e| bad(&e))?;
         let MlsMessageBodyIn::KeyPackage(package) = message.extract() else {
             return Err(bad(&"it has the wrong message type"));
         };
         let of = package.unverified_credential();
         let package = match package.validate(&*self.crypto, ProtocolVersion::Mls10) {
-            Ok(package) => Some(package),
+            Ok(package) => is_addable.then_some(package),
             // OpenMLS looks at the lifetime last: everything else is right.
             Err(KeyPackageVerifyError::LifetimeError(_)) => None,
             Err(error) => return Err(bad(&error)),

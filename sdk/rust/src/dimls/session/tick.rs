@@ -118,6 +118,7 @@ impl<R: Records> Session<R> {
     /// Whether the newest KeyPackage of a member can be used now.
     fn can_be_added(&self, member: Member) -> bool {
         let package = self.peers[usize::from(member)].package.as_ref();
+        let package = package.filter(|(_, message)| crate::group::check_addable(&message.0).is_ok());
         let about = package.and_then(|(_, message)| KeyPackage::read(&message.0).ok());
         about.is_some_and(|about| Lifetime::init(about.not_before, about.not_after).validate().is_ok())
     }
