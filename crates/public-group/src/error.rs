@@ -54,10 +54,6 @@ pub enum Invalid {
     )]
     SuiteNotListed,
     #[error(
-        "a leaf node lists a default extension or proposal type in its capabilities (RFC 9420 section 7.2)"
-    )]
-    DefaultListed,
-    #[error(
         "extension {0} is used but not listed in the leaf node's capabilities (RFC 9420 sections 7.3 and 10)"
     )]
     ExtensionNotListed(u16),
@@ -117,7 +113,7 @@ pub enum Invalid {
     ReInitNotAlone,
     #[error("a ReInit proposal lowers the protocol version (RFC 9420 section 12.1.5)")]
     ReInitVersion,
-    #[error("a member's commit has an ExternalInit proposal (RFC 9420 section 12.2)")]
+    #[error("a member proposes or commits an ExternalInit (RFC 9420 sections 12.1.6 and 12.2)")]
     ExternalInitByMember,
     #[error(
         "an external commit must have one ExternalInit, at most one Remove, and otherwise only PreSharedKey proposals, all by value \

@@ -10,7 +10,7 @@ use crate::{
     commit::{CommittedProposal, StagedCommit},
     epoch::Epoch,
     error::{Invalid, Malformed, ensure},
-    rules::{KeyIndex, check_new_keys, check_proposal, check_proposal_list},
+    rules::{KeyIndex, check_committable, check_new_keys, check_proposal, check_proposal_list},
     suite::{Digest, SignatureKey},
     wire::{Commit, Content, Credential, Proposal, ProposalOrRef, PublicMessage, Sender},
 };
@@ -128,6 +128,9 @@ impl PublicGroup {
     /// # Errors
     /// Returns the first violation.
     pub fn check_submission(&self, message: &PublicMessage<'_>) -> Result<(), Invalid> {
+        if let Content::Proposal(proposal) = &message.content {
+            check_committable(&self.epoch, message.sender, proposal)?;
+        }
         check_new_keys(&self.epoch, self.readable_proposals(message), message.path())
     }
 

@@ -1,9 +1,10 @@
 //! The checks that apply only to what a client submits.
 //!
-//! Members follow a handshake that fails them, and older gateways accept it. What is already in a log, on a branch or in a stream is
+//! Older gateways accept a handshake that fails them, and members may follow it. What is already in a log, on a branch or in a stream is
 //! therefore never checked here: the gateway would lose track of a group whose members continue.
 
-use public_group::wire::Message;
+use group_log::roles;
+use public_group::wire::{Message, Proposal, PublicMessage};
 
 use super::{
     CommitInvalid, GroupInfoIn, MessageKind, ParseError, PublicState, group_info::WHAT, parse::invalid,
@@ -14,7 +15,35 @@ impl PublicState {
     /// Checks what can be read of a handshake that was made in this state, even if it cannot be verified.
     pub(crate) fn admit(&self, kind: MessageKind, message: &[u8]) -> Result<(), CommitInvalid> {
         let Ok(message) = public(message) else { return Ok(()) };
-        self.group.check_submission(&message).map_err(|error| CommitInvalid::new(kind, error))
+        self.group.check_submission(&message).map_err(|error| CommitInvalid::new(kind, error))?;
+        match self.grease_in(&message).filter(|_| self.has_member_that_rejects_grease()) {
+            Some(grease) => Err(CommitInvalid::new(
+                kind,
+                format_args!(
+                    "a leaf or KeyPackage has the GREASE extension {grease:#06x}, which the members on OpenMLS reject; turn off \
+                     GREASE extensions in its client"
+                ),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The type of a GREASE extension in a leaf or a KeyPackage of the message.
+    fn grease_in(&self, message: &PublicMessage<'_>) -> Option<u16> {
+        let proposed = self.group.readable_proposals(message).find_map(|proposal| match proposal {
+            Proposal::Add(package) => package.grease(),
+            Proposal::Update(leaf) => leaf.extensions.grease(),
+            _ => None,
+        });
+        proposed.or(message.path().and_then(|path| path.leaf_node.extensions.grease()))
+    }
+
+    /// OpenMLS 0.9.2 can neither process a commit that brings a GREASE extension, nor resync from a tree that has one. Groups of other
+    /// libraries must keep working, so this looks for the capability that every leaf of the client libraries lists.
+    fn has_member_that_rejects_grease(&self) -> bool {
+        let leaves = || self.current().tree().leaves().map(|(_, leaf)| leaf);
+        leaves().any(|leaf| leaf.capabilities.extensions.contains(roles::EXTENSION))
+            && leaves().all(|leaf| leaf.extensions.grease().is_none())
     }
 
     /// [`PublicState::build`] for the first state of a new group.

@@ -11,6 +11,7 @@ mod dashboards;
 mod decoders;
 mod dimls;
 mod faults;
+mod grease;
 mod groups;
 mod identity;
 mod key_packages;

@@ -46,12 +46,10 @@ impl Requirements {
     pub(crate) fn of(extensions: Extensions<'_>) -> Self {
         let required = extensions.required_capabilities().unwrap_or_default();
         let in_use = extensions.iter().map(|(kind, _)| kind);
-        // A member cannot authenticate an external sender whose credential type it does not support.
-        let senders = extensions.external_senders().flatten().map(|(_, credential)| credential.kind);
         Self {
             extensions: required.extensions.iter().chain(in_use).filter(|kind| !is_default(*kind)).collect(),
             proposals: required.proposals.iter().filter(|kind| !Proposal::is_default_type(*kind)).collect(),
-            credentials: required.credentials.iter().chain(senders).collect(),
+            credentials: required.credentials.iter().collect(),
         }
     }
 

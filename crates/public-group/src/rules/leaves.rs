@@ -10,7 +10,7 @@ use crate::{
     error::{Invalid, ensure},
     suite::{SignatureKey, Suite},
     tree::Tree,
-    wire::{KeyPackage, LeafNode, LeafSource, MLS10, Proposal, extension_type},
+    wire::{KeyPackage, LeafNode, LeafSource, MLS10, extension_type},
 };
 
 /// Verifies the signature of a leaf. Unless the leaf comes from a KeyPackage, the signature covers its group and its index.
@@ -35,9 +35,6 @@ pub(crate) fn check_leaf(leaf: &LeafNode<'_>, suite: Suite) -> Result<(), Invali
     // Section 7.3 omits this check, but OpenMLS members make it. They do not support suite 7, for which some implementations fail it.
     let lists_suite = suite == Suite::P384 || listed.cipher_suites.contains(suite as u16);
     ensure(listed.versions.contains(MLS10) && lists_suite, Invalid::SuiteNotListed)?;
-    let lists_default = listed.extensions.iter().any(extension_type::is_default)
-        || listed.proposals.iter().any(Proposal::is_default_type);
-    ensure(!lists_default, Invalid::DefaultListed)?;
     ensure(listed.credentials.contains(leaf.credential.kind), Invalid::CredentialType)?;
     check_extensions(leaf.extensions, Place::LeafNode)?;
     check_listed(leaf, leaf.extensions.iter().map(|(kind, _)| kind))
@@ -47,12 +44,6 @@ fn check_listed(leaf: &LeafNode<'_>, used: impl Iterator<Item = u16>) -> Result<
     let missing =
         leaf.capabilities.extensions.first_missing(used.filter(|kind| !extension_type::is_default(*kind)));
     missing.map_or(Ok(()), |kind| Err(Invalid::ExtensionNotListed(kind)))
-}
-
-/// RFC 9420 section 13.5.
-fn is_grease(value: u16) -> bool {
-    let [high, low] = value.to_be_bytes();
-    high == low && low & 0x0f == 0x0a && low != 0xfa
 }
 
 /// Makes the checks of a KeyPackage that do not depend on a group or on the time.
@@ -79,7 +70,10 @@ pub(crate) fn check_key_package(package: &KeyPackage<'_>) -> Result<(), Invalid>
     check_leaf(leaf, suite)?;
     check_extensions(package.extensions, Place::KeyPackage)?;
     // Section 13.5 requires GREASE values to be listed only for the extensions of the leaf, and mls-rs relies on that.
-    check_listed(leaf, package.extensions.iter().map(|(kind, _)| kind).filter(|kind| !is_grease(*kind)))
+    check_listed(
+        leaf,
+        package.extensions.iter().map(|(kind, _)| kind).filter(|kind| !extension_type::is_grease(*kind)),
+    )
 }
 
 /// A set of credential types that includes all types in use, and that every member of a valid tree supports.

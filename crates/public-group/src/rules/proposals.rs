@@ -10,7 +10,7 @@ use crate::{
     wire::{LeafSource, MLS10, Proposal, Sender},
 };
 
-/// The only usage of a resumption PSK that a proposal may have.
+/// The usage of a resumption PSK that is for neither reinitialization nor branching.
 const APPLICATION: u8 = 1;
 
 /// Makes the checks that a member makes when it receives a proposal. The others depend on the commit that includes it.
@@ -40,6 +40,35 @@ pub(crate) fn check_proposal(epoch: &Epoch, sender: Sender, proposal: &Proposal<
     }
 }
 
+/// Rejects a proposal that no commit could include. Members store it, and make these checks only when a commit refers to it.
+pub(crate) fn check_committable(
+    epoch: &Epoch,
+    sender: Sender,
+    proposal: &Proposal<'_>,
+) -> Result<(), Invalid> {
+    match *proposal {
+        Proposal::Remove(leaf) => ensure(epoch.tree.leaf(leaf).is_some(), Invalid::BlankLeaf),
+        Proposal::PreSharedKey { usage, nonce, .. } => check_pre_shared_key(epoch, sender, usage, nonce),
+        Proposal::ReInit { version, .. } => ensure(version >= MLS10, Invalid::ReInitVersion),
+        Proposal::ExternalInit { .. } => Err(Invalid::ExternalInitByMember),
+        Proposal::Add(_) | Proposal::Update(_) | Proposal::GroupContextExtensions(_) | Proposal::Other(_) => {
+            Ok(())
+        }
+    }
+}
+
+fn check_pre_shared_key(
+    epoch: &Epoch,
+    sender: Sender,
+    usage: Option<u8>,
+    nonce: &[u8],
+) -> Result<(), Invalid> {
+    // The creator's first commit links a reinitialized or branched group to its predecessor (RFC 9420 sections 11.2 and 11.3).
+    let starts_group = epoch.context().epoch == 0 && sender.leaf().is_some();
+    let is_allowed = starts_group || usage.is_none_or(|usage| usage == APPLICATION);
+    ensure(is_allowed && nonce.len() == epoch.suite.hash_bytes(), Invalid::PreSharedKey)
+}
+
 /// Checks which proposals a commit combines. The tree rejects changes to blank leaves and repeated changes to one leaf.
 pub(crate) fn check_proposal_list(
     epoch: &Epoch,
@@ -66,9 +95,7 @@ pub(crate) fn check_proposal_list(
                 removes += 1;
             }
             Proposal::PreSharedKey { id, usage, nonce } => {
-                let is_valid =
-                    usage.is_none_or(|usage| usage == APPLICATION) && nonce.len() == epoch.suite.hash_bytes();
-                ensure(is_valid, Invalid::PreSharedKey)?;
+                check_pre_shared_key(epoch, committed.sender, usage, nonce)?;
                 ensure(psks.insert(id), Invalid::DuplicatePreSharedKey)?;
             }
             Proposal::ReInit { version, .. } => {

@@ -21,6 +21,12 @@ pub mod extension_type {
     pub fn is_default(kind: u16) -> bool {
         (APPLICATION_ID..=EXTERNAL_SENDERS).contains(&kind)
     }
+
+    /// Whether the type is a GREASE value (RFC 9420 section 13.5).
+    pub fn is_grease(kind: u16) -> bool {
+        let [high, low] = kind.to_be_bytes();
+        high == low && low & 0x0f == 0x0a && low != 0xfa
+    }
 }
 
 /// Extensions in one list. Each is compared with all before it.
@@ -57,6 +63,11 @@ impl<'a> Extensions<'a> {
     /// The data of the extension of this type.
     pub fn get(self, wanted: u16) -> Option<&'a [u8]> {
         self.iter().find_map(|(kind, data)| (kind == wanted).then_some(data))
+    }
+
+    /// The type of the first GREASE extension.
+    pub fn grease(self) -> Option<u16> {
+        self.iter().map(|(kind, _)| kind).find(|kind| extension_type::is_grease(*kind))
     }
 
     /// The `required_capabilities` extension. An absent extension requires nothing.

@@ -20,6 +20,11 @@ pub struct KeyPackage<'a> {
 }
 
 impl<'a> KeyPackage<'a> {
+    /// The type of the first GREASE extension in its leaf or in its own list.
+    pub fn grease(&self) -> Option<u16> {
+        self.leaf_node.extensions.grease().or(self.extensions.grease())
+    }
+
     pub(crate) fn read(rest: &mut Reader<'a>) -> Result<Self, Malformed> {
         let start = *rest;
         Ok(Self {

@@ -68,8 +68,6 @@ cases! { oracles_agree:
 
     section_7_2_a_leaf_lists_the_version: |w| w.update(0).edit_leaf(|l| l.versions = vec![2]) => Err(SuiteNotListed);
     section_7_2_a_leaf_lists_the_cipher_suite: |w| w.update(0).edit_leaf(|l| l.suites = vec![3]) => Err(SuiteNotListed);
-    section_7_2_a_leaf_lists_no_default_extension: |w| w.update(0).edit_leaf(|l| l.extension_types.push(2)) => Err(DefaultListed);
-    section_7_2_a_leaf_lists_no_default_proposal: |w| w.update(0).edit_leaf(|l| l.proposal_types.push(7)) => Err(DefaultListed);
     section_7_2_a_leaf_lists_its_own_credential_type:
         |w| w.update(0).edit_leaf(|l| l.credential_types = vec![SUPPORTED]) => Err(CredentialType);
     section_7_2_a_default_extension_need_not_be_listed: |w| w.update(0).edit_leaf(|l| l.extensions.push((1, vector(b"id")))) => Ok(());
@@ -159,8 +157,6 @@ cases! { oracles_agree:
         change_leaf(w, 6, |l| l.credential_types = vec![1]);
         w.update(0).with(Proposal::Extensions(vec![required(&[], &[], &[SUPPORTED])]))
     } => Err(RequiredCapability);
-    section_12_1_8_all_members_support_the_credential_of_an_external_sender:
-        |w| w.update(0).with(Proposal::Extensions(vec![external_sender(w.key(), UNSUPPORTED)])) => Err(RequiredCapability);
 
     section_12_2_a_committer_does_not_remove_itself: |w| w.update(0).with(Proposal::Remove(0)) => Err(ChangesCommitter);
     section_12_2_a_committer_does_not_commit_its_own_removal: |w| {
@@ -280,6 +276,37 @@ cases! { openmls_is_too_strict:
     } => "UnsupportedCredentials";
     section_13_5_a_key_package_may_have_an_unlisted_grease_extension:
         |w| w.update(0).with(w.add_with(|p| p.extensions.push((0x1a1a, vec![])))) => "UnsupportedExtension";
+    // Once these two fail, OpenMLS is fixed, and the gateway and the client can stop rejecting GREASE extensions.
+    section_13_5_a_key_package_may_have_a_listed_grease_extension: |w| w.update(0).with(w.add_with(|p| {
+        p.extensions.push((0x1a1a, vec![]));
+        p.leaf.extension_types.push(0x1a1a);
+    })) => "UnsupportedExtension";
+    section_13_5_a_leaf_may_have_a_listed_grease_extension: |w| w.update(0).edit_leaf(|l| {
+        l.extensions.push((0x1a1a, vec![]));
+        l.extension_types.push(0x1a1a);
+    }) => "UnsupportedExtension";
+}
+
+/// No validation step of the RFC rejects the commit, and OpenMLS accepts it.
+fn mls_rs_is_too_strict(verdict: &Verdict, error: &str) {
+    assert_eq!((verdict.tracker, &verdict.openmls), (Ok(()), &Some(Ok(()))));
+    assert!(matches!(&verdict.mls_rs, Err(text) if text.contains(error)), "{verdict:?}");
+}
+
+cases! { mls_rs_is_too_strict:
+    section_7_3_a_leaf_may_list_a_default_extension: |w| w.update(0).edit_leaf(|l| l.extension_types.push(2)) => "DefaultValueListed";
+    section_7_3_a_leaf_may_list_a_default_proposal: |w| w.update(0).edit_leaf(|l| l.proposal_types.push(7)) => "DefaultValueListed";
+    section_7_3_members_need_not_support_the_credential_of_an_external_sender:
+        |w| w.update(0).with(Proposal::Extensions(vec![external_sender(w.key(), UNSUPPORTED)])) => "RequiredCredentialNotFound";
+}
+
+#[test]
+fn section_12_1_4_only_the_first_commit_of_a_member_has_a_psk_for_reinit_or_branching() {
+    for usage in [2, 3] {
+        let mut world = World::new(Suite::X25519Aes);
+        let commits = [world.update(0), world.join()].map(|commit| commit.with(world.psk(Some(usage))));
+        assert_eq!(commits.map(|commit| world.try_commit(&commit).tracker), [Ok(()), Err(PreSharedKey)]);
+    }
 }
 
 #[test]

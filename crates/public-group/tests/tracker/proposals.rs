@@ -48,6 +48,24 @@ fn section_12_1_2_an_update_has_a_valid_leaf() {
     });
 }
 
+/// The oracles reject these only in a commit.
+#[test]
+fn section_12_1_a_proposal_that_no_commit_could_include_is_rejected() {
+    let mut world = World::sample(Suite::X25519Aes);
+    for (proposal, expected) in [
+        (Proposal::Remove(6), Ok(())),
+        (Proposal::Remove(5), Err(Invalid::BlankLeaf)),
+        (Proposal::Remove(u32::MAX), Err(Invalid::BlankLeaf)),
+        (world.psk(Some(1)), Ok(())),
+        (world.psk(Some(3)), Err(Invalid::PreSharedKey)),
+        (Proposal::Psk { usage: None, nonce: vec![1; 31] }, Err(Invalid::PreSharedKey)),
+        (Proposal::ReInit { version: 0 }, Err(Invalid::ReInitVersion)),
+        (world.external_init(), Err(Invalid::ExternalInitByMember)),
+    ] {
+        assert_eq!(world.try_proposal(&world.by(1), &proposal).tracker, expected, "{proposal:?}");
+    }
+}
+
 #[test]
 fn section_12_1_8_an_external_sender_is_listed_in_the_group() {
     assert_rejected(Invalid::UnknownSender, |w| (w.frame(Sender::External(1), w.service()), w.add()));

@@ -26,12 +26,16 @@ pub(crate) fn read_key_package(crypto: &impl OpenMlsCrypto, invitee: &Invitee) -
     Ok(key_package)
 }
 
-/// Makes the checks of an encoded KeyPackage without which OpenMLS would add it and fail later.
+/// Makes the checks of an encoded KeyPackage that OpenMLS omits, or whose failure it does not explain.
 pub(crate) fn check_addable(message: &[u8]) -> Result<(), String> {
     let (Message::KeyPackage(package), _) = Message::read(message).map_err(|e| e.to_string())? else {
         return Err("it has the wrong message type".into());
     };
-    package.check_keys().map_err(|e| e.to_string())
+    package.check_keys().map_err(|e| e.to_string())?;
+    // OpenMLS 0.9.2 decodes such an extension and its entry in the capabilities as different types, so it never finds it listed.
+    package.grease().map_or(Ok(()), |kind| {
+        Err(format!("OpenMLS rejects the GREASE extension {kind:#06x}, so its client has to turn off GREASE extensions"))
+    })
 }
 
 /// What a group requires of a new leaf. Collecting it takes a pass over all members, which all invitees of a commit share.

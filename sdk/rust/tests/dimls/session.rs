@@ -173,6 +173,7 @@ fn a_member_whose_key_package_cannot_be_used_is_not_added_and_blocks_nobody() {
         (valid(), true),
         (ForgedKeyPackage { init_key: vec![0; 32], ..valid() }, false),
         (ForgedKeyPackage { encryption_key: vec![9; 31], ..valid() }, false),
+        (ForgedKeyPackage { leaf_extensions: vec![0x3a3a], ..valid() }, false),
     ] {
         let mut world = World::new(3, policy());
         world.members.truncate(2);

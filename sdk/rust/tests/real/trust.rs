@@ -2,12 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use concordat_proto::gateway::v1::{SubmitRequest, submit_response::Outcome};
+use concordat_proto::gateway::v1::{SubmitRequest, UploadKeyPackagesRequest, submit_response::Outcome};
 use mls_client::{
     Client, EventKind, GroupId, GroupKind, GrpcTransport, NewGroup, Notice, Options, Policy, Randomness,
     Status, Transport,
 };
 use mls_rs::ExtensionList;
+use testbed::key_package::ForgedKeyPackage;
 
 use crate::{
     id,
@@ -54,6 +55,25 @@ async fn invitations_that_cannot_be_used_block_none_behind_them() {
     assert_eq!(unusable, [GroupId::new("mal's").unwrap()]);
     assert!(matches!(bob.group(&taken_back).unwrap().status, Status::Left(_)));
     assert_eq!(read(&bob, &taken_back).await, ["ann: wrong number"]);
+    service.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_invitation_of_a_client_with_a_grease_extension_fails_with_its_name_and_the_reason() {
+    let service = Service::start().await;
+    let (ann, mut in_leaf, mut in_package) =
+        (service.client("ann").await, ForgedKeyPackage::new("bob"), ForgedKeyPackage::new("cy"));
+    in_leaf.leaf_extensions.push(0x3a3a);
+    in_package.extensions.push(0x3a3a);
+    for (name, package) in [("bob", in_leaf), ("cy", in_package)] {
+        let upload = UploadKeyPackagesRequest { key_packages: vec![package.encode()], replace: false };
+        service.transport(name).upload_key_packages(upload).await.unwrap();
+        for kind in KINDS {
+            let group = ann.create_group(NewGroup { kind, ..NewGroup::default() }).await.unwrap();
+            let error = ann.invite(&group, &[id(name)]).await.unwrap_err().to_string();
+            assert!(error.contains("GREASE extension 0x3a3a") && error.ends_with(name), "{error}");
+        }
+    }
     service.stop().await;
 }
 

@@ -47,10 +47,15 @@ impl<F: FnMut(usize) -> usize> History<F> {
     }
 
     fn record(&mut self, verdict: &Verdict) {
+        // Both oracles reject the PSK that links a new group to its predecessor.
+        let is_link = |error: &String| error.contains("InvalidTypeOrUsageInPreSharedKeyProposal");
+        if self.world.state.epoch == 0 && verdict.mls_rs.as_ref().is_err_and(is_link) {
+            return;
+        }
         verdict.assert_consistent();
         // Without OpenMLS, mls-rs has to confirm what the tracker accepts.
         assert!(
-            verdict.openmls.is_some() || verdict.tracker.is_err() || verdict.mls_rs.is_ok(),
+            verdict.openmls.is_some() || verdict.tracker.is_err() || verdict.mls_rs_confirms(),
             "{verdict:?}"
         );
         *if verdict.tracker.is_ok() { &mut self.accepted } else { &mut self.rejected } += 1;

@@ -46,6 +46,10 @@ pub const STRICTER: [Invalid; 7] = [
     Invalid::ExternalSenderKey,
 ];
 
+/// Checks that only mls-rs makes, by its error: that a leaf lists no default type, and that members support the credential types of
+/// external senders.
+const ONLY_MLS_RS: [&str; 2] = ["DefaultValueListed", "RequiredCredentialNotFound"];
+
 /// The results of the three judges. OpenMLS does not support cipher suite 7.
 #[derive(Debug)]
 #[must_use]
@@ -60,6 +64,10 @@ impl Verdict {
         self.openmls.as_ref()?.as_ref().err()
     }
 
+    pub fn mls_rs_confirms(&self) -> bool {
+        self.mls_rs.as_ref().err().is_none_or(|error| ONLY_MLS_RS.iter().any(|known| error.contains(known)))
+    }
+
     #[track_caller]
     pub fn assert_all_accept(&self) {
         assert!(self.tracker.is_ok() && self.openmls_error().is_none() && self.mls_rs.is_ok(), "{self:?}");
@@ -70,7 +78,7 @@ impl Verdict {
     pub fn assert_consistent(&self) {
         let is_consistent = match (&self.tracker, &self.openmls) {
             (Ok(()), Some(Err(error))) => {
-                self.mls_rs.is_ok() && MORE_LENIENT.iter().any(|known| error.contains(known))
+                self.mls_rs_confirms() && MORE_LENIENT.iter().any(|known| error.contains(known))
             }
             (Err(violation), Some(Ok(()))) => self.mls_rs.is_err() || STRICTER.contains(violation),
             _ => true,
