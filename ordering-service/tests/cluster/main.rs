@@ -2,6 +2,9 @@
 // A panic is the report of a test, also in the helpers that tests share.
 #![allow(clippy::unwrap_used)]
 
+// The future that starts a node is nested too deeply for the default.
+#![recursion_limit = "256"]
+
 mod backup;
 mod bad_input;
 mod branches;

@@ -5,6 +5,8 @@
 //! [`dishonest`] cheats, [`policies`] takes turns, and [`story`] is a run from its beginning to the check of everything that clients were told. A [`voyage`] is a run
 //! with sites on thin lines, and [`regions`] one with several cells. Nothing in a node, a gateway or a client knows that it is simulated.
 
+// The future that starts a node is nested too deeply for the default.
+#![recursion_limit = "256"]
 #![cfg(target_os = "linux")]
 
 pub mod cases;
