@@ -107,7 +107,9 @@ fn the_classics_of_bad_input_decode_to_errors() {
     let mut malformed = 0;
     for (number, bytes) in junk::classics().iter().enumerate() {
         let decoded = decode_as_everything(bytes);
-        assert_eq!(decoded.values, [""; 0], "classic {number}");
+        // An empty first field happens to be the position before a log's first entry.
+        let valid_as: &[&str] = if bytes[..] == [0x0a, 0x00] { &["Cursor"] } else { &[] };
+        assert_eq!(decoded.values, valid_as, "classic {number}");
         // A message without fields accepts exactly what is well formed. Such input can only fail in the conversions above.
         if <()>::decode(bytes.clone()).is_err() {
             assert_eq!(decoded.messages, [""; 0], "classic {number}");
