@@ -39,6 +39,12 @@ impl Kind {
     fn log(self) -> String {
         format!("{STATE}{}", if let Kind::Plain = self { "-wal" } else { "-redo" })
     }
+
+    /// The names of an open state's files, sorted.
+    fn open_files(self) -> Vec<String> {
+        let lock = matches!(self, Kind::Plain).then(|| format!("{STATE}-lock"));
+        [Some(STATE.into()), lock, Some(self.log())].into_iter().flatten().collect()
+    }
 }
 
 fn files(folder: &TempDir) -> Files {
@@ -148,7 +154,7 @@ fn the_log_is_private_and_a_closed_state_is_one_file_without_deleted_data() {
             store.name_group(&group(1), Some("public")).unwrap();
             assert!(store.db.pragma_query_value(None, "fullfsync", |row| row.get::<_, bool>(0)).unwrap());
         });
-        assert_eq!(Vec::from_iter(files(&folder).into_keys()), [STATE.into(), kind.log()]);
+        assert_eq!(Vec::from_iter(files(&folder).into_keys()), kind.open_files());
         assert_eq!(fs::metadata(folder.path().join(kind.log())).unwrap().permissions().mode() & 0o777, 0o600);
         drop(shared);
         assert_eq!(Vec::from_iter(files(&folder).into_keys()), [STATE]);
@@ -170,10 +176,8 @@ fn opening_or_converting_after_a_crash_keeps_the_log_and_erases_it() {
         });
         let store = is.open(&crashed);
         let found = files(&crashed);
-        assert!(
-            found.len() == 2 && found[&is.log()].is_empty() && !shows(&found, "gossip"),
-            "{was:?}, {is:?}"
-        );
+        assert_eq!(Vec::from_iter(found.keys().cloned()), is.open_files(), "{was:?}, {is:?}");
+        assert!(found[&is.log()].is_empty() && !shows(&found, "gossip"), "{was:?}, {is:?}");
         assert_eq!(name(&store, 1).unwrap(), "public");
     }
 }
