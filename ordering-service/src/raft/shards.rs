@@ -146,8 +146,7 @@ async fn start_one(
         randomness: parts.randomness.fork(),
     };
     let node_id = parts.peers.identity().node_id;
-    // Boxed, or the futures of callers are nested too deeply for the compiler.
-    let raft = Box::pin(Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine)).await;
+    let raft = Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine).await;
     let raft = raft.map_err(|e| StartError::Raft { shard: id, message: e.to_string() })?;
     Ok(Arc::new(Shard::new(id, raft, opened.reader)))
 }

@@ -1,7 +1,6 @@
 //! Clusters of real nodes in this process: real sockets, real disks.
 // A panic is the report of a test, also in the helpers that tests share.
 #![allow(clippy::unwrap_used)]
-
 // The future that starts a node is nested too deeply for the default.
 #![recursion_limit = "256"]
 
