@@ -20,10 +20,10 @@ mod revocation;
 mod validity;
 mod verifiers;
 
-pub use access::Gatekeeper;
-#[cfg(feature = "server")]
 use std::sync::Arc;
 
+pub use access::Gatekeeper;
+#[cfg(feature = "server")]
 pub use args::{Security, TlsArgs};
 pub use credentials::{Credentials, Files};
 pub use error::TlsError;
