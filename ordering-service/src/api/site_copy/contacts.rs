@@ -55,11 +55,14 @@ pub(super) fn of(data: &[&ShardReader], residents: &BTreeSet<ClientId>) -> Resul
     Ok(Contacts { accepted: accepted.select(), invited: turns.into_values().collect() })
 }
 
-/// The groups that a resident has accepted, and the unanswered invitations of residents, each with the inviting person.
+/// A group, and the person who has invited a resident to it.
+type Invitation = (Group, Bytes);
+
+/// The groups that a resident has accepted, and the unanswered invitations of residents.
 fn groups(
     data: &[&ShardReader],
     residents: &BTreeSet<ClientId>,
-) -> Result<(BTreeSet<Group>, Vec<(Group, Bytes)>), StorageError> {
+) -> Result<(BTreeSet<Group>, Vec<Invitation>), StorageError> {
     let (mut joined, mut invitations) = (BTreeSet::new(), Shares::new(SITE_INVITATIONS));
     for (shard, reader) in data.iter().enumerate() {
         for resident in residents {
