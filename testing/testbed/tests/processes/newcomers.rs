@@ -6,8 +6,8 @@ use concordat_certs::TokenSigner;
 use group_log::dimls::Setup;
 use links::{Cut, Quality};
 use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GrpcTransport, Identity, NewGroup,
-    Options, Randomness, Store, Transport,
+    Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GrpcTransport, Identity, KeyPolicy,
+    ManualClock, NewGroup, Options, Randomness, Store, SystemClock, Transport, WallClock,
 };
 use testbed::{
     check::Views,
@@ -243,6 +243,25 @@ async fn people_are_invited_at_a_site_with_the_longest_lease() {
     let (group, _running) = (demls_group(&ann).await, bob.start());
     ann.invite(&group, &[bob.id().clone()]).await.unwrap();
     until_joined(&bob, &group).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_device_that_has_not_run_for_90_days_is_left_out_if_its_person_has_another() {
+    let ship = Ship::start(options()).await.unwrap();
+    for (name, days) in [("cy;device=old", 92), ("cy;device=new", 88)] {
+        let (id, mut store) = (ClientId::new(name).unwrap(), Store::in_memory().unwrap());
+        Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE).unwrap();
+        let (url, security) = ship.cluster.clients().connection(&id, ship.ashore().address()).unwrap();
+        let transport = Arc::new(GrpcTransport::secured(&url, &id, &security).unwrap());
+        let then = Arc::new(ManualClock::at_ms(SystemClock.now_ms() - days * 86_400_000));
+        let (rng, keys) = (Randomness::from_os(), KeyPolicy::default());
+        let device = Client::with_key_policy(store, transport, Options::default(), rng, keys, then);
+        device.unwrap().publish_key_packages().await.unwrap();
+    }
+    let ann = ashore(&ship, "ann").await;
+    let group = demls_group(&ann).await;
+    ann.invite(&group, &[ClientId::new("cy").unwrap()]).await.unwrap();
+    assert_eq!(ann.group(&group).unwrap().members, [&b"ann"[..], b"cy;device=new"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -462,20 +462,6 @@ fn a_key_package_is_added_only_while_a_member_that_is_away_for_90_days_can_still
     });
 }
 
-#[test]
-fn a_device_that_has_not_run_for_90_days_is_left_out_if_its_person_has_another() {
-    simulate(async |service| {
-        let (members, group) = group_of(service, &["ann", "bob"]).await;
-        let ([ann, bob], group) = (&members[..], &group) else { unreachable!() };
-        published(service, "cy;device=old", 92, None).await;
-        published(service, "cy;device=new", 88, None).await;
-        ann.invite(group, &[id("cy")]).await.unwrap();
-        let members = assert_agreement(&[ann, bob], group).await.members;
-        assert_eq!(members.len(), 3);
-        assert!(members.iter().any(|member| member[..] == *b"cy;device=new"));
-    });
-}
-
 /// OpenMLS checks the lifetime against the system's clock, with no way to name another time.
 #[test]
 fn a_member_that_reads_an_add_after_its_key_package_has_expired_resyncs() {
