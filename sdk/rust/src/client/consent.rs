@@ -1,6 +1,6 @@
 //! Invitations that wait for the user's answer, and people whom the user does not want to hear from.
 
-use group_log::{ClientId, GroupId, dimls::Setup};
+use group_log::{ClientId, GroupId, dimls::Setup, person::person_of};
 
 use super::Client;
 use crate::{
@@ -100,23 +100,28 @@ impl Client {
         if !setups.is_empty() {
             _ = timeout(BLOCK_LIST_WAIT, self.without_retries().account()).await;
         }
-        self.with_store(|store| {
-            let waiting = intents::read(store.db(), None)?;
-            let is_blocked = |member: &ClientId| {
-                let stored = |intent: &StoredIntent| match &intent.action {
-                    Action::Block { person, is_blocked } if person.0 == member.person().as_bytes() => {
-                        Some(*is_blocked)
-                    }
-                    _ => None,
-                };
-                // If the list cannot be read, nobody gets in.
-                waiting.iter().rev().find_map(stored).unwrap_or_else(|| {
-                    account::is_blocked(store.db(), member.person().as_bytes()).unwrap_or(true)
-                })
-            };
-            setups.retain(|setup| !setup.members().iter().any(is_blocked));
-            Ok(setups)
-        })
+        let waiting = self.with_store(|store| intents::read(store.db(), None))?;
+        setups.retain(|setup| {
+            !setup.members().iter().any(|member| self.is_blocked(&waiting, member.as_bytes()))
+        });
+        Ok(setups)
+    }
+
+    /// Whether the stored block list names the inviter. A disconnected site may not know of the block.
+    pub(super) fn has_blocked(&self, inviter: &[u8]) -> Result<bool, Error> {
+        Ok(self.is_blocked(&self.with_store(|store| intents::read(store.db(), None))?, inviter))
+    }
+
+    /// `waiting` are the changes of the account that have not been sent yet.
+    fn is_blocked(&self, waiting: &[StoredIntent], client: &[u8]) -> bool {
+        let stored = |intent: &StoredIntent| match &intent.action {
+            Action::Block { person, is_blocked } if person.0 == person_of(client) => Some(*is_blocked),
+            _ => None,
+        };
+        // If the list cannot be read, nobody gets in.
+        let listed =
+            || self.with_store(|store| account::is_blocked(store.db(), person_of(client))).unwrap_or(true);
+        waiting.iter().rev().find_map(stored).unwrap_or_else(listed)
     }
 
     async fn set_blocked(&self, person: &ClientId, is_blocked: bool) -> Result<(), Error> {

@@ -332,6 +332,10 @@ impl Client {
             head => (head?, false),
         };
         let Some(entry) = self.accepted_entry(group, &welcome).await? else { return Ok(false) };
+        // The cluster has checked the blocks for a Welcome of the log, but a site may not have them for one of its branches.
+        if welcome.seq == 0 && self.has_blocked(&entry.author.0)? {
+            return Ok(false);
+        }
         let provenance = head.as_ref().and_then(wire::provenance);
         let policy = head.map_or_else(Policy::default, |head| wire::policy(head.policy));
         let broken = |e: group_log::HashLengthError| Error::Protocol(e.to_string());

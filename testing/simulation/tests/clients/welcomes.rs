@@ -57,3 +57,20 @@ fn a_wrong_welcome_to_a_branch_is_reported_and_not_used() {
         assert!(zoe.group(&group).is_err());
     });
 }
+
+#[test]
+fn a_welcome_to_a_branch_is_ignored_if_the_client_has_blocked_its_inviter() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy"]).await;
+        let (cy, zoe) = (&members[2], service.open("zoe", 2, impatient()));
+        zoe.publish_key_packages().await.unwrap();
+        let key_package = cy.claim_key_package(&id("zoe")).await.unwrap();
+        zoe.block(cy.id()).await.unwrap();
+        service.history.lock().early_welcomes = Some(Default::default());
+        service.split(&[0, 0, 1], Some(0)).await;
+        cy.commit(&group, Change::new().invite_with(id("zoe"), key_package)).await.unwrap();
+        assert_eq!(zoe.join_waiting(QUIET).await.unwrap_or_default(), []);
+        assert!(service.history.lock().early_welcomes.as_ref().unwrap().is_empty(), "it was delivered");
+        assert!(zoe.group(&group).is_err());
+    });
+}
