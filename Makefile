@@ -96,7 +96,7 @@ references: programs ## Generate the pages on the gRPC API, the settings and the
 
 .PHONY: nightly
 nightly: ## Everything that is too slow for every change (docs/internals/testing.md); a flaky test fails it; hours
-	FAIL_ON_FLAKY=1 $(MAKE) --keep-going new-seeds bugs features lint-web demo-mesh demo-regions packages kubernetes install-check fuzz \
+	FAIL_ON_FLAKY=1 $(MAKE) --keep-going new-seeds bugs features lint-web demo demo-mesh demo-regions packages kubernetes install-check fuzz \
 		compatibility upgrade-check
 
 .PHONY: new-seeds

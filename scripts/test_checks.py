@@ -1,6 +1,7 @@
 """Shows that the scripts behind the checks fail when they should. Each test runs copies of them in an empty folder."""
 
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -44,6 +45,8 @@ class Checks(unittest.TestCase):
             ("rolling_restart::a_rolling_restart_under_load_fails_no_commit", "a call failed while nodes were restarted"),
             ("rolling_restart::a_rolling_restart_under_load_fails_no_commit", 'Timeout { what: "50 more commits" }'),
             ("rotation::certificates_and_the_authority_are_replaced", "a call failed while certificates were replaced"),
+            ("branches::registration::whoever_is_told_that_a_group_exists_can_go_on_with_it_at_once", "it took 9.8s"),
+            ("flood::a_flood_on_one_group_is_refused_and_does_not_slow_another", "there was a turn without a flood"),
             ("ci/packages", 'Error: bob timed out waiting for "message"'),
         ]:
             with self.subTest(message):
@@ -53,6 +56,13 @@ class Checks(unittest.TestCase):
         self.assertTrue(self.passes_after_failing_once("ci/demo", "too slow"))
         self.assertIn("FLAKY: ci/demo", (self.root / "report").read_text())
         self.assertFalse(self.passes_after_failing_once("ci/demo", "too slow", FAIL_ON_FLAKY="1"))
+
+    def test_the_nightly_run_has_each_step_that_the_gate_may_retry(self) -> None:
+        steps = re.findall(r"^ci/(\S+)", (ROOT / ".config/depends-on-load.txt").read_text(), re.MULTILINE)
+        [recipe] = re.findall(r"^nightly:.*\n((?:\t.*\n)+)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+        self.assertTrue(steps)
+        for step in steps:
+            self.assertIn(step, recipe.split())
 
     def test_a_skip_is_listed(self) -> None:
         self.run_script("scripts/attempt.sh", "vectors", "1", "echo", "vectors: SKIPPED")

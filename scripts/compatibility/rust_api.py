@@ -1,4 +1,4 @@
-"""rust_api.py OLD NEW: compares two folders of rustdoc's JSON with cargo-semver-checks, and then the types in signatures, which it ignores."""
+"""rust_api.py OLD NEW: compares two folders of rustdoc's JSON with cargo-semver-checks, and then what it ignores: signatures and trait implementations."""
 
 import json
 import re
@@ -12,11 +12,17 @@ from typing import Any
 from common import LIBRARY_RECORDS, report
 
 Json = dict[str, Any]
+# Where a type or trait is defined, from the name of its crate on. It changes when code moves.
+Definition = tuple[str, ...]
 
 GENERATED = re.compile(r"/out/[^/]+\.rs$")
 APP_LAYER = "sdk/rust/src/app/"
 # prost derives these only while all fields of a message have them.
 DEPEND_ON_FIELDS = {"Copy", "Eq", "Hash"}
+# Derives add these, and no stable code can name them.
+COMPILER_TRAITS = {"StructuralPartialEq", "TrivialClone"}
+STANDARD_CRATES = {"alloc", "core", "std"}
+TYPE_KINDS = {"struct", "enum", "union", "trait", "type_alias"}
 
 
 def allow_growth(crate: Json) -> None:
@@ -42,12 +48,33 @@ def last_segment(path: str) -> str:
     return path.rpartition("::")[2]
 
 
-class Signatures:
-    """The types of a crate's public functions, fields, constants and aliases, by their paths."""
+def references(value: Any) -> Iterator[Json]:
+    """The types and traits that a piece of rustdoc's JSON names."""
+    if isinstance(value, dict):
+        if "id" in value and "path" in value:
+            yield value
+        value = list(value.values())
+    if isinstance(value, list):
+        for part in value:
+            yield from references(part)
+
+
+class Crate:
+    """What a crate makes public, by path: the types of its functions, fields, constants and aliases, and the definitions of its types."""
 
     def __init__(self, crate: Json) -> None:
         self.index, self.paths = crate["index"], crate["paths"]
-        self.types = dict(self.members("", self.index[str(crate["root"])], ()))
+        self.exports: dict[str, Definition] = {}
+        root = self.index[str(crate["root"])]
+        self.signatures = dict(self.members(root["name"], root, ()))
+
+    def definition(self, reference: Json) -> Definition:
+        known = self.paths.get(str(reference["id"]))
+        return tuple(known["path"]) if known else ("", last_segment(reference["path"]))
+
+    def export(self, path: str, id: int | None) -> None:
+        if (known := self.paths.get(str(id))) and known["kind"] in TYPE_KINDS:
+            self.exports[path] = tuple(known["path"])
 
     def members(self, path: str, owner: Json, ancestors: tuple[int, ...]) -> Iterator[tuple[str, Any]]:
         [(owner_kind, inner)] = owner["inner"].items()
@@ -66,29 +93,75 @@ class Signatures:
                 yield from self.item(f"{path}::{item['name']}", item, ancestors)
             elif target := self.index.get(str(body["id"])):
                 yield from self.item(path if body["is_glob"] else f"{path}::{body['name']}", target, ancestors)
+            elif not body["is_glob"]:
+                self.export(f"{path}::{body['name']}", body["id"])
 
     def item(self, path: str, item: Json, ancestors: tuple[int, ...]) -> Iterator[tuple[str, Any]]:
         [(kind, body)] = item["inner"].items()
+        self.export(path, item["id"])
         if kind == "function":
-            inputs = [type for _, type in body["sig"]["inputs"]]
-            yield path, self.plain([inputs, body["sig"]["output"], body["header"]["is_async"]])
+            yield path, [[type for _, type in body["sig"]["inputs"]], body["sig"]["output"], body["header"]["is_async"]]
         elif kind == "struct_field":
-            yield path, self.plain(body)
+            yield path, body
         elif kind in ("constant", "static", "type_alias", "assoc_const"):
-            yield path, self.plain(body["type"])
+            yield path, body["type"]
         elif kind in ("module", "struct", "enum", "variant", "trait") and item["id"] not in ancestors:
             yield from self.members(path, item, (*ancestors, item["id"]))
 
-    def plain(self, value: Any) -> Any:
-        """A type without ids and modules, which change when code moves."""
+    def implementations(self) -> Iterator[Json]:
+        """The trait implementations that the crate's source has, written or derived."""
+        for item in self.index.values():
+            impl = item["inner"].get("impl")
+            if not impl or not impl["trait"] or item["crate_id"] != 0 or impl["is_synthetic"] or impl["is_negative"] or impl["blanket_impl"]:
+                continue
+            trait = self.definition(impl["trait"])[-1]
+            may_go = trait in COMPILER_TRAITS or (trait in DEPEND_ON_FIELDS and GENERATED.search((item["span"] or {}).get("filename", "")))
+            if not may_go and "doc(hidden)" not in json.dumps(item["attrs"]):
+                yield impl
+
+
+class Version:
+    """The compared crates of one version. They are read together, because each has the others' types in its signatures."""
+
+    def __init__(self, files: list[Path]) -> None:
+        self.crates = {file.stem: Crate(json.loads(file.read_text())) for file in files}
+        self.exports = {path: definition for crate in self.crates.values() for path, definition in crate.exports.items()}
+        self.names: dict[Definition, str] = {}
+
+    def name_types_like(self, other: "Version") -> None:
+        """Names each type by a public path that both versions have, so that neither a move nor a new re-export changes its name."""
+        for path in sorted(self.exports.keys() & other.exports.keys(), key=lambda path: (path.count("::"), path)):
+            self.names.setdefault(self.exports[path], path)
+
+    def name(self, definition: Definition) -> str:
+        # Both versions have the same standard library. The private modules of other crates may differ.
+        return self.names.get(definition) or "::".join(definition if definition[0] in STANDARD_CRATES else (definition[0], definition[-1]))
+
+    def plain(self, crate: Crate, value: Any, ignored: tuple[str, ...] = ()) -> Any:
+        """A type with names in place of ids, and without the values of the `ignored` keys."""
         if isinstance(value, list):
-            return [self.plain(part) for part in value]
+            return [self.plain(crate, part, ignored) for part in value]
         if not isinstance(value, dict):
             return value
         if "id" in value and "path" in value:
-            known = self.paths.get(str(value["id"]))
-            return [known["path"][-1] if known else last_segment(value["path"]), self.plain(value["args"])]
-        return {key: self.plain(part) for key, part in value.items()}
+            return [self.name(crate.definition(value)), self.plain(crate, value["args"], ignored)]
+        return {key: None if key in ignored else self.plain(crate, part, ignored) for key, part in value.items()}
+
+    def signatures(self) -> dict[str, Any]:
+        return {path: self.plain(crate, types) for crate in self.crates.values() for path, types in crate.signatures.items()}
+
+    def implementations(self) -> Iterator[tuple[str, str, bool]]:
+        """For each trait implementation: what identifies it, a description, and whether apps can name all of its types."""
+        public = set(self.exports.values())
+        for crate in self.crates.values():
+            for impl in crate.implementations():
+                header = [impl["trait"], impl["for"]]
+                definitions = [crate.definition(reference) for reference in references(header)]
+                trait, *types = map(self.name, definitions)
+                is_public = all(each in public or (each[0] and each[0] not in self.crates) for each in definitions)
+                # The names of an implementation's parameters mean nothing to its users.
+                identity = json.dumps(self.plain(crate, header, ignored=("generic", "lifetime")))
+                yield identity, f"{last_segment(trait)} with {', '.join(types) or 'a generic or primitive type'}", is_public
 
 
 def passes_semver_checks(old: Json, new: Json) -> bool:
@@ -103,15 +176,19 @@ def passes_semver_checks(old: Json, new: Json) -> bool:
 
 
 def main(old_folder: Path, new_folder: Path) -> int:
-    breaks, compared = [], 0
-    for file in sorted(old_folder.glob("*.json")):
-        old, new = json.loads(file.read_text()), json.loads((new_folder / file.name).read_text())
-        before, after = Signatures(old).types, Signatures(new).types
-        compared += len(before)
-        breaks += [f"{file.stem}{path} has another type or signature" for path in before.keys() & after.keys() if before[path] != after[path]]
-        if not passes_semver_checks(old, new):
+    files = sorted(old_folder.glob("*.json"))
+    old, new = Version(files), Version([new_folder / file.name for file in files])
+    old.name_types_like(new)
+    new.name_types_like(old)
+    before, after = old.signatures(), new.signatures()
+    breaks = [f"{path} has another type or signature" for path in before.keys() & after.keys() if before[path] != after[path]]
+    promised = {identity: description for identity, description, is_public in old.implementations() if is_public}
+    kept = {identity for identity, _, _ in new.implementations()}
+    breaks += [f"an implementation of {promised[identity]} is gone" for identity in promised.keys() - kept]
+    for file in files:
+        if not passes_semver_checks(json.loads(file.read_text()), json.loads((new_folder / file.name).read_text())):
             breaks.append(f"{file.stem} fails cargo-semver-checks (see above)")
-    return report(breaks, compared, "Rust signatures")
+    return report(breaks, len(before) + len(promised), "Rust signatures and trait implementations")
 
 
 if __name__ == "__main__":

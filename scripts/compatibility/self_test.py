@@ -81,8 +81,14 @@ class Typescript(Cases.Comparison):
             create(kind: Kind): void
             leave(): void
             sync(): void
+            block(...people: string[]): void
+            mute(people: string[]): void
+            refresh(): void
+            upload(onProgress: (done: number) => void): void
             on<N extends keyof Events>(name: N, listener: (event: Events[N]) => void): void
         }
+        export declare class MemoryStore { size(): number }
+        export declare class FileStore { constructor(path: string) }
         export declare function connect(store: Store): Promise<Client>
         export declare const LIMIT: number
     """
@@ -92,10 +98,13 @@ class Typescript(Cases.Comparison):
         ("leave(): void", "leave(reason?: string): void; search(text: string): void"),
         ('"mls" | "demls"', '"mls" | "demls" | "dimls"'),
         ("Events {", "Events { left: { readonly by: string };"),
+        ("done: number", "done: number, total: number"),
+        ("key: string", "key: string, fresh?: boolean"),
+        ("size(): number", "size(): number; protected grow(): void"),
     )
     breaks = (
         ("before?: string", "before?: string; limit: number", "Page.limit is new"),
-        ("Store {", "Store { close(): void;", "Store.close is new"),
+        ("interface Store {", "interface Store { close(): void;", "Store.close is new"),
         ('"sending" | "sent"', '"sending" | "sent" | "failed"', 'TimelineItem.delivery can now be "failed"'),
         ("readonly text: string", "readonly text?: string", "TimelineItem.text can now be undefined"),
         ("time: number", "time: bigint", "TimelineItem.time was number"),
@@ -104,6 +113,12 @@ class Typescript(Cases.Comparison):
         ("sync(): void", "", "Client.sync is gone"),
         ("readonly by: string", "readonly author: string", "Events.joined.by is gone"),
         ("export declare const LIMIT: number", "", "LIMIT is gone"),
+        ("block(...people: string[])", "block(people?: string[])", "Client.block(people) is no longer a rest parameter"),
+        ("mute(people", "mute(...people", "Client.mute(people) is now a rest parameter"),
+        ("refresh()", "protected refresh()", "Client.refresh is now protected"),
+        ("constructor(path", "protected constructor(path", "FileStore is now protected"),
+        ("class MemoryStore", "abstract class MemoryStore", "MemoryStore is now abstract"),
+        ("key: string", "key: string, fresh: boolean", "Store.get requires more arguments"),
     )
 
     def build(self, source: str, folder: Path) -> None:
@@ -121,6 +136,12 @@ class Rust(Cases.Comparison):
         pub trait Transport { fn submit(&self); }
         pub struct Client(());
         impl Client { pub fn leave(&self) {} pub fn limit(&self) -> u32 { 0 } }
+        pub struct Error;
+        pub mod app { mod error { pub struct Error; } pub use self::error::Error; }
+        pub fn post() -> app::Error { app::Error }
+        impl<T: Into<String>> From<T> for Post { fn from(text: T) -> Self { todo!() } }
+        struct Row;
+        impl From<Row> for Page { fn from(_: Row) -> Self { todo!() } }
         include!("../../../../out/log.rs");
         ---
         #[derive(Clone, Copy)] pub struct Entry { pub seq: u64, pub epoch: u64 }
@@ -133,6 +154,10 @@ class Rust(Cases.Comparison):
         ("Clone, Copy)] pub struct Entry {", "Clone)] pub struct Entry { pub author: String,"),
         ("Accepted", "Accepted, Late"),
         ("fn read(&self);", "fn read(&self); fn listen(&self);"),
+        ("mod error { pub struct Error; } pub use self::error::Error;", "mod moved { pub struct Error; } pub use self::moved::Error;"),
+        ("struct Row;", "struct Row; pub use app::Error as AppError;"),
+        ("<T: Into<String>> From<T> for Post { fn from(text: T)", "<S: Into<String>> From<S> for Post { fn from(text: S)"),
+        ("impl From<Row> for Page { fn from(_: Row) -> Self { todo!() } }", ""),
     )
     breaks = (
         ("pub before: Option<String>", "pub before: Option<String>, pub after: Option<String>", "field Page.after"),
@@ -142,6 +167,8 @@ class Rust(Cases.Comparison):
         ("pub fn leave(&self) {}", "", "Client::leave"),
         ("-> u32", "-> u64", "Client::limit has another type"),
         (", pub epoch: u64", "", "field epoch of struct Entry"),
+        ("-> app::Error { app::Error }", "-> Error { Error }", "sample::post has another type"),
+        ("impl<T: Into<String>> From<T> for Post { fn from(text: T)", "impl Post { pub fn new(text: &str)", "From with sample::Post is gone"),
     )
 
     def build(self, source: str, folder: Path) -> None:

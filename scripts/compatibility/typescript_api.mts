@@ -35,11 +35,16 @@ const opposite = (flow: Flow): Flow => (flow === "in" ? "out" : "in")
 const isOptional = (symbol: ts.Symbol) => (symbol.flags & ts.SymbolFlags.Optional) !== 0
 const alternatives = (type: ts.Type) => (type.isUnion() ? type.types : [type])
 const shortest = (lists: string[][]) => lists.sort((a, b) => a.length - b.length)[0]
+const hasModifier = (declaration: ts.Declaration | undefined, modifier: ts.ModifierFlags) =>
+  !!declaration && (ts.getCombinedModifierFlags(declaration) & modifier) !== 0
+const isProtected = (declaration: ts.Declaration | undefined) => hasModifier(declaration, ts.ModifierFlags.Protected)
+const isAbstract = (type: ts.Type) => hasModifier(type.symbol?.valueDeclaration, ts.ModifierFlags.Abstract)
+const isRest = ({ valueDeclaration: it }: ts.Symbol) => !!it && ts.isParameter(it) && !!it.dotDotDotToken
 
 function isHidden(declaration: ts.Declaration | undefined): boolean {
   if (!declaration) return false
   const name = ts.getNameOfDeclaration(declaration)
-  const isPrivate = (ts.getCombinedModifierFlags(declaration) & ts.ModifierFlags.Private) !== 0 || (!!name && ts.isPrivateIdentifier(name))
+  const isPrivate = hasModifier(declaration, ts.ModifierFlags.Private) || (!!name && ts.isPrivateIdentifier(name))
   return isPrivate || ts.getJSDocTags(declaration).some((tag) => tag.tagName.text === "internal")
 }
 
@@ -108,6 +113,7 @@ function ofObjects(path: string, old: ts.Type, now: ts.Type, flow: Flow): string
   for (const [key, member] of before) {
     const [next, at] = [after.get(key), `${owner}.${key}`]
     if (!next) found.push(`${at} is gone`)
+    else if (isProtected(next.valueDeclaration) && !isProtected(member.valueDeclaration)) found.push(`${at} is now protected`)
     else if (flow === "in" && isOptional(member) && !isOptional(next)) found.push(`${at} is now required`)
     else found.push(...compare(at, checker.getTypeOfSymbol(member), checker.getTypeOfSymbol(next), flow))
   }
@@ -121,6 +127,7 @@ function ofObjects(path: string, old: ts.Type, now: ts.Type, flow: Flow): string
   for (const kind of [ts.SignatureKind.Call, ts.SignatureKind.Construct]) {
     const signatures = (type: ts.Type) => checker.getSignaturesOfType(type, kind).filter((each) => !isHidden(each.declaration))
     for (const signature of signatures(old)) {
+      if (kind === ts.SignatureKind.Construct && isAbstract(now) && !isAbstract(old)) found.push(`${owner} is now abstract`)
       found.push(...(shortest(signatures(now).map((next) => ofSignatures(path, signature, next, flow))) ?? [`${path} cannot be called`]))
     }
   }
@@ -130,11 +137,15 @@ function ofObjects(path: string, old: ts.Type, now: ts.Type, flow: Flow): string
 function ofSignatures(path: string, old: ts.Signature, now: ts.Signature, flow: Flow): string[] {
   const required = ({ parameters }: ts.Signature) =>
     parameters.filter(({ valueDeclaration: it }) => it && ts.isParameter(it) && !it.dotDotDotToken && !checker.isOptionalParameter(it)).length
-  // A callback may ignore new arguments.
-  const found = flow === "out" && required(now) > required(old) ? [`${path} requires more arguments`] : []
+  // A callback may ignore new arguments. But apps also call the methods of an interface that they implement, for example to wrap a store.
+  const isCalledByApps = flow === "out" || (!!old.declaration && ts.isMethodSignature(old.declaration))
+  const found = isCalledByApps && required(now) > required(old) ? [`${path} requires more arguments`] : []
+  if (isProtected(now.declaration) && !isProtected(old.declaration)) found.push(`${path} is now protected`)
   for (const [at, parameter] of old.parameters.entries()) {
     const [next, place] = [now.parameters[at], `${path}(${parameter.name})`]
-    found.push(...(next ? compare(place, checker.getTypeOfSymbol(parameter), checker.getTypeOfSymbol(next), opposite(flow)) : [`${place} is gone`]))
+    if (!next) found.push(`${place} is gone`)
+    else if (isRest(parameter) !== isRest(next)) found.push(`${place} is ${isRest(next) ? "now" : "no longer"} a rest parameter`)
+    else found.push(...compare(place, checker.getTypeOfSymbol(parameter), checker.getTypeOfSymbol(next), opposite(flow)))
   }
   return [...found, ...compare(`the result of ${path}`, old.getReturnType(), now.getReturnType(), flow)]
 }
