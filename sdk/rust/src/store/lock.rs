@@ -6,13 +6,13 @@
 use std::{
     fs::{self, File, OpenOptions},
     io,
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    os::unix::fs::{MetadataExt, OpenOptionsExt, fchown},
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
 };
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, OFlags, flock};
 
 use super::{StoreError, beside};
 
@@ -52,7 +52,7 @@ impl Drop for Lock {
 /// older clients know no other.
 pub(super) struct LockFile {
     path: PathBuf,
-    _lock: Lock,
+    lock: Lock,
 }
 
 impl LockFile {
@@ -62,7 +62,13 @@ impl LockFile {
             state.canonicalize().map_err(|source| StoreError::File { path: state.to_owned(), source })?;
         let path = beside(&real, LOCK);
         match lock_current(&path, wait) {
-            Ok(Some(lock)) => Ok(LockFile { path, _lock: lock }),
+            Ok(Some(lock)) => {
+                // A file that root leaves behind in a crash must not lock out the state's owner. Other users cannot change the owner.
+                if let (Ok(state), Ok(0)) = (fs::metadata(&real), lock.0.metadata().map(|file| file.len())) {
+                    let _ = fchown(&lock.0, Some(state.uid()), Some(state.gid()));
+                }
+                Ok(LockFile { path, lock })
+            }
             Ok(None) => Err(StoreError::InUse { path: state.to_owned() }),
             Err(source) => Err(StoreError::File { path, source }),
         }
@@ -71,8 +77,10 @@ impl LockFile {
 
 impl Drop for LockFile {
     fn drop(&mut self) {
-        // While it is still locked. A file that stays behind, as after a crash, locks nobody out.
-        let _ = fs::remove_file(&self.path);
+        // While it is still locked. A file with content is not a lock file, and only happens to have this name.
+        if self.lock.0.metadata().is_ok_and(|file| file.len() == 0) {
+            let _ = fs::remove_file(&self.path);
+        }
     }
 }
 
@@ -80,7 +88,8 @@ impl Drop for LockFile {
 fn lock_current(path: &Path, wait: Duration) -> io::Result<Option<Lock>> {
     let begun = Instant::now();
     loop {
-        let file = private().open(path)?;
+        // Not through a symlink, because the file gets the owner of the state.
+        let file = private().custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)?;
         let Some(lock) = Lock::take(&file, wait.saturating_sub(begun.elapsed()))? else { return Ok(None) };
         match fs::metadata(path) {
             Ok(current) if current.ino() == file.metadata()?.ino() => return Ok(Some(lock)),
@@ -96,4 +105,21 @@ pub(super) fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).mode(0o600);
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_only_has_the_name_of_the_lock_file_is_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let (state, other) = (folder.path().join("door"), folder.path().join("door-lock"));
+        fs::write(&state, "a state").unwrap();
+        drop(LockFile::take(&state, Duration::ZERO).unwrap());
+        assert!(!other.exists());
+        fs::write(&other, "another state").unwrap();
+        drop(LockFile::take(&state, Duration::ZERO).unwrap());
+        assert_eq!(fs::read(&other).unwrap(), b"another state");
+    }
 }
