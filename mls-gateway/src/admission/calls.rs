@@ -116,6 +116,7 @@ pub(super) const COUNTS: &[(&str, usize, Reason)] = &[
     ("MembershipChange.expelled", 0, Reason::Malformed),
     ("MembershipChange.lost", 0, Reason::Malformed),
     ("MembershipChange.banned", 0, Reason::Malformed),
+    ("LostRemovals.removals", 0, Reason::Malformed),
     ("UploadKeyPackagesRequest.key_packages", KEY_PACKAGES_PER_UPLOAD_MAX, Reason::Malformed),
     ("ClaimKeyPackagesRequest.client_ids", 100, Reason::TooLarge),
     ("ClaimKeyPackagesRequest.cipher_suites", 32, Reason::TooLarge),

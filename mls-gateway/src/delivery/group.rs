@@ -270,24 +270,23 @@ impl Group {
         }
     }
 
-    /// Whether the key of every leaf was verified when the leaf was added. `None` until the first commit has decided that.
+    /// Whether the key of every leaf was verified when the leaf was added. False until the first commit has decided that.
     pub(super) async fn has_verified_leaves(
         &self,
         delivery: &Delivery,
         reader: &ClientId,
         freshness: Freshness,
-    ) -> Result<Option<bool>, GatewayError> {
+    ) -> Result<bool, GatewayError> {
         Ok(match self {
             // Without access control, every name is taken on trust.
-            _ if delivery.access == Access::Everybody => Some(true),
-            Self::Ordered(group) => match delivery.rosters.roster(&group.id, freshness).await?.handshakes {
-                Handshakes::Undecided => None,
-                handshakes => Some(handshakes == Handshakes::Verified),
-            },
+            _ if delivery.access == Access::Everybody => true,
+            Self::Ordered(group) => {
+                delivery.rosters.roster(&group.id, freshness).await?.handshakes == Handshakes::Verified
+            }
             Self::Forkable(group) => {
                 let head = group.copy.head()?.map(|head| head.state_id);
                 let state = self.state_of(reader).await?.or(head);
-                state.map(|state| group.copy.has_verified_leaves(&state)).transpose()?
+                state.map(|state| group.copy.has_verified_leaves(&state)).transpose()?.unwrap_or(false)
             }
         })
     }

@@ -85,9 +85,7 @@ impl Delivery {
         let freshness = Freshness::Version((&head).into());
         group.require_person(self, reader, freshness).await?;
         let has_verified_leaves = group.has_verified_leaves(self, reader, freshness).await?;
-        head.provenance = has_verified_leaves
-            .filter(|_| !creator.is_empty())
-            .map(|has_verified_leaves| Provenance { creator, has_verified_leaves });
+        head.provenance = (!creator.is_empty()).then_some(Provenance { creator, has_verified_leaves });
         Ok(GetHeadResponse { head: Some(head) })
     }
 

@@ -154,12 +154,11 @@ fn handshake(judge: &Judge<'_>, handshake: &Handshake) -> Result<Delta, Refusal>
         }
         _ => unverified::handshake(judge, handshake, must_verify)?,
     };
-    // External commits are public in every group, so they say nothing about the members' own.
-    if handshake.is_commit && handshake.sender == Sender::Member {
-        delta.roster.handshakes = match handshake.evidence {
-            Evidence::Verified(_) | Evidence::Plausible(_) => Handshakes::Verified,
-            _ => Handshakes::Opaque,
-        };
+    let is_verified = matches!(handshake.evidence, Evidence::Verified(_) | Evidence::Plausible(_));
+    // External commits are public in every group, so they say nothing about the members' own. But one that cannot be verified can bring
+    // in a tree with any leaves, which later commits must not pass off as verified.
+    if handshake.is_commit && (handshake.sender == Sender::Member || !is_verified) {
+        delta.roster.handshakes = if is_verified { Handshakes::Verified } else { Handshakes::Opaque };
     }
     if state.handshakes == Handshakes::Opaque {
         delta.change = delta.change.without_stamps();

@@ -188,7 +188,7 @@ impl Forkable {
     }
 
     /// Runs what asks the directory, if that is reached and answers in time.
-    async fn with_directory<T>(
+    pub(super) async fn with_directory<T>(
         &self,
         delivery: &Delivery,
         ask: impl Future<Output = Result<T, GatewayError>>,

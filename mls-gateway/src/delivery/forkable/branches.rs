@@ -10,10 +10,10 @@ use concordat_proto::{
         ReadBranchEntriesResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
     },
 };
-use group_log::{ClientId, EntryId, fork::BranchEntry, membership::Evidence};
+use group_log::{ClientId, EntryId, fork::BranchEntry};
 use prost::Message;
 
-use super::Forkable;
+use super::{Forkable, authorship::Proven};
 use crate::{
     access::{Access, Freshness},
     delivery::{Delivery, Group, group_id},
@@ -81,12 +81,14 @@ impl Delivery {
         self.meter.submission(client)?;
         let group = &self.open_branches(&request.group_id, client).await?;
         let _under_way = self.meter.group(&group.copy.id, bytes)?;
+        let proven = &Proven::default();
         let admit = |entry: BranchEntry, looked: Looked| async move {
             looked.admission.clone()?;
+            group.authorize_upload(self, &entry, &looked).await?;
             if self.access == Access::MembersOnly && entry.author != *client {
-                group.require_provable_author(&entry, &looked)?;
+                group.require_provable_author(self, (&entry, &looked), proven).await?;
             }
-            group.authorize_upload(self, &entry, &looked).await
+            Ok::<_, GatewayError>(())
         };
         let new_entries = group.copy.take_in_if(branch_entries(request.entries)?, admit).await?;
         Ok(UploadBranchEntriesResponse { new_entries })
@@ -105,18 +107,6 @@ impl Delivery {
 }
 
 impl Forkable {
-    /// Only a signature shows who made another client's entry, and that needs a leaf whose key was verified. Otherwise anybody could
-    /// invite people, accept invitations and write in any name, from a leaf that they have made up in a group of their own.
-    fn require_provable_author(&self, entry: &BranchEntry, looked: &Looked) -> Result<(), GatewayError> {
-        let is_private = matches!(looked.evidence, Some(Evidence::Private(_)));
-        if is_private || !self.copy.has_verified_leaves(&entry.parent)? {
-            return Err(GatewayError::denied(
-                "the gateway cannot verify who made this branch entry, so only its author can upload it",
-            ));
-        }
-        Ok(())
-    }
-
     /// From a node: the copy of the log here does not reach back to where it was put aside.
     async fn put_aside(
         &self,

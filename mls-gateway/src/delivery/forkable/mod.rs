@@ -1,6 +1,7 @@
 //! Groups of kind `demls`: they are read from the gateway's own copy, and their members are those of the states that it has.
 
 mod authorize;
+mod authorship;
 mod branches;
 mod newcomers;
 mod residents;

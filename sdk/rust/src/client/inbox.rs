@@ -26,7 +26,7 @@ use crate::{
     intents::Goal,
     limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, INBOX_READS, WELCOME_WAIT},
     runtime::timeout,
-    store::{GroupRecord, LeftReason, Position, Status},
+    store::{GroupRecord, LeftReason, Position, Provenance, Status},
     transport::{CallError, CallStream},
     wire,
     work::Work,
@@ -336,7 +336,8 @@ impl Client {
         if welcome.seq == 0 && self.has_blocked(&entry.author.0)? {
             return Ok(false);
         }
-        let provenance = head.as_ref().and_then(wire::provenance);
+        // The inviter can have the head withheld, by removing this client again.
+        let provenance = head.as_ref().map_or(Some(Provenance::unverified(None)), wire::provenance);
         let policy = head.map_or_else(Policy::default, |head| wire::policy(head.policy));
         let broken = |e: group_log::HashLengthError| Error::Protocol(e.to_string());
         let fork_point =
@@ -425,8 +426,8 @@ impl Client {
         }
     }
 
-    /// The head has the group's provenance, and the policy, which decides for how many epochs secrets are kept. A DeMLS group may have no
-    /// quorum to ask, and both can be learned later.
+    /// The head has the group's provenance, and the policy, which decides for how many epochs secrets are kept. A DeMLS group can be
+    /// joined without it, because there may be no quorum to ask.
     async fn head_of(&self, group: &GroupId, kind: GroupKind) -> Result<Option<Head>, Error> {
         let linearizable = kind != GroupKind::Demls;
         let request = GetHeadRequest { group_id: group.to_bytes(), linearizable };

@@ -97,10 +97,13 @@ impl Client {
             .and_then(|entry| AcceptedEntry::new(&entry.author, entry.content)))
     }
 
-    /// Asks for the provenance of a group that may be a direct conversation, if it is not known: the group was joined by an older version
-    /// of this library, or through an older gateway. A failed call is repeated with the next sync or connection.
+    /// Asks for the provenance of a group that may be a direct conversation, unless its leaves are known to be verified. It may have been
+    /// joined by an older version of this library, through an older gateway, or before its first commit. A failed call is repeated with the
+    /// next sync or connection.
     pub(super) async fn learn_provenance(&self, group: &GroupId) -> Result<(), Error> {
-        if direct::random_part(group.as_bytes()).is_none() || self.record(group)?.provenance.is_some() {
+        if direct::random_part(group.as_bytes()).is_none()
+            || self.record(group)?.provenance.is_some_and(|known| known.has_verified_leaves)
+        {
             return Ok(());
         }
         let request = GetHeadRequest { group_id: group.to_bytes(), linearizable: false };

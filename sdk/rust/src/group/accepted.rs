@@ -76,10 +76,13 @@ impl AcceptedEntry {
     pub(crate) fn provenance(&self, reported: Option<Provenance>, epoch: u64) -> Option<Provenance> {
         // Older gateways report nothing. The first commit of a group shows both facts by itself.
         let is_first_commit = self.commit.is_some() && epoch == 1;
-        let shown = || Provenance { creator: self.author.clone(), has_verified_leaves: true };
-        let mut provenance = reported.or_else(|| is_first_commit.then(shown))?;
-        provenance.has_verified_leaves &= self.shows_leaves();
-        Some(provenance)
+        match reported {
+            _ if !self.shows_leaves() => Some(Provenance::unverified(reported)),
+            None if is_first_commit => {
+                Some(Provenance { creator: self.author.clone(), has_verified_leaves: true })
+            }
+            reported => reported,
+        }
     }
 }
 

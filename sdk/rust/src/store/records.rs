@@ -124,9 +124,18 @@ pub struct GroupRecord {
 /// What the service has authenticated about a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Provenance {
+    /// Empty if it is not known.
     pub(crate) creator: MemberId,
     /// Gateways check the key of each new leaf against the directory. Otherwise a leaf can have any name.
     pub(crate) has_verified_leaves: bool,
+}
+
+impl Provenance {
+    /// For a state whose leaves this client cannot take as verified, whatever the service has reported.
+    pub(crate) fn unverified(reported: Option<Provenance>) -> Self {
+        let creator = reported.map_or(MemberId(Vec::new()), |reported| reported.creator);
+        Provenance { creator, has_verified_leaves: false }
+    }
 }
 
 /// The last state that a client held before a resync: the new one is checked and compared against it.

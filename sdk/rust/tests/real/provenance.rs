@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concordat_proto::{
-    gateway::v1::{CreateGroupRequest, ReadEntriesRequest, SubmitRequest, UploadBranchEntriesRequest},
+    gateway::v1::{
+        CreateGroupRequest, GetHeadRequest, ReadEntriesRequest, SubmitRequest, UploadBranchEntriesRequest,
+    },
     log::v1::{BranchEntry, Reason, content::Content},
 };
 use group_log::group_info::without_tree;
@@ -156,6 +158,52 @@ async fn an_opaque_group_is_never_accepted_by_its_leaves_or_merged_and_withdraws
         ann.confirm_group(&group).unwrap();
         assert_eq!(peer(&service, &ann, &group), None, "{case:?}");
         assert!(ann.is_person_verified(&shared, b"bob").unwrap(), "{case:?}");
+    }
+    service.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_made_up_leaf_withdraws_no_verification_in_a_withdrawn_invitation_or_after_an_external_commit() {
+    let service = Service::start().await;
+    let (ann, bob) = (service.client("ann").await, service.client("bob").await);
+    let shared = group_of(GroupKind::Mls, &ann, &[&bob]).await;
+    ann.verify_with(&shared, async |_| true).await.unwrap();
+    let calls = service.transport("eve");
+    for is_withdrawn in [false, true] {
+        let group = direct_id(is_withdrawn.into());
+        let made_up = alone("bob", &group);
+        let group_info = bytes(&made_up.group_info_message_allowing_ext_commit(false).unwrap());
+        calls.create_group(CreateGroupRequest { group_info, ..create(&made_up) }).await.unwrap();
+        let provenance = async || {
+            let request = GetHeadRequest { group_id: group.to_bytes(), linearizable: true };
+            let provenance = calls.get_head(request).await.unwrap().provenance.unwrap();
+            (provenance.creator, provenance.has_verified_leaves)
+        };
+        assert_eq!(provenance().await, ("eve".into(), false), "before the first commit");
+
+        let with_tree = made_up.group_info_message_allowing_ext_commit(true).unwrap();
+        let (mut mls, joining) = person("eve").commit_external(with_tree).unwrap();
+        let request = |mls: &Group<_>, message| SubmitRequest {
+            message,
+            group_info: create(mls).group_info,
+            ..Default::default()
+        };
+        calls.submit(request(&mls, bytes(&joining))).await.unwrap();
+        let (package, recipient) = key_package(&*calls, &id("ann")).await;
+        let (message, welcome) = add(&mut mls, &package);
+        calls
+            .submit(SubmitRequest { welcome, recipients: vec![recipient], ..request(&mls, message) })
+            .await
+            .unwrap();
+        assert_eq!(provenance().await, ("eve".into(), false));
+        if is_withdrawn {
+            let removal = mls.commit_builder().remove_member(2).unwrap().build().unwrap();
+            mls.apply_pending_commit().unwrap();
+            calls.submit(request(&mls, bytes(&removal.commit_message))).await.unwrap();
+        }
+        ann.join_waiting(Duration::from_millis(50)).await.unwrap();
+        assert_eq!(ann.inviter(&group).unwrap().unwrap(), b"eve");
+        assert!(ann.is_person_verified(&shared, b"bob").unwrap(), "{is_withdrawn}");
     }
     service.stop().await;
 }

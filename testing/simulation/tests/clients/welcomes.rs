@@ -1,6 +1,10 @@
-//! A Welcome that was made for another commit than the one that it is delivered with.
+//! Welcomes and leaves that are not what they claim to be.
 
-use mls_client::{Change, EventKind, GroupId, GroupKind, NewGroup};
+use concordat_proto::{
+    gateway::v1::{SubmitRequest, UploadBranchEntriesRequest},
+    log::v1::{BranchEntry, Commit, Content, content},
+};
+use mls_client::{Change, EventKind, GroupId, GroupKind, NewGroup, Transport};
 
 use crate::{
     branches::story::{at_three_sites, story},
@@ -21,8 +25,8 @@ async fn invite_with_wrong_welcome(
     forger.commit(group, invitation()).await.unwrap_err();
     before_commit().await;
     inviter.commit(group, invitation()).await.unwrap();
-    let welcome = forger.transport.faults().last_welcome.clone();
-    assert!(!welcome.is_empty() && welcome != inviter.transport.faults().last_welcome);
+    let welcome = forger.transport.faults().last_submission.welcome.clone();
+    assert!(!welcome.is_empty() && welcome != inviter.transport.faults().last_submission.welcome);
     zoe.transport.faults().wrong_welcome = Some(welcome);
 }
 
@@ -55,6 +59,33 @@ fn a_wrong_welcome_to_a_branch_is_reported_and_not_used() {
         let mut events = std::iter::from_fn(|| events.try_recv().ok());
         assert!(events.any(|event| matches!(event.kind, EventKind::WelcomeUnusable { .. })));
         assert!(zoe.group(&group).is_err());
+    });
+}
+
+#[test]
+fn a_leaf_that_was_added_without_the_directory_cannot_act_through_an_upload() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "mal"]).await;
+        let (mal, made_up) = (&members[2], service.open("ann;device=x", 2, impatient()));
+        // The KeyPackage never reaches the directory, as if mal had made it.
+        made_up.transport.faults().lose_uploads = true;
+        made_up.publish_key_packages().await.unwrap_err();
+        let key_package = made_up.transport.faults().last_key_packages[0].to_vec();
+        service.history.lock().early_welcomes = Some(Default::default());
+        service.split(&[0, 0, 1], Some(0)).await;
+        mal.commit(&group, Change::new().invite_with(made_up.id().clone(), key_package)).await.unwrap();
+        assert!(made_up.join_waiting(QUIET).await.err().is_none_or(|error| error.is_temporary()));
+        made_up.transport.faults().lose_submissions = true;
+        made_up.remove(&group, &[id("bob")]).await.unwrap_err();
+
+        let SubmitRequest { message, group_info, parent_state_id, .. } =
+            made_up.transport.faults().last_submission.clone();
+        let commit = content::Content::Commit(Commit { message, group_info, ..Commit::default() });
+        let (author, content) = (made_up.id().to_bytes(), Some(Content { content: Some(commit) }));
+        let entries = vec![BranchEntry { parent_state_id, author, content, facts: None }];
+        let upload = UploadBranchEntriesRequest { group_id: group.to_bytes(), entries };
+        let refusal = mal.transport.upload_branch_entries(upload).await.unwrap_err();
+        assert!(refusal.message.contains("only its author can upload it"), "{refusal}");
     });
 }
 

@@ -62,8 +62,9 @@ pub(crate) struct Faults {
     pub(crate) welcomes: Vec<PendingWelcome>,
     /// Delivered in the place of the Welcome in each envelope.
     pub(crate) wrong_welcome: Option<Bytes>,
-    /// The Welcome of the last submission, also if that was lost.
-    pub(crate) last_welcome: Bytes,
+    /// The last submission and the last uploaded KeyPackages, also if they were lost.
+    pub(crate) last_submission: pb::SubmitRequest,
+    pub(crate) last_key_packages: Vec<Bytes>,
     /// The tags with which `NewGroupId` answers, by region. The gateway's own region has the empty name.
     pub(crate) tags: BTreeMap<&'static str, [u8; 8]>,
     /// `NewGroupId` gets no answer.
@@ -182,7 +183,7 @@ impl FaultyTransport {
 
     /// A submission, which the history learns of, with its answer.
     fn submission<'a>(&'a self, request: &pb::SubmitRequest, call: Call<'a, Outcome>) -> Call<'a, Outcome> {
-        self.faults().last_welcome = request.welcome.clone();
+        self.faults().last_submission = request.clone();
         if self.faults().lose_submissions {
             return async { Err(lost()) }.boxed();
         }
@@ -310,6 +311,7 @@ impl Transport for FaultyTransport {
         &self,
         request: pb::UploadKeyPackagesRequest,
     ) -> Call<'_, pb::UploadKeyPackagesResponse> {
+        self.faults().last_key_packages = request.key_packages.clone();
         if self.faults().lacks_directory {
             return ready(Err(no_quorum().into())).boxed();
         }
