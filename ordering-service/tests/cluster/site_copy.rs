@@ -142,6 +142,20 @@ async fn a_stranger_displaces_no_contact_and_no_welcome_of_a_resident() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_accepted_groups_of_a_stranger_displace_no_contact() {
+    let cluster = Cluster::start(1).await;
+    submit_all(&cluster, DIRECTORY, ["ann", "bob"].map(|person| account(person, None)).into()).await;
+    // The stranger's groups sort first.
+    let mut groups: Vec<_> =
+        (0..2100).map(|number| (format!("0-{number:04}"), "eve", names(&["ann"]))).collect();
+    groups.push(("real".to_owned(), "bob", names(&["ann"])));
+    invite(&cluster, &groups).await;
+    submit_all(&cluster, SHARD, groups.iter().map(|(group, ..)| accept(group, "ann")).collect()).await;
+    assert!(copy(&cluster, true).await.entries.iter().any(|entry| entry.person == "bob"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_site_gets_all_blocks_of_a_contact_but_the_names_of_residents_only() {
     let cluster = Cluster::start(1).await;
     let blocks = ["ann", "eve"].map(|person| account("cid", Some(Change::Block(id(person)))));

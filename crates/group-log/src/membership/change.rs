@@ -69,7 +69,7 @@ pub struct Change {
     pub removed: BTreeMap<u32, Option<Stamped>>,
     /// Added leaves.
     pub entered: BTreeMap<u32, Stamped>,
-    /// People who are no longer participants.
+    /// People who are no longer participants. For a reported commit, see [`Change::withhold_invitations`].
     pub departed: BTreeMap<ClientId, Departure>,
     /// The bans that stay in effect if the commit is voided.
     pub banned: BTreeSet<ClientId>,
@@ -87,6 +87,23 @@ impl Change {
     #[must_use]
     pub fn without_stamps(self) -> Change {
         Change { departed: self.departed, ..Change::default() }
+    }
+
+    /// Returns those `recipients` of a reported commit's Welcome who must not get it: their leaves are [refuted](refuted_clients), or the
+    /// commit lists them as departed. A recipient who is listed as [lost](Departure::Lost) has only blocked the author, and may be a
+    /// participant already, so that departure is taken out of the change.
+    pub fn withhold_invitations<'a>(
+        &mut self,
+        recipients: impl IntoIterator<Item = &'a ClientId>,
+    ) -> BTreeSet<ClientId> {
+        let refuted = refuted_clients(self.entered.values());
+        let is_withheld = |to: &&ClientId| refuted.contains(to) || self.departed.contains_key(&to.person());
+        let withheld: BTreeSet<ClientId> = recipients.into_iter().filter(is_withheld).cloned().collect();
+        // With stamps, a block shows as a refuted leaf, and a departure is a real one.
+        let unstamped = withheld.iter().filter(|to| !refuted.contains(to));
+        let people: BTreeSet<ClientId> = unstamped.map(ClientId::person).collect();
+        self.departed.retain(|person, why| *why != Departure::Lost || !people.contains(person));
+        withheld
     }
 
     /// The stamps to put or delete, in order.

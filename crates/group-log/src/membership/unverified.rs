@@ -54,7 +54,8 @@ pub(super) fn handshake(
         let has_lost_all = judge.leaves_of(&person).all(|index| !judge.is_live(index));
         (person, if has_lost_all { Departure::Lost } else { Departure::Removed })
     });
-    let change = Change { departed: departed.collect(), ..Change::default() };
+    let mut change = Change { departed: departed.collect(), ..Change::default() };
+    note_blocks(judge, handshake, &mut change);
     Ok(Delta { roster, change })
 }
 
@@ -155,8 +156,22 @@ fn check_successor(judge: &Judge<'_>, create: &Create, members: &BTreeSet<Client
 
 fn check_blocks(judge: &Judge<'_>, author: &ClientId, recipients: &BTreeSet<ClientId>) -> Result<(), Denial> {
     // Counted and not searched, so that all questions to the directory are collected.
-    let blocking = recipients.iter().filter(|to| judge.ask(to, &Bytes::new(), author) == KeyCheck::Blocked);
+    let blocking = recipients.iter().filter(|to| blocks(judge, to, author));
     if blocking.count() > 0 { Err(Denial::KeyNotShown) } else { Ok(()) }
+}
+
+/// A recorded commit cannot be refused, and without stamps no leaf can be marked. So the recipients who block its author are listed as
+/// lost, which [`Change::withhold_invitations`] reads. That departure marks no leaf if the commit is voided or loses.
+pub(super) fn note_blocks(judge: &Judge<'_>, handshake: &Handshake, change: &mut Change) {
+    if handshake.route == Route::Recorded {
+        for to in handshake.recipients.iter().filter(|to| blocks(judge, &to.client, &handshake.author)) {
+            change.departed.entry(to.client.person()).or_insert(Departure::Lost);
+        }
+    }
+}
+
+fn blocks(judge: &Judge<'_>, recipient: &ClientId, author: &ClientId) -> bool {
+    judge.ask(recipient, &Bytes::new(), author) == KeyCheck::Blocked
 }
 
 fn clients(recipients: &[Recipient]) -> BTreeSet<ClientId> {

@@ -197,6 +197,13 @@ impl Person {
                     None => return Err(Refusal::NeedsCluster),
                 }
             }
+            // The directory lifts only a block whose time the site knows. A hash comes without one, and so does a missing entry.
+            Request::Block { person, is_blocked: false }
+                if view.hashed_blocks.contains(&block_hash(&self.id, &person))
+                    || (self.entry.is_none() && !view.account.blocks(person.as_bytes())) =>
+            {
+                return Err(Refusal::NeedsCluster);
+            }
             Request::Block { person, is_blocked } => changes.push(Change::Block(OfflineBlock {
                 known_block_ms: view.account.block_time(&person),
                 person: person.to_bytes(),
@@ -388,6 +395,21 @@ mod tests {
             ann.accept((&A, 1), None, Request::Revoke(device("unknown").client)),
             Err(Refusal::NeedsCluster)
         );
+    }
+
+    #[test]
+    fn only_the_cluster_lifts_a_block_that_is_unknown_or_known_as_a_hash() {
+        let (mut ann, phone) = (Person::new(id("ann")), device("phone"));
+        let without_entry = ann.accept((&A, 1), Some(&phone), block("zed", false));
+        assert_eq!(without_entry, Err(Refusal::NeedsCluster));
+        let hashed_blocks = vec![block_hash(&ann.id, &id("zed"))];
+        ann.entry = Some(DirectoryEntry { person: "ann".into(), hashed_blocks, ..Default::default() });
+        let mut ask = |request| ann.accept((&A, 1), Some(&phone), request);
+        assert_eq!(ask(block("zed", false)), Err(Refusal::NeedsCluster));
+        // Repeating the block does not tell the site when the first one was made.
+        assert_eq!(ask(block("zed", true)), Ok(()));
+        assert_eq!(ask(block("zed", false)), Err(Refusal::NeedsCluster));
+        assert_eq!([ask(block("eve", true)), ask(block("eve", false))], [Ok(()), Ok(())]);
     }
 
     #[test]

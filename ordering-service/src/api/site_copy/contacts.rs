@@ -1,7 +1,7 @@
 //! The people who share a group with a site's residents, in the order in which they get room in its copy of the directory.
 //!
 //! Anybody can invite a resident, and any member can name people in a group. So whatever nobody has consented to comes last, and is
-//! charged to the person who has caused it.
+//! charged to the person who has caused it. Libraries accept invitations by default, so accepted groups are charged to their creators.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,8 @@ use crate::{
 type Group = (usize, Bytes);
 
 pub(super) struct Contacts {
-    /// Both they and a resident have accepted a group. Groups take turns, and each names its earliest members first.
+    /// Both they and a resident have accepted a group. Creators take turns, and so do the groups of each. A group names its
+    /// earliest members first.
     pub accepted: Vec<ClientId>,
     /// They or the resident have not answered the invitation. Clients need not report an answer, so real contacts are among them.
     pub invited: Vec<ClientId>,
@@ -34,14 +35,19 @@ pub(super) fn of(data: &[&ShardReader], residents: &BTreeSet<ClientId>) -> Resul
         Ok(people)
     };
     let [mut accepted, mut of_members, mut of_inviters] = [(); 3].map(|()| Shares::new(MAX_SITE_PEOPLE));
-    for group in &joined {
-        for (person, stay) in people(group)? {
-            match stay.unanswered {
-                None => accepted.offer(&group.1, person),
-                Some(inviter) => of_members.offer(&inviter.person().to_bytes(), person),
+    for (creator, groups) in &joined {
+        let mut of_creator = Shares::new(MAX_SITE_PEOPLE);
+        for group in groups {
+            for (person, stay) in people(group)? {
+                match stay.unanswered {
+                    None => of_creator.offer(&group.1, person),
+                    Some(inviter) => of_members.offer(&inviter.person().to_bytes(), person),
+                }
             }
         }
+        of_creator.select().into_iter().for_each(|person| accepted.offer(creator, person));
     }
+    let joined: BTreeSet<&Group> = joined.values().flatten().collect();
     for (group, inviter) in invitations.iter().filter(|(group, _)| !joined.contains(group)) {
         if !of_inviters.is_exhausted(inviter) {
             people(group)?.into_iter().for_each(|(person, _)| of_inviters.offer(inviter, person));
@@ -58,15 +64,18 @@ pub(super) fn of(data: &[&ShardReader], residents: &BTreeSet<ClientId>) -> Resul
 /// A group, and the person who has invited a resident to it.
 type Invitation = (Group, Bytes);
 
+/// Groups by the person who created them.
+type ByCreator = BTreeMap<Bytes, BTreeSet<Group>>;
+
 /// The groups that a resident has accepted, and the unanswered invitations of residents.
 fn groups(
     data: &[&ShardReader],
     residents: &BTreeSet<ClientId>,
-) -> Result<(BTreeSet<Group>, Vec<Invitation>), StorageError> {
-    let (mut joined, mut invitations) = (BTreeSet::new(), Shares::new(SITE_INVITATIONS));
+) -> Result<(ByCreator, Vec<Invitation>), StorageError> {
+    let (mut joined, mut invitations) = (ByCreator::new(), Shares::new(SITE_INVITATIONS));
     for (shard, reader) in data.iter().enumerate() {
         for resident in residents {
-            let (mut after, mut room) = (None::<Bytes>, SITE_GROUPS_PER_RESIDENT);
+            let (mut after, mut accepted) = (None::<Bytes>, Shares::new(SITE_GROUPS_PER_RESIDENT));
             // To the end, because an inviter chooses the ids of its groups, and can put them first.
             loop {
                 let page =
@@ -76,14 +85,17 @@ fn groups(
                     if !own.unanswered_inviter.is_empty() {
                         let inviter = Bytes::copy_from_slice(person_of(&own.unanswered_inviter));
                         invitations.offer(&inviter, ((shard, own.group_id), inviter.clone()));
-                    } else if room > 0 {
-                        room -= 1;
-                        joined.insert((shard, own.group_id));
+                    } else {
+                        let creator = reader.creator(&own.group_id)?;
+                        accepted.offer(&creator, (own.group_id, creator.clone()));
                     }
                 }
                 if after.is_none() {
                     break;
                 }
+            }
+            for (group, creator) in accepted.select() {
+                joined.entry(creator).or_default().insert((shard, group));
             }
         }
     }

@@ -155,16 +155,16 @@ fn store(
     let mut reported = reported_changes(batch, group, &appended)?;
     for Appended { mut change, payload } in appended {
         if batch.rules()? >= MEMBERSHIP {
-            let own = reported.remove(&change.seq);
+            let mut own = reported.remove(&change.seq);
+            if let Some(own) = &mut own
+                && batch.rules()? >= REFUTED_INVITATIONS
+            {
+                let withheld = own.withhold_invitations(change.welcomes.iter().map(|note| &note.client_id));
+                change.welcomes.retain(|note| !withheld.contains(&note.client_id));
+            }
             let submitted = matches!(payload, Payload::Submission).then_some(&membership);
             if let Some(of) = own.as_ref().or(submitted) {
                 participants::depart(batch, group, of, origin)?;
-            }
-            if let Some(own) = own
-                && batch.rules()? >= REFUTED_INVITATIONS
-            {
-                let refuted = membership::refuted_clients(own.entered.values());
-                change.welcomes.retain(|note| !refuted.contains(&note.client_id));
             }
         }
         let place = match payload {

@@ -18,7 +18,7 @@ use super::{
     keys::{RowKey, trailing_name},
     reader::{ShardReader, get_as},
     roster::LAST_CLIENT,
-    rows::decode_number,
+    rows::{RecordRow, decode_number},
 };
 use crate::{feature_level::MEMBERSHIP, storage::error::StorageError};
 
@@ -161,6 +161,14 @@ impl ShardReader {
                 Ok(groups.len() < max)
             })?;
             Ok(groups)
+        })
+    }
+
+    /// The person who created a group; empty if that is not known.
+    pub(crate) fn creator(&self, group: &[u8]) -> Result<Bytes, StorageError> {
+        self.read(|rows| {
+            let first = get_as(rows, &RowKey::Record { group, seq: 1 }, |row| RecordRow::decode(&row))?;
+            Ok(first.and_then(|row| row.record.author).map_or(Bytes::new(), |by| by.person().to_bytes()))
         })
     }
 

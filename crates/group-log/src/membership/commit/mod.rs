@@ -10,9 +10,12 @@ use bytes::Bytes;
 
 use super::{
     Act, Delta, Denial, Due, Effect, Handshake, KeyCheck, Life, Missing, NewLeaf, Origin, Proof, Proposer,
-    Refusal, Route, judge::Judge,
+    Refusal, Route, judge::Judge, unverified,
 };
-use crate::{ids::ClientId, roster::Sender};
+use crate::{
+    ids::ClientId,
+    roster::{Handshakes, Sender},
+};
 
 /// A device may keep its old leaf until the commit after its external commit.
 const LEAVES_PER_DEVICE: usize = 2;
@@ -82,7 +85,11 @@ impl<'a> Commit<'a> {
             self.check_recipients()?;
             self.check_published()?;
         }
-        Ok(self.delta())
+        let mut delta = self.delta();
+        if self.judge.state.handshakes == Handshakes::Opaque {
+            unverified::note_blocks(self.judge, self.handshake, &mut delta.change);
+        }
+        Ok(delta)
     }
 
     /// The client that needs the right to a proposal.

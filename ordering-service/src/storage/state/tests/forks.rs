@@ -139,7 +139,9 @@ fn a_winning_branch_invites_no_refuted_client_once_all_nodes_agree_on_that() {
             let stamp = Stamp { generation: None, stay: Stay { epoch: 1, order: index }, mark };
             change.entered.insert(index, Stamped { client: ClientId::new(name).unwrap(), stamp });
         }
-        let entries = vec![on_branch(first, a_commit("adds", &["cid", "dan"]), by(1))];
+        let entries = vec![on_branch(first, a_commit("adds", &["cid", "dan", "eli"]), by(1))];
+        // This is how a block is reported where leaves have no stamps.
+        change.departed.insert(ClientId::new("eli").unwrap(), membership::Departure::Lost);
         let command =
             group_command(ForkCommand::Report(Report { gateway: GATEWAY, entries, complete: true }));
         let Some(Cmd::ReportBranches(mut report)) = Command::decode(command).unwrap().command else {
@@ -149,7 +151,7 @@ fn a_winning_branch_invites_no_refuted_client_once_all_nodes_agree_on_that() {
             convert::change_out(&change).map(Box::new);
         machine.apply_one(encode(Cmd::ReportBranches(report)));
         close(&mut machine, 1);
-        for (client, expected) in [(b"cid", is_invited), (b"dan", true)] {
+        for (client, expected) in [(b"cid", is_invited), (b"dan", true), (b"eli", is_invited)] {
             let reader = &machine.reader;
             let found = [
                 reader.inbox(client, 0, 10).unwrap().len(),
