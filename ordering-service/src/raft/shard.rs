@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt};
 use openraft::{
     RaftMetrics, ReadPolicy, ServerState,
     async_runtime::watch::WatchReceiver,
-    errors::{ClientWriteError, LinearizableReadError, RaftError},
+    errors::{ChangeMembershipError, ClientWriteError, LinearizableReadError, RaftError},
     metrics::{RaftDataMetrics, RaftServerMetrics},
     raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
     type_config::alias::WatchReceiverOf,
@@ -230,12 +230,14 @@ impl Shard {
         self.raft.initialize(members).await.map_err(|why| self.stopped(why))
     }
 
-    /// Changes who belongs to the shard. False if this node does not lead it; the inner error says why it is not possible now.
+    /// Changes who belongs to the shard. False if this node does not lead it, or not yet; the inner error says why it is not possible now.
     pub async fn change_members(&self, change: MemberChange) -> Result<Result<bool, String>, Stopped> {
         match self.raft.change_membership(change, false).await {
             Ok(_) => Ok(Ok(true)),
             Err(RaftError::APIError(
-                ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+                ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_)
+                // A new leader cannot change the membership before it has committed an entry, so the caller tries again.
+                | ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)),
             )) => Ok(Ok(false)),
             Err(RaftError::APIError(other)) => Ok(Err(other.to_string())),
             Err(RaftError::Fatal(why)) => Err(self.stopped(why)),
