@@ -42,6 +42,8 @@ test("snapshots follow every change, and what has not changed keeps its identity
   const list = bob.watchConversations()
   t.after(list.subscribe(() => {}))
   const [quiet, busy] = [await ann.create({ name: "quiet", members: [bob.id] }), await ann.create({ name: "busy", members: [bob.id] })]
+  // A conversation without messages is as new as its arrival, which must come before the post.
+  await shows(list, (all) => all.length === 2)
   await quiet.post("long ago")
   await shows(list, (all) => all.length === 2 && all[0]?.name === "quiet" && all[0].unread === 1)
   const ids = []
