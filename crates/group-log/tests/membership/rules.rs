@@ -13,7 +13,7 @@ use group_log::{
     roster::{Handshakes, Sender},
 };
 
-use crate::world::id;
+use crate::world::{Rules, World, id};
 
 /// Each letter is a client. `?` is a credential that names none.
 fn client(letter: char) -> Option<ClientId> {
@@ -106,6 +106,24 @@ fn an_opaque_group_follows_the_published_tree_and_only_grows_without_one() {
     assert_eq!(judge(Some("ad"), "d"), Ok(["d", "bc"].map(clients)));
     assert_eq!(judge(Some("ad"), "e"), Err(Denial::Recipient));
     assert_eq!(judge(None, "bd"), Ok(["d", ""].map(clients)));
+}
+
+#[test]
+fn a_recorded_commit_in_an_opaque_group_invites_nobody_who_blocks_its_author() {
+    let [ann, cat, zed] = ["ann", "cat", "zed"].map(id);
+    let world = World::new(Rules::Current, &[ann.clone(), zed.clone(), cat.clone()], None);
+    let mut state = world.state(&zed);
+    state.handshakes = Handshakes::Opaque;
+    for evidence in [Evidence::Private(None), verified(0, &[], "")] {
+        let mut commit = Handshake::new(zed.clone(), Route::Recorded, true, Sender::Member, evidence);
+        commit.recipients =
+            [&ann, &cat].map(|to| Recipient { client: to.clone(), reference: to.to_bytes() }).into();
+        let Decision::Allow(mut delta) = world.decide(&state, &Event::Handshake(commit), true) else {
+            panic!("an accepted commit cannot be reported")
+        };
+        assert_eq!(delta.change.withhold_invitations([&ann, &cat]), BTreeSet::from([cat.clone()]));
+        assert!(delta.change.departed.is_empty(), "a blocker who is a participant stays one");
+    }
 }
 
 #[test]
