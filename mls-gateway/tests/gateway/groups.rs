@@ -256,6 +256,10 @@ async fn policies_change_groups_end_and_ids_stay_taken() {
     assert!(head.closed);
     let mut follows = Events::open(&mut calls, GROUP, None).await;
     let (entries, told) = follows.caught_up().await;
-    assert_eq!(told, head);
+    assert_eq!(
+        told,
+        concordat_proto::log::v1::Head { provenance: None, ..head },
+        "only GetHead reports the provenance"
+    );
     assert!(matches!(entries[2].content.as_ref().unwrap().content, Some(Content::Close(_))));
 }
