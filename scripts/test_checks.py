@@ -15,6 +15,7 @@ COPIED = [
     "CHANGELOG.md",
     "helm/e2e/here",
     "scripts/attempt.sh",
+    "scripts/check-layers.py",
     "scripts/last-release.sh",
     "scripts/vectors.sh",
 ]
@@ -94,6 +95,22 @@ class Checks(unittest.TestCase):
         result = self.run_script("scripts/last-release.sh", "check")
         self.assertNotEqual(result.returncode, 0)
         self.assertIn("CHANGELOG.md", result.stderr)
+
+    def test_an_upward_import_fails_however_it_is_written(self) -> None:
+        source = self.root / "sdk/rust/src"
+        (source / "store").mkdir(parents=True)
+        (source / "lib.rs").write_text("pub use client::{Client, run::{self as running}};\npub use model::{Id, error::{self, Error}};\n")
+
+        def passes(code: str) -> bool:
+            (source / "store/pages.rs").write_text(f"{code}\nfn last() {{}}\n")
+            result = self.run_script("scripts/check-layers.py")
+            self.assertNotIn("Traceback", result.stderr)
+            return result.returncode == 0
+
+        for code in ("use crate::{Id, error::Error, intents::{a, b,},};", "use super::app;", "// crate::app::App", "mod tests { use super::super::app; }"):
+            self.assertTrue(passes(code), code)
+        for code in ("use crate::{Id, app::{App as A}};", "use crate::Client;", "fn f() { crate::client::f() }", "use super::super::app;", "use crate::*;"):
+            self.assertFalse(passes(code), code)
 
 
 if __name__ == "__main__":

@@ -8,5 +8,6 @@ use mls_client::app::{
 
 uniffi::custom_type!(Bytes, Vec<u8>, { remote, try_lift: |bytes| Ok(bytes.into()), lower: |bytes| bytes.into() });
 
+include!("../../rust/src/model/connection_state.rs");
 include!("../../rust/src/app/reasons.rs");
 include!("../../rust/src/app/records.rs");

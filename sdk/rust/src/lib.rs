@@ -54,58 +54,44 @@
 extern crate self as mls_client;
 
 pub mod app;
-mod branches;
 pub mod client;
-pub mod content;
 pub mod dimls;
-pub mod error;
-pub mod event;
+mod groups;
+mod intents;
 pub mod limits;
+mod model;
 #[doc(hidden)]
 pub mod runtime;
 pub mod store;
 pub mod text;
 pub mod transport;
 
-mod any_group;
-mod changes;
-mod crypto;
-mod draft;
-mod group;
-mod identity;
-mod intents;
-mod message_id;
-mod name;
-mod open;
-mod provider;
-mod timeline;
-mod wire;
-mod work;
-
 pub use ::demls;
-pub use any_group::AnyGroupId;
 pub use client::{
-    Change, ChangeKind, Client, Committed, Counters, Device, FailedChange, GroupSetup, Invitation, Invited,
+    Change, ChangeKind, Client, Counters, Device, FailedChange, GroupSetup, Invitation, Invited,
     KeyPackageCount, KeyPolicy, MemberKey, NewGroup, NotInvited, Options, Running, Sent, Transient,
     WaitingChange, WaitingMessage, WaitingState,
 };
 pub use concordat_proto::log::v1::PushSubscription;
-pub use error::Error;
-pub use event::{Event, EventKind, Reordered};
-pub use group::{Intent, Invitee, MemberId};
 pub use group_log::{
     ClientId, GroupId, GroupKind, Policy, StateId,
     roles::{Right, Rights, Role, Roles},
 };
-pub use identity::{DEFAULT_CIPHERSUITE, DeviceProof, Identity};
-pub use message_id::MessageId;
-pub use provider::Values;
+pub use groups::common::{
+    identity::{DEFAULT_CIPHERSUITE, Identity},
+    work::GroupView,
+};
+pub use model::{
+    AnyGroupId, CallError, Committed, DeviceProof, Intent, Invitee, LeftReason, MemberId, MessageId, Place,
+    Values, content,
+    error::{self, Error},
+    event::{self, Event, EventKind, Reordered},
+};
 pub use service_kit::{
     clock::{ManualClock, SharedClock, SystemClock, WallClock},
     rng::Randomness,
 };
-pub use store::{LeftReason, Notice, Place, Status, Store, StoredMessage};
+pub use store::{Notice, Status, Store, StoredMessage};
 #[cfg(not(target_family = "wasm"))]
 pub use transport::Security;
-pub use transport::{CallError, GrpcTransport, Mode, Transport};
-pub use work::GroupView;
+pub use transport::{GrpcTransport, Mode, Transport};

@@ -11,11 +11,11 @@ use super::{App, Error, ErrorReason, Group, account::secret};
 use crate::{
     AnyGroupId, GroupKind, MessageId, Place,
     limits::{MAX_ARCHIVE_BYTES, MAX_STORED_MESSAGES},
+    model::timeline::{Erased, Header, Kind, Message, Stage, direct},
     store::{
         conversations, groups, messages, pages,
         timeline::{self, NewRow, clamp},
     },
-    timeline::{Erased, Header, Kind, Message, Stage, direct},
 };
 
 /// Followed by the version, the nonce and the ciphertext.

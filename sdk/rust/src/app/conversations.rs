@@ -11,12 +11,12 @@ use super::{
 };
 use crate::{
     AnyGroupId, Status,
+    groups::common::work::Base,
     intents::Action,
     limits::MAX_UNREAD_COUNT,
+    model::timeline::direct::{self, Pair},
     store::{StoreError, conversations, groups, intents, outbox, pages::Range},
     text::name,
-    timeline::direct::{self, Pair},
-    work::Base,
 };
 
 /// What the list shows of one group, apart from its messages.

@@ -13,9 +13,9 @@ use crate::{
     client::{GroupChange, Scope},
     dimls::{self, groups::Heard},
     event::{self, EventKind as Logged},
+    model::timeline::Stage,
     store::pages::Record,
     text::name,
-    timeline::Stage,
 };
 
 /// After this many new messages, or a tenth of those that are kept, the oldest are deleted. That rewrites a file on some hosts.

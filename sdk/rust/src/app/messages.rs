@@ -4,13 +4,13 @@ use super::{Error, Group, MessageInfo, QueuedMessage, lock, safe, views::queue_s
 use crate::{
     AnyGroupId, StoredMessage,
     dimls::DgroupMessage,
+    model::timeline::{Kind, Message, Stage},
     store::{
         StoreError,
         pages::{self, Reader, Record},
         timeline,
     },
     text::name,
-    timeline::{Kind, Message, Stage},
 };
 
 const NO_OUTBOX: &str = "has no outbox to inspect";

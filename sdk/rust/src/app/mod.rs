@@ -47,6 +47,8 @@ mod shared {
     use bytes::Bytes;
     use serde::{Deserialize, Serialize};
 
+    pub use crate::model::ConnectionState;
+
     include!("reasons.rs");
     include!("records.rs");
 }

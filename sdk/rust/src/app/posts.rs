@@ -12,7 +12,7 @@ use crate::{
     AnyGroupId, MessageId,
     content::{Body, Content, Expiration, Part},
     limits::{MAX_EXPIRY, MAX_REACTION_BYTES},
-    timeline::{Header, Kind, Message, Related, Stage, compose, is_reaction},
+    model::timeline::{Header, Kind, Message, Related, Stage, compose, is_reaction},
 };
 
 /// A new message. It needs text or an attachment.

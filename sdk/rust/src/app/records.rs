@@ -37,24 +37,6 @@ pub enum GroupStatus {
     Refused,
 }
 
-/// The state of the connection to the gateway.
-#[cfg_attr(uniffi, uniffi::remote(Enum))]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-#[serde(rename_all = "camelCase")]
-pub enum ConnectionState {
-    /// The first attempt has not finished.
-    Connecting,
-    /// The gateway and its cluster are reachable.
-    Online,
-    /// The gateway is reachable, but its cluster is not. DeMLS and DiMLS groups continue, and MLS groups wait.
-    CutOff,
-    /// The gateway is not reachable. Messages and changes are queued.
-    Offline,
-    /// The gateway rejects the token, or this device was revoked or has signed out.
-    SignedOut,
-}
-
 /// How far a message has come.
 #[cfg_attr(uniffi, uniffi::remote(Enum))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]

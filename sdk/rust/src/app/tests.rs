@@ -5,12 +5,12 @@ use std::fs;
 use super::*;
 use crate::{
     DEFAULT_CIPHERSUITE, GrpcTransport, Identity, MessageId, Options, Place, Randomness, Security, Store,
+    model::timeline::Header,
     store::{
         StoreError, conversations,
         tests::{STEPS, count_steps},
         timeline::{self, NewRow},
     },
-    timeline::Header,
 };
 
 const ARCHIVE: &[u8] = include_bytes!("../store/samples/history-1.archive");

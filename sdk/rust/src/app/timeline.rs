@@ -12,12 +12,12 @@ use crate::{
     AnyGroupId, MessageId,
     client::Scope,
     limits::MAX_PAGE_ITEMS,
+    model::timeline::{Erased, Kind, Message, Related, Shown, Stage},
     store::{
         StoreError, conversations,
         pages::{Range, Reader},
     },
     text::name,
-    timeline::{Erased, Kind, Message, Related, Shown, Stage},
 };
 
 const QUOTE_CHARS: usize = 200;

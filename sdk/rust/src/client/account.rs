@@ -4,13 +4,13 @@ use concordat_proto::gateway::v1::{AnswerGroupRequest, RevokeDeviceRequest, SetB
 use rusqlite::Connection;
 use tonic::Code;
 
-use super::{Client, Committed, retry::Budget};
+use super::{Client, retry::Budget};
 use crate::{
     error::Error,
     intents::{Action, Origin, Queue, State, StoredIntent},
     limits::MAX_INTENTS,
+    model::{CallError, Committed},
     store::{account, intents},
-    transport::CallError,
 };
 
 impl Client {

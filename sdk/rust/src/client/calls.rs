@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, fmt};
 
 use group_log::{GroupId, roles::Role};
 
-use super::{Client, Committed, WaitingState, lock};
+use super::{Client, WaitingState, lock};
 use crate::{
     error::Error,
-    group::RoleChange,
+    groups::common::work::Work,
     intents::{Action, Ended, Goal, Origin, Queue, State, StoredIntent},
+    model::{Committed, RoleChange},
     store::intents,
     text,
-    work::Work,
 };
 
 /// The outcomes so far of each call whose caller is waiting, by group and id. The account's calls have no group.

@@ -20,48 +20,13 @@ use super::{
     drive::{Flow, Run},
 };
 use crate::{
-    branches,
     error::Error,
-    group::{Intent, Invitee},
+    groups::{common::wire, demls},
     intents::{Action, Goal, Invite, State, Target},
+    model::{CallError, Committed, Intent, Invitee},
     runtime::{Instant, sleep_until, timeout_at},
     store::{Pending, PendingKind, Resolution},
-    transport::CallError,
-    wire,
 };
-
-/// The outcome of a change.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Committed {
-    /// This client's commit is in the log.
-    Accepted {
-        /// The sequence number of the commit's entry.
-        seq: u64,
-        /// The epoch after the commit.
-        epoch: u64,
-        /// How many times the commit was built.
-        attempts: u32,
-    },
-    /// A gateway without a quorum accepted this client's commit. The log decides its final outcome later.
-    /// DeMLS groups only.
-    Provisional {
-        /// The epoch after the commit.
-        epoch: u64,
-        /// How many times the commit was built.
-        attempts: u32,
-    },
-    /// Other members had already made the whole change.
-    NothingToDo,
-}
-
-impl Committed {
-    /// Takes in the outcome of a later commit of the same call.
-    pub(super) fn advance(&mut self, next: Committed) {
-        if next != Committed::NothingToDo {
-            *self = next;
-        }
-    }
-}
 
 impl Client {
     /// Removes members. A person's id selects all of their devices.
@@ -88,7 +53,7 @@ impl Client {
             if actions.iter().filter_map(Action::removes).any(|target| target.covers(self.id().as_bytes())) {
                 return Err(Error::CannotRemoveSelf);
             }
-            change.0.check(&work.record, self.id())?;
+            change.0.check(work.record.leaving, self.id())?;
             self.store_call(work, true, actions)
         })?;
         call.finish().await
@@ -178,7 +143,7 @@ impl Client {
             }
             Outcome::AcceptedProvisional(_) => {
                 Tally::count(&self.tally().accepted);
-                self.with_branches(group, |work| branches::answered_provisionally(work, state, me))
+                self.with_branches(group, |work| demls::answered_provisionally(work, state, me))
             }
             Outcome::OnSide(side) => {
                 self.catch_up(group, side.seq).await?;
@@ -186,7 +151,7 @@ impl Client {
             }
             Outcome::RemoveFirst(first) => {
                 self.catch_up(group, 0).await?;
-                self.with_branches(group, |work| branches::owe(work, &first.owed_leaf_indices))?;
+                self.with_branches(group, |work| demls::owe(work, &first.owed_leaf_indices))?;
                 self.with(group, |work| work.set_aside(state))
             }
         }

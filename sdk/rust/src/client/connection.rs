@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tonic::Code;
 
 use super::Client;
-use crate::{app::ConnectionState, transport::CallError};
+use crate::model::{CallError, ConnectionState};
 
 /// The state, and whether the last attempt was refused for its token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,13 +6,11 @@ use group_log::{ClientId, GroupId, GroupKind, Policy, roles::Rights};
 use super::{Change, Client, drive::Flow};
 use crate::{
     error::Error,
-    group::RoleChange,
+    groups::common::work::Work,
     intents::{Action, Origin},
     limits::MAX_DEFERRED_INVITATIONS,
-    name,
-    store::{LeftReason, Status, groups},
-    timeline::direct,
-    work::Work,
+    model::{LeftReason, RoleChange, name, timeline::direct},
+    store::{Status, groups},
 };
 
 /// Parameters of a new group. The default is an MLS group with a random id and the default policy.

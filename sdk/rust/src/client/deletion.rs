@@ -7,8 +7,8 @@ use super::Client;
 use crate::{
     error::Error,
     event::EventKind,
+    model::CallError,
     store::{Notice, Status},
-    transport::CallError,
 };
 
 impl Client {

@@ -7,10 +7,11 @@ use group_log::ClientId;
 
 use super::Client;
 use crate::{
-    dimls::Records,
     error::Error,
+    groups::dimls::Records,
     intents::{Action, Goal},
-    store::{StoreError, account, groups, intents},
+    model::StoreError,
+    store::{account, groups, intents},
 };
 
 /// One of this user's devices.

@@ -1,13 +1,15 @@
-//! DiMLS groups in the state file of an open client: [`Session`](crate::dimls::Session) takes a [`Client`] as its records.
+//! DiMLS groups in the state file of an open client: [`Session`](crate::groups::dimls::Session) takes a [`Client`] as its records.
 
 use group_log::dimls::DgroupId;
 
 use super::{Client, Scope};
 use crate::{
-    AnyGroupId,
-    dimls::records::{Change, FORGOTTEN, KeyValue, Part, Records, RecordsError, TimelineMessage},
     error::Error,
-    identity::Identity,
+    groups::{
+        common::identity::Identity,
+        dimls::records::{Change, FORGOTTEN, KeyValue, Part, Records, RecordsError, TimelineMessage},
+    },
+    model::AnyGroupId,
 };
 
 impl Client {

@@ -9,22 +9,27 @@ use concordat_proto::log::v1::Reason;
 use group_log::{GroupId, StateId};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Client, Committed, commits::is_full, counters::Tally, retry::Budget};
+use super::{Client, commits::is_full, counters::Tally, retry::Budget};
 use crate::{
-    branches,
-    draft::{Built, Committer},
     error::Error,
-    group::{self, Draft, roles},
+    groups::{
+        common::{
+            self, Draft,
+            draft::{Built, Committer},
+            name::may_name,
+            roles,
+            work::Work,
+        },
+        demls,
+    },
     intents::{
         Action, Blocked, FirstItem, Goal, Key, Log, Removals, RevokedMembers, Situation, Standing, Step,
         next_step,
     },
     limits::{LARGE_GROUP_MEMBERS, PROPOSAL_COMMIT_DELAY},
-    name::may_name,
+    model::{CallError, Committed},
     runtime::{Instant, timeout_at},
     store::{OutboxItem, Status},
-    transport::CallError,
-    work::Work,
 };
 
 /// What one run of the loop has learnt. Everything that has to outlast it is in the store.
@@ -220,8 +225,8 @@ impl Client {
         let (is_member, first) = (standing == Standing::Member, work.outbox.first());
         let (owed, late) = match work {
             Work::Branching(work) if is_member => {
-                let late = first.map(|_| branches::late_removals(work, self.id().as_bytes())).transpose()?;
-                (branches::owed_removals(work, self.id()).0, late.map_or(Removals::None, |late| late.0))
+                let late = first.map(|_| demls::late_removals(work, self.id().as_bytes())).transpose()?;
+                (demls::owed_removals(work, self.id()).0, late.map_or(Removals::None, |late| late.0))
             }
             _ => (Removals::None, Removals::None),
         };
@@ -251,7 +256,7 @@ impl Client {
             is_deserted: is_member
                 && record.leaving
                 && !run.has_tried_closing
-                && work.look(group::is_deserted)?,
+                && work.look(common::is_deserted)?,
             is_directory_down: run.is_directory_down,
             has_waited: run.jitter_until.is_some_and(|until| until <= Instant::now()),
         })
@@ -272,7 +277,7 @@ impl Client {
         let built = match (step, &mut *work) {
             (Step::Commit(keys), work) => work.commit_intents(keys, &by)?,
             (Step::RemoveLate, Work::Branching(branching)) => {
-                let draft = Draft::removing(branches::late_removals(branching, self.id().as_bytes())?.1);
+                let draft = Draft::removing(demls::late_removals(branching, self.id().as_bytes())?.1);
                 work.commit_draft(&draft, &by)?
             }
             (&Step::CommitProposals { is_needed }, work) => {

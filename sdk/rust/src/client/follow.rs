@@ -20,13 +20,16 @@ use service_kit::backoff::Backoff;
 
 use super::{Client, listen::ListenHandle, voids::voided};
 use crate::{
-    branches::{self, Followed},
     error::Error,
+    groups::{
+        common::wire,
+        demls::{self, Followed},
+    },
     limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BESIDE_CURSOR, KNOWN_BRANCH_ENTRIES},
+    model::CallError,
     runtime::{Instant, timeout},
     store::{Delivered, Durability, GroupRecord, Status, branch_entries},
-    transport::{CallError, CallStream},
-    wire,
+    transport::CallStream,
 };
 
 /// The ids in a Side or Late entry.
@@ -218,7 +221,7 @@ impl Client {
         self.with_durability(durability(are_own_messages), group, |work| {
             let work = work.branching()?;
             for (entry, encoded) in &entries {
-                branches::learn(work, entry, encoded, me)?;
+                demls::learn(work, entry, encoded, me)?;
             }
             if let Some((gateway, (last, _))) = gateway.zip(entries.last())
                 && progress.membership.is_some()

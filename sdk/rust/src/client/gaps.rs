@@ -6,11 +6,11 @@ use group_log::{EntryId, GroupId};
 use super::Client;
 use crate::{
     error::Error,
+    groups::common::wire,
     intents::{Action, Origin},
     limits::GAP_ATTEMPTS,
+    model::CallError,
     store::{OutboxItem, branch_entries},
-    transport::CallError,
-    wire,
 };
 
 /// The gateway lacks something that a message has named as preceding it.

@@ -10,11 +10,10 @@ use tonic::Code;
 
 use super::Client;
 use crate::{
-    app::ConnectionState,
     error::Error,
     limits::{NEW_ID_WAIT, NEW_ID_WAIT_OFFLINE},
+    model::{CallError, ConnectionState},
     runtime::timeout,
-    transport::CallError,
 };
 
 type Tag = [u8; TAG_BYTES];

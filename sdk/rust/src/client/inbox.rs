@@ -22,14 +22,13 @@ use super::{Client, welcome_queues::WelcomeQueues};
 use crate::{
     error::Error,
     event::{Event, EventKind},
-    group::{ExternalJoinReason, Invitation},
+    groups::common::{Invitation, wire, work::Work},
     intents::Goal,
     limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, INBOX_READS, WELCOME_WAIT},
+    model::{CallError, ExternalJoinReason, LeftReason},
     runtime::timeout,
-    store::{GroupRecord, LeftReason, Position, Provenance, Status},
-    transport::{CallError, CallStream},
-    wire,
-    work::Work,
+    store::{GroupRecord, Position, Provenance, Status},
+    transport::CallStream,
 };
 
 /// What a client needs a Welcome for.

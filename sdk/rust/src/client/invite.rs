@@ -3,14 +3,14 @@
 use concordat_proto::log::v1::Reason;
 use group_log::{ClientId, GroupId};
 
-use super::{Change, Client, Committed};
+use super::{Change, Client};
 use crate::{
     error::Error,
-    group::MemberId,
+    groups::common::work::Work,
     intents::{Action, Ended, Origin, State, StoredIntent, Target},
     limits::{MAX_DEFERRED_INVITATIONS, MAX_INTENT_MEMBERS},
+    model::{Committed, MemberId},
     store::{Status, intents},
-    work::Work,
 };
 
 /// The outcome of an invitation.

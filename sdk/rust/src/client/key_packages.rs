@@ -26,12 +26,13 @@ use tonic::Code;
 use super::{Client, prepare::named};
 use crate::{
     error::Error,
-    group::MemberId,
-    identity::{FETCHES_TREES, capabilities_with, kept_until, lifetime},
+    groups::common::{
+        identity::{FETCHES_TREES, capabilities_with, kept_until, lifetime},
+        provider::Provider,
+    },
     limits::{CLAIM_CLIENTS, UPLOAD_BATCH},
-    provider::Provider,
+    model::{CallError, MemberId},
     store::IDENTITY,
-    transport::CallError,
 };
 
 /// The version of all groups of this client (RFC 9420 section 6).

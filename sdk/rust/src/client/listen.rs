@@ -20,8 +20,9 @@ use tonic::Code;
 use super::Client;
 use crate::{
     limits::{FOLLOW_BATCH_ENTRIES, LISTEN_STALL},
+    model::CallError,
     runtime::{sleep, timeout},
-    transport::{CallError, CallStream},
+    transport::CallStream,
 };
 
 /// Groups that begin to be followed within this time are named in one call.

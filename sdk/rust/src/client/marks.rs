@@ -19,8 +19,8 @@ use crate::{
     error::Error,
     intents::Action,
     limits::{MARK_RECORDS, MARKS_PER_RECORD},
+    model::CallError,
     store::known_keys::{self, Mark},
-    transport::CallError,
 };
 
 const PREFIX: &str = "concordat/verified/";

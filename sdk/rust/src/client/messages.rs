@@ -12,8 +12,8 @@ use super::{
     revoked::is_for_due_leaf,
 };
 use crate::{
-    branches,
     error::Error,
+    groups::demls,
     intents::{Action, Goal, Log},
     limits::GAP_ATTEMPTS,
     store::{Durability, OutboxItem, Status, Store, outbox::Special},
@@ -187,7 +187,7 @@ impl Client {
             Ok(Outcome::RemoveFirst(first)) => {
                 self.catch_up(group, 0).await?;
                 self.with_branches(group, |work| {
-                    branches::owe(work, &first.owed_leaf_indices)?;
+                    demls::owe(work, &first.owed_leaf_indices)?;
                     // The member that is to be removed has the keys of the state that it was made in.
                     work.outbox
                         .iter_mut()

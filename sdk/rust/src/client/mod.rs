@@ -9,6 +9,7 @@ mod counters;
 mod create;
 mod deletion;
 mod devices;
+pub(crate) mod dgroups;
 mod dimls;
 mod drive;
 mod follow;
@@ -60,7 +61,7 @@ use tokio::sync::{Notify, broadcast, watch};
 use self::{calls::Callers, counters::Tally, marks::SealingKey, revoked::Knowledge};
 pub use self::{
     calls::{ChangeKind, FailedChange, WaitingChange},
-    commits::{Change, Committed},
+    commits::Change,
     consent::Invitation,
     counters::Counters,
     create::{GroupSetup, NewGroup},
@@ -77,23 +78,26 @@ pub(crate) use self::{
     connection::Connection as ConnectionStatus,
     timeline::{GroupChange, Scope},
 };
+pub use crate::model::Committed;
 use crate::{
-    MessageId,
-    app::ConnectionState,
-    branches::BranchWork,
     error::Error,
     event::{Event, EventKind, Reordered},
-    identity::Identity,
+    groups::{
+        common::{
+            identity::Identity,
+            open::OpenGroups,
+            work::{GroupView, Saved, Work},
+        },
+        demls::BranchWork,
+    },
     limits::{
         BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, ONE_TIME_KEY_PACKAGES, REORDERED_QUEUE,
         TRANSIENT_QUEUE,
     },
-    open::OpenGroups,
+    model::{CallError, ConnectionState, MessageId, timeline::Kind},
     runtime,
     store::{self, Durability, GroupRecord, Notice, SharedStore, Store, StoredMessage, groups},
-    timeline::Kind,
-    transport::{CallError, Transport},
-    work::{GroupView, Saved, Work},
+    transport::Transport,
 };
 
 /// How a client behaves. The default suits a person's client.
@@ -391,7 +395,7 @@ impl Client {
 
     /// Calls a group by another name of at most [`MAX_NAME_BYTES`](crate::limits::MAX_NAME_BYTES), or by none. Groups of any kind can have one.
     pub fn name_group(&self, group: &GroupId, name: Option<&str>) -> Result<(), Error> {
-        name.map(crate::name::check).transpose()?;
+        name.map(crate::model::name::check).transpose()?;
         Ok(self.with_store(|store| store.name_group(group, name))?)
     }
 

@@ -12,13 +12,15 @@ use super::{
     prepare::joins_demls,
 };
 use crate::{
-    branches,
     error::Error,
-    group::{self, Draft, Invitee, MemberId},
+    groups::{
+        common::{self, Draft, work::Work},
+        demls,
+    },
     intents::{Goal, Removals},
     limits::{GONE_WAIT, LISTED_LOST_ADDITIONS, MAX_INTENT_MEMBERS},
+    model::{Invitee, MemberId},
     runtime::timeout,
-    work::Work,
 };
 
 impl Client {
@@ -39,7 +41,7 @@ impl Client {
         self.with(group, |work| {
             let Work::Branching(branching) = work else { return Ok(()) };
             // The log may have gone on meanwhile.
-            if let (Removals::Make, owed) = branches::owed_removals(branching, self.id())
+            if let (Removals::Make, owed) = demls::owed_removals(branching, self.id())
                 && branching.record.pending.is_none()
             {
                 let draft = work.look(|mls| self.with_devices(mls, Draft::removing(owed), devices))?;
@@ -95,12 +97,12 @@ impl Client {
         if devices.is_empty() || draft.intent.len() > MAX_INTENT_MEMBERS / 2 {
             return draft;
         }
-        let (members, requirements) = (group::members(mls), group::Requirements::of(mls));
+        let (members, requirements) = (common::members(mls), common::Requirements::of(mls));
         let people: BTreeSet<_> = members.iter().map(|(_, id)| person_of(id)).collect();
         for device in devices.into_iter().filter(|device| people.contains(person_of(&device.client_id.0))) {
             let id = &device.client_id;
             let Ok((key_package, _)) = requirements.validate(&*self.inner.crypto, &device) else { continue };
-            let (key, seats) = (key_package.leaf_node().signature_key(), group::seats(mls, &id.0));
+            let (key, seats) = (key_package.leaf_node().signature_key(), common::seats(mls, &id.0));
             if !joins_demls(&key_package) || seats.iter().any(|seat| seat.signature_key == key.as_slice()) {
                 continue;
             }

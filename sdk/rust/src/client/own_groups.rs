@@ -16,10 +16,10 @@ use tonic::Code;
 use super::Client;
 use crate::{
     error::Error,
-    group::MemberId,
     limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
+    model::{LeftReason, MemberId},
     runtime::{sleep, timeout},
-    store::{LeftReason, Status, account},
+    store::{Status, account},
 };
 
 impl Client {

@@ -17,13 +17,15 @@ use super::{
 };
 use crate::{
     error::Error,
-    group::{self, Invitee, MemberId, Requirements, Seat},
-    identity::{is_stale, is_too_old},
+    groups::common::{
+        self, Requirements, Seat,
+        identity::{is_stale, is_too_old},
+        work::Work,
+    },
     intents::{Action, Invite, Key, Log, NewLeaf, RevokedMembers, Target},
     limits::LISTED_PEOPLE,
+    model::{CallError, Invitee, MemberId},
     store::Status,
-    transport::CallError,
-    work::Work,
 };
 
 /// A private-use extension type. A client that lists it in its capabilities takes part in groups of the kind `mls` only.
@@ -50,10 +52,10 @@ impl Guest {
     /// `members` includes all members that the target covers.
     fn look_at(&mut self, mls: &MlsGroup, members: &BTreeSet<Vec<u8>>) {
         let is_there = |id: &&Vec<u8>| self.invite.target.covers(id);
-        let seats = members.iter().filter(is_there).flat_map(|id| group::seats(mls, id));
+        let seats = members.iter().filter(is_there).flat_map(|id| common::seats(mls, id));
         self.is_present = !self.invite.replaces && seats.into_iter().any(|seat| !seat.leaving);
         for (id, seats) in self.devices.iter_mut().filter(|(id, _)| members.contains(&id.0)) {
-            *seats = group::seats(mls, &id.0);
+            *seats = common::seats(mls, &id.0);
         }
     }
 }
@@ -89,7 +91,7 @@ impl Client {
                 let mut named = named.filter(|id| {
                     guests.iter().any(|guest| !guest.invite.replaces && guest.invite.target.covers(id))
                 });
-                named.any(|id| group::seats(mls, id).iter().any(|seat| !seat.leaving))
+                named.any(|id| common::seats(mls, id).iter().any(|seat| !seat.leaving))
             };
             if !run.has_asked_for_invitees && self.look(group, stays)? {
                 let _guard = shared.lock.lock().await;
@@ -242,7 +244,7 @@ impl Client {
     ) -> Result<(Vec<u8>, bool), Error> {
         let crypto = &*self.inner.crypto;
         let key_package = match requirements {
-            None => group::read_key_package(crypto, invitee)?,
+            None => common::read_key_package(crypto, invitee)?,
             Some(requirements) => requirements.validate(crypto, invitee)?.0,
         };
         let leaf = key_package.leaf_node();
@@ -269,7 +271,7 @@ impl Client {
 /// The members that some guest may name. Usually there are none, and no guest has to be compared with the whole group.
 fn members_among(mls: &MlsGroup, guests: &[Guest]) -> BTreeSet<Vec<u8>> {
     let people: BTreeSet<_> = guests.iter().map(|guest| person_of(&guest.invite.target.id().0)).collect();
-    group::members(mls).into_iter().map(|(_, id)| id).filter(|id| people.contains(person_of(id))).collect()
+    common::members(mls).into_iter().map(|(_, id)| id).filter(|id| people.contains(person_of(id))).collect()
 }
 
 /// Those of these invitations that no other run has prepared meanwhile.

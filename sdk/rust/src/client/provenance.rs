@@ -9,7 +9,11 @@ use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
 use tonic::Code;
 
 use super::Client;
-use crate::{error::Error, group::AcceptedEntry, timeline::direct, transport::CallError, wire};
+use crate::{
+    error::Error,
+    groups::common::{AcceptedEntry, wire},
+    model::{CallError, timeline::direct},
+};
 
 impl Client {
     /// The entry that a Welcome was submitted with. `None` if that was on a branch that the gateway no longer has: the log has recorded

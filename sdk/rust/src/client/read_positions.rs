@@ -12,12 +12,11 @@ use tonic::Code;
 
 use super::{Client, Scope, lock, marks::SealingKey};
 use crate::{
-    AnyGroupId, MessageId,
     error::Error,
     limits::{READ_POSITION_PAUSE, READ_POSITIONS_PER_RECORD},
+    model::{AnyGroupId, CallError, MessageId, StoreError},
     runtime::{sleep, timeout},
-    store::{StoreError, conversations, timeline},
-    transport::CallError,
+    store::{conversations, timeline},
 };
 
 const PREFIX: &str = "concordat/read/";

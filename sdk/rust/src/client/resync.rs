@@ -22,14 +22,11 @@ use super::{
 use crate::{
     error::Error,
     event::EventKind,
-    group::{External, ExternalJoinReason, MemberId},
-    identity::client_id_of,
+    groups::common::{External, identity::client_id_of, wire, work::Work},
     intents::{Action, Goal, Log, Origin, State, Target},
     limits::MAX_INTENT_MEMBERS,
-    store::{GroupRecord, LeftReason, Notice, Status},
-    transport::CallError,
-    wire,
-    work::Work,
+    model::{CallError, ExternalJoinReason, LeftReason, MemberId},
+    store::{GroupRecord, Notice, Status},
 };
 
 impl Client {

@@ -9,8 +9,9 @@ use super::{Client, counters::Tally};
 use crate::{
     error::Error,
     limits::{LOSS_PAUSE_MAX, STEPS_PER_ATTEMPT},
+    model::CallError,
     runtime::{Instant, sleep, yield_now},
-    transport::{Call, CallError},
+    transport::Call,
 };
 
 /// All that one run of a loop may spend without finishing an intent or a message: the client's patience for calls that fail, and its

@@ -11,14 +11,12 @@ use super::{
     lock,
 };
 use crate::{
-    draft::Built,
     error::Error,
-    group::{self, Draft, DueLeaf, MemberId},
+    groups::common::{self, Draft, DueLeaf, draft::Built, work::Work},
     intents::{Goal, Log, RevokedMembers},
     limits::{GONE_WAIT, LISTED_LOST_ADDITIONS, NEW_DEVICES_PAUSE},
+    model::{CallError, MemberId},
     runtime::{Instant, timeout},
-    transport::CallError,
-    work::Work,
 };
 
 /// What this process knows about the revoked members of one group.
@@ -125,7 +123,7 @@ impl Client {
             if work.record.pending.is_some() {
                 return Ok(None);
             }
-            let (due, own) = work.look(|mls| (group::due_leaves(mls, &revoked), mls.own_leaf_index()))?;
+            let (due, own) = work.look(|mls| (common::due_leaves(mls, &revoked), mls.own_leaf_index()))?;
             if due.contains(&own) {
                 return Err(Error::NotMember("this device is about to be removed from the group".into()));
             }

@@ -8,9 +8,9 @@ use group_log::{
 use super::Client;
 use crate::{
     error::Error,
-    group::{RoleChange, roles},
+    groups::common::roles,
     intents::Action,
-    name,
+    model::{RoleChange, name},
 };
 
 impl Client {

@@ -19,8 +19,9 @@ use crate::{
     event::{Event, EventKind},
     intents::Goal,
     limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY},
+    model::CallError,
     runtime::{Instant, Task, sleep, timeout_at},
-    transport::{CallError, CallStream},
+    transport::CallStream,
 };
 
 /// A client at work. Dropping it stops the work; what is stored stays, and is gone on with next time.

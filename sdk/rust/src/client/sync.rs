@@ -15,10 +15,9 @@ use super::Client;
 use crate::{
     error::Error,
     event::{Event, EventKind},
+    groups::common::{wire, work::GroupView},
     limits::READ_PAGE_ENTRIES,
-    transport::CallError,
-    wire,
-    work::GroupView,
+    model::CallError,
 };
 
 impl Client {

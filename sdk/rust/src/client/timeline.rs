@@ -8,10 +8,10 @@ use tokio::sync::broadcast;
 
 use super::Client;
 use crate::{
-    AnyGroupId, MessageId,
     content::Content,
     error::Error,
     limits::{BACKOFF_MAX, EXPIRY_CHECK_INTERVAL},
+    model::{AnyGroupId, MessageId},
     runtime::{sleep, timeout},
     store::{Store, outbox::Special, timeline},
 };
@@ -77,7 +77,7 @@ impl Client {
     }
 
     /// A transaction that changes nothing but timelines.
-    pub(crate) fn write_timeline<T, E: From<crate::store::StoreError>>(
+    pub(crate) fn write_timeline<T, E: From<crate::model::StoreError>>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, E>,
     ) -> Result<T, E> {

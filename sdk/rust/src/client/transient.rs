@@ -11,10 +11,12 @@ use zeroize::Zeroizing;
 use super::{Client, revoked::is_for_due_leaf};
 use crate::{
     error::Error,
-    identity::{Identity, client_id_of},
+    groups::common::{
+        identity::{Identity, client_id_of},
+        work::Work,
+    },
     intents::{Goal, RevokedMembers, StoredIntent},
     limits::MAX_TRANSIENT_BODY_BYTES,
-    work::Work,
 };
 
 const LABEL: &str = "concordat transient v1";

@@ -10,8 +10,10 @@ use openmls::{prelude::MlsGroup, treesync::LeafNodeSource};
 use super::Client;
 use crate::{
     error::Error,
-    group::is_large,
-    identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME, fresh_part},
+    groups::common::{
+        identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME, fresh_part},
+        is_large,
+    },
     limits::{FIRST_UPDATE_SPREAD, UPKEEP_INTERVAL},
     runtime::sleep,
     store::Status,

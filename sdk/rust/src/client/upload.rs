@@ -15,12 +15,12 @@ use super::Client;
 use crate::{
     error::Error,
     limits::{BRANCH_IDS, UPLOAD_BRANCH_BYTES},
+    model::CallError,
     store::{
         Rank, Uploaded,
         branch_entries::{self, Undecided},
         history,
     },
-    transport::CallError,
 };
 
 impl Client {

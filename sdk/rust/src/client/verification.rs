@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use super::Client;
 use crate::{
     error::Error,
-    group::Roster,
+    model::Roster,
     store::known_keys::{self, Mark},
     text,
 };

@@ -11,12 +11,13 @@ use group_log::{ChainVerifier, GroupId, GroupKind, fork::LogEntry};
 use super::Client;
 use crate::{
     error::Error,
-    group,
+    groups::{
+        common::{wire, work::Work},
+        mls,
+    },
     limits::{READ_PAGE_ENTRIES, REPORT_PAUSE, REPORT_TIMEOUT},
     runtime::{Instant, sleep},
     store::{GroupRecord, Position, Status},
-    wire,
-    work::Work,
 };
 
 /// What was made in the epochs before a commit that is void, and where the group is after that.
@@ -41,7 +42,7 @@ impl Client {
                 && work.record.seq == record.seq
                 && work.record.status == record.status
             {
-                group::went_back(work, &held, at, me);
+                mls::went_back(work, &held, at, me);
             }
             Ok(())
         })?;

@@ -15,8 +15,8 @@ use group_log::GroupId;
 use crate::{
     error::Error,
     limits::{WELCOME_SHARDS, WELCOME_STALL, WELCOMES_PER_SHARD},
+    model::CallError,
     runtime::{Instant, sleep_until, timeout},
-    transport::CallError,
 };
 
 /// The group that a Welcome has let this client into, if that is to be reported.

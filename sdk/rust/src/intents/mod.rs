@@ -22,10 +22,7 @@ pub(crate) use self::{
     queue::{Ended, Queue},
     withdraw::{Cause, Departed, Removal, withdraws},
 };
-use crate::{
-    group::{Invitee, MemberId, RoleChange},
-    store::hexed,
-};
+use crate::model::{Invitee, MemberId, RoleChange, hexed};
 
 /// The id of a call, and the number of one of its intents.
 pub(crate) type Key = (u64, u32);

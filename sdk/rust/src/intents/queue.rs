@@ -5,7 +5,11 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{StateId, person::person_of};
 
 use super::{Action, Cause, Departed, Key, Origin, Removal, State, StoredIntent, withdraws};
-use crate::{client::Committed, error::Error, group::RoleChange, limits::MAX_INTENT_MEMBERS};
+use crate::{
+    error::Error,
+    limits::MAX_INTENT_MEMBERS,
+    model::{Committed, RoleChange},
+};
 
 /// The intents of one group, or of the account, ordered by their keys.
 #[derive(Debug, Clone, Default)]

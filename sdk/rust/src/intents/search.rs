@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use group_log::{StateId, roles::Role};
 
 use super::*;
-use crate::client::Committed;
+use crate::model::Committed;
 
 const MAL: &[u8] = b"mal";
 const ZOE: &[u8] = b"zoe";

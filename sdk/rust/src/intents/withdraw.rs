@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use group_log::person::person_of;
 
 use super::{Action, StoredIntent, Target};
-use crate::group::RoleChange;
+use crate::model::RoleChange;
 
 /// The clients that are in one state of a group and not in the next.
 pub(crate) struct Departed<'a> {

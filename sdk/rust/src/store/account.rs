@@ -3,11 +3,8 @@
 use group_log::GroupId;
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{
-    StoreError,
-    uint::{Uint, signed},
-};
-use crate::limits::MAX_FORGOTTEN_GROUPS;
+use super::uint::{Uint, signed};
+use crate::{limits::MAX_FORGOTTEN_GROUPS, model::StoreError};
 
 /// The version that the gateway had announced before the account was last read. 0 is none that it announces.
 pub(crate) fn version(db: &Connection) -> Result<Option<u64>, StoreError> {

@@ -2,8 +2,11 @@
 
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{StoreError, timeline::clamp};
-use crate::{AnyGroupId, group::MemberId, limits::MAX_ADMIN_HISTORY};
+use super::timeline::clamp;
+use crate::{
+    limits::MAX_ADMIN_HISTORY,
+    model::{AnyGroupId, MemberId, StoreError},
+};
 
 /// The admins' devices after the entry `seq`, or the earliest that are known. `None` if this client has never held a state of the log.
 pub(crate) fn at(db: &Connection, group: &AnyGroupId, seq: i64) -> Result<Option<Vec<Vec<u8>>>, StoreError> {

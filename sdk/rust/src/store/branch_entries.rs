@@ -9,10 +9,8 @@ use group_log::{EntryId, GroupId, StateId};
 use prost::Message;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-use super::{
-    StoreError,
-    uint::{Uint, signed},
-};
+use super::uint::{Uint, signed};
+use crate::model::StoreError;
 
 /// The log's decision on a branch entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

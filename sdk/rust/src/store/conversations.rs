@@ -5,11 +5,13 @@
 
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{StoreError, timeline};
+use super::timeline;
 use crate::{
-    AnyGroupId, MessageId,
     limits::MAX_UNREAD_COUNT,
-    timeline::{Stage, direct::Pair},
+    model::{
+        AnyGroupId, MessageId, StoreError,
+        timeline::{Stage, direct::Pair},
+    },
 };
 
 /// A group's row.
@@ -73,7 +75,7 @@ pub(crate) fn with_peer(db: &Connection, peer: &[u8]) -> Result<Vec<AnyGroupId>,
 
 /// The groups of a group's conversation, in the order of [`with_peer`].
 pub(crate) fn parts(db: &Connection, group: &AnyGroupId) -> Result<Vec<AnyGroupId>, StoreError> {
-    let may_be_direct = crate::timeline::direct::random_part(group.as_bytes()).is_some();
+    let may_be_direct = crate::model::timeline::direct::random_part(group.as_bytes()).is_some();
     let peer = if may_be_direct { read(db, group)?.peer } else { None };
     peer.map_or_else(|| Ok(vec![group.clone()]), |(peer, _)| with_peer(db, &peer))
 }

@@ -8,8 +8,8 @@ use std::fmt;
 use rusqlite::{Connection, params};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::{NamespaceId, StoreError};
-use crate::provider::Values;
+use super::NamespaceId;
+use crate::model::{StoreError, Values};
 
 /// How the key of that value begins.
 pub(crate) const KEY: &[u8] = b"MessageSecrets";

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use group_log::{EntryId, StateId};
 use serde::{Deserialize, Serialize};
 
-use super::hexed;
 use crate::{
-    group::{MemberId, MemberKey},
     intents::{Action, Origin, StoredIntent},
+    model::{MemberId, MemberKey, hexed},
 };
 
 /// A client's position and pending repairs in a group that can have branches.

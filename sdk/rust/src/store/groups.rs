@@ -6,10 +6,14 @@ use group_log::{GroupId, StateId};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    Again, NamespaceId, Store, StoreError, epoch_secrets, epoch_secrets::EpochSecrets, messages,
-    messages::NewMessage, namespace, outbox, outbox::OutboxItem, records, records::GroupRecord,
+    Again, NamespaceId, Store,
+    epoch_secrets::{self, EpochSecrets},
+    messages::{self, NewMessage},
+    namespace,
+    outbox::{self, OutboxItem},
+    records::{self, GroupRecord},
 };
-use crate::provider::Values;
+use crate::model::{StoreError, Values};
 
 /// The stored data of a group that an operation can change.
 #[derive(Debug, Clone)]

@@ -6,10 +6,10 @@ use group_log::GroupId;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    Place, Store, StoreError, StoredMessage,
+    Store, StoredMessage,
     uint::{Uint, signed},
 };
-use crate::{MessageId, timeline::Kind};
+use crate::model::{MessageId, Place, StoreError, timeline::Kind};
 
 /// Ranks for one entry of the log: more than a mark has ids.
 const SLOTS: i64 = 2048;

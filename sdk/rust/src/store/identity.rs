@@ -3,12 +3,11 @@
 use rusqlite::{OptionalExtension, params};
 
 use super::{
-    IDENTITY, Store, StoreError, namespace,
+    IDENTITY, Store, namespace,
     uint::{Uint, signed},
 };
+use crate::model::{StoreError, Values};
 use zeroize::Zeroizing;
-
-use crate::provider::Values;
 
 /// The stored form of an identity.
 pub struct StoredIdentity {

@@ -4,13 +4,11 @@ use group_log::GroupId;
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    StoreError,
-    uint::{Uint, signed},
-};
+use super::uint::{Uint, signed};
 use crate::{
     intents::{Ended, StoredIntent},
     limits::MAX_FAILED_CHANGES,
+    model::StoreError,
 };
 
 /// An intent that has failed.

@@ -7,11 +7,11 @@ use group_log::{
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    StoreError, hexed,
-    uint::{Uint, signed},
+use super::uint::{Uint, signed};
+use crate::{
+    limits::MAX_KNOWN_KEYS,
+    model::{StoreError, hexed},
 };
-use crate::limits::MAX_KNOWN_KEYS;
 
 /// What is remarkable about a key, beyond what its group alone would show.
 pub(crate) enum Seen {

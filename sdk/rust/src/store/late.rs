@@ -4,10 +4,13 @@ use group_log::{EntryId, GroupId};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    Rank, StoreError,
+    Rank,
     uint::{Uint, signed},
 };
-use crate::{MessageId, limits::MAX_LATE_MESSAGES};
+use crate::{
+    limits::MAX_LATE_MESSAGES,
+    model::{MessageId, StoreError},
+};
 
 /// The original of a message that may be sent again.
 pub(crate) struct LateMessage {

@@ -14,7 +14,8 @@ use std::{
 
 use rustix::fs::{FlockOperation, OFlags, flock};
 
-use super::{StoreError, beside};
+use super::beside;
+use crate::model::StoreError;
 
 /// Ends the name of a plain state's lock file.
 const LOCK: &str = "-lock";

@@ -4,16 +4,15 @@ use group_log::{EntryId, GroupId, flags::Flags};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
-    OutboxItem, Rank, Store, StoreError,
+    OutboxItem, Rank, Store,
     outbox::Special,
     pages,
     timeline::{self, NewRow},
     uint::{Uint, signed},
 };
 use crate::{
-    AnyGroupId, MessageId,
     limits::{MAX_STORED_MESSAGES, TRIM_INTERVAL},
-    timeline::Kind,
+    model::{AnyGroupId, MessageId, Place, StoreError, timeline::Kind},
 };
 
 /// An application message of a group, in the clear.
@@ -43,28 +42,6 @@ pub(crate) struct NewMessage {
     pub(crate) first_entry: Option<EntryId>,
     /// Only if the entry that dates it was applied earlier.
     pub(crate) accepted_ms: Option<u64>,
-}
-
-/// Where an entry is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
-    /// In the canonical log, for good.
-    Canonical {
-        /// Number of its entry.
-        seq: u64,
-    },
-    /// On a branch; the log says later what became of it.
-    Branch {
-        /// Its id.
-        entry: EntryId,
-    },
-    /// On the side, for good: whoever belonged to that branch can read it.
-    Side {
-        /// Its id.
-        entry: EntryId,
-        /// Number of the entry that says so.
-        seq: u64,
-    },
 }
 
 impl Place {
@@ -283,7 +260,7 @@ pub(crate) fn keep_newest(db: &Connection, group: &AnyGroupId, kept: u64) -> Res
     let deleted = delete.execute(params![group.key(), signed(kept)?])?;
     if deleted > 0 {
         if let AnyGroupId::Dimls(dgroup) = group {
-            crate::dimls::records::erase_trimmed_messages(db, dgroup)?;
+            super::dimls::erase_trimmed_messages(db, dgroup)?;
         }
         timeline::count_erasure(db)?;
     }

@@ -12,13 +12,12 @@ pub(crate) mod account;
 pub(crate) mod admins;
 pub(crate) mod branch_entries;
 pub(crate) mod conversations;
+pub(crate) mod dimls;
 #[cfg(unix)]
 mod encrypted;
 pub(crate) mod epoch_secrets;
-mod error;
 mod fork;
 pub(crate) mod groups;
-pub(crate) mod hexed;
 pub(crate) mod history;
 mod identity;
 pub(crate) mod intents;
@@ -37,6 +36,8 @@ mod shared;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod timeline;
+#[cfg(test)]
+mod timeline_tests;
 mod uint;
 mod version_9;
 mod wal;
@@ -51,15 +52,14 @@ use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
 pub use self::{
     branch_entries::Verdict,
-    error::{KeyError, StoreError},
     fork::{Again, ForkRecord, OwedRemoval},
     groups::StoredGroup,
     identity::StoredIdentity,
-    messages::{Place, StoredMessage},
+    messages::StoredMessage,
     namespace::{IDENTITY, NamespaceId},
     notices::Notice,
     outbox::{OutboxItem, OutboxKind},
-    records::{GroupRecord, LeftReason, Pending, PendingKind, Recipient, Resolution, Resolved, Status},
+    records::{GroupRecord, Pending, PendingKind, Recipient, Resolution, Resolved, Status},
 };
 pub(crate) use self::{
     fork::{Addition, BranchWelcome, Delivered, Removal, Uploaded},
@@ -70,6 +70,7 @@ pub(crate) use self::{
     shared::SharedStore,
 };
 use crate::limits::STATE_FILE_WAIT;
+pub use crate::model::{KeyError, LeftReason, Place, StoreError};
 
 #[cfg(unix)]
 type LockFile = lock::LockFile;

@@ -3,8 +3,8 @@
 use group_log::{GroupId, StateId};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{Store, StoreError, epoch_secrets};
-use crate::provider::Values;
+use super::{Store, epoch_secrets};
+use crate::model::{StoreError, Values};
 
 /// A namespace in this file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

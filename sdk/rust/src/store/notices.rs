@@ -7,10 +7,14 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Store, StoreError, hexed,
+    Store,
     uint::{Uint, signed},
 };
-use crate::{limits::MAX_NOTICES, text};
+use crate::{
+    limits::MAX_NOTICES,
+    model::{StoreError, hexed},
+    text,
+};
 
 /// A change in who can read a group, or in what this client has read of it. A notice is stored together with
 /// the resulting state.

@@ -5,7 +5,8 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::{Store, StoreError, hexed, timeline, uint::signed};
+use super::{Store, timeline, uint::signed};
+use crate::model::{StoreError, hexed};
 
 /// An outgoing item that is not in the log yet.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,11 +4,11 @@ use group_log::flags::Flags;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    StoreError, admins, outbox,
+    admins, outbox,
     timeline::{self, clamp, select},
 };
-use crate::{
-    AnyGroupId, MessageId,
+use crate::model::{
+    AnyGroupId, MessageId, StoreError,
     timeline::{Erased, Kind, Message, Related, Stage},
 };
 

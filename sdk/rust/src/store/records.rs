@@ -3,11 +3,13 @@
 use group_log::{ChainHash, ClientId, GroupId, GroupKind, IdLengthError, Policy, StateId, Turns};
 use serde::{Deserialize, Serialize};
 
-use super::{ForkRecord, hexed};
+use super::ForkRecord;
 use crate::{
     error::Error,
-    group::{ExternalJoinReason, Intent, MemberId, MemberKey, Roster},
-    name::{ProvisionalName, SharedName},
+    model::{
+        ExternalJoinReason, Intent, LeftReason, MemberId, MemberKey, ProvisionalName, Roster, SharedName,
+        hexed,
+    },
 };
 
 /// The stored record of one of this client's groups.
@@ -182,23 +184,6 @@ pub enum Status {
     Left(LeftReason),
     /// The group was closed. Its secrets were deleted.
     Closed,
-}
-
-/// How membership ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LeftReason {
-    /// The client left voluntarily.
-    Left,
-    /// Another member removed the client.
-    Removed {
-        /// The committer of the removal, as authenticated by the gateway.
-        #[serde(with = "hexed")]
-        by: Vec<u8>,
-    },
-    /// The client was removed while offline, and the log no longer contains that commit.
-    RemovedUnseen,
-    /// The attempt to create or join the group was rejected.
-    NeverJoined,
 }
 
 /// A commit that was built and stored, but whose outcome is not known yet.

@@ -2,7 +2,7 @@
 
 use rusqlite::{Connection, TransactionBehavior};
 
-use super::StoreError;
+use crate::model::StoreError;
 
 /// Marks a SQLite file as ours ("CCDT").
 const APPLICATION_ID: i32 = 0x4343_4454;
@@ -285,7 +285,7 @@ pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
         super::messages::add_missing_ids(&tx)?;
     }
     if version < 11 {
-        crate::dimls::records::copy_messages_to_timeline(&tx)?;
+        super::dimls::copy_messages_to_timeline(&tx)?;
     }
     if version < 9 {
         super::version_9::move_intents(&tx)?;

@@ -1,17 +1,13 @@
 //! What the file promises: whole transactions, states side by side, one process, and that deleted means gone.
 
-use std::{cell::Cell, fs, path::Path, sync::Arc, time::Duration};
+use std::{cell::Cell, fs, path::Path, time::Duration};
 
 use group_log::{ChainHash, EntryId, GroupId, GroupKind, Policy, StateId};
 
 use super::*;
 use crate::{
-    Identity, MemberId, MessageId,
-    group::RoleChange,
     intents::{Action, Origin, State, Target},
-    provider::Values,
-    timeline::Kind,
-    work::Work,
+    model::{MemberId, MessageId, RoleChange, Values, timeline::Kind},
 };
 
 fn group() -> GroupId {
@@ -41,7 +37,7 @@ fn save(store: &mut Store, record: &GroupRecord, values: &Values, outbox: &[Outb
 }
 
 /// Whether the bytes are in the file or in anything beside it.
-fn on_disk(folder: &Path, bytes: &[u8]) -> bool {
+pub(crate) fn on_disk(folder: &Path, bytes: &[u8]) -> bool {
     fs::read_dir(folder).unwrap().any(|file| {
         fs::read(file.unwrap().path()).unwrap().windows(bytes.len()).any(|window| window == bytes)
     })
@@ -413,42 +409,6 @@ fn no_step_in_the_life_of_a_provisional_message_grows_with_their_number() {
 }
 
 #[test]
-fn files_of_versions_4_to_7_go_on_and_keep_no_secret_that_a_message_has_used() {
-    for sample in [
-        &include_bytes!("samples/version-4.state")[..],
-        include_bytes!("samples/version-5.state"),
-        include_bytes!("samples/version-6.state"),
-        include_bytes!("samples/version-7.state"),
-    ] {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
-        fs::write(&path, sample).unwrap();
-        let mut store = Store::open(&path).unwrap();
-        let (me, crypto) = (Identity::load(&store).unwrap().unwrap(), Arc::default());
-        let group = store.group_ids().unwrap().remove(0);
-        let mut used = Vec::new();
-        // Each from the file, as the next command would.
-        for _ in 0..3 {
-            let values = store.load_group(&group).unwrap().unwrap().values;
-            let (_, secrets) = values.iter().find(|(key, _)| key.starts_with(epoch_secrets::KEY)).unwrap();
-            let secrets: serde_json::Value = serde_json::from_slice(secrets).unwrap();
-            let ratchets = &secrets[epoch_secrets::FIELD]["secret_tree"]["application_sender_ratchets"];
-            used.extend(ratchets[0].pointer("/EncryptionRatchet/secret/value/vec").map(ToString::to_string));
-            let encrypt = |db: &rusqlite::Transaction<'_>| {
-                let mut work = Work::load(db, &crypto, &group, None)?.unwrap();
-                work.outbox.clear();
-                work.enqueue(b"hello".to_vec(), None)?;
-                work.encrypt_first_item(&me)?;
-                work.save(db)
-            };
-            store.transaction(encrypt).unwrap();
-        }
-        assert!(used.len() >= 2 && used[0] != used[1], "the ratchet goes on from file to file");
-        assert!(!used.iter().any(|secret| on_disk(folder.path(), secret.as_bytes())));
-    }
-}
-
-#[test]
 fn a_message_rewrites_one_part_of_the_secrets_however_large_the_group() {
     let secrets = |ratchet: &str| {
         let blank = "null,".repeat(5000);
@@ -480,25 +440,4 @@ fn other_files_are_refused_with_the_reason() {
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
     assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 11, got: 99 })));
-}
-
-#[test]
-fn an_open_group_has_its_stored_intents_without_decoding_them_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("state");
-    fs::write(&path, include_bytes!("samples/version-7.state")).unwrap();
-    let mut store = Store::open(&path).unwrap();
-    let (group, crypto) = (store.group_ids().unwrap().remove(0), Arc::default());
-    let push = |db: &rusqlite::Transaction<'_>| {
-        let mut work = Work::load(db, &crypto, &group, None)?.unwrap();
-        work.push_intents(Origin::User, false, vec![Action::Update]);
-        work.suspend(db)
-    };
-    let (_, open) = store.transaction(push).unwrap();
-    let stored = intents::read(store.db(), Some(&group)).unwrap();
-    assert!(!stored.is_empty());
-
-    store.db().execute("UPDATE intents SET intent = x'00'", []).unwrap();
-    assert!(Work::load(store.db(), &crypto, &group, None).is_err());
-    assert_eq!(Work::load(store.db(), &crypto, &group, open).unwrap().unwrap().intents.rows(), stored);
 }

@@ -7,11 +7,13 @@ use group_log::{flags::Flags, person::person_of};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 use service_kit::clock::SystemClock;
 
-use super::{Place, StoreError, admins, conversations};
+use super::{admins, conversations};
 use crate::{
-    AnyGroupId, MessageId,
     content::Expiration,
-    timeline::{Erased, Header, Kind, Message, Stage},
+    model::{
+        AnyGroupId, MessageId, Place, StoreError,
+        timeline::{Erased, Header, Kind, Message, Stage},
+    },
 };
 
 /// The rows of the group `?1` with the id `?2`. A plain message needs no second id, which saves it an index entry.
@@ -237,7 +239,7 @@ fn erase(db: &Connection, group: &AnyGroupId, number: i64, why: Erased) -> Resul
         .query_row(params![group.key(), number, why as u8], |row| row.get::<_, Option<i64>>(0))
         .optional()?;
     if let (AnyGroupId::Dimls(dgroup), Some(Some(number @ 1..))) = (group, log_seq) {
-        crate::dimls::records::erase_message(db, dgroup, number.unsigned_abs())?;
+        super::dimls::erase_message(db, dgroup, number.unsigned_abs())?;
     }
     count_erasure(db)
 }

@@ -4,10 +4,10 @@ use group_log::{GroupId, StateId};
 use rusqlite::Connection;
 use serde::Deserialize;
 
-use super::{Again, PendingKind, StoreError, groups, intents};
+use super::{Again, PendingKind, groups, intents};
 use crate::{
-    group::{Intent, MemberId, RoleChange},
     intents::{Action, Origin, Queue, State, Target},
+    model::{Intent, MemberId, RoleChange, StoreError},
 };
 
 /// The fields of a record of version 8 that held unfinished changes.

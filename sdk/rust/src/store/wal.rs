@@ -18,7 +18,8 @@ use std::{
 
 use rusqlite::Connection;
 
-use super::{Durability, Store, StoreError, beside, schema};
+use super::{Durability, Store, beside, schema};
+use crate::model::StoreError;
 
 /// Ends the name of a plain state's log.
 pub(super) const WAL: &str = "-wal";

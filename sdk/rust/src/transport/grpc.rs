@@ -9,8 +9,8 @@ use concordat_proto::{
         DeleteAccountResponse, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
         ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetGroupInfoRequest,
         GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
-        GetRatchetTreeRequest, GetRatchetTreeResponse, ListDevicesRequest, ListDevicesResponse,
-        ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
+        GetRatchetTreeRequest, GetRatchetTreeResponse, GetTimeRequest, GetTimeResponse, ListDevicesRequest,
+        ListDevicesResponse, ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
         ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsRequest,
         ListWakeupsResponse, ListenRequest, ListenResponse, NewGroupIdRequest, NewGroupIdResponse,
         OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
@@ -39,10 +39,13 @@ use {
 };
 
 use super::{
-    Call, CallError, CallStream, Transport,
+    Call, CallStream, Transport,
     line::{Channel, Line},
 };
-use crate::{identity::DeviceProof, limits::MAX_ANSWER_BYTES};
+use crate::{
+    limits::MAX_ANSWER_BYTES,
+    model::{CallError, DeviceProof},
+};
 
 /// A connection to a gateway. It connects on demand and reconnects after a failure.
 #[derive(Debug, Clone)]
@@ -129,6 +132,10 @@ macro_rules! call {
 }
 
 impl Transport for GrpcTransport {
+    fn get_time(&self, request: GetTimeRequest) -> Call<'_, GetTimeResponse> {
+        call!(self, get_time, request)
+    }
+
     fn new_group_id(&self, request: NewGroupIdRequest) -> Call<'_, NewGroupIdResponse> {
         call!(self, new_group_id, request)
     }

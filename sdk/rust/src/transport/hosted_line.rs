@@ -17,8 +17,10 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use tonic::{Request, Status, body::Body, codegen::Service};
 
-use super::CallError;
-use crate::{identity::DeviceProof, limits::CALL_TIMEOUT};
+use crate::{
+    limits::CALL_TIMEOUT,
+    model::{CallError, DeviceProof},
+};
 
 /// What stands before each message in gRPC: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;

@@ -23,11 +23,10 @@ use tonic::{
     transport::Endpoint,
 };
 
-use super::CallError;
 use crate::{
     error::Error,
-    identity::DeviceProof,
     limits::{CALL_TIMEOUT, CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL},
+    model::{CallError, DeviceProof},
 };
 
 /// The metadata key that names the calling client.

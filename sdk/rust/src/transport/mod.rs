@@ -1,6 +1,5 @@
 //! The transport between a client and a gateway.
 
-mod error;
 mod grpc;
 #[cfg_attr(target_family = "wasm", path = "hosted_line.rs")]
 pub(crate) mod line;
@@ -14,18 +13,19 @@ use concordat_proto::{
         ClaimKeyPackagesResponse, CloseGroupRequest, CreateGroupRequest, DeleteAccountRequest,
         DeleteAccountResponse, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
         ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetGroupInfoResponse, GetHeadRequest,
-        GetKeyPackageStatusResponse, GetRatchetTreeRequest, GetRatchetTreeResponse, ListDevicesRequest,
-        ListDevicesResponse, ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
-        ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsResponse,
-        ListenRequest, ListenResponse, NewGroupIdRequest, NewGroupIdResponse, OfferBranchEntriesRequest,
-        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest,
-        RegisterWakeupResponse, RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest,
-        ReportCommitResponse, RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest,
-        SendTransientResponse, SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest,
-        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
-        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse,
-        WatchWelcomesRequest, WriteRecordRequest, WriteRecordResponse, submit_response,
+        GetKeyPackageStatusResponse, GetRatchetTreeRequest, GetRatchetTreeResponse, GetTimeRequest,
+        GetTimeResponse, ListDevicesRequest, ListDevicesResponse, ListGoneMembersRequest,
+        ListGoneMembersResponse, ListGroupsOfDeviceRequest, ListGroupsOfDeviceResponse, ListOwnGroupsRequest,
+        ListOwnGroupsResponse, ListWakeupsResponse, ListenRequest, ListenResponse, NewGroupIdRequest,
+        NewGroupIdResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadRecordsRequest,
+        ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse, RenewDeviceRequest,
+        RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse, RevokeDeviceRequest,
+        RevokeDeviceResponse, SendTransientRequest, SendTransientResponse, SetBlockedRequest,
+        SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
+        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
+        UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
+        WriteRecordRequest, WriteRecordResponse, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -36,12 +36,13 @@ use futures::{
 };
 use tonic::Status;
 
+pub use self::grpc::GrpcTransport;
 #[cfg(target_family = "wasm")]
 pub use self::line::Host;
 #[cfg(not(target_family = "wasm"))]
 pub use self::line::Security;
-pub use self::{error::CallError, grpc::GrpcTransport};
-use crate::identity::DeviceProof;
+pub use crate::model::CallError;
+use crate::model::DeviceProof;
 
 /// The future response of a call.
 pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
@@ -58,6 +59,10 @@ pub trait Transport: Send + Sync + 'static {
     /// alone, and cannot name a region.
     fn new_group_id(&self, _: NewGroupIdRequest) -> Call<'_, NewGroupIdResponse> {
         ready(Err(Status::unimplemented("this transport does not support NewGroupId").into())).boxed()
+    }
+    /// Returns the gateway's time. If this is not supported, messages expire by the client's own clock.
+    fn get_time(&self, _: GetTimeRequest) -> Call<'_, GetTimeResponse> {
+        ready(Err(Status::unimplemented("this transport does not support GetTime").into())).boxed()
     }
     /// Creates the log of a new group.
     fn create_group(&self, request: CreateGroupRequest) -> Call<'_, Accepted>;

@@ -21,10 +21,11 @@ use rusqlite::Connection;
 
 use self::blocks::{BLOCK_BYTES, Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC};
 use super::{
-    KeyError, Store, StoreError, beside, configure, connect,
+    Store, beside, configure, connect,
     lock::{Lock, private},
     schema, use_rollback_journal,
 };
+use crate::model::{KeyError, StoreError};
 
 /// Ends the name of the write-ahead log. Not SQLite's own ending: a program without the key would take the log for garbage, and delete it.
 const LOG: &str = "-redo";

@@ -202,7 +202,7 @@ fn states_of_all_formats_open_and_are_of_the_newest_format_then() {
             let store = Store::open_encrypted(&path, KEY).unwrap();
             assert_eq!(
                 store
-                    .page(&store.group_ids().unwrap()[0], u64::MAX, 9, crate::timeline::Kind::Ignored)
+                    .page(&store.group_ids().unwrap()[0], u64::MAX, 9, crate::model::timeline::Kind::Ignored)
                     .unwrap()[0]
                     .body,
                 b"hello"

@@ -28,7 +28,7 @@ use super::{
     Lock,
     blocks::{BLOCK_BYTES, Block, Blocks, FRAME_BYTES, OVERHEAD_BYTES},
 };
-use crate::store::StoreError;
+use crate::model::StoreError;
 
 const NAME: &str = "concordat-encrypted";
 /// SQLite's log begins with a header of 32 bytes. It is stored at the end of block 0, so that frame N is block N.

@@ -1,0 +1,31 @@
+//! Code that the kinds of group share. [`work::Work`] chooses between `mls` and `demls`.
+
+mod accepted;
+pub(crate) mod changes;
+mod crypto;
+pub(crate) mod draft;
+pub(crate) mod identity;
+mod join;
+mod key_package;
+mod leaves;
+mod membership;
+pub(crate) mod name;
+pub(crate) mod open;
+mod plan;
+pub(crate) mod provider;
+pub(crate) mod roles;
+mod roster;
+mod setup;
+mod timeline;
+pub(crate) mod wire;
+pub(crate) mod work;
+
+pub(crate) use self::{
+    accepted::AcceptedEntry,
+    join::{External, Invitation, Published},
+    key_package::{Requirements, check_addable, read_key_package},
+    leaves::{DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, members, seats},
+    membership::membership_state,
+    plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},
+    setup::{encode, first_record, join_config, sender_ratchets, wire_format},
+};

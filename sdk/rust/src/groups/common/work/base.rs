@@ -1,0 +1,178 @@
+//! What groups of all kinds have in common: the record, the intents, and the results of an operation.
+
+use group_log::{ChainError, ChainVerifier, GroupId, fork::LogEntry};
+use rusqlite::Connection;
+
+use crate::{
+    error::Error,
+    event::{Event, EventKind},
+    intents::{Action, Ended, Origin, Queue, StoredIntent},
+    limits::MAX_INTENTS,
+    model::{self, AnyGroupId, LeftReason},
+    store::{
+        GroupRecord, NewMessage, Notice, OutboxItem, Position, Status, admins, intents, messages, notices,
+        timeline,
+    },
+};
+
+/// What an operation may look at and change in a group of any kind.
+pub(crate) struct Base {
+    pub(crate) group: GroupId,
+    pub(crate) record: GroupRecord,
+    pub(crate) outbox: Vec<OutboxItem>,
+    pub(crate) intents: Queue,
+    stored_intents: Vec<StoredIntent>,
+    /// This operation has let somebody in who has to be sent the name.
+    pub(crate) owes_name: bool,
+    /// Messages decrypted by this operation that are not written yet.
+    pub(crate) messages: Vec<NewMessage>,
+    /// This operation has changed the history other than at its end.
+    pub(crate) is_reordered: bool,
+    /// What this operation has to tell, in order.
+    pub(crate) events: Vec<EventKind>,
+    pub(crate) notices: Vec<Notice>,
+    pub(crate) new_leaves: Vec<model::MemberKey>,
+    /// Entries that this operation has applied, and when they were accepted.
+    pub(super) times: Vec<(u64, u64)>,
+    /// The admins' devices after some of these entries.
+    pub(crate) admins: Vec<(u64, Vec<Vec<u8>>)>,
+}
+
+/// What there is to tell after an operation.
+pub(crate) struct Saved {
+    pub(crate) events: Vec<Event>,
+    /// It has changed something that others may wait for.
+    pub(crate) changed: bool,
+    pub(crate) is_reordered: bool,
+    pub(crate) ended: Vec<Ended>,
+    /// It has stored failures of the user's intents.
+    pub(crate) has_failures: bool,
+    /// The intents as they are now stored.
+    pub(super) intents: Vec<StoredIntent>,
+}
+
+impl Base {
+    pub(crate) fn new(group: GroupId, record: GroupRecord, outbox: Vec<OutboxItem>) -> Self {
+        Base {
+            group,
+            record,
+            outbox,
+            intents: Queue::default(),
+            stored_intents: Vec::new(),
+            owes_name: false,
+            messages: Vec::new(),
+            is_reordered: false,
+            events: Vec::new(),
+            notices: Vec::new(),
+            new_leaves: Vec::new(),
+            times: Vec::new(),
+            admins: Vec::new(),
+        }
+    }
+
+    pub(super) fn load_intents(&mut self, db: &Connection) -> Result<(), Error> {
+        self.set_stored_intents(intents::read(db, Some(&self.group))?);
+        Ok(())
+    }
+
+    pub(super) fn set_stored_intents(&mut self, stored: Vec<StoredIntent>) {
+        self.intents = Queue::new(stored.clone());
+        self.stored_intents = stored;
+    }
+
+    /// Stores intents as a new call, and returns its id.
+    pub(crate) fn push_intents(&mut self, origin: Origin, is_whole: bool, actions: Vec<Action>) -> u64 {
+        let id = self.record.next_item;
+        self.record.next_item += 1;
+        self.intents.push(id, origin, is_whole, actions);
+        id
+    }
+
+    /// Whether the user may store so many more intents. A member that has lost its place may: it gets them done after its resync.
+    pub(crate) fn check_room_for_intents(&self, count: usize) -> Result<(), Error> {
+        if !matches!(self.record.status, Status::Active | Status::Stuck { .. } | Status::Joining)
+            && !self.record.moves_to_new_leaf()
+        {
+            self.check_active()?;
+        }
+        match self.intents.rows().len() + count {
+            got if got > MAX_INTENTS => Err(Error::IntentTooLarge { limit: MAX_INTENTS, got }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the user has asked to leave.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.intents.has(&Action::Leave)
+    }
+
+    /// Membership is over.
+    pub(crate) fn end(&mut self, status: Status) {
+        self.record.status = status;
+        self.record.pending = None;
+        self.record.leaving = false;
+        self.record.resync = None;
+        self.close_intents();
+        self.keep_messages();
+    }
+
+    /// Ends the intents of a client that is out of the group. One that only moves to a new leaf keeps them.
+    pub(crate) fn close_intents(&mut self) {
+        if self.record.moves_to_new_leaf() {
+            self.intents.resync();
+        } else if let Err(error) = self.check_active() {
+            self.intents.close(error);
+        }
+    }
+
+    /// A typed error for everybody but an active member.
+    pub(crate) fn check_active(&self) -> Result<(), Error> {
+        if let Some(lost) = self.record.place_lost() {
+            return Err(lost);
+        }
+        let why = match &self.record.status {
+            Status::Active => return Ok(()),
+            Status::Stuck { reason, .. } => reason,
+            Status::Waiting => "it was added on a branch that lost; wait for a member to add it again",
+            Status::Joining => "joining is not finished; synchronize first",
+            Status::Left(LeftReason::Removed { .. } | LeftReason::RemovedUnseen) => {
+                "it was removed; ask a member to invite it again"
+            }
+            Status::Left(_) => "it has left; ask a member to invite it again",
+            Status::Closed => "the group was closed; create a new one",
+        };
+        Err(Error::NotMember(why.into()))
+    }
+
+    /// Checks that an entry follows from what was applied before. Returns the position after it.
+    pub(crate) fn verify(&self, entry: &LogEntry) -> Result<Position, ChainError> {
+        let record = &self.record;
+        let before = (record.seq > 0).then(|| (record.epoch, record.state_id()));
+        let mut verifier = ChainVerifier::after(record.seq, record.chain(), before);
+        verifier.push_item(entry)?;
+        let (epoch, state) = verifier.position().unwrap_or((entry.epoch, entry.state_id));
+        Ok(Position { seq: entry.seq, chain: entry.chain, epoch, state })
+    }
+
+    /// Stores the intents, the notices and the times of messages, which are written by now, and returns what there is to tell.
+    pub(crate) fn into_saved(mut self, db: &Connection, mut changed: bool) -> Result<Saved, Error> {
+        changed |= intents::write(db, Some(&self.group), &self.stored_intents, self.intents.rows())?;
+        let ended = self.intents.take_ended();
+        let has_failures = intents::keep_failures(db, Some(&self.group), &ended)?;
+        for (seq, accepted_ms) in &self.times {
+            messages::date(db, &self.group, *seq, *accepted_ms)?;
+        }
+        for notice in &self.notices {
+            notices::write(db, &self.group, notice, self.record.seq)?;
+        }
+        if changed || !self.events.is_empty() || !self.admins.is_empty() {
+            let group = AnyGroupId::from(&self.group);
+            self.admins.into_iter().try_for_each(|(seq, devices)| admins::write(db, &group, seq, devices))?;
+            timeline::catch_up(db, &group, self.record.seq)?;
+        }
+        let group = self.group;
+        let events = self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect();
+        let intents = self.intents.into_rows();
+        Ok(Saved { events, changed, is_reordered: self.is_reordered, ended, has_failures, intents })
+    }
+}

@@ -1,0 +1,182 @@
+//! Getting a state of a group: by creating the group, by an external commit, or by a Welcome.
+
+use std::sync::Arc;
+
+use group_log::{GroupId, GroupKind, Policy, StateId, person::person_of};
+use openmls_rust_crypto::RustCrypto;
+use rusqlite::Connection;
+
+use super::{Base, Work};
+use crate::{
+    error::Error,
+    groups::{
+        common::{External, Invitation, identity::Identity, provider::Provider},
+        demls::{self, BranchWork},
+        mls::{self, GroupWork},
+    },
+    model::{ExternalJoinReason, LeftReason, Roster, Values},
+    store::{GroupRecord, IDENTITY, Provenance, Resync, Status, groups, namespace, timeline},
+};
+
+impl<'a> Work<'a> {
+    /// Makes the first state of a group, and returns it; it is pending until the log has its create entry.
+    pub(crate) fn create(
+        db: &'a Connection,
+        crypto: &'a Arc<RustCrypto>,
+        me: &Identity,
+        group: GroupId,
+        kind: GroupKind,
+        policy: Policy,
+        private: bool,
+    ) -> Result<(StateId, Self), Error> {
+        let (state, mut work) = if kind == GroupKind::Demls {
+            let (state, work) = demls::create(db, crypto, me, group, policy, private)?;
+            (state, Work::Branching(work))
+        } else {
+            let provider = Provider::new(Arc::clone(crypto), Values::default());
+            let (state, work) = mls::create(provider, me, group, kind, policy, private)?;
+            (state, Work::Single(work))
+        };
+        work.record.provenance =
+            Some(Provenance { creator: me.client_id().into(), has_verified_leaves: !private });
+        Ok((state, work))
+    }
+
+    /// Joins by an external commit. Returns the state after it, which is held, and pending until the log has the commit.
+    pub(crate) fn join_external(
+        db: &'a Connection,
+        crypto: &'a Arc<RustCrypto>,
+        me: &Identity,
+        external: External,
+        private: bool,
+        reason: ExternalJoinReason,
+    ) -> Result<(StateId, Self), Error> {
+        let (known, policy) = Work::last_known(db, crypto, &external.group)?;
+        let is_new_stay = is_new_stay(db, &external.group)?;
+        let published = external.read()?;
+        if reason != ExternalJoinReason::Unvouched
+            && known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published))
+        {
+            return Err(Error::foreign_state());
+        }
+        reason.check(&published.tree, me)?;
+        ::demls::public_keys::check_external_pub(&published.group_info)
+            .map_err(|e| Error::mls("joining by an external commit", e))?;
+        let (state, mut work) = if external.kind == GroupKind::Demls {
+            let (state, work) = demls::join_external(db, crypto, me, external, published, private)?;
+            (state, Work::Branching(work))
+        } else {
+            let old = GroupWork::load(db, crypto, &external.group)?;
+            let provider = Provider::new(Arc::clone(crypto), Values::default());
+            let (state, work) = mls::join_external(provider, me, external, published, old, private)?;
+            (state, Work::Single(work))
+        };
+        work.load_intents(db)?;
+        work.intents.resync();
+        work.record.resync = known;
+        work.record.join_reason = Some(reason);
+        work.record.unconfirmed |= reason == ExternalJoinReason::Invited && is_new_stay;
+        work.tell_longer_retention(policy.unwrap_or_default());
+        Ok((state, work))
+    }
+
+    /// Joins by a Welcome. Returns whether that has used up the KeyPackage that it is for.
+    pub(crate) fn join_welcome(
+        db: &'a Connection,
+        crypto: &'a Arc<RustCrypto>,
+        invitation: Invitation,
+        policy: Policy,
+        private: bool,
+    ) -> Result<(bool, Self), Error> {
+        let (known, old_policy) = Work::last_known(db, crypto, &invitation.group)?;
+        let known = known.filter(|_| !invitation.leaves_branch);
+        let is_new_stay = is_new_stay(db, &invitation.group)?;
+        let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
+        let (inviter, shows_leaves) = (invitation.entry.author.clone(), invitation.entry.shows_leaves());
+        let provenance = invitation.entry.provenance(invitation.provenance.clone(), invitation.epoch);
+        let provider = Provider::new(Arc::clone(crypto), before.clone());
+        let (after, mut work) = if invitation.kind == GroupKind::Demls {
+            let old = BranchWork::load(db, crypto, &invitation.group)?;
+            let work = demls::join_welcome(db, crypto, &provider, invitation, old, policy, private)?;
+            (provider.values(), Work::Branching(work))
+        } else {
+            let old = GroupWork::load(db, crypto, &invitation.group)?;
+            let (after, work) = mls::join_welcome(provider, invitation, old, policy, private)?;
+            (after, Work::Single(work))
+        };
+        work.load_intents(db)?;
+        work.intents.resync();
+        work.record.leaving = false;
+        if let Some(known) = known {
+            // Anybody can make a Welcome from a published KeyPackage, and this one replaces a state that was held.
+            let vouched = work.look(|mls| known.members.vouches_for_state(mls).then(|| Roster::of(mls)))?;
+            work.record.resync = Some(known);
+            work.finish_resync(seq, &vouched.ok_or_else(Error::foreign_state)?);
+        }
+        work.record.provenance = provenance.or(work.record.provenance.take());
+        let is_by_own_device = shows_leaves
+            && !work.record.has_unverified_leaves()
+            && person_of(&inviter.0) == person_of(&timeline::own_id(db)?);
+        work.record.unconfirmed |= is_new_stay && !is_by_own_device;
+        work.record.inviter = Some(inviter);
+        work.tell_longer_retention(old_policy.unwrap_or_default());
+        namespace::write(db, IDENTITY, &before, &after)?;
+        Ok((before != after, work))
+    }
+
+    /// The members of the last state that this client held, if it is still a member; and the policy, if it knows the group at all.
+    fn last_known(
+        db: &Connection,
+        crypto: &Arc<RustCrypto>,
+        group: &GroupId,
+    ) -> Result<(Option<Resync>, Option<Policy>), Error> {
+        let Some(work) = Work::load(db, crypto, group, None)? else { return Ok((None, None)) };
+        let members = match &work {
+            _ if !matches!(work.record.status, Status::Active | Status::Stuck { .. }) => None,
+            Work::Single(work) => work.mls.as_ref().map(Roster::of),
+            Work::Branching(work) => work.roster(work.fork.current())?,
+        };
+        let held = members.map(|members| Resync { seq: work.record.seq, members });
+        Ok((held.or_else(|| work.record.resync.clone()), Some(work.record.policy())))
+    }
+}
+
+impl Base {
+    /// Begins with a new state of a group, in place of what there was. What waits to be sent is kept.
+    pub(crate) fn begin(group: GroupId, mut record: GroupRecord, old: Option<&Base>) -> Self {
+        let mut outbox = Vec::new();
+        if let Some(old) = old {
+            record.next_item = old.record.next_item;
+            record.former_members.clone_from(&old.record.former_members);
+            record.unconfirmed = old.record.unconfirmed;
+            record.last_stay_end = match old.record.status {
+                Status::Left(LeftReason::NeverJoined) => old.record.last_stay_end,
+                // One commit can end a stay and begin the next.
+                _ if has_ended(&old.record) => old.record.seq.saturating_sub(1),
+                _ => old.record.last_stay_end,
+            };
+            record.inviter.clone_from(&old.record.inviter);
+            record.provenance.clone_from(&old.record.provenance);
+            record.name.clone_from(&old.record.name);
+            record.provisional_names.clone_from(&old.record.provisional_names);
+            record.number_after(&old.record);
+            outbox.clone_from(&old.outbox);
+        }
+        let mut base = Base::new(group, record, outbox);
+        base.keep_messages();
+        base
+    }
+}
+
+/// Whether joining begins a new stay in the group, which needs the user's consent again.
+fn is_new_stay(db: &Connection, group: &GroupId) -> Result<bool, Error> {
+    Ok(groups::read_record(db, group)?.is_none_or(|record| has_ended(&record)))
+}
+
+fn has_ended(record: &GroupRecord) -> bool {
+    match record.status {
+        Status::Left(LeftReason::Removed { .. }) => !record.has_new_leaf,
+        Status::Left(_) | Status::Closed => true,
+        _ => false,
+    }
+}

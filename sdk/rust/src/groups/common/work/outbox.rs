@@ -1,0 +1,156 @@
+//! The outbox of a group: queueing and encrypting its items, and applying the gateway's responses.
+
+use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
+use group_log::ClientId;
+
+use super::{Base, Work};
+use crate::{
+    error::Error,
+    event::EventKind,
+    groups::{common::identity::Identity, demls, mls},
+    intents::Action,
+    limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
+    store::{OutboxItem, OutboxKind, Status, outbox::Special},
+};
+
+impl Work<'_> {
+    /// The head of the outbox, encrypted in the state that this client acts in unless it is encrypted already.
+    pub(crate) fn encrypt_first_item(&mut self, me: &Identity) -> Result<Option<OutboxItem>, Error> {
+        if let Some(id) = self.outbox.first().filter(|item| item.message.is_empty()).map(|item| item.id) {
+            match self {
+                Work::Single(work) => mls::encrypt(work, id, me)?,
+                Work::Branching(work) => demls::encrypt(work, id, me)?,
+            }
+        }
+        Ok(self.outbox.first().cloned())
+    }
+
+    /// A gateway answered what became of an item of the outbox.
+    pub(crate) fn answered(
+        &mut self,
+        item: &OutboxItem,
+        outcome: &Outcome,
+        me: &ClientId,
+    ) -> Result<(), Error> {
+        // The stored item forgets its epoch if this client is removed while the answer is on its way.
+        if let Some(stored) =
+            self.outbox.iter_mut().find(|stored| stored.id == item.id && stored.message.is_empty())
+        {
+            stored.epoch = item.epoch;
+        }
+        match (self, outcome) {
+            (Work::Branching(work), outcome) => demls::answered(work, item, outcome, me),
+            (Work::Single(work), Outcome::Accepted(accepted)) => {
+                mls::sent(work, item.id, item.entry_id(), accepted.seq, me.as_bytes());
+                Ok(())
+            }
+            _ => Err(Error::Protocol("a response that is not valid for a message in this group".into())),
+        }
+    }
+}
+
+impl Base {
+    /// Adds a message to the outbox. It is encrypted when its turn comes, in the state of that moment. Returns its number.
+    pub(crate) fn enqueue(&mut self, body: Vec<u8>, special: Option<Special>) -> Result<u64, Error> {
+        self.check_room()?;
+        if body.len() > MAX_BODY_BYTES {
+            return Err(Error::TooLong { limit: MAX_BODY_BYTES, got: body.len() });
+        }
+        self.record.unconfirmed = false;
+        Ok(self.push_item(OutboxKind::Message, body, special))
+    }
+
+    /// Whether the outbox takes one more message.
+    pub(crate) fn check_room(&self) -> Result<(), Error> {
+        // A client that is about to be added again keeps its messages until then.
+        if self.record.status != Status::Waiting {
+            self.check_active()?;
+        }
+        if self.is_leaving() {
+            return Err(Error::Leaving);
+        }
+        if self.outbox.len() >= MAX_OUTBOX_MESSAGES {
+            return Err(Error::OutboxFull { limit: MAX_OUTBOX_MESSAGES, got: self.outbox.len() });
+        }
+        Ok(())
+    }
+
+    /// This client wants to be removed: its proposal goes into the outbox. A proposal holds for one epoch; see
+    /// [`propose_again`](Base::propose_again).
+    pub(crate) fn enqueue_leave(&mut self) -> Result<(), Error> {
+        self.check_active()?;
+        self.record.leaving = true;
+        self.propose_again();
+        Ok(())
+    }
+
+    /// The state of the last proposal to leave is left behind, and this client is still a member: it goes on asking.
+    pub(crate) fn propose_again(&mut self) {
+        if self.record.leaving {
+            self.outbox.retain(OutboxItem::is_message);
+            self.push_item(OutboxKind::Leave, Vec::new(), None);
+        }
+    }
+
+    /// Adds something to the outbox. Returns its number.
+    pub(crate) fn push_item(&mut self, kind: OutboxKind, body: Vec<u8>, special: Option<Special>) -> u64 {
+        let id = self.record.next_item;
+        self.record.next_item += 1;
+        let mut item = OutboxItem::new(id, kind, body);
+        item.special = special;
+        self.outbox.push(item);
+        id
+    }
+
+    /// The item of the outbox that this message was made of.
+    pub(crate) fn own_item(&self, message: &[u8]) -> Option<u64> {
+        self.outbox
+            .iter()
+            .find(|item| !item.message.is_empty() && item.message == message)
+            .map(|item| item.id)
+    }
+
+    /// Takes an item out of the outbox.
+    pub(crate) fn take_item(&mut self, id: u64) -> Option<OutboxItem> {
+        let index = self.outbox.iter().position(|item| item.id == id)?;
+        Some(self.outbox.remove(index))
+    }
+
+    /// A gateway does not take an item as it was made, and does not have it: it is made again in the state that this client acts in now.
+    /// Returns false if that is no use, because the gateway has yet to hear of a state.
+    pub(crate) fn make_again(&mut self, item: &OutboxItem, reason: Option<Reason>) -> Result<bool, Error> {
+        self.check_active()?;
+        let stands_in = self.record.stands_in();
+        let waits = match self.record.may_branch() {
+            false => reason == Some(Reason::EpochAhead),
+            // It was brought to the gateway, and becomes canonical, or not, soon.
+            true => {
+                stands_in == Some(item.state_id())
+                    && stands_in != Some(self.record.state_id())
+                    && reason != Some(Reason::DeadBranch)
+            }
+        };
+        let is_same = |own: &&mut OutboxItem| own.id == item.id && own.message == item.message;
+        let same = self.outbox.iter_mut().find(is_same).filter(|_| !waits);
+        Ok(same.map(OutboxItem::forget_message).is_some())
+    }
+
+    /// An item of the outbox was refused for good: it must not be in the way of the next.
+    pub(crate) fn give_up(&mut self, id: u64, error: Error) {
+        let Some(item) = self.take_item(id) else { return };
+        if item.is_said() || item.is_resend() {
+            self.events
+                .push(EventKind::MessageRefused { body: item.body.clone(), reason: error.to_string() });
+        } else if !item.is_message() {
+            self.record.leaving = false;
+            let leave = self.intents.keys(|intent| intent.action == Action::Leave);
+            self.intents.fail(&leave, error);
+        }
+    }
+
+    /// What waits was made for a state that is no longer held.
+    pub(super) fn keep_messages(&mut self) {
+        self.outbox.retain(OutboxItem::is_message);
+        self.outbox.iter_mut().for_each(OutboxItem::forget_message);
+    }
+}

@@ -1,0 +1,482 @@
+//! Following the canonical log, strictly in order: what is in it is final.
+//!
+//! `Stable`: everybody has read up to a position, so what does not descend from there is not needed any more.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use group_log::{
+    ClientId, Content, EntryId, Policy, StateId,
+    flags::Flags,
+    fork::{BranchEntry, Item, LogEntry, Mark},
+    hash::entry_id,
+};
+
+use super::{
+    history::Recorded,
+    process::{Made, Taken},
+    work::BranchWork,
+};
+use crate::{
+    demls::states::StateChange,
+    error::Error,
+    event::EventKind,
+    groups::common::work::authenticator,
+    model::{LeftReason, Place, Roster, SharedName},
+    store::{
+        PendingKind, Position, Resolution, Status, Verdict,
+        branch_entries::{self, KnownEntry},
+    },
+};
+
+/// The next entry of the log, and what a gateway says about it that no hash covers.
+#[derive(Debug, Clone)]
+pub(crate) struct Followed {
+    pub(crate) entry: LogEntry,
+    /// After a Side mark: leaves at the head that are owed a removal.
+    pub(crate) owed_leaves: Vec<u32>,
+    /// When it was accepted, in milliseconds since 1970; 0 if that is not known.
+    pub(crate) accepted_ms: u64,
+}
+
+/// Applies the next entry of the log: see [`Work::apply`](crate::groups::common::work::Work::apply).
+pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientId) -> Result<(), Error> {
+    let entry = &followed.entry;
+    let at = work.verify(entry)?;
+    let recorded = Recorded { is_late: false, accepted_ms: followed.accepted_ms };
+    match &entry.item {
+        Item::Content(Content::Create(create)) => created(work, entry, &create.group_info)?,
+        Item::Content(content @ Content::Commit(commit)) => {
+            if !committed(work, entry, content, &commit.message, at, me)? {
+                // Stuck in front of this commit.
+                return Ok(());
+            }
+        }
+        Item::Content(content @ (Content::Proposal { message } | Content::Application { message })) => {
+            said(work, entry, content, message, me)?;
+        }
+        Item::Content(Content::PolicyChange { policy, turns: _ }) => policy_changed(work, *policy),
+        Item::Content(Content::Close) => {
+            work.forget_state(Status::Closed)?;
+            work.tell_closed(entry.author.as_ref(), me);
+        }
+        Item::Mark(Mark::Side { ids, .. }) => {
+            put_aside(work, entry, ids, recorded, me)?;
+            work.owe(&followed.owed_leaves)?;
+            work.note_lost_additions(ids, me)?;
+        }
+        Item::Mark(Mark::Late { ids }) => {
+            put_aside(work, entry, ids, Recorded { is_late: true, ..recorded }, me)?;
+            work.note_late_removals(ids, |_| true)?;
+            work.note_lost_additions(ids, me)?;
+        }
+        Item::Mark(Mark::Stable { position }) => work.settle_up_to(*position)?,
+    }
+    work.record.advance(at);
+    Ok(())
+}
+
+/// The parent of a state of which it is not known where it comes from, and of that of a create.
+pub(super) const NOWHERE: StateId = StateId([0; 32]);
+
+/// A canonical state: that of the create, or one that a client begins with.
+pub(super) fn canonical_state(state: StateId, parent: StateId, epoch: u64, seq: u64) -> KnownEntry {
+    KnownEntry {
+        id: state.into(),
+        parent,
+        epoch,
+        is_commit: true,
+        is_own: false,
+        processed: true,
+        verdict: Some(Verdict { seq, dead: false }),
+    }
+}
+
+fn created(work: &mut BranchWork<'_>, entry: &LogEntry, group_info: &[u8]) -> Result<(), Error> {
+    let pending = work.record.pending.as_ref();
+    let is_own = pending.is_some_and(|p| p.kind == PendingKind::Create && p.group_info == group_info);
+    work.put_node(canonical_state(entry.state_id, NOWHERE, entry.epoch, entry.seq))?;
+    if is_own {
+        let epoch = entry.epoch;
+        work.resolve(Resolution::Merged { seq: entry.seq, epoch });
+        joined(work, entry.state_id, epoch)?;
+    }
+    Ok(())
+}
+
+fn joined(work: &mut BranchWork<'_>, state: StateId, epoch: u64) -> Result<(), Error> {
+    work.record.status = Status::Active;
+    work.record.joined_epoch = epoch;
+    work.fork.set_current(Some(state));
+    // Branch entries that were passed over may be readable now.
+    work.fork.delivered = None;
+    work.events.push(EventKind::Joined { epoch });
+    Ok(())
+}
+
+/// Moves the canonical chain to the next epoch. Returns false if this client cannot follow.
+fn committed(
+    work: &mut BranchWork<'_>,
+    entry: &LogEntry,
+    content: &Content,
+    message: &[u8],
+    at: Position,
+    me: &ClientId,
+) -> Result<bool, Error> {
+    let (state, head) = (at.state, work.record.state_id());
+    let author = entry.author.as_ref().map(|a| a.as_bytes().to_vec()).unwrap_or_default();
+    let made = Made {
+        id: state.into(),
+        parent: head,
+        author: entry.author.as_ref(),
+        content,
+        epoch: entry.epoch,
+        place: Place::Canonical { seq: entry.seq },
+        index: None,
+    };
+    let joining = work.record.status == Status::Joining;
+    let taken = if joining { external(work, state)? } else { work.take_commit(&made, message)? };
+    if let Taken::Unprocessable(reason) = taken {
+        work.record.status = Status::Stuck { seq: entry.seq, reason: reason.clone() };
+        work.events.push(EventKind::Stuck { seq: entry.seq, reason });
+        return Ok(false);
+    }
+    let known = work.node(&made.id)?.unwrap_or_else(|| made.node(me));
+    let processed = known.processed || taken != Taken::NotEntitled;
+    let verdict = Some(Verdict { seq: entry.seq, dead: false });
+    work.put_node(KnownEntry { parent: head, processed, verdict, ..known })?;
+    branch_entries::forget_body(work.db, &work.group, &made.id)?;
+    work.leave_behind(&head)?;
+    resolve_pending(work, state, at, entry.seq, &author);
+    work.decide_intents(state);
+    work.fork.additions.retain(|addition| addition.commit != state.0);
+    match taken {
+        // The branch that is winning has added this client again.
+        Taken::Removed if work.fork.current().is_some_and(|current| work.descends(&current, &state)) => {}
+        Taken::Removed => {
+            let left = work.record.leaving;
+            let reason = if left { LeftReason::Left } else { LeftReason::Removed { by: author } };
+            work.forget_state(Status::Left(reason.clone()))?;
+            work.events.push(EventKind::Left { reason });
+        }
+        Taken::Held => {
+            work.complete_removals(head, state)?;
+            stand_at_head(work, entry.seq, at, author, joining, me)?;
+        }
+        Taken::NotEntitled | Taken::Unprocessable(_) => {}
+    }
+    Ok(true)
+}
+
+/// The state after an own external commit is held already; that of one that was not first will never be.
+fn external(work: &mut BranchWork<'_>, state: StateId) -> Result<Taken, Error> {
+    if work.states.contains(&state) {
+        return Ok(Taken::Held);
+    }
+    work.forget_states()?;
+    Ok(Taken::NotEntitled)
+}
+
+fn stand_at_head(
+    work: &mut BranchWork<'_>,
+    seq: u64,
+    at: Position,
+    by: Vec<u8>,
+    joining: bool,
+    me: &ClientId,
+) -> Result<(), Error> {
+    let before = work.fork.current();
+    let ahead = before.is_some_and(|current| work.descends(&current, &at.state));
+    if !ahead {
+        work.stand(Some(at.state))?;
+    }
+    if let Some(from) = before.filter(|from| !ahead && !work.descends(&at.state, from)) {
+        // The branch that this client stood on is not the one that the log has gone on with.
+        work.renew_keys();
+        work.note_removals_left_behind(&from);
+        work.events.push(EventKind::WentBack { from, to: Some(at.state) });
+    }
+    if joining || work.record.status == Status::Waiting {
+        joined(work, at.state, at.epoch)?;
+    }
+    let opened = work.open(&at.state)?;
+    let authenticator = authenticator(opened.mls());
+    if joining {
+        let members = Roster::of(opened.mls());
+        work.finish_resync(seq, &members);
+        work.remove_former_leaves(&members, me);
+    }
+    work.fork.note_in_log();
+    work.keep_owing(&opened, at.state);
+    work.forget_lost_additions(opened.mls());
+    work.forget_late_removals(opened.mls());
+    work.events.push(EventKind::EpochChanged { seq, epoch: at.epoch, state_id: at.state, authenticator, by });
+    if !ahead {
+        work.propose_again();
+    }
+    Ok(())
+}
+
+/// What the log says about the commit that this client waits for.
+fn resolve_pending(work: &mut BranchWork<'_>, state: StateId, at: Position, seq: u64, by: &[u8]) {
+    let Some(pending) = &work.record.pending else { return };
+    if pending.state_id() == state {
+        work.resolve(Resolution::Merged { seq, epoch: at.epoch });
+    } else if !work.descends(&pending.parent(), &state) {
+        work.resolve(Resolution::Superseded { seq });
+        work.events.push(EventKind::Superseded { seq, by: by.to_vec() });
+    }
+}
+
+fn said(
+    work: &mut BranchWork<'_>,
+    entry: &LogEntry,
+    content: &Content,
+    message: &[u8],
+    me: &ClientId,
+) -> Result<(), Error> {
+    let id = entry_id(&entry.state_id, content);
+    let made = Made {
+        id,
+        parent: entry.state_id,
+        author: entry.author.as_ref(),
+        content,
+        epoch: entry.epoch,
+        place: Place::Canonical { seq: entry.seq },
+        index: None,
+    };
+    decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, Recorded::default(), me)
+}
+
+/// A message that the log decides about: taken in, if it was not before on a branch.
+fn decide(
+    work: &mut BranchWork<'_>,
+    made: &Made<'_>,
+    message: &[u8],
+    verdict: Verdict,
+    recorded: Recorded,
+    me: &ClientId,
+) -> Result<(), Error> {
+    let (known, name) = (work.node(&made.id)?, work.shown_name());
+    let processed = known.as_ref().is_some_and(|node| node.processed)
+        || (!matches!(work.record.status, Status::Joining) && work.take_message(made, message, me)?);
+    let node = known.unwrap_or_else(|| made.node(me));
+    work.put_node(KnownEntry { processed, verdict: Some(verdict), ..node })?;
+    branch_entries::forget_body(work.db, &work.group, &made.id)?;
+    if made.author == Some(me) {
+        work.fork.note_recorded(made.parent, verdict.seq);
+    }
+    conclude(work, made, recorded, processed, name, me)
+}
+
+/// Settles the message or name in an entry that the log has recorded. `name` was shown before the entry was read.
+pub(super) fn conclude(
+    work: &mut BranchWork<'_>,
+    made: &Made<'_>,
+    recorded: Recorded,
+    is_read: bool,
+    name: Option<SharedName>,
+    me: &ClientId,
+) -> Result<(), Error> {
+    match made.content {
+        Content::Application { message } if Flags::of(message).has(Flags::NAME) => {
+            work.judge_name(made, recorded.is_late, name, me)
+        }
+        Content::Application { .. } => work.settle_message(made, recorded, is_read),
+        _ => Ok(()),
+    }
+}
+
+/// Branch entries lost: they are read all the same, and whoever stands on them goes back.
+fn put_aside(
+    work: &mut BranchWork<'_>,
+    entry: &LogEntry,
+    ids: &[EntryId],
+    recorded: Recorded,
+    me: &ClientId,
+) -> Result<(), Error> {
+    let bodies: BTreeMap<_, &BranchEntry> = entry.bodies.iter().map(|body| (body.id(), body)).collect();
+    let verdict = Verdict { seq: entry.seq, dead: true };
+    for (index, id) in ids.iter().enumerate() {
+        let kept = match bodies.contains_key(id) || work.nodes.contains_key(&id.as_state()) {
+            true => None,
+            false => {
+                branch_entries::body(work.db, &work.group, id)?.map(BranchEntry::try_from).transpose()?
+            }
+        };
+        match bodies.get(id).copied().or(kept.as_ref()) {
+            Some(body) => lost(work, (index, *id), body, verdict, recorded, me)?,
+            None => lost_without_body(work, id, verdict)?,
+        }
+    }
+    let commits: Vec<_> = ids.iter().filter_map(|id| work.nodes.get(&id.as_state()).cloned()).collect();
+    for node in commits {
+        work.repeat_lost(node.id.as_state());
+        if node.is_own {
+            work.renew_keys();
+        }
+    }
+    work.events.push(EventKind::PutAside { seq: entry.seq, entries: ids.len(), late: recorded.is_late });
+    go_back(work, entry.seq)
+}
+
+fn lost(
+    work: &mut BranchWork<'_>,
+    (index, id): (usize, EntryId),
+    body: &BranchEntry,
+    verdict: Verdict,
+    recorded: Recorded,
+    me: &ClientId,
+) -> Result<(), Error> {
+    let made = Made {
+        id,
+        parent: body.parent,
+        author: Some(&body.author),
+        content: &body.content,
+        epoch: work.epoch_of(&body.parent),
+        place: Place::Side { entry: id, seq: verdict.seq },
+        index: Some(index),
+    };
+    match &body.content {
+        Content::Commit(commit) => {
+            let joining = work.record.status == Status::Joining;
+            let taken = match joining {
+                true => Taken::NotEntitled,
+                false => work.take_commit(&made, &commit.message)?,
+            };
+            let known = work.node(&id)?.unwrap_or_else(|| made.node(me));
+            let processed = known.processed || matches!(taken, Taken::Held | Taken::Removed);
+            work.put_node(KnownEntry { processed, verdict: Some(verdict), ..known })?;
+            Ok(branch_entries::forget_body(work.db, &work.group, &id)?)
+        }
+        Content::Proposal { message } | Content::Application { message } => {
+            decide(work, &made, message, verdict, recorded, me)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// An entry that was taken in before, so that nobody asked for what it carries.
+fn lost_without_body(work: &mut BranchWork<'_>, id: &EntryId, verdict: Verdict) -> Result<(), Error> {
+    let Some(node) = work.node(id)? else { return Ok(()) };
+    if node.is_commit && work.states.is_pending(&id.as_state()) {
+        let (state, content) = (id.as_state(), Content::Close);
+        let place = Place::Side { entry: *id, seq: verdict.seq };
+        let made = Made {
+            id: *id,
+            parent: node.parent,
+            author: None,
+            content: &content,
+            epoch: node.epoch,
+            place,
+            index: None,
+        };
+        debug_assert!(work.states.contains(&state));
+        work.take_commit(&made, &[])?;
+    }
+    work.put_node(KnownEntry { verdict: Some(verdict), ..node })?;
+    Ok(branch_entries::forget_body(work.db, &work.group, id)?)
+}
+
+/// Whoever stands on what has lost goes back to the canonical head, or waits to be added again.
+fn go_back(work: &mut BranchWork<'_>, seq: u64) -> Result<(), Error> {
+    if let Some(pending) = &work.record.pending
+        && (work.is_dead(&pending.state_id()) || work.is_dead(&pending.parent()))
+    {
+        work.resolve(Resolution::Superseded { seq });
+        work.events.push(EventKind::Superseded { seq, by: Vec::new() });
+    }
+    match work.fork.current() {
+        Some(current) if work.is_dead(&current) => leave_branch(work, current),
+        _ => Ok(()),
+    }
+}
+
+fn leave_branch(work: &mut BranchWork<'_>, current: StateId) -> Result<(), Error> {
+    let head = work.record.state_id();
+    let back = work.states.contains(&head).then_some(head);
+    work.stand(back)?;
+    match back {
+        Some(_) => {
+            work.fork.note_in_log();
+            work.renew_keys();
+            work.propose_again();
+        }
+        None => work.record.status = Status::Waiting,
+    }
+    work.events.push(EventKind::WentBack { from: current, to: back });
+    Ok(())
+}
+
+fn policy_changed(work: &mut BranchWork<'_>, policy: Policy) {
+    // Groups that may be split take no turns.
+    work.record.set_policy(policy, None);
+    work.events.push(EventKind::PolicyChanged { past_epochs: policy.past_epochs, turn_ms: None });
+}
+
+impl BranchWork<'_> {
+    /// Deletes states (own pending ones among them) that do not descend from the state after entry `position`, and those that the
+    /// log had put aside by then; and forgets what the log had decided by then.
+    pub(super) fn settle_up_to(&mut self, position: u64) -> Result<(), Error> {
+        let Some(head) = self.head_at(position) else {
+            // This client has begun after that position, and keeps nothing from before.
+            self.fork.stable = self.fork.stable.max(position);
+            return Ok(());
+        };
+        let dead = |state: &StateId| {
+            let verdict = self.nodes.get(state).and_then(|node| node.verdict);
+            verdict.is_some_and(|verdict| verdict.dead && verdict.seq <= position)
+        };
+        let gone: BTreeSet<_> = self
+            .states
+            .ids()
+            .filter(|state| self.line(state).any(|at| dead(&at)))
+            .chain(
+                self.states
+                    .ids()
+                    .filter(|state| !self.descends(state, &head) && self.is_placed(state, position)),
+            )
+            .collect();
+        if let Some(current) = self.fork.current().filter(|current| gone.contains(current)) {
+            // This client was added on a branch that has lost, and the log has not said so since it joined.
+            leave_branch(self, current)?;
+        }
+        let deleted = gone.len();
+        self.store(gone.iter().copied().fold(StateChange::new(), StateChange::delete))?;
+        branch_entries::forget_decided(self.db, &self.group, position, &head)?;
+        // Own commits that nobody ever accepted.
+        let unheard: Vec<_> = self
+            .nodes
+            .values()
+            .filter(|node| node.verdict.is_none() && !node.processed && gone.contains(&node.id.as_state()))
+            .map(|node| node.id)
+            .collect();
+        for id in unheard {
+            branch_entries::forget(self.db, &self.group, &id)?;
+        }
+        self.nodes = branch_entries::commits(self.db, &self.group)?;
+        let nodes = &self.nodes;
+        self.fork.forget_commits(|commit| nodes.contains_key(&commit.as_state()));
+        self.fork.stable = position;
+        if deleted > 0 {
+            self.events.push(EventKind::StatesDeleted { position, deleted });
+        }
+        Ok(())
+    }
+
+    /// Whether the state is known to come from one that the log had decided by `position`. A client that was added on a branch may know
+    /// its own commit and not yet those before it.
+    fn is_placed(&self, state: &StateId, position: u64) -> bool {
+        self.line(state).any(|at| {
+            self.nodes.get(&at).and_then(|node| node.verdict).is_some_and(|verdict| verdict.seq <= position)
+        })
+    }
+
+    /// The canonical state after an entry, if this client knows it.
+    fn head_at(&self, position: u64) -> Option<StateId> {
+        let canonical = self.nodes.values().filter_map(|node| {
+            let verdict = node.verdict.filter(|verdict| !verdict.dead && verdict.seq <= position)?;
+            Some((verdict.seq, node.id.as_state()))
+        });
+        canonical.max().map(|(_, state)| state)
+    }
+}

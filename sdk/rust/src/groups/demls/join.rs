@@ -1,0 +1,174 @@
+//! Joining: by a Welcome, or by an external commit to the newest GroupInfo.
+
+use group_log::StateId;
+use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome};
+use openmls_rust_crypto::RustCrypto;
+use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
+use rusqlite::Connection;
+
+use super::{
+    follow::{NOWHERE, canonical_state},
+    work::{BranchWork, begin},
+};
+use crate::{
+    demls::{DemlsGroup, epoch_in, states::StateChange},
+    error::Error,
+    event::EventKind,
+    groups::common::{
+        External, Invitation, Published, encode,
+        identity::{Identity, capabilities},
+        join_config,
+        provider::Provider,
+    },
+    store::{BranchWelcome, GroupRecord, Position, Resolution, Status, branch_entries::KnownEntry},
+};
+
+/// Joins by a Welcome. `provider` holds the identity's values: the KeyPackage that the Welcome uses is taken out of them.
+///
+/// A Welcome without a number is one of a branch: the state that it leads to is provisional, and the log is read from the fork
+/// on to learn what becomes of it.
+pub(crate) fn join_welcome<'a>(
+    db: &'a Connection,
+    crypto: &'a RustCrypto,
+    provider: &Provider,
+    invitation: Invitation,
+    old: Option<BranchWork<'a>>,
+    policy: group_log::Policy,
+    private_handshakes: bool,
+) -> Result<BranchWork<'a>, Error> {
+    let welcome = invitation.read()?;
+    let key_package = take_key_package(provider, &welcome)?;
+    let config = join_config(policy, private_handshakes);
+    let mut joined = DemlsGroup::join(crypto, &config, welcome, &key_package, invitation.entry.tree.clone())?;
+    invitation.check(joined.mls())?;
+    let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
+    let provisional = invitation.seq == 0;
+    let old = old.map(|old| old.leave_for(&invitation)).transpose()?;
+    let mut work = match old {
+        // What it read on the branch that has lost stays readable until the log says `Stable`.
+        Some(mut old) if old.record.status == Status::Waiting => {
+            if !provisional && old.record.seq > at.seq {
+                // The log has gone on past the state that is only held now: it is followed again from there.
+                old.record.advance(at);
+            }
+            old
+        }
+        // Messages and what waits to be sent are kept.
+        old => {
+            let at = if provisional {
+                invitation.fork_point.unwrap_or(Position { state: NOWHERE, ..at })
+            } else {
+                at
+            };
+            let record = GroupRecord::new(Status::Active, invitation.kind, policy, at);
+            let mut work = begin(db, crypto, invitation.group, record, old)?;
+            if let Some(fork) = invitation.fork_point {
+                work.put_node(KnownEntry {
+                    processed: false,
+                    ..canonical_state(fork.state, NOWHERE, fork.epoch, fork.seq)
+                })?;
+            }
+            work
+        }
+    };
+    if provisional {
+        let fork_seq = invitation.fork_point.map_or(0, |fork| fork.seq);
+        work.fork.welcome = Some(BranchWelcome { state: state.0, fork_seq, is_only_way_in: true });
+    } else {
+        work.fork.note_in_log();
+    }
+    // Branch entries that were passed over may be readable now.
+    work.fork.delivered = None;
+    work.make_room(&state)?;
+    work.store(StateChange::new().put(state, None, joined.state()?))?;
+    let node = match work.node(&state.into())? {
+        Some(known) => KnownEntry { processed: true, ..known },
+        None => {
+            let node = canonical_state(state, NOWHERE, epoch, invitation.seq);
+            KnownEntry { verdict: node.verdict.filter(|_| !provisional), ..node }
+        }
+    };
+    work.put_node(node)?;
+    if work.record.status != Status::Waiting || work.record.seq == invitation.seq || provisional {
+        work.record.status = Status::Active;
+        work.record.joined_epoch = epoch;
+        work.fork.set_current(Some(state));
+        work.events.push(EventKind::Joined { epoch });
+    }
+    Ok(work)
+}
+
+impl BranchWork<'_> {
+    fn leave_for(mut self, invitation: &Invitation) -> Result<Self, Error> {
+        if let Some(from) = self.fork.current().filter(|_| invitation.leaves_branch) {
+            self.note_removals_left_behind(&from);
+            self.resolve(Resolution::SetAside);
+            self.stand(None)?;
+            self.record.status = Status::Waiting;
+            self.events.extend((invitation.seq > 0).then_some(EventKind::WentBack { from, to: None }));
+        }
+        Ok(self)
+    }
+
+    /// Whether `state` lies on a branch beyond a commit that has removed this client.
+    pub(crate) fn is_after_removal(&self, state: &StateId) -> bool {
+        let Some(current) = self.fork.current().filter(|_| !self.states.contains(state)) else {
+            return false;
+        };
+        let mut line = self.line(state).filter_map(|at| self.nodes.get(&at));
+        line.any(|node| {
+            node.parent == current && node.processed && !self.states.contains(&node.id.as_state())
+        })
+    }
+}
+
+/// The KeyPackage that a Welcome is for. One that is used once is deleted.
+fn take_key_package(provider: &Provider, welcome: &Welcome) -> Result<KeyPackageBundle, Error> {
+    let failed = |e: &dyn std::fmt::Display| Error::mls("joining by a Welcome", e);
+    let storage = provider.storage();
+    for secrets in welcome.secrets() {
+        let reference = secrets.new_member();
+        let found: Option<KeyPackageBundle> = storage.key_package(&reference).map_err(|e| failed(&e))?;
+        let Some(bundle) = found else { continue };
+        if !bundle.key_package().last_resort() {
+            storage.delete_key_package(&reference).map_err(|e| failed(&e))?;
+        }
+        return Ok(bundle);
+    }
+    Err(failed(&"it matches none of this client's KeyPackages"))
+}
+
+/// Joins by an external commit: the state after it is held, and pending until the log has the commit. Returns that state, too.
+pub(crate) fn join_external<'a>(
+    db: &'a Connection,
+    crypto: &'a RustCrypto,
+    me: &Identity,
+    external: External,
+    Published { group_info, tree }: Published,
+    private_handshakes: bool,
+) -> Result<(StateId, BranchWork<'a>), Error> {
+    let failed = |e: &dyn std::fmt::Display| Error::mls("joining by an external commit", e);
+    let epoch = epoch_in(&group_info).ok_or_else(|| failed(&"the GroupInfo does not name its dmls_epoch"))?;
+    let leaf = LeafNodeParameters::builder().with_capabilities(capabilities(me.ciphersuite())).build();
+    let config = join_config(external.policy, private_handshakes);
+    let mut join = DemlsGroup::join_external(
+        crypto,
+        me.signer(),
+        &config,
+        group_info,
+        Some(tree),
+        &epoch,
+        me.credential(),
+        leaf,
+    )?;
+    let group_info = encode(&join.next.group_info(crypto, me.signer(), true)?)?;
+    let (state, record) = external.record(join.message, group_info);
+    let old = BranchWork::load(db, crypto, &external.group)?;
+    let mut work = begin(db, crypto, external.group, record, old)?;
+    work.put_node(canonical_state(external.state, NOWHERE, external.epoch, external.seq))?;
+    // Or a `Stable` entry in front of the commit would delete its state, as one that comes from nowhere.
+    let own = canonical_state(state, external.state, external.epoch + 1, 0);
+    work.put_node(KnownEntry { is_own: true, processed: false, verdict: None, ..own })?;
+    work.store(StateChange::new().put(state, Some(external.state), join.next.state()?))?;
+    Ok((state, work))
+}

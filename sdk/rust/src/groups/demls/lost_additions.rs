@@ -1,0 +1,149 @@
+//! Additions on a branch that has lost. Any member may repeat one, but only if it has read that commit itself and knows of no later
+//! removal: a gateway can prevent a repetition, and cannot cause one.
+
+use std::collections::BTreeSet;
+
+use group_log::{
+    ClientId, EntryId, StateId,
+    membership::{LostAddition, NoAccounts, may_repeat},
+    person::person_of,
+};
+use openmls::prelude::MlsGroup;
+
+use super::BranchWork;
+use crate::{
+    error::Error,
+    groups::common,
+    intents::{Action, Origin, Target},
+    limits::MAX_LOST_ADDITIONS,
+    model::{MemberId, MemberKey, Roster},
+    store::{Addition, Notice, Removal},
+};
+
+impl BranchWork<'_> {
+    /// The commit of `by` that leads to `state` takes the group from `before` to `next`, and is not in the log.
+    pub(super) fn note_additions(
+        &mut self,
+        state: StateId,
+        by: &MemberKey,
+        before: &Roster,
+        next: &MlsGroup,
+    ) {
+        let people: BTreeSet<_> = before.keys().map(|key| person_of(&key.member)).collect();
+        for invitee in Roster::of(next).since(before).filter(|key| key.member != by.member) {
+            let is_new_device = people.contains(person_of(&invitee.member));
+            self.fork.additions.push(Addition {
+                commit: state.0,
+                by: by.clone(),
+                invitee: invitee.clone(),
+                is_new_device,
+            });
+        }
+        let excess = self.fork.additions.len().saturating_sub(MAX_LOST_ADDITIONS);
+        self.fork.additions.drain(..excess);
+    }
+
+    /// A mark names these entries.
+    pub(super) fn note_lost_additions(&mut self, ids: &[EntryId], me: &ClientId) -> Result<(), Error> {
+        let lost: Vec<_> =
+            self.fork.additions.iter().filter(|of| self.is_dead(&StateId(of.commit))).cloned().collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        // The cluster enforces only the removal of a leaf that the branch began with. The other side may have invited the same client.
+        self.note_late_removals(ids, |member| lost.iter().any(|of| of.invitee.member == member))?;
+        let head = self.roster(Some(self.record.state_id()))?.unwrap_or_default();
+        for addition in lost.into_iter().filter(|of| ids.contains(&EntryId(of.commit))) {
+            let (member, is_own) = (addition.invitee.member.clone(), addition.by.member == me.as_bytes());
+            let is_told = is_own && !addition.is_new_device;
+            if let Some(removal) = self.removal_after(&addition) {
+                let is_news = !self.descends(&StateId(removal.commit), &StateId(addition.commit));
+                self.notices.extend((is_told && is_news).then_some(Notice::InvitationWithdrawn { member }));
+            } else if head.contains(&addition.invitee) {
+                self.notices.extend(is_told.then_some(Notice::InvitedTwice { member }));
+            } else if self.fork.lost_additions.len() < MAX_LOST_ADDITIONS {
+                self.fork.lost_additions.retain(|of| of.invitee.member != member);
+                self.fork.lost_additions.push(addition);
+            }
+        }
+        Ok(())
+    }
+
+    /// A removal that ends an addition: of the same client later on its branch, or of any device of its person anywhere else.
+    fn removal_after(&self, addition: &Addition) -> Option<&Removal> {
+        let (added, invitee) = (StateId(addition.commit), &addition.invitee.member);
+        self.fork.removals.iter().find(|removal| {
+            let removed = StateId(removal.commit);
+            person_of(&removal.member.0) == person_of(invitee)
+                && !removal.was_owed
+                && !self.descends(&added, &removed)
+                && (removal.member.0 == *invitee || !self.descends(&removed, &added))
+        })
+    }
+
+    /// Forgets those that the new `head` has made, or that a removal has ended.
+    pub(super) fn forget_lost_additions(&mut self, head: &MlsGroup) {
+        if !self.fork.lost_additions.is_empty() {
+            let (mut lost, roster) = (std::mem::take(&mut self.fork.lost_additions), Roster::of(head));
+            lost.retain(|addition| {
+                !roster.contains(&addition.invitee) && self.removal_after(addition).is_none()
+            });
+            self.fork.lost_additions = lost;
+        }
+    }
+
+    /// Whether to ask the gateway about lost additions now. An invitee's own invitations follow once it is in.
+    pub(crate) fn has_lost_additions(&self) -> bool {
+        !self.fork.lost_additions.is_empty()
+            && !self.intents.open().any(|intent| matches!(intent.action, Action::Invite(_)))
+    }
+
+    /// The devices that have taken the place of a member whose removal is owed.
+    pub(crate) fn lost_successors(&self) -> Vec<MemberId> {
+        let is_owed =
+            |client| self.fork.owed.iter().any(|owed| person_of(&owed.member.0) == person_of(client));
+        let lost =
+            self.fork.lost_additions.iter().filter(|of| of.is_new_device && self.removal_after(of).is_none());
+        lost.filter(|of| is_owed(&of.invitee.member)).map(|of| MemberId(of.invitee.member.clone())).collect()
+    }
+
+    /// The people who are owed a removal that this client has not read itself.
+    pub(crate) fn owed_unread(&self) -> BTreeSet<Vec<u8>> {
+        let people = self.fork.owed.iter().map(|owed| person_of(&owed.member.0));
+        people
+            .filter(|person| self.fork.removals.iter().all(|of| person_of(&of.member.0) != *person))
+            .map(<[u8]>::to_vec)
+            .collect()
+    }
+
+    /// Invites those again that both the gateway and this client find `repeatable`. If there are none, all that were `asked` about end.
+    pub(crate) fn repeat_additions(
+        &mut self,
+        asked: &[MemberId],
+        repeatable: &[MemberId],
+    ) -> Result<(), Error> {
+        let state = self.look(common::membership_state)?;
+        let stands = |of: &&Addition| {
+            let (Ok(inviter), Ok(invitee)) =
+                (ClientId::new(of.by.member.clone()), ClientId::new(of.invitee.member.clone()))
+            else {
+                return false;
+            };
+            let (inviter_key, is_withdrawn) =
+                (Some(of.by.signature_key.clone().into()), self.removal_after(of).is_some());
+            let lost =
+                LostAddition { inviter, inviter_key, invitee, is_new_device: of.is_new_device, is_withdrawn };
+            may_repeat(&state, &NoAccounts, &lost) == Ok(true)
+        };
+        let standing =
+            self.fork.lost_additions.iter().filter(stands).map(|of| MemberId(of.invitee.member.clone()));
+        let again: Vec<_> = standing.filter(|id| repeatable.contains(id)).collect();
+        let ended = if again.is_empty() { asked } else { &again };
+        self.fork.lost_additions.retain(|of| ended.iter().all(|id| id.0 != of.invitee.member));
+        if !again.is_empty() {
+            let invitations = again.into_iter().map(|id| Action::invite(Target::Device(id), false));
+            self.push_intents(Origin::Upkeep, false, invitations.collect());
+        }
+        Ok(())
+    }
+}

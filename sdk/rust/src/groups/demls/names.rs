@@ -1,0 +1,73 @@
+//! The shared name in a group with branches: provisional when it is read, and judged by the head when the log records it.
+
+use group_log::{ClientId, roles::Roles};
+
+use super::{process::Made, work::BranchWork};
+use crate::{
+    error::Error,
+    groups::common::{
+        name::{Judgement, may_name},
+        roles,
+    },
+    model::{Place, Roster, SharedName},
+    store::Notice,
+};
+
+impl BranchWork<'_> {
+    /// Reads another member's name. `roles` are those of the state that it was given in.
+    pub(super) fn hear_name(
+        &mut self,
+        made: &Made<'_>,
+        sender: &[u8],
+        body: &[u8],
+        roles: Option<&Roles>,
+        me: &ClientId,
+    ) {
+        let Some(name) = SharedName::decode(body) else { return };
+        if !may_name(roles, sender) {
+            return self.hear_passed_name(sender, name, made.epoch, may_name(roles, me.as_bytes()), me);
+        }
+        let before = self.shown_name();
+        if self.fork.current() == Some(made.parent) {
+            self.drop_retelling(&name);
+        }
+        self.keep_provisional_name(made.id, sender, name);
+        // Anywhere else it is judged at once, and may never be shown.
+        if matches!(made.place, Place::Branch { .. }) {
+            self.notify_name(before, sender);
+        }
+    }
+
+    /// The log has recorded an entry that may hold a provisional name. `before` was shown until the log's entry was read.
+    pub(super) fn judge_name(
+        &mut self,
+        made: &Made<'_>,
+        is_late: bool,
+        before: Option<SharedName>,
+        me: &ClientId,
+    ) -> Result<(), Error> {
+        let Some((sender, name)) = self.take_provisional_name(&made.id) else { return Ok(()) };
+        let sender = if sender.0.is_empty() { me.as_bytes() } else { &sender.0 };
+        let head = self.record.state_id();
+        let judgement = match self.roster(Some(head))? {
+            Some(members) => {
+                let roles = self.look_at(&head, roles::of)?;
+                let has_newcomer = |readers: Roster| members.since(&readers).next().is_some();
+                Judgement {
+                    holds: members.ids().contains(sender) && may_name(roles.as_ref(), sender),
+                    is_missed: is_late || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
+                    may_retell: may_name(roles.as_ref(), me.as_bytes()),
+                }
+            }
+            // This client is a member only on a branch.
+            None => Judgement { holds: true, is_missed: false, may_retell: false },
+        };
+        self.decide_name(name, &judgement);
+        if judgement.holds {
+            self.notify_name(before, sender);
+        } else if let Some(name) = self.changed_name(before) {
+            self.notify(Notice::NameReverted { by: sender.to_vec(), name });
+        }
+        Ok(())
+    }
+}

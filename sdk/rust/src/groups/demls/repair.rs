@@ -1,0 +1,148 @@
+//! After a branch has lost: first the removals that are owed, then what this client itself did there, then new keys.
+
+use std::collections::BTreeSet;
+
+use group_log::{ClientId, StateId};
+use openmls::prelude::{LeafNodeIndex, MlsGroup};
+
+use super::work::BranchWork;
+use crate::{
+    demls::DemlsGroup,
+    error::Error,
+    groups::common::{identity::client_id_of, wire_format},
+    intents::{Action, Cause, Departed, Origin, Removals},
+    model::{MemberId, Roster},
+    store::{OwedRemoval, Status},
+};
+
+/// The removals that are owed in the state that this client acts in, and whom they name. A client that is owed a removal itself, or is
+/// leaving, can only wait.
+pub(crate) fn owed_removals(work: &BranchWork<'_>, me: &ClientId) -> (Removals, Vec<MemberId>) {
+    let owed: Vec<_> = work.fork.owed.iter().map(|owed| owed.member.clone()).collect();
+    let is_at_head =
+        work.record.status == Status::Active && work.fork.current() == Some(work.record.state_id());
+    let removals = if !is_at_head || owed.is_empty() {
+        Removals::None
+    } else if work.record.leaving || owed.iter().any(|member| member.0 == me.as_bytes()) {
+        Removals::Wait
+    } else {
+        Removals::Make
+    };
+    (removals, owed)
+}
+
+/// A gateway answered that these leaves have to be removed first.
+pub(crate) fn owe(work: &mut BranchWork<'_>, leaves: &[u32]) -> Result<(), Error> {
+    work.owe(leaves)?;
+    let head = work.record.state_id();
+    if !work.states.contains(&head) {
+        return Ok(());
+    }
+    let opened = work.open(&head)?;
+    let refused = owed_at(&opened, leaves).into_iter().find(|owed| !work.fork.owed.contains(owed));
+    refused.map_or(Ok(()), |owed| Err(Error::UnfoundedRemoval { member: hex::encode(owed.member.0) }))
+}
+
+impl BranchWork<'_> {
+    /// What is owed at the head, as a gateway says. A removal is believed if a commit on the side made it, as far as those were read.
+    pub(super) fn owe(&mut self, leaves: &[u32]) -> Result<(), Error> {
+        let head = self.record.state_id();
+        if !self.states.contains(&head) {
+            self.fork.owed.clear();
+            return Ok(());
+        }
+        let opened = self.open(&head)?;
+        let dead = self.nodes.values().filter(|node| node.verdict.is_some_and(|verdict| verdict.dead));
+        let (read, unread): (Vec<_>, Vec<_>) = dead.partition(|node| node.processed || node.is_own);
+        let read: BTreeSet<_> = read.into_iter().map(|node| node.id).collect();
+        let all_read = unread.is_empty();
+        let before = &self.fork.owed;
+        let founded = |owed: &OwedRemoval| {
+            !all_read
+                || before.contains(owed)
+                || self.fork.has_removal(&read, |member| member == owed.member.0)
+        };
+        let (owed, unfounded): (Vec<_>, Vec<_>) =
+            owed_at(&opened, leaves).into_iter().partition(|owed| founded(owed));
+        if !unfounded.is_empty() {
+            tracing::warn!("a gateway demands a removal that no branch made; it is not carried out");
+        }
+        self.fork.owed = owed;
+        Ok(())
+    }
+
+    /// Keeps owing what the new head does not carry out.
+    pub(super) fn keep_owing(&mut self, head: &DemlsGroup, state: StateId) {
+        let mut owed = std::mem::take(&mut self.fork.owed);
+        owed.retain(|owed| {
+            let there = head.mls().member_at(LeafNodeIndex::new(owed.leaf));
+            // A successor under the same name may have taken the leaf.
+            there.is_some_and(|member| client_id_of(&member.credential) == owed.member.0)
+                && !self.fork.has_removal(&BTreeSet::from([state.into()]), |member| member == owed.member.0)
+        });
+        self.fork.owed = owed;
+    }
+
+    /// The log says that the commit which leads to `state` has lost.
+    pub(super) fn repeat_lost(&mut self, state: StateId) {
+        let lost = self.intents.keys(|intent| intent.provisional_in() == Some(state));
+        let branch: BTreeSet<_> = self.line(&state).filter(|at| self.is_dead(at)).map(Into::into).collect();
+        for key in &lost {
+            // A member that the branch had removed before gets a new leaf, whether or not that removal is made again first.
+            if let Some(Action::Invite(invite)) = self.base.intents.action_mut(*key) {
+                invite.replaces |= self.fork.has_removal(&branch, |member| invite.target.covers(member));
+            }
+        }
+        self.intents.repeat(|intent| intent.provisional_in() == Some(state));
+    }
+
+    /// The log has gone on to `head`. Removals on other branches cannot win any more, and hold messages again from now on. Other intents
+    /// wait for the entry that says so, since it also says which removals are owed first.
+    pub(super) fn decide_intents(&mut self, head: StateId) {
+        self.intents.confirm_branch(head);
+        let lost = self.intents.keys(|intent| {
+            intent.action.removes().is_some()
+                && intent.provisional_in().is_some_and(|state| !self.descends(&state, &head))
+        });
+        self.intents.repeat(|intent| lost.contains(&intent.key()));
+    }
+
+    /// Members of a lost branch may hold this client's keys.
+    pub(super) fn renew_keys(&mut self) {
+        let is_queued =
+            self.intents.open().any(|intent| intent.action == Action::Update && intent.rides_along());
+        if !is_queued && !self.record.leaving {
+            self.push_intents(Origin::Upkeep, false, vec![Action::Update]);
+        }
+    }
+
+    /// A commit leads from `before` to `next`, on whichever branch: cancels the invitations that would undo its removals. Only a commit
+    /// `for_the_log` with public handshakes can make owed ones.
+    pub(super) fn cancel_adds(&mut self, before: &Roster, next: &MlsGroup, for_the_log: bool) {
+        let is_public = next.configuration().wire_format_policy() == wire_format(false);
+        let cause = if for_the_log && is_public { Cause::PossiblyOwed } else { Cause::Commit };
+        if let Some(departed) = Departed::between(&before.ids(), &Roster::of(next).ids()) {
+            self.intents.depart(&departed, cause, false);
+        }
+    }
+
+    /// The log has gone from the state `before` to `head`: ends the stored removals that this has made.
+    pub(super) fn complete_removals(&mut self, before: StateId, head: StateId) -> Result<(), Error> {
+        if self.intents.open().any(|intent| matches!(intent.action, Action::Remove(_)))
+            && let (Some(before), Some(after)) = (self.roster(Some(before))?, self.roster(Some(head))?)
+            && let Some(departed) = Departed::between(&before.ids(), &after.ids())
+        {
+            self.intents.complete_removals(&departed);
+        }
+        Ok(())
+    }
+}
+
+fn owed_at(head: &DemlsGroup, leaves: &[u32]) -> Vec<OwedRemoval> {
+    let named = |leaf: &u32| {
+        let member = head.mls().member_at(LeafNodeIndex::new(*leaf))?;
+        let member = MemberId(client_id_of(&member.credential).to_vec());
+        Some(OwedRemoval { leaf: *leaf, member })
+    };
+    leaves.iter().filter_map(named).collect()
+}

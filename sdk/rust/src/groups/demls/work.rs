@@ -1,0 +1,343 @@
+//! A DeMLS group as an operation sees it.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    ops::{Deref, DerefMut},
+};
+
+use group_log::{EntryId, GroupId, Policy, StateId};
+use openmls::prelude::MlsGroup;
+use openmls_rust_crypto::RustCrypto;
+use rusqlite::Connection;
+
+use crate::{
+    demls::{
+        BranchStates, DemlsError, DemlsGroup, EpochState,
+        limits::MAX_STATES_PER_GROUP,
+        states::{SqliteRecords, StateChange},
+    },
+    error::Error,
+    groups::common::{
+        join_config,
+        work::{Base, GroupView, Saved, lost, mls_group_id},
+    },
+    model::Roster,
+    store::{
+        Again, ForkRecord, GroupRecord, OutboxItem, Rank, Status,
+        branch_entries::{self, KnownEntry},
+        groups, history, outbox,
+    },
+};
+
+/// One DeMLS group within a transaction: what an operation may look at and change.
+pub(crate) struct BranchWork<'a> {
+    pub(super) base: Base,
+    pub(crate) fork: ForkRecord,
+    /// The commits that are known, by the state that each leads to.
+    pub(super) nodes: BTreeMap<StateId, KnownEntry>,
+    pub(super) states: BranchStates,
+    /// The state that was used last, open, and exactly as it is stored.
+    last: Cell<Option<(StateId, DemlsGroup)>>,
+    outbox_before: Vec<OutboxItem>,
+    record_before: Option<GroupRecord>,
+    pub(super) db: &'a Connection,
+    pub(super) crypto: &'a RustCrypto,
+}
+
+/// What is kept in memory of such a group between operations.
+pub(crate) struct OpenStates {
+    states: BranchStates,
+    nodes: BTreeMap<StateId, KnownEntry>,
+    id: StateId,
+    pub(crate) last: DemlsGroup,
+}
+
+impl Deref for BranchWork<'_> {
+    type Target = Base;
+
+    fn deref(&self) -> &Base {
+        &self.base
+    }
+}
+
+impl DerefMut for BranchWork<'_> {
+    fn deref_mut(&mut self) -> &mut Base {
+        &mut self.base
+    }
+}
+
+/// A group that this client has no state of. `old` is what it had before; messages and what waits to be sent are kept.
+pub(crate) fn begin<'a>(
+    db: &'a Connection,
+    crypto: &'a RustCrypto,
+    group: GroupId,
+    record: GroupRecord,
+    old: Option<BranchWork<'a>>,
+) -> Result<BranchWork<'a>, Error> {
+    let states = BranchStates::open(&SqliteRecords::new(db), mls_group_id(&group)).map_err(damaged)?;
+    let fork = ForkRecord::new(old.as_ref().map(|old| &old.fork));
+    let mut base = Base::begin(group, record, old.as_deref());
+    // After a Welcome from a branch the log is read from its beginning, so nothing is skipped.
+    if let Some(old) =
+        old.as_ref().filter(|old| base.record.seq > 0 && old.record.chain() != base.record.chain())
+    {
+        let (seq, rank) = (old.record.seq, Rank::after(old.record.last_number()));
+        let was_member = !matches!(old.record.status, Status::Left(_) | Status::Closed);
+        history::settle_unseen(db, &base.group, seq, rank, was_member)?;
+        base.abandon_provisional_names();
+    }
+    let (record_before, outbox_before) =
+        old.map(|old| (old.record_before, old.outbox_before)).unwrap_or_default();
+    let (nodes, last) = (BTreeMap::new(), Cell::default());
+    let mut work = BranchWork { base, fork, nodes, states, last, outbox_before, record_before, db, crypto };
+    work.forget_states()?;
+    Ok(work)
+}
+
+impl<'a> BranchWork<'a> {
+    /// Takes up a group from the store.
+    pub(crate) fn load(
+        db: &'a Connection,
+        crypto: &'a RustCrypto,
+        group: &GroupId,
+    ) -> Result<Option<Self>, Error> {
+        let Some(record) = groups::read_record(db, group)? else { return Ok(None) };
+        Self::resume(db, crypto, group, record, None).map(Some)
+    }
+
+    /// Takes up a group with the record as it is stored, and with what the last operation has left open.
+    pub(crate) fn resume(
+        db: &'a Connection,
+        crypto: &'a RustCrypto,
+        group: &GroupId,
+        record: GroupRecord,
+        open: Option<OpenStates>,
+    ) -> Result<Self, Error> {
+        let (states, nodes, last) = match open {
+            Some(OpenStates { states, nodes, id, last }) => (states, nodes, Some((id, last))),
+            None => {
+                let states =
+                    BranchStates::open(&SqliteRecords::new(db), mls_group_id(group)).map_err(damaged)?;
+                (states, branch_entries::commits(db, group)?, None)
+            }
+        };
+        let outbox = outbox::read(db, group)?;
+        Ok(BranchWork {
+            last: Cell::new(last),
+            fork: record.fork.clone().unwrap_or_default(),
+            nodes,
+            states,
+            outbox_before: outbox.clone(),
+            record_before: Some(record.clone()),
+            base: Base::new(group.clone(), record, outbox),
+            db,
+            crypto,
+        })
+    }
+
+    /// Writes what is not written yet. Also returns what the next operation can go on with.
+    pub(crate) fn save(mut self) -> Result<(Saved, Option<OpenStates>), Error> {
+        if self.record.status == Status::Active
+            && let Some(current) = self.fork.current()
+        {
+            self.record.proposals_pending = self.look_at(&current, MlsGroup::has_pending_proposals)?;
+        }
+        self.queue_resend()?;
+        self.record.fork = Some(self.fork.clone());
+        let changed = self.record_before.as_ref() != Some(&self.record);
+        if changed {
+            groups::write_record(self.db, &self.group, &self.record)?;
+        }
+        outbox::write(self.db, &self.group, &self.outbox_before, &self.outbox)?;
+        let changed = changed || self.outbox != self.outbox_before;
+        let (states, nodes) = (self.states, self.nodes);
+        let open = self.last.into_inner().map(|(id, last)| OpenStates { states, nodes, id, last });
+        Ok((self.base.into_saved(self.db, changed)?, open))
+    }
+
+    /// Opens a state that is held. What is done to it is forgotten unless it is stored.
+    pub(super) fn open(&self, state: &StateId) -> Result<DemlsGroup, Error> {
+        match self.last.take() {
+            Some((id, last)) if id == *state => Ok(last),
+            other => {
+                self.last.set(other);
+                Ok(DemlsGroup::open(self.read(state)?)?)
+            }
+        }
+    }
+
+    /// A look at a state that is held. It stays open.
+    pub(super) fn look_at<T>(&self, state: &StateId, look: impl FnOnce(&MlsGroup) -> T) -> Result<T, Error> {
+        let opened = self.open(state)?;
+        let seen = look(opened.mls());
+        self.last.set(Some((*state, opened)));
+        Ok(seen)
+    }
+
+    pub(crate) fn look_if_held<T>(
+        &self,
+        state: &StateId,
+        look: impl FnOnce(&MlsGroup) -> T,
+    ) -> Result<Option<T>, Error> {
+        self.states.contains(state).then(|| self.look_at(state, look)).transpose()
+    }
+
+    pub(super) fn read(&self, state: &StateId) -> Result<EpochState, Error> {
+        self.states.read(&SqliteRecords::new(self.db), state).map_err(damaged)
+    }
+
+    /// Stores states: all of them belong together.
+    pub(super) fn store(&mut self, change: StateChange<'_>) -> Result<(), Error> {
+        self.last.take();
+        self.states.store(&mut SqliteRecords::new(self.db), change).map_err(damaged)
+    }
+
+    /// Stores one state again.
+    pub(super) fn store_again(&mut self, state: StateId, mut opened: DemlsGroup) -> Result<(), Error> {
+        self.store(StateChange::new().put(state, None, opened.state()?))?;
+        self.last.set(Some((state, opened)));
+        Ok(())
+    }
+
+    /// Deletes a state other than `needed` if no further one fits. It is taken from the middle: a site that was cut off has spoken in the
+    /// oldest states, and everybody else speaks in the newest.
+    pub(super) fn make_room(&mut self, needed: &StateId) -> Result<(), Error> {
+        if self.states.ids().count() < MAX_STATES_PER_GROUP {
+            return Ok(());
+        }
+        let pending = self.states.ids().filter(|state| self.states.is_pending(state));
+        let mut kept: BTreeSet<_> =
+            pending.flat_map(|state| [Some(state), self.states.parent(&state)]).flatten().collect();
+        kept.extend([*needed, self.record.state_id()].into_iter().chain(self.fork.current()));
+        let mut held: Vec<_> = self.states.ids().filter_map(|state| self.nodes.get(&state)).collect();
+        held.sort_by_key(|node| node.epoch);
+        held.drain(..held.len() / 2);
+        held.retain(|node| !kept.contains(&node.id.as_state()));
+        // The log may still go on through an undecided state.
+        let decided = held.iter().find(|node| node.verdict.is_some());
+        let Some(node) = decided.or(held.first()).map(|node| (*node).clone()) else { return Ok(()) };
+        self.store(StateChange::new().delete(node.id.as_state()))?;
+        // A processed commit without a state is one that removed this client.
+        self.put_node(KnownEntry { processed: false, ..node })
+    }
+
+    /// Keeps what an entry carries while the log does not have it, behind all that arrived before.
+    pub(super) fn keep_body(&mut self, id: &EntryId, body: &[u8]) -> Result<(), Error> {
+        self.fork.arrivals += 1;
+        Ok(branch_entries::keep_body(self.db, &self.group, id, body, self.fork.arrivals)?)
+    }
+
+    /// Keeps what is known of a commit or message.
+    pub(super) fn put_node(&mut self, node: KnownEntry) -> Result<(), Error> {
+        branch_entries::put(self.db, &self.group, &node)?;
+        if node.is_commit {
+            self.nodes.insert(node.id.as_state(), node);
+        }
+        Ok(())
+    }
+
+    pub(super) fn node(&self, id: &EntryId) -> Result<Option<KnownEntry>, Error> {
+        match self.nodes.get(&id.as_state()) {
+            Some(node) => Ok(Some(node.clone())),
+            None => Ok(branch_entries::find(self.db, &self.group, id)?),
+        }
+    }
+
+    /// Whether `ancestor` is `state` or comes before it, as far as commits are known.
+    pub(super) fn descends(&self, state: &StateId, ancestor: &StateId) -> bool {
+        self.line(state).any(|at| at == *ancestor)
+    }
+
+    /// The state and those it comes from, as far as commits are known.
+    pub(super) fn line(&self, state: &StateId) -> impl Iterator<Item = StateId> + '_ {
+        // Ids are hashes of their parents, so there is no way round in a circle.
+        std::iter::successors(Some(*state), |at| self.nodes.get(at).map(|node| node.parent))
+    }
+
+    /// The log says that the state, or one it comes from, has lost.
+    pub(super) fn is_dead(&self, state: &StateId) -> bool {
+        self.line(state)
+            .any(|at| self.nodes.get(&at).and_then(|node| node.verdict).is_some_and(|verdict| verdict.dead))
+    }
+
+    /// The state that an active member acts in; a typed error for everybody else.
+    pub(crate) fn active(&self) -> Result<StateId, Error> {
+        self.check_active()?;
+        self.fork.current().ok_or_else(lost)
+    }
+
+    /// This client stands in a state from now on (or nowhere), and tells who has come and gone by that.
+    pub(super) fn stand(&mut self, state: Option<StateId>) -> Result<(), Error> {
+        let (before, after) = (self.roster(self.fork.current())?, self.roster(state)?);
+        self.fork.set_current(state);
+        if let (Some(before), Some(after)) = (before, after) {
+            self.tell_members(&before, &after);
+        }
+        Ok(())
+    }
+
+    /// The members of a state, if it is held.
+    pub(crate) fn roster(&self, state: Option<StateId>) -> Result<Option<Roster>, Error> {
+        let held = state.filter(|state| self.states.contains(state));
+        held.map(|state| self.look_at(&state, Roster::of)).transpose()
+    }
+
+    pub(crate) fn use_public_handshakes(&mut self) -> Result<(), Error> {
+        let current = self.active()?;
+        let mut opened = self.open(&current)?;
+        opened.set_configuration(&join_config(Policy { past_epochs: 0, ..self.record.policy() }, false))?;
+        self.store_again(current, opened)
+    }
+
+    /// Membership is over: the secrets go.
+    pub(crate) fn forget_state(&mut self, status: Status) -> Result<(), Error> {
+        self.end(status);
+        self.fork.owed.clear();
+        self.forget_states()
+    }
+
+    /// Deletes all states, and what is known of the commits between them.
+    pub(super) fn forget_states(&mut self) -> Result<(), Error> {
+        let all: Vec<_> = self.states.ids().collect();
+        self.store(all.into_iter().fold(StateChange::new(), StateChange::delete))?;
+        branch_entries::forget_all(self.db, &self.group)?;
+        self.nodes.clear();
+        self.fork.set_current(None);
+        Ok(())
+    }
+
+    /// Those of these entries that were not taken in, so that what they carry is needed.
+    pub(crate) fn not_taken_in(&self, ids: &[EntryId]) -> Result<Vec<EntryId>, Error> {
+        let mut missing = Vec::new();
+        for id in ids {
+            if self.node(id)?.is_none_or(|node| !node.processed) {
+                missing.push(*id);
+            }
+        }
+        Ok(missing)
+    }
+
+    /// A look at the state that this client acts in.
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&MlsGroup) -> T) -> Result<T, Error> {
+        self.look_at(&self.active()?, look)
+    }
+
+    /// The group as a user sees it.
+    pub(crate) fn view(&self) -> Result<GroupView, Error> {
+        let current = self.fork.current().filter(|_| self.record.status != Status::Joining);
+        let of = |mls: &MlsGroup| GroupView { epoch: mls.epoch().as_u64(), ..self.base.view(Some(mls)) };
+        let view = current.map(|state| self.look_at(&state, of)).transpose()?;
+        Ok(GroupView {
+            state_id: current.unwrap_or(self.record.state_id()),
+            provisional: current.is_some_and(|state| state != self.record.state_id()),
+            retained_states: self.states.ids().count(),
+            repairing: !self.fork.owed.is_empty() || !Again::of(self.intents.rows()).is_empty(),
+            ..view.unwrap_or_else(|| self.base.view(None))
+        })
+    }
+}
+
+fn damaged(error: crate::demls::states::StoreError) -> Error {
+    DemlsError::from(error).into()
+}
