@@ -30,6 +30,7 @@ const LARGE: usize = CLIENT_MESSAGE_BYTES_MAX;
 /// The longest request message of each call, in bytes, and the quota that it is charged to.
 const CALLS: &[(&str, usize, Traffic)] = &[
     ("Gateway/NewGroupId", SMALL, Reads),
+    ("Gateway/GetTime", SMALL, Reads),
     ("Gateway/CreateGroup", LARGE, Writes),
     ("Gateway/BeginGroup", LARGE, Writes),
     ("Gateway/Submit", LARGE, Writes),

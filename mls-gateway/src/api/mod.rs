@@ -76,6 +76,14 @@ impl Gateway for Api {
         Ok(Response::new(pb::NewGroupIdResponse { group_id }))
     }
 
+    async fn get_time(
+        &self,
+        request: Request<pb::GetTimeRequest>,
+    ) -> Result<Response<pb::GetTimeResponse>, Status> {
+        self.client(&request)?;
+        Ok(Response::new(pb::GetTimeResponse { now_ms: self.clock.now_ms() }))
+    }
+
     async fn create_group(
         &self,
         request: Request<pb::CreateGroupRequest>,

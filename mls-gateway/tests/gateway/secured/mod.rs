@@ -153,6 +153,7 @@ async fn every_rpc_against_every_standing(kind: GroupKind, has_roles: bool) {
                 "Listen",
                 "ListGroups",
                 "NewGroupId",
+                "GetTime",
                 "ListDgroups",
                 "ClaimKeyPackage",
                 "ClaimKeyPackages",

@@ -284,6 +284,7 @@ impl Transport for FaultyTransport {
         call set_policy(pb::SetPolicyRequest) -> Accepted;
         call claim_key_package(pb::ClaimKeyPackageRequest) -> pb::ClaimKeyPackageResponse;
         call send_transient(pb::SendTransientRequest) -> pb::SendTransientResponse;
+        new_call get_time(pb::GetTimeRequest) -> pb::GetTimeResponse;
         new_call claim_key_packages(pb::ClaimKeyPackagesRequest) -> pb::ClaimKeyPackagesResponse;
     }
 
