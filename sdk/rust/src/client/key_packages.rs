@@ -256,10 +256,10 @@ impl Client {
     }
 }
 
-/// Nothing is left by which a client could be added.
+/// No usable KeyPackage of a client is left. Apps show this text to users, and also receive it as the stored reason
+/// of a failed change. It must not reveal whether the person is unknown or has blocked the caller.
 pub(super) fn no_key_package() -> Error {
-    let message = "that client has no KeyPackage left that the group can use; it must publish new ones, which it does at startup. At a \
-                   disconnected site they must outlast the site's lease, which may require upgrading that client";
+    let message = "there is no such person, or they cannot receive invitations now; check the name, or try again after they have been online";
     CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()
 }
 
