@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use futures::{FutureExt, TryFutureExt};
 use group_log::{
     GroupId,
     person::person_of,
@@ -22,7 +23,7 @@ use crate::{
     text::name,
 };
 
-const FIXED_MEMBERS: &str =
+pub(super) const FIXED_MEMBERS: &str =
     "keeps the members that it was created with (it can only get a successor, or be forgotten)";
 
 /// A handle of a group. Two handles of the same group of the same app are equal.
@@ -106,11 +107,11 @@ impl Group {
 
     /// Like [`invite`](Group::invite), but adds those who can be added. The error is about the first of the others.
     pub async fn invite_available(&self, people: &[impl AsRef<str>]) -> Result<(), Error> {
-        let people = self.invitees(people)?;
-        self.changing(self.app.client().invite(self.logged(FIXED_MEMBERS)?, &people)).await
+        let missing = self.invite_with_outcome(people, |_| {}).await?.missing;
+        missing.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    fn invitees(&self, people: &[impl AsRef<str>]) -> Result<Vec<crate::ClientId>, Error> {
+    pub(super) fn invitees(&self, people: &[impl AsRef<str>]) -> Result<Vec<crate::ClientId>, Error> {
         let (people, peer) = (client_ids(people)?, self.summary()?.peer);
         if peer.is_some_and(|(peer, _)| {
             people.iter().any(|id| person_of(id.as_bytes()) != peer && !self.app.is_own(id.as_bytes()))
@@ -125,23 +126,31 @@ impl Group {
 
     /// Removes people with all their devices, or single devices.
     pub async fn remove(&self, people: &[impl AsRef<str>]) -> Result<(), Error> {
-        let (people, client) = (&client_ids(people)?, self.app.client());
-        self.in_each_part(FIXED_MEMBERS, |id| async move { client.remove(&id, people).await.map(drop) }).await
+        self.remove_with_outcome(people).await.map(drop)
     }
 
     /// Replaces this client's keys, which heals the group if they were stolen.
     pub async fn update(&self) -> Result<(), Error> {
-        match &self.id {
-            AnyGroupId::Logged(id) => self.changing(self.app.client().update(id)).await,
-            AnyGroupId::Dimls(id) => {
-                Ok(self.app.dgroups().update(id).inspect(|()| self.app.announce_state(&self.id))?)
-            }
-        }
+        self.update_with_outcome().await.map(drop)
     }
 
     /// Gives the group a name that all members share, and no server can read.
     pub async fn rename(&self, name: &str) -> Result<(), Error> {
         self.changing(self.app.client().rename(self.logged("has no name")?, name)).await
+    }
+
+    /// The name that only this device has for the group.
+    pub fn local_name(&self) -> Result<Option<String>, Error> {
+        Ok(self.app.client().group_name(&self.name_key()?)?)
+    }
+
+    /// Sets or removes that name.
+    pub fn set_local_name(&self, name: Option<&str>) -> Result<(), Error> {
+        Ok(self.app.client().name_group(&self.name_key()?, name)?)
+    }
+
+    fn name_key(&self) -> Result<GroupId, Error> {
+        GroupId::new(self.id.as_bytes().to_vec()).map_err(Error::malformed)
     }
 
     /// Sets the permissions of members who are not admins. A group without roles gets this person as its admin.
@@ -210,6 +219,29 @@ impl Group {
             part.touch();
         }
         Ok(())
+    }
+
+    /// Deletes this very group and its messages from this device, even if this client is a member. The other
+    /// members are not notified.
+    pub async fn abandon(&self) -> Result<(), Error> {
+        match &self.id {
+            AnyGroupId::Logged(id) if self.is_held() => Ok(self.app.client().abandon_group(id)?),
+            _ => self.forget().await,
+        }
+    }
+
+    /// The reason why this client cannot follow the group now: `STUCK`, or `NOT_FOLLOWED` in a DiMLS group.
+    pub fn problem(&self) -> Result<Option<Error>, Error> {
+        Ok(match &self.id {
+            AnyGroupId::Logged(id) => match self.app.client().record(id)?.status {
+                Status::Stuck { seq, reason } => Some(crate::Error::Stuck { seq, reason }.into()),
+                _ => None,
+            },
+            AnyGroupId::Dimls(id) => {
+                let problem = self.app.dgroups().problem(id)?.borrow().clone();
+                problem.map(|problem| Error::new(ErrorReason::NotFollowed, problem))
+            }
+        })
     }
 
     /// Joins by an external commit, without an invitation. That also brings back a member who cannot follow the log any more. It fails with
@@ -338,21 +370,38 @@ impl Group {
     }
 
     /// A call that fails may have been stored, and so have changed the state too.
-    async fn changing<T>(&self, call: impl Future<Output = Result<T, crate::Error>>) -> Result<(), Error> {
-        let done = call.await;
-        self.app.announce_state(&self.id);
-        Ok(done.map(drop)?)
+    pub(super) fn changed_by<T>(
+        &self,
+        call: impl Future<Output = Result<T, crate::Error>>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        // The client's futures are large, and every `async fn` that takes one as an argument doubles its size.
+        Box::pin(call).map(|done| {
+            self.app.announce_state(&self.id);
+            Ok(done?)
+        })
+    }
+
+    fn changing<T>(
+        &self,
+        call: impl Future<Output = Result<T, crate::Error>>,
+    ) -> impl Future<Output = Result<(), Error>> {
+        self.changed_by(call).map_ok(drop)
     }
 
     /// Makes a change in all groups of a direct conversation, or the other person would keep reading in one of them. The calls run together,
     /// so that all are stored even if the gateway is unreachable.
-    async fn in_each_part<F>(&self, lacks: &str, call: impl Fn(GroupId) -> F) -> Result<(), Error>
+    pub(super) async fn in_each_part<T, C, F>(
+        &self,
+        lacks: &str,
+        call: impl Fn(GroupId) -> F,
+    ) -> Result<C, Error>
     where
-        F: Future<Output = Result<(), crate::Error>>,
+        C: FromIterator<T>,
+        F: Future<Output = Result<T, crate::Error>>,
     {
         let (parts, mut calls) = (self.open_parts()?, Vec::new());
         for part in &parts {
-            calls.push(part.changing(call(part.logged(lacks)?.clone())));
+            calls.push(part.changed_by(call(part.logged(lacks)?.clone())));
         }
         futures::future::join_all(calls).await.into_iter().collect()
     }

@@ -29,11 +29,13 @@ mod connect;
 mod conversations;
 mod error;
 mod events;
+mod foreground;
 mod group;
 #[cfg(not(target_family = "wasm"))]
 mod http_store;
 mod mapping;
 mod messages;
+mod outcomes;
 mod posts;
 #[cfg(test)]
 mod references;
@@ -69,6 +71,7 @@ pub use self::{
     error::Error,
     events::{Event, Events},
     group::Group,
+    outcomes::{InviteOutcome, Outcome},
     posts::Post,
     shared::*,
     timeline::Page,
@@ -331,7 +334,7 @@ impl App {
     /// Processes the waiting invitations and reads all groups to their end, as an app does after a push notification. A group that fails does
     /// not hold up the others.
     pub async fn sync(&self) -> Result<(), Error> {
-        self.client().join_waiting(WELCOME_WAIT).await?;
+        self.receive_invitations(WELCOME_WAIT).await?;
         let logged = self.client().group_ids()?.into_iter().map(AnyGroupId::Logged);
         let groups = logged.chain(self.dgroups().ids().into_iter().map(AnyGroupId::Dimls));
         // Each is tried once before any is retried, or groups of an unreachable region would take all turns.
@@ -396,7 +399,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn client_id(name: &str) -> Result<ClientId, Error> {
-    crate::text::parse_name(name).map_err(Error::malformed)
+    crate::text::parse_name(name).map_err(|error| {
+        Error::malformed(match error.got {
+            0 => "the name is empty; enter a person's name",
+            _ => "nobody has such a long name; check the name",
+        })
+    })
 }
 
 fn client_ids(names: &[impl AsRef<str>]) -> Result<Vec<ClientId>, Error> {

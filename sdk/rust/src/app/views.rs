@@ -132,6 +132,13 @@ impl From<WaitingChange> for QueuedChange {
     }
 }
 
+impl std::fmt::Display for QueuedChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.kind)?;
+        if self.subject.is_empty() { Ok(()) } else { write!(f, " {}", self.subject) }
+    }
+}
+
 impl From<&Status> for GroupStatus {
     fn from(status: &Status) -> Self {
         match status {

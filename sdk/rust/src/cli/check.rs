@@ -1,4 +1,4 @@
-//! Looks whether a gateway and its cluster do what they promise: `mls-client check`.
+//! `check`: tests a gateway and its cluster. It inspects the protocol, so it uses the client below the app layer.
 
 use std::path::Path;
 
@@ -8,18 +8,16 @@ use concordat_proto::{
     log::v1::{Entry, content},
 };
 use mls_client::{
-    Committed, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, NewGroup, Store, transport::Transport,
+    Committed, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, NewGroup, Store, text::parse_name,
+    transport::Transport,
 };
 
-use super::{
-    args::Args,
-    session::{Session, client_ids},
-};
+use super::{args::Args, session::Session};
 
 /// Makes a group that nobody else is in, submits a commit, submits the same bytes again, reads the commit back, and closes the group.
 /// Needs no state file.
 pub(super) async fn check(args: &Args, name: &str) -> anyhow::Result<()> {
-    let id = client_ids(&[name.to_owned()])?.remove(0);
+    let id = parse_name(name).with_context(|| format!("`{name}` is no name"))?;
     let mut store = Store::in_memory()?;
     let identity = Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
     let session = Session::over(args, Path::new(""), store)?;
@@ -27,9 +25,10 @@ pub(super) async fn check(args: &Args, name: &str) -> anyhow::Result<()> {
     let transport = GrpcTransport::secured(&args.gateway, &id, &args.security()?)?;
     transport.set_device(identity.device_proof());
 
-    let group = session.client.create_group(NewGroup::default()).await.context("creating a group")?;
+    let client = session.app.client();
+    let group = client.create_group(NewGroup::default()).await.context("creating a group")?;
     let Committed::Accepted { seq, epoch, .. } =
-        session.client.update(&group).await.context("submitting a commit")?
+        client.update(&group).await.context("submitting a commit")?
     else {
         bail!("expected the commit to be accepted, but there was nothing to commit");
     };
@@ -51,7 +50,7 @@ pub(super) async fn check(args: &Args, name: &str) -> anyhow::Result<()> {
         accepted.seq
     );
     session.screen.say(format_args!("submitted again: entry {seq} again"));
-    session.client.close_group(&group).await.context("closing the group")?;
+    client.close_group(&group).await.context("closing the group")?;
     Ok(())
 }
 

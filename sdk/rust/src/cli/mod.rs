@@ -1,4 +1,4 @@
-//! Commands for a person.
+//! The command line, on the app layer. Only `status` and `check` inspect the protocol, and use the client below it.
 
 mod args;
 mod check;
@@ -12,6 +12,7 @@ mod roles;
 mod screen;
 mod session;
 mod show;
+mod status;
 mod timeline;
 mod verify;
 mod watch;
@@ -21,6 +22,7 @@ use std::{fs::File, io::Read, path::Path, time::Duration};
 use anyhow::Context;
 use mls_client::{
     DEFAULT_CIPHERSUITE, Error, Identity, Store,
+    app::GroupKind,
     limits::STATE_FILE_WAIT,
     store::{KeyError, StoreError},
 };
@@ -38,9 +40,9 @@ use self::{
 /// Pause before the state file is tried again.
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// Does what was asked for.
+/// Runs a command, or hands it to the process that has the state file open.
 pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
-    // What keeps a command from its gateway is in its own words.
+    // Commands report connection failures themselves.
     telemetry::init(false, "warn,service_kit::channel=error")?;
     if let Command::Check { name } = &args.command {
         return check::check(&args, name).await;
@@ -82,13 +84,13 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// Whether SQLite alone can read the file. Not for a process that has it open, which would lose its lock.
+/// Whether the state file is unencrypted. A process that has it open must not call this, or it loses its lock.
 fn is_plain(state: &Path) -> bool {
     let mut begin = [0; 6];
     File::open(state).and_then(|mut file| file.read_exact(&mut begin)).is_ok() && begin == *b"SQLite"
 }
 
-/// Opens the state file. Only whoever makes an identity makes a file for it.
+/// Opens the state file. Only `identity NAME` creates one.
 fn open(state: &Path, key: Option<&[u8; 32]>, args: &Args) -> Result<Store, Error> {
     let new = match &args.command {
         Command::Identity { name: Some(name), device } => Some(own_id(name, device.as_deref())?),
@@ -108,9 +110,19 @@ fn open(state: &Path, key: Option<&[u8; 32]>, args: &Args) -> Result<Store, Erro
     Ok(store)
 }
 
-/// Does a command, typed here or handed over by another process.
+/// Runs a command of this process or of another one, and then prints the new notices.
 async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
-    let done = match command {
+    // Unboxed, the future overflows the stack of a worker thread in a debug build.
+    let done = Box::pin(dispatch(command, session)).await;
+    if done.is_ok() && command.concerns_other_devices() {
+        people::tell_other_devices(session).await;
+    }
+    // After a failure too, because a notice may explain it.
+    session.reporting(async { done }).await.map_err(advised)
+}
+
+async fn dispatch(command: &Command, session: &Session) -> anyhow::Result<()> {
+    match command {
         Command::Identity { name, device } => {
             commands::identity(session, name.as_deref(), device.as_deref()).await
         }
@@ -127,17 +139,18 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
             )
         }
         Command::Create { kind, name, region, retention, .. } => {
-            commands::create(session, *kind, name.as_deref(), region.as_deref(), retention.policy(*kind)?)
-                .await
+            let policy = retention.policy(*kind)?;
+            let kind = if *kind == KindArg::Demls { GroupKind::Demls } else { GroupKind::Mls };
+            commands::create(session, kind, name.as_deref(), region.as_deref(), policy).await
         }
         Command::Dgroup { id, command } => {
             let group = || session.dgroup(id.as_deref());
             match command {
                 DgroupCommand::Join => dimls::join(session).await.map(drop),
-                DgroupCommand::Send { text } => dimls::send(session, &group()?, text).await,
-                DgroupCommand::Status => dimls::status(session, &group()?).await,
+                DgroupCommand::Send { text } => messages::send(session, &group()?, text, false).await,
+                DgroupCommand::Status => status::dgroup(session, &group()?).await,
                 DgroupCommand::Delete => dimls::delete(session, &group()?).await,
-                DgroupCommand::Watch { shown } => dimls::watch(session, &group()?, *shown).await,
+                DgroupCommand::Watch { shown } => watch::watch(session, &group()?, *shown).await,
             }
         }
         Command::Invite { clients, group } => commands::invite(session, clients, group).await,
@@ -151,7 +164,9 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Send { text, group, quiet, queue: true, .. } => {
             messages::queue(session, text, *quiet, group).await
         }
-        Command::Send { text, group, quiet, .. } => commands::send(session, text, *quiet, group).await,
+        Command::Send { text, group, quiet, .. } => {
+            messages::send(session, &session.group(group).await?, text, *quiet).await
+        }
         Command::History { before, count, group } => messages::history(session, *before, *count, group).await,
         Command::Timeline(command) => timeline::perform(command, session).await,
         Command::Waiting { group } => messages::waiting(session, group).await,
@@ -170,9 +185,11 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::SignOut { yes } => people::sign_out(session, *yes).await,
         Command::Lost { dismiss } => people::lost(session, *dismiss).await,
         Command::DeleteAccount { yes } => people::delete_account(session, *yes).await,
-        Command::Watch { group, shown, .. } => watch::watch(session, group, *shown).await,
+        Command::Watch { group, shown, .. } => {
+            watch::watch(session, &session.group(group).await?, *shown).await
+        }
         Command::Check { .. } => anyhow::bail!("`check` needs no state file"),
-        Command::Status => commands::status(session).await,
+        Command::Status => status::status(session).await,
         Command::Name { name, group } => groups::name(session, name.as_deref(), group).await,
         Command::Forget { group, anyway } => groups::forget(session, group, *anyway).await,
         Command::Delete { group, yes } => groups::delete(session, group, *yes).await,
@@ -183,11 +200,5 @@ async fn perform(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Remove { clients, group } => commands::remove(session, clients, group).await,
         Command::Leave { group } => commands::leave(session, group).await,
         Command::Rejoin { group } => commands::rejoin(session, group).await,
-    };
-    if done.is_ok() && command.concerns_other_devices() {
-        people::tell_other_devices(session).await;
     }
-    // After a failure, too: they may be its reason.
-    let shown = session.show_new_notices();
-    done.map_err(advised).and(shown)
 }

@@ -1,22 +1,26 @@
-//! Who may do what in a group, and what all its members call it.
+//! A group's roles and its shared name.
 
-use mls_client::{GroupId, Right, Rights, Role, Roles};
+use anyhow::ensure;
+use mls_client::{
+    Right, Rights, Role,
+    app::{Group, GroupRoles},
+};
 
 use super::{
     args::{GroupArg, PresetArg, RightArg, RoleArg},
     screen::Screen,
-    session::{Session, client_ids},
+    session::{Session, has_ended},
     show,
 };
 
-/// Shows the roles, after saying what members may do.
+/// Sets the permissions of members if any are given, and shows the roles.
 pub(super) async fn roles(
     session: &Session,
     preset: Option<PresetArg>,
     rights: &[RightArg],
     group: &GroupArg,
 ) -> anyhow::Result<()> {
-    let group = session.with_log(group.id.as_deref(), "give roles in").await?;
+    let group = session.with_log(group, "give roles in").await?;
     let right = |right: &RightArg| match right {
         RightArg::Add => Right::Add,
         RightArg::Remove => Right::Remove,
@@ -30,13 +34,8 @@ pub(super) async fn roles(
         None => (!rights.is_empty()).then(|| rights.iter().map(right).collect()),
     };
     match rights {
-        Some(rights) => {
-            session.change(Some(&group), session.client.set_member_rights(&group, rights)).await?
-        }
-        None => {
-            session.reach_for(&group).await?;
-            session.client.sync(&group).await?;
-        }
+        Some(rights) => session.change(Some(&group), group.set_rights(rights)).await?,
+        None => session.sync(&group).await?,
     }
     report(session, &group)
 }
@@ -48,27 +47,28 @@ pub(super) async fn role(
     role: RoleArg,
     group: &GroupArg,
 ) -> anyhow::Result<()> {
-    let person = client_ids(&[name.to_owned()])?.remove(0);
-    let group = session.with_log(group.id.as_deref(), "give roles in").await?;
+    let group = session.with_log(group, "give roles in").await?;
     let role = match role {
         RoleArg::Admin => Role::Admin,
         RoleArg::Member => Role::Member,
         RoleArg::Banned => Role::Banned,
     };
-    session.change(Some(&group), session.client.set_role(&group, &person, role)).await?;
+    session.change(Some(&group), group.set_role(name, role)).await?;
     report(session, &group)
 }
 
 /// Gives a group the name that all members see.
 pub(super) async fn rename(session: &Session, name: &[String], group: &GroupArg) -> anyhow::Result<()> {
-    let (group, name) = (session.with_log(group.id.as_deref(), "rename").await?, name.join(" "));
-    session.change(Some(&group), session.client.rename(&group, &name)).await?;
+    let (group, name) = (session.with_log(group, "rename").await?, name.join(" "));
+    session.change(Some(&group), group.rename(&name)).await?;
     session.screen.say(format_args!("All members see the name {name:?}."));
     Ok(())
 }
 
-fn report(session: &Session, group: &GroupId) -> anyhow::Result<()> {
-    match session.client.roles(group)? {
+fn report(session: &Session, group: &Group) -> anyhow::Result<()> {
+    let state = group.state()?;
+    ensure!(!has_ended(state.status), "this client is not a member of the group; see `status`");
+    match state.roles {
         Some(roles) => list(&session.screen, &roles),
         None => {
             session.screen.say("The group has no roles: every member may do everything.");
@@ -78,15 +78,13 @@ fn report(session: &Session, group: &GroupId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// As lines of `status`.
-pub(super) fn list(screen: &Screen, roles: &Roles) {
-    for (role, title) in [(Role::Admin, "admins"), (Role::Banned, "banned")] {
-        let holders: Vec<_> = roles.holders(role).map(<[u8]>::to_vec).collect();
+/// Prints the roles in the layout of `status`.
+pub(super) fn list(screen: &Screen, roles: &GroupRoles) {
+    for (title, holders) in [("admins", &roles.admins), ("banned", &roles.banned)] {
         if !holders.is_empty() {
-            screen.say(format_args!("  {title}    {}", show::names(&holders)));
+            screen.say(format_args!("  {title}    {}", show::people(holders)));
         }
     }
-    let rights: Vec<_> = roles.member_rights.iter().map(Right::name).collect();
-    let rights = if rights.is_empty() { "none".into() } else { rights.join(", ") };
+    let rights = if roles.member_rights.is_empty() { "none".into() } else { roles.member_rights.join(", ") };
     screen.say(format_args!("  rights    of other members: {rights}"));
 }

@@ -1,6 +1,4 @@
-//! One client for the time of a command, or of several that were handed over.
-//!
-//! Whose token or certificate is shown: somebody else's is named here, where it can be said better than by a gateway that takes it for true.
+//! The app that a process has opened, for its own command and for those that other processes hand over.
 
 use std::{
     fs,
@@ -9,15 +7,19 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use concordat_proto::{gateway::v1::OfferBranchEntriesRequest, log::v1::Reason};
+use bytes::Bytes;
+use concordat_proto::{
+    gateway::v1::{GetHeadRequest, OfferBranchEntriesRequest},
+    log::v1::Reason,
+};
 use futures::{FutureExt, future::join_all};
 use mls_client::{
-    AnyGroupId, CallError, Client, ClientId, Error, GroupId, GroupKind, GroupView, GrpcTransport, Identity,
-    Options, Randomness, Security, Status, Store, SystemClock,
-    app::{App, Invitations, Settings},
-    dimls::{DgroupId, Records, remote::Remote},
+    AnyGroupId, CallError, Client, ClientId, Error, GrpcTransport, Identity, Options, Randomness, Security,
+    Store, SystemClock,
+    app::{self, App, ErrorReason, Group, GroupKind, GroupStatus, Invitations, Settings},
+    dimls::remote::Remote,
     transport::{Call, Transport},
 };
 use serde_json::{Map, Value};
@@ -32,43 +34,40 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use super::{args::Args, screen::Screen, show};
+use super::{
+    args::{Args, GroupArg},
+    screen::Screen,
+    show,
+};
 
-/// How long a command goes on trying to reach a gateway that it has reached before.
+/// How long a command retries a gateway that it has reached before.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// For how long a gateway that refuses connections is tried at first: it may be starting.
+/// How long a gateway that refuses connections is retried at first, because it may be starting.
 const STARTING: Duration = Duration::from_millis(1000);
-/// After which silence a person is told.
+/// How long the gateway may be silent before the user gets a warning.
 const SILENCE: Duration = Duration::from_millis(1700);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Lines that somebody types.
+/// The lines of standard input.
 pub(super) type Typed = Arc<Mutex<mpsc::Receiver<String>>>;
 
-/// A client that is open. Clones share it.
+/// An open app, and the terminal of one command. Clones share the app.
 #[derive(Clone)]
 pub(super) struct Session {
     pub(super) app: App,
-    /// The layer below `app`. Most commands report details of the protocol, which only this has.
-    pub(super) client: Client,
     pub(super) gateway: String,
     pub(super) state: PathBuf,
     pub(super) screen: Screen,
     /// For `--talk`.
     pub(super) typed: Option<Typed>,
-    /// This process has done its own command, and others have to go on by themselves.
+    /// Cancelled when this process has finished its own command. Other processes then continue by themselves.
     pub(super) ends: CancellationToken,
     transport: Arc<GrpcTransport>,
 }
 
-/// The id under which a group of any kind has its local name.
-pub(super) fn local_id(group: &AnyGroupId) -> anyhow::Result<GroupId> {
-    Ok(GroupId::new(group.as_bytes().to_vec())?)
-}
-
 impl Session {
-    /// The client in an open store.
+    /// Opens the app in a store that has an identity.
     pub(super) fn over(args: &Args, state: &Path, store: Store) -> anyhow::Result<Session> {
         let identity = Identity::load(&store)?.ok_or(Error::NoIdentity)?;
         let security = args.security()?;
@@ -82,8 +81,7 @@ impl Session {
         let mut settings = Settings::default();
         settings.invitations = Invitations::List;
         Ok(Session {
-            app: App::new(client.clone(), Remote::new(&args.gateway, client.id(), &security)?, settings)?,
-            client,
+            app: App::new(client, Remote::new(&args.gateway, identity.client_id(), &security)?, settings)?,
             gateway: args.gateway.clone(),
             state: state.to_owned(),
             screen: Screen::Own,
@@ -93,28 +91,28 @@ impl Session {
         })
     }
 
-    /// This session's client, for another command.
+    /// The same app, with the terminal of another command.
     pub(super) fn at(self, screen: Screen, typed: Option<Typed>) -> Session {
         Session { screen, typed, ..self }
     }
 
     /// This client's name.
     pub(super) fn name(&self) -> String {
-        show::name(self.client.id().as_bytes())
+        show::person(&self.app.id())
     }
 
-    /// Makes sure that there is a gateway, so that a wrong address or certificate is named at once instead of being tried for long. One that
-    /// is silent may be far away, and is waited for.
+    /// Probes the gateway, so that a wrong address or certificate is reported at once and not after all retries. A
+    /// silent gateway may be far away, and counts as reachable.
     pub(super) async fn reach(&self) -> Result<(), CallError> {
         self.reach_by(|| self.transport.key_package_status()).await
     }
 
-    /// [`reach`](Session::reach) for talking in a group. For a DeMLS group it asks nothing that needs the nodes, which may be cut off.
-    pub(super) async fn reach_for(&self, group: &GroupId) -> Result<(), CallError> {
-        if !self.may_branch(group) {
+    /// Like [`reach`](Session::reach). For a DeMLS group, the probe does not need the nodes, which may be cut off.
+    pub(super) async fn reach_for(&self, group: &Group) -> Result<(), CallError> {
+        if !may_branch(group) {
             return self.reach().await;
         }
-        let request = OfferBranchEntriesRequest { group_id: group.to_bytes(), entry_ids: Vec::new() };
+        let request = OfferBranchEntriesRequest { group_id: id_of(group), entry_ids: Vec::new() };
         match self.reach_by(|| self.transport.offer_branch_entries(request.clone())).await {
             // This client was removed, which it reads in the log next.
             Err(error) if error.reason == Some(Reason::PermissionDenied) => Ok(()),
@@ -122,35 +120,51 @@ impl Session {
         }
     }
 
-    /// Makes a call that stores its change first. If there is no gateway, it says so at once, and the change stays stored.
+    /// Reads a group to its end.
+    pub(super) async fn sync(&self, group: &Group) -> anyhow::Result<()> {
+        self.reach_for(group).await?;
+        Ok(group.sync().await?)
+    }
+
+    /// Like [`sync`](Session::sync), for a command that also works offline.
+    pub(super) async fn refresh(&self, group: &Group) {
+        if let Err(error) = self.sync(group).await {
+            self.screen.note(format_args!("The group may be out of date: {}", advised(error)));
+        }
+    }
+
+    /// Sends a group's outbox.
+    pub(super) async fn deliver(&self, group: &Group) -> anyhow::Result<()> {
+        self.reach_for(group).await.context(unsent(group))?;
+        group.deliver().await.context(unsent(group))
+    }
+
+    /// Makes a call that stores its change first. Fails at once if there is no gateway, and the change stays stored.
     pub(super) async fn change<T>(
         &self,
-        group: Option<&GroupId>,
-        call: impl Future<Output = Result<T, Error>>,
+        group: Option<&Group>,
+        call: impl Future<Output = Result<T, app::Error>>,
     ) -> anyhow::Result<T> {
-        let known = self.client.waiting_changes()?;
-        let unreachable = async {
-            let reached = match group {
+        let known = self.app.waiting_changes()?;
+        let reached = async {
+            match group {
                 Some(group) => self.reach_for(group).await,
                 None => self.reach().await,
-            };
-            match reached {
-                Err(error) => Error::from(error),
-                Ok(()) => std::future::pending().await,
             }
         };
-        let error = tokio::select! {
+        let error: anyhow::Error = tokio::select! {
             // The call stores its change before it first waits.
             biased;
             done = call => match done {
                 Ok(done) => return Ok(done),
-                Err(error) => error,
+                Err(error) => error.into(),
             },
-            error = unreachable => error,
+            Err(error) = reached => error.into(),
         };
-        let waiting = self.client.waiting_changes()?;
-        if let Some(stored) =
-            waiting.iter().find(|new| known.iter().all(|old| (&old.group, old.id) != (&new.group, new.id)))
+        let waiting = self.app.waiting_changes()?;
+        if let Some(stored) = waiting
+            .iter()
+            .find(|new| known.iter().all(|old| (&old.group_id, old.id) != (&new.group_id, new.id)))
         {
             let flag = if group.is_none() { "--account " } else { "" };
             self.screen.note(format_args!(
@@ -158,11 +172,7 @@ impl Session {
                 stored.id
             ));
         }
-        Err(error.into())
-    }
-
-    pub(super) fn may_branch(&self, group: &GroupId) -> bool {
-        self.client.group(group).is_ok_and(|view| view.kind == GroupKind::Demls)
+        Err(error)
     }
 
     async fn reach_by<'a, T>(&'a self, ask: impl Fn() -> Call<'a, T>) -> Result<(), CallError> {
@@ -185,7 +195,7 @@ impl Session {
             Ok(reached) => reached,
             Err(_) => {
                 self.screen.note(format_args!(
-                    "{} does not answer yet: check the address, and what is on the way (firewalls). Trying on.",
+                    "{} does not answer yet: check the address, and what is on the way (firewalls). Retrying.",
                     self.gateway
                 ));
                 Ok(())
@@ -193,123 +203,113 @@ impl Session {
         }
     }
 
-    /// Whether the gateway says that it does not know a group: another cluster is behind it, or it was set up anew.
-    pub(super) async fn is_gone(&self, group: &GroupId) -> bool {
-        let request =
-            concordat_proto::gateway::v1::GetHeadRequest { group_id: group.to_bytes(), linearizable: true };
-        let head = self.transport.get_head(request).await;
-        head.is_err_and(|error| error.reason == Some(Reason::GroupNotFound))
+    /// Whether the gateway does not know a group, because it was reset or belongs to another cluster.
+    pub(super) async fn is_gone(&self, group: &Group) -> bool {
+        let head = self.transport.get_head(GetHeadRequest { group_id: id_of(group), linearizable: true });
+        head.await.is_err_and(|error| error.reason == Some(Reason::GroupNotFound))
     }
 
-    /// Whether the gateway says that it lacks a quorum to list this person's groups. A site that is cut off says so by itself, at once.
+    /// Whether the gateway reports that a group was deleted.
+    pub(super) async fn is_deleted(&self, group: &Group) -> bool {
+        let head = self.transport.get_head(GetHeadRequest { group_id: id_of(group), linearizable: false });
+        head.await.is_err_and(|error| error.is_deleted())
+    }
+
+    /// Whether listing this person's groups would wait for a quorum. At a site that is cut off, it fails at once.
     pub(super) async fn lacks_quorum_for_own_groups(&self) -> bool {
         let listed = self.transport.list_own_groups(Default::default()).await;
         listed.is_err_and(|error| error.lacks_quorum() && !error.is_cut_off())
     }
 
-    /// Whether the gateway says that a group was deleted.
-    pub(super) async fn is_deleted(&self, group: &GroupId) -> bool {
-        let request =
-            concordat_proto::gateway::v1::GetHeadRequest { group_id: group.to_bytes(), linearizable: false };
-        self.transport.get_head(request).await.is_err_and(|error| error.is_deleted())
-    }
-
-    /// Whether the gateway was set up anew since this client came to it: it does not know a group that this client is in.
-    pub(super) async fn is_anew(&self) -> anyhow::Result<bool> {
+    /// Whether the gateway was reset: it does not know a group that this client is in.
+    pub(super) async fn was_reset(&self) -> anyhow::Result<bool> {
         let current = self.current()?;
         Ok(join_all(current.iter().map(|group| self.is_gone(group))).await.contains(&true))
     }
 
-    /// Groups with a log that this client is in; if there is none, those that it is still creating.
-    fn current(&self) -> anyhow::Result<Vec<GroupId>> {
-        let groups = self.client.groups()?.into_iter();
-        let current = groups.filter(|g| !matches!(g.status, Status::Left(_) | Status::Closed));
-        let (creating, held): (Vec<_>, Vec<_>) =
-            current.partition(|g| g.status == Status::Joining && g.seq == 0);
-        Ok(if held.is_empty() { creating } else { held }.into_iter().map(|view| view.group).collect())
+    /// The MLS and DeMLS groups that this client is in, or else those that it is still creating.
+    fn current(&self) -> anyhow::Result<Vec<Group>> {
+        let (mut joined, mut creating) = (Vec::new(), Vec::new());
+        for group in self.app.groups()?.into_iter().filter(|group| !is_dimls(group)) {
+            let state = group.state()?;
+            match state.status {
+                GroupStatus::Joining if state.seq == 0 && state.inviter.is_none() => creating.push(group),
+                GroupStatus::Joining | GroupStatus::Member => joined.push(group),
+                _ => {}
+            }
+        }
+        Ok(if joined.is_empty() { creating } else { joined })
     }
 
-    /// The group that is meant: named, or the only one that this client is in.
-    pub(super) async fn group(&self, wanted: Option<&str>) -> anyhow::Result<AnyGroupId> {
-        if let Some(wanted) = wanted {
+    /// The DiMLS groups that this client is in.
+    pub(super) fn dgroups(&self) -> Vec<Group> {
+        self.app.dgroups().ids().into_iter().map(|id| self.app.handle(AnyGroupId::Dimls(id))).collect()
+    }
+
+    /// The group that `--group` selects, or else the only one that this client is in.
+    pub(super) async fn group(&self, wanted: &GroupArg) -> anyhow::Result<Group> {
+        if let Some(wanted) = &wanted.id {
             return self.named(wanted);
         }
         let mut current = self.current()?;
         if current.len() > 1 {
-            // Those of a cluster that is no more are not meant.
+            // Groups from before a reset of the gateway do not count, unless there are no others.
             let gone = join_all(current.iter().map(|group| self.is_gone(group))).await;
-            let mut known = gone.into_iter().map(|gone| !gone);
-            let left: Vec<_> = current.iter().filter(|_| known.next() == Some(true)).cloned().collect();
-            if !left.is_empty() {
-                current = left;
+            if gone.contains(&false) {
+                current =
+                    current.into_iter().zip(gone).filter(|(_, gone)| !gone).map(|(group, _)| group).collect();
             }
         }
-        let dgroups = Records::dgroups(&self.client)?;
-        match (&current[..], &dgroups[..]) {
-            ([one], []) => {
-                // Whoever was in another group may still mean that one, and anybody can invite this client.
-                let has_ended = |view: &GroupView| {
-                    matches!(view.status, Status::Left(_) | Status::Closed)
-                        && self.client.is_confirmed(&view.group).unwrap_or(true)
-                };
-                if !self.client.is_confirmed(one)? && self.client.groups()?.iter().any(has_ended) {
-                    let called = self.called(&AnyGroupId::Logged(one.clone()))?;
-                    bail!(
-                        "this client's only group is an invitation that you have not accepted; to use it, pass --group {called} (see `status`)"
-                    );
-                }
-                Ok(AnyGroupId::Logged(one.clone()))
-            }
-            ([], [one]) => Ok(AnyGroupId::Dimls(*one)),
-            ([], []) => bail!(
+        current.extend(self.dgroups());
+        match &current[..] {
+            [one] if !is_dimls(one) && one.state()?.is_unaccepted && self.has_former_group()? => bail!(
+                "this client's only group is an invitation that you have not accepted; to use it, pass --group {} (see `status`)",
+                show::called(one)
+            ),
+            [one] => Ok(one.clone()),
+            [] => bail!(
                 "this client is in no group; create one with `create`, or accept an invitation with `join`"
             ),
-            _ => {
-                let groups = current
-                    .into_iter()
-                    .map(AnyGroupId::Logged)
-                    .chain(dgroups.into_iter().map(AnyGroupId::Dimls));
-                let names = groups.map(|group| self.called(&group)).collect::<anyhow::Result<Vec<_>>>()?;
-                bail!(
-                    "this client is in {} groups; choose one with --group (see `status`): {}",
-                    names.len(),
-                    names.join(", ")
-                )
-            }
+            many => bail!(
+                "this client is in {} groups; choose one with --group (see `status`): {}",
+                many.len(),
+                Vec::from_iter(many.iter().map(show::called)).join(", ")
+            ),
         }
     }
 
-    /// A group by its name, its id or the beginning of that.
-    fn named(&self, wanted: &str) -> anyhow::Result<AnyGroupId> {
-        let logged = self.client.groups()?.into_iter().map(|view| AnyGroupId::Logged(view.group));
-        let dgroups = Records::dgroups(&self.client)?.into_iter().map(AnyGroupId::Dimls);
+    /// The user may still mean a group that has ended, and anybody can invite this client to a new one.
+    fn has_former_group(&self) -> anyhow::Result<bool> {
+        let states: Vec<_> = self.app.groups()?.iter().map(Group::state).collect::<Result<_, _>>()?;
+        Ok(states.iter().any(|state| has_ended(state.status) && !state.is_unaccepted))
+    }
+
+    /// Finds a group by its local name, its id or a prefix of its id.
+    fn named(&self, wanted: &str) -> anyhow::Result<Group> {
         let (mut matching, start) = (Vec::new(), wanted.to_lowercase());
-        for group in logged.chain(dgroups) {
-            let id = local_id(&group)?;
-            if self.client.group_name(&id)?.as_deref() == Some(wanted) {
+        for group in self.app.groups()? {
+            if group.local_name()?.as_deref() == Some(wanted) {
                 return Ok(group);
             }
-            if hex::encode(&id).starts_with(&start) {
+            if group.id().to_string().starts_with(&start) {
                 matching.push(group);
             }
         }
         match matching.len() {
             1 => Ok(matching.remove(0)),
-            0 => bail!("this client has no group {}; `status` lists its groups", wanted),
+            0 => bail!("this client has no group {wanted}; `status` lists its groups"),
             many => bail!("{many} groups begin with {start}; pass more digits"),
         }
     }
 
-    /// The DiMLS group that is meant.
-    pub(super) fn dgroup(&self, wanted: Option<&str>) -> anyhow::Result<DgroupId> {
+    /// The DiMLS group that `--id` selects, or else the only one.
+    pub(super) fn dgroup(&self, wanted: Option<&str>) -> anyhow::Result<Group> {
         if let Some(wanted) = wanted {
-            return match self.named(wanted) {
-                Ok(AnyGroupId::Dimls(id)) => Ok(id),
-                _ => bail!("this client has no such DiMLS group; join one with `dgroup join`"),
-            };
+            let named = self.named(wanted).ok().filter(is_dimls);
+            return named.context("this client has no such DiMLS group; join one with `dgroup join`");
         }
-        match &Records::dgroups(&self.client)?[..] {
-            [one] => Ok(*one),
+        match &self.dgroups()[..] {
+            [one] => Ok(one.clone()),
             [] => bail!("this client is in no DiMLS group; join one with `dgroup join`"),
             many => {
                 bail!("this client is in {} DiMLS groups; choose one with --id (see `status`)", many.len())
@@ -317,84 +317,78 @@ impl Session {
         }
     }
 
-    /// The group that is meant, if it has a log. What is done to it, `what`, has no meaning in DiMLS groups.
-    pub(super) async fn logged(&self, wanted: Option<&str>, what: &str) -> anyhow::Result<GroupId> {
-        match self.group(wanted).await? {
-            AnyGroupId::Logged(group) => Ok(group),
-            AnyGroupId::Dimls(_) => bail!(
-                "nobody can {what} a group of kind `dimls`: its members are fixed; create another with `create --kind dimls --with NAME`"
-            ),
-        }
+    /// Like [`group`](Session::group), for a command that DiMLS groups do not support.
+    pub(super) async fn with_log(&self, wanted: &GroupArg, action: &str) -> anyhow::Result<Group> {
+        let group = self.group(wanted).await?;
+        ensure!(
+            !is_dimls(&group),
+            "nobody can {action} a group of kind `dimls`: it has fixed members and no log; create another group, with other members or of the kind `mls` or `demls`"
+        );
+        Ok(group)
     }
 
-    /// The group that is meant, with or without a gateway. What is done to it, `what`, takes a log.
-    pub(super) async fn with_log(&self, wanted: Option<&str>, what: &str) -> anyhow::Result<GroupId> {
-        match self.group(wanted).await? {
-            AnyGroupId::Logged(group) => Ok(group),
-            AnyGroupId::Dimls(_) => {
-                bail!("nobody can {what} a group of kind `dimls`: that needs the kind `mls` or `demls`")
+    /// Gives a group a local name that selects no other group.
+    pub(super) fn give_name(&self, group: &Group, name: Option<&str>) -> anyhow::Result<()> {
+        ensure!(
+            !name.is_some_and(|name| self.named(name).is_ok_and(|other| other != *group)),
+            "another group has that name, or an id that begins with it; choose another name"
+        );
+        Ok(group.set_local_name(name)?)
+    }
+
+    /// Makes a call, and then prints the problems that it has met and the notices that no command has shown yet.
+    pub(super) fn reporting<T>(&self, call: impl Future<Output = T>) -> impl Future<Output = T> {
+        let mut events = self.app.events();
+        Box::pin(call).inspect(move |_| {
+            while let Some(event) = events.try_next() {
+                show::warning(&self.screen, &event);
             }
-        }
-    }
-
-    /// What a person calls a group: its name, or the beginning of its id.
-    pub(super) fn called(&self, group: &AnyGroupId) -> anyhow::Result<String> {
-        let id = local_id(group)?;
-        let short = || hex::encode(&id).chars().take(8).collect();
-        Ok(self.client.group_name(&id)?.unwrap_or_else(short))
-    }
-
-    /// Shows the notices and failed changes that no command has shown yet.
-    pub(super) fn show_new_notices(&self) -> anyhow::Result<()> {
-        for (group, notice) in self.client.take_new_notices()? {
-            self.screen.note(format_args!("* {notice} (group {})", self.called(&AnyGroupId::Logged(group))?));
-        }
-        for failed in self.client.take_failed_changes()? {
-            match &failed.change.group {
-                Some(group) => self.screen.note(format_args!(
-                    "* {failed} (group {})",
-                    self.called(&AnyGroupId::Logged(group.clone()))?
-                )),
-                None => self.screen.note(format_args!("* {failed}")),
-            }
-        }
-        Ok(())
-    }
-
-    /// Gives a group a name that no other group has.
-    pub(super) fn give_name(&self, group: &AnyGroupId, name: Option<&str>) -> anyhow::Result<()> {
-        if let Some(name) = name
-            && self.named(name).is_ok_and(|other| other != *group)
-        {
-            bail!("another group has that name, or an id that begins with it; choose another name");
-        }
-        Ok(self.client.name_group(&local_id(group)?, name)?)
+        })
     }
 }
 
-/// Whether a gateway has answered, though perhaps not what was hoped for.
+pub(super) fn is_dimls(group: &Group) -> bool {
+    matches!(group.id(), AnyGroupId::Dimls(_))
+}
+
+pub(super) fn may_branch(group: &Group) -> bool {
+    !is_dimls(group) && group.state().is_ok_and(|state| state.kind == GroupKind::Demls)
+}
+
+pub(super) fn has_ended(status: GroupStatus) -> bool {
+    !matches!(status, GroupStatus::Joining | GroupStatus::Member)
+}
+
+fn id_of(group: &Group) -> Bytes {
+    Bytes::copy_from_slice(group.id().as_bytes())
+}
+
+/// The context of an error after which the outbox is not empty.
+pub(super) fn unsent(group: &Group) -> &'static str {
+    match is_dimls(group) {
+        true => "not sent yet; the next command tries again",
+        false => "it stays in the outbox, and `flush` or `watch` sends it",
+    }
+}
+
+/// Whether the error comes from a gateway that accepts this client.
 fn is_answer(error: &CallError) -> bool {
     let refused = matches!(error.code, Code::Unauthenticated | Code::PermissionDenied);
     !refused && (error.reason.is_some() || error.retry_after.is_some() || !error.is_temporary())
 }
 
-/// Says what can be done, where the error itself cannot know.
+/// Adds the remedy in terms of this program's commands, which the app layer does not know.
 pub(super) fn advised(error: anyhow::Error) -> anyhow::Error {
-    let is_unknown =
-        |cause: &Error| matches!(cause, Error::Call(call) if call.reason == Some(Reason::GroupNotFound));
-    if error.downcast_ref::<Error>().is_some_and(is_unknown) {
-        return anyhow!(
+    match error.downcast_ref::<app::Error>().map(|error| error.reason) {
+        Some(ErrorReason::GroupNotFound) => anyhow!(
             "this gateway does not know the group: it was set up anew, or is another one ({error:#}). Start a group with `create`, and `forget` the old one"
-        );
+        ),
+        Some(ErrorReason::ForeignState) => anyhow!(
+            "the state that the gateway offers is not signed by any member that this client knows, so it may be forged. If all members have changed, run `forget --anyway` on the group and ask for an invitation"
+        ),
+        Some(ErrorReason::Unavailable) => anyhow!("{error:#}. The address is set with --gateway"),
+        _ => error,
     }
-    error
-}
-
-/// The client ids of people.
-pub(super) fn client_ids(names: &[String]) -> anyhow::Result<Vec<ClientId>> {
-    let id =
-        |name: &String| mls_client::text::parse_name(name).with_context(|| format!("`{name}` is no name"));
-    names.iter().map(id).collect()
 }
 
 /// The client id of a new identity.
@@ -404,7 +398,8 @@ pub(super) fn own_id(name: &str, device: Option<&str>) -> Result<ClientId, Error
     id.with_device(device).map_err(|error| Error::Invalid(error.to_string()))
 }
 
-/// Refuses what is for another person than that of `me`. What cannot be read is for the gateway to judge.
+/// Rejects another person's token or certificate. The gateway would accept it, and report confusing errors later.
+/// Credentials that cannot be parsed are left to the gateway.
 pub(super) fn check(security: &Security, me: &ClientId) -> anyhow::Result<()> {
     let me = me.person();
     let refuse = |what: &str, file: &std::path::Path, whose: &[u8]| {
@@ -434,7 +429,7 @@ pub(super) fn check(security: &Security, me: &ClientId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whom a token is for, as it says itself, unless it names `me`. Any claim may: the gateway's operator chooses which.
+/// The token's subject, unless a claim names `me`. The gateway's operator chooses which claim names the client.
 fn other_subject(token: &str, me: &[u8]) -> Option<String> {
     let claims = URL_SAFE_NO_PAD.decode(token.trim().split('.').nth(1)?).ok()?;
     let claims: Map<String, Value> = serde_json::from_slice(&claims).ok()?;

@@ -11,15 +11,13 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use mls_client::{
-    AnyGroupId,
     app::{AttachmentStore, Delivery, Group, GroupKind, Page, Post, TimelineItem},
-    limits::{MAX_ARCHIVE_BYTES, MAX_ATTACHMENT_BYTES, MAX_PAGE_ITEMS},
+    limits::{MAX_ARCHIVE_BYTES, MAX_ATTACHMENT_BYTES, MAX_PAGE_ITEMS, WELCOME_WAIT},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
     args::{Args, GroupArg},
-    dimls,
     session::Session,
     show,
 };
@@ -184,23 +182,23 @@ pub(super) async fn perform(command: &TimelineCommand, session: &Session) -> any
                     .push(store.open()?.upload(&data, &name, media_type(file), screen.transfer()).await?);
             }
             screen.say(group.post(post).await?);
-            deliver(session, &group).await?;
+            session.deliver(&group).await?;
         }
         TimelineCommand::React { message, emoji, undo, group } => {
             let group = refreshed(session, group).await?;
             let id = whole_id(&group, message)?;
             if *undo { group.unreact(&id, emoji).await } else { group.react(&id, emoji).await }?;
-            deliver(session, &group).await?;
+            session.deliver(&group).await?;
         }
         TimelineCommand::Edit { message, text, group } => {
             let group = refreshed(session, group).await?;
             group.edit(&whole_id(&group, message)?, &text.join(" ")).await?;
-            deliver(session, &group).await?;
+            session.deliver(&group).await?;
         }
         TimelineCommand::DeleteMessage { message, group } => {
             let group = refreshed(session, group).await?;
             group.delete_message(&whole_id(&group, message)?).await?;
-            deliver(session, &group).await?;
+            session.deliver(&group).await?;
         }
         TimelineCommand::Timeline { before, thread, count, group } => {
             let group = refreshed(session, group).await?;
@@ -222,7 +220,7 @@ pub(super) async fn perform(command: &TimelineCommand, session: &Session) -> any
             }
         }
         TimelineCommand::MarkRead { group } => {
-            app.handle(session.group(group.id.as_deref()).await?).mark_read(None)?;
+            session.group(group).await?.mark_read(None)?;
             if let Err(error) = app.exchange_read_positions().await {
                 screen.note(format_args!("Your other devices are updated later: {error}"));
             }
@@ -257,7 +255,7 @@ pub(super) async fn perform(command: &TimelineCommand, session: &Session) -> any
         }
         TimelineCommand::Direct { person, demls } => {
             session.reach().await?;
-            super::commands::join_waiting(session, mls_client::limits::WELCOME_WAIT).await?;
+            session.reporting(app.receive_invitations(WELCOME_WAIT)).await?;
             screen
                 .say(app.direct(person, if *demls { GroupKind::Demls } else { GroupKind::Mls }).await?.id());
         }
@@ -313,31 +311,11 @@ pub(super) fn describe(item: &TimelineItem) -> String {
     }
 }
 
-/// The group that is meant, read to its end if the gateway is reachable.
+/// The selected group, read to its end if the gateway is reachable.
 async fn refreshed(session: &Session, group: &GroupArg) -> anyhow::Result<Group> {
-    let group = session.app.handle(session.group(group.id.as_deref()).await?);
-    let read = async {
-        match group.id() {
-            AnyGroupId::Logged(id) => session.reach_for(id).await?,
-            AnyGroupId::Dimls(_) => session.reach().await?,
-        }
-        group.sync().await
-    };
-    if let Err(error) = read.await {
-        session.screen.note(format_args!("The group may be out of date: {error}"));
-    }
+    let group = session.group(group).await?;
+    session.refresh(&group).await;
     Ok(group)
-}
-
-async fn deliver(session: &Session, group: &Group) -> anyhow::Result<()> {
-    const LATER: &str = "it stays in the outbox, and `flush` or `watch` sends it";
-    match group.id() {
-        AnyGroupId::Dimls(id) => dimls::deliver(session, id).await,
-        AnyGroupId::Logged(id) => {
-            session.reach_for(id).await.context(LATER)?;
-            group.flush().await.context(LATER)
-        }
-    }
 }
 
 fn whole_ids(group: &Group, id: &Option<String>) -> anyhow::Result<Option<String>> {

@@ -1,4 +1,4 @@
-//! Following a group, and talking in it.
+//! `watch`: follows a group of any kind through the app's events, and sends the lines that the user types.
 
 use std::{
     io::{IsTerminal, stdin},
@@ -6,269 +6,251 @@ use std::{
     time::Duration,
 };
 
-use mls_client::{
-    AnyGroupId, Client, Event, EventKind, GroupId, LeftReason, Status, app,
-    content::{self, Content},
-};
+use anyhow::bail;
+use mls_client::app::{ErrorReason, Event, EventKind, Group, GroupStatus};
 use tokio::{
-    sync::{Notify, broadcast::error::RecvError},
+    sync::Notify,
     time::{Instant, sleep},
 };
 
 use super::{
-    args::GroupArg,
-    commands, dimls,
+    commands,
     handover::next_line,
     screen::{Screen, interrupted},
-    session::Session,
-    show,
+    session::{Session, has_ended, is_dimls},
+    show, timeline,
 };
 
-/// Messages shown at once.
+/// Messages that are loaded at a time.
 const PAGE: usize = 500;
-
-/// How often those are invited who were not there before.
-const AWAITED: Duration = Duration::from_secs(5);
-
-/// How long after one change of order the next is not mentioned: a backlog makes many.
+/// Pause between attempts to invite the awaited people, or to resync.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// A change of order is mentioned at most once in this time, because a backlog causes many.
 const REORDERED_QUIET: Duration = Duration::from_secs(60);
 
-fn show_notices_of(session: &Session, event: &Event) {
-    if !matches!(event.kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. }) {
-        show_notices(session);
-    }
-}
-
-/// Shows a group's messages after number `shown`, and those that come.
-pub(super) async fn watch(session: &Session, group: &GroupArg, shown: u64) -> anyhow::Result<()> {
-    let (client, screen) = (&session.client, &session.screen);
+/// Shows a group's messages after the number `shown`, and then new ones as they arrive.
+pub(super) async fn watch(session: &Session, group: &Group, shown: u64) -> anyhow::Result<()> {
+    let screen = &session.screen;
     if session.typed.is_some() && matches!(screen, Screen::Own) && stdin().is_terminal() {
         screen.note("Each line is sent. End with Ctrl-D.");
     }
-    let group = match session.group(group.id.as_deref()).await? {
-        AnyGroupId::Logged(group) => group,
-        AnyGroupId::Dimls(id) => return dimls::watch(session, &id, shown).await,
-    };
-    let (mut events, mut transients, mut notices) =
-        (client.events(), client.transients(), client.notice_count());
-    let (mut reorderings, mut reordered_at) = (client.reorderings(), None::<Instant>);
-    let mut revocation = client.revocation();
-    // The session may have learnt it for an earlier command.
-    revocation.mark_changed();
-    let handle = session.app.handle((&group).into());
-    let mut shown = show_messages(session, &handle, shown)?;
-    show_notices(session);
-    session.app.run();
-    let mut talking = pin!(talk(session, &group));
-    let mut inviting = pin!(invite_awaited(session, &group));
-    let (troubled, mut trouble) = (Notify::new(), None);
-    let mut given_up = pin!(until_given_up(client, &group, &troubled));
+    let (mut events, troubled) = (session.app.events(), Notify::new());
+    let mut watch = Watch { session, group, shown, trouble: None, troubled: &troubled, reordered_at: None };
+    watch.show_messages()?;
+    // An earlier command of this process may have had the event.
+    if let Some(problem) = group.problem()?.filter(|problem| problem.reason == ErrorReason::NotFollowed) {
+        bail!(problem.message);
+    }
+    let mut talking = pin!(talk(session, group));
+    let mut following = pin!(follow(session, group, &troubled));
     let mut interrupted = pin!(interrupted());
-    loop {
+    let mut done = loop {
         tokio::select! {
-            event = events.recv() => match event.inspect(|event| show_notices_of(session, event)) {
-                Ok(Event { group, kind: EventKind::WelcomeUnusable { reason } }) => {
-                    screen.note(show::unusable_invitation(&group, &reason));
-                }
-                Ok(event) if event.group == group => {
-                    match event.kind {
-                        EventKind::MessageSent { .. } => shown = show_messages(session, &handle, shown)?,
-                        EventKind::MessageReceived { body, sender, .. } => {
-                            show_change(session, &handle, &body, &sender);
-                            shown = show_messages(session, &handle, shown)?;
-                        }
-                        EventKind::Joined { .. } if trouble.take().is_some() => screen.note("* you are in the group again"),
-                        // The client may come back from these, and every attempt may report them again.
-                        kind @ (EventKind::Stuck { .. } | EventKind::LogRejected { .. } | EventKind::Left { reason: LeftReason::Removed { .. } }) => {
-                            if trouble.as_ref() != Some(&kind) {
-                                show_event(screen, &kind);
-                                troubled.notify_one();
-                                trouble = Some(kind);
-                            }
-                        }
-                        other => if show_event(screen, &other) { break },
-                    }
-                }
-                Ok(event) => if let EventKind::Joined { .. } = event.kind {
-                    screen.note(format_args!("* you were added to another group, {}", hex::encode(&event.group)));
-                    show_inviter(session, &event.group);
-                },
-                Err(RecvError::Lagged(_)) => shown = show_messages(session, &handle, shown)?,
-                Err(RecvError::Closed) => break,
+            event = events.next() => match event.map(|event| watch.handle(event)) {
+                Some(Ok(Next::Continue)) => {}
+                Some(Ok(Next::End)) | None => break Ok(()),
+                Some(Err(error)) => break Err(error),
             },
-            heard = transients.recv() => if let Ok(heard) = heard && heard.group == group {
-                let who = show::speaker(&heard.sender, client.id());
-                screen.note(format_args!("* in passing, {who}: {}", String::from_utf8_lossy(&heard.body)));
-            },
-            moved = reorderings.recv() => {
-                if moved.is_ok_and(|moved| moved.group == group) && reordered_at.is_none_or(|at| at.elapsed() > REORDERED_QUIET) {
-                    screen.note("* the log orders messages differently than they were shown here: see `history`");
-                    reordered_at = Some(Instant::now());
-                }
-            }
-            () = &mut given_up => {
-                if !matches!(client.group(&group)?.status, Status::Left(_)) {
-                    screen.note("* the group cannot be followed any further; try `rejoin`");
-                }
-                break;
-            }
-            Ok(()) = revocation.changed() => if let Some(refusal) = revocation.borrow().clone() {
-                return Err(mls_client::Error::from(refusal).into());
-            },
-            Ok(()) = notices.changed() => show_notices(session),
-            () = &mut talking => break,
-            () = &mut inviting => {}
-            () = session.ends.cancelled() => break,
-            () = &mut interrupted, if matches!(screen, Screen::Own) => break,
+            done = &mut following => break done,
+            done = &mut talking => break done,
+            () = session.ends.cancelled() => break Ok(()),
+            () = &mut interrupted, if matches!(screen, Screen::Own) => break Ok(()),
         }
+    };
+    // A notice is new only once, so those that were taken from the store have to be printed.
+    while let Some(event) = events.try_next() {
+        done = done.and(watch.handle(event).map(drop));
     }
-    // What was sent last.
-    show_messages(session, &handle, shown)?;
-    Ok(())
+    done.and_then(|()| watch.show_messages())
 }
 
-/// Returns once the client has been `troubled`, and does not come back by a resync or a new leaf.
-async fn until_given_up(client: &Client, group: &GroupId, troubled: &Notify) {
-    loop {
-        troubled.notified().await;
+enum Next {
+    Continue,
+    End,
+}
+
+struct Watch<'a> {
+    session: &'a Session,
+    group: &'a Group,
+    /// The number of the last message that was printed.
+    shown: u64,
+    /// The last event after which the client has to resync. Every attempt may report it again.
+    trouble: Option<EventKind>,
+    troubled: &'a Notify,
+    reordered_at: Option<Instant>,
+}
+
+impl Watch<'_> {
+    fn handle(&mut self, event: Event) -> anyhow::Result<Next> {
+        let (screen, is_here) = (&self.session.screen, event.group.as_ref() == Some(self.group));
+        match (&event.kind, &event.group) {
+            (EventKind::Lagged { .. }, _) => self.show_messages()?,
+            (EventKind::Problem { error }, None) => bail!("{} ({})", error.message, error.reason),
+            (EventKind::Invited { inviter }, Some(group)) if !is_here && !inviter.is_empty() => {
+                let (inviter, id) = (show::person(inviter), group.id().to_string());
+                screen.note(format_args!(
+                    "* {inviter} invites you: `accept -g {id:.8}` or `decline -g {id:.8}`"
+                ));
+            }
+            _ if is_here => return self.handle_own(event),
+            (EventKind::Joined, Some(group)) => {
+                screen.note(format_args!("* you were added to another group, {}", group.id()));
+            }
+            (EventKind::Problem { error }, _) if error.reason != ErrorReason::WelcomeUnusable => {}
+            (EventKind::Unreadable { .. }, _) => {}
+            _ => show::warning(screen, &event),
+        }
+        Ok(Next::Continue)
+    }
+
+    /// Handles an event of the watched group.
+    fn handle_own(&mut self, event: Event) -> anyhow::Result<Next> {
+        let screen = &self.session.screen;
+        let is_trouble = match &event.kind {
+            EventKind::Problem { error } => {
+                matches!(error.reason, ErrorReason::Stuck | ErrorReason::LogRejected)
+            }
+            EventKind::Left { reason, by } => *reason == GroupStatus::Removed && !by.is_empty(),
+            _ => false,
+        };
+        if is_trouble {
+            if self.trouble.replace(event.kind.clone()).as_ref() == Some(&event.kind) {
+                return Ok(Next::Continue);
+            }
+            self.troubled.notify_one();
+        }
+        match &event.kind {
+            EventKind::Message { .. } => self.show_messages()?,
+            EventKind::Problem { error } if error.reason == ErrorReason::NotFollowed => {
+                bail!("{}", error.message)
+            }
+            kind => match self.describe(kind) {
+                Some(line) => screen.note(format_args!("* {line}")),
+                None => show::warning(screen, &event),
+            },
+        }
+        Ok(if matches!(event.kind, EventKind::Left { .. }) && !is_trouble {
+            Next::End
+        } else {
+            Next::Continue
+        })
+    }
+
+    /// The line for an event of the watched group, unless it needs none or is a [warning](show::warning).
+    fn describe(&mut self, event: &EventKind) -> Option<String> {
+        Some(match event {
+            EventKind::ItemChanged { id } => {
+                format!("changed: {}", timeline::describe(&self.group.item(id).ok()??))
+            }
+            EventKind::Transient { sender, is_own, device, text, .. } => {
+                let who = show::speaker(&self.session.app, sender, *is_own, device.as_deref());
+                format!("in passing, {who}: {text}")
+            }
+            EventKind::Reordered if self.reordered_at.is_none_or(|at| at.elapsed() > REORDERED_QUIET) => {
+                self.reordered_at = Some(Instant::now());
+                "the log orders messages differently than they were shown here: see `history`".into()
+            }
+            EventKind::Joined => self.trouble.take().map(|_| "you are in the group again".into())?,
+            EventKind::MemberAdded { member } => format!("{} has come", show::person(member)),
+            EventKind::MemberRemoved { member } => format!("{} has gone", show::person(member)),
+            EventKind::Quorum { is_there: true } => {
+                "the group is ordered by a quorum: what is accepted is final".into()
+            }
+            EventKind::Quorum { is_there: false } => {
+                "no quorum: the group goes on here by itself, and what is accepted is provisional".into()
+            }
+            EventKind::Commit { is_provisional: true, by, epoch, .. } => {
+                format!("{} changed the group on a branch: epoch {epoch}, provisional", show::person(by))
+            }
+            EventKind::WentBack { to: Some(_), .. } => {
+                "your branch has lost; you are back where everybody is".into()
+            }
+            EventKind::WentBack { to: None, .. } => {
+                "the branch that you were added on has lost; whoever added you adds you again".into()
+            }
+            EventKind::Left { reason: GroupStatus::Removed, by } if by.is_empty() => {
+                "you were removed while you were away".into()
+            }
+            EventKind::Left { reason: GroupStatus::Removed, by } => {
+                format!("you were removed by {}", show::person(by))
+            }
+            EventKind::Left { reason: GroupStatus::Closed, .. } => "the group was closed".into(),
+            EventKind::Left { .. } => "you have left".into(),
+            _ => return None,
+        })
+    }
+
+    /// Prints the new messages. They are read from the store, so a dropped event loses none.
+    fn show_messages(&mut self) -> anyhow::Result<()> {
         loop {
-            match client.sync(group).await {
-                Ok(view) if matches!(view.status, Status::Stuck { .. } | Status::Left(_)) => return,
-                Ok(_) => break,
-                Err(error) if error.is_temporary() => sleep(AWAITED).await,
-                Err(_) => return,
+            let page = self.group.messages(self.shown, PAGE)?;
+            for message in &page {
+                self.session.screen.say(show::message(&self.session.app, self.group, message));
+                self.shown = message.seq;
+            }
+            self.session.screen.shown(self.shown);
+            if page.len() < PAGE {
+                return Ok(());
             }
         }
     }
 }
 
-fn show_inviter(session: &Session, group: &GroupId) {
-    if let (Ok(false), Ok(Some(inviter))) =
-        (session.client.is_confirmed(group), session.client.inviter(group))
-    {
-        let (inviter, id) = (show::name(&inviter), hex::encode(group));
-        session
-            .screen
-            .note(format_args!("* {inviter} invites you: `accept -g {id:.8}` or `decline -g {id:.8}`"));
-    }
-}
-
-/// On a full disk they stay new, and watching goes on.
-fn show_notices(session: &Session) {
-    if let Err(error) = session.show_new_notices() {
-        session.screen.note(format_args!("* there is a notice, which `status` shows: {error}"));
-    }
-}
-
-/// Sends each line that is typed, until there are no more.
-async fn talk(session: &Session, group: &GroupId) {
+/// Sends each line of standard input, and returns at its end.
+async fn talk(session: &Session, group: &Group) -> anyhow::Result<()> {
     while let Some(line) = next_line(session.typed.as_ref()).await {
         if !line.trim().is_empty()
-            && let Err(error) = session.client.send(group, line).await
+            && let Err(error) = group.send(line).await
         {
             session.screen.note(format_args!("not sent yet: {error}"));
         }
     }
+    // In a DiMLS group, `send` only stores the message.
+    if is_dimls(group) { session.deliver(group).await } else { Ok(()) }
 }
 
-/// Says if there is no gateway, and invites those who come and were not there before. Never returns.
-async fn invite_awaited(session: &Session, group: &GroupId) {
+/// Runs the app in the background. Returns when the group is lost for good.
+async fn follow(session: &Session, group: &Group, troubled: &Notify) -> anyhow::Result<()> {
+    if is_dimls(group) {
+        // It is followed since it was first read, and its gateway may have no cluster for the other groups.
+        return std::future::pending().await;
+    }
+    session.app.run();
+    tokio::select! {
+        () = until_lost(group, troubled) => {}
+        () = keep_inviting(session, group) => {}
+    }
+    if !has_ended(group.state()?.status) {
+        session.screen.note("* the group cannot be followed any further; try `rejoin`");
+    }
+    Ok(())
+}
+
+/// Returns once neither a resync nor a new leaf has brought the client back after it was `troubled`.
+async fn until_lost(group: &Group, troubled: &Notify) {
+    loop {
+        troubled.notified().await;
+        let mut synced = group.sync().await;
+        while synced.as_ref().is_err_and(|error| error.is_temporary) {
+            sleep(RETRY_PAUSE).await;
+            synced = group.sync().await;
+        }
+        let is_member = group.state().is_ok_and(|state| !has_ended(state.status));
+        if synced.is_err() || !is_member || group.problem() != Ok(None) {
+            return;
+        }
+    }
+}
+
+/// Warns if there is no gateway, and invites the awaited people as they return to it. Never returns.
+async fn keep_inviting(session: &Session, group: &Group) {
     if let Err(error) = session.reach_for(group).await {
-        session.screen.note(format_args!("* {error} Trying on."));
+        session.screen.note(format_args!("* {error} Retrying."));
     }
     loop {
         if let Err(error) = commands::invite_awaited(session, group).await {
-            tracing::debug!(%error, "nobody who was awaited is invited now");
+            tracing::debug!(%error, "the awaited people are not invited now");
         }
-        sleep(AWAITED).await;
+        sleep(RETRY_PAUSE).await;
     }
-}
-
-/// Shows the messages after entry `shown`. Returns the last entry that was shown.
-pub(super) fn show_messages(session: &Session, group: &app::Group, mut shown: u64) -> anyhow::Result<u64> {
-    loop {
-        let page = group.messages(shown, PAGE)?;
-        for message in &page {
-            session.screen.say(show::message(session, group, message));
-            shown = message.seq;
-        }
-        session.screen.shown(shown);
-        if page.len() < PAGE {
-            return Ok(shown);
-        }
-    }
-}
-
-/// Shows the message that a reaction, edit or deletion is about, as it is now.
-pub(super) fn show_change(session: &Session, group: &app::Group, body: &[u8], sender: &[u8]) {
-    let Ok(content) = Content::decode(body) else { return };
-    let id = content::message_id(
-        &content::sender_uri(sender),
-        &content::room_uri(group.id()),
-        body,
-        &content.salt,
-    )
-    .to_string();
-    if let Some(item) = group.item(&id).ok().flatten().filter(|item| item.id != id) {
-        session.screen.note(format_args!("* changed: {}", super::timeline::describe(&item)));
-    }
-}
-
-/// Shows what is worth knowing. Returns whether there is nothing to watch any more.
-fn show_event(screen: &Screen, event: &EventKind) -> bool {
-    match event {
-        EventKind::MemberAdded { member } => screen.note(format_args!("* {} has come", show::name(member))),
-        EventKind::MemberRemoved { member } => screen.note(format_args!("* {} has gone", show::name(member))),
-        EventKind::ModeChanged { mode } => screen.note(format_args!("* {}", show::mode(*mode))),
-        EventKind::BranchAdvanced { epoch, by, .. } => {
-            screen.note(format_args!(
-                "* {} changed the group on a branch: epoch {epoch}, provisional",
-                show::name(by)
-            ));
-        }
-        EventKind::PutAside { entries, late, .. } => {
-            let why = if *late { "came too late" } else { "belong to a branch that has lost" };
-            screen.note(format_args!(
-                "* {entries} changes or messages {why}; they stay readable, and what matters is done again"
-            ));
-        }
-        EventKind::WentBack { to: Some(_), .. } => {
-            screen.note("* your branch has lost; you are back where everybody is");
-        }
-        EventKind::WentBack { to: None, .. } => {
-            screen.note("* the branch that you were added on has lost; whoever added you adds you again");
-        }
-        EventKind::StatesDeleted { deleted, .. } => {
-            screen.note(format_args!("* everybody has read up to here: {deleted} old states were deleted"));
-        }
-        EventKind::MessageUnreadable { seq, reason, .. } => {
-            screen.note(format_args!("* the message in entry {seq} cannot be read: {reason}"));
-        }
-        EventKind::MessageRefused { reason, .. } => {
-            screen.note(format_args!("* a message of yours was refused: {reason}"))
-        }
-        EventKind::Stuck { reason, .. } => {
-            screen.note(format_args!("* a commit cannot be processed ({reason}); trying to resync"));
-        }
-        EventKind::LogRejected { reason } => {
-            screen.note(format_args!("* the log was rejected: {reason}; trying to resync"));
-        }
-        EventKind::Left { reason: LeftReason::Removed { by } } => {
-            screen.note(format_args!("* you were removed by {}", show::name(by)));
-        }
-        EventKind::Left { reason: LeftReason::RemovedUnseen } => {
-            screen.note("* you were removed while you were away");
-            return true;
-        }
-        EventKind::Left { .. } => {
-            screen.note("* you have left");
-            return true;
-        }
-        EventKind::Closed => {
-            screen.note("* the group was closed");
-            return true;
-        }
-        _ => {}
-    }
-    false
 }

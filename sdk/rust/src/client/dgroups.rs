@@ -146,8 +146,12 @@ impl Dgroups {
 
     /// Rotates this client's keys.
     pub fn update(&self, id: &DgroupId) -> Result<(), DgroupsError> {
-        self.session(id)?.with(|session| session.update(SystemClock::shared().now_ms()))?;
-        Ok(())
+        self.update_numbered(id).map(drop)
+    }
+
+    /// Like [`update`](Self::update). Returns the commit's sequence number in this client's stream.
+    pub(crate) fn update_numbered(&self, id: &DgroupId) -> Result<u64, DgroupsError> {
+        Ok(self.session(id)?.with(|session| session.update(SystemClock::shared().now_ms()))?)
     }
 
     /// Deletes a group and its messages locally. Other members are not notified.

@@ -271,3 +271,29 @@ async fn a_group_is_deleted_by_its_creator_with_yes_and_the_others_are_told() {
     bob.run(&["forget"]).await;
     service.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_shows_edits_in_every_kind_of_group_and_ends_after_a_removal() {
+    let service = Service::start().await;
+    let (ann, bob) = (Person::new(&service, "ann", "ann").await, Person::new(&service, "bob", "bob").await);
+    Person::new(&service, "cy", "cy").await;
+    for kind in ["mls", "demls", "dimls"] {
+        let group = ann.group_with(&bob, kind).await;
+        let mut watch = bob.spawn(&["watch", "-g", &group]);
+        let (mut shown, mut noted) = (lines(watch.stdout.take()), lines(watch.stderr.take()));
+        let posted = ann.run(&["post", "-g", &group, "tpyo"]).await;
+        assert_eq!(read_until(&mut shown, "tpyo").await, ["ann: tpyo"], "{kind}");
+        ann.run(&["edit", "-g", &group, posted.lines().next().unwrap(), "typo"]).await;
+        read_until(&mut noted, "* changed: ann (edited): typo").await;
+        if kind == "dimls" {
+            watch.kill().await.unwrap();
+            continue;
+        }
+        ann.run(&["invite", "-g", &group, "cy"]).await;
+        read_until(&mut noted, "* cy has come").await;
+        ann.run(&["remove", "-g", &group, "bob"]).await;
+        read_until(&mut noted, "* you were removed by ann").await;
+        assert!(timeout(DEADLINE, watch.wait()).await.unwrap().unwrap().success(), "{kind}");
+    }
+    service.stop().await;
+}

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 mod a_year;
+mod app;
 mod claims;
 mod commands;
 mod company;
