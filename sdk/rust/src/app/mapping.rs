@@ -1,19 +1,18 @@
-//! What the events of the layers below mean for an app.
+//! Maps the client's updates to the events of an app.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use group_log::{GroupId, dimls::DgroupId};
+use group_log::GroupId;
 
 use super::{
-    App, ConnectionState, Error, ErrorReason, EventKind, Failure, Group, GroupStatus, Invitations, KeyChange,
-    group::key_change, lock, safe, whose,
+    App, Error, ErrorReason, EventKind, Failure, Group, GroupStatus, Invitations, KeyChange,
+    group::key_change, safe, whose,
 };
 use crate::{
-    AnyGroupId, CallError, LeftReason, Mode, Notice, Status, Transient,
-    client::{GroupChange, Scope},
+    AnyGroupId, LeftReason, Mode, Notice, Status, Transient,
+    client::{Backlog, UpdateEvent},
     dimls::{self, groups::Heard},
-    event::{self, EventKind as Logged},
-    model::timeline::Stage,
+    event::EventKind as Logged,
     store::pages::Record,
     text::name,
 };
@@ -21,26 +20,9 @@ use crate::{
 /// After this many new messages, or a tenth of those that are kept, the oldest are deleted. That rewrites a file on some hosts.
 const TRIM_MESSAGES: u64 = 1000;
 
-/// An event of a layer below.
-pub(super) enum Input {
-    Logged(event::Event),
-    Dimls(DgroupId, Heard),
-    Announced(Option<AnyGroupId>, EventKind),
-    Change(GroupChange),
-    /// Changes were dropped, so any group may have changed.
-    AnyChange,
-    OwnDimlsCommit(DgroupId),
-    Reordered(GroupId),
-    Transient(Transient),
-    Notices,
-    Connection(ConnectionState),
-    Revoked(Option<CallError>),
-    Lagged(u64),
-}
-
 type Output = (Option<AnyGroupId>, EventKind);
 
-/// What one subscription remembers between events.
+/// The state that one subscription keeps between events.
 pub(super) struct Mapper {
     /// The devices that have joined and left, for the next `Commit`.
     members: BTreeMap<GroupId, (Vec<String>, Vec<String>)>,
@@ -50,7 +32,6 @@ pub(super) struct Mapper {
 }
 
 /// The events that are mapped together.
-#[derive(Default)]
 struct Batch {
     /// Whether more than its timeline has changed, by group.
     changed: BTreeMap<Option<AnyGroupId>, bool>,
@@ -87,8 +68,12 @@ impl Mapper {
     }
 
     /// `Changed` comes first, so that an app has the new state of a group when it handles the group's other events.
-    pub(super) fn map(&mut self, app: &App, mut inputs: Vec<Input>) -> Vec<Output> {
-        let (mut batch, mut has_notices, mut reordered) = (Batch::default(), false, BTreeSet::new());
+    pub(super) fn map(&mut self, app: &App, backlog: Backlog) -> Vec<Output> {
+        let mut batch = Batch { changed: backlog.changed, events: Vec::new() };
+        if backlog.missed > 0 {
+            batch.changed.insert(None, true);
+            batch.events.push((None, EventKind::Lagged { events: backlog.missed }));
+        }
         let accepted: Vec<_> =
             self.invitations.extract_if(.., |id| !app.handle(id.clone()).is_unaccepted()).collect();
         accepted
@@ -96,48 +81,46 @@ impl Mapper {
             .map(|id| app.handle(id))
             .filter(Group::is_open)
             .for_each(|group| batch.push(&group, EventKind::Joined));
-        // The channels are read in turns. Within each the order stays.
-        inputs.sort_by_key(|input| !matches!(input, Input::Logged(_) | Input::Dimls(..)));
-        for input in inputs {
-            match input {
-                Input::Logged(event::Event { group, kind }) => {
-                    self.logged(&mut batch, &app.handle((&group).into()), &group, kind)
-                }
-                Input::Dimls(id, heard) => self.dimls(&mut batch, &app.handle(AnyGroupId::Dimls(id)), heard),
-                Input::Announced(Some(id), kind) => batch.push(&app.handle(id), kind),
-                Input::Announced(None, kind) => batch.events.push((None, kind)),
-                Input::Change(GroupChange { group, scope: Scope::Expired(id) }) => {
-                    batch.push(&app.handle(group), EventKind::ItemChanged { id: id.to_string() });
-                }
-                Input::Change(GroupChange { group, scope }) => batch.change(group, scope == Scope::State),
-                Input::AnyChange => _ = batch.changed.insert(None, true),
-                Input::OwnDimlsCommit(id) => batch.change(AnyGroupId::Dimls(id), true),
-                Input::Reordered(id) => _ = reordered.insert(id),
-                Input::Transient(heard) => {
-                    batch.events.push((Some((&heard.group).into()), transient(app, heard)))
-                }
-                Input::Notices => has_notices = true,
-                Input::Connection(state) => batch.events.push((None, EventKind::Connection { state })),
-                Input::Revoked(refusal) => {
-                    batch
-                        .events
-                        .extend(refusal.map(|refusal| {
-                            (None, EventKind::Problem { error: Error::from(refusal).into() })
-                        }));
-                }
-                Input::Lagged(events) => {
-                    batch.changed.insert(None, true);
-                    batch.events.push((None, EventKind::Lagged { events }));
-                }
+        for (group, event) in backlog.events {
+            match group {
+                Some(id) => self.in_group(&mut batch, &app.handle(id), event),
+                None => batch.events.extend(of_client(event).map(|kind| (None, kind))),
             }
         }
-        if has_notices || batch.changed.values().any(|has_new_state| *has_new_state) {
-            announce_notices(app);
-        }
-        announce_settled(app, &batch);
-        reordered.iter().for_each(|id| batch.push(&app.handle(id.into()), EventKind::Reordered));
         self.trim(app);
         finish(app, batch)
+    }
+
+    fn in_group(&mut self, batch: &mut Batch, group: &Group, event: UpdateEvent) {
+        match event {
+            UpdateEvent::Logged(kind) => {
+                if let Ok(id) = group.logged("has no log") {
+                    self.logged(batch, group, id, kind);
+                }
+            }
+            UpdateEvent::Dimls(heard) => self.dimls(batch, group, heard),
+            UpdateEvent::Notice(seq, notice) => {
+                let is_routine = matches!(
+                    notice,
+                    Notice::Renamed { .. } | Notice::NameReverted { .. } | Notice::RolesChanged
+                );
+                let text = (!is_routine).then(|| EventKind::Notice { message: notice.to_string() });
+                typed(seq, &notice).into_iter().chain(text).for_each(|kind| batch.push(group, kind));
+            }
+            UpdateEvent::Settled(seq) => {
+                // Reactions, edits and deletions have had no `Message` event.
+                if group.record(seq).ok().flatten().is_none_or(|record| record.message.header.kind.is_item())
+                {
+                    batch.push(group, EventKind::Settled { seq: safe(seq) });
+                }
+            }
+            UpdateEvent::Reordered => batch.push(group, EventKind::Reordered),
+            UpdateEvent::Expired(id) => batch.push(group, EventKind::ItemChanged { id: id.to_string() }),
+            UpdateEvent::Transient(heard) => {
+                batch.events.push((Some(group.id.clone()), transient(&group.app, heard)))
+            }
+            UpdateEvent::ChangeFailed(_) | UpdateEvent::Connection(_) | UpdateEvent::Revoked(_) => {}
+        }
     }
 
     fn trim(&mut self, app: &App) {
@@ -331,29 +314,20 @@ fn finish(app: &App, Batch { changed, events }: Batch) -> Vec<Output> {
     outputs
 }
 
-fn announce(app: &App, group: Option<&GroupId>, kind: EventKind) {
-    // The caller is subscribed.
-    _ = app.0.announcements.send((group.map(Into::into), kind));
-}
-
-/// If the state cannot be written, notices and failures stay new until the next attempt.
-fn announce_notices(app: &App) {
-    for (group, notice) in app.client().take_new_notices().unwrap_or_default() {
-        let is_routine =
-            matches!(notice, Notice::Renamed { .. } | Notice::NameReverted { .. } | Notice::RolesChanged);
-        let text = (!is_routine).then(|| EventKind::Notice { message: notice.to_string() });
-        typed(app, &group, &notice)
-            .into_iter()
-            .chain(text)
-            .for_each(|kind| announce(app, Some(&group), kind));
-    }
-    for failed in app.client().take_failed_changes().unwrap_or_default() {
-        let error = Failure { reason: ErrorReason::ChangeFailed, message: failed.to_string() };
-        announce(app, None, EventKind::ChangeFailed { change: failed.change.into(), error });
+/// Maps an event that concerns the whole client.
+fn of_client(event: UpdateEvent) -> Option<EventKind> {
+    match event {
+        UpdateEvent::ChangeFailed(failed) => {
+            let error = Failure { reason: ErrorReason::ChangeFailed, message: failed.to_string() };
+            Some(EventKind::ChangeFailed { change: failed.change.into(), error })
+        }
+        UpdateEvent::Connection(state) => Some(EventKind::Connection { state }),
+        UpdateEvent::Revoked(refusal) => Some(EventKind::Problem { error: Error::from(refusal).into() }),
+        _ => None,
     }
 }
 
-fn typed(app: &App, group: &GroupId, notice: &Notice) -> Option<EventKind> {
+fn typed(seq: u64, notice: &Notice) -> Option<EventKind> {
     let conflict = |reason: &str, member: String| EventKind::Conflict {
         reason: reason.into(),
         member,
@@ -362,8 +336,6 @@ fn typed(app: &App, group: &GroupId, notice: &Notice) -> Option<EventKind> {
     Some(match notice {
         Notice::KeysKeptLonger { past_epochs } => EventKind::KeysKeptLonger { past_epochs: *past_epochs },
         Notice::KeyChanged { .. } => {
-            let stored = app.client().notices_with_seq(group).unwrap_or_default();
-            let seq = stored.iter().rfind(|(_, stored)| stored == notice).map_or(0, |(seq, _)| *seq);
             let KeyChange { member, signature_key, seq } = key_change((seq, notice.clone()))?;
             EventKind::KeyChanged { member, signature_key, seq }
         }
@@ -386,25 +358,6 @@ fn typed(app: &App, group: &GroupId, notice: &Notice) -> Option<EventKind> {
         // These have had their events.
         Notice::EntriesMissed { .. } | Notice::Closed { .. } => return None,
     })
-}
-
-/// Announces the provisional messages that the log has placed, oldest first.
-fn announce_settled(app: &App, batch: &Batch) {
-    lock(&app.0.provisional).retain(|id, waiting| {
-        let group = app.handle(id.into());
-        let has_changed =
-            batch.changed.contains_key(&Some(group.id.clone())) || batch.changed.contains_key(&None);
-        while let Some(&seq) = waiting.first().filter(|_| has_changed) {
-            match group.record(seq) {
-                Ok(Some(record)) if record.message.stage == Stage::Provisional => break,
-                Err(_) => break,
-                Ok(None) if !app.is_known(&group.id) => return false,
-                Ok(_) => announce(app, Some(id), EventKind::Settled { seq: safe(seq) }),
-            }
-            waiting.remove(&seq);
-        }
-        !waiting.is_empty()
-    });
 }
 
 fn transient(app: &App, Transient { sender, body, .. }: Transient) -> EventKind {

@@ -1,6 +1,6 @@
 //! Plain messages, the outbox, and messages in the order of their arrival.
 
-use super::{Error, Group, MessageInfo, QueuedMessage, lock, safe, views::queue_state, whose};
+use super::{Error, Group, MessageInfo, QueuedMessage, safe, views::queue_state, whose};
 use crate::{
     AnyGroupId, StoredMessage,
     dimls::DgroupMessage,
@@ -170,9 +170,6 @@ impl Group {
             return None;
         }
         let is_provisional = message.stage == Stage::Provisional;
-        if let (AnyGroupId::Logged(group), true) = (&self.id, is_provisional) {
-            lock(&self.app.0.provisional).entry(group.clone()).or_default().insert(seq);
-        }
         let (person, device) = whose(&message.sender);
         Some(MessageInfo {
             seq: safe(seq),

@@ -56,14 +56,13 @@ mod shared {
 }
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use futures::{StreamExt, stream};
 use group_log::{ClientId, GroupId, dimls::DgroupId, roles::Rights};
-use tokio::sync::broadcast;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::{
@@ -86,7 +85,7 @@ use crate::{
     AnyGroupId, Client, GroupSetup, Running,
     client::Scope,
     dimls::{groups::Dgroups, remote::Remote},
-    limits::{EVENT_QUEUE, MAX_DEFERRED_INVITATIONS, WELCOME_WAIT},
+    limits::{MAX_DEFERRED_INVITATIONS, WELCOME_WAIT},
     runtime::Task,
     store,
 };
@@ -145,10 +144,6 @@ struct Inner {
     client: Client,
     dgroups: Dgroups,
     settings: Settings,
-    /// Events that one subscriber has taken from the store, for all of them.
-    announcements: broadcast::Sender<(Option<AnyGroupId>, EventKind)>,
-    /// The numbers of the messages that the app has seen as provisional.
-    provisional: Mutex<BTreeMap<GroupId, BTreeSet<u64>>>,
     running: Mutex<Option<(Running, Task)>>,
     stopped: CancellationToken,
     _stop: DropGuard,
@@ -162,8 +157,6 @@ impl App {
             dgroups: Dgroups::idle(&client, remote)?,
             client,
             settings,
-            announcements: broadcast::Sender::new(EVENT_QUEUE),
-            provisional: Mutex::default(),
             running: Mutex::default(),
             _stop: stopped.clone().drop_guard(),
             stopped,
@@ -235,7 +228,7 @@ impl App {
 
     /// The state of the connection. Each change emits [`EventKind::Connection`].
     pub fn connection(&self) -> ConnectionState {
-        self.client().connection().borrow().state
+        self.client().connection_state()
     }
 
     /// Subscribes to all events from now on.

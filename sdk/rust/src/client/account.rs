@@ -49,7 +49,7 @@ impl Client {
         &self,
         work: impl FnOnce(&mut Queue, &Connection) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let (result, changed, has_failures) = self.with_store(|store| {
+        let (result, changed) = self.with_store(|store| {
             let (result, changed, has_failures, ended) = store.transaction(|db| {
                 let stored = intents::read(db, None)?;
                 let mut queue = Queue::new(stored.clone());
@@ -59,13 +59,13 @@ impl Client {
                 Ok::<_, Error>((result, changed, intents::keep_failures(db, None, &ended)?, ended))
             })?;
             self.hand_over(None, ended);
-            Ok::<_, Error>((result, changed, has_failures))
+            if has_failures {
+                self.publish(super::Update::failures());
+            }
+            Ok::<_, Error>((result, changed))
         })?;
         if changed {
             self.inner.account.changed.notify_waiters();
-        }
-        if has_failures {
-            self.inner.notices.send_modify(|count| *count += 1);
         }
         Ok(result)
     }

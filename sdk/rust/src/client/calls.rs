@@ -148,7 +148,7 @@ impl Drop for Call {
     fn drop(&mut self) {
         let ended = lock(&self.client.inner.callers).remove(&(self.group.take(), self.id));
         if ended.iter().flatten().any(|ended| ended.outcome.is_err()) {
-            self.client.inner.notices.send_modify(|count| *count += 1);
+            self.client.publish(super::Update::failures());
         }
     }
 }

@@ -3,16 +3,15 @@
 //! A stream that ends changes nothing by itself: tokens expire and gateways replace connections all the time. Only a failed attempt counts.
 
 use concordat_proto::gateway::v1::{Reach, WatchInboxResponse};
-use tokio::sync::watch;
 use tonic::Code;
 
-use super::Client;
+use super::{Client, Update, UpdateEvent, lock};
 use crate::model::{CallError, ConnectionState};
 
 /// The state, and whether the last attempt was refused for its token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Connection {
-    pub(crate) state: ConnectionState,
+pub(super) struct Connection {
+    state: ConnectionState,
     was_refused: bool,
 }
 
@@ -43,27 +42,29 @@ impl Connection {
 }
 
 impl Client {
-    pub(crate) fn connection(&self) -> watch::Receiver<Connection> {
-        self.inner.connection.subscribe()
+    pub(crate) fn connection_state(&self) -> ConnectionState {
+        lock(&self.inner.connection).state
     }
 
     pub(super) fn note_failed_attempt(&self, error: &CallError) {
-        self.inner.connection.send_if_modified(|known| replace(known, known.after_failure(error)));
+        self.change_connection(|known| known.after_failure(error));
     }
 
     pub(super) fn note_inbox_item(&self, item: &WatchInboxResponse) {
-        self.inner.connection.send_if_modified(|known| replace(known, known.after_item(item.reach())));
+        self.change_connection(|known| known.after_item(item.reach()));
     }
 
     pub(super) fn note_signed_out(&self) {
-        self.inner
-            .connection
-            .send_if_modified(|known| replace(known, Connection::new(ConnectionState::SignedOut)));
+        self.change_connection(|_| Connection::new(ConnectionState::SignedOut));
     }
-}
 
-fn replace(known: &mut Connection, new: Connection) -> bool {
-    std::mem::replace(known, new).state != new.state
+    fn change_connection(&self, change: impl FnOnce(Connection) -> Connection) {
+        let mut known = lock(&self.inner.connection);
+        let new = change(*known);
+        if std::mem::replace(&mut *known, new).state != new.state {
+            self.publish(Update::of(None, UpdateEvent::Connection(new.state)));
+        }
+    }
 }
 
 #[cfg(test)]

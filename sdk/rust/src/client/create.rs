@@ -153,8 +153,11 @@ impl Client {
             }
         }
         self.transaction(|db| Ok(groups::delete(db, group)?))?;
-        self.announce(group, super::Scope::State);
-        self.inner.notices.send_modify(|count| *count += 1);
+        self.publish(super::Update {
+            group: Some(group.into()),
+            has_new_state: true,
+            ..super::Update::failures()
+        });
         Ok(Flow::Done)
     }
 }

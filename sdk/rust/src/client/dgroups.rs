@@ -10,8 +10,9 @@ use group_log::{ClientId, flags::Flags};
 use service_kit::{clock::SystemClock, rng::Randomness};
 use tokio::sync::{broadcast, mpsc, watch};
 
+use super::{Scope, Update, UpdateEvent};
 use crate::{
-    Client, Error,
+    AnyGroupId, Client, Error,
     groups::dimls::{
         DgroupId, DimlsError, Event, Policy, Records, Session, Setup,
         follow::{FollowError, Shared, follow},
@@ -237,7 +238,7 @@ impl Dgroups {
                 Ok(id) => joined.push(id),
                 // Anybody can name this client in a group that it cannot use.
                 Err(DgroupsError::Session(why @ DimlsError::Setup(_))) => {
-                    drop(self.events.send((setup.id(), Heard::Problem(why.to_string()))))
+                    emit(&self.client, &self.events, setup.id(), Heard::Problem(why.to_string()))
                 }
                 Err(error) => return Err(error),
             }
@@ -264,14 +265,22 @@ impl Dgroups {
     fn follow(&self, session: Session<Client>) -> Dgroup {
         let (id, session) = (session.id(), Shared::new(session));
         let (problems, problem) = watch::channel(None);
-        let following =
-            follow_always(id, Arc::clone(&session), self.remote.clone(), self.events.clone(), problems);
+        let following = follow_always(
+            self.client.clone(),
+            id,
+            Arc::clone(&session),
+            self.remote.clone(),
+            self.events.clone(),
+            problems,
+        );
         let (mut epoch, own_commits) = (session.own_epoch.subscribe(), self.own_commits.clone());
+        let client = self.client.clone();
         let task = Task::spawn(async move {
             let telling = async {
                 while epoch.changed().await.is_ok() {
                     // Nobody has to listen.
                     _ = own_commits.send(id);
+                    client.announce(AnyGroupId::Dimls(id), Scope::State);
                 }
             };
             tokio::select! {
@@ -295,16 +304,22 @@ impl Dgroups {
     }
 }
 
+fn emit(client: &Client, events: &broadcast::Sender<(DgroupId, Heard)>, id: DgroupId, heard: Heard) {
+    client.publish(Update::of(Some(AnyGroupId::Dimls(id)), UpdateEvent::Dimls(heard.clone())));
+    // Nobody has to listen.
+    _ = events.send((id, heard));
+}
+
 /// Follows a group for as long as its session can be used.
 async fn follow_always(
+    client: Client,
     id: DgroupId,
     session: Arc<Shared<Client>>,
     remote: Remote,
     events: broadcast::Sender<(DgroupId, Heard)>,
     problem: watch::Sender<Option<String>>,
 ) {
-    // Nobody has to listen.
-    let tell = |heard| drop(events.send((id, heard)));
+    let tell = |heard| emit(&client, &events, id, heard);
     loop {
         let (sender, mut told) = mpsc::channel(EVENTS);
         let following = follow(Arc::clone(&session), remote.clone(), SystemClock::shared(), PULSE, sender);

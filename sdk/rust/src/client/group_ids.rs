@@ -37,7 +37,7 @@ impl Client {
 
     /// The tag of a shard in the gateway's region, if it names one soon.
     pub(crate) async fn local_tag(&self) -> Option<Tag> {
-        let is_offline = self.inner.connection.borrow().state == ConnectionState::Offline;
+        let is_offline = self.connection_state() == ConnectionState::Offline;
         let wait = if is_offline { NEW_ID_WAIT_OFFLINE } else { NEW_ID_WAIT };
         let answer = timeout(wait, self.transport().new_group_id(NewGroupIdRequest::default())).await;
         tag(&answer.ok()?.ok()?.group_id)

@@ -21,7 +21,7 @@ use tonic::Code;
 use super::{Client, welcome_queues::WelcomeQueues};
 use crate::{
     error::Error,
-    event::{Event, EventKind},
+    event::EventKind,
     groups::common::{Invitation, wire, work::Work},
     intents::Goal,
     limits::{CALL_TIMEOUT, FALLBACK_JOIN_TIMEOUT, INBOX_READS, WELCOME_WAIT},
@@ -137,10 +137,7 @@ impl Client {
     }
 
     fn tell_unusable(&self, group: &GroupId, reason: String) {
-        self.publish(
-            group,
-            vec![Event { group: group.clone(), kind: EventKind::WelcomeUnusable { reason } }],
-        );
+        self.report(group, EventKind::WelcomeUnusable { reason });
     }
 
     async fn join_invited(&self, group: &GroupId, welcome: PendingWelcome) -> Result<bool, Error> {

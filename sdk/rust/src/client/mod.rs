@@ -34,6 +34,7 @@ mod run;
 mod sync;
 mod timeline;
 mod transient;
+mod updates;
 mod upkeep;
 mod upload;
 mod verification;
@@ -58,7 +59,7 @@ use service_kit::{
 };
 use tokio::sync::{Notify, broadcast, watch};
 
-use self::{calls::Callers, counters::Tally, marks::SealingKey, revoked::Knowledge};
+use self::{calls::Callers, counters::Tally, marks::SealingKey, revoked::Knowledge, updates::Publisher};
 pub use self::{
     calls::{ChangeKind, FailedChange, WaitingChange},
     commits::Change,
@@ -75,8 +76,8 @@ pub use self::{
     verification::MemberKey,
 };
 pub(crate) use self::{
-    connection::Connection as ConnectionStatus,
-    timeline::{GroupChange, Scope},
+    timeline::Scope,
+    updates::{Backlog, Subscription, Update, UpdateEvent},
 };
 pub use crate::model::Committed;
 use crate::{
@@ -90,11 +91,8 @@ use crate::{
         },
         demls::BranchWork,
     },
-    limits::{
-        BACKOFF_MAX, BACKOFF_MIN, EVENT_QUEUE, MAX_COMMIT_ATTEMPTS, ONE_TIME_KEY_PACKAGES, REORDERED_QUEUE,
-        TRANSIENT_QUEUE,
-    },
-    model::{CallError, ConnectionState, MessageId, timeline::Kind},
+    limits::{BACKOFF_MAX, BACKOFF_MIN, MAX_COMMIT_ATTEMPTS, ONE_TIME_KEY_PACKAGES},
+    model::{AnyGroupId, ConnectionState, MessageId, timeline::Kind},
     runtime,
     store::{self, Durability, GroupRecord, Notice, SharedStore, Store, StoredMessage, groups},
     transport::Transport,
@@ -153,19 +151,12 @@ struct Inner {
     rng: Randomness,
     keys: KeyPolicy,
     clock: SharedClock,
-    events: broadcast::Sender<Event>,
-    transients: broadcast::Sender<Transient>,
-    reorderings: broadcast::Sender<Reordered>,
-    group_changes: broadcast::Sender<GroupChange>,
-    connection: watch::Sender<ConnectionStatus>,
+    publisher: Publisher,
+    connection: Mutex<connection::Connection>,
     /// When the next message expires, in milliseconds since 1970.
     next_expiry: watch::Sender<Option<u64>>,
     /// The user has read messages.
     has_read: Notify,
-    /// Counts operations that may have stored notices.
-    notices: watch::Sender<u64>,
-    /// The refusal by which this client has learnt that it is revoked.
-    revocation: watch::Sender<Option<CallError>>,
     tally: Tally,
     /// Some group has changed, or is new.
     changed: Notify,
@@ -232,15 +223,10 @@ impl Client {
             rng,
             keys,
             clock,
-            events: broadcast::channel(EVENT_QUEUE).0,
-            transients: broadcast::channel(TRANSIENT_QUEUE).0,
-            reorderings: broadcast::channel(REORDERED_QUEUE).0,
-            group_changes: broadcast::channel(EVENT_QUEUE).0,
-            connection: watch::Sender::new(ConnectionStatus::new(ConnectionState::Connecting)),
+            publisher: Publisher::new(),
+            connection: Mutex::new(connection::Connection::new(ConnectionState::Connecting)),
             next_expiry,
             has_read: Notify::new(),
-            notices: watch::Sender::new(0),
-            revocation: watch::Sender::new(None),
             tally: Tally::default(),
             changed: Notify::new(),
             decisions: watch::Sender::new(0),
@@ -267,13 +253,13 @@ impl Client {
 
     /// Everything that happens from now on. A receiver that lags behind misses events, never messages: those stay in the store.
     pub fn events(&self) -> broadcast::Receiver<Event> {
-        self.inner.events.subscribe()
+        self.inner.publisher.events.subscribe()
     }
 
     /// Changes of order from now on: one for each transaction that made any, after its [events](Client::events). A receiver that lags behind
     /// should read all visible pages again.
     pub fn reorderings(&self) -> broadcast::Receiver<Reordered> {
-        self.inner.reorderings.subscribe()
+        self.inner.publisher.reorderings.subscribe()
     }
 
     /// What this client has counted.
@@ -331,9 +317,9 @@ impl Client {
 
     /// Deletes decrypted messages of a group up to and including the one with the number `up_to_seq`.
     pub fn forget_messages(&self, group: &GroupId, up_to_seq: u64) -> Result<(), Error> {
-        self.with_store(|store| store.forget_messages(group, up_to_seq))?;
-        self.announce(group, Scope::Timeline);
-        Ok(())
+        Ok(self.with_store(|store| {
+            store.forget_messages(group, up_to_seq).map(|()| self.announce(group, Scope::Timeline))
+        })?)
     }
 
     /// Deletes the decrypted messages of a group but the newest `kept`. Own messages that may have to be sent again stay. Returns how many.
@@ -364,7 +350,7 @@ impl Client {
 
     /// Changes whenever there may be new notices or [failed changes](Client::take_failed_changes).
     pub fn notice_count(&self) -> watch::Receiver<u64> {
-        self.inner.notices.subscribe()
+        self.inner.publisher.notice_count.subscribe()
     }
 
     /// Forgets a group that this client has left, with its messages.
@@ -442,10 +428,10 @@ impl Client {
                 let mut record = groups::read_record(db, group)?.ok_or(Error::UnknownGroup)?;
                 change(&mut record);
                 Ok::<_, Error>(groups::write_record(db, group, &record)?)
-            })
-        })?;
-        self.announce(group, Scope::State);
-        Ok(())
+            })?;
+            self.announce(group, Scope::State);
+            Ok(())
+        })
     }
 
     /// Works on the store. Disk and cryptography take their time, so other tasks get a thread of their own meanwhile where there are
@@ -470,32 +456,25 @@ impl Client {
         group: &GroupId,
         work: impl FnOnce(&mut Work<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut has_notices = false;
-        let (result, saved) = self.with_store(|store| {
+        self.with_store(|store| {
             let mut groups = lock(&self.inner.open);
             let open = groups.take(group);
-            let (result, (mut saved, open)) = store.transaction_with(durability, |db| {
+            let (result, (saved, open)) = store.transaction_with(durability, |db| {
                 let mut loaded =
                     Work::load(db, &self.inner.crypto, group, open)?.ok_or(Error::UnknownGroup)?;
                 self.mark_attended(Some(group), &mut loaded.intents);
                 let result = work(&mut loaded)?;
-                has_notices = !loaded.notices.is_empty();
                 Ok::<_, Error>((result, loaded.suspend(db)?))
             })?;
-            self.hand_over(Some(group), std::mem::take(&mut saved.ended));
             if saved.changed || !saved.events.is_empty() {
                 self.note_next_expiry(store);
             }
             if let Some(open) = open {
                 groups.put(group.clone(), open);
             }
-            Ok::<_, Error>((result, saved))
-        })?;
-        self.publish_saved(group, saved);
-        if has_notices {
-            self.inner.notices.send_modify(|count| *count += 1);
-        }
-        Ok(result)
+            self.publish_saved(group, saved, false);
+            Ok(result)
+        })
     }
 
     /// Like [`with`](Self::with), for what happens only in groups that may have branches.
@@ -522,18 +501,15 @@ impl Client {
         group: &GroupId,
         begin: impl for<'a> FnOnce(&'a Connection, &'a Arc<RustCrypto>) -> Result<(T, Work<'a>), Error>,
     ) -> Result<T, Error> {
-        let (result, saved) = self.with_store(|store| {
+        self.with_store(|store| {
             lock(&self.inner.open).clear();
-            let (result, mut saved) = store.transaction(|db| {
+            let (result, saved) = store.transaction(|db| {
                 let (result, work) = begin(db, &self.inner.crypto)?;
                 Ok::<_, Error>((result, work.save(db)?))
             })?;
-            self.hand_over(Some(group), std::mem::take(&mut saved.ended));
-            Ok::<_, Error>((result, saved))
-        })?;
-        self.publish_saved(group, saved);
-        self.announce(group, Scope::State);
-        Ok(result)
+            self.publish_saved(group, saved, true);
+            Ok(result)
+        })
     }
 
     /// A look at the state that this client acts in.
@@ -541,43 +517,92 @@ impl Client {
         self.with(group, |work| work.look(look))
     }
 
-    /// Notifies only on a real change, or readers would wake themselves.
-    fn publish_saved(
-        &self,
-        group: &GroupId,
-        Saved { events, changed, is_reordered, has_failures, .. }: Saved,
-    ) {
-        if has_failures {
-            self.inner.notices.send_modify(|count| *count += 1);
+    /// Publishes the update of a transaction. The store must still be locked. A transaction that only read publishes nothing, or readers
+    /// would wake themselves.
+    fn publish_saved(&self, group: &GroupId, saved: Saved, has_new_state: bool) {
+        let Saved { events, notices, settled, changed, is_reordered, ended, has_failures, .. } = saved;
+        self.hand_over(Some(group), ended);
+        let has_new_timeline = changed || !events.is_empty();
+        for event in &events {
+            self.tally().event(&event.kind);
+            if matches!(event.kind, EventKind::WentBack { .. }) {
+                // Members that the lost branch had removed are back.
+                self.doubt_revoked(Some(group));
+            }
         }
-        if changed || !events.is_empty() {
-            self.publish(group, events);
-            self.announce(group, Scope::Timeline);
+        let events: Vec<_> = (events.into_iter().map(|event| UpdateEvent::Logged(event.kind)))
+            .chain(notices.into_iter().map(|(seq, notice)| UpdateEvent::Notice(seq, notice)))
+            .chain(settled.into_iter().map(UpdateEvent::Settled))
+            .chain(is_reordered.then_some(UpdateEvent::Reordered))
+            .collect();
+        if has_new_timeline || has_new_state || has_failures || !events.is_empty() {
+            self.publish(Update {
+                group: Some(group.into()),
+                has_new_timeline,
+                has_new_state,
+                has_failures,
+                events,
+            });
         }
-        if is_reordered {
-            // Nobody has to listen.
-            let _ = self.inner.reorderings.send(Reordered { group: group.clone() });
+        if has_new_timeline {
+            self.wake(group);
         }
     }
 
-    /// Tells what was stored.
-    fn publish(&self, group: &GroupId, events: Vec<Event>) {
-        for event in events {
-            self.tally().event(&event.kind);
-            if matches!(event.kind, EventKind::WentBack { .. }) {
-                // Who was removed on the branch is back.
-                self.doubt_revoked(Some(group));
-            }
-            if !matches!(event.kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. }) {
-                self.inner.notices.send_modify(|count| *count += 1);
-            }
-            // Nobody has to listen.
-            let _ = self.inner.events.send(event);
-        }
+    pub(crate) fn publish(&self, update: Update) {
+        self.inner.publisher.publish(update);
+    }
+
+    /// Publishes an event that no transaction has stored.
+    fn report(&self, group: &GroupId, kind: EventKind) {
+        self.publish(Update::of(Some(group.into()), UpdateEvent::Logged(kind)));
+        self.wake(group);
+    }
+
+    /// Wakes the group's loop and the supervisor.
+    fn wake(&self, group: &GroupId) {
         if let Some(shared) = lock(&self.inner.groups).get(group) {
             shared.changed.notify_waiters();
         }
         self.inner.changed.notify_waiters();
+    }
+
+    /// Subscribes to all updates from now on. The subscription begins with the notices and failed changes that nobody has read.
+    pub(crate) fn subscribe_to_updates(&self) -> Arc<Subscription> {
+        self.with_store(|store| {
+            let subscription = self.inner.publisher.subscribe();
+            // If they cannot be read, they stay new for the next subscription.
+            for (group, seq, notice) in store.new_notices().unwrap_or_default() {
+                subscription
+                    .push(&Update::of(Some(AnyGroupId::Logged(group)), UpdateEvent::Notice(seq, notice)));
+            }
+            subscription.push(&Update::failures());
+            subscription
+        })
+    }
+
+    /// Takes the unread updates of a subscription. Notices and failed changes count as reported only now, so those that no subscriber
+    /// reads are reported after the next start.
+    pub(crate) fn take_updates(&self, subscription: &Subscription) -> Backlog {
+        if subscription.take_failure_flag() {
+            match self.take_failed_changes() {
+                Ok(failed) if failed.is_empty() => {}
+                Ok(failed) => {
+                    let events = failed.into_iter().map(UpdateEvent::ChangeFailed).collect();
+                    self.publish(Update { events, ..Update::default() });
+                }
+                Err(_) => subscription.restore_failure_flag(),
+            }
+        }
+        let with_notices = || {
+            self.with_store(|store| {
+                if let Err(error) = store.take_new_notices() {
+                    tracing::debug!(%error, "notices are reported again after the next start");
+                }
+                subscription.take(true)
+            })
+        };
+        subscription.take(false).or_else(with_notices).unwrap_or_default()
     }
 }
 

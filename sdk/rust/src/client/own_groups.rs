@@ -148,7 +148,6 @@ impl Client {
         match (own.participation(), own.unanswered_inviter.is_empty()) {
             (Participation::Member, true) if record.unconfirmed && record.takes_part() => {
                 self.with_record(group, |record| record.unconfirmed = false)?;
-                self.inner.notices.send_modify(|count| *count += 1);
             }
             // This device has accepted before the service could be told.
             (Participation::Member, false)

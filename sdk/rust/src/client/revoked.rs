@@ -64,7 +64,7 @@ impl Client {
                 let mut known = lock(&shared.revoked);
                 (known.members, known.version) = (RevokedMembers::Present, known.version + 1);
             }
-            self.publish(group, Vec::new());
+            self.wake(group);
         }
     }
 

@@ -16,7 +16,7 @@ use tonic::Code;
 use super::{Client, counters::Tally, listen::ListenHandle, welcome_queues::WelcomeQueues};
 use crate::{
     error::Error,
-    event::{Event, EventKind},
+    event::EventKind,
     intents::Goal,
     limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY},
     model::CallError,
@@ -54,7 +54,7 @@ impl Client {
     /// Changes once, to the gateway's refusal, when a running client learns that this device was revoked or its account deleted. Nothing
     /// arrives after that: tell the user, and stop.
     pub fn revocation(&self) -> watch::Receiver<Option<CallError>> {
-        self.inner.revocation.subscribe()
+        self.inner.publisher.revocation.subscribe()
     }
 
     /// The work itself; never returns.
@@ -139,7 +139,9 @@ impl Client {
         match error {
             Error::Call(error) if error.is_revoked() => {
                 self.note_signed_out();
-                self.inner.revocation.send_if_modified(|known| known.replace(error).is_none());
+                if self.inner.publisher.revocation.borrow().is_none() {
+                    self.publish(super::Update::of(None, super::UpdateEvent::Revoked(error)));
+                }
             }
             error => tracing::debug!(%error, "{what}; trying again"),
         }
@@ -312,7 +314,7 @@ impl Client {
         if mode == Mode::Ordered {
             self.doubt_revoked(Some(group));
         }
-        self.publish(group, vec![Event { group: group.clone(), kind: EventKind::ModeChanged { mode } }]);
+        self.report(group, EventKind::ModeChanged { mode });
     }
 
     /// Runs the group's loop whenever there may be something to do. Never returns.

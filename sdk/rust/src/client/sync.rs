@@ -14,7 +14,7 @@ use group_log::{
 use super::Client;
 use crate::{
     error::Error,
-    event::{Event, EventKind},
+    event::EventKind,
     groups::common::{wire, work::GroupView},
     limits::READ_PAGE_ENTRIES,
     model::CallError,
@@ -186,7 +186,6 @@ impl Client {
 
     /// The log does not fit: says so, and leaves everything as it is.
     pub(super) fn reject_log(&self, group: &GroupId, reason: &str) {
-        let kind = EventKind::LogRejected { reason: reason.to_owned() };
-        self.publish(group, vec![Event { group: group.clone(), kind }]);
+        self.report(group, EventKind::LogRejected { reason: reason.to_owned() });
     }
 }

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use group_log::GroupId;
 use rusqlite::Connection;
-use tokio::sync::broadcast;
 
-use super::Client;
+use super::{Client, Update, UpdateEvent};
 use crate::{
     content::Content,
     error::Error,
@@ -15,13 +14,6 @@ use crate::{
     runtime::{sleep, timeout},
     store::{Store, outbox::Special, timeline},
 };
-
-/// A transaction has changed a group.
-#[derive(Debug, Clone)]
-pub(crate) struct GroupChange {
-    pub(crate) group: AnyGroupId,
-    pub(crate) scope: Scope,
-}
 
 /// What has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,12 +83,13 @@ impl Client {
         self.inner.next_expiry.send_if_modified(|known| std::mem::replace(known, next) != next);
     }
 
-    pub(crate) fn group_changes(&self) -> broadcast::Receiver<GroupChange> {
-        self.inner.group_changes.subscribe()
-    }
-
+    /// Publishes a change of a group that has no event.
     pub(crate) fn announce(&self, group: impl Into<AnyGroupId>, scope: Scope) {
-        // Nobody has to listen.
-        _ = self.inner.group_changes.send(GroupChange { group: group.into(), scope });
+        let group = Some(group.into());
+        self.publish(match scope {
+            Scope::Timeline => Update { group, has_new_timeline: true, ..Update::default() },
+            Scope::State => Update { group, has_new_state: true, ..Update::default() },
+            Scope::Expired(id) => Update::of(group, UpdateEvent::Expired(id)),
+        });
     }
 }

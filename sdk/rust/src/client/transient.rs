@@ -8,7 +8,7 @@ use openmls_traits::{crypto::OpenMlsCrypto, signatures::Signer};
 use tokio::sync::broadcast;
 use zeroize::Zeroizing;
 
-use super::{Client, revoked::is_for_due_leaf};
+use super::{Client, Update, UpdateEvent, revoked::is_for_due_leaf};
 use crate::{
     error::Error,
     groups::common::{
@@ -87,18 +87,18 @@ impl Client {
 
     /// Subscribes to the transient messages that a running client receives from now on.
     pub fn transients(&self) -> broadcast::Receiver<Transient> {
-        self.inner.transients.subscribe()
+        self.inner.publisher.transients.subscribe()
     }
 
     pub(super) fn hear_transient(&self, heard: &pb::Transient) {
         let Some(group) =
-            GroupId::new(heard.group_id.clone()).ok().filter(|_| self.inner.transients.receiver_count() > 0)
+            GroupId::new(heard.group_id.clone()).ok().filter(|_| self.inner.publisher.wants_transients())
         else {
             return;
         };
         if let Ok(Some(body)) = self.look(&group, |mls| open(&*self.inner.crypto, mls, heard)) {
-            // Nobody has to listen.
-            let _ = self.inner.transients.send(Transient { group, sender: heard.author.to_vec(), body });
+            let transient = Transient { group: group.clone(), sender: heard.author.to_vec(), body };
+            self.publish(Update::of(Some((&group).into()), UpdateEvent::Transient(transient)));
         }
     }
 }

@@ -119,20 +119,23 @@ pub(crate) fn settle(
 }
 
 /// A resync skips the entries that may decide about the undecided messages. They stay where they are, behind entry `log_seq`. With
-/// `resend`, own ones are sent again, since they may have come late.
+/// `resend`, own ones are sent again, since they may have come late. Returns their numbers.
 pub(crate) fn settle_unseen(
     db: &Connection,
     group: &GroupId,
     log_seq: u64,
     rank: Rank,
     resend: bool,
-) -> Result<(), StoreError> {
-    db.execute(
+) -> Result<Vec<u64>, StoreError> {
+    let mut update = db.prepare(
         "UPDATE messages SET position = ?3, place = 2, log_seq = ?4, resend = ?5 AND first_entry IS NOT NULL
-         WHERE group_id = ?1 AND position = ?2",
-        params![group.as_bytes(), Rank::UNDECIDED.0, rank.0, signed(log_seq)?, resend],
+         WHERE group_id = ?1 AND position = ?2 RETURNING seq",
     )?;
-    Ok(())
+    let values = params![group.as_bytes(), Rank::UNDECIDED.0, rank.0, signed(log_seq)?, resend];
+    let mut numbers: Vec<_> =
+        update.query_map(values, |row| Ok(row.get::<_, Uint>(0)?.0))?.collect::<Result<_, _>>()?;
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
 /// The senders and epochs of the decided messages behind `rank`.

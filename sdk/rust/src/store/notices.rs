@@ -208,22 +208,29 @@ impl Store {
         .collect()
     }
 
+    /// The notices that [`take_new_notices`](Self::take_new_notices) has not returned yet, oldest first, each with its entry.
+    pub(crate) fn new_notices(&self) -> Result<Vec<(GroupId, u64, Notice)>, StoreError> {
+        let mut query =
+            self.db().prepare_cached("SELECT group_id, seq, notice FROM notices WHERE is_new ORDER BY id")?;
+        let rows = query.query_map([], |row| {
+            Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, Uint>(1)?.0, row.get::<_, Vec<u8>>(2)?))
+        })?;
+        rows.map(|row| {
+            let (group, seq, notice) = row?;
+            Ok((GroupId::new(group).map_err(|e| StoreError::damaged("group id", e))?, seq, decode(&notice)?))
+        })
+        .collect()
+    }
+
     /// The notices of all groups that this has not returned before, oldest first.
     pub(crate) fn take_new_notices(&mut self) -> Result<Vec<(GroupId, Notice)>, StoreError> {
-        self.transaction(|tx| {
-            let mut query =
-                tx.prepare_cached("SELECT group_id, notice FROM notices WHERE is_new ORDER BY id")?;
-            let rows =
-                query.query_map([], |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, Vec<u8>>(1)?)))?;
-            let mut new = Vec::new();
-            for row in rows {
-                let (group, notice) = row?;
-                let group = GroupId::new(group).map_err(|e| StoreError::damaged("group id", e))?;
-                new.push((group, decode(&notice)?));
-            }
-            tx.execute("UPDATE notices SET is_new = 0 WHERE is_new", [])?;
-            Ok(new)
-        })
+        let new = self.new_notices()?;
+        if !new.is_empty() {
+            self.transaction(|tx| {
+                Ok::<_, StoreError>(tx.execute("UPDATE notices SET is_new = 0 WHERE is_new", [])?)
+            })?;
+        }
+        Ok(new.into_iter().map(|(group, _, notice)| (group, notice)).collect())
     }
 }
 

@@ -5,6 +5,7 @@
 mod branches;
 mod conversation;
 mod deferred;
+mod events;
 mod intents;
 mod interleavings;
 mod large_groups;

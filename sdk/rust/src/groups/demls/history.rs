@@ -106,6 +106,11 @@ impl BranchWork<'_> {
     ) -> Result<(), Error> {
         let (id, rank) = (made.message_id(), self.rank(made));
         let is_original = made.first_entry() == made.id;
+        if let Some((Rank::UNDECIDED, number)) = history::find(self.db, &self.group, &id)?
+            && rank != Rank::UNDECIDED
+        {
+            self.base.settled.push(number);
+        }
         self.is_reordered |= history::settle(self.db, &self.group, &id, made.place, rank, is_original)?;
         if let Place::Side { entry, seq } = made.place
             && recorded.is_late

@@ -84,7 +84,7 @@ pub(crate) fn begin<'a>(
     {
         let (seq, rank) = (old.record.seq, Rank::after(old.record.last_number()));
         let was_member = !matches!(old.record.status, Status::Left(_) | Status::Closed);
-        history::settle_unseen(db, &base.group, seq, rank, was_member)?;
+        base.settled = history::settle_unseen(db, &base.group, seq, rank, was_member)?;
         base.abandon_provisional_names();
     }
     let (record_before, outbox_before) =

@@ -28,6 +28,8 @@ pub(crate) struct Base {
     pub(crate) messages: Vec<NewMessage>,
     /// This operation has changed the history other than at its end.
     pub(crate) is_reordered: bool,
+    /// The numbers of the provisional messages that the log has placed in this operation.
+    pub(crate) settled: Vec<u64>,
     /// What this operation has to tell, in order.
     pub(crate) events: Vec<EventKind>,
     pub(crate) notices: Vec<Notice>,
@@ -41,6 +43,9 @@ pub(crate) struct Base {
 /// What there is to tell after an operation.
 pub(crate) struct Saved {
     pub(crate) events: Vec<Event>,
+    /// Each with the last entry that was applied.
+    pub(crate) notices: Vec<(u64, Notice)>,
+    pub(crate) settled: Vec<u64>,
     /// It has changed something that others may wait for.
     pub(crate) changed: bool,
     pub(crate) is_reordered: bool,
@@ -62,6 +67,7 @@ impl Base {
             owes_name: false,
             messages: Vec::new(),
             is_reordered: false,
+            settled: Vec::new(),
             events: Vec::new(),
             notices: Vec::new(),
             new_leaves: Vec::new(),
@@ -173,6 +179,16 @@ impl Base {
         let group = self.group;
         let events = self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect();
         let intents = self.intents.into_rows();
-        Ok(Saved { events, changed, is_reordered: self.is_reordered, ended, has_failures, intents })
+        let notices = self.notices.into_iter().map(|notice| (self.record.seq, notice)).collect();
+        Ok(Saved {
+            events,
+            notices,
+            settled: self.settled,
+            changed,
+            is_reordered: self.is_reordered,
+            ended,
+            has_failures,
+            intents,
+        })
     }
 }
