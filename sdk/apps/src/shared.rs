@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use mls_client::app::{
-    Attachment, ConnectionState, Conversation, Delivery, ErrorReason, EventKind, Failure, GroupKind,
-    GroupStatus, MemberKey, MessageInfo, QueuedChange, Quote, Reaction, TimelineItem, TimelinePage,
+    Attachment, ConnectionState, Conversation, Delivery, ErrorReason, EventKind, Failure, FoundItem,
+    GroupKind, GroupStatus, MemberKey, MessageInfo, QueuedChange, Quote, Reaction, SearchPage,
+    TimelineChange, TimelineChangeKind, TimelineItem, TimelinePage,
 };
 
 uniffi::custom_type!(Bytes, Vec<u8>, { remote, try_lift: |bytes| Ok(bytes.into()), lower: |bytes| bytes.into() });

@@ -54,12 +54,24 @@ pub const FOLLOW_BATCH_ENTRIES: usize = 64;
 /// Maximum messages in a group's outbox.
 pub const MAX_OUTBOX_MESSAGES: usize = 1024;
 
-/// Maximum decrypted messages kept per group. Older ones are deleted, except this client's own messages that
-/// may have to be resent.
+/// Maximum posts and plain messages kept per group. Older ones are deleted, except this client's own messages that
+/// may have to be resent. Quiet messages, and those that no timeline shows, each have the same limit of their own.
 pub const MAX_STORED_MESSAGES: u64 = 100_000;
 
-/// That bound is enforced once in so many message numbers, because counting reads the whole history.
+/// That limit is enforced once it is exceeded by so many messages. Each deletion rewrites the state on some hosts.
 pub(crate) const TRIM_INTERVAL: u64 = 1024;
+
+/// Maximum bytes of one group's messages, with their edits and reactions. A WebAssembly client holds its state in memory.
+pub const MAX_GROUP_BYTES: u64 = if cfg!(target_family = "wasm") { 256 << 20 } else { 2 << 30 };
+
+/// Maximum bytes of the messages of all groups.
+pub const MAX_TOTAL_BYTES: u64 = 4 * MAX_GROUP_BYTES;
+
+/// Maximum bytes of one group's messages that no timeline shows.
+pub(crate) const MAX_HIDDEN_BYTES: u64 = 32 << 20;
+
+/// Maximum bytes of the messages of all unanswered invitations together.
+pub const MAX_INVITATION_BYTES: u64 = 8 << 20;
 
 /// Late messages of one group that are remembered, so that their resends get the right position and are shown once.
 pub(crate) const MAX_LATE_MESSAGES: u64 = 2 * MAX_STORED_MESSAGES;
@@ -259,3 +271,35 @@ pub(crate) const MAX_ADMIN_HISTORY: u32 = 256;
 pub(crate) const READ_POSITION_PAUSE: Duration = Duration::from_secs(1);
 /// Groups in one of the 16 account records with read positions. The one that was read longest ago is dropped.
 pub(crate) const READ_POSITIONS_PER_RECORD: usize = 256;
+/// Longest reaction or deletion, as an encoded message.
+pub(crate) const MAX_ACTION_BYTES: usize = 4096;
+/// Reactions, deletions and provisional edits that one device has for one message. Each kind keeps its newest.
+pub(crate) const MAX_ACTIONS_PER_DEVICE: usize = 32;
+/// Replies in one thread that are counted.
+pub(crate) const MAX_THREAD_COUNT: u32 = 10_000;
+/// Failed messages that are kept for one group. The oldest are deleted first.
+pub(crate) const MAX_FAILED_MESSAGES: u32 = 2 * MAX_OUTBOX_MESSAGES as u32;
+/// Items for members and names that are kept for one group. The oldest are deleted first.
+pub(crate) const MAX_CHANGES: u32 = 10_000;
+/// Removed devices that are remembered for one DeMLS group, to judge the messages that they send on branches.
+pub(crate) const MAX_DEPARTURES: u32 = 4096;
+/// Messages that one call returns for notifications: the newest.
+pub const MAX_NOTIFICATIONS: usize = 100;
+/// Longest search query, in bytes.
+pub const MAX_QUERY_BYTES: usize = 256;
+/// Bytes at the beginning of a message's text that a search covers.
+pub(crate) const MAX_INDEXED_BYTES: usize = 64 * 1024;
+/// Messages that one transaction adds to the search index.
+pub(crate) const INDEX_BATCH: u32 = 256;
+/// How long new messages wait for the search index, so that one transaction adds many. A search does not wait for it.
+pub(crate) const INDEX_DELAY: Duration = Duration::from_secs(5);
+/// A device's clock that differs from the service's by less than this counts as right.
+pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+/// The most by which the service's time corrects a device's clock.
+pub(crate) const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(2 * 86_400);
+/// How long a request for the service's time may take.
+pub(crate) const TIME_WAIT: Duration = Duration::from_secs(3);
+/// How long a flush, a sync or a stop waits for the exchange of read positions, which needs a quorum.
+pub(crate) const READ_POSITION_WAIT: Duration = Duration::from_secs(5);
+/// Groups in one of the 16 account records with names. The one that was named longest ago is dropped.
+pub(crate) const NAMES_PER_RECORD: usize = 128;

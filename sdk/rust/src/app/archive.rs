@@ -1,6 +1,6 @@
 //! History for a new device: an encrypted archive of timelines. docs/reference/message-format.md has its format.
 
-use group_log::{GroupId, dimls::DgroupId, flags::Flags};
+use group_log::{GroupId, dimls::DgroupId};
 use openmls_rust_crypto::RustCrypto;
 use openmls_traits::{crypto::OpenMlsCrypto, types::AeadType};
 use prost::Message as _;
@@ -9,18 +9,20 @@ use zeroize::Zeroizing;
 
 use super::{App, Error, ErrorReason, Group, account::secret};
 use crate::{
-    AnyGroupId, GroupKind, MessageId, Place,
+    AnyGroupId, GroupKind, MessageId,
     limits::{MAX_ARCHIVE_BYTES, MAX_STORED_MESSAGES},
-    model::timeline::{Erased, Header, Kind, Message, Stage, direct},
+    model::timeline::{Erased, Header, Kind, Message, Reference, Stage, direct, last_edit},
     store::{
-        conversations, groups, messages, pages,
+        StoreError, bounds, conversations, groups,
+        pages::Reader,
+        rows,
         timeline::{self, NewRow, clamp},
     },
 };
 
 /// Followed by the version, the nonce and the ciphertext.
 const MAGIC: &[u8] = b"concordat history";
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const NONCE_BYTES: usize = 12;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -71,9 +73,19 @@ struct ArchivedMessage {
     is_quiet: bool,
     #[prost(bool, tag = 11)]
     is_unread: bool,
-    /// Only of a deleted message, whose body no longer has it.
+    /// Only of an erased message, whose body no longer has it; like the next.
     #[prost(bytes, optional, tag = 12)]
     thread: Option<Vec<u8>>,
+    /// The message that it replies to, or else the one that it is about.
+    #[prost(bytes, optional, tag = 13)]
+    reference: Option<Vec<u8>>,
+    #[prost(bool, tag = 14)]
+    is_provisional: bool,
+    #[prost(int64, tag = 15)]
+    stream_seq: i64,
+    /// Of a plain message that has two ids: the one from its entry.
+    #[prost(bytes, optional, tag = 16)]
+    entry_id: Option<Vec<u8>>,
 }
 
 impl App {
@@ -87,7 +99,7 @@ impl App {
         for conversation in conversations.into_iter().filter(|conversation| !conversation.is_invitation) {
             for id in &conversation.group_ids {
                 let group = self.group(id)?;
-                bytes += client.with_store(|store| pages::bytes(store.db(), &group.id))?;
+                bytes += client.with_store(|store| bounds::bytes(store.db(), &group.id))?;
                 if bytes > MAX_ARCHIVE_BYTES as u64 {
                     return Err(too_large());
                 }
@@ -96,7 +108,7 @@ impl App {
                     kind: GroupKind::from(conversation.kind).tag().into(),
                     name: conversation.name.clone(),
                     peer: group.summary()?.peer.map(|(peer, _)| peer),
-                    messages: archive_all(client.with_store(|store| pages::all(store.db(), &group.id))?),
+                    messages: group.read(|timeline| Ok(archive_all(&timeline.reader, &group.id)?))?,
                 });
             }
         }
@@ -106,7 +118,7 @@ impl App {
             key,
             &plain,
             &nonce,
-            &self.archive_context(),
+            &self.archive_context(VERSION),
         );
         let archive =
             [MAGIC, &[VERSION], &nonce, &sealed.map_err(|error| Error::new(ErrorReason::Internal, error))?]
@@ -125,12 +137,12 @@ impl App {
             .strip_prefix(MAGIC)
             .and_then(<[u8]>::split_first)
             .ok_or_else(|| invalid("has another format"))?;
-        if *version != VERSION {
+        if !(1..=VERSION).contains(version) {
             return Err(invalid("is from a newer version of this library"));
         }
         let open = |(nonce, sealed)| {
             RustCrypto::default()
-                .aead_decrypt(AeadType::Aes256Gcm, key, sealed, nonce, &self.archive_context())
+                .aead_decrypt(AeadType::Aes256Gcm, key, sealed, nonce, &self.archive_context(*version))
                 .ok()
         };
         let plain = rest.split_at_checked(NONCE_BYTES).and_then(open).map(Zeroizing::new);
@@ -144,13 +156,15 @@ impl App {
                 .collect::<Result<Vec<_>, Error>>()
         })?;
         imported.iter().for_each(|(id, _)| self.announce_state(id));
-        self.client().erase_expired()?;
+        // The read positions may cover the new messages.
+        self.client().note_read();
+        self.client().erase_expired_if_sure()?;
         Ok(imported.iter().map(|(_, count)| count).sum())
     }
 
     /// Binds an archive to its version and its person.
-    fn archive_context(&self) -> Vec<u8> {
-        [MAGIC, &[VERSION], self.client().id().person().as_bytes()].concat()
+    fn archive_context(&self, version: u8) -> Vec<u8> {
+        [MAGIC, &[version], self.client().id().person().as_bytes()].concat()
     }
 
     fn import_group(&self, db: &Connection, group: ArchivedGroup) -> Result<(AnyGroupId, u64), Error> {
@@ -168,85 +182,119 @@ impl App {
             .as_deref()
             .filter(|peer| !is_held && direct::peer(id.as_bytes(), me, &[], &[], Some(peer)).is_some());
         conversations::set_archived(db, &id, kind.tag(), group.name.as_deref(), peer)?;
-        let (first, mut count) = (pages::numbers(db, &id)?.0.min(0) - group.messages.len() as i64, 0);
+        let (first, mut count, mut last_position) =
+            (rows::numbers(db, &id)?.0.min(0) - group.messages.len() as i64, 0, i64::MIN);
         for (number, archived) in (first..).zip(group.messages) {
+            let message_id = archived.entry_id.as_deref().and_then(|id| id.try_into().ok()).map(MessageId);
             let message = restore(&id, archived).ok_or_else(|| invalid("is damaged"))?;
+            // The positions of a DiMLS group are local to each device. Imported messages come first, in the order of their times.
+            let by_time = clamp(message.time_ms).min(1 << 49) * 1024 - (1 << 60);
+            last_position =
+                if kind == GroupKind::Dimls { by_time.max(last_position + 1) } else { message.order.0 };
             let row = NewRow {
-                header: message.header.clone(),
                 number,
-                // The positions of a DiMLS group are local to each device.
-                position: if kind == GroupKind::Dimls { 0 } else { message.order.0 },
-                epoch: 0,
-                sender: &message.sender,
-                body: &message.body,
+                message_id,
                 is_quiet: message.is_quiet,
-                message_id: None,
-                place: Place::Canonical { seq: 0 },
-                item: None,
-                first_entry: None,
                 accepted_ms: Some(clamp(message.time_ms)),
+                stream_seq: Some(message.stream_seq).filter(|seq| *seq > 0),
                 imported: Some(&message),
+                ..NewRow::at(message.header.clone(), last_position, &message.sender, &message.body)
             };
             count += u64::from(
-                timeline::insert(db, &id, &row)? && message.header.kind.is_item() && message.erased.is_none(),
+                timeline::insert(db, &id, &row)? && message.header.kind.is_item() && message.end().is_none(),
             );
         }
         conversations::catch_up(db, &id)?;
-        messages::keep_newest(db, &id, self.kept_messages(&id).unwrap_or(MAX_STORED_MESSAGES))?;
+        bounds::keep_newest(db, &id, self.kept_messages(&id).unwrap_or(MAX_STORED_MESSAGES))?;
         Ok((id, count))
     }
 }
 
-/// A provisional message has no position yet, and takes that of the last final one.
-fn archive_all(messages: Vec<Message>) -> Vec<ArchivedMessage> {
-    let mut position = 0;
-    let archive = |message: Message| {
-        position = if message.stage == Stage::Final { message.order.0 } else { position };
-        ArchivedMessage {
+/// The messages of a group as this device shows them: one that a queued or provisional action has deleted or replaced has no body.
+fn archive_all(reader: &Reader<'_>, group: &AnyGroupId) -> Result<Vec<ArchivedMessage>, StoreError> {
+    let (mut all, mut position) = (Vec::new(), 0);
+    for message in rows::all(reader.rows.db, group)? {
+        // A provisional message has no position yet, and follows the last final one.
+        position = if message.is_final() { message.order.0.max(0) } else { position + 1 };
+        let erased = message.erased.map_or_else(|| why_hidden(reader, &message), |why| Ok(Some(why)))?;
+        let (Reference { id: entry_id, exact }, message) =
+            (reader.rows.reference_to(&message)?, reader.rows.with_body(message)?);
+        let reply_to = message
+            .header
+            .reply_to
+            .or(message.content().as_ref().and_then(Reference::of))
+            .filter(|_| erased == Some(Erased::Superseded));
+        all.push(ArchivedMessage {
             id: message.header.id.0.into(),
-            sender: message.sender,
-            body: message.body,
             kind: message.header.kind as u32,
             position,
             time_ms: message.time_ms,
             expires_ms: message.expires_ms,
-            erased: message.erased.map_or(0, |erased| erased as u32),
+            erased: erased.map_or(0, |erased| erased as u32),
             by_admin: message.by_admin == Some(true),
             is_quiet: message.is_quiet,
             is_unread: message.is_unread,
-            thread: message.header.thread.filter(|_| message.erased.is_some()),
-        }
+            reference: message
+                .header
+                .target
+                .or(reply_to)
+                .filter(|_| erased.is_some())
+                .map(|named| named.preferred().0.into()),
+            is_provisional: !message.is_final(),
+            stream_seq: message.stream_seq,
+            entry_id: exact.map(|_| entry_id.0.into()),
+            thread: message.header.thread.filter(|_| erased.is_some()),
+            sender: message.sender,
+            body: if erased.is_some() { Vec::new() } else { message.body },
+        });
+    }
+    Ok(all)
+}
+
+fn why_hidden(reader: &Reader<'_>, message: &Message) -> Result<Option<Erased>, StoreError> {
+    let Some(item) = reader.item(&message.header.id)?.filter(|_| message.header.kind != Kind::Deletion)
+    else {
+        return Ok(None);
     };
-    messages.into_iter().filter(|message| message.header.kind != Kind::Ignored).map(archive).collect()
+    if reader.has_expired(&item) {
+        return Ok(Some(Erased::Expired));
+    }
+    let is_reaction = message.header.kind == Kind::Reaction;
+    if reader.current(&item)?.is_none() || (is_reaction && reader.current(message)?.is_none()) {
+        return Ok(Some(Erased::Deleted));
+    }
+    // An edit in the outbox is not exported, so the version that it replaces has to be.
+    let edits = reader.edits(&item)?;
+    let is_version = |id| id == item.header.id || edits.iter().any(|edit| edit.header.id == id);
+    let last = last_edit(edits.iter().filter(|edit| !edit.is_unsent()));
+    Ok(last
+        .filter(|last| is_version(message.header.id) && last.header.id != message.header.id)
+        .map(|_| Erased::Superseded))
 }
 
 /// The header of content is derived from its body again, like that of a message that arrives.
 fn restore(group: &AnyGroupId, archived: ArchivedMessage) -> Option<Message> {
     let (id, kind) =
         (MessageId(archived.id.try_into().ok()?), Kind::from_number(archived.kind.try_into().ok()?));
-    let erased = *[None, Some(Erased::Deleted), Some(Erased::Expired)].get(archived.erased as usize)?;
+    let erased = if archived.erased == 0 { None } else { Some(Erased::from_number(archived.erased)?) };
+    let reference = archived.reference.and_then(|id| id.try_into().ok()).map(MessageId).map(Reference::to);
+    let (reply_to, target) = if kind.is_item() { (reference, None) } else { (None, reference) };
     let header = match erased {
-        Some(_) => Header { kind, thread: archived.thread, ..Header::plain(id) },
-        None => timeline::header(
-            group,
-            &archived.sender,
-            &archived.body,
-            if kind == Kind::Plain { Flags::default() } else { Flags::CONTENT },
-            id,
-        ),
+        Some(_) => Header { kind, thread: archived.thread, reply_to, target, ..Header::plain(id) },
+        None if kind == Kind::Plain => Header::plain(id),
+        None => Header::of(group, &archived.sender, &archived.body),
     };
     ((0..i64::MAX).contains(&archived.position) && header.id == id).then_some(Message {
-        header,
         order: (archived.position, 0),
-        sender: archived.sender,
-        body: archived.body,
-        stage: Stage::Final,
+        stage: if archived.is_provisional { Stage::Provisional } else { Stage::Final },
         erased,
         by_admin: Some(archived.by_admin),
         is_quiet: archived.is_quiet,
         is_unread: archived.is_unread,
         time_ms: archived.time_ms,
         expires_ms: archived.expires_ms,
+        stream_seq: archived.stream_seq,
+        ..Message::new(group.clone(), header, archived.sender, archived.body)
     })
 }
 

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::{
     App, Conversation, Error, Group, GroupKind, GroupStatus, Invitations, NewGroup, client_id, safe,
-    timeline::{Timeline, WITHOUT_REACTIONS},
+    timeline::Timeline,
 };
 use crate::{
     AnyGroupId, Status,
@@ -15,7 +15,11 @@ use crate::{
     intents::Action,
     limits::MAX_UNREAD_COUNT,
     model::timeline::direct::{self, Pair},
-    store::{StoreError, conversations, groups, intents, outbox, pages::Range},
+    store::{
+        StoreError, conversations, groups, intents, outbox,
+        pages::{Direction, Range},
+        unread,
+    },
     text::name,
 };
 
@@ -35,7 +39,7 @@ impl App {
 
     /// The conversations that these groups belong to, with the most recent first.
     pub fn conversations_of(&self, groups: &[Group]) -> Result<Vec<Conversation>, Error> {
-        self.client().erase_expired()?;
+        self.client().erase_expired_if_sure()?;
         let (mut all, mut listed) = (Vec::new(), BTreeSet::new());
         for group in groups.iter().filter(|group| !self.is_shadowed(&group.id)) {
             // The session locks the store by itself.
@@ -125,33 +129,42 @@ impl App {
                 dimls.map(|status| Head { kind: GroupKind::Dimls, status, name: None, is_unaccepted: false })
             }
         };
-        let archived = summary.archived.map(|(kind, name)| {
+        let archived = summary.archived_kind.map(|kind| {
             let kind = crate::GroupKind::from_tag(kind).map_or(GroupKind::Mls, Into::into);
-            Head { kind, status: GroupStatus::Left, name, is_unaccepted: false }
+            Head { kind, status: GroupStatus::Left, name: None, is_unaccepted: false }
         });
-        let Some(head) = held.or(archived) else { return Ok(None) };
-        let is_invitation = head.is_unaccepted && head.status == GroupStatus::Member;
-        // A declined invitation leaves nothing to show, unless there was an earlier conversation with that person.
-        if head.status == GroupStatus::Refused || (head.is_unaccepted && !is_invitation && parts.len() == 1) {
+        let Some(head) = held.or(archived).filter(|head| head.status != GroupStatus::Refused) else {
             return Ok(None);
-        }
+        };
+        let is_invitation = head.is_unaccepted && head.status == GroupStatus::Member;
         let (mut unread, mut last_message) = (0, None);
         if !is_invitation {
-            let timeline = Timeline::new(self, db, parts.clone())?;
-            let last = timeline.page(Range { with_quiet: false, ..Range::newest(1) }, None)?.pop();
-            last_message = last.map(|last| timeline.item(&last, WITHOUT_REACTIONS)).transpose()?;
+            let (timeline, now_ms) = (Timeline::new(self, db, main)?, self.client().service_now_ms());
+            let last = timeline
+                .reader
+                .page(Range { with_quiet: false, ..Range::new(Direction::Older, 1) }, None)?
+                .pop();
+            last_message = last.map(|last| timeline.preview(&last)).transpose()?;
             unread = parts
                 .iter()
-                .map(|part| conversations::unread(db, part))
+                .map(|part| unread::count(db, part, now_ms))
                 .sum::<Result<u32, _>>()?
                 .min(MAX_UNREAD_COUNT);
+            // A declined invitation leaves nothing to show, unless there is an earlier history.
+            if head.is_unaccepted
+                && parts.len() == 1
+                && !summary.has_earlier_history
+                && summary.archived_kind.is_none()
+            {
+                return Ok(None);
+            }
         }
         Ok(Some(Conversation {
             group_id: main.to_string(),
             group_ids: parts.iter().map(ToString::to_string).collect(),
             kind: head.kind,
             status: head.status,
-            name: head.name,
+            name: head.name.or(summary.known_name),
             peer: summary.peer.map(|(peer, _)| name(&peer)),
             is_invitation,
             unread,
@@ -167,13 +180,14 @@ impl App {
             is_unaccepted && intents::read(db, Some(id))?.iter().any(|intent| intent.action == Action::Leave);
         let (kind, status) =
             (record.kind().into(), if is_declined { GroupStatus::Left } else { (&record.status).into() });
-        let name = Base::new(id.clone(), record, outbox::read(db, id)?).shown_name().map(|name| name.text);
+        let name =
+            Base::new(id.clone(), record, outbox::read(db, &id.into())?).shown_name().map(|name| name.text);
         Ok(Some(Head { kind, status, name, is_unaccepted }))
     }
 }
 
 impl Group {
-    fn is_complete_pair(&self) -> Result<bool, Error> {
+    pub(super) fn is_complete_pair(&self) -> Result<bool, Error> {
         Ok(self.summary()?.peer.is_some_and(|(_, pair)| pair == Pair::Complete))
     }
 

@@ -61,10 +61,10 @@ impl Group {
             is_provisional: false,
             outbox: 0,
         };
-        match (&self.id, summary.archived) {
-            (_, Some((kind, name))) if !self.is_held() => {
+        match (&self.id, summary.archived_kind) {
+            (_, Some(kind)) if !self.is_held() => {
                 state.kind = crate::GroupKind::from_tag(kind).map_or(GroupKind::Mls, Into::into);
-                (state.status, state.name) = (GroupStatus::Left, name);
+                state.status = GroupStatus::Left;
             }
             (AnyGroupId::Logged(id), _) => {
                 let view = client.group(id)?;
@@ -94,6 +94,7 @@ impl Group {
                 state.members = readers.chain([client.id()]).map(|client| name(client.as_bytes())).collect();
             }
         }
+        state.name = state.name.or(summary.known_name);
         state.members.sort();
         state.members.dedup();
         Ok(state)
@@ -181,7 +182,7 @@ impl Group {
         Ok(())
     }
 
-    /// Declines the invitation: leaves the group with all devices, and deletes its messages.
+    /// Declines the invitation: leaves the group with all devices, and deletes the messages that have come with it.
     pub async fn decline(&self) -> Result<(), Error> {
         let client = self.app.client();
         self.in_each_part("has no invitations", |id| async move { client.decline(&id).await }).await
@@ -256,9 +257,10 @@ impl Group {
         }
     }
 
-    /// Reads everything that the service had accepted before the call.
+    /// Reads everything that the service had accepted before the call, and exchanges read positions with this person's other devices.
     pub async fn sync(&self) -> Result<(), Error> {
-        self.sync_by(self.app.client()).await
+        self.sync_by(self.app.client()).await?;
+        self.app.finish_sync().await
     }
 
     /// `client` is a handle of the app's client, and decides for how long calls are retried.

@@ -13,7 +13,7 @@ use crate::{
     client::{Backlog, UpdateEvent},
     dimls::{self, groups::Heard},
     event::EventKind as Logged,
-    store::pages::Record,
+    store::rows::Record,
     text::name,
 };
 
@@ -263,8 +263,8 @@ impl Mapper {
         let Some(record) = record else { return };
         *self.untrimmed.entry(group.id.clone()).or_default() += 1;
         let entry = record.entry.filter(|_| matches!(group.id, AnyGroupId::Logged(_))).map(safe);
-        if let Some(target) = record.message.header.target {
-            if let Ok(Some((_, item))) = group.read(|timeline| Ok(timeline.find(&target)?)) {
+        if let Some(target) = record.message.header.target_id() {
+            if let Ok(Some(item)) = group.read(|timeline| Ok(timeline.reader.item(&target)?)) {
                 batch.push(group, EventKind::ItemChanged { id: item.header.id.to_string() });
             }
         } else if let Some(message) = group.describe(seq, record) {

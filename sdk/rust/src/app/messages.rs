@@ -4,10 +4,11 @@ use super::{Error, Group, MessageInfo, QueuedMessage, safe, views::queue_state, 
 use crate::{
     AnyGroupId, StoredMessage,
     dimls::DgroupMessage,
-    model::timeline::{Kind, Message, Stage},
+    model::timeline::{Kind, Message, Stage, Unsent, direct::Pair},
     store::{
         StoreError,
-        pages::{self, Reader, Record},
+        pages::Reader,
+        rows::{self, Record},
         timeline,
     },
     text::name,
@@ -53,7 +54,7 @@ impl Group {
         let client = self.app.client();
         client.record(self.logged(NO_OUTBOX)?)?;
         let queued = client.with_store(|store| {
-            Reader::new(store.db(), self.id.clone(), client.now_ms()).map(|reader| reader.queued)
+            Reader::new(store.db(), &self.id, client.service_now_ms()).map(|reader| reader.unsent)
         })?;
         let describe = |message: Message| {
             let Stage::Outbox { item, is_submitted } = message.stage else { return None };
@@ -64,7 +65,7 @@ impl Group {
                 state: queue_state(is_submitted),
             })
         };
-        Ok(queued.into_iter().filter_map(describe).collect())
+        Ok(queued.into_iter().filter(|message| message.group == self.id).filter_map(describe).collect())
     }
 
     /// Takes a message out of the outbox, unless it was submitted. Returns whether it did.
@@ -76,7 +77,8 @@ impl Group {
         Ok(is_cancelled)
     }
 
-    /// Waits until the outbox is empty. Fails with a temporary error if the gateway stays unreachable.
+    /// Waits until the outbox is empty, and briefly until the service has this device's read positions. Fails with a temporary error if the
+    /// gateway stays unreachable. A message that cannot be sent gets a `failure` in the timeline.
     pub async fn flush(&self) -> Result<(), Error> {
         for part in self.open_parts()? {
             match &part.id {
@@ -84,6 +86,7 @@ impl Group {
                 AnyGroupId::Dimls(id) => self.app.dgroups().flush(id, self.app.client().patience()).await?,
             }
         }
+        self.app.client().share_now().await;
         Ok(())
     }
 
@@ -114,8 +117,8 @@ impl Group {
         }
     }
 
-    /// The last `limit` messages before the one with the number `before`, in the order of the log and as they were sent.
-    /// [`timeline`](Group::timeline) has them with their edits and reactions.
+    /// The last `limit` messages before the one with the number `before`, in the order of the log.
+    /// [`timeline`](Group::timeline) has them with their reactions, and the outbox.
     pub fn page(&self, before: Option<u64>, limit: usize) -> Result<Vec<MessageInfo>, Error> {
         let id = self.logged("has pages only in its timeline")?;
         self.describe_all(
@@ -128,6 +131,15 @@ impl Group {
     /// The group of this conversation that takes new messages. Sending a message accepts the invitation.
     pub(super) fn recipient(&self) -> Result<Group, Error> {
         let group = self.parts()?.pop().unwrap_or_else(|| self.clone());
+        let is_deserted = matches!(group.summary()?.peer, Some((_, Pair::Incomplete)));
+        if is_deserted
+            && group.is_open()
+            && !group
+                .logged("has no peer")
+                .is_ok_and(|id| self.app.client().group(id).is_ok_and(|view| view.leaving))
+        {
+            return Err((&Unsent::NoRecipient).into());
+        }
         if group.is_unaccepted() && group.is_open() {
             group.accept()?;
         }
@@ -140,15 +152,15 @@ impl Group {
     }
 
     pub(super) fn record(&self, number: u64) -> Result<Option<Record>, StoreError> {
-        self.app.client().with_store(|store| pages::record(store.db(), &self.id, timeline::clamp(number)))
+        self.app.client().with_store(|store| rows::record(store.db(), &self.id, timeline::clamp(number)))
     }
 
     pub(super) fn record_in_stream(&self, message: &DgroupMessage) -> Result<Option<Record>, StoreError> {
         self.app.client().with_store(|store| {
-            let Some(number) = pages::number_of(store.db(), &self.id, &message.plain_id())? else {
+            let Some(number) = rows::number_of(store.db(), &self.id, &message.plain_id())? else {
                 return Ok(None);
             };
-            pages::record(store.db(), &self.id, number)
+            rows::record(store.db(), &self.id, number)
         })
     }
 
@@ -165,10 +177,14 @@ impl Group {
         seq: u64,
         Record { message, id, epoch, item, accepted_ms, .. }: Record,
     ) -> Option<MessageInfo> {
-        let has_expired = message.expires_ms.is_some_and(|ms| ms <= self.app.client().now_ms());
-        if !message.header.kind.is_item() || message.erased.is_some() || has_expired {
+        if !message.header.kind.is_item() {
             return None;
         }
+        let current = self.app.client().with_store(|store| {
+            let reader = Reader::of_stored(store.db(), &self.id, self.app.client().service_now_ms())?;
+            reader.current(&message)?.map(|current| reader.rows.with_body(current)).transpose()
+        });
+        let current = current.ok()??;
         let is_provisional = message.stage == Stage::Provisional;
         let (person, device) = whose(&message.sender);
         Some(MessageInfo {
@@ -181,8 +197,8 @@ impl Group {
             id: item,
             message_id: id.map(|id| id.to_string()),
             accepted_at: accepted_ms.map(safe),
-            text: message.shown().text(),
-            data: message.body.into(),
+            text: current.shown().text(),
+            data: current.body.into(),
             is_provisional,
             is_quiet: message.is_quiet,
         })

@@ -39,6 +39,7 @@ mod outcomes;
 mod posts;
 #[cfg(test)]
 mod references;
+mod search;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -72,8 +73,9 @@ pub use self::{
     group::Group,
     outcomes::{InviteOutcome, Outcome},
     posts::Post,
+    search::Search,
     shared::*,
-    timeline::Page,
+    timeline::{Anchor, Page, TimelineQuery},
     views::{Device, GroupRoles, GroupState, KeyChange, QueuedMessage},
 };
 #[cfg(not(target_family = "wasm"))]
@@ -111,7 +113,7 @@ pub enum Invitations {
 pub struct Settings {
     /// What happens to invitations.
     pub invitations: Invitations,
-    /// How many messages of each MLS and DeMLS group are kept, if fewer than [`MAX_STORED_MESSAGES`](crate::limits::MAX_STORED_MESSAGES).
+    /// How many posts and plain messages of each MLS and DeMLS group are kept, if fewer than [`MAX_STORED_MESSAGES`](crate::limits::MAX_STORED_MESSAGES).
     pub kept_messages: Option<u64>,
 }
 
@@ -153,6 +155,10 @@ impl App {
     /// Wraps a client. `remote` reaches the same gateway, for DiMLS groups. Nothing runs in the background before [`start`](App::start).
     pub fn new(client: Client, remote: Remote, settings: Settings) -> Result<App, Error> {
         let stopped = CancellationToken::new();
+        // On a full disk the setting of the last start stays.
+        _ = client.with_store(|store| {
+            store::bounds::set_asks(store.db(), settings.invitations != Invitations::Accept)
+        });
         Ok(App(Arc::new(Inner {
             dgroups: Dgroups::idle(&client, remote)?,
             client,
@@ -169,6 +175,8 @@ impl App {
         if !self.client().has_published_key_packages()? && self.groups()?.is_empty() {
             self.client().publish_key_packages().await?;
         }
+        // A full disk must not keep the app from starting.
+        _ = self.client().expire().await;
         self.resume()
     }
 
@@ -197,6 +205,9 @@ impl App {
     /// changes are sent after the next start.
     pub async fn stop(&self) {
         self.0.stopped.cancel();
+        if lock(&self.0.running).is_some() {
+            self.client().share_now().await;
+        }
         let running = lock(&self.0.running).take();
         if let Some((running, sharing)) = running {
             sharing.stop().await;
@@ -335,7 +346,13 @@ impl App {
         let (again, ended): (Vec<_>, Vec<_>) =
             first.into_iter().partition(|(_, synced)| synced.as_ref().is_err_and(|error| error.is_temporary));
         let second = self.sync_each(again.into_iter().map(|(id, _)| id).collect(), self.client()).await;
+        self.finish_sync().await?;
         ended.into_iter().chain(second).try_for_each(|(_, synced)| synced)
+    }
+
+    async fn finish_sync(&self) -> Result<(), Error> {
+        self.client().exchange_now().await;
+        Ok(self.client().expire().await?)
     }
 
     async fn sync_each(&self, ids: Vec<AnyGroupId>, client: &Client) -> Vec<(AnyGroupId, Result<(), Error>)> {
@@ -365,7 +382,8 @@ impl App {
             AnyGroupId::Logged(id) => !matches!(self.client().record(id), Err(crate::Error::UnknownGroup)),
             AnyGroupId::Dimls(id) => self.dgroups().has(id),
         };
-        is_held || self.handle(id.clone()).summary().ok().is_none_or(|summary| summary.archived.is_some())
+        is_held
+            || self.handle(id.clone()).summary().ok().is_none_or(|summary| summary.archived_kind.is_some())
     }
 
     fn kept_messages(&self, id: &AnyGroupId) -> Option<u64> {

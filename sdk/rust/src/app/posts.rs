@@ -6,13 +6,18 @@ use group_log::roles::Role;
 
 use super::{
     Attachment, Error, ErrorReason, Group,
-    timeline::{WITH_REACTIONS, WITHOUT_REACTIONS, message_id, thread_id, unknown_message},
+    timeline::{message_id, thread_id, unknown_message},
 };
 use crate::{
     AnyGroupId, MessageId,
-    content::{Body, Content, Expiration, Part},
+    client::Scope,
+    content::{self, Body, Content, Expiration, Part},
     limits::{MAX_EXPIRY, MAX_REACTION_BYTES},
-    model::timeline::{Header, Kind, Message, Related, Stage, compose, is_reaction},
+    model::timeline::{
+        Header, Kind, Message, Reference, Stage, compose, direct, is_reaction, last_edit, next_version,
+        reaction_key, set_target, set_version,
+    },
+    store::{outbox, pages::Reader},
 };
 
 /// A new message. It needs text or an attachment.
@@ -24,7 +29,7 @@ pub struct Post {
     pub reply_to: Option<String>,
     /// The thread that it belongs to: the id of the thread's first message.
     pub thread: Option<String>,
-    /// How long after this call all members delete it: from one second to a year.
+    /// How long after this call all members delete it, by the service's clock: from one second to a year.
     pub expires_in: Option<Duration>,
     /// Files that were uploaded before.
     pub attachments: Vec<Attachment>,
@@ -36,31 +41,25 @@ impl<T: Into<String>> From<T> for Post {
     }
 }
 
-/// A message that is not deleted, in the group of the conversation that has it.
-struct Target {
-    group: Group,
-    message: Message,
-    related: Related,
-    /// This client's reactions and edits that concern it and are still in the outbox.
-    queued: Vec<Message>,
-}
-
 impl Group {
     /// Puts a message into the outbox, and returns its id. The timeline shows it at once. [`flush`](Group::flush) waits until it is sent.
     pub async fn post(&self, post: impl Into<Post>) -> Result<String, Error> {
-        let Post { text, reply_to, thread, expires_in, attachments } = post.into();
+        let (Post { text, reply_to, thread, expires_in, attachments }, client) =
+            (post.into(), self.app.client());
         let files = attachments.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
         let part = compose(&text, files)
             .ok_or_else(|| Error::malformed("a post is empty; give it text or an attachment"))?;
-        let in_reply_to = reply_to.as_deref().map(|id| self.replied_version(id)).transpose()?;
+        let replied = reply_to.as_deref().map(|id| self.replied_version(id)).transpose()?;
         let topic = thread.as_deref().map(thread_id).transpose()?.unwrap_or_default();
-        let expires =
-            expires_in.map(|lifetime| expiration(self.app.client().now_ms(), lifetime)).transpose()?;
+        if expires_in.is_some() && self.app.connection() != super::ConnectionState::Offline {
+            client.check_clock().await?;
+        }
+        let expires = expires_in.map(|lifetime| expiration(client.service_now_ms(), lifetime)).transpose()?;
         let group = self.recipient()?;
-        Ok(group
-            .write(Content { in_reply_to, topic, expires, ..group.content(part) }, false)
-            .await?
-            .to_string())
+        let mut content =
+            Content { in_reply_to: replied.map(|replied| replied.id), topic, expires, ..group.content(part) };
+        replied.into_iter().for_each(|replied| set_target(&mut content, replied));
+        Ok(group.write(content, false).await?.to_string())
     }
 
     /// Adds a reaction of this person to a message. It sends no push notification.
@@ -70,109 +69,231 @@ impl Group {
                 "a reaction is one line of 1 to {MAX_REACTION_BYTES} bytes; send longer text as a reply"
             )));
         }
-        let target = self.target(id)?;
-        if target.own_reactions(emoji).is_empty() {
-            let content = target.group.content(Part::text(Part::REACTION, emoji));
-            target
-                .group
-                .write(Content { in_reply_to: Some(shared_id(&target.message)?), ..content }, true)
-                .await?;
+        let (message, own) = self.own_reactions(id, emoji)?;
+        if own.is_empty() {
+            self.act_on(&message, Part::text(Part::REACTION, emoji), |content, id| {
+                content.in_reply_to = Some(id)
+            })
+            .await?;
         }
         Ok(())
     }
 
     /// Takes a reaction of this person back.
     pub async fn unreact(&self, id: &str, emoji: &str) -> Result<(), Error> {
-        let target = self.target(id)?;
-        for reaction in target.own_reactions(emoji) {
-            target.group.retract(&reaction, Part::REACTION).await?;
+        for reaction in self.own_reactions(id, emoji)?.1 {
+            self.retract(&reaction, Part::REACTION).await?;
         }
         Ok(())
     }
 
-    /// Replaces the text of one of this person's messages. Its attachments stay.
+    /// Replaces the text of one of this person's messages. Its attachments stay. Of edits on several devices, the later one wins.
     pub async fn edit(&self, id: &str, text: &str) -> Result<(), Error> {
-        let Target { group, message, related, .. } = self.target(id)?;
+        let (message, current, edits) = self.with_target(id, |reader, message, current| {
+            Ok((message.clone(), reader.rows.with_body(current)?, reader.edits(&message)?))
+        })?;
         if !self.app.is_own(&message.sender) {
             return Err(Error::new(ErrorReason::PermissionDenied, "only its author can edit a message"));
         }
-        let files = related.current(&message).map(|current| current.shown().files).unwrap_or_default();
-        let part = compose(text, files)
+        let part = compose(text, current.shown().files)
             .ok_or_else(|| Error::malformed("the edit leaves the message empty; delete it instead"))?;
-        let mut edit = Content { replaces: Some(shared_id(&message)?), ..group.content(part) };
-        // The draft lets an edit change nothing but the parts.
-        if let Some(original) = message.content() {
-            (edit.topic, edit.expires, edit.in_reply_to) =
-                (original.topic, original.expires, original.in_reply_to);
-        }
-        group.write(edit, true).await.map(drop)
+        let version = next_version(
+            edits.iter().filter_map(|edit| edit.header.version).max(),
+            self.app.client().service_now_ms(),
+        );
+        self.act_on(&message, part, |edit, id| {
+            edit.replaces = Some(id);
+            set_version(edit, version);
+            // The draft lets an edit change nothing but the parts.
+            if let Some(current) = current.content() {
+                (edit.topic, edit.expires, edit.in_reply_to) =
+                    (current.topic, current.expires, current.in_reply_to);
+            }
+        })
+        .await
     }
 
-    /// Deletes a message for all members. Its author and the admins can do that. A message that is still queued is never sent.
+    /// Deletes a message for all members. Its author and the admins can do that. A message that is still queued, or has failed, is never sent.
     pub async fn delete_message(&self, id: &str) -> Result<(), Error> {
-        let Target { group, message, queued, .. } = match self.target(id) {
-            Err(_) if self.item(id)?.is_some_and(|item| item.is_deleted) => return Ok(()),
-            target => target?,
-        };
-        if !self.app.is_own(&message.sender) && !group.is_admin()? {
+        let id = message_id(id)?;
+        let (message, is_deleted, unsent) = self.read(|timeline| {
+            let reader = &timeline.reader;
+            let message = reader
+                .item(&id)?
+                .filter(|item| item.change.is_none() && !reader.has_expired(item))
+                .ok_or_else(unknown_message)?;
+            let unsent =
+                reader.unsent.iter().filter(|unsent| unsent.header.target_id() == Some(message.header.id));
+            Ok((message.clone(), reader.current(&message)?.is_none(), Vec::from_iter(unsent.cloned())))
+        })?;
+        let may_delete = self.app.is_own(&message.sender)
+            || self.app.handle(message.group.clone()).is_admin().unwrap_or(false);
+        // An erased message is deleted once more, because its author may have repeated it for a member who joined later.
+        if is_deleted
+            && !(may_delete
+                && message.end().is_some()
+                && unsent.is_empty()
+                && self.recipient().is_ok_and(|group| group.is_open()))
+        {
+            return Ok(());
+        }
+        if !may_delete {
+            // Fails if this client is no longer a member.
+            self.app.handle(message.group.clone()).is_admin()?;
             return Err(Error::new(
                 ErrorReason::PermissionDenied,
                 "only its author or an admin can delete a message",
             ));
         }
-        for about_it in &queued {
-            group.take_back(about_it)?;
+        for about_it in &unsent {
+            self.take_back(about_it)?;
         }
-        group.retract(&message, Part::RENDER).await
+        self.retract(&message, Part::RENDER).await
     }
 
-    /// The id that a reply names: that of the message's newest version, as MIMI content asks. An unknown id stays as it is.
-    fn replied_version(&self, id: &str) -> Result<MessageId, Error> {
+    /// Queues again what has failed of the item with this id: the message itself, or this device's edits, deletion and reactions. A message
+    /// gets a new id if its direct conversation continues in another group.
+    pub async fn retry(&self, id: &str) -> Result<(), Error> {
+        let (failed, group, mut new_ids) =
+            (self.failed(id)?, self.recipient()?, std::collections::BTreeMap::new());
+        for message in &failed {
+            match message.content() {
+                None => _ = group.queue(message.body.clone(), message.is_quiet)?,
+                Some(mut content) => {
+                    content.room_uri = content.room_uri.map(|_| content::room_uri(&group.id));
+                    for named in content.replaces.iter_mut().chain(&mut content.in_reply_to) {
+                        *named = *new_ids.get(named).unwrap_or(named);
+                    }
+                    new_ids.insert(message.header.id, group.write(content, message.is_quiet).await?);
+                }
+            }
+            self.take_back(message)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes what has failed of the item with this id. A failed message leaves the timeline.
+    pub fn discard(&self, id: &str) -> Result<(), Error> {
+        self.failed(id)?.iter().try_for_each(|message| self.take_back(message).map(drop))
+    }
+
+    fn failed(&self, id: &str) -> Result<Vec<Message>, Error> {
+        let id = message_id(id)?;
+        let failed = self.read(|timeline| {
+            let failures = timeline.reader.failures()?.into_iter();
+            Ok(Vec::from_iter(failures.filter(|(item, _)| *item == id).map(|(_, failed)| failed.clone())))
+        })?;
+        if failed.is_empty() {
+            return Err(Error::new(
+                ErrorReason::UnknownMessage,
+                "nothing of that item has failed; pass the `id` of an item with a `failure`",
+            ));
+        }
+        Ok(failed)
+    }
+
+    /// How a reply names a message: by its newest version that others can know, as MIMI content asks. An unknown id stays as it is.
+    fn replied_version(&self, id: &str) -> Result<Reference, Error> {
         let id = message_id(id)?;
         self.read(|timeline| {
-            let Some((part, message)) = timeline.find(&id)? else { return Ok(id) };
-            let related = timeline.parts[part].related(&message, WITHOUT_REACTIONS)?;
-            Ok(related.last_sent_edit(&message).map_or(id, |edit| edit.header.id))
+            let reader = &timeline.reader;
+            let Some(message) = reader.item(&id)? else { return Ok(Reference::to(id)) };
+            let edits = reader.edits(&message)?;
+            Ok(reader
+                .rows
+                .reference_to(last_edit(edits.iter().filter(|edit| !edit.is_unsent())).unwrap_or(&message))?)
         })
     }
 
     fn is_admin(&self) -> Result<bool, Error> {
         let (client, AnyGroupId::Logged(id)) = (self.app.client(), &self.id) else { return Ok(false) };
-        Ok(client.roles(id)?.is_some_and(|roles| roles.role(client.id().as_bytes()) == Role::Admin))
+        let is_admin =
+            client.roles(id)?.is_some_and(|roles| roles.role(client.id().as_bytes()) == Role::Admin);
+        Ok(is_admin && direct::random_part(id.as_bytes()).is_none())
     }
 
+    /// Deletes a message that no gateway can have. Returns whether it did.
     fn take_back(&self, message: &Message) -> Result<bool, Error> {
-        if let Stage::Outbox { item, .. } = message.stage { self.cancel(item) } else { Ok(false) }
+        let client = self.app.client();
+        match message.stage {
+            Stage::Outbox { item, .. } => self.app.handle(message.group.clone()).cancel(item),
+            Stage::Failed { item, .. } => {
+                let is_discarded = client.write_timeline(|db| outbox::discard(db, &message.group, item))?;
+                client.announce(message.group.clone(), Scope::Timeline);
+                Ok(is_discarded)
+            }
+            Stage::Provisional | Stage::Final => Ok(false),
+        }
     }
 
     async fn retract(&self, message: &Message, disposition: u8) -> Result<(), Error> {
         if self.take_back(message)? {
             return Ok(());
         }
-        let deletion = Content {
-            replaces: Some(shared_id(message)?),
-            ..self.content(Part::new(disposition, Body::Null))
-        };
-        self.write(deletion, true).await.map(drop)
+        self.act_on(message, Part::new(disposition, Body::Null), |content, id| content.replaces = Some(id))
+            .await
     }
 
-    fn target(&self, id: &str) -> Result<Target, Error> {
+    /// Calls `look` with the message that has this id, and with its current version. Fails unless others can react to it.
+    fn with_target<T>(
+        &self,
+        id: &str,
+        look: impl FnOnce(&Reader<'_>, Message, Message) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let id = message_id(id)?;
         self.read(|timeline| {
-            let (part, message) = timeline.find(&id)?.ok_or_else(unknown_message)?;
-            let reader = &timeline.parts[part];
-            let related = reader.related(&message, WITH_REACTIONS)?;
-            if related.is_deleted(&message) {
-                return Err(unknown_message());
+            let message = timeline
+                .reader
+                .item(&id)?
+                .filter(|item| item.change.is_none())
+                .ok_or_else(unknown_message)?;
+            if let Stage::Failed { .. } = message.stage {
+                return Err(Error::new(
+                    ErrorReason::UnknownMessage,
+                    "that message was not sent; retry or discard it first",
+                ));
             }
-            let queued = reader
-                .queued
-                .iter()
-                .filter(|queued| queued.header.target == Some(message.header.id))
-                .cloned()
-                .collect();
-            Ok(Target { group: self.app.handle(reader.group.clone()), message, related, queued })
+            let current = timeline.reader.current(&message)?.ok_or_else(unknown_message)?;
+            look(&timeline.reader, message, current)
         })
+    }
+
+    fn own_reactions(&self, id: &str, emoji: &str) -> Result<(Message, Vec<Message>), Error> {
+        self.with_target(id, |reader, message, _| {
+            let is_meant = |(reaction, text): &(Message, String)| {
+                reaction_key(text) == reaction_key(emoji) && self.app.is_own(&reaction.sender)
+            };
+            let own = reader
+                .reactions(&message)?
+                .into_iter()
+                .filter(is_meant)
+                .map(|(reaction, _)| reaction)
+                .collect();
+            Ok((message, own))
+        })
+    }
+
+    /// Queues a reaction, an edit or a deletion. `refer` puts the id of `message` into it.
+    async fn act_on(
+        &self,
+        message: &Message,
+        part: Part,
+        refer: impl FnOnce(&mut Content, MessageId),
+    ) -> Result<(), Error> {
+        if message.header.kind == Kind::Plain && message.is_unsent() {
+            return Err(Error::new(
+                ErrorReason::UnknownMessage,
+                "a plain message gets its id when it is sent; wait for that, or use `post`",
+            ));
+        }
+        // Older clients look for the target only in the same group. But one person may have left that part of a direct conversation.
+        let (own, newest) = (self.app.handle(message.group.clone()), self.recipient()?);
+        let group = if own.is_complete_pair()? { own } else { newest };
+        let (reference, mut content) =
+            (self.read(|timeline| Ok(timeline.reader.rows.reference_to(message)?))?, group.content(part));
+        refer(&mut content, reference.id);
+        set_target(&mut content, reference);
+        group.write(content, true).await.map(drop)
     }
 
     fn content(&self, part: Part) -> Content {
@@ -189,33 +310,12 @@ impl Group {
                 "the message has more than 1024 parts; attach fewer files",
             ));
         }
-        self.recipient()?;
         match &self.id {
             AnyGroupId::Logged(id) => client.queue_content(id, &content, is_quiet)?,
             AnyGroupId::Dimls(id) => self.app.dgroups().send_content(id, &encoded).await?,
         };
         Ok(header.id)
     }
-}
-
-impl Target {
-    fn own_reactions(&self, emoji: &str) -> Vec<Message> {
-        let all = self.related.reactions(&self.message).into_iter();
-        all.filter(|(reaction, text)| text == emoji && self.group.app.is_own(&reaction.sender))
-            .map(|(reaction, _)| reaction.clone())
-            .collect()
-    }
-}
-
-/// The id by which other members know a message.
-fn shared_id(message: &Message) -> Result<MessageId, Error> {
-    if message.header.kind == Kind::Plain && matches!(message.stage, Stage::Outbox { .. }) {
-        return Err(Error::new(
-            ErrorReason::UnknownMessage,
-            "a plain message gets its id when it is sent; wait for that, or use `post`",
-        ));
-    }
-    Ok(message.header.id)
 }
 
 fn expiration(now_ms: u64, lifetime: Duration) -> Result<Expiration, Error> {

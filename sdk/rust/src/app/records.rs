@@ -43,7 +43,7 @@ pub enum GroupStatus {
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub enum Delivery {
-    /// It is in this device's outbox.
+    /// It is in this device's outbox, or has a `failure`.
     Sending,
     /// A gateway without a quorum has accepted it. It is not lost, but its place in the timeline may change.
     Provisional,
@@ -133,7 +133,7 @@ pub struct TimelineItem {
     pub quote: Option<Quote>,
     /// The thread that it belongs to: the id of the thread's first message.
     pub thread: Option<String>,
-    /// The number of replies in the thread that begins with this message.
+    /// The number of replies in the thread that begins with this message, up to 10 000.
     pub thread_replies: u32,
     /// The reactions, in the order of their first use.
     pub reactions: Vec<Reaction>,
@@ -147,6 +147,64 @@ pub struct TimelineItem {
     pub is_unread: bool,
     /// When it expires and leaves the timeline.
     pub expires_at: Option<u64>,
+    /// Why this message, or this device's edit, deletion or reaction of it, was not sent. It stays so until `retry` or `discard`.
+    pub failure: Option<Failure>,
+    /// Set if the item is no message. `sender` and `person` are then who has made the change, or empty if that is not known.
+    pub change: Option<TimelineChange>,
+}
+
+/// What has changed in a group.
+#[cfg_attr(uniffi, uniffi::remote(Enum))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub enum TimelineChangeKind {
+    /// A person has joined with their first device.
+    Joined,
+    /// A person has left.
+    Left,
+    /// Another member has removed or banned a person.
+    Removed,
+    /// The group has a new name.
+    Renamed,
+}
+
+/// A change of a group's members or name.
+#[cfg_attr(uniffi, uniffi::remote(Record))]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub struct TimelineChange {
+    /// What has changed.
+    pub kind: TimelineChangeKind,
+    /// The person, or the new name.
+    pub subject: String,
+}
+
+/// A message with its conversation.
+#[cfg_attr(uniffi, uniffi::remote(Record))]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub struct FoundItem {
+    /// The group of the conversation that takes new messages.
+    pub group_id: String,
+    /// The message, without its reactions.
+    pub item: TimelineItem,
+}
+
+/// A part of the results of a search.
+#[cfg_attr(uniffi, uniffi::remote(Record))]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub struct SearchPage {
+    /// The messages, newest first.
+    pub hits: Vec<FoundItem>,
+    /// The cursor for older hits, if there may be any.
+    pub next: Option<String>,
+    /// False while stored messages are still being indexed, so that some are not found yet.
+    pub is_complete: bool,
 }
 
 /// A part of a timeline.
@@ -159,6 +217,10 @@ pub struct TimelinePage {
     pub items: Vec<TimelineItem>,
     /// Whether there are older messages. Pass the id of the first item as `before` to load them.
     pub has_older: bool,
+    /// Whether there are newer messages. Pass the id of the last item as `after` to load them.
+    pub has_newer: bool,
+    /// Whether a limit has deleted older messages from this device. Only the oldest page says so.
+    pub is_trimmed: bool,
 }
 
 /// An entry in the list of conversations.
@@ -189,7 +251,7 @@ pub struct Conversation {
     pub time: u64,
 }
 
-/// A message as it has arrived, without later edits and reactions.
+/// A message in the order of arrival, without its reactions. An edited one has its current content.
 #[cfg_attr(uniffi, uniffi::remote(Record))]
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
@@ -259,7 +321,7 @@ pub struct QueuedChange {
     pub state: String,
 }
 
-/// An error that no call was waiting for.
+/// An error that no call was waiting for, or the reason why a message was not sent.
 #[cfg_attr(uniffi, uniffi::remote(Record))]
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]

@@ -6,26 +6,26 @@ use group_log::person::person_of;
 use rusqlite::Connection;
 
 use super::{
-    App, Delivery, Error, ErrorReason, Group, Quote, Reaction, TimelineItem, TimelinePage, safe, whose,
+    App, Delivery, Error, ErrorReason, Group, Quote, Reaction, TimelineChange, TimelineChangeKind,
+    TimelineItem, TimelinePage, safe, whose,
 };
 use crate::{
     AnyGroupId, MessageId,
     client::Scope,
     limits::MAX_PAGE_ITEMS,
-    model::timeline::{Erased, Kind, Message, Related, Shown, Stage},
+    model::timeline::{ChangeKind, Kind, Message, Reference, Shown, Stage, Unsent, reaction_key},
     store::{
         StoreError, conversations,
-        pages::{Range, Reader},
+        pages::{Direction, Range, Reader},
+        unread,
     },
     text::name,
 };
 
 const QUOTE_CHARS: usize = 200;
 const END: (i64, i64) = (i64::MAX, i64::MAX);
-pub(super) const WITHOUT_REACTIONS: &[Kind] = &[Kind::Edit, Kind::Deletion];
-pub(super) const WITH_REACTIONS: &[Kind] = &[Kind::Edit, Kind::Deletion, Kind::Reaction];
 
-/// Which part of a timeline to load. The default is the newest 50 messages.
+/// Which part of a timeline to load. The default is the newest 50 messages. [`TimelineQuery`] has more options.
 #[derive(Debug, Clone)]
 pub struct Page {
     /// The id of the oldest message that is already loaded.
@@ -42,70 +42,88 @@ impl Default for Page {
     }
 }
 
+/// Where a page of a timeline lies.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Anchor {
+    /// At the end.
+    #[default]
+    Newest,
+    /// In front of the item with this id.
+    Before(String),
+    /// Behind the item with this id.
+    After(String),
+    /// Around the item with this id, which is in the middle unless the timeline ends there.
+    Around(String),
+    /// Around the first unread message, or at the end if there is none.
+    FirstUnread,
+}
+
+/// Which items of a timeline to load. The default is the newest 50 messages.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TimelineQuery {
+    /// Where the page lies.
+    pub anchor: Anchor,
+    /// How many items to load, up to [`MAX_PAGE_ITEMS`].
+    pub limit: usize,
+    /// Loads only the replies in this thread.
+    pub thread: Option<String>,
+    /// Whether quiet messages, such as receipts, are included. They are by default.
+    pub with_quiet: bool,
+    /// Whether there are items for who joined, left or was removed, and for new names.
+    pub with_changes: bool,
+}
+
+impl Default for TimelineQuery {
+    fn default() -> Self {
+        TimelineQuery {
+            anchor: Anchor::Newest,
+            limit: 50,
+            thread: None,
+            with_quiet: true,
+            with_changes: false,
+        }
+    }
+}
+
 /// The timeline of a conversation, within one access to the store.
 pub(super) struct Timeline<'a> {
     app: &'a App,
-    /// One for each of its groups.
-    pub(super) parts: Vec<Reader<'a>>,
+    pub(super) reader: Reader<'a>,
+    /// The first failure of each item that has any.
+    failures: BTreeMap<MessageId, Unsent>,
 }
 
-/// The index of the part that has a message, and the message.
-pub(super) type Found = (usize, Message);
-
 impl<'a> Timeline<'a> {
-    pub(super) fn new(app: &'a App, db: &'a Connection, groups: Vec<AnyGroupId>) -> Result<Self, StoreError> {
-        let parts = groups.into_iter().map(|group| Reader::new(db, group, app.client().now_ms()));
-        Ok(Timeline { app, parts: parts.collect::<Result<_, _>>()? })
-    }
-
-    /// The post or plain message that has this id, or that the message with this id is about.
-    pub(super) fn find(&self, id: &MessageId) -> Result<Option<Found>, StoreError> {
-        for (part, reader) in self.parts.iter().enumerate() {
-            let mut id = *id;
-            // From the deletion of an edit of a reaction to a version of a message.
-            for _ in 0..5 {
-                let Some(message) = reader.find(&id)? else { break };
-                if message.header.kind.is_item() {
-                    return Ok(Some((part, message)));
-                }
-                let Some(target) = message.header.target else { break };
-                id = target;
-            }
-        }
-        Ok(None)
-    }
-
-    /// The messages of `range` in front of `before`, oldest first. Several groups are merged by time, and each keeps its own order.
-    pub(super) fn page(&self, range: Range<'_>, before: Option<&Found>) -> Result<Vec<Found>, StoreError> {
-        let mut lists = Vec::new();
-        for (part, reader) in self.parts.iter().enumerate() {
-            lists.push(reader.page(match before {
-                None => range,
-                Some((own, message)) if *own == part => Range { before: message.order, ..range },
-                Some((own, message)) => {
-                    Range { before_ms: message.time_ms.saturating_add((part < *own).into()), ..range }
-                }
-            })?);
-        }
-        let newest = || {
-            let (_, part) = lists
-                .iter()
-                .enumerate()
-                .filter_map(|(part, list)| Some((list.last()?.time_ms, part)))
-                .max()?;
-            Some((part, lists[part].pop()?))
+    pub(super) fn new(app: &'a App, db: &'a Connection, group: &AnyGroupId) -> Result<Self, StoreError> {
+        let reader = Reader::new(db, group, app.client().service_now_ms())?;
+        let why = |(id, failed): (MessageId, &Message)| match &failed.stage {
+            Stage::Failed { why, .. } => Some((id, why.clone())),
+            _ => None,
         };
-        let mut page: Vec<_> = std::iter::from_fn(newest).take(range.limit).collect();
-        page.reverse();
-        Ok(page)
+        let failures = reader.failures()?.into_iter().rev().filter_map(why).collect();
+        Ok(Timeline { app, reader, failures })
     }
 
-    pub(super) fn item(&self, (part, message): &Found, kinds: &[Kind]) -> Result<TimelineItem, StoreError> {
-        let related = self.parts[*part].related(message, kinds)?;
-        let current = related.current(message);
-        let shown = current.map(Message::shown).unwrap_or_default();
-        let reply_to = current.and_then(|_| message.content()?.in_reply_to);
-        let replied = reply_to.map(|id| self.find(&id)).transpose()?.flatten();
+    /// The item for a message, without its reactions.
+    pub(super) fn preview(&self, message: &Message) -> Result<TimelineItem, StoreError> {
+        let (reader, rows) = (&self.reader, &self.reader.rows);
+        let current = reader.current(message)?.map(|current| rows.with_body(current)).transpose()?;
+        let is_edited = current.as_ref().is_some_and(|current| current.header.kind == Kind::Edit);
+        let original = if is_edited { Some(rows.with_body(message.clone())?) } else { None };
+        let content = original.as_ref().or(current.as_ref()).and_then(Message::content);
+        let reply_to = current
+            .as_ref()
+            .and_then(|_| content.as_ref().and_then(Reference::of).or(message.header.reply_to));
+        let reply_to = reply_to.map(|named| rows.resolve(named)).transpose()?;
+        let replied = reply_to
+            .map(|id| reader.item(&id))
+            .transpose()?
+            .flatten()
+            .filter(|replied| replied.change.is_none());
+        let shown =
+            current.as_ref().filter(|_| message.change.is_none()).map(Message::shown).unwrap_or_default();
         let (text, Shown { files, inline, .. }) = (shown.text(), shown);
         let (content_type, data) = inline.unwrap_or_default();
         Ok(TimelineItem {
@@ -115,7 +133,7 @@ impl<'a> Timeline<'a> {
             is_own: self.app.is_own(&message.sender),
             time: safe(message.time_ms),
             delivery: match message.stage {
-                Stage::Outbox { .. } => Delivery::Sending,
+                Stage::Outbox { .. } | Stage::Failed { .. } => Delivery::Sending,
                 Stage::Provisional => Delivery::Provisional,
                 Stage::Final => Delivery::Sent,
             },
@@ -123,96 +141,162 @@ impl<'a> Timeline<'a> {
             content_type,
             data: data.into(),
             attachments: files.into_iter().map(Into::into).collect(),
-            reply_to: replied
-                .as_ref()
-                .map(|(_, replied)| replied.header.id)
-                .or(reply_to)
-                .map(|id| id.to_string()),
+            reply_to: replied.as_ref().map(|replied| replied.header.id).or(reply_to).map(|id| id.to_string()),
             quote: replied.map(|replied| self.quote(&replied)).transpose()?.flatten(),
             thread: message.header.thread.as_ref().map(hex::encode),
-            thread_replies: self
-                .parts
-                .iter()
-                .map(|reader| reader.count_thread(&message.header.id))
-                .sum::<Result<_, _>>()?,
-            reactions: self.reactions(&related, message),
-            is_edited: current.is_some_and(|current| current.header.kind == Kind::Edit),
+            thread_replies: reader.count_thread(&message.header.id)?,
+            reactions: Vec::new(),
+            is_edited,
             is_deleted: current.is_none(),
             is_quiet: message.is_quiet,
-            is_unread: message.is_unread,
+            is_unread: message.is_unread && current.is_some(),
             expires_at: message.expires_ms.map(safe),
+            failure: self.failures.get(&message.header.id).map(|why| Error::from(why).into()),
+            change: message.change.map(|kind| change(kind, &message.body)),
         })
     }
 
-    fn quote(&self, (part, message): &Found) -> Result<Option<Quote>, StoreError> {
-        let related = self.parts[*part].related(message, WITHOUT_REACTIONS)?;
-        let text = related
-            .current(message)
-            .map(|current| current.shown().text().chars().take(QUOTE_CHARS).collect());
-        Ok(text.map(|text| Quote { person: whose(&message.sender).0, text }))
+    fn item(&self, message: &Message) -> Result<TimelineItem, StoreError> {
+        let item = self.preview(message)?;
+        Ok(if item.is_deleted { item } else { TimelineItem { reactions: self.reactions(message)?, ..item } })
     }
 
-    fn reactions(&self, related: &Related, message: &Message) -> Vec<Reaction> {
+    fn quote(&self, message: &Message) -> Result<Option<Quote>, StoreError> {
+        let Some(current) = self.reader.current(message)? else { return Ok(None) };
+        let text = self.reader.rows.with_body(current)?.shown().text().chars().take(QUOTE_CHARS).collect();
+        Ok(Some(Quote { person: whose(&message.sender).0, text }))
+    }
+
+    fn reactions(&self, message: &Message) -> Result<Vec<Reaction>, StoreError> {
         let (mut all, mut places, mut seen) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        for (reaction, emoji) in related.reactions(message) {
-            let place = *places.entry(emoji.clone()).or_insert_with(|| {
+        for (reaction, emoji) in self.reader.reactions(message)? {
+            let place = *places.entry(reaction_key(&emoji)).or_insert_with(|| {
                 all.push(Reaction { emoji, people: Vec::new(), is_own: false });
                 all.len() - 1
             });
-            if seen.insert((place, person_of(&reaction.sender))) {
+            if seen.insert((place, person_of(&reaction.sender).to_vec())) {
                 all[place].people.push(whose(&reaction.sender).0);
                 all[place].is_own |= self.app.is_own(&reaction.sender);
             }
         }
-        all
+        Ok(all)
+    }
+
+    fn first_unread(&self) -> Result<Option<Message>, StoreError> {
+        let rows = &self.reader.rows;
+        let all =
+            rows.groups.iter().map(|group| unread::first(rows.db, group)).collect::<Result<Vec<_>, _>>()?;
+        Ok(all.into_iter().flatten().min_by_key(|message| message.time_ms))
+    }
+
+    fn is_trimmed(&self) -> Result<bool, StoreError> {
+        let rows = &self.reader.rows;
+        rows.groups.iter().try_fold(false, |is_trimmed, group| {
+            Ok(is_trimmed || conversations::read(rows.db, group)?.is_trimmed)
+        })
+    }
+
+    fn load(&self, query: &TimelineQuery) -> Result<TimelinePage, Error> {
+        let (thread, limit) =
+            (query.thread.as_deref().map(thread_id).transpose()?, query.limit.min(MAX_PAGE_ITEMS));
+        let anchor = match &query.anchor {
+            Anchor::Newest => None,
+            Anchor::FirstUnread => self.first_unread()?,
+            Anchor::Before(id) | Anchor::After(id) | Anchor::Around(id) => {
+                match self.reader.item(&message_id(id)?)? {
+                    // The oldest messages are deleted first, so nothing is left in front of this one.
+                    None if matches!(query.anchor, Anchor::Before(_)) && self.is_trimmed()? => {
+                        return Ok(TimelinePage {
+                            items: Vec::new(),
+                            has_older: false,
+                            has_newer: true,
+                            is_trimmed: true,
+                        });
+                    }
+                    found => Some(found.ok_or_else(unknown_message)?),
+                }
+            }
+        };
+        let (with_quiet, with_changes) = (query.with_quiet, query.with_changes);
+        let range = |direction, limit| Range {
+            thread: thread.as_deref(),
+            with_quiet,
+            with_changes,
+            ..Range::new(direction, limit)
+        };
+        let page = |direction| self.reader.page(range(direction, limit + 1), anchor.as_ref());
+        let (mut older, mut newer) =
+            (page(Direction::Older)?, if anchor.is_some() { page(Direction::Newer)? } else { Vec::new() });
+        let shown = anchor
+            .filter(|anchor| range(Direction::Older, 0).includes(anchor) && !self.reader.has_expired(anchor));
+        // The anchor counts for the side that the page does not have, or else as the first of the newer items.
+        let side = if matches!(query.anchor, Anchor::After(_)) { &mut older } else { &mut newer };
+        side.splice(..0, shown);
+        let older_count = match query.anchor {
+            Anchor::Before(_) => limit,
+            Anchor::After(_) => 0,
+            _ => (limit / 2).max(limit.saturating_sub(newer.len())),
+        }
+        .min(older.len());
+        let newer_count = if matches!(query.anchor, Anchor::Before(_)) {
+            0
+        } else {
+            (limit - older_count).min(newer.len())
+        };
+        let (has_older, found) =
+            (older.len() > older_count, older[..older_count].iter().rev().chain(&newer[..newer_count]));
+        Ok(TimelinePage {
+            items: found.map(|message| self.item(message)).collect::<Result<_, _>>()?,
+            has_older,
+            has_newer: newer.len() > newer_count,
+            is_trimmed: !has_older && self.is_trimmed()?,
+        })
     }
 }
 
 impl Group {
     /// A page of the timeline: posts and plain messages in the order of the log, followed by provisional ones and by the outbox.
-    pub fn timeline(&self, page: &Page) -> Result<TimelinePage, Error> {
-        let before = page.before.as_deref().map(message_id).transpose()?;
-        let thread = page.thread.as_deref().map(thread_id).transpose()?;
-        let limit = page.limit.min(MAX_PAGE_ITEMS);
-        self.read(|timeline| {
-            let before = match before.map(|id| timeline.find(&id)).transpose()? {
-                // The oldest messages are deleted first, so nothing is left in front of this one.
-                Some(None) => return Ok(TimelinePage { items: Vec::new(), has_older: false }),
-                before => before.flatten(),
-            };
-            let found = timeline
-                .page(Range { thread: thread.as_deref(), ..Range::newest(limit + 1) }, before.as_ref())?;
-            let (older, found) = found.split_at(found.len().saturating_sub(limit));
-            let items =
-                found.iter().map(|found| timeline.item(found, WITH_REACTIONS)).collect::<Result<_, _>>()?;
-            Ok(TimelinePage { items, has_older: !older.is_empty() })
+    pub fn timeline(&self, Page { before, limit, thread }: &Page) -> Result<TimelinePage, Error> {
+        let anchor = before.clone().map_or(Anchor::Newest, Anchor::Before);
+        self.load(&TimelineQuery {
+            anchor,
+            limit: *limit,
+            thread: thread.clone(),
+            ..TimelineQuery::default()
         })
     }
 
-    /// The message with this id, unless it has expired or is not on this device.
+    /// Like [`timeline`](Group::timeline), for a page anywhere, and with a choice of items. Fails with `UNKNOWN_MESSAGE` if this device does
+    /// not have the anchor.
+    pub fn load(&self, query: &TimelineQuery) -> Result<TimelinePage, Error> {
+        self.read(|timeline| timeline.load(query))
+    }
+
+    /// The item with this id, unless it has expired or is not on this device.
     pub fn item(&self, id: &str) -> Result<Option<TimelineItem>, Error> {
         let id = message_id(id)?;
         self.read(|timeline| {
-            let found = timeline.find(&id)?.filter(|(_, message)| message.erased != Some(Erased::Expired));
-            Ok(found.map(|found| timeline.item(&found, WITH_REACTIONS)).transpose()?)
+            let found = timeline.reader.item(&id)?.filter(|message| !timeline.reader.has_expired(message));
+            Ok(found.map(|found| timeline.item(&found)).transpose()?)
         })
     }
 
-    /// Marks the messages up to the one with this id as read, or all of them. This person's other devices follow.
+    /// Marks the messages up to the one with this id as read, or all of them. This person's other devices follow; [`flush`](Group::flush)
+    /// waits until the service has the new position.
     pub fn mark_read(&self, up_to: Option<&str>) -> Result<(), Error> {
         let (client, up_to) = (self.app.client(), up_to.map(message_id).transpose()?);
         let changed = client.write_timeline(|db| {
-            let timeline = Timeline::new(&self.app, db, conversations::parts(db, &self.id)?)?;
-            let last = up_to.map(|id| timeline.find(&id)?.ok_or_else(unknown_message)).transpose()?;
+            let reader = Reader::new(db, &self.id, client.service_now_ms())?;
+            let last = up_to.map(|id| reader.item(&id)?.ok_or_else(unknown_message)).transpose()?;
             let mut changed = Vec::new();
-            for (part, reader) in timeline.parts.iter().enumerate() {
+            for group in &reader.rows.groups {
                 let (order, until_ms) = match &last {
                     None => (END, u64::MAX),
-                    Some((own, message)) if *own == part => (message.order, u64::MAX),
-                    Some((_, message)) => (END, message.time_ms),
+                    Some(message) if message.group == *group => (message.order, u64::MAX),
+                    Some(message) => (END, message.time_ms),
                 };
-                if conversations::mark_read(db, &reader.group, order, until_ms)? {
-                    changed.push(reader.group.clone());
+                if unread::mark_read(db, group, order, until_ms)? {
+                    changed.push(group.clone());
                 }
             }
             Ok::<_, Error>(changed)
@@ -225,11 +309,30 @@ impl Group {
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Timeline<'_>) -> Result<T, Error>) -> Result<T, Error> {
-        self.app.client().erase_expired()?;
-        self.app.client().with_store(|store| {
-            read(&Timeline::new(&self.app, store.db(), conversations::parts(store.db(), &self.id)?)?)
-        })
+        self.app.client().erase_expired_if_sure()?;
+        self.app.client().with_store(|store| read(&Timeline::new(&self.app, store.db(), &self.id)?))
     }
+}
+
+impl From<&Unsent> for Error {
+    fn from(why: &Unsent) -> Self {
+        let reason = if matches!(why, Unsent::Refused(_)) {
+            ErrorReason::MessageRefused
+        } else {
+            ErrorReason::NotAMember
+        };
+        Error::new(reason, format!("the message is not sent: {why}"))
+    }
+}
+
+fn change(kind: ChangeKind, subject: &[u8]) -> TimelineChange {
+    let (kind, subject) = match kind {
+        ChangeKind::Joined => (TimelineChangeKind::Joined, name(subject)),
+        ChangeKind::Left => (TimelineChangeKind::Left, name(subject)),
+        ChangeKind::Removed => (TimelineChangeKind::Removed, name(subject)),
+        ChangeKind::Renamed => (TimelineChangeKind::Renamed, String::from_utf8_lossy(subject).into()),
+    };
+    TimelineChange { kind, subject }
 }
 
 pub(super) fn message_id(id: &str) -> Result<MessageId, Error> {

@@ -2,13 +2,13 @@
 
 use group_log::{ClientId, GroupId, dimls::Setup, person::person_of};
 
-use super::Client;
+use super::{Client, Scope};
 use crate::{
     error::Error,
     intents::{Action, StoredIntent},
     limits::BLOCK_LIST_WAIT,
     runtime::timeout,
-    store::{Status, account, intents},
+    store::{Status, account, intents, timeline},
 };
 
 /// A group that this client was added to, and that the user has neither accepted nor declined.
@@ -69,12 +69,17 @@ impl Client {
         }
     }
 
-    /// Declines an invitation: [leaves](Client::leave) the group with all devices and deletes its messages.
+    /// Declines an invitation: [leaves](Client::leave) the group with all devices and deletes the messages that have come with it.
+    /// Those of an earlier membership stay.
     pub async fn decline(&self, group: &GroupId) -> Result<(), Error> {
         // Before, because the caller may not wait for the end; and after, for what has arrived meanwhile.
-        self.forget_messages(group, u64::MAX)?;
+        let forget = || {
+            self.write_timeline(|db| timeline::forget_stay(db, &group.into()))
+                .map(|()| self.announce(group, Scope::Timeline))
+        };
+        forget()?;
         self.leave(group).await?;
-        self.forget_messages(group, u64::MAX)
+        Ok(forget()?)
     }
 
     /// Blocks a person. They can no longer invite any of this user's devices or claim their KeyPackages, and

@@ -222,7 +222,7 @@ impl Client {
             Status::Waiting if run.goal != Goal::Everything && !run.has_looked_for_welcome => Standing::Lost,
             _ => Standing::Out,
         };
-        let (is_member, first) = (standing == Standing::Member, work.outbox.first());
+        let (is_member, first) = (standing == Standing::Member, work.first_item());
         let (owed, late) = match work {
             Work::Branching(work) if is_member => {
                 let late = first.map(|_| demls::late_removals(work, self.id().as_bytes())).transpose()?;
@@ -244,7 +244,8 @@ impl Client {
                 }
                 _ => self.revoked_members(&work.group),
             },
-            first_item: first.map(|item| FirstItem {
+            first_item: first.map(|(item, precedes_removals)| FirstItem {
+                precedes_removals,
                 id: item.id,
                 is_encrypted: !item.message.is_empty(),
                 is_proposal: !item.is_message(),

@@ -141,7 +141,9 @@ impl Client {
         }
         let sent = self.with_store(|store| store.sent_message(group, id))?;
         sent.map(|(seq, epoch)| Sent { seq, epoch }).ok_or_else(|| {
-            Error::NotMember("the message was cancelled, or not sent before membership ended".into())
+            Error::NotMember(
+                "the message was cancelled, or not sent before its sender or its only recipient left".into(),
+            )
         })
     }
 

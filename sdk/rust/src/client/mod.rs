@@ -31,6 +31,7 @@ mod retry;
 mod revoked;
 mod roles;
 mod run;
+mod shared_names;
 mod sync;
 mod timeline;
 mod transient;
@@ -153,10 +154,7 @@ struct Inner {
     clock: SharedClock,
     publisher: Publisher,
     connection: Mutex<connection::Connection>,
-    /// When the next message expires, in milliseconds since 1970.
-    next_expiry: watch::Sender<Option<u64>>,
-    /// The user has read messages.
-    has_read: Notify,
+    timeline: timeline::TimelineWork,
     tally: Tally,
     /// Some group has changed, or is new.
     changed: Notify,
@@ -212,7 +210,7 @@ impl Client {
         let identity = Identity::load(&store)?.ok_or(Error::NoIdentity)?;
         let unchecked = Mutex::new(store.group_ids()?.into_iter().collect());
         transport.set_device(identity.device_proof());
-        let next_expiry = watch::Sender::new(store::timeline::next_expiry(store.db())?);
+        let timeline = timeline::TimelineWork::new(&store)?;
         let inner = Inner {
             store: SharedStore::new(store),
             open: Mutex::default(),
@@ -225,8 +223,7 @@ impl Client {
             clock,
             publisher: Publisher::new(),
             connection: Mutex::new(connection::Connection::new(ConnectionState::Connecting)),
-            next_expiry,
-            has_read: Notify::new(),
+            timeline,
             tally: Tally::default(),
             changed: Notify::new(),
             decisions: watch::Sender::new(0),
@@ -239,11 +236,7 @@ impl Client {
             replaced_key_packages: AtomicBool::new(false),
             key_packages_used: Notify::new(),
         };
-        let client = Client { inner: Arc::new(inner), is_stepping: false };
-        if let Err(error) = client.erase_expired() {
-            tracing::debug!(%error, "expired messages are not erased yet");
-        }
-        Ok(client)
+        Ok(Client { inner: Arc::new(inner), is_stepping: false })
     }
 
     /// Names this client.
@@ -285,6 +278,7 @@ impl Client {
     /// Decrypted messages of a group after the one with the number `after_seq`, one's own among them, in the order in which this
     /// client came to know them, at most `max`.
     pub fn messages(&self, group: &GroupId, after_seq: u64, max: usize) -> Result<Vec<StoredMessage>, Error> {
+        self.erase_expired()?;
         Ok(self.with_store(|store| store.messages(group, after_seq, max))?)
     }
 
@@ -296,6 +290,7 @@ impl Client {
         before_seq: Option<u64>,
         max: usize,
     ) -> Result<Vec<StoredMessage>, Error> {
+        self.erase_expired()?;
         Ok(self.with_store(|store| store.page(group, before_seq.unwrap_or(u64::MAX), max, Kind::Ignored))?)
     }
 
@@ -306,6 +301,7 @@ impl Client {
 
     /// The message with this id, if it is stored.
     pub fn find_message(&self, group: &GroupId, id: &MessageId) -> Result<Option<StoredMessage>, Error> {
+        self.erase_expired()?;
         Ok(self.with_store(|store| store.find_message(group, id))?)
     }
 

@@ -1,22 +1,23 @@
 //! Read positions for all of a person's devices. They lie in account records, sealed if the app has given an account key.
 //!
-//! A position names the last message in front of a group's first unread one. Applying it only clears unread marks, so an old or repeated
-//! record does no harm.
+//! Applying a position only clears unread marks, so an old or repeated record does no harm.
 
 use std::collections::BTreeMap;
 
 use concordat_proto::gateway::v1::{ReadRecordsRequest, WriteRecordRequest};
-use prost::Message as _;
-use sha2::{Digest, Sha256};
+use prost::Message;
 use tonic::Code;
 
 use super::{Client, Scope, lock, marks::SealingKey};
 use crate::{
     error::Error,
-    limits::{READ_POSITION_PAUSE, READ_POSITIONS_PER_RECORD},
-    model::{AnyGroupId, CallError, MessageId, StoreError},
+    limits::{READ_POSITION_PAUSE, READ_POSITION_WAIT, READ_POSITIONS_PER_RECORD},
+    model::{CallError, ConnectionState, StoreError},
     runtime::{sleep, timeout},
-    store::{conversations, timeline},
+    store::{
+        conversations,
+        unread::{self, Position},
+    },
 };
 
 const PREFIX: &str = "concordat/read/";
@@ -31,77 +32,59 @@ struct Positions {
     all: Vec<Position>,
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct Position {
-    /// See [`key_of`].
-    #[prost(fixed64, tag = 1)]
-    group: u64,
-    #[prost(bytes, tag = 2)]
-    id: Vec<u8>,
-    /// Tells which of two positions is ahead, on a device that has only one of the messages.
-    #[prost(int64, tag = 3)]
-    rank: i64,
+/// Account records that share a prefix, by name, each with its version. Their entries are spread over them by key.
+pub(super) struct Records<T> {
+    prefix: &'static str,
+    key: Option<SealingKey>,
+    pub(super) all: BTreeMap<String, (u64, T)>,
+    changed: std::collections::BTreeSet<String>,
 }
 
-fn key_of(group: &AnyGroupId) -> u64 {
-    let hash = Sha256::digest(crate::content::room_uri(group));
-    hash[..8].iter().fold(0, |key, byte| key << 8 | u64::from(*byte))
-}
-
-fn record_of(group: u64) -> String {
-    format!("{PREFIX}{}", group % u64::from(RECORDS))
-}
-
-fn decode(key: Option<&SealingKey>, name: &str, value: &[u8]) -> Option<Positions> {
-    match key {
-        Some(key) => Positions::decode(&key.open_bytes(name, value)?[..]).ok(),
-        None => Positions::decode(value.strip_prefix(&[UNSEALED])?).ok(),
-    }
-}
-
-impl Client {
-    /// Applies the read positions of this person's other devices, and shares those of this one. Returns whether all were shared for good.
-    pub(crate) async fn exchange_read_positions(&self) -> Result<bool, Error> {
-        let key = lock(&self.inner.sealing_key).clone();
-        let request = ReadRecordsRequest { key_prefix: PREFIX.into() };
-        let records = match self.transport().read_records(request).await {
-            Err(error) if error.code == Code::Unimplemented => return Ok(true),
-            read => read?.records,
+impl<T: Message + Default> Records<T> {
+    /// A record that cannot be decoded counts as empty. `None` if the service has no accounts.
+    pub(super) async fn read(client: &Client, prefix: &'static str) -> Result<Option<Self>, Error> {
+        let key = lock(&client.inner.sealing_key).clone();
+        let records =
+            match client.transport().read_records(ReadRecordsRequest { key_prefix: prefix.into() }).await {
+                Err(error) if error.code == Code::Unimplemented => return Ok(None),
+                read => read?.records,
+            };
+        let decode = |name: &str, value: &[u8]| match &key {
+            Some(key) => T::decode(&key.open_bytes(name, value)?[..]).ok(),
+            None => T::decode(value.strip_prefix(&[UNSEALED])?).ok(),
         };
-        let mut stored = BTreeMap::new();
+        let mut all = BTreeMap::new();
         for record in records {
             let name = String::from_utf8_lossy(&record.key).into_owned();
-            let positions = decode(key.as_ref(), &name, &record.value).unwrap_or_default();
-            stored.insert(name, (record.version, positions));
+            all.insert(name.clone(), (record.version, decode(&name, &record.value).unwrap_or_default()));
         }
-        self.apply_read_positions(stored.values().flat_map(|(_, positions)| &positions.all))?;
-        let unshared = self.with_store(|store| conversations::unshared(store.db()))?;
-        // The only device has nobody to share with, and the service need not learn what it has read.
-        let is_alone = !unshared.is_empty() && self.without_retries().devices().await?.len() <= 1;
-        let (mut changed, mut shared) = (BTreeMap::new(), Vec::new());
-        for group in unshared {
-            let (position, may_move) =
-                self.with_store(|store| conversations::read_position(store.db(), &group))?;
-            if let Some((id, rank)) = position.filter(|_| !is_alone) {
-                let (own, name) =
-                    (Position { group: key_of(&group), id: id.0.into(), rank }, record_of(key_of(&group)));
-                let (version, positions) = stored.entry(name.clone()).or_default();
-                let known = positions.all.iter().find(|known| known.group == own.group);
-                if known.map_or(Ok(true), |known| self.is_ahead(&group, &own, known))? {
-                    positions.all.retain(|known| known.group != own.group);
-                    positions.all.push(own);
-                    positions.all.drain(..positions.all.len().saturating_sub(READ_POSITIONS_PER_RECORD));
-                    changed.insert(name, (*version, positions.encode_to_vec()));
-                }
-            }
-            shared.push((group, position, may_move && !is_alone));
+        Ok(Some(Records { prefix, key, all, changed: Default::default() }))
+    }
+
+    /// Calls `change` with the record for an entry's key. It returns whether it has changed the record.
+    pub(super) fn change(
+        &mut self,
+        key: u64,
+        change: impl FnOnce(&mut T) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let name = format!("{}{}", self.prefix, key % u64::from(RECORDS));
+        if change(&mut self.all.entry(name.clone()).or_default().1)? {
+            self.changed.insert(name);
         }
-        for (name, (expected_version, plain)) in changed {
-            let value = match &key {
-                Some(key) => key.seal_bytes(&name, &plain, self.rng().bytes())?,
+        Ok(())
+    }
+
+    /// Writes the changed records, unless another device has written them since they were read.
+    pub(super) async fn write(self, client: &Client) -> Result<(), Error> {
+        for (name, (expected_version, record)) in
+            self.all.into_iter().filter(|(name, _)| self.changed.contains(name))
+        {
+            let plain = record.encode_to_vec();
+            let value = match &self.key {
+                Some(key) => key.seal_bytes(&name, &plain, client.rng().bytes())?,
                 None => [&[UNSEALED], &plain[..]].concat(),
             };
-            match self
+            match client
                 .transport()
                 .write_record(WriteRecordRequest { key: name.into(), value: value.into(), expected_version })
                 .await
@@ -112,50 +95,89 @@ impl Client {
                 written => _ = written?,
             }
         }
-        Ok(self.write_timeline(|db| {
-            for (group, position, may_move) in &shared {
-                // The user may have read on meanwhile.
-                if !may_move && conversations::read_position(db, group)?.0 == *position {
-                    conversations::set_shared(db, group)?;
-                }
-            }
-            Ok::<_, StoreError>(conversations::unshared(db)?.is_empty())
-        })?)
-    }
-
-    fn is_ahead(&self, group: &AnyGroupId, own: &Position, known: &Position) -> Result<bool, Error> {
-        let Ok(id) = known.id[..].try_into() else { return Ok(true) };
-        let held = self.with_store(|store| timeline::find(store.db(), group, &MessageId(id)))?;
-        Ok(own.id != known.id && own.rank >= held.first().map_or(known.rank, |message| message.order.0))
-    }
-
-    fn apply_read_positions<'a>(&self, positions: impl Iterator<Item = &'a Position>) -> Result<(), Error> {
-        let ids: BTreeMap<_, _> =
-            positions.filter_map(|of| Some((of.group, MessageId(of.id[..].try_into().ok()?)))).collect();
-        if ids.is_empty() {
-            return Ok(());
-        }
-        let changed = self.write_timeline(|db| {
-            let mut changed = Vec::new();
-            for group in conversations::all(db)? {
-                if let Some(id) = ids.get(&key_of(&group))
-                    && conversations::read_elsewhere(db, &group, id)?
-                {
-                    changed.push(group);
-                }
-            }
-            Ok::<_, StoreError>(changed)
-        })?;
-        changed.into_iter().for_each(|group| self.announce(group, Scope::Timeline));
         Ok(())
+    }
+}
+
+impl Client {
+    /// Exchanges read positions and names now, unless the cluster is out of reach. What is left is exchanged in the background.
+    pub(crate) async fn exchange_now(&self) {
+        if matches!(self.connection_state(), ConnectionState::Connecting | ConnectionState::Online) {
+            // The second attempt is for a record that another device has written at the same time.
+            let exchange = async {
+                self.exchange_read_positions().await.is_ok() || self.exchange_read_positions().await.is_ok()
+            };
+            _ = timeout(READ_POSITION_WAIT, exchange).await;
+        }
+    }
+
+    /// Like [`exchange_now`](Self::exchange_now), but only if this device has something to share.
+    pub(crate) async fn share_now(&self) {
+        let has_read = self
+            .with_store(|store| conversations::unshared(store.db()))
+            .is_ok_and(|groups| !groups.is_empty());
+        if has_read || self.has_names_to_share().unwrap_or(false) {
+            self.exchange_now().await;
+        }
+    }
+
+    /// Applies the read positions of this person's other devices, and shares those of this one. Returns whether all were shared for good.
+    pub(crate) async fn exchange_read_positions(&self) -> Result<bool, Error> {
+        let _exchanging = self.inner.timeline.exchanging.lock().await;
+        let Some(mut records) = Records::<Positions>::read(self, PREFIX).await? else { return Ok(true) };
+        let known = Vec::from_iter(records.all.values().flat_map(|(_, positions)| &positions.all));
+        if !known.is_empty() {
+            self.write_timeline(|db| unread::apply(db, &known))?
+                .into_iter()
+                .for_each(|group| self.announce(group, Scope::Timeline));
+        }
+        let unshared = self.with_store(|store| conversations::unshared(store.db()))?;
+        // The only device has nobody to share with, and the service need not learn what it has read.
+        let is_alone = !unshared.is_empty() && self.without_retries().devices().await?.len() <= 1;
+        let mut shared = Vec::new();
+        for group in unshared {
+            let (positions, may_move) = self.with_store(|store| unread::positions(store.db(), &group))?;
+            for own in positions.iter().filter(|_| !is_alone) {
+                records.change(own.key, |Positions { all }| {
+                    let known = all.iter().find(|known| known.key == own.key);
+                    let is_ahead = known.map_or(Ok(true), |known| {
+                        self.with_store(|store| unread::is_ahead(store.db(), &group, own, known))
+                    })?;
+                    if is_ahead {
+                        all.retain(|known| known.key != own.key);
+                        all.push(own.clone());
+                        all.drain(..all.len().saturating_sub(READ_POSITIONS_PER_RECORD));
+                    }
+                    Ok(is_ahead)
+                })?;
+            }
+            shared.push((group, positions, may_move && !is_alone));
+        }
+        records.write(self).await?;
+        let is_done = shared.is_empty()
+            || self.write_timeline(|db| {
+                for (group, positions, may_move) in &shared {
+                    // The user may have read on meanwhile.
+                    if !may_move && unread::positions(db, group)?.0 == *positions {
+                        conversations::set_unshared(db, group, false)?;
+                    }
+                }
+                Ok::<_, StoreError>(conversations::unshared(db)?.is_empty())
+            })?;
+        self.exchange_names().await.map(|()| is_done)
     }
 
     pub(crate) fn note_read(&self) {
-        self.inner.has_read.notify_one();
+        self.inner.timeline.has_read.notify_one();
+    }
+
+    /// The background work that only the layer for apps needs. Never returns.
+    pub(crate) async fn keep_sharing_read_positions(&self) {
+        tokio::join!(self.keep_exchanging(), self.keep_indexing());
     }
 
     /// Exchanges read positions whenever the account has changed or the user has read something. Never returns.
-    pub(crate) async fn keep_sharing_read_positions(&self) {
+    async fn keep_exchanging(&self) {
         let (mut versions, mut pause) = (self.inner.account_version.subscribe(), READ_POSITION_PAUSE);
         loop {
             versions.borrow_and_update();
@@ -168,7 +190,7 @@ impl Client {
             let is_due = async {
                 tokio::select! {
                     _ = versions.changed() => {}
-                    () = self.inner.has_read.notified() => {}
+                    () = self.inner.timeline.has_read.notified() => {}
                 }
             };
             if is_done {

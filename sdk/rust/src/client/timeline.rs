@@ -1,18 +1,30 @@
-//! The client's part of the timeline: queueing MIMI content, erasing what has expired, and announcing changes.
+//! The client's part of the timeline: queueing MIMI content, erasing what has expired, indexing, and announcing changes.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Mutex,
+        atomic::{AtomicI64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
+use concordat_proto::gateway::v1::GetTimeRequest;
 use group_log::GroupId;
 use rusqlite::Connection;
+use tokio::sync::{Notify, watch};
 
-use super::{Client, Update, UpdateEvent};
+use super::{Client, Update, UpdateEvent, lock};
 use crate::{
     content::Content,
     error::Error,
-    limits::{BACKOFF_MAX, EXPIRY_CHECK_INTERVAL},
-    model::{AnyGroupId, MessageId},
-    runtime::{sleep, timeout},
-    store::{Store, outbox::Special, timeline},
+    limits::{BACKOFF_MAX, BACKOFF_MIN, EXPIRY_CHECK_INTERVAL, INDEX_DELAY, TIME_WAIT},
+    model::{AnyGroupId, MessageId, StoreError, timeline::service_time},
+    runtime::{Instant, sleep, timeout},
+    store::{
+        Durability, Store,
+        outbox::{self, Special},
+        search, timeline,
+    },
 };
 
 /// What has changed.
@@ -26,20 +38,85 @@ pub(crate) enum Scope {
     State,
 }
 
+/// The state of the timeline's background work.
+pub(super) struct TimelineWork {
+    /// When the next message expires, by the service's time.
+    next_expiry: watch::Sender<Option<u64>>,
+    /// What has to be added to this device's clock to get the service's time.
+    clock_offset_ms: AtomicI64,
+    /// Whether the last request for the service's time was answered, and when it ended by the monotonic and the wall clock.
+    time_request: Mutex<Option<(bool, Instant, u64)>>,
+    /// A transaction may have stored messages or names.
+    stored: Notify,
+    /// The user has read messages, or there are names to share.
+    pub(super) has_read: Notify,
+    /// Two exchanges of one device would write the same records.
+    pub(super) exchanging: tokio::sync::Mutex<()>,
+}
+
+impl TimelineWork {
+    pub(super) fn new(store: &Store) -> Result<Self, Error> {
+        Ok(TimelineWork {
+            next_expiry: watch::Sender::new(timeline::next_expiry(store.db())?),
+            clock_offset_ms: timeline::clock_offset_ms(store.db())?.into(),
+            time_request: Mutex::default(),
+            stored: Notify::new(),
+            has_read: Notify::new(),
+            exchanging: tokio::sync::Mutex::default(),
+        })
+    }
+}
+
 impl Client {
     /// Like [`queue`](Client::queue), for a message in the MIMI content format.
     pub fn queue_content(&self, group: &GroupId, content: &Content, is_quiet: bool) -> Result<u64, Error> {
         self.enqueue(group, content.encode(), Special::of(true, is_quiet))
     }
 
-    /// Erases the messages that have expired. A running client does this by itself.
+    /// The service's time, as far as this device knows it. Messages expire by it.
+    pub(crate) fn service_now_ms(&self) -> u64 {
+        self.now_ms().saturating_add_signed(self.inner.timeline.clock_offset_ms.load(Relaxed))
+    }
+
+    fn has_asked_for_time(&self) -> bool {
+        let last = *lock(&self.inner.timeline.time_request);
+        last.is_some_and(|(was_answered, at, at_ms)| {
+            service_time::is_current(was_answered, at.elapsed(), (at_ms, self.now_ms()))
+        })
+    }
+
+    /// Asks the gateway for the time, unless the last request still holds. Without an answer, the last known offset stays.
+    pub(crate) async fn check_clock(&self) -> Result<(), Error> {
+        if self.has_asked_for_time() {
+            return Ok(());
+        }
+        let (work, asked, asked_ms) = (&self.inner.timeline, Instant::now(), self.now_ms());
+        let answer =
+            timeout(TIME_WAIT, self.transport().get_time(GetTimeRequest {})).await.ok().and_then(Result::ok);
+        // A device that was suspended meanwhile has an old answer.
+        let answer =
+            answer.filter(|_| service_time::is_current(true, asked.elapsed(), (asked_ms, self.now_ms())));
+        let offset = answer.map(|answer| service_time::offset_ms(asked_ms, asked.elapsed(), answer.now_ms));
+        let changed = offset.filter(|offset| work.clock_offset_ms.swap(*offset, Relaxed) != *offset);
+        *lock(&work.time_request) = Some((offset.is_some(), Instant::now(), self.now_ms()));
+        if let Some(offset) = changed {
+            for group in self.write_timeline(|db| timeline::set_clock_offset_ms(db, offset))? {
+                self.announce(group, Scope::Timeline);
+            }
+        }
+        Ok(())
+    }
+
+    /// Erases the messages that have expired, by the service's time as far as this device knows it. A running client does this by itself.
     pub fn erase_expired(&self) -> Result<(), Error> {
-        let now = self.now_ms();
-        if self.inner.next_expiry.borrow().is_none_or(|next| next > now) {
+        let now = self.service_now_ms();
+        if self.inner.timeline.next_expiry.borrow().is_none_or(|next| next > now) {
             return Ok(());
         }
         for (group, item) in self.with_store(|store| timeline::expired_in_outbox(store.db(), now))? {
-            if let AnyGroupId::Logged(group) = group
+            if self.write_timeline(|db| outbox::discard(db, &group, item))? {
+                self.announce(group, Scope::Timeline);
+            } else if let AnyGroupId::Logged(group) = group
                 && self.cancel(&group, item)?
             {
                 self.write_timeline(timeline::count_erasure)?;
@@ -51,16 +128,31 @@ impl Client {
         Ok(())
     }
 
+    /// Erasing cannot be undone, so it waits until the clock has been compared with the service's. Timelines hide those messages meanwhile.
+    pub(crate) fn erase_expired_if_sure(&self) -> Result<(), Error> {
+        if self.has_asked_for_time() { self.erase_expired() } else { Ok(()) }
+    }
+
+    /// Checks the clock if any message is to expire, and erases those that have.
+    pub(crate) async fn expire(&self) -> Result<(), Error> {
+        if self.inner.timeline.next_expiry.borrow().is_some() {
+            self.check_clock().await?;
+        }
+        self.erase_expired()
+    }
+
     /// Never returns.
     pub(super) async fn keep_erasing_expired(&self) {
-        let mut next_expiry = self.inner.next_expiry.subscribe();
+        let mut next_expiry = self.inner.timeline.next_expiry.subscribe();
+        // Before the first expiring message arrives, which a fast clock would hide.
+        _ = self.check_clock().await;
         loop {
-            if let Err(error) = self.erase_expired() {
+            if let Err(error) = self.expire().await {
                 tracing::debug!(%error, "expired messages are not erased yet");
                 sleep(BACKOFF_MAX).await;
             }
             let next = *next_expiry.borrow_and_update();
-            match next.map(|next| Duration::from_millis(next.saturating_sub(self.now_ms()).max(1))) {
+            match next.map(|next| Duration::from_millis(next.saturating_sub(self.service_now_ms()).max(1))) {
                 // Monotonic time stands still while a device is suspended.
                 Some(wait) => _ = timeout(wait.min(EXPIRY_CHECK_INTERVAL), next_expiry.changed()).await,
                 None => _ = next_expiry.changed().await,
@@ -68,8 +160,37 @@ impl Client {
         }
     }
 
+    /// Adds one batch of messages to the search index. Returns whether it was complete already.
+    pub(crate) fn index_some(&self) -> Result<bool, Error> {
+        Ok(self.with_store(|store| match search::is_complete(store.db())? {
+            true => Ok::<_, StoreError>(true),
+            false => {
+                store.transaction_with(Durability::Deferred, |db| search::index_batch(db)).map(|()| false)
+            }
+        })?)
+    }
+
+    /// Keeps the search index up to date, and has new names shared. Never returns.
+    pub(super) async fn keep_indexing(&self) {
+        loop {
+            sleep(INDEX_DELAY).await;
+            if self.has_names_to_share().unwrap_or(false) {
+                self.note_read();
+            }
+            let mut begun = Instant::now();
+            while let Ok(false) =
+                self.index_some().inspect_err(|error| tracing::debug!(%error, "messages are not indexed yet"))
+            {
+                // Leaves the store and the processor to the app for at least half of the time.
+                sleep(begun.elapsed().max(BACKOFF_MIN)).await;
+                begun = Instant::now();
+            }
+            self.inner.timeline.stored.notified().await;
+        }
+    }
+
     /// A transaction that changes nothing but timelines.
-    pub(crate) fn write_timeline<T, E: From<crate::model::StoreError>>(
+    pub(crate) fn write_timeline<T, E: From<StoreError>>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -80,7 +201,8 @@ impl Client {
     pub(super) fn note_next_expiry(&self, store: &Store) {
         // If it cannot be read, the next check finds out why.
         let next = timeline::next_expiry(store.db()).unwrap_or(Some(0));
-        self.inner.next_expiry.send_if_modified(|known| std::mem::replace(known, next) != next);
+        self.inner.timeline.next_expiry.send_if_modified(|known| std::mem::replace(known, next) != next);
+        self.inner.timeline.stored.notify_one();
     }
 
     /// Publishes a change of a group that has no event.

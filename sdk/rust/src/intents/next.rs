@@ -66,6 +66,8 @@ pub(crate) struct FirstItem {
     pub(crate) is_proposal: bool,
     /// The outbox holds only the group's name, which other members may be about to repeat as well.
     pub(crate) is_repeated_name: bool,
+    /// It is a deletion that was written before all removals that wait.
+    pub(crate) precedes_removals: bool,
 }
 
 /// All that the order of work depends on, beside the queue.
@@ -239,6 +241,14 @@ fn as_member(
         _ => {}
     }
     if let Some(removal) = queue.open().find(|row| row.holds_messages()).filter(|_| !is_idle) {
+        let may_send = !(at.has_pending
+            || at.has_proposals
+            || at.late != Removals::None
+            || at.revoked == RevokedMembers::Present)
+            && queue.open().all(|row| row.action != Action::NewRatchets);
+        if may_send && at.first_item.is_some_and(|item| item.precedes_removals) {
+            return (Step::Send, Log::Fresh);
+        }
         return for_intent(at, queue, removal, item.is_some());
     }
     if let Some(item) = item {

@@ -119,6 +119,7 @@ impl World {
             is_encrypted: false,
             is_proposal: false,
             is_repeated_name: false,
+            precedes_removals: false,
         };
         Situation {
             standing: Standing::Member,

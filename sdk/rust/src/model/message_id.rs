@@ -21,7 +21,18 @@ impl MessageId {
         MessageId(hash.finalize().into())
     }
 
-    /// For a plain message that has no entry, but a number in its sender's DiMLS stream or outbox.
+    /// The id of a plain message in a DeMLS group. A resend only claims its first entry, so the id has to cover the content, too.
+    pub(crate) fn with_content(self, body: &[u8]) -> Self {
+        MessageId(
+            Sha256::new_with_prefix(b"concordat plain v1")
+                .chain_update(self.0)
+                .chain_update(body)
+                .finalize()
+                .into(),
+        )
+    }
+
+    /// For a plain message that has no entry, but a number in its sender's DiMLS stream.
     pub(crate) fn of_number(place: &[u8], sender: &[u8], number: u64) -> Self {
         MessageId::new(
             sender,

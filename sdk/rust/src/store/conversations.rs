@@ -1,18 +1,10 @@
-//! What the list of conversations needs of each group without loading it: unread messages, the peer of a direct conversation, and the name
-//! of a group that is known only from an archive.
-//!
-//! Each message has its own unread mark. A single position would not do: after a partition, unread messages arrive in front of read ones.
+//! What the list of conversations needs of each group without loading it: the peer of a direct conversation, whether it is an invitation,
+//! and what an archive or another device of this person has said about it.
 
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::timeline;
-use crate::{
-    limits::MAX_UNREAD_COUNT,
-    model::{
-        AnyGroupId, MessageId, StoreError,
-        timeline::{Stage, direct::Pair},
-    },
-};
+use super::{GroupRecord, bounds, rows, timeline, unread};
+use crate::model::{AnyGroupId, MessageId, StoreError, timeline::direct::Pair};
 
 /// A group's row.
 #[derive(Debug, Clone, Default)]
@@ -20,22 +12,33 @@ pub(crate) struct Summary {
     /// When this device first stored the group, in milliseconds since 1970.
     pub(crate) since_ms: u64,
     pub(crate) peer: Option<(Vec<u8>, Pair)>,
-    /// The tag of its kind and its name, as an imported archive has them.
-    pub(crate) archived: Option<(u8, Option<String>)>,
+    /// The tag of its kind, if an archive was imported for it.
+    pub(crate) archived_kind: Option<u8>,
+    /// Its name according to an archive or the account. It is shown until a member has sent one.
+    pub(crate) known_name: Option<String>,
+    /// A limit has deleted some of its items.
+    pub(crate) is_trimmed: bool,
+    /// The user has not accepted the invitation.
+    pub(crate) is_invitation: bool,
+    /// This device had messages of the group when it was last invited.
+    pub(crate) has_earlier_history: bool,
 }
 
 pub(crate) fn read(db: &Connection, group: &AnyGroupId) -> Result<Summary, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT since_ms, peer, pair, archived_kind, archived_name FROM conversations WHERE group_id = ?1",
+        "SELECT since_ms, peer, pair, archived_kind, archived_name, is_trimmed, is_invitation, stay_seq > 0 FROM conversations WHERE group_id = ?1",
     )?;
     let summary = query.query_row([group.key()], |row| {
         let pair =
             if row.get::<_, u8>(2)? == Pair::Complete as u8 { Pair::Complete } else { Pair::Incomplete };
-        let name = row.get(4)?;
         Ok(Summary {
             since_ms: row.get::<_, i64>(0)?.unsigned_abs(),
             peer: row.get::<_, Option<_>>(1)?.map(|peer| (peer, pair)),
-            archived: row.get::<_, Option<_>>(3)?.map(|kind| (kind, name)),
+            archived_kind: row.get(3)?,
+            known_name: row.get(4)?,
+            is_trimmed: row.get(5)?,
+            is_invitation: row.get(6)?,
+            has_earlier_history: row.get(7)?,
         })
     });
     Ok(summary.optional()?.unwrap_or_default())
@@ -89,7 +92,7 @@ pub(crate) fn set_archived(
 ) -> Result<(), StoreError> {
     ensure(db, group)?;
     db.execute(
-        "UPDATE conversations SET archived_kind = ?2, archived_name = ?3, peer = coalesce(peer, ?4), pair = iif(peer IS NULL, ?5, pair)
+        "UPDATE conversations SET archived_kind = ?2, archived_name = coalesce(?3, archived_name), peer = coalesce(peer, ?4), pair = iif(peer IS NULL, ?5, pair)
          WHERE group_id = ?1",
         params![group.key(), kind, name, peer, Pair::Incomplete as u8],
     )?;
@@ -101,61 +104,48 @@ pub(crate) fn archived(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
     groups(db, "archived_kind IS NOT NULL", [])
 }
 
-/// The number of unread messages, up to [`MAX_UNREAD_COUNT`].
-pub(crate) fn unread(db: &Connection, group: &AnyGroupId) -> Result<u32, StoreError> {
-    let count = "SELECT count(*) FROM (SELECT 1 FROM messages INDEXED BY unread_messages WHERE group_id = ?1 AND is_unread LIMIT ?2)";
-    Ok(db.prepare_cached(count)?.query_row(params![group.key(), MAX_UNREAD_COUNT], |row| row.get(0))?)
-}
-
-fn clear(
-    db: &Connection,
-    group: &AnyGroupId,
-    (position, seq): (i64, i64),
-    until_ms: u64,
-) -> Result<bool, StoreError> {
-    let mut update = db.prepare_cached(
-        "UPDATE messages INDEXED BY unread_messages SET is_unread = 0
-         WHERE group_id = ?1 AND is_unread AND (position, seq) <= (?2, ?3) AND coalesce(accepted_ms, stored_ms) <= ?4",
-    )?;
-    Ok(update.execute(params![group.key(), position, seq, timeline::clamp(until_ms)])? > 0)
-}
-
-/// Marks the messages up to a place and a time as read on this device. Returns whether any was unread.
-pub(crate) fn mark_read(
-    db: &Connection,
-    group: &AnyGroupId,
-    order: (i64, i64),
-    until_ms: u64,
-) -> Result<bool, StoreError> {
-    let has_changed = clear(db, group, order, until_ms)?;
-    if has_changed {
-        ensure(db, group)?;
-        db.execute("UPDATE conversations SET is_unshared = 1 WHERE group_id = ?1", [group.key()])?;
-    }
-    Ok(has_changed)
-}
-
-/// Another device has read everything up to `id`, which may not have arrived here yet. Returns whether any message was unread.
-pub(crate) fn read_elsewhere(
-    db: &Connection,
-    group: &AnyGroupId,
-    id: &MessageId,
-) -> Result<bool, StoreError> {
-    let found = timeline::find(db, group, id)?.into_iter().find(|message| message.stage == Stage::Final);
-    let awaited = found.is_none().then_some(id.0);
-    let update = "UPDATE conversations SET read_id = ?2 WHERE group_id = ?1 AND read_id IS NOT ?2";
-    db.prepare_cached(update)?.execute(params![group.key(), awaited])?;
-    found.map_or(Ok(false), |message| clear(db, group, message.order, u64::MAX))
-}
-
 /// Completes a transaction that may have stored messages.
 pub(crate) fn catch_up(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
     let mut query = db.prepare_cached("SELECT read_id FROM conversations WHERE group_id = ?1")?;
     match query.query_row([group.key()], |row| row.get::<_, Option<_>>(0)).optional()? {
         None => ensure(db, group),
         Some(None) => Ok(()),
-        Some(Some(id)) => read_elsewhere(db, group, &MessageId(id)).map(drop),
+        Some(Some(id)) => unread::read_up_to(db, group, &MessageId(id)).map(drop),
     }
+}
+
+/// Copies what queries over all groups need from a group's record.
+pub(super) fn note_record(
+    db: &Connection,
+    group: &AnyGroupId,
+    record: &GroupRecord,
+) -> Result<(), StoreError> {
+    let mut upsert = db.prepare_cached(
+        "INSERT INTO conversations (group_id, since_ms, is_invitation, name, name_version) VALUES (?1, ?2, ?3, ?4, ?5)
+         ON CONFLICT DO UPDATE SET is_invitation = ?3, name = ?4, name_version = ?5, is_name_unshared = 1
+         WHERE (is_invitation, name, name_version) IS NOT (?3, ?4, ?5)",
+    )?;
+    let (name, version) =
+        record.name.as_ref().map(|name| (&name.text, timeline::clamp(name.version))).unzip();
+    upsert.execute(params![
+        group.key(),
+        timeline::now_ms(),
+        record.unconfirmed,
+        name,
+        version.unwrap_or_default()
+    ])?;
+    Ok(())
+}
+
+/// This device has been invited. What it has of the group until now is history, which the answer to the invitation does not touch.
+pub(crate) fn begin_stay(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
+    ensure(db, group)?;
+    db.execute(
+        "UPDATE conversations SET stay_seq = ?2, stay_bytes = ?3,
+             stay_position = (SELECT coalesce(max(position), 0) FROM changes WHERE group_id = ?1) WHERE group_id = ?1",
+        params![group.key(), rows::numbers(db, group)?.1.max(0), timeline::clamp(bounds::bytes(db, group)?)],
+    )?;
+    Ok(())
 }
 
 /// The groups in which this device has read more than it has shared.
@@ -163,26 +153,35 @@ pub(crate) fn unshared(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
     groups(db, "is_unshared", [])
 }
 
-/// The last final message in front of the first unread one, with its position; and whether provisional messages follow, which may move it.
-pub(crate) fn read_position(
-    db: &Connection,
-    group: &AnyGroupId,
-) -> Result<(Option<(MessageId, i64)>, bool), StoreError> {
-    let which = "INDEXED BY unread_messages WHERE group_id = ?1 AND is_unread ORDER BY position, seq LIMIT 1";
-    let (position, seq) =
-        timeline::select(db, which, [group.key()])?.pop().map_or((i64::MAX, i64::MAX), |unread| unread.order);
-    let last_before = |position: i64, seq: i64| {
-        let which = "INDEXED BY messages_by_position WHERE group_id = ?1 AND (position, seq) < (?2, ?3) ORDER BY position DESC, seq DESC LIMIT 1";
-        Ok::<_, StoreError>(timeline::select(db, which, params![group.key(), position, seq])?.pop())
-    };
-    let may_move = last_before(i64::MAX, i64::MAX)?.is_some_and(|last| last.stage == Stage::Provisional);
-    let (position, seq) = (position, seq).min((i64::MAX, 0));
-    Ok((last_before(position, seq)?.map(|last| (last.header.id, last.order.0)), may_move))
+pub(crate) fn set_unshared(db: &Connection, group: &AnyGroupId, is_unshared: bool) -> Result<(), StoreError> {
+    ensure(db, group)?;
+    db.prepare_cached("UPDATE conversations SET is_unshared = ?2 WHERE group_id = ?1")?
+        .execute(params![group.key(), is_unshared])?;
+    Ok(())
 }
 
-pub(crate) fn set_shared(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
-    db.prepare_cached("UPDATE conversations SET is_unshared = 0 WHERE group_id = ?1")?
-        .execute([group.key()])?;
+/// A group that is new on this device or has a new name, with that name and its version.
+pub(crate) type UnsharedName = (AnyGroupId, Option<String>, i64);
+
+/// Leaves out invitations, so that a stranger cannot fill the account's records.
+pub(crate) fn unshared_names(db: &Connection) -> Result<Vec<UnsharedName>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT group_id, name, name_version FROM conversations WHERE is_name_unshared AND NOT is_invitation",
+    )?;
+    Ok(query.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?)
+}
+
+/// The account's records have been compared with a name, and have `shared` for its group.
+pub(crate) fn set_name_shared(
+    db: &Connection,
+    (group, name, version): &UnsharedName,
+    shared: Option<&str>,
+) -> Result<(), StoreError> {
+    let mut update = db.prepare_cached(
+        "UPDATE conversations SET is_name_unshared = (name, name_version) IS NOT (?2, ?3), archived_name = coalesce(?4, archived_name)
+         WHERE group_id = ?1",
+    )?;
+    update.execute(params![group.key(), name, version, shared.filter(|_| name.is_none())])?;
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use rusqlite::{Connection, params};
 use serde::Deserialize;
 
 use super::{
-    messages, pages,
+    rows,
     timeline::{self, NewRow},
 };
 use crate::model::{AnyGroupId, MessageId, Place, StoreError, hexed};
@@ -30,44 +30,31 @@ pub(crate) fn add_to_timeline(
     message: &StreamMessage<'_>,
 ) -> Result<(), StoreError> {
     let (group, sender) = (AnyGroupId::Dimls(*dgroup), message.sender);
-    let (id, before) =
-        (MessageId::of_number(b"dimls", sender, message.seq), pages::numbers(db, &group)?.1.max(0));
+    let (id, number) = (MessageId::of_number(b"dimls", sender, message.seq), last_number(db, &group)? + 1);
     let row = NewRow {
-        header: timeline::header(&group, sender, message.body, message.flags, id),
-        number: before + 1,
-        position: before + 1,
         epoch: timeline::clamp(message.epoch),
-        sender,
-        body: message.body,
         is_quiet: message.flags.has(Flags::QUIET),
         message_id: Some(id),
         place: Place::Canonical { seq: message.number },
-        item: None,
-        first_entry: None,
-        accepted_ms: None,
-        imported: None,
+        stream_seq: Some(timeline::clamp(message.seq)),
+        ..NewRow::at(
+            timeline::header(&group, sender, message.body, message.flags, id),
+            number,
+            sender,
+            message.body,
+        )
     };
-    timeline::insert(db, &group, &row)?;
-    messages::trim(db, &group, before.unsigned_abs(), before.unsigned_abs() + 1)
+    timeline::insert(db, &group, &row).map(drop)
+}
+
+fn last_number(db: &Connection, group: &AnyGroupId) -> Result<i64, StoreError> {
+    Ok(rows::numbers(db, group)?.1.max(0))
 }
 
 /// Deletes the session's own copy of a received message.
 pub(super) fn erase_message(db: &Connection, dgroup: &DgroupId, number: u64) -> Result<(), StoreError> {
     let delete = "DELETE FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key = ?3";
     db.prepare_cached(delete)?.execute(params![dgroup.0, MESSAGES, number.to_be_bytes()])?;
-    Ok(())
-}
-
-/// Deletes the session's copies of the messages that the timeline no longer has: a later deletion would not find them.
-pub(super) fn erase_trimmed_messages(db: &Connection, dgroup: &DgroupId) -> Result<(), StoreError> {
-    let oldest = "SELECT coalesce(min(log_seq), 9223372036854775807) FROM messages WHERE group_id = ?1 AND log_seq > 0";
-    let oldest: i64 = db.query_row(oldest, [AnyGroupId::Dimls(*dgroup).key()], |row| row.get(0))?;
-    if has_table(db)? {
-        db.execute(
-            "DELETE FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key < ?3",
-            params![dgroup.0, MESSAGES, oldest.to_be_bytes()],
-        )?;
-    }
     Ok(())
 }
 

@@ -94,16 +94,9 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     let mut query = db.prepare("SELECT id FROM namespaces WHERE group_id = ?1")?;
     let ids: Vec<i64> = query.query_map([group.as_bytes()], |row| row.get(0))?.collect::<Result<_, _>>()?;
     ids.into_iter().try_for_each(|id| namespace::delete(db, NamespaceId(id)))?;
-    for table in [
-        "groups",
-        "outbox",
-        "intents",
-        "demls_records",
-        "branch_entries",
-        "late_messages",
-        "group_names",
-        "notices",
-    ] {
+    for table in
+        ["groups", "intents", "demls_records", "branch_entries", "late_messages", "group_names", "notices"]
+    {
         db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.as_bytes()])?;
     }
     super::timeline::forget(db, &group.into())?;
@@ -117,7 +110,7 @@ pub(crate) fn load(db: &Connection, group: &GroupId) -> Result<Option<StoredGrou
     let namespace = held.map(|state| namespace::find(db, group, &state)).transpose()?.flatten();
     let values = namespace.map(|id| namespace::values(db, id)).transpose()?.unwrap_or_default();
     let secrets = namespace.map(|id| epoch_secrets::read(db, id)).transpose()?.unwrap_or_default();
-    Ok(Some(StoredGroup { record, values, outbox: outbox::read(db, group)?, secrets, namespace }))
+    Ok(Some(StoredGroup { record, values, outbox: outbox::read(db, &group.into())?, secrets, namespace }))
 }
 
 /// A group's record.
@@ -129,13 +122,13 @@ pub(crate) fn read_record(db: &Connection, group: &GroupId) -> Result<Option<Gro
 
 /// Writes a group's record.
 pub(crate) fn write_record(db: &Connection, group: &GroupId, record: &GroupRecord) -> Result<(), StoreError> {
-    let record = serde_json::to_vec(record).map_err(|e| StoreError::damaged("record of a group", e))?;
+    let bytes = serde_json::to_vec(record).map_err(|e| StoreError::damaged("record of a group", e))?;
     let mut put = db.prepare_cached(
         "INSERT INTO groups (group_id, record) VALUES (?1, ?2)
          ON CONFLICT (group_id) DO UPDATE SET record = excluded.record",
     )?;
-    put.execute(params![group.as_bytes(), record])?;
-    Ok(())
+    put.execute(params![group.as_bytes(), bytes])?;
+    super::conversations::note_record(db, &group.into(), record)
 }
 
 /// Writes a group back. Returns what is stored of it then.
@@ -146,7 +139,7 @@ pub(crate) fn write(
 ) -> Result<StoredGroup, StoreError> {
     let GroupUpdate { old, record, values, secrets, outbox, messages } = update;
     write_record(db, group, record)?;
-    outbox::write(db, group, old.as_ref().map_or(&[], |old| &old.outbox), outbox)?;
+    outbox::write(db, &group.into(), old.as_ref().map_or(&[], |old| &old.outbox), outbox)?;
     messages::write(db, group, messages)?;
     let namespace = follow_state(db, group, old.as_ref().and_then(|old| old.namespace), record.held_state())?;
     let (mut stored_values, mut stored_secrets) =

@@ -6,7 +6,7 @@ use group_log::GroupId;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    Store, StoredMessage,
+    Store, StoredMessage, timeline,
     uint::{Uint, signed},
 };
 use crate::model::{MessageId, Place, StoreError, timeline::Kind};
@@ -57,7 +57,7 @@ impl Store {
         let end = query.query_row(before, |row| Ok((row.get(0)?, row.get(1)?))).optional()?;
         let (position, seq): (i64, i64) = end.unwrap_or((i64::MAX, i64::MAX));
         let mut page = self.select_messages(
-            "INDEXED BY messages_by_position WHERE group_id = ?1 AND (position, seq) < (?2, ?3) AND seq > 0 AND erased = 0 AND kind <= ?5
+            "INDEXED BY messages_by_position WHERE group_id = ?1 AND (position, seq) < (?2, ?3) AND seq > 0 AND (erased = 0 OR (erased = 3 AND ?5 = 1)) AND kind <= ?5
              ORDER BY position DESC, seq DESC LIMIT ?4",
             params![group.as_bytes(), position, seq, i64::try_from(max).unwrap_or(i64::MAX), kind as u8],
         )?;
@@ -128,13 +128,14 @@ pub(crate) fn settle_unseen(
     resend: bool,
 ) -> Result<Vec<u64>, StoreError> {
     let mut update = db.prepare(
-        "UPDATE messages SET position = ?3, place = 2, log_seq = ?4, resend = ?5 AND first_entry IS NOT NULL
+        "UPDATE messages SET position = ?3, place = 2, log_seq = ?4, resend = ?5 AND first_entry IS NOT NULL AND erased = 0
          WHERE group_id = ?1 AND position = ?2 RETURNING seq",
     )?;
     let values = params![group.as_bytes(), Rank::UNDECIDED.0, rank.0, signed(log_seq)?, resend];
     let mut numbers: Vec<_> =
         update.query_map(values, |row| Ok(row.get::<_, Uint>(0)?.0))?.collect::<Result<_, _>>()?;
     numbers.sort_unstable();
+    numbers.iter().try_for_each(|number| timeline::decided(db, &group.into(), signed(*number)?, false))?;
     Ok(numbers)
 }
 

@@ -4,15 +4,15 @@ use group_log::{EntryId, GroupId, flags::Flags};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
-    OutboxItem, Rank, Store,
+    OutboxItem, OutboxKind, Rank, Store, bounds, history,
     outbox::Special,
-    pages,
+    rows,
     timeline::{self, NewRow},
     uint::{Uint, signed},
 };
-use crate::{
-    limits::{MAX_STORED_MESSAGES, TRIM_INTERVAL},
-    model::{AnyGroupId, MessageId, Place, StoreError, timeline::Kind},
+use crate::model::{
+    AnyGroupId, MessageId, Place, StoreError,
+    timeline::{Header, Kind},
 };
 
 /// An application message of a group, in the clear.
@@ -35,7 +35,11 @@ pub struct StoredMessage {
 /// A message to be stored.
 pub(crate) struct NewMessage {
     pub(crate) message: StoredMessage,
+    /// The id that is derived from its entry.
     pub(crate) id: MessageId,
+    pub(crate) header: Header,
+    /// The log had removed its sender before it.
+    pub(crate) is_void: bool,
     pub(crate) rank: Rank,
     pub(crate) flags: Flags,
     /// For an own message that may have to be sent again: the entry that it was first encrypted as.
@@ -87,6 +91,7 @@ impl Store {
         self.messages_up_to_kind(group, after_seq, max, Kind::Ignored)
     }
 
+    /// Up to [`Kind::Post`], edited messages are included, without their bodies.
     pub(crate) fn messages_up_to_kind(
         &self,
         group: &GroupId,
@@ -97,7 +102,7 @@ impl Store {
         let (after, max) =
             (i64::try_from(after_seq).unwrap_or(i64::MAX), i64::try_from(max).unwrap_or(i64::MAX));
         self.select_messages(
-            "WHERE group_id = ?1 AND seq > ?2 AND erased = 0 AND kind <= ?4 ORDER BY seq LIMIT ?3",
+            "WHERE group_id = ?1 AND seq > ?2 AND (erased = 0 OR (erased = 3 AND ?4 = 1)) AND kind <= ?4 ORDER BY seq LIMIT ?3",
             params![group.as_bytes(), after, max, kind as u8],
         )
     }
@@ -105,7 +110,7 @@ impl Store {
     /// The id of the message with this number, if it has one.
     pub(crate) fn message_id(&self, group: &GroupId, seq: u64) -> Result<Option<MessageId>, StoreError> {
         let mut query = self.db().prepare_cached(
-            "SELECT iif(kind = 0, message_id, item_id) FROM messages WHERE group_id = ?1 AND seq = ?2",
+            "SELECT iif(message_id IS NULL AND kind = 0, NULL, coalesce(item_id, message_id)) FROM messages WHERE group_id = ?1 AND seq = ?2",
         )?;
         let id = query.query_row(params![group.as_bytes(), signed(seq)?], |row| row.get::<_, Option<_>>(0));
         Ok(id.optional()?.flatten().map(MessageId))
@@ -117,7 +122,7 @@ impl Store {
         group: &GroupId,
         id: &MessageId,
     ) -> Result<Option<StoredMessage>, StoreError> {
-        let which = format!("WHERE {} AND seq > 0 AND erased = 0 LIMIT 1", timeline::WITH_ID);
+        let which = format!("WHERE {} AND seq > 0 AND erased = 0 LIMIT 1", rows::WITH_ID);
         Ok(self.select_messages(&which, params![group.as_bytes(), id.0])?.pop())
     }
 
@@ -163,7 +168,7 @@ impl Store {
 
     /// Deletes the messages of a group but the newest `kept`, and own ones that may have to be sent again. Returns how many.
     pub(crate) fn keep_messages(&mut self, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
-        self.transaction(|tx| keep_newest(tx, group, kept))
+        self.transaction(|tx| bounds::keep_newest(tx, group, kept))
     }
 
     /// Deletes the messages of a group up to and including entry `up_to_seq`.
@@ -203,68 +208,62 @@ pub(crate) fn take_resend(db: &Connection, group: &GroupId) -> Result<Option<Out
         "SELECT seq, first_entry, body, kind != 0, is_quiet FROM messages INDEXED BY messages_to_resend WHERE group_id = ?1 AND resend ORDER BY seq LIMIT 1",
     )?;
     let oldest = query.query_row([group.as_bytes()], |row| {
-        let item =
-            OutboxItem::resend(EntryId(row.get(1)?), row.get(2)?, Special::of(row.get(3)?, row.get(4)?));
+        let item = OutboxItem::resend(
+            row.get::<_, Option<_>>(1)?.map(EntryId),
+            row.get(2)?,
+            Special::of(row.get(3)?, row.get(4)?),
+        );
         Ok((row.get::<_, i64>(0)?, item))
     });
     let Some((seq, item)) = oldest.optional()? else { return Ok(None) };
     let mut update = db.prepare_cached("UPDATE messages SET resend = 0 WHERE group_id = ?1 AND seq = ?2")?;
     update.execute(params![group.as_bytes(), seq])?;
+    // If it was edited meanwhile, its text was kept only for this.
+    timeline::decided(db, &group.into(), seq, false)?;
     Ok(Some(item))
 }
 
-/// Adds messages, and deletes the oldest beyond the bound.
+/// Adds messages, and deletes the oldest beyond the bounds.
 pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[NewMessage]) -> Result<(), StoreError> {
-    let Some(newest) = messages.iter().map(|new| new.message.seq).max() else { return Ok(()) };
-    let group = AnyGroupId::from(group);
-    let before = pages::numbers(db, &group)?.1.max(0).unsigned_abs();
-    for NewMessage { message: m, id, rank, flags, first_entry, accepted_ms } in messages {
+    for NewMessage { message: m, id, header, is_void, rank, flags, first_entry, accepted_ms } in messages {
         let row = NewRow {
-            header: timeline::header(&group, &m.sender, &m.body, *flags, *id),
             number: signed(m.seq)?,
-            position: rank.0,
             epoch: signed(m.epoch)?,
-            sender: &m.sender,
-            body: &m.body,
             is_quiet: flags.has(Flags::QUIET),
+            is_void: *is_void,
             message_id: Some(*id),
             place: m.place,
             item: m.item.map(signed).transpose()?,
             first_entry: first_entry.map(|first| first.0),
             accepted_ms: accepted_ms.map(signed).transpose()?,
-            imported: None,
+            ..NewRow::at(header.clone(), rank.0, &m.sender, &m.body)
         };
-        timeline::insert(db, &group, &row)?;
-    }
-    trim(db, &group, before, newest)
-}
-
-/// Enforces the bound on stored messages, after the highest number has risen from `before` to `newest`.
-pub(crate) fn trim(db: &Connection, group: &AnyGroupId, before: u64, newest: u64) -> Result<(), StoreError> {
-    if newest / TRIM_INTERVAL > before / TRIM_INTERVAL {
-        keep_newest(db, group, MAX_STORED_MESSAGES)?;
+        timeline::insert(db, &group.into(), &row)?;
     }
     Ok(())
 }
 
-pub(crate) fn keep_newest(db: &Connection, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
-    // Counting would read them all.
-    let (lowest, highest) = pages::numbers(db, group)?;
-    if highest.abs_diff(lowest) < kept {
-        return Ok(0);
-    }
-    let mut delete = db.prepare_cached(
-        "DELETE FROM messages WHERE group_id = ?1 AND NOT resend AND NOT (place = 1 AND item IS NOT NULL) AND seq <=
-         (SELECT seq FROM messages WHERE group_id = ?1 ORDER BY seq DESC LIMIT 1 OFFSET ?2)",
+/// This device's membership has ended, so the log never decides about the provisional messages here. Those of others stay where they are,
+/// behind entry `log_seq`. Own ones would come behind the removal, and are returned as failed.
+pub(crate) fn end_provisional(
+    db: &Connection,
+    group: &GroupId,
+    log_seq: u64,
+    rank: Rank,
+) -> Result<Vec<OutboxItem>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT seq, item, body, kind != 0, is_quiet FROM messages INDEXED BY messages_by_position
+         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void",
     )?;
-    let deleted = delete.execute(params![group.key(), signed(kept)?])?;
-    if deleted > 0 {
-        if let AnyGroupId::Dimls(dgroup) = group {
-            super::dimls::erase_trimmed_messages(db, dgroup)?;
-        }
-        timeline::count_erasure(db)?;
-    }
-    Ok(deleted)
+    let own = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| {
+        let mut item = OutboxItem::new(row.get::<_, Uint>(1)?.0, OutboxKind::Message, row.get(2)?);
+        item.special = Special::of(row.get(3)?, row.get(4)?);
+        Ok((row.get::<_, i64>(0)?, item))
+    })?;
+    let (numbers, items): (Vec<i64>, Vec<_>) = own.collect::<Result<_, _>>()?;
+    numbers.into_iter().try_for_each(|seq| timeline::decided(db, &group.into(), seq, true))?;
+    history::settle_unseen(db, group, log_seq, rank, false)?;
+    Ok(items)
 }
 
 /// Gives ids to the messages of a file older than version 8, as far as their entries are known. Undecided ones need them to be settled.

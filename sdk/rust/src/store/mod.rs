@@ -10,9 +10,12 @@
 
 pub(crate) mod account;
 pub(crate) mod admins;
+pub(crate) mod bounds;
 pub(crate) mod branch_entries;
+pub(crate) mod changes;
 pub(crate) mod conversations;
 pub(crate) mod dimls;
+mod effects;
 #[cfg(unix)]
 mod encrypted;
 pub(crate) mod epoch_secrets;
@@ -31,7 +34,9 @@ pub(crate) mod notices;
 pub(crate) mod outbox;
 pub(crate) mod pages;
 mod records;
+pub(crate) mod rows;
 mod schema;
+pub(crate) mod search;
 mod shared;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -39,6 +44,8 @@ pub(crate) mod timeline;
 #[cfg(test)]
 mod timeline_tests;
 mod uint;
+pub(crate) mod unread;
+mod version_12;
 mod version_9;
 mod wal;
 
@@ -211,7 +218,7 @@ fn connect(path: &Path, wait: Duration) -> Result<(Option<LockFile>, Connection)
 fn configure(db: &Connection, wait: Duration) -> Result<(), StoreError> {
     db.busy_timeout(wait)?;
     // Reading one message of a DeMLS group uses more statements than the default of 16.
-    db.set_prepared_statement_cache_capacity(128);
+    db.set_prepared_statement_cache_capacity(192);
     // Exclusive from the first access on, so that two processes never work on one state. The log then needs no `-shm` file.
     db.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
     db.pragma_update(None, "synchronous", "FULL")?;

@@ -6,7 +6,11 @@ use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::{Store, timeline, uint::signed};
-use crate::model::{StoreError, hexed};
+use crate::{
+    content::Body,
+    limits::{MAX_ACTION_BYTES, MAX_FAILED_MESSAGES},
+    model::{AnyGroupId, StoreError, hexed, timeline::Unsent},
+};
 
 /// An outgoing item that is not in the log yet.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +34,9 @@ pub struct OutboxItem {
     /// In a DeMLS group: the entry that it was first encrypted as. Later encryptions name it, so that readers show only one of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hexed")]
     first_entry: Vec<u8>,
+    /// When it was stored, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    queued_ms: Option<u64>,
 }
 
 /// The number of the item that repeats a message of the history. There is one at a time, in front of all others.
@@ -71,14 +78,41 @@ pub enum OutboxKind {
 impl OutboxItem {
     pub(crate) fn new(id: u64, kind: OutboxKind, body: Vec<u8>) -> Self {
         let (message, first_entry) = (Vec::new(), Vec::new());
-        OutboxItem { id, kind, body, message, epoch: 0, state_id: [0; 32], special: None, first_entry }
+        let queued_ms = Some(timeline::now_ms().unsigned_abs());
+        OutboxItem {
+            id,
+            kind,
+            body,
+            message,
+            epoch: 0,
+            state_id: [0; 32],
+            special: None,
+            first_entry,
+            queued_ms,
+        }
     }
 
     /// Repeats a message that is in the history already.
-    pub(crate) fn resend(first: EntryId, body: Vec<u8>, special: Option<Special>) -> Self {
+    pub(crate) fn resend(first: Option<EntryId>, body: Vec<u8>, special: Option<Special>) -> Self {
         let mut item = OutboxItem::new(RESEND, OutboxKind::Message, body);
-        (item.first_entry, item.special) = (first.0.to_vec(), special);
+        (item.first_entry, item.special) = (first.map(|first| first.0.to_vec()).unwrap_or_default(), special);
         item
+    }
+
+    pub(crate) fn queued_ms(&self) -> Option<u64> {
+        self.queued_ms
+    }
+
+    /// Its MIMI content, unless it is plain.
+    pub(crate) fn decoded(&self) -> Option<crate::content::Content> {
+        self.flags().has(Flags::CONTENT).then(|| crate::content::Content::decode(&self.body).ok())?
+    }
+
+    /// Whether it is a new deletion, which has no content to hide from anybody.
+    pub(crate) fn is_deletion(&self) -> bool {
+        let is_deletion =
+            |content: crate::content::Content| content.replaces.is_some() && content.part.body == Body::Null;
+        self.is_said() && self.body.len() <= MAX_ACTION_BYTES && self.decoded().is_some_and(is_deletion)
     }
 
     pub(crate) fn is_resend(&self) -> bool {
@@ -131,8 +165,7 @@ impl OutboxItem {
 
     /// When a queued message expires, in the form of the column.
     fn expiry(&self) -> Option<i64> {
-        let is_queued = self.is_said() && self.message.is_empty() && self.flags().has(Flags::CONTENT);
-        is_queued.then(|| crate::content::Content::decode(&self.body).ok()?.expires)?.map(timeline::expiry)
+        (self.is_said() && self.message.is_empty()).then(|| self.decoded()?.expires)?.map(timeline::expiry)
     }
 
     pub(crate) fn authenticated_data(&self) -> Vec<u8> {
@@ -175,38 +208,104 @@ impl Drop for OutboxItem {
 impl Store {
     /// Returns the number of items in a group's outbox.
     pub fn outbox_len(&self, group: &GroupId) -> Result<usize, StoreError> {
-        let mut query = self.db().prepare_cached("SELECT count(*) FROM outbox WHERE group_id = ?1")?;
+        let mut query = self
+            .db()
+            .prepare_cached("SELECT count(*) FROM outbox WHERE group_id = ?1 AND failure IS NULL")?;
         Ok(query.query_row([group.as_bytes()], |row| row.get::<_, i64>(0))?.try_into().unwrap_or(usize::MAX))
     }
 }
 
-/// Everything of a group that waits, oldest first.
-pub(crate) fn read(db: &Connection, group: &GroupId) -> Result<Vec<OutboxItem>, StoreError> {
-    let mut query = db.prepare_cached("SELECT item FROM outbox WHERE group_id = ?1 ORDER BY id")?;
-    let rows = query.query_map([group.as_bytes()], |row| row.get::<_, Vec<u8>>(0))?;
-    rows.map(|row| serde_json::from_slice(&row?).map_err(|e| StoreError::damaged("outbox", e))).collect()
+/// A group's outbox, oldest first.
+pub(crate) fn read(db: &Connection, group: &AnyGroupId) -> Result<Vec<OutboxItem>, StoreError> {
+    Ok(select(db, group, false)?.into_iter().map(|(item, _)| item).collect())
+}
+
+/// A group's outbox and its failed messages, oldest first.
+pub(super) fn read_with_failed(
+    db: &Connection,
+    group: &AnyGroupId,
+) -> Result<Vec<(OutboxItem, Option<Unsent>)>, StoreError> {
+    select(db, group, true)
+}
+
+fn select(
+    db: &Connection,
+    group: &AnyGroupId,
+    with_failed: bool,
+) -> Result<Vec<(OutboxItem, Option<Unsent>)>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT item, failure FROM outbox WHERE group_id = ?1 AND (?2 OR failure IS NULL) ORDER BY id",
+    )?;
+    let rows = query
+        .query_map(params![group.key(), with_failed], |row| <(Vec<u8>, Option<String>)>::try_from(row))?;
+    let decode = |(item, failure): (Vec<u8>, Option<String>)| {
+        Ok((
+            serde_json::from_slice(&Zeroizing::new(item))?,
+            failure.as_deref().map(serde_json::from_str).transpose()?,
+        ))
+    };
+    rows.map(|row| decode(row?).map_err(|e: serde_json::Error| StoreError::damaged("outbox", e))).collect()
 }
 
 /// Writes what differs between `old` and `new`.
 pub(crate) fn write(
     db: &Connection,
-    group: &GroupId,
+    group: &AnyGroupId,
     old: &[OutboxItem],
     new: &[OutboxItem],
 ) -> Result<(), StoreError> {
     for gone in old.iter().filter(|o| new.iter().all(|n| n.id != o.id)) {
         db.execute(
             "DELETE FROM outbox WHERE group_id = ?1 AND id = ?2",
-            params![group.as_bytes(), signed(gone.id)?],
+            params![group.key(), signed(gone.id)?],
         )?;
     }
-    for item in new.iter().filter(|item| !old.contains(item)) {
-        let bytes = Zeroizing::new(serde_json::to_vec(item).map_err(|e| StoreError::damaged("outbox", e))?);
-        db.execute(
-            "INSERT INTO outbox (group_id, id, item, expires_ms) VALUES (?1, ?2, ?3, ?4)
-             ON CONFLICT (group_id, id) DO UPDATE SET item = excluded.item, expires_ms = excluded.expires_ms",
-            params![group.as_bytes(), signed(item.id)?, *bytes, item.expiry()],
-        )?;
-    }
+    new.iter().filter(|item| !old.contains(item)).try_for_each(|item| put(db, group, item, None))
+}
+
+fn put(
+    db: &Connection,
+    group: &AnyGroupId,
+    item: &OutboxItem,
+    failure: Option<&Unsent>,
+) -> Result<(), StoreError> {
+    let damaged = |e| StoreError::damaged("outbox", e);
+    let (bytes, failure) =
+        (Zeroizing::new(serde_json::to_vec(item).map_err(damaged)?), failure.map(serde_json::to_string));
+    db.execute(
+        "INSERT INTO outbox (group_id, id, item, expires_ms, failure) VALUES (?1, ?2, ?3, ?4, ?5)
+         ON CONFLICT (group_id, id) DO UPDATE SET item = excluded.item, expires_ms = excluded.expires_ms, failure = excluded.failure",
+        params![group.key(), signed(item.id)?, *bytes, item.expiry(), failure.transpose().map_err(damaged)?],
+    )?;
     Ok(())
+}
+
+/// Takes a message out of the outbox, and keeps it for the timeline until the user retries or discards it.
+pub(crate) fn fail(
+    db: &Connection,
+    group: &AnyGroupId,
+    item: &OutboxItem,
+    why: &Unsent,
+) -> Result<(), StoreError> {
+    let mut item = item.clone();
+    item.forget_message();
+    put(db, group, &item, Some(why))?;
+    db.execute(
+        "DELETE FROM outbox WHERE group_id = ?1 AND id IN
+         (SELECT id FROM outbox WHERE group_id = ?1 AND failure IS NOT NULL ORDER BY id DESC LIMIT -1 OFFSET ?2)",
+        params![group.key(), MAX_FAILED_MESSAGES],
+    )?;
+    Ok(())
+}
+
+/// Deletes a failed message. Returns whether there was one with this number.
+pub(crate) fn discard(db: &Connection, group: &AnyGroupId, id: u64) -> Result<bool, StoreError> {
+    let deleted = db.execute(
+        "DELETE FROM outbox WHERE group_id = ?1 AND id = ?2 AND failure IS NOT NULL",
+        params![group.key(), signed(id)?],
+    )? > 0;
+    if deleted {
+        timeline::count_erasure(db)?;
+    }
+    Ok(deleted)
 }

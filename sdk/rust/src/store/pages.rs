@@ -1,232 +1,313 @@
-//! Reading the timeline: the stored messages of a group, followed by those in its outbox.
+//! Reading a conversation's timeline: the stored messages, followed by those in the outbox, with the actions that are not final applied.
 
 use group_log::flags::Flags;
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, params};
 
 use super::{
-    admins, outbox,
-    timeline::{self, clamp, select},
+    admins,
+    bounds::Class,
+    changes, outbox,
+    rows::{self, Rows},
+    timeline::{self, clamp},
 };
-use crate::model::{
-    AnyGroupId, MessageId, StoreError,
-    timeline::{Erased, Kind, Message, Related, Stage},
+use crate::{
+    limits::MAX_THREAD_COUNT,
+    model::{
+        AnyGroupId, MessageId, StoreError,
+        timeline::{Kind, LocalId, Message, Reference, Stage, direct, is_reaction, last_edit},
+    },
 };
 
-/// Posts and plain messages that have not expired, and are no replays.
-const IS_SHOWN: &str = "kind <= 1 AND erased < 2 AND NOT (kind = 1 AND EXISTS (
-    SELECT 1 FROM messages AS first INDEXED BY messages_by_item WHERE first.group_id = ?1 AND first.item_id = messages.item_id
-    AND (first.position, first.seq) < (messages.position, messages.seq)))";
 /// The numbers of queued messages begin here, so that they follow all stored ones.
 const OUTBOX: i64 = i64::MAX / 2;
 
-/// Which messages a page has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Older,
+    Newer,
+}
+
+impl Direction {
+    /// The comparison for what lies this way, and the order that begins with the nearest.
+    pub(super) fn sql(self) -> (&'static str, &'static str) {
+        if self == Direction::Older { ("<", "DESC") } else { (">", "ASC") }
+    }
+
+    /// Whether `one` lies this way from `other`.
+    fn is_beyond<T: Ord>(self, one: T, other: T) -> bool {
+        if self == Direction::Older { one < other } else { one > other }
+    }
+}
+
+/// Which items a page has.
 #[derive(Clone, Copy)]
 pub(crate) struct Range<'a> {
-    /// They come before this place.
-    pub(crate) before: (i64, i64),
-    /// Their time is lower than this.
-    pub(crate) before_ms: u64,
+    pub(crate) direction: Direction,
+    /// They lie beyond this place, and beyond this time.
+    pub(crate) from: (i64, i64),
+    pub(crate) from_ms: i64,
     /// Only the replies in this thread.
     pub(crate) thread: Option<&'a [u8]>,
     pub(crate) with_quiet: bool,
+    pub(crate) with_changes: bool,
     pub(crate) limit: usize,
 }
 
 impl Range<'_> {
-    pub(crate) const fn newest(limit: usize) -> Self {
-        Range { before: (i64::MAX, i64::MAX), before_ms: u64::MAX, thread: None, with_quiet: true, limit }
+    /// Begins at the end of the timeline, or at its start.
+    pub(crate) fn new(direction: Direction, limit: usize) -> Self {
+        let end = if direction == Direction::Older { i64::MAX } else { i64::MIN };
+        Range {
+            direction,
+            from: (end, end),
+            from_ms: end,
+            thread: None,
+            with_quiet: true,
+            with_changes: false,
+            limit,
+        }
+    }
+
+    pub(crate) fn includes(&self, message: &Message) -> bool {
+        (self.with_quiet || !message.is_quiet)
+            && (self.with_changes || message.change.is_none())
+            && self.thread.is_none_or(|thread| message.header.thread.as_deref() == Some(thread))
     }
 }
 
-/// One group's timeline, within one access to the store.
+/// One conversation's timeline, within one access to the store. Stored messages come without their bodies, unless a method says otherwise.
 pub(crate) struct Reader<'a> {
-    db: &'a Connection,
-    pub(crate) group: AnyGroupId,
-    pub(crate) queued: Vec<Message>,
+    pub(crate) rows: Rows<'a>,
+    /// This device's queued and failed messages.
+    pub(crate) unsent: Vec<Message>,
+    /// By the service's clock.
+    now_ms: u64,
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(db: &'a Connection, group: AnyGroupId, now_ms: u64) -> Result<Self, StoreError> {
-        let items = if let AnyGroupId::Logged(id) = &group { outbox::read(db, id)? } else { Vec::new() };
-        let mut queued = Vec::new();
-        for item in items.iter().filter(|item| item.is_said()) {
-            let sender = timeline::own_id(db)?;
-            let header = timeline::header(
-                &group,
-                &sender,
-                &item.body,
-                item.flags(),
-                MessageId::of_number(b"outbox", &sender, item.id),
-            );
-            let expires_ms = header.expires.and_then(|expires| timeline::expiry(expires).try_into().ok());
-            queued.push(Message {
-                header,
-                order: (i64::MAX, OUTBOX.saturating_add(clamp(item.id))),
-                sender,
-                body: item.body.clone(),
-                stage: Stage::Outbox { item: item.id, is_submitted: !item.message.is_empty() },
-                erased: expires_ms.is_some_and(|ms| ms <= now_ms).then_some(Erased::Expired),
-                by_admin: None,
-                is_quiet: item.flags().has(Flags::QUIET),
-                is_unread: false,
-                time_ms: now_ms,
-                expires_ms,
-            });
+    pub(crate) fn new(db: &'a Connection, group: &AnyGroupId, now_ms: u64) -> Result<Self, StoreError> {
+        let (rows, mut unsent) = (Rows::of(db, group)?, Vec::new());
+        for group in &rows.groups {
+            for (item, failure) in
+                outbox::read_with_failed(db, group)?.into_iter().filter(|(item, _)| item.is_said())
+            {
+                let (sender, id) = (timeline::own_id(db)?, item.id);
+                let mut header = timeline::header(
+                    group,
+                    &sender,
+                    &item.body,
+                    item.flags(),
+                    LocalId::Queued(id).encode(group),
+                );
+                header.target =
+                    header.target.map(|named| rows.resolve(named).map(Reference::to)).transpose()?;
+                unsent.push(Message {
+                    order: (i64::MAX, OUTBOX.saturating_add(clamp(id))),
+                    stage: match failure {
+                        Some(why) => Stage::Failed { item: id, why },
+                        None => Stage::Outbox { item: id, is_submitted: !item.message.is_empty() },
+                    },
+                    is_quiet: item.flags().has(Flags::QUIET),
+                    // An older version did not store the time.
+                    time_ms: item.queued_ms().unwrap_or(now_ms),
+                    expires_ms: header.expires.and_then(|expires| timeline::expiry(expires).try_into().ok()),
+                    ..Message::new(group.clone(), header, sender, item.body.clone())
+                });
+            }
         }
-        Ok(Reader { db, group, queued })
+        Ok(Reader { rows, unsent, now_ms })
     }
 
-    /// The message with this id, of whatever kind.
-    pub(crate) fn find(&self, id: &MessageId) -> Result<Option<Message>, StoreError> {
-        let stored = timeline::find(self.db, &self.group, id)?.into_iter().next();
-        Ok(stored.or_else(|| self.queued.iter().find(|message| message.header.id == *id).cloned()))
+    /// Leaves out the outbox, which is costly to load for each event.
+    pub(crate) fn of_stored(db: &'a Connection, group: &AnyGroupId, now_ms: u64) -> Result<Self, StoreError> {
+        Ok(Reader { rows: Rows::of(db, group)?, unsent: Vec::new(), now_ms })
     }
 
-    /// The last messages of a range, oldest first.
-    pub(crate) fn page(&self, range: Range<'_>) -> Result<Vec<Message>, StoreError> {
-        let Range { before: (position, seq), before_ms, thread, with_quiet, limit } = range;
-        let (index, in_thread) = if thread.is_some() {
+    /// The message or change with this id, of whatever kind.
+    fn find(&self, id: &MessageId) -> Result<Option<Message>, StoreError> {
+        let stored = self.rows.find(id)?.filter(|message| !message.is_void);
+        if let Some(found) =
+            stored.or_else(|| self.unsent.iter().find(|message| message.header.id == *id).cloned())
+        {
+            return Ok(Some(found));
+        }
+        let db = self.rows.db;
+        match self.rows.groups.iter().find_map(|group| Some((group, LocalId::decode(id, group)?))) {
+            Some((group, LocalId::Change(position, number))) => changes::find(db, group, position, number),
+            // It has been sent since, and has another id now.
+            Some((group, LocalId::Queued(item))) => {
+                let which = "WHERE group_id = ?1 AND item = ?2 AND kind = 0 ORDER BY seq DESC LIMIT 1";
+                Ok(rows::select(db, which, params![group.key(), clamp(item)])?.pop())
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// The item that has this id, or that the message with this id is about. It may have expired.
+    pub(crate) fn item(&self, id: &MessageId) -> Result<Option<Message>, StoreError> {
+        let mut id = *id;
+        // From the deletion of a reaction to a version of a message.
+        for _ in 0..4 {
+            let Some(message) = self.find(&id)? else { break };
+            match message.header.target_id() {
+                _ if message.header.kind.is_item() => return Ok(Some(message)),
+                Some(target) => id = target,
+                None => break,
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn has_expired(&self, message: &Message) -> bool {
+        message.has_expired(self.now_ms)
+    }
+
+    /// The items of a range that lie beyond `anchor`, the nearest first. Several groups are merged by time, and each keeps its own order.
+    pub(crate) fn page(
+        &self,
+        range: Range<'_>,
+        anchor: Option<&Message>,
+    ) -> Result<Vec<Message>, StoreError> {
+        let (groups, direction, mut lists) = (&self.rows.groups, range.direction, Vec::new());
+        let anchor = anchor.map(|anchor| (groups.iter().position(|group| *group == anchor.group), anchor));
+        for (part, group) in groups.iter().enumerate() {
+            let range = match anchor {
+                None => range,
+                Some((own, anchor)) if own == Some(part) => Range { from: anchor.order, ..range },
+                Some((own, anchor)) => {
+                    // Among items of the same millisecond, the order of the groups decides.
+                    let step = if direction == Direction::Older { 1 } else { -1 };
+                    Range {
+                        from_ms: clamp(anchor.time_ms)
+                            .saturating_add(step * i64::from(direction.is_beyond(Some(part), own))),
+                        ..range
+                    }
+                }
+            };
+            lists.push(self.page_of(group, &range)?.into_iter().peekable());
+        }
+        let nearest = || {
+            let heads =
+                lists.iter_mut().enumerate().filter_map(|(part, list)| Some((list.peek()?.time_ms, part)));
+            let (_, part) = if direction == Direction::Older { heads.max() } else { heads.min() }?;
+            lists[part].next()
+        };
+        Ok(std::iter::from_fn(nearest).take(range.limit).collect())
+    }
+
+    fn page_of(&self, group: &AnyGroupId, range: &Range<'_>) -> Result<Vec<Message>, StoreError> {
+        let (db, (beyond, order)) = (self.rows.db, range.direction.sql());
+        let (index, in_thread) = if range.thread.is_some() {
             ("messages_by_thread", "thread = ?7")
         } else {
-            ("messages_by_position", "?7 IS NULL")
+            ("messages_by_class", "?7 IS NULL")
         };
         let which = format!(
-            "INDEXED BY {index} WHERE group_id = ?1 AND {in_thread} AND (position, seq) < (?2, ?3) AND coalesce(accepted_ms, stored_ms) < ?4
-             AND (?5 OR NOT is_quiet) AND {IS_SHOWN} ORDER BY position DESC, seq DESC LIMIT ?6"
+            "INDEXED BY {index} WHERE group_id = ?1 AND class = ?2 AND {in_thread} AND (position, seq) {beyond} (?3, ?4)
+             AND coalesce(accepted_ms, stored_ms) {beyond} ?5 AND coalesce(expires_ms, -1) NOT BETWEEN 0 AND ?6
+             ORDER BY position {order}, seq {order} LIMIT ?8"
         );
-        let values = params![
-            self.group.key(),
-            position,
-            seq,
-            clamp(before_ms),
-            with_quiet,
-            clamp(limit as u64),
-            thread
-        ];
-        let mut page = select(self.db, &which, values)?;
-        page.reverse();
         let is_in_range = |message: &&Message| {
-            message.header.kind.is_item()
-                && message.erased.is_none()
-                && (message.order < range.before && message.time_ms < before_ms)
-                && (with_quiet || !message.is_quiet)
-                && thread.is_none_or(|thread| message.header.thread.as_deref() == Some(thread))
+            message.group == *group
+                && message.header.kind.is_item()
+                && !self.has_expired(message)
+                && range.includes(message)
+                && range.direction.is_beyond(message.order, range.from)
+                && range.direction.is_beyond(clamp(message.time_ms), range.from_ms)
         };
-        page.extend(self.queued.iter().filter(is_in_range).cloned());
-        page.drain(..page.len().saturating_sub(limit));
+        let mut page: Vec<_> = self.unsent.iter().filter(is_in_range).cloned().collect();
+        for class in [Class::Item].into_iter().chain(range.with_quiet.then_some(Class::QuietItem)) {
+            let ((position, seq), now, limit) = (range.from, clamp(self.now_ms), clamp(range.limit as u64));
+            page.extend(rows::select(
+                db,
+                &which,
+                params![group.key(), class as u8, position, seq, range.from_ms, now, range.thread, limit],
+            )?);
+        }
+        if range.with_changes && range.thread.is_none() {
+            page.extend(changes::page(db, group, range)?);
+        }
+        page.sort_by_key(|message| message.order);
+        if range.direction == Direction::Older {
+            page.reverse();
+        }
         Ok(page)
     }
 
-    /// The messages of these kinds that are about `message`, and those that are about them in turn.
-    pub(crate) fn related(&self, message: &Message, kinds: &[Kind]) -> Result<Related, StoreError> {
-        let (mut related, mut targets) = (Related::default(), vec![message.header.id]);
-        // The longest chain that matters: an edit, a reaction to that version, an edit of the reaction, and its deletion.
-        for _ in 0..4 {
-            for target in std::mem::take(&mut targets) {
-                let mut all: Vec<_> = self
-                    .queued
-                    .iter()
-                    .filter(|queued| queued.header.target == Some(target))
-                    .cloned()
-                    .collect();
-                for kind in kinds {
-                    all.extend(timeline::about(self.db, &self.group, &target, *kind)?);
-                }
-                if all
-                    .iter()
-                    .any(|message| message.header.kind == Kind::Deletion && message.by_admin.is_none())
-                {
-                    related.admins = admins::at(self.db, &self.group, i64::MAX)?.unwrap_or_default();
-                }
-                targets.extend(
-                    all.iter()
-                        .filter(|message| message.header.kind != Kind::Deletion)
-                        .map(|message| message.header.id),
-                );
-                related.insert(target, all);
-            }
-            targets.sort();
-            targets.dedup();
+    /// The actions of one kind about a message, with those in the outbox. A failed one has no effect.
+    pub(crate) fn about(&self, message: &Message, kind: Kind) -> Result<Vec<Message>, StoreError> {
+        let is_queued = |queued: &&Message| {
+            matches!(queued.stage, Stage::Outbox { .. })
+                && queued.header.kind == kind
+                && queued.header.target_id() == Some(message.header.id)
+        };
+        let mut all = self.rows.about(&message.header.id, kind)?;
+        all.extend(self.unsent.iter().filter(is_queued).cloned());
+        Ok(all)
+    }
+
+    /// The edits that compete for a message's content.
+    pub(crate) fn edits(&self, message: &Message) -> Result<Vec<Message>, StoreError> {
+        Ok(self.about(message, Kind::Edit)?.into_iter().filter(|edit| edit.may_edit(message)).collect())
+    }
+
+    /// The version to show: the last edit, or else the message itself. `None` if it is deleted or has expired.
+    pub(crate) fn current(&self, message: &Message) -> Result<Option<Message>, StoreError> {
+        if message.end().is_some() || self.has_expired(message) {
+            return Ok(None);
         }
-        Ok(related)
+        for deletion in self.about(message, Kind::Deletion)? {
+            if deletion.may_delete(message) || self.is_by_admin_at_head(&deletion)? {
+                return Ok(None);
+            }
+        }
+        Ok(last_edit(&self.edits(message)?).or(message.erased.is_none().then_some(message)).cloned())
     }
 
-    /// How many replies the thread of a message has.
+    /// An admin's deletion hides its target until the log has decided about it.
+    fn is_by_admin_at_head(&self, deletion: &Message) -> Result<bool, StoreError> {
+        let is_undecided =
+            deletion.by_admin.is_none() && direct::random_part(deletion.group.as_bytes()).is_none();
+        Ok(is_undecided
+            && admins::at(self.rows.db, &deletion.group, i64::MAX)?
+                .is_some_and(|admins| admins.contains(&deletion.sender)))
+    }
+
+    /// The reactions to a message in the order of the log, each with its text.
+    pub(crate) fn reactions(&self, message: &Message) -> Result<Vec<(Message, String)>, StoreError> {
+        let mut all = Vec::new();
+        for reaction in self.about(message, Kind::Reaction)? {
+            let Some(current) = self.current(&reaction)? else { continue };
+            let texts = self.rows.with_body(current)?.shown().texts;
+            all.extend(
+                texts.into_iter().filter(|text| is_reaction(text)).map(|text| (reaction.clone(), text)),
+            );
+        }
+        Ok(all)
+    }
+
+    /// This device's failed messages, each with the id of its item.
+    pub(crate) fn failures(&self) -> Result<Vec<(MessageId, &Message)>, StoreError> {
+        let mut all = Vec::new();
+        for failed in self.unsent.iter().filter(|message| matches!(message.stage, Stage::Failed { .. })) {
+            all.extend(self.item(&failed.header.id)?.map(|item| (item.header.id, failed)));
+        }
+        Ok(all)
+    }
+
+    /// How many replies the thread of a message has, up to [`MAX_THREAD_COUNT`].
     pub(crate) fn count_thread(&self, root: &MessageId) -> Result<u32, StoreError> {
-        let mut query = self.db.prepare_cached(
-            "SELECT count(DISTINCT item_id) FROM messages INDEXED BY messages_by_thread WHERE group_id = ?1 AND thread = ?2 AND erased = 0",
+        let mut query = self.rows.db.prepare_cached(
+            "SELECT count(*) FROM (SELECT 1 FROM messages INDEXED BY messages_by_thread
+             WHERE group_id = ?1 AND thread = ?2 AND class <= 1 AND erased != 1 LIMIT ?3)",
         )?;
-        let queued =
-            self.queued.iter().filter(|message| message.header.thread.as_deref() == Some(&root.0)).count();
-        Ok(query.query_row(params![self.group.key(), root.0], |row| row.get::<_, u32>(0))? + queued as u32)
+        let mut count =
+            self.unsent.iter().filter(|message| message.header.thread.as_deref() == Some(&root.0)).count()
+                as u32;
+        for group in &self.rows.groups {
+            count += query
+                .query_row(params![group.key(), root.0, MAX_THREAD_COUNT], |row| row.get::<_, u32>(0))?;
+        }
+        Ok(count.min(MAX_THREAD_COUNT))
     }
-}
-
-/// A stored message with the columns that the timeline does not need.
-pub(crate) struct Record {
-    pub(crate) message: Message,
-    /// `None` if an older version has stored the message without an id.
-    pub(crate) id: Option<MessageId>,
-    pub(crate) epoch: u64,
-    pub(crate) item: Option<u64>,
-    pub(crate) accepted_ms: Option<u64>,
-    /// The number of its entry, if the log has it on the main chain.
-    pub(crate) entry: Option<u64>,
-}
-
-/// The message with this local number.
-pub(crate) fn record(db: &Connection, group: &AnyGroupId, number: i64) -> Result<Option<Record>, StoreError> {
-    let Some(message) = select(db, "WHERE group_id = ?1 AND seq = ?2", params![group.key(), number])?.pop()
-    else {
-        return Ok(None);
-    };
-    let mut query = db.prepare_cached(
-        "SELECT message_id IS NOT NULL, epoch, item, accepted_ms, iif(place = 0, coalesce(log_seq, seq), NULL) FROM messages
-         WHERE group_id = ?1 AND seq = ?2",
-    )?;
-    let record = query.query_row(params![group.key(), number], |row| {
-        let number =
-            |column| Ok::<_, rusqlite::Error>(row.get::<_, Option<i64>>(column)?.map(i64::unsigned_abs));
-        let id = row.get::<_, bool>(0)?.then_some(message.header.id);
-        Ok(Record {
-            message,
-            id,
-            epoch: number(1)?.unwrap_or_default(),
-            item: number(2)?,
-            accepted_ms: number(3)?,
-            entry: number(4)?,
-        })
-    })?;
-    Ok(Some(record))
-}
-
-/// The local number of the message whose entry has given it this id.
-pub(crate) fn number_of(
-    db: &Connection,
-    group: &AnyGroupId,
-    id: &MessageId,
-) -> Result<Option<i64>, StoreError> {
-    let mut query = db.prepare_cached(
-        "SELECT max(seq) FROM messages INDEXED BY messages_by_id WHERE group_id = ?1 AND message_id = ?2",
-    )?;
-    Ok(query.query_row(params![group.key(), id.0], |row| row.get(0)).optional()?.flatten())
-}
-
-/// All messages of a group, in the order of the log.
-pub(crate) fn all(db: &Connection, group: &AnyGroupId) -> Result<Vec<Message>, StoreError> {
-    select(db, "INDEXED BY messages_by_position WHERE group_id = ?1 ORDER BY position, seq", [group.key()])
-}
-
-/// The lowest and the highest local number, or 0.
-pub(crate) fn numbers(db: &Connection, group: &AnyGroupId) -> Result<(i64, i64), StoreError> {
-    let mut query = db.prepare_cached(
-        "SELECT coalesce((SELECT min(seq) FROM messages WHERE group_id = ?1), 0), coalesce((SELECT max(seq) FROM messages WHERE group_id = ?1), 0)",
-    )?;
-    Ok(query.query_row([group.key()], |row| Ok((row.get(0)?, row.get(1)?)))?)
-}
-
-/// The bytes of all bodies of a group.
-pub(crate) fn bytes(db: &Connection, group: &AnyGroupId) -> Result<u64, StoreError> {
-    let sum = "SELECT coalesce(sum(length(body)), 0) FROM messages WHERE group_id = ?1";
-    Ok(db.prepare_cached(sum)?.query_row([group.key()], |row| row.get::<_, i64>(0))?.unsigned_abs())
 }

@@ -457,6 +457,11 @@ impl GroupRecord {
     }
 
     /// The Welcome that has let this client in, while that has happened on a branch only.
+    /// Whether this client's stay in the group is over, so that only a new invitation or join begins another.
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self.status, Status::Left(_) | Status::Closed) && !self.moves_to_new_leaf()
+    }
+
     pub(crate) fn only_way_in(&self) -> Option<super::BranchWelcome> {
         self.fork.as_ref().filter(|_| self.takes_part())?.only_way_in()
     }

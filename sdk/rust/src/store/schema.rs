@@ -8,7 +8,7 @@ use crate::model::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 11] = [
+const VERSIONS: [&str; 12] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -257,6 +257,99 @@ const VERSIONS: [&str; 11] = [
     ) WITHOUT ROWID;
     CREATE INDEX conversations_by_peer ON conversations (peer) WHERE peer IS NOT NULL;
     ",
+    "
+    -- See model::timeline::Message. `is_attached`: an edit or reaction whose target is here. `is_unread` is 2 once the app was notified.
+    ALTER TABLE messages ADD COLUMN is_void INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE messages ADD COLUMN is_attached INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE messages ADD COLUMN version INTEGER;
+    ALTER TABLE messages ADD COLUMN reply_to BLOB;
+    ALTER TABLE messages ADD COLUMN stream_seq INTEGER;
+    -- The row in `search`, 0 if the message has no terms, or NULL until it is indexed.
+    ALTER TABLE messages ADD COLUMN search_id INTEGER;
+    -- A replay keeps no body.
+    UPDATE messages SET kind = 5, target = item_id, item_id = NULL, body = x'', erased = 4, thread = NULL, expires_ms = NULL, is_unread = 0, resend = 0
+    WHERE item_id IS NOT NULL AND message_id IS NOT NULL AND (group_id, seq) IN (SELECT group_id, seq FROM (
+        SELECT group_id, seq, row_number() OVER (PARTITION BY group_id, item_id ORDER BY position, seq) AS copy
+        FROM messages WHERE item_id IS NOT NULL) WHERE copy > 1);
+    -- Imported DiMLS messages are ordered by time (app::archive).
+    UPDATE messages SET position = accepted_ms * 1024 - (1 << 60) WHERE seq < 0 AND typeof(group_id) = 'text';
+    -- See store::bounds.
+    ALTER TABLE messages ADD COLUMN class INTEGER GENERATED ALWAYS AS (CASE
+        WHEN is_void OR erased = 2 THEN 2 WHEN kind <= 1 THEN is_quiet WHEN erased = 0 AND is_attached THEN 3 ELSE 2 END);
+    CREATE INDEX messages_by_class ON messages (group_id, class, position, seq);
+    CREATE INDEX expiring_after_reading ON messages (expires_ms) WHERE expires_ms < 0 AND NOT is_unread;
+    CREATE INDEX unnotified_messages ON messages (group_id, position, seq) WHERE is_unread = 1;
+    DROP INDEX messages_by_target;
+    CREATE INDEX messages_by_target ON messages (group_id, target, kind, sender) WHERE target IS NOT NULL AND erased = 0;
+    CREATE TABLE usage (
+        group_id BLOB NOT NULL,
+        class INTEGER NOT NULL,
+        count INTEGER NOT NULL,
+        bytes INTEGER NOT NULL,
+        PRIMARY KEY (group_id, class)
+    ) WITHOUT ROWID;
+    INSERT INTO usage SELECT group_id, class, count(*), sum(length(body) + coalesce(length(thread), 0) + 256) FROM messages GROUP BY group_id, class;
+    CREATE TRIGGER count_inserted AFTER INSERT ON messages BEGIN
+        INSERT INTO usage VALUES (new.group_id, new.class, 1, length(new.body) + coalesce(length(new.thread), 0) + 256)
+        ON CONFLICT DO UPDATE SET count = count + 1, bytes = bytes + excluded.bytes;
+    END;
+    CREATE TRIGGER count_deleted AFTER DELETE ON messages BEGIN
+        UPDATE usage SET count = count - 1, bytes = bytes - length(old.body) - coalesce(length(old.thread), 0) - 256
+        WHERE group_id = old.group_id AND class = old.class;
+    END;
+    CREATE TRIGGER count_updated AFTER UPDATE OF body, thread, kind, erased, is_void, is_attached ON messages BEGIN
+        UPDATE usage SET count = count - 1, bytes = bytes - length(old.body) - coalesce(length(old.thread), 0) - 256
+        WHERE group_id = old.group_id AND class = old.class;
+        INSERT INTO usage VALUES (new.group_id, new.class, 1, length(new.body) + coalesce(length(new.thread), 0) + 256)
+        ON CONFLICT DO UPDATE SET count = count + 1, bytes = bytes + excluded.bytes;
+    END;
+    -- See store::search. Without `secure-delete`, deleted terms would stay until their segment is merged.
+    CREATE VIRTUAL TABLE search USING fts5 (terms, room, group_id UNINDEXED, seq UNINDEXED, tokenize = ascii, columnsize = 0);
+    INSERT INTO search (search, rank) VALUES ('secure-delete', 1);
+    CREATE INDEX unindexed_messages ON messages (seq) WHERE search_id IS NULL AND erased = 0 AND (kind = 3 OR (kind <= 1 AND NOT is_quiet));
+    CREATE TRIGGER unindex_deleted AFTER DELETE ON messages WHEN old.search_id > 0 BEGIN
+        DELETE FROM search WHERE rowid = old.search_id;
+    END;
+    CREATE TRIGGER unindex_erased AFTER UPDATE OF body ON messages WHEN old.search_id > 0 BEGIN
+        DELETE FROM search WHERE rowid = old.search_id;
+    END;
+    -- Why the message was not sent, as JSON. Such a row is no longer in the outbox.
+    ALTER TABLE outbox ADD COLUMN failure TEXT;
+    -- See store::changes.
+    CREATE TABLE changes (
+        group_id BLOB NOT NULL,
+        position INTEGER NOT NULL,
+        number INTEGER NOT NULL,
+        kind INTEGER NOT NULL,
+        subject BLOB NOT NULL,
+        sender BLOB NOT NULL,
+        time_ms INTEGER NOT NULL,
+        PRIMARY KEY (group_id, position, number)
+    ) WITHOUT ROWID;
+    -- The devices that the log has removed from a DeMLS group, each with the first epoch without it.
+    CREATE TABLE departures (
+        group_id BLOB NOT NULL,
+        member BLOB NOT NULL,
+        epoch INTEGER NOT NULL,
+        PRIMARY KEY (group_id, member)
+    ) WITHOUT ROWID;
+    -- Up to which number this person has read each DiMLS stream (store::unread).
+    CREATE TABLE stream_positions (key INTEGER PRIMARY KEY, stream_seq INTEGER NOT NULL);
+    -- `stay_seq`, `stay_position` and `stay_bytes`: the history that this device had when it was last invited.
+    ALTER TABLE conversations ADD COLUMN is_invitation INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE conversations ADD COLUMN stay_seq INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE conversations ADD COLUMN stay_position INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE conversations ADD COLUMN stay_bytes INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE conversations ADD COLUMN is_trimmed INTEGER NOT NULL DEFAULT 0;
+    -- A copy of the name in the group's record, for the person's other devices.
+    ALTER TABLE conversations ADD COLUMN name TEXT;
+    ALTER TABLE conversations ADD COLUMN name_version INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE conversations ADD COLUMN is_name_unshared INTEGER NOT NULL DEFAULT 1;
+    CREATE INDEX invitations ON conversations (group_id) WHERE is_invitation;
+    -- Whether the app asks the user about invitations, and what has to be added to this device's clock to get the service's time.
+    ALTER TABLE identity ADD COLUMN asks INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE identity ADD COLUMN clock_offset_ms INTEGER NOT NULL DEFAULT 0;
+    ",
 ];
 
 /// Returns the file's version. Fails if the file belongs to another application or to a newer program.
@@ -289,6 +382,9 @@ pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
     }
     if version < 9 {
         super::version_9::move_intents(&tx)?;
+    }
+    if (1..12).contains(&version) {
+        super::version_12::migrate(&tx)?;
     }
     if version != known {
         tx.pragma_update(None, "application_id", APPLICATION_ID)?;

@@ -7,7 +7,10 @@ use group_log::{ChainHash, EntryId, GroupId, GroupKind, Policy, StateId};
 use super::*;
 use crate::{
     intents::{Action, Origin, State, Target},
-    model::{MemberId, MessageId, RoleChange, Values, timeline::Kind},
+    model::{
+        MemberId, MessageId, RoleChange, Values,
+        timeline::{Header, Kind},
+    },
 };
 
 fn group() -> GroupId {
@@ -378,6 +381,8 @@ fn no_step_in_the_life_of_a_provisional_message_grows_with_their_number() {
             let new = NewMessage {
                 message,
                 id: MessageId(id.0),
+                header: Header::plain(MessageId(id.0)),
+                is_void: false,
                 rank: Rank::UNDECIDED,
                 flags: Default::default(),
                 first_entry: Some(id),
@@ -439,5 +444,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 11, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 12, got: 99 })));
 }

@@ -1,25 +1,22 @@
 //! Writing the timeline. It is the table `messages` with an index of what each message is, so a message is stored once.
-//!
-//! A deleted or expired message loses its body in the transaction that decides this. Its row stays, so that a resend, a replay or an imported
-//! copy does not bring it back.
 
 use group_log::{flags::Flags, person::person_of};
-use rusqlite::{Connection, OptionalExtension, Params, params};
+use rusqlite::{Connection, OptionalExtension, params};
 use service_kit::clock::SystemClock;
 
-use super::{admins, conversations};
+use super::{
+    admins, bounds, conversations, effects,
+    rows::{self, Rows},
+    unread,
+};
 use crate::{
     content::Expiration,
+    limits::{MAX_CLOCK_OFFSET, MAX_EXPIRY},
     model::{
         AnyGroupId, MessageId, Place, StoreError,
-        timeline::{Erased, Header, Kind, Message, Stage},
+        timeline::{Erased, Header, Kind, Message, Reference, Stage, direct},
     },
 };
-
-/// The rows of the group `?1` with the id `?2`. A plain message needs no second id, which saves it an index entry.
-pub(super) const WITH_ID: &str = "group_id = ?1 AND seq IN (
-    SELECT seq FROM messages INDEXED BY messages_by_item WHERE group_id = ?1 AND item_id = ?2 UNION ALL
-    SELECT seq FROM messages INDEXED BY messages_by_id WHERE group_id = ?1 AND message_id = ?2 AND item_id IS NULL)";
 
 /// A row to be inserted.
 pub(crate) struct NewRow<'a> {
@@ -30,6 +27,8 @@ pub(crate) struct NewRow<'a> {
     pub(crate) sender: &'a [u8],
     pub(crate) body: &'a [u8],
     pub(crate) is_quiet: bool,
+    /// See [`Message::is_void`].
+    pub(crate) is_void: bool,
     /// The id that is derived from the entry. An imported message has none.
     pub(crate) message_id: Option<MessageId>,
     /// In a DiMLS group `seq` is the number of the session's own copy, or 0.
@@ -37,8 +36,32 @@ pub(crate) struct NewRow<'a> {
     pub(crate) item: Option<i64>,
     pub(crate) first_entry: Option<[u8; 32]>,
     pub(crate) accepted_ms: Option<i64>,
+    pub(crate) stream_seq: Option<i64>,
     /// What an archive knows of an imported message.
     pub(crate) imported: Option<&'a Message>,
+}
+
+impl<'a> NewRow<'a> {
+    /// A final message, of which nothing else is known.
+    pub(crate) fn at(header: Header, position: i64, sender: &'a [u8], body: &'a [u8]) -> Self {
+        NewRow {
+            header,
+            number: position,
+            position,
+            epoch: 0,
+            sender,
+            body,
+            is_quiet: false,
+            is_void: false,
+            message_id: None,
+            place: Place::Canonical { seq: 0 },
+            item: None,
+            first_entry: None,
+            accepted_ms: None,
+            stream_seq: None,
+            imported: None,
+        }
+    }
 }
 
 /// The header of a message with these flags. `id` is the one that a plain message has.
@@ -50,7 +73,7 @@ pub(crate) fn clamp(number: u64) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
-pub(super) fn now_ms() -> i64 {
+pub(crate) fn now_ms() -> i64 {
     clamp(SystemClock::shared().now_ms())
 }
 
@@ -70,38 +93,82 @@ pub(super) fn expiry(expires: Expiration) -> i64 {
     }
 }
 
-/// Stores a message, and applies the deletions that concern it or that it makes. Returns false for an imported message that is there already.
+/// MIMI content asks a receiver to discard a message that expires in more than a year. The margin is for wrong clocks.
+fn expires_too_late(header: &Header) -> bool {
+    let most = (MAX_EXPIRY + 2 * MAX_CLOCK_OFFSET).as_millis() as i64;
+    header.expires.map(expiry).is_some_and(|ms| if ms < 0 { -ms > most } else { ms - now_ms() > most })
+}
+
+/// Stores a message, and applies the actions that concern it or that it is. Returns false if a message with its id was there already.
 pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> Result<bool, StoreError> {
-    let NewRow { header, imported, .. } = new;
-    let copies = find(db, group, &header.id)?;
-    if imported.is_some() && !copies.is_empty() {
-        // It may have been deleted on the other device before this one had joined.
-        let why = imported
-            .and_then(|imported| imported.erased)
-            .filter(|_| copies.iter().any(|copy| copy.erased.is_none()));
-        return why.map_or(Ok(()), |why| erase_with_related(db, group, &header.id, why)).map(|()| false);
-    }
-    for copy in copies.iter().filter(|copy| copy.order.1 < 0) {
-        db.execute(
-            "DELETE FROM messages WHERE group_id = ?1 AND seq = ?2",
-            params![group.key(), copy.order.1],
+    let rows = Rows::of(db, group)?;
+    let mut known = rows::find(db, group, &new.header.id)?;
+    if let Some(void) = known.take_if(|known| known.is_void && !new.is_void) {
+        effects::update(
+            db,
+            &void,
+            "kind = 5, item_id = iif(message_id IS NULL, ?3, NULL), body = x'', erased = 4, search_id = 0",
+            [0; 32],
         )?;
     }
-    let is_new = header.kind.is_item() && !new.is_quiet && person_of(new.sender) != person_of(&own_id(db)?);
-    let known = imported.or(copies.first());
-    let is_unread =
-        is_new && known.is_none_or(|known| known.is_unread && (imported.is_some() || known.order.1 < 0));
-    let erased = known.and_then(|known| known.erased);
-    let expires_ms = known
-        .and_then(|known| known.expires_ms)
-        .map(clamp)
-        .or(header.expires.map(expiry))
-        .filter(|_| erased.is_none());
+    let is_new = match (&known, new.imported) {
+        (Some(known), Some(imported)) => return merge_imported(&rows, known, imported).map(|()| false),
+        (Some(known), None) if known.order.1 >= 0 || new.is_void => {
+            let copy = Header {
+                kind: Kind::Ignored,
+                target: Some(Reference::to(known.header.id)),
+                ..Header::plain(known.header.id)
+            };
+            write(&rows, group, new, &copy, Some(Erased::Useless), None)?;
+            repeat_deletion(&rows, known, new.epoch)?;
+            false
+        }
+        (known, imported) => {
+            if let Some(imported_earlier) = known {
+                db.execute(
+                    "DELETE FROM messages WHERE group_id = ?1 AND seq = ?2",
+                    params![group.key(), imported_earlier.order.1],
+                )?;
+            }
+            let ignored = Header { kind: Kind::Ignored, ..Header::plain(new.header.id) };
+            let (header, known) = (
+                if expires_too_late(&new.header) { &ignored } else { &new.header },
+                imported.or(known.as_ref()),
+            );
+            write(&rows, group, new, header, known.and_then(|known| known.erased), known)?;
+            true
+        }
+    };
+    decided(db, group, new.number, new.is_void)?;
+    bounds::enforce(db, group, new.body.len())?;
+    Ok(is_new)
+}
+
+/// `known` is what an archive says about the message.
+fn write(
+    rows: &Rows<'_>,
+    group: &AnyGroupId,
+    new: &NewRow<'_>,
+    header: &Header,
+    erased: Option<Erased>,
+    known: Option<&Message>,
+) -> Result<(), StoreError> {
+    let (db, is_there) = (rows.db, erased.is_none_or(|why| why == Erased::Superseded));
+    let is_unread = header.kind.is_item()
+        && is_there
+        && !(new.is_quiet || new.is_void)
+        && person_of(new.sender) != person_of(&own_id(db)?)
+        && known.is_none_or(|known| known.is_unread)
+        && !new.stream_seq.map_or(Ok(false), |seq| unread::was_read_elsewhere(db, group, new.sender, seq))?;
+    let expires_ms = known.and_then(|known| known.expires_ms).map(clamp).or(header.expires.map(expiry));
+    let resolve =
+        |reference: Option<Reference>| reference.map(|named| rows.resolve(named).map(|id| id.0)).transpose();
+    let has_own_id = new.message_id.is_none_or(|id| id != header.id) && erased != Some(Erased::Useless);
     let (place, log_seq, entry) = new.place.columns();
     let mut insert = db.prepare_cached(
         "INSERT OR IGNORE INTO messages (group_id, seq, epoch, sender, item, body, place, log_seq, entry_id, message_id, position, first_entry,
-             accepted_ms, item_id, kind, target, thread, expires_ms, erased, by_admin, is_quiet, is_unread, stored_ms)
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21, ?22, ?23)",
+             accepted_ms, item_id, kind, target, thread, expires_ms, erased, by_admin, is_quiet, is_unread, stored_ms, version, reply_to, stream_seq)
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21, ?22, ?23, ?24, ?25, ?26)",
     )?;
     insert.execute(params![
         group.key(),
@@ -113,135 +180,94 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
         place,
         log_seq.map(clamp),
         entry,
-        new.message_id.map(|id| id.0),
+        new.message_id.or((!has_own_id).then_some(header.id)).map(|id| id.0),
         new.position,
         new.first_entry,
         new.accepted_ms,
-        (header.kind != Kind::Plain || new.message_id.is_none()).then_some(header.id.0),
+        has_own_id.then_some(header.id.0),
         header.kind as u8,
-        header.target.map(|target| target.0),
+        resolve(header.target)?,
         header.thread,
-        expires_ms,
+        expires_ms.filter(|_| is_there),
         erased.map_or(0, |erased| erased as u8),
-        match (imported, group) {
-            (Some(imported), _) => Some(imported.by_admin == Some(true)),
-            (None, AnyGroupId::Dimls(_)) => Some(false),
-            (None, AnyGroupId::Logged(_)) => None,
+        match (new.imported, group) {
+            (_, AnyGroupId::Dimls(_)) => Some(false),
+            // Whatever roles and members its group has or gets, nobody is an admin in a direct conversation.
+            _ if direct::random_part(group.as_bytes()).is_some() => Some(false),
+            (imported, _) => imported.map(|imported| imported.by_admin == Some(true)),
         },
         new.is_quiet,
         is_unread,
         now_ms(),
+        header.version,
+        resolve(header.reply_to.filter(|_| erased == Some(Erased::Superseded)))?,
+        new.stream_seq,
     ])?;
-    apply(db, group, new, erased).map(|()| true)
-}
-
-fn apply(
-    db: &Connection,
-    group: &AnyGroupId,
-    new: &NewRow<'_>,
-    erased: Option<Erased>,
-) -> Result<(), StoreError> {
-    let header = &new.header;
-    if header.kind == Kind::Deletion {
-        return header.target.iter().try_for_each(|target| apply_deletions(db, group, target));
+    if erased.is_some() {
+        effects::forget_copy(db, group, log_seq.map(clamp))?;
     }
-    if let Some(why) = erased {
-        return erase_with_related(db, group, &header.id, why);
+    // An older client may have named this message before it arrived here.
+    if let Some(from_entry) = new.message_id.filter(|_| has_own_id && header.kind == Kind::Plain) {
+        db.prepare_cached("UPDATE messages INDEXED BY messages_by_target SET target = ?3 WHERE group_id = ?1 AND target = ?2 AND erased = 0")?
+            .execute(params![group.key(), from_entry.0, header.id.0])?;
     }
-    apply_deletions(db, group, &header.id)?;
-    let Some(target) = header.target else { return Ok(()) };
-    match find(db, group, &target)?.iter().find_map(|target| target.erased) {
-        Some(why) => erase(db, group, new.number, why),
-        None if header.kind == Kind::Edit => apply_deletions(db, group, &target),
-        None => Ok(()),
+    Ok(())
+}
+
+/// The other device may know of a deletion from before this one had joined, or the final place of a message that was provisional.
+fn merge_imported(rows: &Rows<'_>, known: &Message, imported: &Message) -> Result<(), StoreError> {
+    if known.order.1 < 0 && matches!(known.group, AnyGroupId::Logged(_)) && imported.is_final() {
+        effects::update(rows.db, known, "position = ?3", imported.order.0)?;
     }
+    if known.is_unread && !imported.is_unread {
+        effects::update(rows.db, known, "is_unread = ?3", 0)?;
+    }
+    imported.end().map_or(Ok(()), |why| effects::erase_with_related(rows, known, why))
 }
 
-pub(super) fn select(db: &Connection, which: &str, params: impl Params) -> Result<Vec<Message>, StoreError> {
-    let mut query = db.prepare_cached(&format!(
-        "SELECT coalesce(item_id, message_id), kind, target, thread, position, seq, sender, body, place, erased, by_admin, is_quiet, is_unread,
-             coalesce(accepted_ms, stored_ms), expires_ms FROM messages {which}"
-    ))?;
-    let rows = query.query_map(params, |row| {
-        let target = row.get::<_, Option<_>>(2)?.map(MessageId);
-        let kind = Kind::from_number(row.get(1)?);
-        Ok(Message {
-            header: Header { id: MessageId(row.get(0)?), kind, target, thread: row.get(3)?, expires: None },
-            order: (row.get(4)?, row.get(5)?),
-            sender: row.get(6)?,
-            body: row.get(7)?,
-            stage: if row.get::<_, u8>(8)? == 1 { Stage::Provisional } else { Stage::Final },
-            erased: [None, Some(Erased::Deleted), Some(Erased::Expired)]
-                [row.get::<_, u8>(9)?.min(2) as usize],
-            by_admin: row.get(10)?,
-            is_quiet: row.get(11)?,
-            is_unread: row.get(12)?,
-            time_ms: row.get::<_, i64>(13)?.try_into().unwrap_or_default(),
-            expires_ms: row.get::<_, Option<i64>>(14)?.and_then(|ms| ms.try_into().ok()),
-        })
-    })?;
-    Ok(rows.collect::<Result<_, _>>()?)
-}
-
-/// The messages with this id, in the order of the log. There are several only if the sender has replayed one.
-pub(crate) fn find(db: &Connection, group: &AnyGroupId, id: &MessageId) -> Result<Vec<Message>, StoreError> {
-    let mut found = select(db, &format!("WHERE {WITH_ID}"), params![group.key(), id.0])?;
-    found.sort_by_key(|message| message.order);
-    Ok(found)
-}
-
-/// The messages of one kind that are about `target`, and still have their bodies.
-pub(crate) fn about(
-    db: &Connection,
-    group: &AnyGroupId,
-    target: &MessageId,
-    kind: Kind,
-) -> Result<Vec<Message>, StoreError> {
-    let which =
-        "INDEXED BY messages_by_target WHERE group_id = ?1 AND target = ?2 AND kind = ?3 AND erased = 0";
-    select(db, which, params![group.key(), target.0, kind as u8])
-}
-
-fn apply_deletions(db: &Connection, group: &AnyGroupId, target: &MessageId) -> Result<(), StoreError> {
-    let deletions = about(db, group, target, Kind::Deletion)?;
-    if deletions.is_empty() {
+/// A member who has joined since a deletion would show a replay of its target. So the device that made the deletion sends it again, once in
+/// an epoch.
+fn repeat_deletion(rows: &Rows<'_>, replayed: &Message, epoch: i64) -> Result<(), StoreError> {
+    if replayed.erased != Some(Erased::Deleted) || matches!(replayed.group, AnyGroupId::Dimls(_)) {
         return Ok(());
     }
-    let is_erased = |message: &Message| deletions.iter().any(|deletion| deletion.erases(message));
-    if find(db, group, target)?.iter().any(|message| message.erased.is_none() && is_erased(message)) {
-        return erase_with_related(db, group, target, Erased::Deleted);
-    }
-    // A member who joined later may have the edits without their target.
-    let edits = about(db, group, target, Kind::Edit)?;
-    edits
-        .iter()
-        .filter(|edit| is_erased(edit))
-        .try_for_each(|edit| erase(db, group, edit.order.1, Erased::Deleted))
+    let me = own_id(rows.db)?;
+    let deletions = rows.about(&replayed.header.id, Kind::Deletion)?;
+    let own = deletions.iter().rfind(|deletion| deletion.sender == me && deletion.may_delete(replayed));
+    own.map_or(Ok(()), |own| {
+        effects::update(rows.db, own, "resend = resend OR epoch < ?3, epoch = max(epoch, ?3)", epoch)
+    })
 }
 
-fn erase_with_related(
+/// Applies a message that is new, or whose place the log has just decided. `is_void`: the log had removed its sender by then.
+pub(crate) fn decided(
     db: &Connection,
     group: &AnyGroupId,
-    id: &MessageId,
-    why: Erased,
+    number: i64,
+    is_void: bool,
 ) -> Result<(), StoreError> {
-    let all =
-        [find(db, group, id)?, about(db, group, id, Kind::Edit)?, about(db, group, id, Kind::Reaction)?];
-    all.iter().flatten().try_for_each(|message| erase(db, group, message.order.1, why))
-}
-
-fn erase(db: &Connection, group: &AnyGroupId, number: i64, why: Erased) -> Result<(), StoreError> {
-    let mut update = db.prepare_cached(
-        "UPDATE messages SET body = x'', erased = ?3, is_unread = 0, expires_ms = NULL, resend = 0 WHERE group_id = ?1 AND seq = ?2
-         RETURNING log_seq",
-    )?;
-    let log_seq = update
-        .query_row(params![group.key(), number, why as u8], |row| row.get::<_, Option<i64>>(0))
-        .optional()?;
-    if let (AnyGroupId::Dimls(dgroup), Some(Some(number @ 1..))) = (group, log_seq) {
-        super::dimls::erase_message(db, dgroup, number.unsigned_abs())?;
+    let Some(mut message) =
+        rows::select(db, "WHERE group_id = ?1 AND seq = ?2", params![group.key(), number])?.pop()
+    else {
+        return Ok(());
+    };
+    if is_void {
+        effects::update(db, &message, "is_void = ?3, is_unread = 0, resend = 0", true)?;
+        message.is_void = true;
     }
-    count_erasure(db)
+    let rows = Rows::of(db, group)?;
+    let Some(original) =
+        message.header.target_id().filter(|_| message.header.kind == Kind::Ignored && !message.is_void)
+    else {
+        return effects::apply(&rows, &message);
+    };
+    // A replayed message counts once, at its first place in the log.
+    let is_later = |original: &Message| message.stage == Stage::Final && original.order.0 > message.order.0;
+    let Some(original) = rows::find(db, group, &original)?.filter(is_later) else { return Ok(()) };
+    let set = "(position, place, log_seq, entry_id, accepted_ms) =
+               (SELECT position, place, log_seq, entry_id, accepted_ms FROM messages WHERE group_id = ?1 AND seq = ?3)";
+    effects::update(db, &original, set, number)?;
+    effects::apply(&rows, &Message { stage: Stage::Final, ..original })
 }
 
 /// Notes that plaintext was removed. A host that keeps old blocks of the database drops them when this count changes.
@@ -261,20 +287,19 @@ impl super::Store {
     }
 }
 
-/// Completes a transaction that has read a group's log up to entry `seq`: decides about the deletions that the log has placed by now.
+/// Completes a transaction that has read a group's log up to entry `seq`: decides which of the deletions up to there are by admins.
 pub(crate) fn catch_up(db: &Connection, group: &AnyGroupId, seq: u64) -> Result<(), StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT seq, log_seq, sender, target FROM messages INDEXED BY undecided_deletions
+        "SELECT seq, log_seq, sender FROM messages INDEXED BY undecided_deletions
          WHERE group_id = ?1 AND kind = 4 AND by_admin IS NULL AND log_seq <= ?2",
     )?;
-    let rows = query.query_map(params![group.key(), clamp(seq)], |row| {
-        Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?))
-    })?;
-    for (number, log_seq, sender, target) in rows.collect::<Result<Vec<(i64, i64, Vec<u8>, _)>, _>>()? {
+    let rows = query
+        .query_map(params![group.key(), clamp(seq)], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
+    for (number, log_seq, sender) in rows.collect::<Result<Vec<(i64, i64, Vec<u8>)>, _>>()? {
         let Some(admins) = admins::at(db, group, log_seq)? else { continue };
         let update = "UPDATE messages SET by_admin = ?3 WHERE group_id = ?1 AND seq = ?2";
         db.prepare_cached(update)?.execute(params![group.key(), number, admins.contains(&sender)])?;
-        apply_deletions(db, group, &MessageId(target))?;
+        decided(db, group, number, false)?;
     }
     conversations::catch_up(db, group)
 }
@@ -283,7 +308,7 @@ pub(crate) fn catch_up(db: &Connection, group: &AnyGroupId, seq: u64) -> Result<
 pub(crate) fn next_expiry(db: &Connection) -> Result<Option<u64>, StoreError> {
     let mut query = db.prepare_cached(
         "SELECT min(at) FROM (SELECT min(expires_ms) AS at FROM messages WHERE expires_ms >= 0
-         UNION ALL SELECT 0 FROM messages WHERE expires_ms < 0 AND NOT is_unread
+         UNION ALL SELECT 0 FROM messages INDEXED BY expiring_after_reading WHERE expires_ms < 0 AND NOT is_unread
          UNION ALL SELECT min(expires_ms) FROM outbox WHERE expires_ms >= 0)",
     )?;
     Ok(query.query_row([], |row| row.get::<_, Option<i64>>(0))?.map(i64::unsigned_abs))
@@ -291,20 +316,16 @@ pub(crate) fn next_expiry(db: &Connection) -> Result<Option<u64>, StoreError> {
 
 /// Erases the messages that have expired, and starts the timers of those that were read. Returns the groups and ids of the former.
 pub(crate) fn expire(db: &Connection, now_ms: u64) -> Result<Vec<(AnyGroupId, MessageId)>, StoreError> {
-    db.execute(
-        "UPDATE messages SET expires_ms = ?1 - expires_ms WHERE expires_ms < 0 AND NOT is_unread",
-        [clamp(now_ms)],
-    )?;
-    let mut query = db.prepare(
-        "SELECT group_id, coalesce(item_id, message_id) FROM messages WHERE expires_ms BETWEEN 0 AND ?1",
-    )?;
-    let rows = query.query_map([clamp(now_ms)], |row| Ok((row.get(0)?, MessageId(row.get(1)?))))?;
-    let expired: Vec<(AnyGroupId, MessageId)> = rows.collect::<Result<_, _>>()?;
-    expired.iter().try_for_each(|(group, id)| erase_with_related(db, group, id, Erased::Expired))?;
-    Ok(expired)
+    let now = [clamp(now_ms)];
+    db.execute("UPDATE messages INDEXED BY expiring_after_reading SET expires_ms = ?1 - expires_ms WHERE expires_ms < 0 AND NOT is_unread", now)?;
+    let expired = rows::select(db, "WHERE expires_ms BETWEEN 0 AND ?1", now)?;
+    for message in &expired {
+        effects::erase_with_related(&Rows::of(db, &message.group)?, message, Erased::Expired)?;
+    }
+    Ok(expired.into_iter().map(|message| (message.group, message.header.id)).collect())
 }
 
-/// The groups and outbox numbers of the queued messages that have expired.
+/// The groups and outbox numbers of the queued and failed messages that have expired.
 pub(crate) fn expired_in_outbox(db: &Connection, now_ms: u64) -> Result<Vec<(AnyGroupId, u64)>, StoreError> {
     let mut query = db.prepare("SELECT group_id, id FROM outbox WHERE expires_ms BETWEEN 0 AND ?1")?;
     let rows =
@@ -312,10 +333,37 @@ pub(crate) fn expired_in_outbox(db: &Connection, now_ms: u64) -> Result<Vec<(Any
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
+/// What has to be added to this device's clock to get the service's time, as last measured.
+pub(crate) fn clock_offset_ms(db: &Connection) -> Result<i64, StoreError> {
+    Ok(db.query_row("SELECT clock_offset_ms FROM identity", [], |row| row.get(0))?)
+}
+
+/// Returns the groups that have expiring messages.
+pub(crate) fn set_clock_offset_ms(db: &Connection, offset_ms: i64) -> Result<Vec<AnyGroupId>, StoreError> {
+    db.execute("UPDATE identity SET clock_offset_ms = ?1", [offset_ms])?;
+    let mut query = db.prepare(
+        "SELECT DISTINCT group_id FROM messages INDEXED BY expiring_messages WHERE expires_ms >= 0",
+    )?;
+    Ok(query.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
+}
+
+/// Deletes what has arrived in a group since this device was last invited to it.
+pub(crate) fn forget_stay(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
+    for (table, column, limit) in [("messages", "seq", "stay_seq"), ("changes", "position", "stay_position")]
+    {
+        let limit = format!("coalesce((SELECT {limit} FROM conversations WHERE group_id = ?1), 0)");
+        db.execute(
+            &format!("DELETE FROM {table} WHERE group_id = ?1 AND {column} > {limit}"),
+            [group.key()],
+        )?;
+    }
+    count_erasure(db)
+}
+
 /// Deletes a group's timeline.
 pub(crate) fn forget(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
     let mut deleted = 0;
-    for table in ["messages", "admins", "conversations"] {
+    for table in ["messages", "usage", "outbox", "changes", "departures", "admins", "conversations"] {
         deleted += db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.key()])?;
     }
     if deleted > 0 { count_erasure(db) } else { Ok(()) }

@@ -2,39 +2,18 @@
 
 use group_log::dimls::DgroupId;
 
+use super::{
+    pages::{Direction, Range, Reader},
+    timeline::{NewRow, insert},
+};
 use crate::{
     Store,
     content::{Body, Content, Part},
     model::{
-        AnyGroupId, Place,
+        AnyGroupId,
         timeline::{Header, Kind},
     },
-    store::{
-        pages::{Range, Reader},
-        timeline::{NewRow, insert},
-    },
 };
-
-impl<'a> NewRow<'a> {
-    /// A message that the log has placed.
-    pub(crate) fn at(header: Header, position: i64, sender: &'a [u8], body: &'a [u8]) -> Self {
-        NewRow {
-            header,
-            number: position,
-            position,
-            epoch: 1,
-            sender,
-            body,
-            is_quiet: false,
-            message_id: None,
-            place: Place::Canonical { seq: 0 },
-            item: None,
-            first_entry: None,
-            accepted_ms: None,
-            imported: None,
-        }
-    }
-}
 
 fn group() -> AnyGroupId {
     AnyGroupId::Dimls(DgroupId::from_slice(&[1; 32]).unwrap())
@@ -76,11 +55,16 @@ fn check(
             insert(db, &group(), &NewRow { number, ..NewRow::at(header.clone(), position, sender, body) })
                 .unwrap();
         }
-        let reader = Reader::new(db, group(), 0).unwrap();
-        let [post] = &reader.page(Range::newest(9)).unwrap()[..] else { panic!("one item") };
-        let related = reader.related(post, &[Kind::Edit, Kind::Deletion, Kind::Reaction]).unwrap();
-        assert_eq!(related.current(post).map(|current| current.shown().text()).as_deref(), text);
-        assert_eq!(Vec::from_iter(related.reactions(post).into_iter().map(|(_, text)| text)), reactions);
+        let reader = Reader::new(db, &group(), 0).unwrap();
+        let [post] = &reader.page(Range::new(Direction::Older, 9), None).unwrap()[..] else {
+            panic!("one item")
+        };
+        let current = reader.current(post).unwrap().map(|current| reader.rows.with_body(current).unwrap());
+        assert_eq!(current.map(|current| current.shown().text()).as_deref(), text);
+        assert_eq!(
+            Vec::from_iter(reader.reactions(post).unwrap().into_iter().map(|(_, text)| text)),
+            reactions
+        );
         for text in erased {
             let query = "SELECT count(*) FROM messages WHERE instr(body, ?1)";
             assert_eq!(
@@ -105,7 +89,7 @@ fn the_last_edit_of_the_author_wins_from_any_of_their_devices() {
         ("eve", Kind::Deletion, "", 0),
         ("eve", Kind::Deletion, "", 2),
     ];
-    check(&script, Some("third"), &[], &[]);
+    check(&script, Some("third"), &[], &["original", "second", "forged"]);
 }
 
 #[test]

@@ -11,7 +11,10 @@ use crate::{
     event::EventKind,
     intents::{Action, Cause, Departed, Origin},
     limits::MAX_FORMER_MEMBERS,
-    model::Roster,
+    model::{
+        LeftReason, Roster,
+        timeline::{Change, ChangeKind, changes_of_people},
+    },
     store::{
         Notice, Resync,
         known_keys::{self, Seen},
@@ -52,6 +55,7 @@ impl Base {
     pub(crate) fn finish_resync(&mut self, seq: u64, members: &Roster) {
         let Some(Resync { seq: read, members: known }) = self.record.resync.take() else { return };
         self.tell_members(&known, members);
+        self.note_changes(changes_of_people(&known, members, &[], &[]));
         if let Some(departed) = Departed::between(&known.ids(), &members.ids()) {
             self.intents.depart(&departed, Cause::Resync, true);
         }
@@ -97,6 +101,19 @@ impl Base {
         if !self.record.has_unverified_leaves() {
             self.record.unconfirmed &= !self.events[events..].iter().any(is_own_message);
         }
+    }
+
+    /// Adds the item for the end of this device's membership.
+    pub(crate) fn note_own_departure(&mut self, reason: &LeftReason, me: &ClientId) {
+        let (kind, by) = match reason {
+            LeftReason::Removed { .. } if self.record.has_new_leaf => return,
+            LeftReason::Removed { by } if person_of(by) != person_of(me.as_bytes()) => {
+                (ChangeKind::Removed, by.clone())
+            }
+            LeftReason::Removed { by } => (ChangeKind::Left, by.clone()),
+            _ => (ChangeKind::Left, me.as_bytes().into()),
+        };
+        self.note_changes([Change { kind, subject: me.person().as_bytes().into(), by }]);
     }
 
     /// Tells that a close entry has ended the group.

@@ -138,7 +138,7 @@ impl Work<'_> {
         if let Some(roles) = self.look(roles::of)? {
             roles.check(by.me.client_id().as_bytes(), Right::SetPolicy).map_err(roles::refusal)?;
         }
-        self.rename(name, by.now_ms);
+        self.rename(name, by.now_ms, by.me.client_id());
         self.intents.complete(&[key], &Committed::NothingToDo, None);
         Ok(Built::Settled)
     }

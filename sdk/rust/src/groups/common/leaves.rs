@@ -102,6 +102,14 @@ fn leaving(mls: &MlsGroup) -> BTreeSet<LeafNodeIndex> {
         .collect()
 }
 
+/// The clients that have asked to be removed.
+pub(crate) fn leaving_clients(mls: &MlsGroup) -> Vec<Vec<u8>> {
+    leaving(mls)
+        .into_iter()
+        .filter_map(|leaf| Some(client_id_of(&mls.member_at(leaf)?.credential).to_vec()))
+        .collect()
+}
+
 /// Every member has asked to leave, so that nobody is left to commit it.
 pub(crate) fn is_deserted(mls: &MlsGroup) -> bool {
     let leaving = leaving(mls);

@@ -24,7 +24,10 @@ pub(crate) use self::{
     accepted::AcceptedEntry,
     join::{External, Invitation, Published},
     key_package::{Requirements, check_addable, read_key_package},
-    leaves::{DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, members, seats},
+    leaves::{
+        DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, leaving_clients, members,
+        seats,
+    },
     membership::membership_state,
     plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},
     setup::{encode, first_record, join_config, sender_ratchets, wire_format},

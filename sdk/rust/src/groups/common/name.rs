@@ -9,9 +9,16 @@ use group_log::{
 use super::work::Base;
 use crate::{
     limits::{MAX_PROVISIONAL_NAMES, NAME_WINDOW_EPOCHS},
-    model::{MemberId, ProvisionalName, SharedName, name::LAST_TIME},
-    store::{Notice, OutboxItem, OutboxKind, Status, outbox::Special},
+    model::{
+        MemberId, ProvisionalName, SharedName,
+        name::LAST_TIME,
+        timeline::{Change, ChangeKind},
+    },
+    store::{Notice, OutboxItem, OutboxKind, Status, outbox::Special, timeline},
 };
+
+/// A name counts as new for so long after its version, which is a time.
+const RECENT_NAME_MS: i64 = 60_000;
 
 /// What the head of the log says about a name that was given in an earlier state, or on a branch.
 pub(crate) struct Judgement {
@@ -47,13 +54,28 @@ impl Base {
     }
 
     /// Gives the group another name, and puts that into the outbox.
-    pub(crate) fn rename(&mut self, text: &str, now_ms: u64) {
+    pub(crate) fn rename(&mut self, text: &str, now_ms: u64, me: &ClientId) {
         let next = self.shown_name().map_or(0, |held| held.version.saturating_add(1));
         let name = SharedName { version: next.max(now_ms.min(LAST_TIME)), text: text.into() };
         self.queue_name(&name);
         if !self.record.may_branch() {
-            self.record.name = Some(name);
+            self.set_name(name, me.as_bytes());
         }
+    }
+
+    /// The first name that a newcomer is sent may be old, and is then no item of the timeline.
+    fn set_name(&mut self, name: SharedName, by: &[u8]) {
+        let is_repeated = self.record.epoch == self.record.joined_epoch
+            && self.record.inviter.is_some()
+            && timeline::clamp(name.version) < timeline::now_ms() - RECENT_NAME_MS;
+        if self.record.name.as_ref().map_or(!is_repeated, |held| held.text != name.text) {
+            self.note_changes([Change {
+                kind: ChangeKind::Renamed,
+                subject: name.text.clone().into(),
+                by: by.into(),
+            }]);
+        }
+        self.record.name = Some(name);
     }
 
     /// Puts the name into the outbox if somebody has to be told. Provisional names of others are not passed on: they would become valid
@@ -139,13 +161,13 @@ impl Base {
     }
 
     /// The log has recorded a name. Retelling ends, because a name that is told at the head by a member with the right causes no other.
-    pub(crate) fn decide_name(&mut self, name: SharedName, judgement: &Judgement) {
+    pub(crate) fn decide_name(&mut self, name: SharedName, sender: &[u8], judgement: &Judgement) {
         self.record.awaits_name &= !judgement.holds;
+        if judgement.holds && name.replaces(self.record.name.as_ref()) {
+            self.set_name(name.clone(), sender);
+        }
         let valid = &mut self.record.name;
         let retells = if judgement.holds {
-            if name.replaces(valid.as_ref()) {
-                *valid = Some(name.clone());
-            }
             judgement.is_missed && *valid == Some(name)
         } else if let Some(valid) =
             valid.as_mut().filter(|valid| name >= **valid && name.is_in_reach(Some(valid)))

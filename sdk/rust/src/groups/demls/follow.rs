@@ -20,11 +20,12 @@ use crate::{
     demls::states::StateChange,
     error::Error,
     event::EventKind,
-    groups::common::work::authenticator,
-    model::{LeftReason, Place, Roster, SharedName},
+    groups::common::{leaving_clients, work::authenticator},
+    model::{LeftReason, Place, Roster, SharedName, timeline::changes_of_people},
     store::{
         PendingKind, Position, Resolution, Status, Verdict,
         branch_entries::{self, KnownEntry},
+        changes,
     },
 };
 
@@ -134,6 +135,8 @@ fn committed(
         index: None,
     };
     let joining = work.record.status == Status::Joining;
+    let before =
+        work.look_if_held(&head, |mls| (Roster::of(mls), leaving_clients(mls)))?.filter(|_| !joining);
     let taken = if joining { external(work, state)? } else { work.take_commit(&made, message)? };
     if let Taken::Unprocessable(reason) = taken {
         work.record.status = Status::Stuck { seq: entry.seq, reason: reason.clone() };
@@ -155,12 +158,18 @@ fn committed(
         Taken::Removed => {
             let left = work.record.leaving;
             let reason = if left { LeftReason::Left } else { LeftReason::Removed { by: author } };
+            work.note_own_departure(&reason, me);
             work.forget_state(Status::Left(reason.clone()))?;
             work.events.push(EventKind::Left { reason });
         }
         Taken::Held => {
             work.complete_removals(head, state)?;
-            stand_at_head(work, entry.seq, at, author, joining, me)?;
+            stand_at_head(work, entry.seq, at, author.clone(), joining, me)?;
+            if let Some(((before, leaving), after)) = before.zip(work.roster(Some(state))?) {
+                let gone = Vec::from_iter(before.ids().difference(&after.ids()).copied());
+                changes::note_departures(work.db, &work.group, &gone, at.epoch)?;
+                work.note_changes(changes_of_people(&before, &after, &leaving, &author));
+            }
         }
         Taken::NotEntitled | Taken::Unprocessable(_) => {}
     }

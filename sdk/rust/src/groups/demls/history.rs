@@ -6,11 +6,13 @@ use super::{process::Made, work::BranchWork};
 use crate::{
     error::Error,
     event::EventKind,
-    model::{MessageId, Place},
+    model::{AnyGroupId, MessageId, Place, Roster},
     store::{
-        NewMessage, Rank, Status, StoredMessage, history,
+        NewMessage, Rank, StoredMessage,
+        branch_entries::KnownEntry,
+        changes, history,
         late::{self, LateMessage},
-        messages,
+        messages, rows, timeline,
     },
 };
 
@@ -29,6 +31,11 @@ impl Made<'_> {
             Content::Application { message } => flags::first_entry(message).unwrap_or(self.id),
             _ => self.id,
         }
+    }
+
+    /// The id that it would have if it claimed no earlier entry.
+    fn own_id(&self) -> MessageId {
+        MessageId::new(self.author.map_or(&[], ClientId::as_bytes), &self.id)
     }
 
     /// Needs no key, so it is known for a message that cannot be decrypted, too.
@@ -59,9 +66,26 @@ impl BranchWork<'_> {
         body: Vec<u8>,
         item: Option<u64>,
     ) -> Result<(), Error> {
-        let id = made.message_id();
-        let original = late::read(self.db, &self.group, &id)?;
-        if item.is_none() && original.as_ref().is_some_and(|late| late.is_read) || self.has_message(made)? {
+        let sender = made.author.map(|author| author.as_bytes().to_vec()).unwrap_or_default();
+        let flags = if let Content::Application { message } = made.content {
+            flags::Flags::of(message)
+        } else {
+            Default::default()
+        };
+        let (group, claimed) = (AnyGroupId::from(&self.group), made.message_id());
+        let header = timeline::header(&group, &sender, &body, flags, claimed.with_content(&body));
+        let (id, original) = match history::find(self.db, &self.group, &claimed)? {
+            None => (claimed, late::read(self.db, &self.group, &claimed)?),
+            Some((_, number)) if rows::has_content(self.db, &group, timeline::clamp(number), &header.id)? => {
+                return Ok(());
+            }
+            // It is no copy of the message that it claims to repeat, so it is a message of its own.
+            Some(_) if history::find(self.db, &self.group, &made.own_id())?.is_none() => {
+                (made.own_id(), None)
+            }
+            Some(_) => return Ok(()),
+        };
+        if item.is_none() && original.as_ref().is_some_and(|late| late.is_read) {
             return Ok(());
         }
         let (place, rank, accepted_ms) = match original {
@@ -73,16 +97,12 @@ impl BranchWork<'_> {
         let (seq, epoch) = (self.fork.next_message, made.epoch);
         self.fork.next_message += 1;
         self.is_reordered |= history::next(self.db, &self.group, (rank, seq))?.is_some();
-        let sender = made.author.map(|author| author.as_bytes().to_vec()).unwrap_or_default();
         let message = StoredMessage { seq, place, epoch, sender, item, body };
-        let flags = if let Content::Application { message } = made.content {
-            flags::Flags::of(message)
-        } else {
-            Default::default()
-        };
         let new = NewMessage {
             message,
             id,
+            header,
+            is_void: self.is_void(made)?,
             rank,
             flags,
             first_entry: item.map(|_| made.first_entry()),
@@ -104,11 +124,11 @@ impl BranchWork<'_> {
         recorded: Recorded,
         is_read: bool,
     ) -> Result<(), Error> {
-        let (id, rank) = (made.message_id(), self.rank(made));
-        let is_original = made.first_entry() == made.id;
-        if let Some((Rank::UNDECIDED, number)) = history::find(self.db, &self.group, &id)?
-            && rank != Rank::UNDECIDED
-        {
+        let (is_original, rank) = (made.first_entry() == made.id, self.rank(made));
+        let is_its_own = !is_original && history::find(self.db, &self.group, &made.own_id())?.is_some();
+        let id = if is_its_own { made.own_id() } else { made.message_id() };
+        let stored = history::find(self.db, &self.group, &id)?.filter(|_| rank != Rank::UNDECIDED);
+        if let Some((Rank::UNDECIDED, number)) = stored {
             self.base.settled.push(number);
         }
         self.is_reordered |= history::settle(self.db, &self.group, &id, made.place, rank, is_original)?;
@@ -124,19 +144,24 @@ impl BranchWork<'_> {
             )?;
             messages::mark_for_resend(self.db, &self.group, &id)?;
         }
+        // The first copy in the log decides whether the message counts.
+        if let Some((_, number)) = stored.filter(|(old, _)| *old >= rank) {
+            timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), self.is_void(made)?)?;
+        }
         Ok(())
     }
 
-    /// Moves the next message that has to be sent again into the outbox. One at a time, because every operation loads the whole outbox.
-    pub(super) fn queue_resend(&mut self) -> Result<(), Error> {
-        let is_busy = self.outbox.iter().any(|item| item.is_resend() || !item.message.is_empty());
-        if self.record.status == Status::Active
-            && !self.record.leaving
-            && !is_busy
-            && let Some(item) = messages::take_resend(self.db, &self.group)?
-        {
-            self.outbox.insert(0, item);
-        }
-        Ok(())
+    /// Whether the log has placed a message from a branch behind its sender's removal. Somebody who was added on that branch is no member of
+    /// the log's state either, but was not removed.
+    fn is_void(&self, made: &Made<'_>) -> Result<bool, Error> {
+        let (Place::Side { .. }, Some(author)) = (made.place, made.author) else { return Ok(false) };
+        let Some(removed_in) = changes::departure(self.db, &self.group, author.as_bytes())? else {
+            return Ok(false);
+        };
+        let is_in_log = |node: &&KnownEntry| node.verdict.is_some_and(|verdict| !verdict.dead);
+        let fork = self.line(&made.parent).find_map(|state| self.nodes.get(&state).filter(is_in_log));
+        let is_out = |head: Roster| !head.ids().contains(author.as_bytes());
+        Ok(fork.is_none_or(|fork| fork.epoch < removed_in)
+            && self.roster(Some(self.record.state_id()))?.is_some_and(is_out))
     }
 }

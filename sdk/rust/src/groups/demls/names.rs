@@ -62,7 +62,7 @@ impl BranchWork<'_> {
             // This client is a member only on a branch.
             None => Judgement { holds: true, is_missed: false, may_retell: false },
         };
-        self.decide_name(name, &judgement);
+        self.decide_name(name, sender, &judgement);
         if judgement.holds {
             self.notify_name(before, sender);
         } else if let Some(name) = self.changed_name(before) {

@@ -22,11 +22,11 @@ use crate::{
         join_config,
         work::{Base, GroupView, Saved, lost, mls_group_id},
     },
-    model::Roster,
+    model::{Roster, timeline::Unsent},
     store::{
         Again, ForkRecord, GroupRecord, OutboxItem, Rank, Status,
         branch_entries::{self, KnownEntry},
-        groups, history, outbox,
+        groups, history, messages, outbox,
     },
 };
 
@@ -122,7 +122,7 @@ impl<'a> BranchWork<'a> {
                 (states, branch_entries::commits(db, group)?, None)
             }
         };
-        let outbox = outbox::read(db, group)?;
+        let outbox = outbox::read(db, &group.into())?;
         Ok(BranchWork {
             last: Cell::new(last),
             fork: record.fork.clone().unwrap_or_default(),
@@ -143,13 +143,12 @@ impl<'a> BranchWork<'a> {
         {
             self.record.proposals_pending = self.look_at(&current, MlsGroup::has_pending_proposals)?;
         }
-        self.queue_resend()?;
         self.record.fork = Some(self.fork.clone());
         let changed = self.record_before.as_ref() != Some(&self.record);
         if changed {
             groups::write_record(self.db, &self.group, &self.record)?;
         }
-        outbox::write(self.db, &self.group, &self.outbox_before, &self.outbox)?;
+        outbox::write(self.db, &(&self.group).into(), &self.outbox_before, &self.outbox)?;
         let changed = changed || self.outbox != self.outbox_before;
         let (states, nodes) = (self.states, self.nodes);
         let open = self.last.into_inner().map(|(id, last)| OpenStates { states, nodes, id, last });
@@ -293,6 +292,15 @@ impl<'a> BranchWork<'a> {
     /// Membership is over: the secrets go.
     pub(crate) fn forget_state(&mut self, status: Status) -> Result<(), Error> {
         self.end(status);
+        if self.record.has_ended() {
+            let own = messages::end_provisional(
+                self.db,
+                &self.group,
+                self.record.seq,
+                Rank::after(self.record.last_number()),
+            )?;
+            self.note_failed(own, &Unsent::NotMember);
+        }
         self.fork.owed.clear();
         self.forget_states()
     }

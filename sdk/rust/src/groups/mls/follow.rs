@@ -22,12 +22,13 @@ use crate::{
     event::EventKind,
     groups::common::{
         changes::check_sender,
+        leaving_clients,
         name::{Judgement, may_name},
         roles,
         work::{authenticator, lost},
     },
     intents::{Cause, Departed},
-    model::{LeftReason, Place, Roster, SharedName},
+    model::{LeftReason, Place, Roster, SharedName, timeline::changes_of_people},
     store::{PendingKind, Position, Resolution, Status, StoredMessage},
 };
 
@@ -120,7 +121,7 @@ fn committed(
     }
 
     let mls = work.mls.as_mut().ok_or_else(lost)?;
-    let before = Roster::of(mls);
+    let (before, leaving) = (Roster::of(mls), leaving_clients(mls));
     let unmerged = work.provider.values();
     let (mut successor, mut is_external) = (None, false);
     let merged = if is_own {
@@ -159,11 +160,13 @@ fn committed(
         work.tell_new_keys(&before, &after);
         work.record.has_new_leaf = after.ids().contains(me.as_bytes());
         let reason = if work.record.leaving { LeftReason::Left } else { LeftReason::Removed { by: author } };
+        work.note_own_departure(&reason, me);
         work.forget_state(Status::Left(reason.clone()));
         work.events.push(EventKind::Left { reason });
         return Ok(true);
     }
     work.tell_members(&before, &after);
+    work.note_changes(changes_of_people(&before, &after, &leaving, &author));
     work.owes_name |= is_external;
     if is_external || after.since(&before).next().is_some() {
         work.record.newest_member_epoch = at.epoch;
@@ -282,7 +285,10 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) 
             work.confirm_epoch(epoch, &sender, me);
             let kept =
                 StoredMessage { seq, place, epoch, sender: sender.clone(), item: None, body: body.clone() };
-            send::keep(work, &id, Flags::of(message), kept);
+            // An honest gateway refuses a removed member's message for an earlier epoch.
+            let is_void = epoch < work.record.epoch
+                && work.mls.as_ref().is_some_and(|mls| !Roster::of(mls).ids().contains(&sender[..]));
+            send::keep(work, &id, Flags::of(message), kept, is_void);
             work.events.push(EventKind::MessageReceived { seq, place, epoch, sender, body });
         }
         // Known ones are in the outbox, or were answered.
@@ -314,7 +320,7 @@ fn named(work: &mut GroupWork, epoch: u64, sender: &[u8], body: &[u8], me: &Clie
         work.drop_retelling(&name);
     }
     let before = work.shown_name();
-    work.decide_name(name, &judgement);
+    work.decide_name(name, sender, &judgement);
     work.notify_name(before, sender);
 }
 

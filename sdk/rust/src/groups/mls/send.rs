@@ -10,7 +10,7 @@ use crate::{
     event::EventKind,
     groups::common::{encode, identity::Identity, work::lost},
     model::{MessageId, Place},
-    store::{NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage},
+    store::{NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage, timeline},
 };
 
 /// Makes the MLS message of the outbox item `id`, or makes it again in the current epoch.
@@ -60,13 +60,30 @@ pub(crate) fn sent(work: &mut GroupWork, id: u64, entry: EntryId, seq: u64, me: 
             &entry,
             item.flags(),
             StoredMessage { seq, place, epoch, sender, item: Some(id), body: body.clone() },
+            false,
         );
         work.events.push(EventKind::MessageSent { seq, place, epoch, body });
     }
 }
 
 /// Adds the message in `entry` to the history.
-pub(super) fn keep(work: &mut GroupWork, entry: &EntryId, flags: Flags, message: StoredMessage) {
+pub(super) fn keep(
+    work: &mut GroupWork,
+    entry: &EntryId,
+    flags: Flags,
+    message: StoredMessage,
+    is_void: bool,
+) {
     let (id, rank) = (MessageId::new(&message.sender, entry), Rank::at(message.seq, 0));
-    work.messages.push(NewMessage { message, id, rank, flags, first_entry: None, accepted_ms: None });
+    let header = timeline::header(&(&work.group).into(), &message.sender, &message.body, flags, id);
+    work.messages.push(NewMessage {
+        message,
+        id,
+        header,
+        is_void,
+        rank,
+        flags,
+        first_entry: None,
+        accepted_ms: None,
+    });
 }

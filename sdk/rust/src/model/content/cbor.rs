@@ -29,7 +29,7 @@ type Encoded = Result<(), encode::Error<Infallible>>;
 
 impl Content {
     /// Decodes a message. Only the deterministic encoding is accepted, so [`encode`](Content::encode) returns the same bytes. The values of
-    /// unknown extensions only have to be well-formed.
+    /// unknown extensions have to be well-formed, and nested at most 4 deep.
     pub fn decode(bytes: &[u8]) -> Result<Content, ContentError> {
         let content = read(&mut Decoder::new(bytes)).map_err(|error| ContentError(error.to_string()))?;
         // This one comparison finds wrong array lengths, long integers, unsorted or repeated keys, and trailing bytes.
@@ -99,10 +99,30 @@ fn read_extensions(from: &mut Decoder<'_>) -> Decoded<BTreeMap<Vec<u8>, Vec<u8>>
             _ = key.i64(from.i64()?);
         }
         let start = from.position();
-        from.skip()?;
+        skip_value(from, 0)?;
         extensions.insert(key.into_writer(), from.input()[start..from.position()].to_vec());
     }
     Ok(extensions)
+}
+
+/// Skips the value of an extension, which is inside `depth` arrays, maps and tags.
+fn skip_value(from: &mut Decoder<'_>, depth: usize) -> Decoded<()> {
+    let count = match from.datatype()? {
+        Type::Array | Type::ArrayIndef => from.array()?,
+        Type::Map | Type::MapIndef => from.map()?.map(|pairs| pairs.saturating_mul(2)),
+        Type::Tag => from.tag().map(|_| Some(1))?,
+        Type::Break => return require(false, "an extension ends too early"),
+        _ => return from.skip(),
+    };
+    require(depth < MAX_DEPTH, "an extension is nested too deeply")?;
+    let Some(count) = count else {
+        while from.datatype()? != Type::Break {
+            skip_value(from, depth + 1)?;
+        }
+        from.set_position(from.position() + 1);
+        return Ok(());
+    };
+    (0..count).try_for_each(|_| skip_value(from, depth + 1))
 }
 
 fn read_part(from: &mut Decoder<'_>, depth: usize, parts: &mut usize) -> Decoded<Part> {

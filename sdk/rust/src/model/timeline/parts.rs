@@ -21,8 +21,9 @@ impl Shown {
         }
     }
 
-    pub(crate) fn of(part: &Part) -> Shown {
-        match &part.body {
+    /// `None` for a single unit with a part that is neither text nor a file: a reader shows all of a unit or nothing.
+    pub(crate) fn of(part: &Part) -> Option<Shown> {
+        Some(match &part.body {
             Body::Null => Shown::default(),
             Body::Single { content_type, content } => {
                 let texts = is_text(content_type)
@@ -33,24 +34,30 @@ impl Shown {
             }
             Body::External(file) => Shown { files: vec![(**file).clone()], ..Shown::default() },
             // The sender's first choice among those that need no other renderer.
-            Body::Multi { semantics: Semantics::ChooseOne, parts } => {
-                let choices = parts.iter().map(Shown::of);
-                choices
-                    .min_by_key(|shown| (shown.texts.is_empty(), shown.files.is_empty()))
-                    .unwrap_or_default()
-            }
-            Body::Multi { parts, .. } => {
-                parts.iter().map(Shown::of).fold(Shown::default(), |mut all, shown| {
-                    all.texts.extend(shown.texts);
-                    all.files.extend(shown.files);
-                    Shown { inline: all.inline.or(shown.inline), ..all }
-                })
-            }
-        }
+            Body::Multi { semantics: Semantics::ChooseOne, parts } => parts
+                .iter()
+                .filter_map(Shown::of)
+                .min_by_key(|shown| (shown.texts.is_empty(), shown.files.is_empty()))?,
+            Body::Multi { semantics: Semantics::SingleUnit, .. } if !is_understood(part) => return None,
+            Body::Multi { parts, .. } => parts.iter().filter_map(Shown::of).reduce(|mut all, shown| {
+                all.texts.extend(shown.texts);
+                all.files.extend(shown.files);
+                Shown { inline: all.inline.or(shown.inline), ..all }
+            })?,
+        })
     }
 
     pub(crate) fn text(&self) -> String {
         self.texts.join("\n")
+    }
+}
+
+fn is_understood(part: &Part) -> bool {
+    match &part.body {
+        Body::Null | Body::External(_) => true,
+        Body::Single { content_type, .. } => is_text(content_type),
+        Body::Multi { semantics: Semantics::ChooseOne, parts } => parts.iter().any(is_understood),
+        Body::Multi { parts, .. } => parts.iter().all(is_understood),
     }
 }
 

@@ -8,10 +8,13 @@ use crate::{
     event::{Event, EventKind},
     intents::{Action, Ended, Origin, Queue, StoredIntent},
     limits::MAX_INTENTS,
-    model::{self, AnyGroupId, LeftReason},
+    model::{
+        self, AnyGroupId, LeftReason,
+        timeline::{Change, Unsent},
+    },
     store::{
-        GroupRecord, NewMessage, Notice, OutboxItem, Position, Status, admins, intents, messages, notices,
-        timeline,
+        GroupRecord, NewMessage, Notice, OutboxItem, Position, Rank, Status, admins, changes, intents,
+        messages, notices, outbox, timeline,
     },
 };
 
@@ -38,6 +41,10 @@ pub(crate) struct Base {
     pub(super) times: Vec<(u64, u64)>,
     /// The admins' devices after some of these entries.
     pub(crate) admins: Vec<(u64, Vec<Vec<u8>>)>,
+    /// New items for members and names, each with the entry that it follows.
+    pub(super) changes: Vec<(u64, Change)>,
+    /// Messages that this operation has taken out of the outbox unsent.
+    pub(super) failed: Vec<(OutboxItem, Unsent)>,
 }
 
 /// What there is to tell after an operation.
@@ -73,6 +80,8 @@ impl Base {
             new_leaves: Vec::new(),
             times: Vec::new(),
             admins: Vec::new(),
+            changes: Vec::new(),
+            failed: Vec::new(),
         }
     }
 
@@ -107,6 +116,12 @@ impl Base {
         }
     }
 
+    /// Adds items to the timeline, behind the entry that is being applied or was applied last.
+    pub(crate) fn note_changes(&mut self, changes: impl IntoIterator<Item = Change>) {
+        let seq = self.record.seq.max(self.record.sent_up_to);
+        self.changes.extend(changes.into_iter().map(|change| (seq, change)));
+    }
+
     /// Whether the user has asked to leave.
     pub(crate) fn is_leaving(&self) -> bool {
         self.intents.has(&Action::Leave)
@@ -120,6 +135,10 @@ impl Base {
         self.record.resync = None;
         self.close_intents();
         self.keep_messages();
+        if self.record.has_ended() {
+            self.fail_messages(|_| true, &Unsent::NotMember);
+            self.outbox.clear();
+        }
     }
 
     /// Ends the intents of a client that is out of the group. One that only moves to a new leaf keeps them.
@@ -171,8 +190,24 @@ impl Base {
         for notice in &self.notices {
             notices::write(db, &self.group, notice, self.record.seq)?;
         }
+        let group = AnyGroupId::from(&self.group);
+        self.failed.iter().try_for_each(|(item, why)| outbox::fail(db, &group, item, why))?;
+        for same_entry in self.changes.chunk_by(|one, next| one.0 == next.0) {
+            let seq = same_entry[0].0;
+            let time_ms = self
+                .times
+                .iter()
+                .find(|(of, _)| *of == seq)
+                .map_or_else(timeline::now_ms, |(_, ms)| timeline::clamp(*ms));
+            changes::write(
+                db,
+                &group,
+                Rank::after(self.record.message_number(seq)),
+                time_ms,
+                same_entry.iter().map(|(_, change)| change),
+            )?;
+        }
         if changed || !self.events.is_empty() || !self.admins.is_empty() {
-            let group = AnyGroupId::from(&self.group);
             self.admins.into_iter().try_for_each(|(seq, devices)| admins::write(db, &group, seq, devices))?;
             timeline::catch_up(db, &group, self.record.seq)?;
         }

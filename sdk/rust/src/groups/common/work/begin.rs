@@ -14,8 +14,11 @@ use crate::{
         demls::{self, BranchWork},
         mls::{self, GroupWork},
     },
-    model::{ExternalJoinReason, LeftReason, Roster, Values},
-    store::{GroupRecord, IDENTITY, Provenance, Resync, Status, groups, namespace, timeline},
+    model::{
+        ExternalJoinReason, LeftReason, Roster, Values,
+        timeline::{Change, ChangeKind},
+    },
+    store::{GroupRecord, IDENTITY, Provenance, Resync, Status, conversations, groups, namespace, timeline},
 };
 
 impl<'a> Work<'a> {
@@ -52,7 +55,7 @@ impl<'a> Work<'a> {
         reason: ExternalJoinReason,
     ) -> Result<(StateId, Self), Error> {
         let (known, policy) = Work::last_known(db, crypto, &external.group)?;
-        let is_new_stay = is_new_stay(db, &external.group)?;
+        let is_new_stay = begin_stay(db, &external.group)?;
         let published = external.read()?;
         if reason != ExternalJoinReason::Unvouched
             && known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published))
@@ -90,7 +93,7 @@ impl<'a> Work<'a> {
     ) -> Result<(bool, Self), Error> {
         let (known, old_policy) = Work::last_known(db, crypto, &invitation.group)?;
         let known = known.filter(|_| !invitation.leaves_branch);
-        let is_new_stay = is_new_stay(db, &invitation.group)?;
+        let is_new_stay = begin_stay(db, &invitation.group)?;
         let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
         let (inviter, shows_leaves) = (invitation.entry.author.clone(), invitation.entry.shows_leaves());
         let provenance = invitation.entry.provenance(invitation.provenance.clone(), invitation.epoch);
@@ -118,6 +121,10 @@ impl<'a> Work<'a> {
             && !work.record.has_unverified_leaves()
             && person_of(&inviter.0) == person_of(&timeline::own_id(db)?);
         work.record.unconfirmed |= is_new_stay && !is_by_own_device;
+        if is_new_stay && !is_by_own_device {
+            let subject = person_of(&timeline::own_id(db)?).into();
+            work.note_changes([Change { kind: ChangeKind::Joined, subject, by: inviter.0.clone() }]);
+        }
         work.record.inviter = Some(inviter);
         work.tell_longer_retention(old_policy.unwrap_or_default());
         namespace::write(db, IDENTITY, &before, &after)?;
@@ -152,7 +159,7 @@ impl Base {
             record.last_stay_end = match old.record.status {
                 Status::Left(LeftReason::NeverJoined) => old.record.last_stay_end,
                 // One commit can end a stay and begin the next.
-                _ if has_ended(&old.record) => old.record.seq.saturating_sub(1),
+                _ if old.record.has_ended() => old.record.seq.saturating_sub(1),
                 _ => old.record.last_stay_end,
             };
             record.inviter.clone_from(&old.record.inviter);
@@ -168,15 +175,11 @@ impl Base {
     }
 }
 
-/// Whether joining begins a new stay in the group, which needs the user's consent again.
-fn is_new_stay(db: &Connection, group: &GroupId) -> Result<bool, Error> {
-    Ok(groups::read_record(db, group)?.is_none_or(|record| has_ended(&record)))
-}
-
-fn has_ended(record: &GroupRecord) -> bool {
-    match record.status {
-        Status::Left(LeftReason::Removed { .. }) => !record.has_new_leaf,
-        Status::Left(_) | Status::Closed => true,
-        _ => false,
+/// Returns whether joining begins a new stay in the group, which needs the user's consent again.
+fn begin_stay(db: &Connection, group: &GroupId) -> Result<bool, Error> {
+    let is_new = groups::read_record(db, group)?.is_none_or(|record| record.has_ended());
+    if is_new {
+        conversations::begin_stay(db, &group.into())?;
     }
+    Ok(is_new)
 }

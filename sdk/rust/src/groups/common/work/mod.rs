@@ -81,6 +81,7 @@ impl<'a> Work<'a> {
             self.note_admins()?;
         }
         self.tell_name();
+        self.queue_resend(db)?;
         let (mut saved, state) = match self {
             Work::Single(work) => {
                 work.save(db).map(|(saved, open)| (saved, open.map(Box::new).map(OpenKind::Single)))
@@ -106,10 +107,12 @@ impl<'a> Work<'a> {
         if !self.record.has_admin_history {
             self.note_admins()?;
         }
+        let changes = self.changes.len();
         match self {
             Work::Single(work) => mls::apply(work, &followed.entry, me)?,
             Work::Branching(work) => demls::apply(work, followed, me)?,
         }
+        self.changes[changes..].iter_mut().for_each(|(seq, _)| *seq = followed.entry.seq);
         self.heed_own_devices(notices, events, me);
         if self.record.state_id() != head {
             self.note_admins()?;

@@ -1,28 +1,60 @@
 //! The outbox of a group: queueing and encrypting its items, and applying the gateway's responses.
 
 use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
-use group_log::ClientId;
+use group_log::{ClientId, person::person_of};
+use openmls::prelude::Member;
+use rusqlite::Connection;
 
 use super::{Base, Work};
 use crate::{
+    content,
     error::Error,
     event::EventKind,
-    groups::{common::identity::Identity, demls, mls},
+    groups::{
+        common::identity::{Identity, client_id_of},
+        demls, mls,
+    },
     intents::Action,
     limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
-    store::{OutboxItem, OutboxKind, Status, outbox::Special},
+    model::{
+        CallError,
+        timeline::{Unsent, direct},
+    },
+    store::{OutboxItem, OutboxKind, Status, messages, outbox::Special},
 };
 
 impl Work<'_> {
-    /// The head of the outbox, encrypted in the state that this client acts in unless it is encrypted already.
+    /// The next item of the outbox, encrypted in the state that this client acts in unless it is encrypted already. `None` if there is none,
+    /// or if the outbox has changed instead.
     pub(crate) fn encrypt_first_item(&mut self, me: &Identity) -> Result<Option<OutboxItem>, Error> {
-        if let Some(id) = self.outbox.first().filter(|item| item.message.is_empty()).map(|item| item.id) {
+        let Some((item, _)) = self.first_item() else { return Ok(None) };
+        let id = item.id;
+        if item.message.is_empty() {
+            if item.is_said() && !self.has_recipient(me.client_id())? {
+                self.fail_messages(|item| item.message.is_empty(), &Unsent::NoRecipient);
+                return Ok(None);
+            }
             match self {
                 Work::Single(work) => mls::encrypt(work, id, me)?,
                 Work::Branching(work) => demls::encrypt(work, id, me)?,
             }
         }
-        Ok(self.outbox.first().cloned())
+        Ok(self.outbox.iter().find(|item| item.id == id).cloned())
+    }
+
+    /// In a direct conversation a message has to reach the other person. It waits while that person's invitation does.
+    fn has_recipient(&self, me: &ClientId) -> Result<bool, Error> {
+        let is_other =
+            |member: Member| person_of(client_id_of(&member.credential)) != person_of(me.as_bytes());
+        if direct::random_part(self.group.as_bytes()).is_none()
+            || self.look(|mls| mls.members().any(is_other))?
+        {
+            return Ok(true);
+        }
+        match self.intents.open().any(|intent| matches!(intent.action, Action::Invite(_))) {
+            true => Err(CallError::lost("the other person is not invited yet").into()),
+            false => Ok(false),
+        }
     }
 
     /// A gateway answered what became of an item of the outbox.
@@ -50,6 +82,41 @@ impl Work<'_> {
 }
 
 impl Base {
+    /// The item to send next, and whether it goes in front of the removals that wait. Those hold back all other messages, but a deletion that
+    /// was written before them has to reach the member who is removed.
+    pub(crate) fn first_item(&self) -> Option<(&OutboxItem, bool)> {
+        let removals = self.intents.open().filter(|intent| intent.holds_messages());
+        let first_removal =
+            removals.map(|intent| if intent.is_by_user() && !intent.is_repeat { intent.id } else { 0 }).min();
+        let deletion = first_removal
+            .and_then(|removal| self.outbox.iter().find(|item| item.id < removal && item.is_deletion()));
+        deletion.map(|item| (item, true)).or(self.outbox.first().map(|item| (item, false)))
+    }
+
+    /// Moves the user's messages that match from the outbox to the failed ones.
+    pub(crate) fn fail_messages(&mut self, matches: impl Fn(&OutboxItem) -> bool, why: &Unsent) {
+        let failed = self.outbox.extract_if(.., |item| item.is_said() && matches(item));
+        self.failed.extend(failed.map(|item| (item, why.clone())));
+    }
+
+    /// Adds own messages that have left the outbox to the failed ones.
+    pub(crate) fn note_failed(&mut self, items: Vec<OutboxItem>, why: &Unsent) {
+        self.failed.extend(items.into_iter().map(|item| (item, why.clone())));
+    }
+
+    /// Moves the next message that has to be sent again into the outbox. One at a time, because every operation loads the whole outbox.
+    pub(super) fn queue_resend(&mut self, db: &Connection) -> Result<(), Error> {
+        let is_busy = self.outbox.iter().any(|item| item.is_resend() || !item.message.is_empty());
+        if self.record.status == Status::Active
+            && !self.record.leaving
+            && !is_busy
+            && let Some(item) = messages::take_resend(db, &self.group)?
+        {
+            self.outbox.insert(0, item);
+        }
+        Ok(())
+    }
+
     /// Adds a message to the outbox. It is encrypted when its turn comes, in the state of that moment. Returns its number.
     pub(crate) fn enqueue(&mut self, body: Vec<u8>, special: Option<Special>) -> Result<u64, Error> {
         self.check_room()?;
@@ -141,11 +208,28 @@ impl Base {
         if item.is_said() || item.is_resend() {
             self.events
                 .push(EventKind::MessageRefused { body: item.body.clone(), reason: error.to_string() });
+            if item.is_said() {
+                self.fail_with_actions(item, &Unsent::Refused(error.to_string()));
+            }
         } else if !item.is_message() {
             self.record.leaving = false;
             let leave = self.intents.keys(|intent| intent.action == Action::Leave);
             self.intents.fail(&leave, error);
         }
+    }
+
+    /// An edit of a message that was not sent would reveal its text.
+    fn fail_with_actions(&mut self, item: OutboxItem, why: &Unsent) {
+        let id = item.decoded().map(|content| {
+            let (sender, room) =
+                (content.sender_uri.unwrap_or_default(), content.room_uri.unwrap_or_default());
+            content::message_id(&sender, &room, &item.body, &content.salt)
+        });
+        self.note_failed(vec![item], why);
+        self.fail_messages(
+            |action| action.decoded().is_some_and(|action| id.is_some() && action.replaces == id),
+            why,
+        );
     }
 
     /// What waits was made for a state that is no longer held.

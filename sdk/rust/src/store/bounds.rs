@@ -1,0 +1,164 @@
+//! Limits on the stored messages: for each group, for unanswered invitations together, and in total.
+//!
+//! Messages are counted in classes, each with a limit of its own, so those that nobody sees never push out the history. Triggers keep the
+//! counts in the table `usage`. A row counts as its body and 256 bytes.
+
+use rusqlite::{Connection, OptionalExtension, params};
+
+use super::{
+    effects,
+    rows::{self, Rows},
+    timeline::{clamp, count_erasure},
+};
+use crate::{
+    limits::{
+        MAX_GROUP_BYTES, MAX_HIDDEN_BYTES, MAX_INVITATION_BYTES, MAX_STORED_MESSAGES, MAX_TOTAL_BYTES,
+        TRIM_INTERVAL,
+    },
+    model::{AnyGroupId, StoreError},
+};
+
+const ROW_BYTES: u64 = 256;
+/// The total is computed once for so many new bytes of a group.
+const TOTAL_INTERVAL: u64 = 1 << 20;
+
+/// The column `class`. Class 3 has the edits and reactions, which are deleted with their targets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    Item = 0,
+    QuietItem = 1,
+    /// Deletions, erased rows, actions without a target, and whatever is ignored.
+    Hidden = 2,
+}
+
+const LEAST_VALUABLE_FIRST: [Class; 3] = [Class::Hidden, Class::QuietItem, Class::Item];
+
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    count: u64,
+    bytes: u64,
+}
+
+fn usage(db: &Connection, group: &AnyGroupId) -> Result<[Usage; 4], StoreError> {
+    let (mut query, mut all) = (
+        db.prepare_cached("SELECT class, count, bytes FROM usage WHERE group_id = ?1")?,
+        [Usage::default(); 4],
+    );
+    let mut rows = query.query([group.key()])?;
+    while let Some(row) = rows.next()? {
+        let number = |column| row.get::<_, i64>(column).map(|number| number.max(0).unsigned_abs());
+        all[number(0)?.min(3) as usize] = Usage { count: number(1)?, bytes: number(2)? };
+    }
+    Ok(all)
+}
+
+/// The bytes of a group's messages.
+pub(crate) fn bytes(db: &Connection, group: &AnyGroupId) -> Result<u64, StoreError> {
+    Ok(usage(db, group)?.iter().map(|class| class.bytes).sum())
+}
+
+/// Enforces the limits after a message with `added` bytes. Each is enforced with room to spare, so that this is rare.
+pub(super) fn enforce(db: &Connection, group: &AnyGroupId, added: usize) -> Result<(), StoreError> {
+    let (all, excess) =
+        (usage(db, group)?, |bytes: u64, limit: u64| if bytes > limit { bytes - limit * 7 / 8 } else { 0 });
+    if all[..3].iter().any(|class| class.count > MAX_STORED_MESSAGES + TRIM_INTERVAL) {
+        keep_newest(db, group, MAX_STORED_MESSAGES)?;
+    }
+    let bytes: u64 = all.iter().map(|class| class.bytes).sum();
+    free(db, group, &[Class::Hidden], excess(all[Class::Hidden as usize].bytes, MAX_HIDDEN_BYTES), i64::MIN)?;
+    free(db, group, &LEAST_VALUABLE_FIRST, excess(bytes, MAX_GROUP_BYTES), i64::MIN)?;
+    let is_invitation =
+        "SELECT 1 FROM conversations, identity WHERE group_id = ?1 AND is_invitation AND asks";
+    if db.prepare_cached(is_invitation)?.exists([group.key()])? {
+        let sizes = "SELECT c.group_id, max(sum(bytes) - stay_bytes, 0) AS size, stay_seq FROM conversations AS c INDEXED BY invitations
+                     CROSS JOIN usage ON usage.group_id = c.group_id WHERE is_invitation GROUP BY c.group_id";
+        free_largest(db, sizes, |bytes| excess(bytes, MAX_INVITATION_BYTES))?;
+    }
+    if bytes % TOTAL_INTERVAL <= added as u64 + ROW_BYTES {
+        let sizes =
+            "SELECT group_id, sum(bytes) AS size, -(1 << 62) AS stay_seq FROM usage GROUP BY group_id";
+        free_largest(db, sizes, |bytes| excess(bytes, MAX_TOTAL_BYTES))?;
+    }
+    Ok(())
+}
+
+/// Frees bytes in the largest of some groups, so that one sender cannot empty the others.
+fn free_largest(db: &Connection, sizes: &str, excess: impl Fn(u64) -> u64) -> Result<(), StoreError> {
+    // SQLite takes the other columns from the row that has the maximum.
+    let mut query = db.prepare_cached(&format!(
+        "SELECT group_id, max(size), stay_seq, sum(size) FROM ({sizes}) HAVING count(*) > 0"
+    ))?;
+    let largest =
+        query.query_row([], |row| Ok((row.get(0)?, row.get(2)?, row.get::<_, i64>(3)?))).optional()?;
+    let Some((group, after_seq, total)) = largest else { return Ok(()) };
+    free(db, &group, &LEAST_VALUABLE_FIRST, excess(total.unsigned_abs()), after_seq)
+}
+
+/// Deletes the oldest messages with numbers above `after_seq` until they add up to `wanted` bytes.
+fn free(
+    db: &Connection,
+    group: &AnyGroupId,
+    classes: &[Class],
+    wanted: u64,
+    after_seq: i64,
+) -> Result<(), StoreError> {
+    if wanted == 0 {
+        return Ok(());
+    }
+    let goal = bytes(db, group)?.saturating_sub(wanted);
+    for class in classes {
+        while bytes(db, group)? > goal && delete_oldest(db, group, *class, 1, after_seq)? > 0 {}
+    }
+    Ok(())
+}
+
+/// Keeps the newest `kept` messages of each class, and own ones that may have to be sent again. Returns how many it has deleted.
+pub(crate) fn keep_newest(db: &Connection, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
+    let (all, mut deleted) = (usage(db, group)?, 0);
+    for class in LEAST_VALUABLE_FIRST {
+        deleted += delete_oldest(db, group, class, all[class as usize].count.saturating_sub(kept), i64::MIN)?;
+    }
+    Ok(deleted)
+}
+
+fn delete_oldest(
+    db: &Connection,
+    group: &AnyGroupId,
+    class: Class,
+    count: u64,
+    after_seq: i64,
+) -> Result<usize, StoreError> {
+    let which = "INDEXED BY messages_by_class WHERE group_id = ?1 AND class = ?2 AND seq > ?3 ORDER BY position, seq LIMIT ?4";
+    let oldest = rows::select(db, which, params![group.key(), class as u8, after_seq, clamp(count)])?;
+    let mut delete = db.prepare_cached(
+        "DELETE FROM messages WHERE group_id = ?1 AND seq = ?2 AND NOT resend AND NOT (place = 1 AND item IS NOT NULL) RETURNING log_seq",
+    )?;
+    let mut delete = |group: &AnyGroupId, seq: i64| match delete
+        .query_row(params![group.key(), seq], |row| row.get(0))
+        .optional()?
+    {
+        Some(log_seq) => effects::forget_copy(db, group, log_seq).map(|()| true),
+        None => Ok(false),
+    };
+    let (rows, mut deleted) = (Rows::of(db, group)?, 0);
+    for message in oldest {
+        if delete(group, message.order.1)? {
+            deleted += 1;
+            for related in effects::related(&rows, &message)? {
+                delete(&related.group, related.order.1)?;
+            }
+        }
+    }
+    if deleted > 0 {
+        let trimmed = "UPDATE conversations SET is_trimmed = 1 WHERE group_id = ?1 AND ?2";
+        db.prepare_cached(trimmed)?.execute(params![group.key(), class == Class::Item])?;
+        count_erasure(db)?;
+    }
+    Ok(deleted)
+}
+
+/// Sets whether invitations wait for the user's answer. Only then are their messages limited: other apps may never confirm a group.
+pub(crate) fn set_asks(db: &Connection, asks: bool) -> Result<(), StoreError> {
+    db.execute("UPDATE identity SET asks = ?1 WHERE asks != ?1", [asks])?;
+    Ok(())
+}
