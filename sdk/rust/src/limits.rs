@@ -232,6 +232,9 @@ pub(crate) const GONE_WAIT: Duration = Duration::from_secs(1);
 /// signature.
 pub const MAX_TRANSIENT_BODY_BYTES: usize = group_log::limits::MAX_TRANSIENT_BYTES - 256;
 
+/// Events that a receiver of [`Dgroups::events`](crate::dimls::groups::Dgroups::events) may lag behind.
+pub(crate) const DIMLS_EVENT_QUEUE: usize = 1024;
+
 /// Changes of order that a receiver may lag behind.
 pub(crate) const REORDERED_QUEUE: usize = 1024;
 

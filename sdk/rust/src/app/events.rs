@@ -30,11 +30,11 @@ pub struct Events {
 }
 
 impl Events {
-    pub(super) fn new(app: &App) -> Self {
+    pub(super) fn new(app: &App, limit: usize) -> Self {
         Events {
             app: Arc::downgrade(&app.0),
             stopped: app.0.stopped.clone(),
-            updates: app.client().subscribe_to_updates(),
+            updates: app.client().subscribe_to_updates(limit),
             mapper: Mapper::new(app),
             ready: VecDeque::new(),
         }

@@ -14,8 +14,7 @@ use super::{
     client_id, client_ids, safe,
 };
 use crate::{
-    AnyGroupId, Notice, Status,
-    limits::CALL_TIMEOUT,
+    AnyGroupId, Notice,
     store::{
         conversations::{self, Summary},
         timeline,
@@ -24,7 +23,7 @@ use crate::{
 };
 
 pub(super) const FIXED_MEMBERS: &str =
-    "keeps the members that it was created with (it can only get a successor, or be forgotten)";
+    "gains no members, and cannot be left or deleted (it can get a successor, or be forgotten)";
 
 /// A handle of a group. Two handles of the same group of the same app are equal.
 #[derive(Clone)]
@@ -41,7 +40,7 @@ impl Group {
 
     /// What this client knows of the group. The cost grows with the number of members.
     pub fn state(&self) -> Result<GroupState, Error> {
-        let (client, summary) = (self.app.client(), self.summary()?);
+        let summary = self.summary()?;
         let mut state = GroupState {
             id: self.id.to_string(),
             kind: GroupKind::Dimls,
@@ -61,37 +60,14 @@ impl Group {
             is_provisional: false,
             outbox: 0,
         };
-        match (&self.id, summary.archived_kind) {
-            (_, Some(kind)) if !self.is_held() => {
+        match summary.archived_kind {
+            Some(kind) if !self.is_held() => {
                 state.kind = crate::GroupKind::from_tag(kind).map_or(GroupKind::Mls, Into::into);
                 state.status = GroupStatus::Left;
             }
-            (AnyGroupId::Logged(id), _) => {
-                let view = client.group(id)?;
-                (state.kind, state.status, state.is_provisional) =
-                    (view.kind.into(), (&view.status).into(), view.provisional);
-                (state.epoch, state.seq, state.outbox) =
-                    (safe(view.epoch), safe(view.seq), view.outbox as u64);
-                state.next = client.successor(id)?.map(hex::encode);
-                state.members = view.members.iter().map(|member| name(member)).collect();
-                state.name = client.shared_name(id)?;
-                // Only a member has the state that holds them.
-                state.roles = client.roles(id).ok().flatten().map(Into::into);
-                state.inviter = client.inviter(id)?.map(|inviter| name(&inviter));
+            _ => {
                 state.is_unaccepted = self.is_unaccepted();
-                state.is_invitation = state.is_unaccepted && view.status == Status::Active && !view.leaving;
-                state.authenticator = view.epoch_authenticator.into();
-                state.key_changes = client.notices_with_seq(id)?.into_iter().filter_map(key_change).collect();
-            }
-            (AnyGroupId::Dimls(id), _) => {
-                let (view, next) =
-                    self.app.dgroups().session(id)?.with(|session| (session.view(), session.successor()));
-                state.next = next.map(|next| hex::encode(next.0));
-                state.status =
-                    if view.removed_by.is_some() { GroupStatus::Removed } else { GroupStatus::Member };
-                (state.epoch, state.outbox) = (safe(view.epoch), view.outbox as u64);
-                let readers = view.peers.iter().filter(|peer| peer.in_own_group).map(|peer| &peer.client);
-                state.members = readers.chain([client.id()]).map(|client| name(client.as_bytes())).collect();
+                self.backend().fill_state(&self.app, &mut state)?;
             }
         }
         state.name = state.name.or(summary.known_name);
@@ -125,7 +101,7 @@ impl Group {
         Ok(people)
     }
 
-    /// Removes people with all their devices, or single devices.
+    /// Removes people with all their devices, or single devices. In a DiMLS group the call returns when the removal is stored.
     pub async fn remove(&self, people: &[impl AsRef<str>]) -> Result<(), Error> {
         self.remove_with_outcome(people).await.map(drop)
     }
@@ -202,20 +178,14 @@ impl Group {
     /// Deletes the group and its messages from this device. An MLS or DeMLS group has to be left first.
     pub async fn forget(&self) -> Result<(), Error> {
         let (client, parts) = (self.app.client(), self.parts()?);
-        if self.is_open() && matches!(self.id, AnyGroupId::Logged(_)) {
-            return Err(Error::new(
-                ErrorReason::Member,
-                "this client is a member of the group; leave it first",
-            ));
-        }
+        self.backend().check_forgettable(&self.app)?;
         for part in parts {
             match &part.id {
                 id if !part.is_held() && self.app.is_known(id) => {
                     client.write_timeline(|db| timeline::forget(db, id))?
                 }
-                AnyGroupId::Logged(_) if part.is_open() => {}
-                AnyGroupId::Logged(id) => client.forget_group(id)?,
-                AnyGroupId::Dimls(id) => self.app.dgroups().forget(id).await?,
+                _ if part.backend().check_forgettable(&self.app).is_err() => {}
+                _ => part.backend().forget(&self.app).await?,
             }
             part.touch();
         }
@@ -233,16 +203,7 @@ impl Group {
 
     /// The reason why this client cannot follow the group now: `STUCK`, or `NOT_FOLLOWED` in a DiMLS group.
     pub fn problem(&self) -> Result<Option<Error>, Error> {
-        Ok(match &self.id {
-            AnyGroupId::Logged(id) => match self.app.client().record(id)?.status {
-                Status::Stuck { seq, reason } => Some(crate::Error::Stuck { seq, reason }.into()),
-                _ => None,
-            },
-            AnyGroupId::Dimls(id) => {
-                let problem = self.app.dgroups().problem(id)?.borrow().clone();
-                problem.map(|problem| Error::new(ErrorReason::NotFollowed, problem))
-            }
-        })
+        self.backend().problem(&self.app)
     }
 
     /// Joins by an external commit, without an invitation. That also brings back a member who cannot follow the log any more. It fails with
@@ -266,10 +227,7 @@ impl Group {
     /// `client` is a handle of the app's client, and decides for how long calls are retried.
     pub(super) async fn sync_by(&self, client: &crate::Client) -> Result<(), Error> {
         for part in self.open_parts()? {
-            match &part.id {
-                AnyGroupId::Logged(id) => part.changing(client.sync(id)).await?,
-                AnyGroupId::Dimls(id) => self.app.dgroups().session(id)?.caught_up(CALL_TIMEOUT).await,
-            }
+            part.changing(part.backend().sync(&self.app, client)).await?;
         }
         Ok(())
     }
@@ -345,19 +303,12 @@ impl Group {
 
     /// Whether this client has more of the group than an archive.
     pub(super) fn is_held(&self) -> bool {
-        match &self.id {
-            AnyGroupId::Logged(id) => self.app.client().record(id).is_ok(),
-            AnyGroupId::Dimls(id) => self.app.dgroups().has(id),
-        }
+        self.backend().is_held(&self.app)
     }
 
     /// Whether this client is in the group, or on its way in.
     pub(super) fn is_open(&self) -> bool {
-        let AnyGroupId::Logged(id) = &self.id else { return self.is_held() };
-        self.app
-            .client()
-            .record(id)
-            .is_ok_and(|record| !matches!(record.status, Status::Left(_) | Status::Closed))
+        self.backend().is_open(&self.app)
     }
 
     pub(super) fn is_unaccepted(&self) -> bool {
@@ -372,34 +323,29 @@ impl Group {
     }
 
     /// A call that fails may have been stored, and so have changed the state too.
-    pub(super) fn changed_by<T>(
+    pub(super) fn changed_by<T, E: Into<Error>>(
         &self,
-        call: impl Future<Output = Result<T, crate::Error>>,
+        call: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, Error>> {
         // The client's futures are large, and every `async fn` that takes one as an argument doubles its size.
         Box::pin(call).map(|done| {
             self.app.announce_state(&self.id);
-            Ok(done?)
+            done.map_err(Into::into)
         })
     }
 
-    fn changing<T>(
+    fn changing<T, E: Into<Error>>(
         &self,
-        call: impl Future<Output = Result<T, crate::Error>>,
+        call: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<(), Error>> {
         self.changed_by(call).map_ok(drop)
     }
 
     /// Makes a change in all groups of a direct conversation, or the other person would keep reading in one of them. The calls run together,
     /// so that all are stored even if the gateway is unreachable.
-    pub(super) async fn in_each_part<T, C, F>(
-        &self,
-        lacks: &str,
-        call: impl Fn(GroupId) -> F,
-    ) -> Result<C, Error>
+    async fn in_each_part<F>(&self, lacks: &str, call: impl Fn(GroupId) -> F) -> Result<(), Error>
     where
-        C: FromIterator<T>,
-        F: Future<Output = Result<T, crate::Error>>,
+        F: Future<Output = Result<(), crate::Error>>,
     {
         let (parts, mut calls) = (self.open_parts()?, Vec::new());
         for part in &parts {

@@ -119,7 +119,10 @@ impl Mapper {
             UpdateEvent::Transient(heard) => {
                 batch.events.push((Some(group.id.clone()), transient(&group.app, heard)))
             }
-            UpdateEvent::ChangeFailed(_) | UpdateEvent::Connection(_) | UpdateEvent::Revoked(_) => {}
+            UpdateEvent::OwnDimlsCommit
+            | UpdateEvent::ChangeFailed(_)
+            | UpdateEvent::Connection(_)
+            | UpdateEvent::Revoked(_) => {}
         }
     }
 
@@ -227,8 +230,6 @@ impl Mapper {
         let event = match heard {
             Heard::Problem(text) => problem(ErrorReason::NotFollowed, text),
             Heard::Event(dimls::Event::Message(message)) => {
-                // It may name a successor.
-                batch.change(group.id.clone(), true);
                 return self.message(
                     batch,
                     group,

@@ -7,6 +7,7 @@ use crate::{
     model::timeline::{Kind, Message, Stage, Unsent, direct::Pair},
     store::{
         StoreError,
+        outbox::Special,
         pages::Reader,
         rows::{self, Record},
         timeline,
@@ -14,20 +15,13 @@ use crate::{
     text::name,
 };
 
-const NO_OUTBOX: &str = "has no outbox to inspect";
-
 impl Group {
     /// Sends bytes without a format, and returns their number on this device when the service has accepted them. If the gateway is
     /// unreachable, the call fails with a temporary error and the message stays in the outbox. In a DiMLS group the call returns when the
     /// message is stored, with its number in this client's stream.
     pub async fn send(&self, data: impl Into<Vec<u8>>) -> Result<u64, Error> {
         let (group, data) = (self.recipient()?, data.into());
-        Ok(safe(match &group.id {
-            AnyGroupId::Logged(id) => self.app.client().send(id, data).await?.seq,
-            AnyGroupId::Dimls(id) => {
-                self.app.dgroups().send(id, &data).await.inspect(|_| self.app.announce_state(&self.id))?
-            }
-        }))
+        Ok(safe(group.backend().send(&self.app, data).await?))
     }
 
     /// Like [`send`](Group::send), without a push notification. The message is never unread.
@@ -44,15 +38,16 @@ impl Group {
 
     /// Puts bytes into the outbox of this very group, and returns their number there at once.
     pub fn queue(&self, data: Vec<u8>, is_quiet: bool) -> Result<u64, Error> {
-        let id = self.logged(NO_OUTBOX)?;
         self.recipient()?;
-        Ok(self.app.client().queue(id, data, is_quiet)?)
+        self.backend().queue(&self.app, data, Special::of(false, is_quiet))
     }
 
     /// The messages in the outbox, oldest first.
     pub fn waiting(&self) -> Result<Vec<QueuedMessage>, Error> {
         let client = self.app.client();
-        client.record(self.logged(NO_OUTBOX)?)?;
+        if !self.is_held() {
+            return Err(crate::Error::UnknownGroup.into());
+        }
         let queued = client.with_store(|store| {
             Reader::new(store.db(), &self.id, client.service_now_ms()).map(|reader| reader.unsent)
         })?;
@@ -70,7 +65,7 @@ impl Group {
 
     /// Takes a message out of the outbox, unless it was submitted. Returns whether it did.
     pub fn cancel(&self, id: u64) -> Result<bool, Error> {
-        let is_cancelled = self.app.client().cancel(self.logged(NO_OUTBOX)?, id)?;
+        let is_cancelled = self.backend().cancel(&self.app, id)?;
         if is_cancelled {
             self.app.client().write_timeline(timeline::count_erasure)?;
         }
@@ -81,10 +76,7 @@ impl Group {
     /// gateway stays unreachable. A message that cannot be sent gets a `failure` in the timeline.
     pub async fn flush(&self) -> Result<(), Error> {
         for part in self.open_parts()? {
-            match &part.id {
-                AnyGroupId::Logged(id) => self.app.client().flush(id).await?,
-                AnyGroupId::Dimls(id) => self.app.dgroups().flush(id, self.app.client().patience()).await?,
-            }
+            part.backend().flush(&self.app).await?;
         }
         self.app.client().share_now().await;
         Ok(())

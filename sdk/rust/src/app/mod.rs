@@ -24,6 +24,7 @@
 mod account;
 mod archive;
 mod attachments;
+mod backend;
 #[cfg(not(target_family = "wasm"))]
 mod connect;
 mod conversations;
@@ -88,7 +89,6 @@ use crate::{
     client::Scope,
     dimls::{groups::Dgroups, remote::Remote},
     limits::{MAX_DEFERRED_INVITATIONS, WELCOME_WAIT},
-    runtime::Task,
     store,
 };
 
@@ -146,7 +146,7 @@ struct Inner {
     client: Client,
     dgroups: Dgroups,
     settings: Settings,
-    running: Mutex<Option<(Running, Task)>>,
+    running: Mutex<Option<Running>>,
     stopped: CancellationToken,
     _stop: DropGuard,
 }
@@ -195,10 +195,7 @@ impl App {
 
     /// Like [`start`](App::start), but leaves KeyPackages to the background and follows a DiMLS group only once it is used.
     pub fn run(&self) {
-        let client = self.client().clone();
-        lock(&self.0.running).get_or_insert_with(|| {
-            (client.start(), Task::spawn(async move { client.keep_sharing_read_positions().await }))
-        });
+        lock(&self.0.running).get_or_insert_with(|| self.client().start().with_timelines());
     }
 
     /// Stops the background work and ends all streams of events. The state is released when the last handle is dropped. Queued messages and
@@ -209,8 +206,7 @@ impl App {
             self.client().share_now().await;
         }
         let running = lock(&self.0.running).take();
-        if let Some((running, sharing)) = running {
-            sharing.stop().await;
+        if let Some(running) = running {
             running.stop().await;
         }
         self.dgroups().stop().await;
@@ -244,7 +240,13 @@ impl App {
 
     /// Subscribes to all events from now on.
     pub fn events(&self) -> Events {
-        Events::new(self)
+        self.events_with_limit(crate::limits::EVENT_QUEUE)
+    }
+
+    /// Like [`events`](App::events), but keeps at most `limit` unread events, instead of [`EVENT_QUEUE`](crate::limits::EVENT_QUEUE).
+    /// It suits a subscriber that would rather load its screen again than replay a long backlog.
+    pub fn events_with_limit(&self, limit: usize) -> Events {
+        Events::new(self, limit)
     }
 
     /// All groups that this client knows, including invitations and groups that it has left.

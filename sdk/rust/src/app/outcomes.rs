@@ -1,8 +1,8 @@
 //! Variants of a group's calls that return the entry and the epoch.
 
-use futures::FutureExt;
+use futures::{FutureExt, future::join_all};
 
-use super::{Error, ErrorReason, Group, client_ids, group::FIXED_MEMBERS, safe};
+use super::{App, Error, ErrorReason, Group, client_ids, group::FIXED_MEMBERS, safe};
 use crate::{
     AnyGroupId, Committed,
     dimls::{self, DgroupId, groups::Heard},
@@ -35,7 +35,16 @@ pub struct InviteOutcome {
 }
 
 impl Outcome {
-    fn of(committed: Committed) -> Option<Outcome> {
+    /// The outcome of the item `number` in this client's stream.
+    pub(super) fn in_stream(app: &App, id: &DgroupId, number: u64) -> Result<Outcome, Error> {
+        let view = app.dgroups().session(id)?.with(|session| session.view());
+        let absent =
+            view.peers.iter().filter(|peer| !peer.in_own_group && view.members.contains(&peer.client));
+        let absent = absent.map(|peer| name(peer.client.as_bytes())).collect();
+        Ok(Outcome { entry: Some(safe(number)), epoch: safe(view.epoch), attempts: 1, absent })
+    }
+
+    pub(super) fn of(committed: Committed) -> Option<Outcome> {
         let (entry, epoch, attempts) = match committed {
             Committed::Accepted { seq, epoch, attempts } => (Some(safe(seq)), epoch, attempts),
             Committed::Provisional { epoch, attempts } => (None, epoch, attempts),
@@ -65,7 +74,7 @@ impl Group {
         if is_dropped {
             return Err(Error::new(ErrorReason::MessageRefused, "the message is not sent; send it again"));
         }
-        self.outcome_in_stream(id, number)
+        Outcome::in_stream(&self.app, id, number)
     }
 
     /// Like [`flush`](Group::flush), but fails with `NOT_FOLLOWED` as soon as a gateway refuses a DiMLS group.
@@ -95,32 +104,16 @@ impl Group {
 
     /// Like [`remove`](Group::remove). Returns the commit, or `None` if none of the people was a member.
     pub async fn remove_with_outcome(&self, people: &[impl AsRef<str>]) -> Result<Option<Outcome>, Error> {
-        let (people, client) = (&client_ids(people)?, self.app.client());
-        let remove = |id| async move {
-            client.await_no_more(&id, people)?;
-            client.remove(&id, people).await
-        };
-        let commits: Vec<_> = self.in_each_part(FIXED_MEMBERS, remove).await?;
-        Ok(commits.into_iter().rev().find_map(Outcome::of))
+        let (people, parts) = (client_ids(people)?, self.open_parts()?);
+        // In a direct conversation the calls run together, so that all are stored even if the gateway is unreachable.
+        let calls: Vec<_> =
+            parts.iter().map(|part| part.changed_by(part.backend().remove(&self.app, &people))).collect();
+        let commits: Vec<_> = join_all(calls).await.into_iter().collect::<Result<_, _>>()?;
+        Ok(commits.into_iter().flatten().last())
     }
 
     /// Like [`update`](Group::update). Returns the commit, or `None` if another commit has made it needless.
     pub async fn update_with_outcome(&self) -> Result<Option<Outcome>, Error> {
-        match &self.id {
-            AnyGroupId::Logged(id) => self.changed_by(self.app.client().update(id)).await.map(Outcome::of),
-            AnyGroupId::Dimls(id) => {
-                let number = self.app.dgroups().update_numbered(id)?;
-                self.app.announce_state(&self.id);
-                self.outcome_in_stream(id, number).map(Some)
-            }
-        }
-    }
-
-    fn outcome_in_stream(&self, id: &DgroupId, number: u64) -> Result<Outcome, Error> {
-        let view = self.app.dgroups().session(id)?.with(|session| session.view());
-        let absent =
-            view.peers.iter().filter(|peer| !peer.in_own_group && view.members.contains(&peer.client));
-        let absent = absent.map(|peer| name(peer.client.as_bytes())).collect();
-        Ok(Outcome { entry: Some(safe(number)), epoch: safe(view.epoch), attempts: 1, absent })
+        self.changed_by(self.backend().update(&self.app)).await
     }
 }

@@ -17,7 +17,10 @@ use crate::{
         Header, Kind, Message, Reference, Stage, compose, direct, is_reaction, last_edit, next_version,
         reaction_key, set_target, set_version,
     },
-    store::{outbox, pages::Reader},
+    store::{
+        outbox::{self, Special},
+        pages::Reader,
+    },
 };
 
 /// A new message. It needs text or an attachment.
@@ -310,10 +313,7 @@ impl Group {
                 "the message has more than 1024 parts; attach fewer files",
             ));
         }
-        match &self.id {
-            AnyGroupId::Logged(id) => client.queue_content(id, &content, is_quiet)?,
-            AnyGroupId::Dimls(id) => self.app.dgroups().send_content(id, &encoded).await?,
-        };
+        self.backend().queue(&self.app, encoded, Special::of(true, is_quiet))?;
         Ok(header.id)
     }
 }

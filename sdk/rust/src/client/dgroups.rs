@@ -1,36 +1,30 @@
-//! Manages a client's DiMLS groups. Each group has one session, which is followed while the client runs.
+//! The public handle of a client's DiMLS groups. The client's supervisor runs them.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+use std::{sync::Arc, time::Duration};
+
+use group_log::ClientId;
+use tokio::sync::{broadcast, watch};
+
+use super::{
+    dimls::{Followed, Lease, problem_update},
+    supervisor,
 };
-
-use group_log::{ClientId, flags::Flags};
-use service_kit::{clock::SystemClock, rng::Randomness};
-use tokio::sync::{broadcast, mpsc, watch};
-
-use super::{Scope, Update, UpdateEvent};
 use crate::{
-    AnyGroupId, Client, Error,
+    Client, Error,
     groups::dimls::{
-        DgroupId, DimlsError, Event, Policy, Records, Session, Setup,
-        follow::{FollowError, Shared, follow},
+        DgroupId, DimlsError, Event, Policy, Session, Setup,
+        follow::{READERS_TIMEOUT, Shared},
         remote::Remote,
         successor::announcement,
     },
+    intents::Target,
     model::CallError,
-    runtime::{Task, sleep, timeout},
+    runtime::timeout,
+    store::outbox::Special,
 };
 
-/// How often a group is asked what there is to do.
-const PULSE: Duration = Duration::from_secs(1);
-/// How long a gateway that refuses this client is left alone. A new token may help.
-const REFUSED_PAUSE: Duration = Duration::from_secs(5);
-/// How long a message waits for the gateway, and for its first reader.
-const READERS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Events that wait for the app.
-const EVENTS: usize = 1024;
+/// How long a plain message waits for its confirmation, which gives it its id in the timeline.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 
 /// An event or a problem in a DiMLS group.
 #[derive(Clone)]
@@ -54,21 +48,7 @@ pub enum DgroupsError {
 
 /// All running DiMLS groups of a client. Clones share the same groups.
 #[derive(Clone)]
-pub struct Dgroups {
-    client: Client,
-    remote: Remote,
-    /// `None` for a group that is not followed yet.
-    all: Arc<Mutex<BTreeMap<DgroupId, Option<Dgroup>>>>,
-    events: broadcast::Sender<(DgroupId, Heard)>,
-    own_commits: broadcast::Sender<DgroupId>,
-}
-
-struct Dgroup {
-    session: Arc<Shared<Client>>,
-    /// Why it is not followed now.
-    problem: watch::Receiver<Option<String>>,
-    task: Task,
-}
+pub struct Dgroups(Arc<Lease>);
 
 impl Dgroups {
     /// Opens the DiMLS groups that the client is in and starts following them.
@@ -81,14 +61,7 @@ impl Dgroups {
     /// Like [`open`](Self::open), but follows each group only once its [`session`](Self::session) is used.
     pub fn idle(client: &Client, remote: Remote) -> Result<Self, DgroupsError> {
         remote.set_device(client.identity()?.device_proof());
-        let ids = Records::dgroups(client).map_err(DimlsError::from)?;
-        Ok(Dgroups {
-            client: client.clone(),
-            remote,
-            all: Arc::new(Mutex::new(ids.into_iter().map(|id| (id, None)).collect())),
-            events: broadcast::Sender::new(EVENTS),
-            own_commits: broadcast::Sender::new(EVENTS),
-        })
+        Ok(Dgroups(Arc::new(Lease::new(client, remote).map_err(DimlsError::from)?)))
     }
 
     pub(crate) fn follow_all(&self) -> Result<(), DgroupsError> {
@@ -96,53 +69,94 @@ impl Dgroups {
     }
 
     pub(crate) fn has(&self, id: &DgroupId) -> bool {
-        self.all().contains_key(id)
+        self.0.has(id)
     }
 
     /// Returns the gateway of these groups.
     pub fn remote(&self) -> &Remote {
-        &self.remote
+        &self.0.remote
     }
 
     /// Watches why a group is not being followed: the gateway rejects this client, or the session has failed.
     pub fn problem(&self, id: &DgroupId) -> Result<watch::Receiver<Option<String>>, DgroupsError> {
-        self.with(id, |dgroup| dgroup.problem.clone())
+        Ok(self.followed(id)?.problem)
     }
 
     /// Waits up to `wait` until a gateway has confirmed everything in a group's outbox.
     pub async fn flush(&self, id: &DgroupId, wait: Duration) -> Result<(), DgroupsError> {
-        let unsent = |_| Error::from(CallError::lost("the outbox is not sent yet")).into();
-        timeout(wait, self.session(id)?.flushed()).await.map_err(unsent)
+        let (Followed { session, problem: mut ended }, unsent) =
+            (self.followed(id)?, "the outbox is not sent yet");
+        let was_waiting = session.with(|session| session.count_unsent())? > 0;
+        let is_other_device = async {
+            loop {
+                let has_problem = ended.borrow_and_update().is_some();
+                if has_problem && session.with(|session| session.is_outdated()) {
+                    return;
+                }
+                if ended.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = is_other_device => return Err(DimlsError::other_device().into()),
+            flushed = timeout(wait, session.flushed()) => flushed.map_err(|_| Error::from(CallError::lost(unsent)))?,
+        }
+        if was_waiting && session.with(|session| session.view().removed_by.is_some()) {
+            return Err(DimlsError::Removed.into());
+        }
+        Ok(())
     }
 
-    /// Like [`send`](Self::send), for MIMI content.
-    pub(crate) async fn send_content(&self, id: &DgroupId, content: &[u8]) -> Result<u64, DgroupsError> {
-        Ok(self
-            .session(id)?
-            .send_with(content, Flags::CONTENT, &SystemClock::shared(), READERS_TIMEOUT)
-            .await?)
+    /// Stores a message as plaintext, and returns its id in the outbox. It is encrypted when a gateway is reachable.
+    pub(crate) fn queue(
+        &self,
+        id: &DgroupId,
+        body: Vec<u8>,
+        special: Option<Special>,
+    ) -> Result<u64, DgroupsError> {
+        let Followed { session, problem } = self.followed(id)?;
+        Ok(session.queue(body, special, || problem.borrow().is_some())?)
+    }
+
+    /// Removes members, also while no gateway is reachable. A person's id selects all of their devices. They cannot read
+    /// any message that is encrypted afterwards, and all other members remove them too.
+    ///
+    /// Returns the commit's sequence number in this client's stream, or `None` if none of them is a member.
+    pub fn remove(&self, id: &DgroupId, members: &[ClientId]) -> Result<Option<u64>, DgroupsError> {
+        let targets: Vec<_> = members.iter().map(|member| Target::named(member.into())).collect();
+        let (client, is_named) =
+            (&self.0.client, |id: &ClientId| targets.iter().any(|target| target.covers(id.as_bytes())));
+        if is_named(client.id()) {
+            return Err(Error::CannotRemoveSelf.into());
+        }
+        Ok(self.session(id)?.with(|session| session.remove(is_named, client.now_ms()))?)
     }
 
     /// Subscribes to all future events.
     pub fn events(&self) -> broadcast::Receiver<(DgroupId, Heard)> {
-        self.events.subscribe()
+        self.0.client.inner.publisher.dimls_events.subscribe()
     }
 
     /// Subscribes to this client's own commits, each reported by its group's id. Such a commit changes the
     /// group's [view](Session::view) but emits no event.
     pub fn own_commits(&self) -> broadcast::Receiver<DgroupId> {
-        self.own_commits.subscribe()
+        self.0.client.inner.publisher.own_dimls_commits.subscribe()
     }
 
     /// Returns the ids of the groups.
     pub fn ids(&self) -> Vec<DgroupId> {
-        self.all().keys().copied().collect()
+        self.0.ids()
     }
 
     /// Stores a message, which is sent as soon as a gateway is reachable. Returns its sequence number in this
     /// client's stream.
     pub async fn send(&self, id: &DgroupId, body: &[u8]) -> Result<u64, DgroupsError> {
-        Ok(self.session(id)?.send(body, &SystemClock::shared(), READERS_TIMEOUT).await?)
+        let (session, clock) = (self.session(id)?, &self.0.client.inner.clock);
+        let seq = session.send_with(clock, READERS_TIMEOUT, |session| session.queue_encrypted(body)).await?;
+        session.confirmed(seq, CONFIRMATION_WAIT).await;
+        Ok(seq)
     }
 
     /// Rotates this client's keys.
@@ -152,58 +166,50 @@ impl Dgroups {
 
     /// Like [`update`](Self::update). Returns the commit's sequence number in this client's stream.
     pub(crate) fn update_numbered(&self, id: &DgroupId) -> Result<u64, DgroupsError> {
-        Ok(self.session(id)?.with(|session| session.update(SystemClock::shared().now_ms()))?)
+        Ok(self.session(id)?.with(|session| session.update(self.0.client.now_ms()))?)
     }
 
     /// Deletes a group and its messages locally. Other members are not notified.
     pub async fn forget(&self, id: &DgroupId) -> Result<(), DgroupsError> {
-        let dgroup = self.all().remove(id).ok_or(Error::UnknownGroup)?;
-        if let Some(dgroup) = dgroup {
-            dgroup.task.stop().await;
-        }
-        Ok(self.client.forget_dgroup(id)?)
+        supervisor::stop(self.0.close(id).ok_or(Error::UnknownGroup)?).await;
+        Ok(self.0.client.forget_dgroup(id)?)
     }
 
     /// Calls [`Client::delete_account`] and stops all sessions, which would otherwise store their groups
     /// again. The client first leaves its groups at the gateways, because it cannot do so afterwards.
     pub async fn delete_account(&self) -> Result<(), DgroupsError> {
-        self.remote.leave_all().await;
-        self.client.delete_account().await?;
+        self.0.remote.leave_all().await;
+        self.0.client.delete_account().await?;
         self.forget_all().await
     }
 
     /// Like [`delete_account`](Self::delete_account), but calls [`Client::sign_out`].
     pub async fn sign_out(&self) -> Result<(), DgroupsError> {
-        self.remote.leave_all().await;
-        self.client.sign_out().await?;
+        self.0.remote.leave_all().await;
+        self.0.client.sign_out().await?;
         self.forget_all().await
     }
 
     async fn forget_all(&self) -> Result<(), DgroupsError> {
         let ids = self.ids();
         self.stop().await;
-        Ok(ids.iter().try_for_each(|id| self.client.forget_dgroup(id))?)
+        Ok(ids.iter().try_for_each(|id| self.0.client.forget_dgroup(id))?)
     }
 
     /// Returns the session of a group.
     pub fn session(&self, id: &DgroupId) -> Result<Arc<Shared<Client>>, DgroupsError> {
-        self.with(id, |dgroup| Arc::clone(&dgroup.session))
+        Ok(self.followed(id)?.session)
     }
 
-    fn with<T>(&self, id: &DgroupId, look: impl FnOnce(&Dgroup) -> T) -> Result<T, DgroupsError> {
-        Ok(look(match self.all().get_mut(id).ok_or(Error::UnknownGroup)? {
-            Some(dgroup) => dgroup,
-            idle => {
-                idle.insert(self.follow(Session::open(self.client.clone(), self.client.identity()?, id)?))
-            }
-        }))
+    fn followed(&self, id: &DgroupId) -> Result<Followed, DgroupsError> {
+        self.0.open(id)
     }
 
     /// Creates a group with this client and `others` as members.
     pub fn create(&self, others: Vec<ClientId>) -> Result<DgroupId, DgroupsError> {
-        let suite = self.client.identity()?.ciphersuite();
-        let members = others.into_iter().chain([self.client.id().clone()]);
-        let nonce = Randomness::from_os().bytes();
+        let suite = self.0.client.identity()?.ciphersuite();
+        let members = others.into_iter().chain([self.0.client.id().clone()]);
+        let nonce = self.0.client.rng().bytes();
         let setup = Setup::new(nonce, members, [u16::from(suite)], suite.hash_length() as u16);
         self.begin(&setup.map_err(|error| DimlsError::Setup(error.to_string()))?)
     }
@@ -226,19 +232,19 @@ impl Dgroups {
 
     /// Joins every group that includes this client and no blocked person. Returns the newly joined groups.
     pub async fn join(&self) -> Result<Vec<DgroupId>, DgroupsError> {
-        let (listed, known) = (self.remote.list().await.map_err(Error::from)?, self.ids());
+        let (listed, known) = (self.0.remote.list().await.map_err(Error::from)?, self.ids());
         let (mut new, mut joined) = (Vec::new(), Vec::new());
         for setup in listed.into_iter().filter(|setup| !known.contains(&setup.id())) {
-            if !self.client.has_forgotten(&setup.id()).map_err(DimlsError::from)? {
+            if !self.0.client.has_forgotten(&setup.id()).map_err(DimlsError::from)? {
                 new.push(setup);
             }
         }
-        for setup in &self.client.without_blocked(new).await? {
+        for setup in &self.0.client.without_blocked(new).await? {
             match self.begin(setup) {
                 Ok(id) => joined.push(id),
                 // Anybody can name this client in a group that it cannot use.
                 Err(DgroupsError::Session(why @ DimlsError::Setup(_))) => {
-                    emit(&self.client, &self.events, setup.id(), Heard::Problem(why.to_string()))
+                    self.0.client.publish(problem_update(setup.id(), &why))
                 }
                 Err(error) => return Err(error),
             }
@@ -255,87 +261,19 @@ impl Dgroups {
     }
 
     fn begin(&self, setup: &Setup) -> Result<DgroupId, DgroupsError> {
-        let (client, now) = (self.client.clone(), SystemClock::shared().now_ms());
-        let identity = client.identity()?;
-        let dgroup = self.follow(Session::create(client, identity, setup, Policy::default(), now)?);
-        self.all().insert(setup.id(), Some(dgroup));
+        let client = &self.0.client;
+        self.0.insert(Session::create(
+            client.clone(),
+            client.identity()?,
+            setup,
+            Policy::default(),
+            client.now_ms(),
+        )?);
         Ok(setup.id())
-    }
-
-    fn follow(&self, session: Session<Client>) -> Dgroup {
-        let (id, session) = (session.id(), Shared::new(session));
-        let (problems, problem) = watch::channel(None);
-        let following = follow_always(
-            self.client.clone(),
-            id,
-            Arc::clone(&session),
-            self.remote.clone(),
-            self.events.clone(),
-            problems,
-        );
-        let (mut epoch, own_commits) = (session.own_epoch.subscribe(), self.own_commits.clone());
-        let client = self.client.clone();
-        let task = Task::spawn(async move {
-            let telling = async {
-                while epoch.changed().await.is_ok() {
-                    // Nobody has to listen.
-                    _ = own_commits.send(id);
-                    client.announce(AnyGroupId::Dimls(id), Scope::State);
-                }
-            };
-            tokio::select! {
-                () = following => {}
-                () = telling => {}
-            }
-        });
-        Dgroup { session, problem, task }
     }
 
     /// Stops all sessions, and returns once they have released the state file.
     pub async fn stop(&self) {
-        let all = std::mem::take(&mut *self.all());
-        for dgroup in all.into_values().flatten() {
-            dgroup.task.stop().await;
-        }
-    }
-
-    fn all(&self) -> MutexGuard<'_, BTreeMap<DgroupId, Option<Dgroup>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn emit(client: &Client, events: &broadcast::Sender<(DgroupId, Heard)>, id: DgroupId, heard: Heard) {
-    client.publish(Update::of(Some(AnyGroupId::Dimls(id)), UpdateEvent::Dimls(heard.clone())));
-    // Nobody has to listen.
-    _ = events.send((id, heard));
-}
-
-/// Follows a group for as long as its session can be used.
-async fn follow_always(
-    client: Client,
-    id: DgroupId,
-    session: Arc<Shared<Client>>,
-    remote: Remote,
-    events: broadcast::Sender<(DgroupId, Heard)>,
-    problem: watch::Sender<Option<String>>,
-) {
-    let tell = |heard| emit(&client, &events, id, heard);
-    loop {
-        let (sender, mut told) = mpsc::channel(EVENTS);
-        let following = follow(Arc::clone(&session), remote.clone(), SystemClock::shared(), PULSE, sender);
-        let telling = async {
-            while let Some(event) = told.recv().await {
-                tell(Heard::Event(event));
-            }
-        };
-        let (ended, ()) = tokio::join!(following, telling);
-        let Err(error) = ended else { return };
-        tell(Heard::Problem(error.to_string()));
-        problem.send_replace(Some(error.to_string()));
-        if matches!(error, FollowError::Session(_)) {
-            return;
-        }
-        sleep(REFUSED_PAUSE).await;
-        problem.send_replace(None);
+        supervisor::stop(self.0.close_all()).await;
     }
 }

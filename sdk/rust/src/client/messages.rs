@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Adds a message to the outbox, durably.
-    pub(super) fn enqueue(
+    pub(crate) fn enqueue(
         &self,
         group: &GroupId,
         body: Vec<u8>,

@@ -32,6 +32,7 @@ mod revoked;
 mod roles;
 mod run;
 mod shared_names;
+mod supervisor;
 mod sync;
 mod timeline;
 mod transient;
@@ -71,7 +72,7 @@ pub use self::{
     invite::{Invited, NotInvited},
     key_packages::KeyPackageCount,
     messages::{Sent, WaitingMessage, WaitingState},
-    run::Running,
+    supervisor::Running,
     transient::Transient,
     upkeep::KeyPolicy,
     verification::MemberKey,
@@ -156,8 +157,8 @@ struct Inner {
     connection: Mutex<connection::Connection>,
     timeline: timeline::TimelineWork,
     tally: Tally,
-    /// Some group has changed, or is new.
-    changed: Notify,
+    supervisor: supervisor::Supervisor,
+    dimls: dimls::Sessions,
     /// Counts what gateways have said about how groups are served from now on.
     decisions: watch::Sender<u64>,
     groups: Mutex<HashMap<GroupId, Arc<Shared>>>,
@@ -225,7 +226,8 @@ impl Client {
             connection: Mutex::new(connection::Connection::new(ConnectionState::Connecting)),
             timeline,
             tally: Tally::default(),
-            changed: Notify::new(),
+            supervisor: Default::default(),
+            dimls: Default::default(),
             decisions: watch::Sender::new(0),
             groups: Mutex::default(),
             account: Shared::default(),
@@ -560,13 +562,13 @@ impl Client {
         if let Some(shared) = lock(&self.inner.groups).get(group) {
             shared.changed.notify_waiters();
         }
-        self.inner.changed.notify_waiters();
+        self.inner.supervisor.changed.notify_waiters();
     }
 
     /// Subscribes to all updates from now on. The subscription begins with the notices and failed changes that nobody has read.
-    pub(crate) fn subscribe_to_updates(&self) -> Arc<Subscription> {
+    pub(crate) fn subscribe_to_updates(&self, limit: usize) -> Arc<Subscription> {
         self.with_store(|store| {
-            let subscription = self.inner.publisher.subscribe();
+            let subscription = self.inner.publisher.subscribe(limit);
             // If they cannot be read, they stay new for the next subscription.
             for (group, seq, notice) in store.new_notices().unwrap_or_default() {
                 subscription

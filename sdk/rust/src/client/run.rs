@@ -1,6 +1,6 @@
 //! A running client: follows its groups, takes in Welcomes, and goes on with what is unfinished, until it is stopped.
 
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
 use concordat_proto::{
     gateway::v1::{Mode, WatchInboxRequest, watch_inbox_response::Event as InboxEvent},
@@ -10,7 +10,6 @@ use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::ready};
 use group_log::{ChainError, GroupId};
 use service_kit::backoff::Backoff;
 use tokio::sync::watch;
-use tokio_util::task::TaskTracker;
 use tonic::Code;
 
 use super::{Client, counters::Tally, listen::ListenHandle, welcome_queues::WelcomeQueues};
@@ -20,68 +19,15 @@ use crate::{
     intents::Goal,
     limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY},
     model::CallError,
-    runtime::{Instant, Task, sleep, timeout_at},
+    runtime::{Instant, sleep, timeout_at},
     transport::CallStream,
 };
 
-/// A client at work. Dropping it stops the work; what is stored stays, and is gone on with next time.
-#[derive(Debug)]
-pub struct Running {
-    task: Task,
-    /// Those that `task` has started.
-    helpers: TaskTracker,
-}
-
-impl Running {
-    /// Stops, and returns when nothing works any more.
-    pub async fn stop(self) {
-        self.task.stop().await;
-        // Whoever is at work at this moment ends at its next pause, and that is waited for: the runtime may end after this.
-        self.helpers.close();
-        self.helpers.wait().await;
-    }
-}
-
 impl Client {
-    /// Starts working in the background: uploads KeyPackages, takes in Welcomes, follows every group that this client is in or gets
-    /// into, and reconnects whenever that is needed.
-    pub fn start(&self) -> Running {
-        let helpers = TaskTracker::new();
-        let (client, tracker) = (self.clone(), helpers.clone());
-        Running { task: Task::spawn(async move { client.run(&tracker).await }), helpers }
-    }
-
     /// Changes once, to the gateway's refusal, when a running client learns that this device was revoked or its account deleted. Nothing
     /// arrives after that: tell the user, and stop.
     pub fn revocation(&self) -> watch::Receiver<Option<CallError>> {
         self.inner.publisher.revocation.subscribe()
-    }
-
-    /// The work itself; never returns.
-    async fn run(&self, helpers: &TaskTracker) {
-        let inbox = self.clone();
-        let _inbox = Task::spawn(helpers.track_future(async move { inbox.run_inbox().await }));
-        let ((handle, new_subscribers), listener) = (ListenHandle::new(), self.clone());
-        let _listener =
-            Task::spawn(helpers.track_future(async move { listener.listen(new_subscribers).await }));
-        let mut tasks: HashMap<GroupId, Task> = HashMap::new();
-        loop {
-            let changed = self.inner.changed.notified();
-            let groups = self.with_store(|store| store.group_ids()).unwrap_or_default();
-            for group in groups {
-                // Whoever has lost its place tries once to come back.
-                let wanted = match tasks.get(&group) {
-                    None => self.follows(&group) || self.record(&group).is_ok_and(|r| r.has_lost_its_place()),
-                    Some(task) => task.is_finished() && self.follows(&group),
-                };
-                if wanted {
-                    let (client, followed, handle) = (self.clone(), group.clone(), handle.clone());
-                    let follow = async move { client.run_group(&followed, &handle).await };
-                    tasks.insert(group, Task::spawn(helpers.track_future(follow)));
-                }
-            }
-            changed.await;
-        }
     }
 
     pub(super) fn follows(&self, group: &GroupId) -> bool {
@@ -89,7 +35,7 @@ impl Client {
     }
 
     /// Watching the inbox, publishing KeyPackages and reading and changing the account fail independently of each other.
-    async fn run_inbox(&self) {
+    pub(super) async fn run_inbox(&self) {
         tokio::join!(
             self.watch_inbox(),
             self.keep_key_packages(),
@@ -227,7 +173,7 @@ impl Client {
     }
 
     /// Follows one group until this client is no longer in it, and does what it owes beside.
-    async fn run_group(&self, group: &GroupId, handle: &ListenHandle) {
+    pub(super) async fn run_group(&self, group: &GroupId, handle: &ListenHandle) {
         tokio::select! {
             () = self.follow(group, handle) => {}
             () = self.keep_driving(group) => {}

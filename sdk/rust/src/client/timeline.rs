@@ -116,9 +116,13 @@ impl Client {
         for (group, item) in self.with_store(|store| timeline::expired_in_outbox(store.db(), now))? {
             if self.write_timeline(|db| outbox::discard(db, &group, item))? {
                 self.announce(group, Scope::Timeline);
-            } else if let AnyGroupId::Logged(group) = group
-                && self.cancel(&group, item)?
-            {
+                continue;
+            }
+            let is_cancelled = match &group {
+                AnyGroupId::Logged(group) => self.cancel(group, item)?,
+                AnyGroupId::Dimls(group) => self.cancel_in_dgroup(group, item)?,
+            };
+            if is_cancelled {
                 self.write_timeline(timeline::count_erasure)?;
             }
         }

@@ -6,12 +6,13 @@ use std::{
     sync::{Arc, Mutex, Weak},
 };
 
+use group_log::dimls::DgroupId;
 use tokio::sync::{Notify, broadcast, watch};
 
 use super::{FailedChange, Transient, dgroups::Heard, lock};
 use crate::{
     event::{Event, EventKind, Reordered},
-    limits::{EVENT_QUEUE, REORDERED_QUEUE, TRANSIENT_QUEUE},
+    limits::{DIMLS_EVENT_QUEUE, EVENT_QUEUE, REORDERED_QUEUE, TRANSIENT_QUEUE},
     model::{AnyGroupId, CallError, ConnectionState, MessageId},
     store::Notice,
 };
@@ -45,6 +46,8 @@ impl Update {
 pub(crate) enum UpdateEvent {
     Logged(EventKind),
     Dimls(Heard),
+    /// This client has committed in its own Send Group.
+    OwnDimlsCommit,
     /// A new notice, with the last entry that was applied when it was stored.
     Notice(u64, Notice),
     /// The log has placed the provisional message with this number.
@@ -72,6 +75,8 @@ pub(crate) struct Backlog {
     pub(crate) events: VecDeque<(Option<AnyGroupId>, UpdateEvent)>,
     /// The number of events that were dropped because the backlog was full.
     pub(crate) missed: u64,
+    /// The maximum number of events, apart from transient messages.
+    limit: usize,
     transients: usize,
     has_notices: bool,
     has_failures: bool,
@@ -110,7 +115,7 @@ impl Backlog {
         if is_connection(event) {
             self.drop_oldest(is_connection);
         }
-        if self.events.len() - self.transients >= EVENT_QUEUE {
+        if self.events.len() - self.transients >= self.limit {
             self.missed += 1;
             if !self.drop_oldest(|event| !event.is_irreplaceable() && !is_transient(event)) {
                 self.drop_oldest(|event| !is_transient(event));
@@ -125,7 +130,6 @@ impl Backlog {
 }
 
 /// The receiving end of the channel of updates.
-#[derive(Default)]
 pub(crate) struct Subscription {
     backlog: Mutex<Backlog>,
     pushed: Notify,
@@ -154,7 +158,7 @@ impl Subscription {
     /// Takes the backlog, unless it has notices and `with_notices` is not set.
     pub(super) fn take(&self, with_notices: bool) -> Option<Backlog> {
         let mut backlog = lock(&self.backlog);
-        let rest = Backlog { has_failures: backlog.has_failures, ..Backlog::default() };
+        let rest = Backlog { has_failures: backlog.has_failures, limit: backlog.limit, ..Backlog::default() };
         (with_notices || !backlog.has_notices).then(|| std::mem::replace(&mut *backlog, rest))
     }
 }
@@ -166,6 +170,8 @@ pub(super) struct Publisher {
     pub(super) events: broadcast::Sender<Event>,
     pub(super) transients: broadcast::Sender<Transient>,
     pub(super) reorderings: broadcast::Sender<Reordered>,
+    pub(super) dimls_events: broadcast::Sender<(DgroupId, Heard)>,
+    pub(super) own_dimls_commits: broadcast::Sender<DgroupId>,
     pub(super) notice_count: watch::Sender<u64>,
     pub(super) revocation: watch::Sender<Option<CallError>>,
 }
@@ -177,13 +183,17 @@ impl Publisher {
             events: broadcast::Sender::new(EVENT_QUEUE),
             transients: broadcast::Sender::new(TRANSIENT_QUEUE),
             reorderings: broadcast::Sender::new(REORDERED_QUEUE),
+            dimls_events: broadcast::Sender::new(DIMLS_EVENT_QUEUE),
+            own_dimls_commits: broadcast::Sender::new(DIMLS_EVENT_QUEUE),
             notice_count: watch::Sender::new(0),
             revocation: watch::Sender::new(None),
         }
     }
 
-    pub(super) fn subscribe(&self) -> Arc<Subscription> {
-        let (subscription, mut subscribers) = (Arc::default(), lock(&self.subscribers));
+    pub(super) fn subscribe(&self, limit: usize) -> Arc<Subscription> {
+        let backlog = Mutex::new(Backlog { limit: limit.clamp(1, EVENT_QUEUE), ..Backlog::default() });
+        let (subscription, mut subscribers) =
+            (Arc::new(Subscription { backlog, pushed: Notify::new() }), lock(&self.subscribers));
         subscribers.retain(|subscriber| subscriber.strong_count() > 0);
         subscribers.push(Arc::downgrade(&subscription));
         subscription
@@ -198,20 +208,23 @@ impl Publisher {
     pub(super) fn publish(&self, update: Update) {
         let subscribers = lock(&self.subscribers);
         subscribers.iter().filter_map(Weak::upgrade).for_each(|subscriber| subscriber.push(&update));
-        let logged = match &update.group {
-            Some(AnyGroupId::Logged(group)) => Some(group),
-            _ => None,
-        };
-        let mut may_have_notices = update.has_failures || (update.has_new_state && logged.is_some());
+        let is_logged = matches!(update.group, Some(AnyGroupId::Logged(_)));
+        let mut may_have_notices = update.has_failures || (update.has_new_state && is_logged);
         for event in update.events {
-            match (event, logged) {
-                (UpdateEvent::Logged(kind), Some(group)) => {
+            match (event, &update.group) {
+                (UpdateEvent::Logged(kind), Some(AnyGroupId::Logged(group))) => {
                     may_have_notices |=
                         !matches!(kind, EventKind::MessageReceived { .. } | EventKind::MessageSent { .. });
                     _ = self.events.send(Event { group: group.clone(), kind });
                 }
-                (UpdateEvent::Reordered, Some(group)) => {
+                (UpdateEvent::Reordered, Some(AnyGroupId::Logged(group))) => {
                     _ = self.reorderings.send(Reordered { group: group.clone() });
+                }
+                (UpdateEvent::Dimls(heard), Some(AnyGroupId::Dimls(id))) => {
+                    _ = self.dimls_events.send((*id, heard))
+                }
+                (UpdateEvent::OwnDimlsCommit, Some(AnyGroupId::Dimls(id))) => {
+                    _ = self.own_dimls_commits.send(*id)
                 }
                 (UpdateEvent::Notice(..), _) => may_have_notices = true,
                 (UpdateEvent::Transient(transient), _) => _ = self.transients.send(transient),
@@ -233,7 +246,8 @@ mod tests {
 
     #[test]
     fn a_full_backlog_counts_what_it_drops_and_keeps_what_cannot_be_loaded_again() {
-        let (mut backlog, id) = (Backlog::default(), GroupId::new("group").unwrap());
+        let (mut backlog, id) =
+            (Backlog { limit: EVENT_QUEUE, ..Backlog::default() }, GroupId::new("group").unwrap());
         let group = || Some(AnyGroupId::from(&id));
         backlog.push(&Update::of(group(), UpdateEvent::Notice(1, Notice::RolesChanged)));
         for state in [ConnectionState::Offline, ConnectionState::Online] {

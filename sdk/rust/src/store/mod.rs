@@ -15,6 +15,7 @@ pub(crate) mod branch_entries;
 pub(crate) mod changes;
 pub(crate) mod conversations;
 pub(crate) mod dimls;
+pub(crate) mod dimls_outbox;
 mod effects;
 #[cfg(unix)]
 mod encrypted;

@@ -9,6 +9,8 @@ use crate::demls::{DecodeError, secret::SecretBuffer, wire::Reader};
 
 const WHAT: &str = "authenticated data of a DiMLS commit";
 const VERSION: u8 = 2;
+/// Marks a removed member in the list of lost Send Groups. No member has such a number, so older clients ignore it.
+const REMOVED: Member = 0x8000;
 
 /// The authenticated data of a commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +21,9 @@ pub(super) struct CommitData {
     pub(super) adds: Vec<(Member, u64)>,
     /// With a KeyPackage: whose Send Groups the owner cannot follow until it is added to them again. Complete, as of this commit.
     pub(super) lost: Vec<Member>,
+    /// With a KeyPackage: all members that the owner knows to be removed. A member that was not in the Send Group together with
+    /// them learns of their removal only from this list.
+    pub(super) removed: Vec<Member>,
     /// The owner's new KeyPackage (an MLSMessage), with its generation: from now on its leaf can be replaced by this one.
     pub(super) key_package: Option<(u64, Vec<u8>)>,
 }
@@ -37,8 +42,8 @@ impl CommitData {
             out.extend(&member.to_be_bytes());
             out.extend(&generation.to_be_bytes());
         }
-        out.number(self.lost.len());
-        for member in &self.lost {
+        out.number(self.lost.len() + self.removed.len());
+        for member in self.lost.iter().copied().chain(self.removed.iter().map(|member| member | REMOVED)) {
             out.extend(&member.to_be_bytes());
         }
         match &self.key_package {
@@ -61,14 +66,17 @@ impl CommitData {
         let takes = pairs(&mut reader)?.into_iter().map(|(owner, epoch)| Node { owner, epoch }).collect();
         let adds = pairs(&mut reader)?;
         let lost = counted(&mut reader)?;
-        let lost = (0..lost).map(|_| short(&mut reader)).collect::<Result<_, _>>()?;
+        let listed: Vec<_> = (0..lost).map(|_| short(&mut reader)).collect::<Result<_, _>>()?;
+        let (lost, mut removed): (Vec<_>, Vec<_>) =
+            listed.into_iter().partition(|member| member & REMOVED == 0);
+        removed.iter_mut().for_each(|member| *member &= !REMOVED);
         let key_package = match reader.byte()? {
             0 => None,
             1 => Some((long(&mut reader)?, reader.vector()?.to_vec())),
             got => return Err(reader.error(format!("expected 0 or 1 for the KeyPackage, got {got}"))),
         };
         reader.finish()?;
-        Ok(CommitData { takes, adds, lost, key_package })
+        Ok(CommitData { takes, adds, lost, removed, key_package })
     }
 }
 
@@ -146,6 +154,7 @@ mod tests {
             takes: vec![Node { owner: 3, epoch: 1 << 40 }, Node { owner: 200, epoch: 7 }],
             adds: vec![(9, 2)],
             lost: vec![4, 300],
+            removed: vec![0, 7],
             key_package: Some((5, vec![1; 300])),
         };
         let bytes = data.encode();

@@ -7,7 +7,6 @@ use std::{
 
 use concordat_proto::log::v1::Reason;
 use futures::{StreamExt, stream::BoxStream};
-use group_log::flags::Flags;
 use service_kit::{backoff::Backoff, clock::SharedClock, rng::Randomness};
 use tokio::sync::{Notify, mpsc, watch};
 use tonic::Code;
@@ -22,7 +21,11 @@ use crate::{
     limits::{BACKOFF_MAX, BACKOFF_MIN},
     model::CallError,
     runtime::{Instant, sleep, sleep_until, timeout, timeout_at},
+    store::outbox::Special,
 };
+
+/// How long a message waits for its first reader.
+pub(crate) const READERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session shared between tasks.
 pub struct Shared<R> {
@@ -31,11 +34,9 @@ pub struct Shared<R> {
     changed: Notify,
     /// Sent again after every item that was received or confirmed.
     link: watch::Sender<Link>,
-    /// Of the own Send Group: no event tells of own commits.
-    pub(crate) own_epoch: watch::Sender<u64>,
 }
 
-/// How much the task knows.
+/// The state of the subscription.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Link {
     CatchingUp,
@@ -48,7 +49,6 @@ impl<R: Records> Shared<R> {
     /// Wraps a session for sharing.
     pub fn new(session: Session<R>) -> Arc<Self> {
         Arc::new(Shared {
-            own_epoch: watch::Sender::new(session.own_epoch()),
             session: Mutex::new(session),
             changed: Notify::new(),
             link: watch::Sender::new(Link::CatchingUp),
@@ -58,8 +58,7 @@ impl<R: Records> Shared<R> {
     /// Runs `work` on the session. Anything that it adds to the outbox is sent.
     pub fn with<T>(&self, work: impl FnOnce(&mut Session<R>) -> T) -> T {
         let result = work(&mut self.lock());
-        self.note_own_epoch();
-        // Not for a mere look: `follow` would tell whoever waits for it, who would look again, and neither would ever rest.
+        // A read must not wake `follow`, which would wake the reader again.
         if self.lock().outbox().next().is_some() {
             self.changed.notify_one();
         }
@@ -69,15 +68,18 @@ impl<R: Records> Shared<R> {
     /// Waits up to `wait` until [`follow`] has received everything that the gateway has, or has failed to
     /// reach it.
     pub async fn caught_up(&self, wait: Duration) {
-        // Whoever cannot wait any longer goes on with what is known.
+        // After the timeout the caller continues with what has arrived.
         let _ = timeout(wait, self.link.subscribe().wait_for(|link| *link != Link::CatchingUp)).await;
     }
 
     /// Waits until a gateway has confirmed everything in the outbox.
     pub async fn flushed(&self) {
         let mut link = self.link.subscribe();
-        // This keeps the sender.
-        while self.lock().outbox().next().is_some() && link.changed().await.is_ok() {}
+        let is_waiting = || {
+            let mut session = self.lock();
+            session.outbox().next().is_some() || !matches!(session.first_queued(), Ok(None))
+        };
+        while is_waiting() && link.changed().await.is_ok() {}
     }
 
     /// Adds a message to the outbox and returns its sequence number in this client's stream.
@@ -85,39 +87,74 @@ impl<R: Records> Shared<R> {
     /// Members who have joined are first added to this client's Send Group so that they can read the message.
     /// Waits up to `wait` until [`follow`] has caught up and at least one member has joined.
     pub async fn send(&self, body: &[u8], clock: &SharedClock, wait: Duration) -> Result<u64, DimlsError> {
-        self.send_with(body, Flags::default(), clock, wait).await
+        self.send_with(clock, wait, |session| session.protect(body)).await
     }
 
+    /// Like [`send`](Self::send), with another way to encrypt. While the gateway is reachable, earlier queued messages go first.
     pub(crate) async fn send_with(
         &self,
-        body: &[u8],
-        flags: Flags,
         clock: &SharedClock,
         wait: Duration,
+        encrypt: impl FnOnce(&mut Session<R>) -> Result<u64, DimlsError>,
     ) -> Result<u64, DimlsError> {
-        let (deadline, mut link) = (Instant::now() + wait, self.link.subscribe());
+        let (mut deadline, mut link) = (Instant::now() + wait, self.link.subscribe());
+        let last_queued = self.lock().last_queued();
         self.caught_up(wait).await;
         loop {
             let is_live = *link.borrow_and_update() == Link::Live;
-            let has_readers = self.with(|session| match session.is_outdated() {
-                true => Err(DimlsError::other_device()),
-                false => session.add_readers(clock.now_ms()),
+            let (has_readers, is_behind) = self.with(|session| {
+                let is_behind = session.first_queued()?.is_some_and(|first| first.id <= last_queued);
+                Ok::<_, DimlsError>((prepare(session, clock)?, is_behind))
             })?;
-            if has_readers || !is_live || !matches!(timeout_at(deadline, link.changed()).await, Ok(Ok(()))) {
-                return self.with(|session| session.protect_with(body, flags));
+            if is_behind {
+                deadline = Instant::now() + wait;
+            }
+            let is_ready = has_readers && !is_behind;
+            if is_ready || !is_live || !matches!(timeout_at(deadline, link.changed()).await, Ok(Ok(()))) {
+                // A removal may have arrived since.
+                return self.with(|session| prepare(session, clock).and_then(|_| encrypt(session)));
             }
         }
+    }
+
+    /// Waits up to `wait` until a gateway has confirmed the item `seq`, unless no gateway is reachable.
+    pub(crate) async fn confirmed(&self, seq: u64, wait: Duration) {
+        let (deadline, mut link) = (Instant::now() + wait, self.link.subscribe());
+        while *link.borrow_and_update() == Link::Live
+            && self.lock().outbox().next().is_some_and(|item| item.seq <= seq)
+            && timeout_at(deadline, link.changed()).await.is_ok()
+        {}
+    }
+
+    /// Stores a message as plaintext, and returns its id in the client's outbox. `has_ended` is called with the session locked, and
+    /// returns whether the follower has given up.
+    pub(crate) fn queue(
+        &self,
+        body: Vec<u8>,
+        special: Option<Special>,
+        has_ended: impl FnOnce() -> bool,
+    ) -> Result<u64, DimlsError> {
+        let mut session = self.lock();
+        // While the follower runs, an outdated session may be a restored copy that is about to resync.
+        if session.is_outdated() && has_ended() {
+            return Err(DimlsError::other_device());
+        }
+        session.queue(body, special).inspect(|_| self.changed.notify_one())
+    }
+
+    /// Runs `work`, which changes the client's outbox, while no message is being encrypted.
+    pub(crate) fn with_outbox<T>(&self, work: impl FnOnce() -> T) -> T {
+        let mut session = self.lock();
+        let result = work();
+        session.reread_queue();
+        self.changed.notify_one();
+        self.link.send_modify(|_| ());
+        result
     }
 
     /// Unwraps the session.
     pub fn into_session(self) -> Session<R> {
         self.session.into_inner().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn note_own_epoch(&self) {
-        let session = self.lock();
-        let epoch = session.own_epoch();
-        self.own_epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
     }
 
     fn lock(&self) -> MutexGuard<'_, Session<R>> {
@@ -128,6 +165,11 @@ impl<R: Records> Shared<R> {
         }
         session
     }
+}
+
+/// Brings the readers of this client's Send Group up to date for a message. Returns whether there are any.
+fn prepare<R: Records>(session: &mut Session<R>, clock: &SharedClock) -> Result<bool, DimlsError> {
+    if session.is_outdated() { Err(DimlsError::other_device()) } else { session.add_readers(clock.now_ms()) }
 }
 
 /// The reason why [`follow`] stopped.
@@ -141,7 +183,7 @@ pub enum FollowError {
     Refused(CallError),
 }
 
-/// Whether asking again cannot help. Items that are missing at a gateway are on their way to it.
+/// Whether a retry cannot succeed. Items that a gateway lacks are on their way to it.
 fn is_final(error: &CallError) -> bool {
     let refused = matches!(
         error.code,
@@ -170,7 +212,6 @@ pub async fn follow<R: Records>(
     pulse: Duration,
     events: mpsc::Sender<Event>,
 ) -> Result<(), FollowError> {
-    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     // Members only have to draw different pauses, and a simulation the same ones in each run.
     let seed = shared
         .lock()
@@ -178,40 +219,33 @@ pub async fn follow<R: Records>(
         .as_bytes()
         .iter()
         .fold(0_u64, |seed, byte| seed.rotate_left(8) ^ u64::from(*byte));
-    let rng = Randomness::from_seed(seed);
-    let mut past = Past::default();
+    let (rng, backoff) = (Randomness::from_seed(seed), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+    let mut follower =
+        Follower { events: Some(events), ..Follower::new(shared, remote, clock, rng, backoff, pulse) };
     loop {
-        let ended = round(&shared, &remote, &clock, pulse, &events, &mut past).await;
-        shared.link.send_replace(Link::Down);
-        match ended {
-            Ok(()) => backoff.reset(),
-            Err(End::Session(error @ (DimlsError::Records(_) | DimlsError::Poisoned))) => {
-                if !std::mem::replace(&mut past.storage_failed, true) {
-                    tracing::warn!(%error, "nothing of a group is read until the state can be stored again");
-                }
-            }
-            Err(End::Session(error)) => return Err(error.into()),
-            // A token that was good and has expired is renewed sooner or later.
-            Err(End::Call(error))
-                if is_final(&error) && !(past.was_let_in && error.code == Code::Unauthenticated) =>
-            {
-                return Err(FollowError::Refused(error));
-            }
-            Err(End::Call(error)) => tracing::debug!(%error, "the gateway is away"),
-        }
-        sleep(backoff.next_delay(&rng)).await;
+        sleep(follower.connect().await?).await;
     }
 }
 
-/// What has happened in earlier rounds.
-#[derive(Default)]
-struct Past {
-    was_let_in: bool,
-    storage_failed: bool,
-    /// If it is needed again, another copy of the state is in use: the two would take turns for ever.
-    resynced: bool,
+/// Follows one DGroup over successive subscriptions.
+pub(crate) struct Follower<R> {
+    shared: Arc<Shared<R>>,
+    remote: Remote,
+    clock: SharedClock,
+    rng: Randomness,
+    backoff: Backoff,
+    pulse: Duration,
+    /// For the caller of [`follow`]. A client publishes the events with the transactions that store them.
+    events: Option<mpsc::Sender<Event>>,
+    /// Until when the queued messages wait for a first reader.
+    readers_deadline: Option<Instant>,
+    was_admitted: bool,
+    has_storage_failed: bool,
+    /// A second resync means that another copy of the state is in use. The two copies would take turns forever.
+    has_resynced: bool,
 }
 
+/// Why a subscription has ended.
 enum End {
     Session(DimlsError),
     Call(CallError),
@@ -229,81 +263,169 @@ impl From<CallError> for End {
     }
 }
 
-/// As long as one subscription holds.
-async fn round<R: Records>(
-    shared: &Shared<R>,
-    remote: &Remote,
-    clock: &SharedClock,
-    pulse: Duration,
-    events: &mpsc::Sender<Event>,
-    past: &mut Past,
-) -> Result<(), End> {
-    let (setup, id, cursor) = {
-        let session = shared.lock();
-        // What a gateway has confirmed is not needed again. What comes after that shows whether this state is an old copy.
-        let confirmed = session.outbox().next().map_or(session.made(), |item| item.seq - 1);
-        let own = (session.client_id().clone(), confirmed);
-        let cursor = session.cursor().into_iter().chain([own]).collect::<Vec<_>>();
-        (session.setup().clone(), session.id(), cursor)
-    };
-    remote.create(&setup).await?;
-    past.was_let_in = true;
-    let mut told: BoxStream<'static, _> = remote.subscribe(&id, &cursor).await?;
-    let mut next_tick = Instant::now();
-    // Whoever was away first learns what happened, and then asks what is to be done about it.
-    let mut caught_up = false;
-    loop {
-        if caught_up {
-            if shared.lock().is_outdated() {
-                if past.resynced {
-                    return Err(DimlsError::other_device().into());
-                }
-                tell(events, shared.lock().resync(clock.now_ms())?);
-                past.resynced = true;
-            }
-            shared.link.send_replace(Link::Live);
-            send(shared, remote).await?;
+impl<R: Records> Follower<R> {
+    pub(crate) fn new(
+        shared: Arc<Shared<R>>,
+        remote: Remote,
+        clock: SharedClock,
+        rng: Randomness,
+        backoff: Backoff,
+        pulse: Duration,
+    ) -> Self {
+        let (events, readers_deadline, was_admitted, has_storage_failed, has_resynced) = Default::default();
+        Follower {
+            shared,
+            remote,
+            clock,
+            rng,
+            backoff,
+            pulse,
+            events,
+            readers_deadline,
+            was_admitted,
+            has_storage_failed,
+            has_resynced,
         }
-        let news = tokio::select! {
-            delivery = told.next() => match delivery {
-                None => return Ok(()),
-                Some(Err(error)) => return Err(error.into()),
-                Some(Ok(Delivery::Item(item))) => shared.lock().receive(item, clock.now_ms())?,
-                Some(Ok(Delivery::Dropped { owner, to })) => shared.lock().skip(&owner, to, clock.now_ms())?,
-                Some(Ok(Delivery::CaughtUp)) => {
-                    caught_up = true;
-                    let mut session = shared.lock();
-                    if session.is_outdated() { Vec::new() } else { session.tick(clock.now_ms())? }
+    }
+
+    /// Follows the group until the subscription ends. Returns the pause before the next one.
+    pub(crate) async fn connect(&mut self) -> Result<Duration, FollowError> {
+        let ended = self.subscribe().await;
+        self.shared.link.send_replace(Link::Down);
+        self.readers_deadline = None;
+        match ended {
+            Ok(()) => self.backoff.reset(),
+            Err(End::Session(error @ (DimlsError::Records(_) | DimlsError::Poisoned))) => {
+                if !std::mem::replace(&mut self.has_storage_failed, true) {
+                    tracing::warn!(%error, "nothing of a group is read until the state can be stored again");
                 }
-            },
-            () = sleep_until(next_tick), if caught_up => {
-                next_tick = Instant::now() + pulse;
-                shared.lock().tick(clock.now_ms())?
             }
-            () = shared.changed.notified() => Vec::new(),
-        };
-        shared.note_own_epoch();
-        tell(events, news);
+            Err(End::Session(error)) => return Err(error.into()),
+            // A token that has expired is renewed sooner or later.
+            Err(End::Call(error))
+                if is_final(&error) && !(self.was_admitted && error.code == Code::Unauthenticated) =>
+            {
+                return Err(FollowError::Refused(error));
+            }
+            Err(End::Call(error)) => tracing::debug!(%error, "the gateway is away"),
+        }
+        Ok(self.backoff.next_delay(&self.rng))
     }
-}
 
-fn tell(events: &mpsc::Sender<Event>, news: Vec<Event>) {
-    for event in news {
-        // Whoever listens no more does not hold anything up.
-        let _ = events.try_send(event);
+    /// Marks the waiting messages as failed, if `error` means that this device can never send them.
+    pub(crate) fn fail_outbox(&self, error: &DimlsError) {
+        if (error.is_other_device() || matches!(error, DimlsError::Removed))
+            && let Err(error) = self.shared.with(Session::fail_outbox)
+        {
+            tracing::debug!(%error, "unsendable messages are marked as failed after the next start");
+        }
+        self.shared.link.send_modify(|_| ());
     }
-}
 
-/// Sends the outbox, in order.
-async fn send<R: Records>(shared: &Shared<R>, remote: &Remote) -> Result<(), End> {
-    loop {
-        let next = {
+    async fn subscribe(&mut self) -> Result<(), End> {
+        let shared = Arc::clone(&self.shared);
+        let (setup, id, cursor) = {
             let session = shared.lock();
-            session.outbox().next().cloned().map(|item| (session.id(), item))
+            // Own items after the last confirmed one show whether this state is an old copy.
+            let confirmed = session.outbox().next().map_or(session.made(), |item| item.seq - 1);
+            let own = (session.client_id().clone(), confirmed);
+            let cursor = session.cursor().into_iter().chain([own]).collect::<Vec<_>>();
+            (session.setup().clone(), session.id(), cursor)
         };
-        let Some((id, item)) = next else { return Ok(()) };
-        remote.submit(&id, &item).await?;
-        shared.lock().confirmed(item.seq)?;
-        shared.link.send_replace(Link::Live);
+        self.remote.create(&setup).await?;
+        self.was_admitted = true;
+        let mut deliveries: BoxStream<'static, _> = self.remote.subscribe(&id, &cursor).await?;
+        // The session acts only after it has received what it had missed.
+        let (mut next_tick, mut caught_up) = (Instant::now(), false);
+        loop {
+            if caught_up {
+                self.resync_if_outdated()?;
+                shared.link.send_replace(Link::Live);
+                self.send().await?;
+            }
+            let clock = &self.clock;
+            let events = tokio::select! {
+                delivery = deliveries.next() => match delivery {
+                    None => return Ok(()),
+                    Some(Err(error)) => return Err(error.into()),
+                    Some(Ok(Delivery::Item(item))) => shared.lock().receive(item, clock.now_ms())?,
+                    Some(Ok(Delivery::Dropped { owner, to })) => shared.lock().skip(&owner, to, clock.now_ms())?,
+                    Some(Ok(Delivery::CaughtUp)) => {
+                        caught_up = true;
+                        let mut session = shared.lock();
+                        if session.is_outdated() { Vec::new() } else { session.tick(clock.now_ms())? }
+                    }
+                },
+                () = sleep_until(next_tick), if caught_up => {
+                    next_tick = Instant::now() + self.pulse;
+                    shared.lock().tick(clock.now_ms())?
+                }
+                () = shared.changed.notified() => Vec::new(),
+            };
+            self.emit(events);
+        }
+    }
+
+    fn resync_if_outdated(&mut self) -> Result<(), DimlsError> {
+        if !self.shared.lock().is_outdated() {
+            return Ok(());
+        }
+        if self.has_resynced {
+            return Err(DimlsError::other_device());
+        }
+        let events = self.shared.lock().resync(self.clock.now_ms())?;
+        self.emit(events);
+        self.has_resynced = true;
+        Ok(())
+    }
+
+    fn emit(&self, events: Vec<Event>) {
+        if let Some(sender) = &self.events {
+            // Reading them is optional, so a full queue must not stop the session.
+            events.into_iter().for_each(|event| _ = sender.try_send(event));
+        }
+    }
+
+    /// Sends the session's outbox, and then one queued message. The others stay cancellable, and wait behind incoming removals.
+    async fn send(&mut self) -> Result<(), End> {
+        self.send_items().await?;
+        if self.encrypt_next()? {
+            self.shared.changed.notify_one();
+        }
+        self.send_items().await
+    }
+
+    /// Returns whether it has encrypted a message.
+    fn encrypt_next(&mut self) -> Result<bool, DimlsError> {
+        let mut session = self.shared.lock();
+        let Some(item) = session.first_queued()? else {
+            self.readers_deadline = None;
+            return Ok(false);
+        };
+        let has_readers = match prepare(&mut session, &self.clock) {
+            // It was queued again after the removal.
+            Err(DimlsError::Removed) => return session.fail_outbox().map(|()| false),
+            // The next turn empties the session's outbox.
+            Err(DimlsError::OutboxFull { .. }) => return Ok(false),
+            prepared => prepared?,
+        };
+        let deadline = *self.readers_deadline.get_or_insert_with(|| Instant::now() + READERS_TIMEOUT);
+        if !has_readers && Instant::now() < deadline {
+            return Ok(false);
+        }
+        session.encrypt_queued(item).map(|()| true)
+    }
+
+    async fn send_items(&self) -> Result<(), End> {
+        loop {
+            let next = {
+                let session = self.shared.lock();
+                session.outbox().next().cloned().map(|item| (session.id(), item))
+            };
+            let Some((id, item)) = next else { return Ok(()) };
+            self.remote.submit(&id, &item).await?;
+            self.shared.lock().confirmed(item.seq)?;
+            self.shared.link.send_replace(Link::Live);
+        }
     }
 }

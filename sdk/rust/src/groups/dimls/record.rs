@@ -46,6 +46,9 @@ pub(super) struct Record {
     pub(super) asked_at: u64,
     /// Received messages so far.
     pub(super) messages: u64,
+    /// The id of the newest message in the client's outbox. Ids are never reused.
+    #[serde(default)]
+    pub(super) last_queued: u64,
     /// The group that a member has named last to follow this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) successor: Option<[u8; 32]>,

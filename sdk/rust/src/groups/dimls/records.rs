@@ -6,12 +6,13 @@ use group_log::{dimls::DgroupId, flags::Flags};
 use rusqlite::{Connection, params};
 use zeroize::Zeroizing;
 
-use super::DgroupMessage;
+use super::{DgroupMessage, Event};
 use crate::{
     model::{AnyGroupId, StoreError},
     store::{
-        Durability, Store, conversations,
+        Durability, OutboxItem, Store, conversations,
         dimls::{StreamMessage, add_to_timeline, has_table},
+        dimls_outbox::{self, OutboxChange},
         timeline,
     },
 };
@@ -69,6 +70,18 @@ pub struct TimelineMessage {
     pub flags: Flags,
 }
 
+/// All results of one operation of a session. Only the library's own records use more than the changes and the messages.
+#[doc(hidden)]
+#[derive(Clone, Copy, Default)]
+pub struct Batch<'a> {
+    pub(crate) changes: &'a [Change],
+    pub(crate) messages: &'a [TimelineMessage],
+    pub(crate) outbox: &'a [OutboxChange],
+    pub(crate) events: &'a [Event],
+    pub(crate) has_own_commit: bool,
+    pub(crate) is_deferred: bool,
+}
+
 /// Durable storage for sessions.
 pub trait Records {
     /// Returns up to `most` key-value pairs of a part in key order, starting after the key `after`.
@@ -97,6 +110,28 @@ pub trait Records {
     /// [`apply`](Records::apply).
     fn apply_deferred(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError> {
         self.apply(dgroup, changes)
+    }
+
+    /// Stores a batch in one transaction.
+    #[doc(hidden)]
+    fn apply_batch(&mut self, dgroup: &DgroupId, batch: Batch<'_>) -> Result<(), RecordsError> {
+        match batch {
+            Batch { changes: [], .. } => Ok(()),
+            Batch { changes, is_deferred: true, .. } => self.apply_deferred(dgroup, changes),
+            Batch { changes, messages, .. } => self.apply_with_messages(dgroup, changes, messages),
+        }
+    }
+
+    /// Returns the oldest messages in a client's outbox that wait for their encryption.
+    #[doc(hidden)]
+    fn queued(&self, _dgroup: &DgroupId, _most: usize) -> Result<Vec<OutboxItem>, RecordsError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the number of messages in a client's outbox.
+    #[doc(hidden)]
+    fn count_waiting(&self, _dgroup: &DgroupId) -> Result<usize, RecordsError> {
+        Ok(0)
     }
 
     /// Returns the DGroups that have a stored session.
@@ -177,7 +212,7 @@ impl Records for Store {
     }
 
     fn apply(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError> {
-        self.apply_with_messages(dgroup, changes, &[])
+        self.apply_batch(dgroup, Batch { changes, ..Batch::default() })
     }
 
     fn apply_with_messages(
@@ -186,13 +221,22 @@ impl Records for Store {
         changes: &[Change],
         messages: &[TimelineMessage],
     ) -> Result<(), RecordsError> {
-        self.start_log().map_err(RecordsError::new)?;
-        self.transaction(|tx| write(tx, dgroup, changes, messages)).map_err(RecordsError::new)
+        self.apply_batch(dgroup, Batch { changes, messages, ..Batch::default() })
     }
 
     fn apply_deferred(&mut self, dgroup: &DgroupId, changes: &[Change]) -> Result<(), RecordsError> {
-        self.transaction_with(Durability::Deferred, |tx| write(tx, dgroup, changes, &[]))
-            .map_err(RecordsError::new)
+        self.apply_batch(dgroup, Batch { changes, is_deferred: true, ..Batch::default() })
+    }
+
+    fn apply_batch(&mut self, dgroup: &DgroupId, batch: Batch<'_>) -> Result<(), RecordsError> {
+        if batch.changes.is_empty() && batch.messages.is_empty() {
+            return Ok(());
+        }
+        if !batch.is_deferred {
+            self.start_log().map_err(RecordsError::new)?;
+        }
+        let durability = if batch.is_deferred { Durability::Deferred } else { Durability::Synced };
+        self.transaction_with(durability, |tx| write(tx, dgroup, batch)).map_err(RecordsError::new)
     }
 
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError> {
@@ -232,8 +276,7 @@ impl Store {
 fn write(
     tx: &Connection,
     dgroup: &DgroupId,
-    changes: &[Change],
-    messages: &[TimelineMessage],
+    Batch { changes, messages, outbox, .. }: Batch<'_>,
 ) -> Result<(), StoreError> {
     tx.execute_batch(
         "CREATE TABLE IF NOT EXISTS dimls_records (
@@ -265,5 +308,6 @@ fn write(
             &StreamMessage { number: *number, sender, seq: *seq, epoch: *epoch, body, flags: *flags },
         )?;
     }
+    outbox.iter().try_for_each(|change| dimls_outbox::apply(tx, dgroup, change))?;
     conversations::catch_up(tx, &AnyGroupId::Dimls(*dgroup))
 }

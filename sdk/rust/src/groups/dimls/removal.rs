@@ -34,6 +34,10 @@ impl Removals {
         self.removed.get(&member).copied()
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = Member> {
+        self.removed.keys().copied()
+    }
+
     /// Returns the members that have not been removed from a DGroup of size `members`.
     pub fn remaining(&self, members: usize) -> BTreeSet<Member> {
         (0..members as Member).filter(|member| !self.removed.contains_key(member)).collect()

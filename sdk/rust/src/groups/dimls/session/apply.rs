@@ -20,6 +20,7 @@ use crate::groups::dimls::{
     group::protocol_message,
     psk,
 };
+use crate::store::dimls_outbox::OutboxChange;
 
 /// What became of the item that was due.
 pub(super) enum Outcome {
@@ -232,10 +233,18 @@ impl<R: Records> Session<R> {
         if !group.mls.is_active() {
             let mut events = Vec::new();
             self.removed(self.me, from, &mut events);
-            self.lose(from, &mut events);
+            // Nobody will add this client again, so the loss is not reported.
+            self.lose(from, &mut Vec::new());
             return Ok(Outcome::Done(events));
         }
-        self.moved_on(from, data.key_package.is_some(), &data.takes).map(Outcome::Done)
+        let mut events = self.moved_on(from, data.key_package.is_some(), &data.takes)?;
+        // Only here is the list authenticated: a member that joins by the Welcome does not process the commit.
+        let members = self.peers.len();
+        for member in data.removed.iter().filter(|member| usize::from(**member) < members) {
+            self.removed(*member, from, &mut events);
+        }
+        self.drop_dead_groups();
+        Ok(Outcome::Done(events))
     }
 
     /// A Send Group of another is in another epoch. Tells who has come and gone.
@@ -248,25 +257,28 @@ impl<R: Records> Session<R> {
         for member in before.difference(&after) {
             self.removed(*member, from, &mut events);
         }
-        self.drop_dead_groups(&mut events);
+        self.drop_dead_groups();
         Ok(events)
     }
 
-    fn removed(&mut self, member: Member, by: Member, events: &mut Vec<Event>) {
+    pub(super) fn removed(&mut self, member: Member, by: Member, events: &mut Vec<Event>) {
         if self.record.removals.saw(member, by) {
             events.push(Event::Removed { member: self.client(member).clone(), by: self.client(by).clone() });
+            if member == self.me {
+                self.outbox_changes.push(OutboxChange::Removed);
+            }
         }
     }
 
     /// The Send Group of a removed member is followed until all others have removed it, too: until then their commits may take PSKs
     /// from it.
-    pub(super) fn drop_dead_groups(&mut self, events: &mut Vec<Event>) {
+    pub(super) fn drop_dead_groups(&mut self) {
         let remaining = self.record.removals.remaining(self.peers.len());
         for member in 0..self.peers.len() as Member {
             let still_in = |owner: &Member| self.graph.members(*owner).contains(&member);
             let dead = member != self.me && !remaining.contains(&member) && !remaining.iter().any(still_in);
             if dead && self.groups[usize::from(member)].is_some() {
-                self.lose(member, events);
+                self.lose(member, &mut Vec::new());
             }
         }
     }

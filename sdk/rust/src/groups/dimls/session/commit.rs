@@ -33,32 +33,39 @@ impl<R: Records> Session<R> {
     /// PROTECT: encrypts a message in this client's Send Group. Returns its sequence number in this client's
     /// stream.
     pub fn protect(&mut self, body: &[u8]) -> Result<u64, DimlsError> {
-        self.protect_with(body, Flags::default())
-    }
-
-    pub(crate) fn protect_with(&mut self, body: &[u8], flags: Flags) -> Result<u64, DimlsError> {
-        self.check_sending()?;
-        if body.len() > BODY_BYTES {
-            return Err(DimlsError::TooLong { limit: BODY_BYTES, got: body.len() });
-        }
+        self.check_message(body)?;
         self.operate(|session| {
-            session.touched.insert(session.me);
-            let me = usize::from(session.me);
-            let group = session.groups[me].as_mut().ok_or(DimlsError::Unknown)?;
-            let epoch = group.mls.epoch().as_u64();
-            group.mls.set_aad(flags.encode());
-            let message = group
-                .mls
-                .create_message(&group.space.provider, session.identity.signer(), body)
-                .map_err(|e| DimlsError::mls("encrypting a message", e))?
-                .to_bytes()
-                .map_err(|e| DimlsError::mls("encoding a message", e))?;
-            session.note_successor(body);
-            let (seq, sender) = (session.push(message, Vec::new())?, session.identity.client_id().clone());
+            let flags = Flags::default();
+            let ((seq, epoch), sender) =
+                (session.encrypt(body, flags)?, session.identity.client_id().clone());
             let message = DgroupMessage { number: 0, sender, seq, epoch, body: body.into() };
             session.messages.push(TimelineMessage { message, flags });
             Ok(seq)
         })
+    }
+
+    pub(super) fn check_message(&self, body: &[u8]) -> Result<(), DimlsError> {
+        self.check_sending()?;
+        if body.len() > BODY_BYTES {
+            return Err(DimlsError::TooLong { limit: BODY_BYTES, got: body.len() });
+        }
+        Ok(())
+    }
+
+    /// Appends a message to this client's stream. Returns its sequence number and its epoch.
+    pub(super) fn encrypt(&mut self, body: &[u8], flags: Flags) -> Result<(u64, u64), DimlsError> {
+        self.touched.insert(self.me);
+        let group = self.groups[usize::from(self.me)].as_mut().ok_or(DimlsError::Unknown)?;
+        let epoch = group.mls.epoch().as_u64();
+        group.mls.set_aad(flags.encode());
+        let message = group
+            .mls
+            .create_message(&group.space.provider, self.identity.signer(), body)
+            .map_err(|e| DimlsError::mls("encrypting a message", e))?
+            .to_bytes()
+            .map_err(|e| DimlsError::mls("encoding a message", e))?;
+        self.note_successor(body);
+        Ok((self.push(message, Vec::new())?, epoch))
     }
 
     /// UPDATE: rotates this client's keys and imports all available PSKs from other members. Returns the
@@ -104,6 +111,23 @@ impl<R: Records> Session<R> {
 
     /// Commits in the own Send Group, and puts the commit into the outbox.
     pub(super) fn commit(&mut self, plan: Plan, now_ms: u64) -> Result<u64, DimlsError> {
+        let has_newcomer = plan.add.iter().any(|member| {
+            let peer = &self.peers[usize::from(*member)];
+            peer.used.is_none() && peer.package.is_some() || self.asks_for_me(*member)
+        });
+        let seq = self.commit_once(plan, now_ms)?;
+        // A Welcome does not say who was removed, and the newcomer would add those members to its own Send Group.
+        if has_newcomer && self.record.removals.all().next().is_some() {
+            self.commit_once(Plan { update: true, ..Plan::default() }, now_ms)?;
+        }
+        Ok(seq)
+    }
+
+    fn commit_once(&mut self, plan: Plan, now_ms: u64) -> Result<u64, DimlsError> {
+        for member in &plan.remove {
+            self.record.removals.saw(*member, self.me);
+        }
+        self.has_own_commit = true;
         let failed = |e: &dyn std::fmt::Display| DimlsError::mls("committing in this client's Send Group", e);
         let before = self.own_members();
         let after: BTreeSet<Member> =
@@ -116,6 +140,7 @@ impl<R: Records> Session<R> {
             let package = self.new_key_package()?;
             data.key_package = Some((self.record.generation, package));
             data.lost = self.say_lost(now_ms);
+            data.removed = self.record.removals.all().collect();
         }
         let mut adds = Vec::new();
         for member in plan.add.difference(&plan.remove) {
@@ -180,9 +205,6 @@ impl<R: Records> Session<R> {
         for (member, generation) in &data.adds {
             self.peers[usize::from(*member)].used = Some(*generation);
             self.touched.insert(*member);
-        }
-        for member in &plan.remove {
-            self.record.removals.saw(*member, self.me);
         }
         self.entered_own(plan.update, &takes)?;
         self.note_unacknowledged(now_ms);

@@ -6,6 +6,7 @@
 mod apply;
 mod commit;
 mod join;
+mod outbox;
 mod receive;
 mod resync;
 mod tick;
@@ -34,13 +35,14 @@ use super::{
     limits::{OUTBOX_ITEMS, WAITING_BYTES, WAITING_ITEMS},
     policy::Policy,
     record::{self, Peer, PeerRow, Record, SESSION},
-    records::{Change, KEY_PACKAGES, OUTBOX, PSKS, Records, SEND_GROUPS, STATE, TimelineMessage},
+    records::{Batch, Change, KEY_PACKAGES, OUTBOX, PSKS, Records, SEND_GROUPS, STATE, TimelineMessage},
     removal::Removals,
     waiting::Waiting,
 };
 use crate::{
     demls::Secret,
     groups::common::identity::{Identity, KEY_PACKAGE_LIFETIME, capabilities, lifetime},
+    store::dimls_outbox::OutboxChange,
 };
 
 /// An event in a session.
@@ -113,6 +115,11 @@ pub struct Session<R> {
     /// Changes that are not stored yet, beside those of touched members and Send Groups.
     changes: Vec<Change>,
     messages: Vec<TimelineMessage>,
+    outbox_changes: Vec<OutboxChange>,
+    /// The current operation has committed in this client's Send Group.
+    has_own_commit: bool,
+    /// False if the client's outbox is known to have no message that waits for its encryption.
+    may_have_queued: bool,
     poisoned: bool,
     /// What the own stream has beyond this state.
     ahead: Option<resync::Ahead>,
@@ -147,6 +154,7 @@ impl<R: Records> Session<R> {
             said_lost: BTreeSet::new(),
             asked_at: now_ms,
             messages: 0,
+            last_queued: 0,
             successor: None,
         };
         let members = setup.members().len();
@@ -159,7 +167,7 @@ impl<R: Records> Session<R> {
         let package = session.new_key_package()?;
         session.push(package, Vec::new())?;
         session.touched.extend(0..members as Member);
-        session.store()?;
+        session.store(&[])?;
         Ok(session)
     }
 
@@ -186,6 +194,8 @@ impl<R: Records> Session<R> {
         self.touched.clear();
         self.changes.clear();
         self.messages.clear();
+        self.outbox_changes.clear();
+        self.has_own_commit = false;
         self.poisoned = false;
         Ok(())
     }
@@ -263,6 +273,9 @@ impl<R: Records> Session<R> {
             touched: BTreeSet::new(),
             changes: Vec::new(),
             messages: Vec::new(),
+            outbox_changes: Vec::new(),
+            has_own_commit: false,
+            may_have_queued: true,
             poisoned: false,
             ahead: None,
             setup,
@@ -270,7 +283,7 @@ impl<R: Records> Session<R> {
     }
 
     /// Stores everything that changed, in one transaction.
-    fn store(&mut self) -> Result<(), DimlsError> {
+    fn store(&mut self, events: &[Event]) -> Result<(), DimlsError> {
         let mut changes = std::mem::take(&mut self.changes);
         changes.push(record::put(STATE, SESSION, &self.record)?);
         for member in std::mem::take(&mut self.touched) {
@@ -283,24 +296,56 @@ impl<R: Records> Session<R> {
             }
         }
         changes.extend(self.keys.changes(KEY_PACKAGES));
-        let messages = std::mem::take(&mut self.messages);
-        self.records
-            .apply_with_messages(&self.id, &changes, &messages)
-            .inspect_err(|_| self.poisoned = true)?;
+        let (messages, outbox) =
+            (std::mem::take(&mut self.messages), std::mem::take(&mut self.outbox_changes));
+        let has_own_commit = std::mem::take(&mut self.has_own_commit);
+        let batch = Batch {
+            changes: &changes,
+            messages: &messages,
+            outbox: &outbox,
+            events,
+            has_own_commit,
+            is_deferred: false,
+        };
+        self.records.apply_batch(&self.id, batch).inspect_err(|_| self.poisoned = true)?;
         Ok(())
     }
 
     /// Runs an operation: all of it is stored, or the session has to be opened again.
     fn operate<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, DimlsError>) -> Result<T, DimlsError> {
+        self.operate_and_report(work, |_| &[])
+    }
+
+    /// Like [`operate`](Self::operate). The records receive the events with the transaction.
+    fn operate_with_events(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<Vec<Event>, DimlsError>,
+    ) -> Result<Vec<Event>, DimlsError> {
+        self.operate_and_report(work, |events| events)
+    }
+
+    fn operate_and_report<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<T, DimlsError>,
+        events: fn(&T) -> &[Event],
+    ) -> Result<T, DimlsError> {
         if self.poisoned {
             return Err(DimlsError::Poisoned);
         }
         // What fails half-way must not be stored with the next operation.
         self.poisoned = true;
         let result = work(self)?;
-        self.store()?;
+        self.store(events(&result))?;
         self.poisoned = false;
         Ok(result)
+    }
+
+    /// Passes the records events that change nothing.
+    fn report(&mut self, events: Vec<Event>) -> Result<Vec<Event>, DimlsError> {
+        if !events.is_empty() {
+            self.records.apply_batch(&self.id, Batch { events: &events, ..Batch::default() })?;
+        }
+        Ok(events)
     }
 
     /// Refuses what is no reason to distrust the memory.

@@ -17,15 +17,16 @@ impl<R: Records> Session<R> {
         let rejected =
             |item: &Item, reason| vec![Event::Rejected { owner: item.owner.clone(), seq: item.seq, reason }];
         let Some(number) = self.setup.number(&item.owner) else {
-            return Ok(rejected(&item, Rejected::Stranger));
+            return self.report(rejected(&item, Rejected::Stranger));
         };
         let from = number as Member;
         if from == self.me {
-            return Ok(self.receive_own(&item));
+            let events = self.receive_own(&item);
+            return self.report(events);
         }
         let (seq, bytes, next) = (item.seq, item.bytes(), self.peers[number].next);
         match self.waiting[number].offer(seq, item, bytes, next) {
-            Offered::Kept => self.operate(|session| session.drain(now_ms)),
+            Offered::Kept => self.operate_with_events(|session| session.drain(now_ms)),
             Offered::Known | Offered::Full => Ok(Vec::new()),
         }
     }
@@ -115,7 +116,7 @@ impl<R: Records> Session<R> {
         if to < self.peers[number].next {
             return Ok(Vec::new());
         }
-        self.operate(|session| {
+        self.operate_with_events(|session| {
             let mut events = Vec::new();
             session.lose(number as Member, &mut events);
             session.advance(number as Member, to.saturating_add(1));

@@ -6,10 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openmls::prelude::{ContentType, LeafNodeIndex};
+use openmls::prelude::LeafNodeIndex;
 use openmls_traits::OpenMlsProvider;
 
-use super::{Event, Item, Member, Node, Records, Session, commit::Plan, record};
+use super::{
+    Event, Item, Member, Node, Records, Session,
+    commit::Plan,
+    outbox::{confirmation, is_message},
+    record,
+};
 use crate::groups::dimls::{
     aad::{CommitData, PublicHeader},
     error::{DimlsError, Rejected},
@@ -17,6 +22,7 @@ use crate::groups::dimls::{
     limits::RESYNC_EPOCHS,
     records::OUTBOX,
 };
+use crate::store::dimls_outbox::OutboxChange;
 
 /// What the own stream has beyond this state.
 #[derive(Debug, Default)]
@@ -100,7 +106,7 @@ impl<R: Records> Session<R> {
         if is_far || ahead.last_seq.max(ahead.generation) >= group_log::limits::MAX_SEQ {
             return Err(DimlsError::Damaged("it is too far behind its own stream".into()));
         }
-        self.operate(|session| {
+        self.operate_with_events(|session| {
             let Some(ahead) = session.ahead.take() else { return Ok(Vec::new()) };
             let mut events = session.drop_outbox(ahead.first_seq)?;
             session.record.next_own = ahead.last_seq + 1;
@@ -125,6 +131,7 @@ impl<R: Records> Session<R> {
         for (seq, item) in std::mem::take(&mut self.outbox) {
             self.changes.push(record::delete(OUTBOX, seq));
             if seq < first_seq {
+                self.outbox_changes.extend(confirmation(&item));
                 continue;
             }
             if let Some((generation, _)) = package_of(&item) {
@@ -133,9 +140,8 @@ impl<R: Records> Session<R> {
             if let Some((epoch, _)) = commit_of(&item) {
                 self.drop_psk(Node { owner: self.me, epoch });
             }
-            if protocol_message(&item.message)
-                .is_ok_and(|sent| sent.content_type() == ContentType::Application)
-            {
+            if is_message(&item) {
+                self.outbox_changes.push(OutboxChange::Discarded(item.message.clone()));
                 events.push(Event::Rejected { owner: item.owner, seq, reason: Rejected::not_sent() });
             }
         }

@@ -38,16 +38,15 @@ impl<R: Records> Session<R> {
         if step == Step::Nothing || self.outbox.len() >= OUTBOX_ITEMS {
             // What waited for too long is given up here, too.
             let blocked = self.waiting.iter().any(|waiting| !waiting.is_empty());
-            return if blocked { self.operate(|session| session.drain(now_ms)) } else { Ok(Vec::new()) };
+            return if blocked {
+                self.operate_with_events(|session| session.drain(now_ms))
+            } else {
+                Ok(Vec::new())
+            };
         }
-        self.operate(|session| {
+        self.operate_with_events(|session| {
             let mut events = Vec::new();
-            for member in &owed {
-                if session.record.removals.saw(*member, session.me) {
-                    let (member, by) = (session.client(*member).clone(), session.client(session.me).clone());
-                    events.push(Event::Removed { member, by });
-                }
-            }
+            owed.iter().for_each(|member| session.removed(*member, session.me, &mut events));
             let plan = match step {
                 Step::Replace => Plan { add: session.replaceable(), remove: owed, update: true },
                 Step::Ask => Plan { add: additions, update: true, ..Plan::default() },
@@ -58,19 +57,26 @@ impl<R: Records> Session<R> {
             if step == Step::Replace {
                 session.record.replaced_at = now_ms;
             }
-            session.drop_dead_groups(&mut events);
+            session.drop_dead_groups();
             session.drop_spent_generations()?;
             events.extend(session.drain(now_ms)?);
             Ok(events)
         })
     }
 
-    /// Adds those to the own Send Group who have come or asked for it, so that they can read the next message. Returns whether anybody can.
+    /// Adds those to the own Send Group who have come or asked for it, so that they can read the next message,
+    /// and takes out those that other owners have removed, so that they cannot. Returns whether anybody can.
     pub(in crate::groups::dimls) fn add_readers(&mut self, now_ms: u64) -> Result<bool, DimlsError> {
         self.check_sending()?;
         let add = self.additions();
-        if !add.is_empty() {
-            self.operate(|session| session.commit(Plan { add, ..Plan::default() }, now_ms))?;
+        let mut remove = self.own_members();
+        remove.retain(|member| self.record.removals.by(*member).is_some());
+        if !add.is_empty() || !remove.is_empty() {
+            self.operate(|session| {
+                session.commit(Plan { add, update: !remove.is_empty(), remove }, now_ms)?;
+                session.drop_dead_groups();
+                Ok(())
+            })?;
         }
         Ok(self.own_members().len() > 1)
     }

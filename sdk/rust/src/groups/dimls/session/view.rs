@@ -5,10 +5,10 @@ use group_log::{
     dimls::{DgroupId, Setup},
 };
 
-use super::{DimlsError, Item, Member, Records, Session, record};
+use super::{DimlsError, Item, Member, Records, Session, outbox::confirmation, record};
 use crate::groups::dimls::{
     item::DgroupMessage,
-    records::{MESSAGES, OUTBOX},
+    records::{Batch, MESSAGES, OUTBOX},
 };
 
 /// A DGroup as one member sees it.
@@ -72,7 +72,7 @@ impl<R: Records> Session<R> {
         }
     }
 
-    pub(in crate::groups::dimls) fn own_epoch(&self) -> u64 {
+    fn own_epoch(&self) -> u64 {
         self.graph.entered(self.me).unwrap_or_default()
     }
 
@@ -138,7 +138,11 @@ impl<R: Records> Session<R> {
         }
         // After a power loss the same items are submitted again, and gateways ignore duplicates.
         let changes: Vec<_> = done.into_iter().map(|seq| record::delete(OUTBOX, seq)).collect();
-        self.records.apply_deferred(&self.id, &changes)?;
+        let outbox: Vec<_> = self.outbox.range(..=seq).filter_map(|(_, item)| confirmation(item)).collect();
+        self.records.apply_batch(
+            &self.id,
+            Batch { changes: &changes, outbox: &outbox, is_deferred: true, ..Batch::default() },
+        )?;
         self.outbox.retain(|waiting, _| *waiting > seq);
         Ok(())
     }

@@ -1,0 +1,157 @@
+//! The supervisor owns every background task of a client.
+//!
+//! A task holds its client, and the client holds the supervisor. [`Running`] and [`Dgroups`](super::dgroups::Dgroups) break this cycle:
+//! dropping the last of them stops the tasks that were started for it.
+
+use std::{collections::BTreeMap, sync::Mutex};
+
+use futures::future::join_all;
+use group_log::{GroupId, dimls::DgroupId};
+use tokio::sync::Notify;
+
+use super::{Client, listen::ListenHandle, lock};
+use crate::runtime::Task;
+
+/// The purpose of a task. Each job has at most one task.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    /// Starts a task for each MLS and DeMLS group.
+    Groups,
+    /// The inbox, the account, KeyPackages and expiry.
+    Upkeep,
+    /// The stream that all MLS and DeMLS groups share.
+    Listener,
+    /// Read positions, shared names and the search index.
+    Timelines,
+    Logged(GroupId),
+    Dimls(DgroupId),
+}
+
+#[derive(Default)]
+pub(super) struct Supervisor {
+    state: Mutex<State>,
+    /// A group has changed, or is new.
+    pub(super) changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    tasks: BTreeMap<Job, Task>,
+    /// The number of [`Running`] handles.
+    runs: usize,
+    /// Set while `runs` is not 0.
+    listener: Option<ListenHandle>,
+}
+
+impl Supervisor {
+    /// Starts the task of a DiMLS group. It does not depend on [`Running`].
+    pub(super) fn start_dimls(&self, id: DgroupId, work: impl Future<Output = ()> + Send + 'static) {
+        lock(&self.state).tasks.insert(Job::Dimls(id), Task::spawn(work));
+    }
+
+    /// Takes the task of one DiMLS group, or those of all. They end when they are dropped.
+    pub(super) fn take_dimls(&self, only: Option<&DgroupId>) -> Vec<Task> {
+        lock(&self.state).take(|job| matches!(job, Job::Dimls(id) if only.is_none_or(|only| only == id)))
+    }
+
+    /// Ends one run. Returns the tasks that no other run needs.
+    fn release(&self) -> Vec<Task> {
+        let mut state = lock(&self.state);
+        state.runs -= 1;
+        if state.runs > 0 {
+            return Vec::new();
+        }
+        state.listener = None;
+        state.take(|job| !matches!(job, Job::Dimls(_)))
+    }
+}
+
+impl State {
+    fn take(&mut self, matches: impl Fn(&Job) -> bool) -> Vec<Task> {
+        self.tasks.extract_if(.., |job, _| matches(job)).map(|(_, task)| task).collect()
+    }
+}
+
+/// Stops tasks, and returns when they have released the client.
+pub(super) async fn stop(tasks: Vec<Task>) {
+    join_all(tasks.into_iter().map(Task::stop)).await;
+}
+
+/// Keeps a client working in the background. Dropping it stops the work. Whatever is stored is resumed after the next start.
+#[derive(Debug)]
+pub struct Running {
+    /// `None` once it is stopped.
+    client: Option<Client>,
+}
+
+impl Running {
+    /// Stops the work, and returns when all its tasks have ended.
+    pub async fn stop(mut self) {
+        stop(self.release()).await;
+    }
+
+    /// Also exchanges read positions and names with this person's other devices, and maintains the search index. Only apps need that.
+    pub(crate) fn with_timelines(self) -> Self {
+        if let Some(client) = &self.client {
+            let sharing = client.clone();
+            let share = || Task::spawn(async move { sharing.keep_sharing_read_positions().await });
+            lock(&client.inner.supervisor.state).tasks.entry(Job::Timelines).or_insert_with(share);
+        }
+        self
+    }
+
+    fn release(&mut self) -> Vec<Task> {
+        self.client.take().map(|client| client.inner.supervisor.release()).unwrap_or_default()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl Client {
+    /// Starts working in the background: publishes KeyPackages, processes Welcomes, follows every MLS and DeMLS group that this client
+    /// is in or joins, and reconnects when necessary.
+    pub fn start(&self) -> Running {
+        let mut state = lock(&self.inner.supervisor.state);
+        state.runs += 1;
+        if state.runs == 1 {
+            let ((handle, subscribers), [upkeep, listener, groups]) =
+                (ListenHandle::new(), [(); 3].map(|()| self.clone()));
+            state.listener = Some(handle);
+            state.tasks.extend([
+                (Job::Groups, Task::spawn(supervise_groups(groups))),
+                (Job::Upkeep, Task::spawn(async move { upkeep.run_inbox().await })),
+                (Job::Listener, Task::spawn(async move { listener.listen(subscribers).await })),
+            ]);
+        }
+        Running { client: Some(self.clone()) }
+    }
+}
+
+/// Starts a task for each group that has to be followed. Never returns.
+async fn supervise_groups(client: Client) {
+    let supervisor = &client.inner.supervisor;
+    loop {
+        let changed = supervisor.changed.notified();
+        for group in client.group_ids().unwrap_or_default() {
+            let job = Job::Logged(group.clone());
+            let has_finished = lock(&supervisor.state).tasks.get(&job).map(Task::is_finished);
+            // A member that has lost its position gets one task to resync.
+            let is_wanted = match has_finished {
+                None => client.follows(&group) || client.record(&group).is_ok_and(|r| r.has_lost_its_place()),
+                Some(has_finished) => has_finished && client.follows(&group),
+            };
+            let mut state = lock(&supervisor.state);
+            if let Some(listener) = state.listener.as_ref().filter(|_| is_wanted).cloned() {
+                let client = client.clone();
+                state
+                    .tasks
+                    .insert(job, Task::spawn(async move { client.run_group(&group, &listener).await }));
+            }
+        }
+        changed.await;
+    }
+}
