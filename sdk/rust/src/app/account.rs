@@ -108,7 +108,7 @@ impl App {
 
     /// Applies the read positions of this person's other devices, and shares those of this one. A running app does this by itself.
     pub async fn exchange_read_positions(&self) -> Result<(), Error> {
-        Ok(self.client().exchange_read_positions().await.map(drop)?)
+        Ok(self.client().account().exchange_read_positions().await.map(drop)?)
     }
 }
 

@@ -157,8 +157,8 @@ impl App {
         })?;
         imported.iter().for_each(|(id, _)| self.announce_state(id));
         // The read positions may cover the new messages.
-        self.client().note_read();
-        self.client().erase_expired_if_sure()?;
+        self.client().account().note_read();
+        self.client().timelines().erase_expired_if_sure()?;
         Ok(imported.iter().map(|(_, count)| count).sum())
     }
 

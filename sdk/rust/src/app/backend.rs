@@ -1,4 +1,5 @@
-//! The operations that differ between groups with a log (`mls`, `demls`) and DiMLS groups. [`Group::backend`] chooses the kind.
+//! The operations that differ between groups with a log (`mls`, `demls`) and DiMLS groups. [`Group::backend`]
+//! chooses the kind.
 
 use futures::{FutureExt, future::BoxFuture};
 use group_log::{ClientId, GroupId, dimls::DgroupId};
@@ -6,7 +7,7 @@ use group_log::{ClientId, GroupId, dimls::DgroupId};
 use super::{
     App, Error, ErrorReason, Group, GroupKind, GroupState, GroupStatus, Outcome, group::key_change, safe,
 };
-use crate::{AnyGroupId, Client, Status, limits::CALL_TIMEOUT, store::outbox::Special, text::name};
+use crate::{AnyGroupId, Status, client::Retries, limits::CALL_TIMEOUT, store::outbox::Special, text::name};
 
 type Call<'a, T = ()> = BoxFuture<'a, Result<T, Error>>;
 
@@ -34,8 +35,7 @@ pub(super) trait Backend: Sync {
 
     fn flush<'a>(&'a self, app: &'a App) -> Call<'a>;
 
-    /// `client` is a handle of the app's client, and decides for how long calls are retried.
-    fn sync<'a>(&'a self, app: &'a App, client: &'a Client) -> Call<'a>;
+    fn sync<'a>(&'a self, app: &'a App, retries: Retries) -> Call<'a>;
 
     fn update<'a>(&'a self, app: &'a App) -> Call<'a, Option<Outcome>>;
 
@@ -93,7 +93,7 @@ impl Backend for GroupId {
     }
 
     fn queue(&self, app: &App, body: Vec<u8>, special: Option<Special>) -> Result<u64, Error> {
-        Ok(app.client().enqueue(self, body, special)?)
+        Ok(app.client().driver(self).enqueue(body, special)?)
     }
 
     fn cancel(&self, app: &App, item: u64) -> Result<bool, Error> {
@@ -108,8 +108,8 @@ impl Backend for GroupId {
         async move { Ok(app.client().flush(self).await?) }.boxed()
     }
 
-    fn sync<'a>(&'a self, _: &'a App, client: &'a Client) -> Call<'a> {
-        async move { Ok(client.sync(self).await.map(drop)?) }.boxed()
+    fn sync<'a>(&'a self, app: &'a App, retries: Retries) -> Call<'a> {
+        async move { Ok(app.client().context(retries).driver(self).sync().await.map(drop)?) }.boxed()
     }
 
     fn update<'a>(&'a self, app: &'a App) -> Call<'a, Option<Outcome>> {
@@ -186,10 +186,11 @@ impl Backend for DgroupId {
     }
 
     fn flush<'a>(&'a self, app: &'a App) -> Call<'a> {
-        async move { Ok(app.dgroups().flush(self, app.client().patience()).await?) }.boxed()
+        async move { Ok(app.dgroups().flush(self, app.client().context(Retries::Patient).patience()).await?) }
+            .boxed()
     }
 
-    fn sync<'a>(&'a self, app: &'a App, _: &'a Client) -> Call<'a> {
+    fn sync<'a>(&'a self, app: &'a App, _: Retries) -> Call<'a> {
         async move {
             app.dgroups().session(self)?.caught_up(CALL_TIMEOUT).await;
             Ok(())

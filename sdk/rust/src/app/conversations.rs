@@ -39,7 +39,7 @@ impl App {
 
     /// The conversations that these groups belong to, with the most recent first.
     pub fn conversations_of(&self, groups: &[Group]) -> Result<Vec<Conversation>, Error> {
-        self.client().erase_expired_if_sure()?;
+        self.client().timelines().erase_expired_if_sure()?;
         let (mut all, mut listed) = (Vec::new(), BTreeSet::new());
         for group in groups.iter().filter(|group| !self.is_shadowed(&group.id)) {
             // The session locks the store by itself.
@@ -139,7 +139,8 @@ impl App {
         let is_invitation = head.is_unaccepted && head.status == GroupStatus::Member;
         let (mut unread, mut last_message) = (0, None);
         if !is_invitation {
-            let (timeline, now_ms) = (Timeline::new(self, db, main)?, self.client().service_now_ms());
+            let (timeline, now_ms) =
+                (Timeline::new(self, db, main)?, self.client().timelines().service_now_ms());
             let last = timeline
                 .reader
                 .page(Range { with_quiet: false, ..Range::new(Direction::Older, 1) }, None)?

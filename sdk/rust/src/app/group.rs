@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     AnyGroupId, Notice,
+    client::Retries,
     store::{
         conversations::{self, Summary},
         timeline,
@@ -220,14 +221,13 @@ impl Group {
 
     /// Reads everything that the service had accepted before the call, and exchanges read positions with this person's other devices.
     pub async fn sync(&self) -> Result<(), Error> {
-        self.sync_by(self.app.client()).await?;
+        self.sync_by(Retries::Patient).await?;
         self.app.finish_sync().await
     }
 
-    /// `client` is a handle of the app's client, and decides for how long calls are retried.
-    pub(super) async fn sync_by(&self, client: &crate::Client) -> Result<(), Error> {
+    pub(super) async fn sync_by(&self, retries: Retries) -> Result<(), Error> {
         for part in self.open_parts()? {
-            part.changing(part.backend().sync(&self.app, client)).await?;
+            part.changing(part.backend().sync(&self.app, retries)).await?;
         }
         Ok(())
     }

@@ -17,7 +17,8 @@ use crate::{
     text::name,
 };
 
-/// After this many new messages, or a tenth of those that are kept, the oldest are deleted. That rewrites a file on some hosts.
+/// After this many new messages, or a tenth of those that are kept, the oldest are deleted. That rewrites a
+/// file on some hosts.
 const TRIM_MESSAGES: u64 = 1000;
 
 type Output = (Option<AnyGroupId>, EventKind);
@@ -67,7 +68,8 @@ impl Mapper {
         }
     }
 
-    /// `Changed` comes first, so that an app has the new state of a group when it handles the group's other events.
+    /// `Changed` comes first, so that an app has the new state of a group when it handles the group's other
+    /// events.
     pub(super) fn map(&mut self, app: &App, backlog: Backlog) -> Vec<Output> {
         let mut batch = Batch { changed: backlog.changed, events: Vec::new() };
         if backlog.missed > 0 {
@@ -259,7 +261,8 @@ impl Mapper {
         batch.push(group, event);
     }
 
-    /// The event is made from the stored message, so one that was deleted or has expired meanwhile shows no text.
+    /// The event is made from the stored message, so one that was deleted or has expired meanwhile shows no
+    /// text.
     fn message(&mut self, batch: &mut Batch, group: &Group, seq: u64, record: Option<Record>) {
         let Some(record) = record else { return };
         *self.untrimmed.entry(group.id.clone()).or_default() += 1;

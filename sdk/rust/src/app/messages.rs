@@ -49,7 +49,7 @@ impl Group {
             return Err(crate::Error::UnknownGroup.into());
         }
         let queued = client.with_store(|store| {
-            Reader::new(store.db(), &self.id, client.service_now_ms()).map(|reader| reader.unsent)
+            Reader::new(store.db(), &self.id, client.timelines().service_now_ms()).map(|reader| reader.unsent)
         })?;
         let describe = |message: Message| {
             let Stage::Outbox { item, is_submitted } = message.stage else { return None };
@@ -78,7 +78,7 @@ impl Group {
         for part in self.open_parts()? {
             part.backend().flush(&self.app).await?;
         }
-        self.app.client().share_now().await;
+        self.app.client().account().share_now().await;
         Ok(())
     }
 
@@ -173,7 +173,8 @@ impl Group {
             return None;
         }
         let current = self.app.client().with_store(|store| {
-            let reader = Reader::of_stored(store.db(), &self.id, self.app.client().service_now_ms())?;
+            let reader =
+                Reader::of_stored(store.db(), &self.id, self.app.client().timelines().service_now_ms())?;
             reader.current(&message)?.map(|current| reader.rows.with_body(current)).transpose()
         });
         let current = current.ok()??;

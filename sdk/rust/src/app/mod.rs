@@ -86,7 +86,7 @@ pub use self::{
 };
 use crate::{
     AnyGroupId, Client, GroupSetup, Running,
-    client::Scope,
+    client::{Retries, Scope},
     dimls::{groups::Dgroups, remote::Remote},
     limits::{MAX_DEFERRED_INVITATIONS, WELCOME_WAIT},
     store,
@@ -176,7 +176,7 @@ impl App {
             self.client().publish_key_packages().await?;
         }
         // A full disk must not keep the app from starting.
-        _ = self.client().expire().await;
+        _ = self.client().timelines().expire().await;
         self.resume()
     }
 
@@ -203,7 +203,7 @@ impl App {
     pub async fn stop(&self) {
         self.0.stopped.cancel();
         if lock(&self.0.running).is_some() {
-            self.client().share_now().await;
+            self.client().account().share_now().await;
         }
         let running = lock(&self.0.running).take();
         if let Some(running) = running {
@@ -235,7 +235,7 @@ impl App {
 
     /// The state of the connection. Each change emits [`EventKind::Connection`].
     pub fn connection(&self) -> ConnectionState {
-        self.client().connection_state()
+        self.client().inbox().connection_state()
     }
 
     /// Subscribes to all events from now on.
@@ -344,21 +344,25 @@ impl App {
         let logged = self.client().group_ids()?.into_iter().map(AnyGroupId::Logged);
         let groups = logged.chain(self.dgroups().ids().into_iter().map(AnyGroupId::Dimls));
         // Each is tried once before any is retried, or groups of an unreachable region would take all turns.
-        let first = self.sync_each(groups.collect(), &self.client().without_retries()).await;
+        let first = self.sync_each(groups.collect(), Retries::Never).await;
         let (again, ended): (Vec<_>, Vec<_>) =
             first.into_iter().partition(|(_, synced)| synced.as_ref().is_err_and(|error| error.is_temporary));
-        let second = self.sync_each(again.into_iter().map(|(id, _)| id).collect(), self.client()).await;
+        let second = self.sync_each(again.into_iter().map(|(id, _)| id).collect(), Retries::Patient).await;
         self.finish_sync().await?;
         ended.into_iter().chain(second).try_for_each(|(_, synced)| synced)
     }
 
     async fn finish_sync(&self) -> Result<(), Error> {
-        self.client().exchange_now().await;
-        Ok(self.client().expire().await?)
+        self.client().account().exchange_now().await;
+        Ok(self.client().timelines().expire().await?)
     }
 
-    async fn sync_each(&self, ids: Vec<AnyGroupId>, client: &Client) -> Vec<(AnyGroupId, Result<(), Error>)> {
-        let sync = |id: AnyGroupId| async move { (id.clone(), self.handle(id).sync_by(client).await) };
+    async fn sync_each(
+        &self,
+        ids: Vec<AnyGroupId>,
+        retries: Retries,
+    ) -> Vec<(AnyGroupId, Result<(), Error>)> {
+        let sync = |id: AnyGroupId| async move { (id.clone(), self.handle(id).sync_by(retries).await) };
         let syncs: Vec<_> = ids.into_iter().map(sync).collect();
         stream::iter(syncs).buffer_unordered(SYNCS_AT_ONCE).collect().await
     }

@@ -55,9 +55,11 @@ impl Group {
         let replied = reply_to.as_deref().map(|id| self.replied_version(id)).transpose()?;
         let topic = thread.as_deref().map(thread_id).transpose()?.unwrap_or_default();
         if expires_in.is_some() && self.app.connection() != super::ConnectionState::Offline {
-            client.check_clock().await?;
+            client.timelines().check_clock().await?;
         }
-        let expires = expires_in.map(|lifetime| expiration(client.service_now_ms(), lifetime)).transpose()?;
+        let expires = expires_in
+            .map(|lifetime| expiration(client.timelines().service_now_ms(), lifetime))
+            .transpose()?;
         let group = self.recipient()?;
         let mut content =
             Content { in_reply_to: replied.map(|replied| replied.id), topic, expires, ..group.content(part) };
@@ -102,7 +104,7 @@ impl Group {
             .ok_or_else(|| Error::malformed("the edit leaves the message empty; delete it instead"))?;
         let version = next_version(
             edits.iter().filter_map(|edit| edit.header.version).max(),
-            self.app.client().service_now_ms(),
+            self.app.client().timelines().service_now_ms(),
         );
         self.act_on(&message, part, |edit, id| {
             edit.replaces = Some(id);

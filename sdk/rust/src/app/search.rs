@@ -94,9 +94,9 @@ impl App {
         let wrong = |_| Error::malformed("that is not a cursor; pass `next` of the previous page");
         let (before, client) =
             (cursor.as_deref().map_or(Ok(i64::MAX), str::parse).map_err(wrong)?, self.client());
-        client.erase_expired_if_sure()?;
+        client.timelines().erase_expired_if_sure()?;
         for _ in 0..BATCHES_PER_SEARCH {
-            if client.index_some()? {
+            if client.timelines().index_some()? {
                 break;
             }
         }
@@ -133,7 +133,7 @@ impl App {
     /// The unread messages that no earlier call has returned, oldest first, and at most the newest [`MAX_NOTIFICATIONS`]. Call it after
     /// [`sync`](App::sync) to notify the user: each has its current text, and none is deleted, has expired, or was read on another device.
     pub fn take_notifications(&self) -> Result<Vec<FoundItem>, Error> {
-        self.client().erase_expired_if_sure()?;
+        self.client().timelines().erase_expired_if_sure()?;
         let mut found = self.client().write_timeline(|db| {
             let (mut timelines, mut unread) = (Timelines::new(self, db), Vec::new());
             for group in unread::unnotified_groups(db)? {

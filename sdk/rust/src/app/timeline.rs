@@ -97,7 +97,7 @@ pub(super) struct Timeline<'a> {
 
 impl<'a> Timeline<'a> {
     pub(super) fn new(app: &'a App, db: &'a Connection, group: &AnyGroupId) -> Result<Self, StoreError> {
-        let reader = Reader::new(db, group, app.client().service_now_ms())?;
+        let reader = Reader::new(db, group, app.client().timelines().service_now_ms())?;
         let why = |(id, failed): (MessageId, &Message)| match &failed.stage {
             Stage::Failed { why, .. } => Some((id, why.clone())),
             _ => None,
@@ -286,7 +286,7 @@ impl Group {
     pub fn mark_read(&self, up_to: Option<&str>) -> Result<(), Error> {
         let (client, up_to) = (self.app.client(), up_to.map(message_id).transpose()?);
         let changed = client.write_timeline(|db| {
-            let reader = Reader::new(db, &self.id, client.service_now_ms())?;
+            let reader = Reader::new(db, &self.id, client.timelines().service_now_ms())?;
             let last = up_to.map(|id| reader.item(&id)?.ok_or_else(unknown_message)).transpose()?;
             let mut changed = Vec::new();
             for group in &reader.rows.groups {
@@ -303,13 +303,13 @@ impl Group {
         })?;
         for group in changed {
             client.announce(group, Scope::Timeline);
-            client.note_read();
+            client.account().note_read();
         }
         Ok(())
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Timeline<'_>) -> Result<T, Error>) -> Result<T, Error> {
-        self.app.client().erase_expired_if_sure()?;
+        self.app.client().timelines().erase_expired_if_sure()?;
         self.app.client().with_store(|store| read(&Timeline::new(&self.app, store.db(), &self.id)?))
     }
 }

@@ -1,10 +1,11 @@
-//! The user's side of the queue of intents: storing a call and waiting for it, listing and cancelling what waits, and failures.
+//! The user's side of the intent queue: storing a call and waiting for it, listing and cancelling pending
+//! changes, and failures.
 
 use std::{collections::BTreeMap, fmt};
 
 use group_log::{GroupId, roles::Role};
 
-use super::{Client, WaitingState, lock};
+use super::{Client, Context, GroupDriver, WaitingState, lock};
 use crate::{
     error::Error,
     groups::common::work::Work,
@@ -14,7 +15,8 @@ use crate::{
     text,
 };
 
-/// The outcomes so far of each call whose caller is waiting, by group and id. The account's calls have no group.
+/// The outcomes so far of each call whose caller is waiting, by group and id. The account's calls have no
+/// group.
 pub(super) type Callers = BTreeMap<(Option<GroupId>, u64), Vec<Ended>>;
 
 /// The kind of a change.
@@ -138,7 +140,7 @@ fn describe(group: Option<&GroupId>, intent: &StoredIntent) -> Option<WaitingCha
 
 /// A stored call whose caller is waiting. Dropping it leaves the intents in the queue, and their failures to
 /// [`Client::take_failed_changes`].
-pub(super) struct Call {
+pub(crate) struct Call {
     client: Client,
     group: Option<GroupId>,
     id: u64,
@@ -154,13 +156,13 @@ impl Drop for Call {
 }
 
 impl Call {
-    /// Works until no intent of the call is open, and returns the outcomes of the user's. After an error that may pass, the open ones stay
-    /// stored; after any other they are cancelled.
+    /// Runs the loop until no intent of the call is open, and returns the outcomes of the user's intents.
+    /// After a temporary error the open ones stay stored. After any other error they are cancelled.
     pub(super) async fn outcomes(self) -> Result<Vec<Ended>, Error> {
         let (client, group) = (&self.client, self.group.as_ref());
         let driven = match group {
-            Some(group) => client.drive(group, Goal::Call(self.id)).await,
-            None => client.drive_account(Some(self.id)).await,
+            Some(group) => client.driver(group).drive(Goal::Call(self.id)).await,
+            None => client.account().drive(Some(self.id)).await,
         };
         let mut ended =
             lock(&client.inner.callers).get(&(self.group.clone(), self.id)).cloned().unwrap_or_default();
@@ -183,7 +185,7 @@ impl Call {
         Ok(ended)
     }
 
-    /// Takes back what is still queued, without reporting it as failed.
+    /// Cancels the intents that are still queued, without reporting them as failed.
     pub(super) fn cancel(self) -> Result<(), Error> {
         self.client.cancel_change(self.group.as_ref(), self.id)?;
         self.forget_failures()
@@ -226,8 +228,8 @@ impl Client {
     /// Cancelling a group's creation deletes the group.
     pub fn cancel_change(&self, group: Option<&GroupId>, id: u64) -> Result<bool, Error> {
         match group {
-            Some(group) => self.with(group, |work| Ok(work.intents.cancel(id))),
-            None => self.with_account(|queue, _| Ok(queue.cancel(id))),
+            Some(group) => self.driver(group).with(|work| Ok(work.intents.cancel(id))),
+            None => self.account().with_queue(|queue, _| Ok(queue.cancel(id))),
         }
     }
 
@@ -252,7 +254,35 @@ impl Client {
             Ok(failures.into_iter().filter_map(failed).collect())
         })
     }
+}
 
+impl Context<'_> {
+    /// Registers a waiting caller. Call it in the transaction that stores the intents, so that no outcome is
+    /// missed.
+    pub(super) fn attend(&self, group: Option<&GroupId>, id: u64) -> Call {
+        lock(&self.client.inner.callers).insert((group.cloned(), id), Vec::new());
+        Call { client: self.client.clone(), group: group.cloned(), id }
+    }
+
+    pub(super) fn mark_attended(&self, group: Option<&GroupId>, queue: &mut Queue) {
+        let calls = (group.cloned(), 0)..=(group.cloned(), u64::MAX);
+        queue.attend(lock(&self.client.inner.callers).range(calls).map(|((_, id), _)| *id));
+    }
+
+    /// Passes outcomes to their callers. The store is still locked, so a caller whose intents are gone finds
+    /// their outcomes.
+    pub(super) fn hand_over(&self, group: Option<&GroupId>, ended: Vec<Ended>) {
+        let mut callers = lock(&self.client.inner.callers);
+        for ended in ended {
+            callers
+                .get_mut(&(group.cloned(), ended.intent.id))
+                .into_iter()
+                .for_each(|of| of.push(ended.clone()));
+        }
+    }
+}
+
+impl GroupDriver<'_> {
     /// Stores the intents of a call to a group.
     pub(super) fn store_call(
         &self,
@@ -266,33 +296,11 @@ impl Client {
         }
         let id = work.push_intents(Origin::User, is_whole, actions);
         self.invite_own_devices(work, id);
-        Ok(self.attend(Some(&work.group), id))
+        Ok(self.attend(Some(self.group), id))
     }
 
     /// Stores one intent, and waits for it.
-    pub(super) async fn call(&self, group: &GroupId, action: Action) -> Result<Committed, Error> {
-        self.with(group, |work| self.store_call(work, true, vec![action]))?.finish().await
-    }
-
-    /// To be called in the transaction that stores the call, so that no outcome comes before it.
-    pub(super) fn attend(&self, group: Option<&GroupId>, id: u64) -> Call {
-        lock(&self.inner.callers).insert((group.cloned(), id), Vec::new());
-        Call { client: self.clone(), group: group.cloned(), id }
-    }
-
-    pub(super) fn mark_attended(&self, group: Option<&GroupId>, queue: &mut Queue) {
-        let calls = (group.cloned(), 0)..=(group.cloned(), u64::MAX);
-        queue.attend(lock(&self.inner.callers).range(calls).map(|((_, id), _)| *id));
-    }
-
-    /// Hands outcomes to their callers. The store is still locked, so a caller that finds its intents gone finds these.
-    pub(super) fn hand_over(&self, group: Option<&GroupId>, ended: Vec<Ended>) {
-        let mut callers = lock(&self.inner.callers);
-        for ended in ended {
-            callers
-                .get_mut(&(group.cloned(), ended.intent.id))
-                .into_iter()
-                .for_each(|of| of.push(ended.clone()));
-        }
+    pub(super) async fn call(&self, action: Action) -> Result<Committed, Error> {
+        self.with(|work| self.store_call(work, true, vec![action]))?.finish().await
     }
 }

@@ -1,4 +1,4 @@
-//! What a client counts.
+//! A client's counters.
 
 use std::{
     collections::VecDeque,
@@ -67,7 +67,7 @@ impl Tally {
         samples.push_back(sample);
     }
 
-    /// Counts what an event tells.
+    /// Counts an event.
     pub(super) fn event(&self, event: &EventKind) {
         match event {
             EventKind::MessageReceived { .. } => Self::count(&self.received),

@@ -6,11 +6,12 @@ use group_log::ClientId;
 use tokio::sync::{broadcast, watch};
 
 use super::{
+    Client,
     dimls::{Followed, Lease, problem_update},
     supervisor,
 };
 use crate::{
-    Client, Error,
+    Error,
     groups::dimls::{
         DgroupId, DimlsError, Event, Policy, Session, Setup,
         follow::{READERS_TIMEOUT, Shared},
@@ -109,7 +110,8 @@ impl Dgroups {
         Ok(())
     }
 
-    /// Stores a message as plaintext, and returns its id in the outbox. It is encrypted when a gateway is reachable.
+    /// Stores a message as plaintext, and returns its id in the outbox. It is encrypted when a gateway is
+    /// reachable.
     pub(crate) fn queue(
         &self,
         id: &DgroupId,
@@ -120,8 +122,8 @@ impl Dgroups {
         Ok(session.queue(body, special, || problem.borrow().is_some())?)
     }
 
-    /// Removes members, also while no gateway is reachable. A person's id selects all of their devices. They cannot read
-    /// any message that is encrypted afterwards, and all other members remove them too.
+    /// Removes members, also while no gateway is reachable. A person's id selects all of their devices. They
+    /// cannot read any message that is encrypted afterwards, and all other members remove them too.
     ///
     /// Returns the commit's sequence number in this client's stream, or `None` if none of them is a member.
     pub fn remove(&self, id: &DgroupId, members: &[ClientId]) -> Result<Option<u64>, DgroupsError> {
@@ -153,7 +155,7 @@ impl Dgroups {
     /// Stores a message, which is sent as soon as a gateway is reachable. Returns its sequence number in this
     /// client's stream.
     pub async fn send(&self, id: &DgroupId, body: &[u8]) -> Result<u64, DgroupsError> {
-        let (session, clock) = (self.session(id)?, &self.0.client.inner.clock);
+        let (session, clock) = (self.session(id)?, &self.0.client.inner.resources.clock);
         let seq = session.send_with(clock, READERS_TIMEOUT, |session| session.queue_encrypted(body)).await?;
         session.confirmed(seq, CONFIRMATION_WAIT).await;
         Ok(seq)
@@ -224,7 +226,7 @@ impl Dgroups {
         self.session(old)?;
         let new = self.create(others)?;
         match self.send(old, announcement(&new).as_bytes()).await {
-            // A new phone cannot speak in the old group. The others find the new one when they join.
+            // A new device cannot send in the old group. The others find the successor when they join.
             Err(DgroupsError::Session(error)) if error.is_other_device() => Ok(new),
             said => said.map(|_| new),
         }
@@ -249,7 +251,8 @@ impl Dgroups {
                 Err(error) => return Err(error),
             }
         }
-        // The others can add this client once its KeyPackage is at the gateway. Otherwise that is sent later.
+        // The others can add this client once its KeyPackage is at the gateway. After a timeout it is sent
+        // later.
         let sessions = joined.iter().map(|id| self.session(id)).collect::<Result<Vec<_>, _>>()?;
         let _ = timeout(READERS_TIMEOUT, async {
             for session in sessions {

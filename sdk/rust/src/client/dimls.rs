@@ -1,4 +1,5 @@
-//! A client's DiMLS groups: their open sessions, the task that follows each, and the client as a session's [`Records`].
+//! A client's DiMLS groups: their open sessions, the task that follows each, and the client as a session's
+//! [`Records`].
 //!
 //! The locks are taken in this order: the list of sessions, one session, the store.
 
@@ -11,7 +12,7 @@ use std::{
 use group_log::dimls::DgroupId;
 use tokio::sync::watch;
 
-use super::{Client, Scope, Update, UpdateEvent, dgroups::Heard, lock};
+use super::{Client, Retries, Scope, Update, UpdateEvent, dgroups::Heard, lock};
 use crate::{
     error::Error,
     groups::{
@@ -94,9 +95,15 @@ impl Lease {
     fn follow(&self, session: Session<Client>) -> Followed {
         let (id, session, client) = (session.id(), Shared::new(session), &self.client);
         let (problems, problem) = watch::channel(None);
-        let (clock, rng) = (client.inner.clock.clone(), client.rng().fork());
-        let follower =
-            Follower::new(Arc::clone(&session), self.remote.clone(), clock, rng, client.backoff(), PULSE);
+        let (clock, rng) = (client.inner.resources.clock.clone(), client.rng().fork());
+        let follower = Follower::new(
+            Arc::clone(&session),
+            self.remote.clone(),
+            clock,
+            rng,
+            client.context(Retries::Patient).backoff(),
+            PULSE,
+        );
         client.inner.supervisor.start_dimls(id, run(client.clone(), id, follower, problems));
         Followed { session, problem }
     }
@@ -235,7 +242,7 @@ impl Records for Client {
         self.with_store(|store| {
             store.apply_batch(dgroup, batch)?;
             if has_new_timeline {
-                self.note_next_expiry(store);
+                self.timelines().note_next_expiry(store);
             }
             // The state has the length of the outbox, and the successor that a message may name.
             let has_new_state = has_new_timeline || batch.has_own_commit;
@@ -248,8 +255,10 @@ impl Records for Client {
     }
 
     fn queued(&self, dgroup: &DgroupId, most: usize) -> Result<Vec<OutboxItem>, RecordsError> {
-        self.with_store(|store| dimls_outbox::queued(store.db(), dgroup, self.service_now_ms(), most))
-            .map_err(RecordsError::new)
+        self.with_store(|store| {
+            dimls_outbox::queued(store.db(), dgroup, self.timelines().service_now_ms(), most)
+        })
+        .map_err(RecordsError::new)
     }
 
     fn count_waiting(&self, dgroup: &DgroupId) -> Result<usize, RecordsError> {

@@ -1,4 +1,5 @@
-//! The ids of new groups. An id that contains the tag of a shard places its group there, and creating the group needs no other shard.
+//! The ids of new groups. An id that contains the tag of a shard places its group there, and creating the
+//! group needs no other shard.
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -8,7 +9,7 @@ use concordat_proto::{
 use group_log::GroupId;
 use tonic::Code;
 
-use super::Client;
+use super::{Client, Retries};
 use crate::{
     error::Error,
     limits::{NEW_ID_WAIT, NEW_ID_WAIT_OFFLINE},
@@ -29,7 +30,8 @@ impl Client {
             Some(region) => self.tag_in(region).await?,
             None => self.local_tag().await,
         };
-        // Only the tag is the gateway's, so it cannot make the id that of another group or of a direct conversation.
+        // The gateway chooses only the tag, so it cannot make the id collide with another group or a direct
+        // conversation.
         let mut id = self.rng().bytes::<RANDOM_ID_BYTES>().to_vec();
         id.extend(tag.into_iter().flatten());
         Ok(GroupId::new(id)?)
@@ -37,9 +39,13 @@ impl Client {
 
     /// The tag of a shard in the gateway's region, if it names one soon.
     pub(crate) async fn local_tag(&self) -> Option<Tag> {
-        let is_offline = self.connection_state() == ConnectionState::Offline;
+        let is_offline = self.inbox().connection_state() == ConnectionState::Offline;
         let wait = if is_offline { NEW_ID_WAIT_OFFLINE } else { NEW_ID_WAIT };
-        let answer = timeout(wait, self.transport().new_group_id(NewGroupIdRequest::default())).await;
+        let answer = timeout(
+            wait,
+            self.context(Retries::Patient).transport().new_group_id(NewGroupIdRequest::default()),
+        )
+        .await;
         tag(&answer.ok()?.ok()?.group_id)
     }
 
@@ -50,7 +56,12 @@ impl Client {
                 "{region:?} is not the name of a region: expected {REGION_NAME_FORMAT}"
             )));
         }
-        let id = match self.transport().new_group_id(NewGroupIdRequest { region: region.into() }).await {
+        let id = match self
+            .context(Retries::Patient)
+            .transport()
+            .new_group_id(NewGroupIdRequest { region: region.into() })
+            .await
+        {
             Err(error) if error.code == Code::Unimplemented => {
                 let message = "this gateway does not support regions; upgrade it, or name no region".into();
                 return Err(CallError { message, ..error }.into());

@@ -1,7 +1,8 @@
-//! KeyPackages (RFC 9420 section 10): what lets others add this client while it is away.
+//! KeyPackages (RFC 9420 section 10), with which others can add this client while it is offline.
 
 use std::{
     collections::BTreeMap,
+    ops::Deref,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -16,22 +17,24 @@ use concordat_proto::{
     },
     log::v1::Reason,
 };
-use futures::{FutureExt, TryFutureExt};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use group_log::ClientId;
 use openmls::prelude::{Ciphersuite, KeyPackage, KeyPackageRef, MlsMessageOut};
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
 use sha2::{Digest, Sha256};
+use tokio::sync::Notify;
 use tonic::Code;
 
-use super::{Client, prepare::named};
+use super::{Client, Context, Retries, group::named};
 use crate::{
     error::Error,
     groups::common::{
-        identity::{FETCHES_TREES, capabilities_with, kept_until, lifetime},
+        identity::{CLOCK_MARGIN, FETCHES_TREES, capabilities_with, fresh_part, kept_until, lifetime},
         provider::Provider,
     },
     limits::{CLAIM_CLIENTS, UPLOAD_BATCH},
     model::{CallError, MemberId},
+    runtime::sleep,
     store::IDENTITY,
 };
 
@@ -56,18 +59,86 @@ enum Quorum {
     GiveUp,
 }
 
+/// Publishes this client's KeyPackages, and claims those of others.
+pub(crate) struct KeyPackages<'a> {
+    context: Context<'a>,
+    state: &'a KeyPackagesState,
+}
+
+#[derive(Default)]
+pub(super) struct KeyPackagesState {
+    /// Some published KeyPackages may have been used, or have to be replaced.
+    used: Notify,
+    /// An unusable Welcome has caused a replacement. Forged Welcomes must not cause more than one.
+    was_replaced: AtomicBool,
+}
+
+impl<'a> KeyPackages<'a> {
+    pub(super) fn new(context: Context<'a>, state: &'a KeyPackagesState) -> Self {
+        KeyPackages { context, state }
+    }
+}
+
+impl<'a> Deref for KeyPackages<'a> {
+    type Target = Context<'a>;
+
+    fn deref(&self) -> &Context<'a> {
+        &self.context
+    }
+}
+
 impl Client {
     /// Publishes KeyPackages so that others can add this client. Afterwards the gateway has the configured
     /// number of one-time KeyPackages and a last-resort one, and none of them is outdated or from an earlier
     /// device with this client id.
     pub async fn publish_key_packages(&self) -> Result<KeyPackageCount, Error> {
-        self.top_up(self.key_package_count().await?, Quorum::Wait).await
+        self.key_packages().publish_key_packages().await
     }
 
     /// Like [`publish_key_packages`](Client::publish_key_packages), but a client that has published before
     /// does not wait for a quorum to upload more. In a disconnected region it returns the gateway's current
     /// count, and others can still invite the client. The next call of either method retries the upload.
     pub async fn replenish_key_packages(&self) -> Result<KeyPackageCount, Error> {
+        self.key_packages().replenish_key_packages().await
+    }
+
+    /// Returns whether [`publish_key_packages`](Client::publish_key_packages) has succeeded for this client's
+    /// current keys.
+    pub fn has_published_key_packages(&self) -> Result<bool, Error> {
+        self.key_packages().has_published_key_packages()
+    }
+
+    /// Uploads a new last-resort KeyPackage. Call this after the previous one was used.
+    pub async fn renew_last_resort(&self) -> Result<KeyPackageCount, Error> {
+        self.key_packages().upload(0, true, false, Quorum::Wait).await
+    }
+
+    /// Claims one of a client's KeyPackages that suits this client's cipher suite, and returns it as an
+    /// MLSMessage.
+    ///
+    /// The cluster returns each KeyPackage only once, so do not discard it. Pass it to
+    /// [`Change::invite_with`](crate::Change::invite_with), either now or later when there is no quorum to
+    /// claim one from.
+    pub async fn claim_key_package(&self, client: &ClientId) -> Result<Bytes, Error> {
+        let claimed = self
+            .key_packages()
+            .claim(
+                &[client.into()],
+                self.context(Retries::Patient).me().ciphersuite(),
+                self.rng().bytes(),
+                true,
+            )
+            .await?;
+        claimed.into_values().next().map(Bytes::from).ok_or_else(no_key_package)
+    }
+}
+
+impl KeyPackages<'_> {
+    pub(super) async fn publish_key_packages(&self) -> Result<KeyPackageCount, Error> {
+        self.top_up(self.key_package_count().await?, Quorum::Wait).await
+    }
+
+    pub(super) async fn replenish_key_packages(&self) -> Result<KeyPackageCount, Error> {
         if !self.has_published_key_packages()? {
             return self.publish_key_packages().await;
         }
@@ -99,39 +170,36 @@ impl Client {
         self.upload(one_time, !left.last_resort, false, quorum).await
     }
 
-    /// Makes the next upload replace all KeyPackages, even after a restart. Their private keys are kept, so they remain usable.
+    /// Makes the next upload replace all KeyPackages, even after a restart. Their private keys are kept, so
+    /// they remain usable.
     pub(super) fn retire_key_packages(&self) -> Result<(), Error> {
         if self.has_published_key_packages()? {
             self.with_store(|store| store.set_key_packages_ms(Some(0)))?;
         }
-        self.inner.key_packages_used.notify_one();
+        self.state.used.notify_one();
         Ok(())
     }
 
-    /// Returns whether [`publish_key_packages`](Client::publish_key_packages) has succeeded for this client's
-    /// current keys.
-    pub fn has_published_key_packages(&self) -> Result<bool, Error> {
+    /// Makes a running client check its published KeyPackages.
+    pub(super) fn note_used(&self) {
+        self.state.used.notify_one();
+    }
+
+    /// Replaces all KeyPackages after an unusable Welcome, unless that was done before.
+    pub(super) async fn replace_once(&self) -> Result<(), Error> {
+        if !self.state.was_replaced.swap(true, Relaxed) {
+            self.retire_key_packages()?;
+            self.replenish_key_packages().await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_published_key_packages(&self) -> Result<bool, Error> {
         Ok(self.with_store(|store| store.key_packages_ms())?.is_some())
     }
 
-    /// Uploads a new last-resort KeyPackage. Call this after the previous one was used.
-    pub async fn renew_last_resort(&self) -> Result<KeyPackageCount, Error> {
-        self.upload(0, true, false, Quorum::Wait).await
-    }
-
-    /// Claims one of a client's KeyPackages that suits this client's cipher suite, and returns it as an
-    /// MLSMessage.
-    ///
-    /// The cluster returns each KeyPackage only once, so do not discard it. Pass it to
-    /// [`Change::invite_with`](super::Change::invite_with), either now or later when there is no quorum to
-    /// claim one from.
-    pub async fn claim_key_package(&self, client: &ClientId) -> Result<Bytes, Error> {
-        let claimed = self.claim(&[client.into()], self.me().ciphersuite(), self.rng().bytes(), true).await?;
-        claimed.into_values().next().map(Bytes::from).ok_or_else(no_key_package)
-    }
-
-    /// Claims a KeyPackage of each client that has one which groups of a cipher suite can use. `all`: fails if somebody has none, and takes
-    /// nobody's then, as far as one call goes.
+    /// Claims a KeyPackage for the cipher suite from each client that has one. With `all`, it fails if a
+    /// client has none, and that request then claims nothing.
     pub(super) async fn claim(
         &self,
         clients: &[MemberId],
@@ -167,7 +235,7 @@ impl Client {
         Ok(claimed)
     }
 
-    /// Claims client by client, and of any cipher suite, from a gateway that claims for one at a time.
+    /// Claims one client at a time and for any cipher suite, from an older gateway.
     async fn claim_each(&self, request: ClaimKeyPackagesRequest) -> Result<ClaimKeyPackagesResponse, Error> {
         let mut answer = ClaimKeyPackagesResponse::default();
         for client_id in request.client_ids {
@@ -197,7 +265,7 @@ impl Client {
         kinds.extend(last_resort.then_some(true));
         let mut count = KeyPackageCount { one_time: 0, last_resort: false };
         for batch in kinds.chunks(UPLOAD_BATCH) {
-            // Private parts are stored before anybody can see the public ones.
+            // The private keys are stored before anybody can see the public ones.
             let (key_packages, references) = self.make_key_packages(batch)?.into_iter().unzip();
             let (request, may_be_stored) =
                 (UploadKeyPackagesRequest { key_packages, replace }, AtomicBool::new(false));
@@ -205,7 +273,8 @@ impl Client {
             let upload = || self.transport().upload_key_packages(request.clone()).inspect_err(note).boxed();
             let answer =
                 self.retry_unless(upload, |error| quorum == Quorum::GiveUp && error.lacks_quorum()).await;
-            // A partition can last for days, and each failed attempt would otherwise leave its keys in the state.
+            // A partition can last for days, and each failed attempt would otherwise leave its keys in the
+            // state.
             if answer.is_err() && !may_be_stored.load(Relaxed) {
                 self.forget_key_packages(references)?;
             }
@@ -220,7 +289,7 @@ impl Client {
     fn forget_key_packages(&self, references: Vec<KeyPackageRef>) -> Result<(), Error> {
         self.with_store(|store| {
             let before = store.values(IDENTITY)?;
-            let provider = Provider::new(Arc::clone(&self.inner.crypto), before.clone());
+            let provider = Provider::new(Arc::clone(self.crypto()), before.clone());
             for reference in &references {
                 let deleted = provider.storage().delete_key_package(reference);
                 deleted.map_err(|e| Error::mls("deleting an unpublished KeyPackage", e))?;
@@ -234,7 +303,7 @@ impl Client {
         let fetches_trees = self.transport().fetches_trees().then_some(FETCHES_TREES);
         self.with_store(|store| {
             let before = store.values(IDENTITY)?;
-            let provider = Provider::new(Arc::clone(&self.inner.crypto), before.clone());
+            let provider = Provider::new(Arc::clone(self.crypto()), before.clone());
             forget_unusable(&provider, now / 1000)?;
             let mut made = Vec::new();
             for last_resort in last_resort {
@@ -254,16 +323,55 @@ impl Client {
             Ok(made)
         })
     }
+
+    /// Publishes KeyPackages at the start, when they are old, and whenever some may have been used. Never
+    /// returns.
+    pub(super) async fn keep_key_packages(&self) {
+        let mut backoff = self.backoff();
+        loop {
+            let published = async {
+                self.publish_key_packages().await?;
+                tokio::select! {
+                    () = self.state.used.notified() => Ok(()),
+                    old = self.key_packages_are_old() => old,
+                }
+            };
+            match published.await {
+                Ok(()) => backoff.reset(),
+                Err(error) => {
+                    self.note_failure(error, "KeyPackages are not published now");
+                    self.pause(&mut backoff, None).await;
+                }
+            }
+        }
+    }
+
+    /// Waits until the published KeyPackages may be too old.
+    async fn key_packages_are_old(&self) -> Result<(), Error> {
+        while !self.has_old_key_packages()? {
+            sleep(self.keys().interval()).await;
+        }
+        Ok(())
+    }
+
+    /// Whether the published KeyPackages must be replaced, because they are old or of unknown age.
+    fn has_old_key_packages(&self) -> Result<bool, Error> {
+        let published = self.with_store(|store| store.key_packages_ms())?;
+        // KeyPackages from a clock that was ahead are not valid yet.
+        let age = published.and_then(|at| (self.now_ms() + CLOCK_MARGIN.as_millis() as u64).checked_sub(at));
+        let longest = self.keys().renew_after.min(fresh_part(self.keys().key_package_lifetime) * 2 / 3);
+        Ok(age.is_none_or(|age| age >= (longest + CLOCK_MARGIN).as_millis() as u64))
+    }
 }
 
-/// No usable KeyPackage of a client is left. Apps show this text to users, and also receive it as the stored reason
-/// of a failed change. It must not reveal whether the person is unknown or has blocked the caller.
+/// No usable KeyPackage of a client is left. Apps show this text to users, and also receive it as the stored
+/// reason of a failed change. It must not reveal whether the person is unknown or has blocked the caller.
 pub(super) fn no_key_package() -> Error {
     let message = "there is no such person, or they cannot receive invitations now; check the name, or try again after they have been online";
     CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()
 }
 
-/// Deletes the private parts of KeyPackages that nobody can have used lately.
+/// Deletes the private keys of KeyPackages that expired long enough ago.
 fn forget_unusable(provider: &Provider, now: u64) -> Result<(), Error> {
     let failed = |e: &dyn std::fmt::Display| Error::mls("deleting an old KeyPackage", e);
     for bundle in provider.key_packages() {

@@ -1,4 +1,5 @@
-//! All groups of a running client on one stream: whoever follows a group asks for it here, and gets what a subscription of its own would bring.
+//! One stream for all groups of a running client. A group's task subscribes here, and gets the same events as
+//! from a stream of its own.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -17,7 +18,7 @@ use service_kit::status::decode;
 use tokio::sync::mpsc;
 use tonic::Code;
 
-use super::Client;
+use super::Context;
 use crate::{
     limits::{FOLLOW_BATCH_ENTRIES, LISTEN_STALL},
     model::CallError,
@@ -30,18 +31,18 @@ const GATHERING: Duration = Duration::from_millis(5);
 
 type Item = Result<SubscribeResponse, CallError>;
 
-/// A group that somebody wants to follow, and where to deliver it.
+/// A request to follow a group, and the receiver of its events.
 struct Subscriber {
     request: SubscribeRequest,
     to: mpsc::Sender<Item>,
 }
 
-/// Takes subscribers for the one stream.
+/// Accepts subscribers for the shared stream.
 #[derive(Clone)]
-pub(super) struct ListenHandle(mpsc::Sender<Subscriber>);
+pub(crate) struct ListenHandle(mpsc::Sender<Subscriber>);
 
 impl ListenHandle {
-    /// The other end is for [`Client::listen`].
+    /// The other end is for [`Context::listen`].
     pub(super) fn new() -> (ListenHandle, NewSubscribers) {
         let (to, new_subscribers) = mpsc::channel(FOLLOW_BATCH_ENTRIES);
         (ListenHandle(to), NewSubscribers(new_subscribers))
@@ -51,7 +52,7 @@ impl ListenHandle {
 pub(super) struct NewSubscribers(mpsc::Receiver<Subscriber>);
 
 impl NewSubscribers {
-    /// The next subscribers. Nothing once no more can come. None is lost if this is dropped on its way.
+    /// The next subscribers, or `None` once no more can come. Cancelling the call loses none.
     async fn next(&mut self) -> Option<Vec<Subscriber>> {
         let first = self.0.recv().await?;
         Some(std::iter::once(first).chain(self.waiting()).collect())
@@ -62,10 +63,10 @@ impl NewSubscribers {
     }
 }
 
-impl Client {
-    /// Follows a group on the common stream; on one of its own where the gateway is older than that, or cannot be found again behind a load
-    /// balancer.
-    pub(super) async fn hear(
+impl Context<'_> {
+    /// Follows a group on the shared stream. It uses a separate stream if the gateway is too old, or cannot
+    /// be found again behind a load balancer.
+    pub(super) async fn subscribe_shared(
         &self,
         handle: &ListenHandle,
         request: SubscribeRequest,
@@ -84,7 +85,8 @@ impl Client {
         }
     }
 
-    /// Keeps one stream open for all groups that have a subscriber, as long as there is any. Whoever loses it asks again, from where it is then.
+    /// Keeps one stream open while any group has a subscriber. A subscriber that loses it subscribes again
+    /// from its current position.
     pub(super) async fn listen(&self, mut new_subscribers: NewSubscribers) {
         while let Some(mut subscribers) = new_subscribers.next().await {
             sleep(GATHERING).await;
@@ -114,7 +116,8 @@ impl Client {
             let request = ChangeListenRequest { listen_id: listen_id.clone(), drop, add };
             self.transport().change_listen(request).map(|changed| (numbers, changed))
         };
-        // One change at a time, beside the delivery: groups of an unreachable region ask again and again, and must not delay the others.
+        // One change at a time, concurrently with delivery. Groups of an unreachable region retry constantly,
+        // and must not delay the others.
         let (mut changing, mut unheard) = (FuturesUnordered::new(), Vec::new());
         loop {
             if changing.is_empty() && !unheard.is_empty() {
@@ -127,7 +130,7 @@ impl Client {
                 }
                 Some((numbers, changed)) = changing.next() => if let Err(error) = changed {
                     tracing::debug!(%error, "the groups on a stream are not changed");
-                    // The others are still heard.
+                    // The other groups stay subscribed.
                     routes.refuse(&numbers, &error);
                 },
                 Some(subscribers) = new_subscribers.next(), if changing.is_empty() => {
@@ -138,7 +141,7 @@ impl Client {
     }
 }
 
-/// Who follows which group on a stream, by the group's number there.
+/// The subscribers of a stream, by the number of their group in it.
 #[derive(Default)]
 struct Routes {
     by_number: HashMap<u64, mpsc::Sender<Item>>,
@@ -156,12 +159,12 @@ impl Routes {
         subscribers.into_iter().map(number).collect()
     }
 
-    /// Forgets those who listen no more, and returns their numbers.
+    /// Removes the subscribers that have gone, and returns their numbers.
     fn gone(&mut self) -> Vec<u64> {
         self.by_number.extract_if(|_, to| to.is_closed()).map(|(number, _)| number).collect()
     }
 
-    /// Returns the number of a group whose subscriber has gone, or does not get on.
+    /// Returns the number of a group whose subscriber has gone or stalled.
     async fn deliver(&mut self, ListenResponse { number, event }: ListenResponse) -> Option<u64> {
         let to = self.by_number.get(&number)?;
         let (item, is_last) = match event {
@@ -174,7 +177,7 @@ impl Routes {
             Some(Heard::Welcome(_) | Heard::AllCaughtUp(_)) | None => return None,
         };
         let item = item.map(|event| SubscribeResponse { event: Some(event) });
-        // One that does not get on must not keep the others waiting: it asks again when it does.
+        // A stalled subscriber must not delay the others. It subscribes again when it continues.
         let is_unheard = !matches!(timeout(LISTEN_STALL, to.send(item)).await, Ok(Ok(())));
         if is_unheard || is_last {
             self.by_number.remove(&number);
@@ -184,7 +187,7 @@ impl Routes {
 
     fn refuse(&mut self, numbers: &[u64], error: &CallError) {
         for to in numbers.iter().filter_map(|number| self.by_number.remove(number)) {
-            // A full queue ends without the reason.
+            // If the queue is full, the stream ends without the error.
             let _ = to.try_send(Err(error.clone()));
         }
     }

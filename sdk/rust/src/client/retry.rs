@@ -1,11 +1,12 @@
-//! Trying again: longer and longer pauses, each drawn at random, so that clients that failed together do not come back together.
+//! Retries, with randomized exponential backoff so that clients that failed together do not return together.
 
 use std::time::Duration;
 
+use futures::StreamExt;
 use service_kit::backoff::Backoff;
 use tokio::sync::watch;
 
-use super::{Client, counters::Tally};
+use super::{Context, counters::Tally};
 use crate::{
     error::Error,
     limits::{LOSS_PAUSE_MAX, STEPS_PER_ATTEMPT},
@@ -14,49 +15,58 @@ use crate::{
     transport::Call,
 };
 
-/// All that one run of a loop may spend without finishing an intent or a message: the client's patience for calls that fail, and its
-/// attempts for commits that lose and submissions that are turned away.
+/// Whether a call to the gateway is repeated after a temporary failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Retries {
+    /// Until [`Options::patience`](super::Options::patience) is over.
+    Patient,
+    /// The caller retries by itself, as a loop with a [`Budget`] does.
+    Never,
+}
+
+/// The allowance of one run of a loop until it next finishes an intent or a message: time for calls that
+/// fail, and attempts for commits that lose and submissions that are rejected.
 pub(super) struct Budget<'a> {
-    client: &'a Client,
+    context: Context<'a>,
     deadline: Instant,
     attempts: u32,
     losses: u32,
     /// Steps since the last pause. Bounds the loop even if a gateway's answers lead it in a circle.
     steps: u32,
     backoff: Backoff,
-    /// A group that gets on is no reason to wait ever longer: a client that has lost has fewer rivals each time.
+    /// Stays short, because a client that has lost has fewer rivals each time.
     after_loss: Backoff,
     decisions: watch::Receiver<u64>,
 }
 
 impl<'a> Budget<'a> {
-    pub(super) fn new(client: &'a Client) -> Self {
-        let options = client.options();
+    pub(super) fn new(context: Context<'a>) -> Self {
+        let options = context.options();
         Budget {
-            client,
-            deadline: Instant::now() + client.patience(),
+            context,
+            deadline: Instant::now() + context.patience(),
             attempts: 0,
             losses: 0,
             steps: 0,
-            backoff: client.backoff(),
+            backoff: context.backoff(),
             after_loss: Backoff::new(options.first_pause, options.longest_pause.min(LOSS_PAUSE_MAX)),
-            decisions: client.decisions(),
+            decisions: context.decisions(),
         }
     }
 
     pub(super) fn renew(&mut self) {
-        *self = Budget::new(self.client);
+        *self = Budget::new(self.context);
     }
 
     fn contention(&self) -> Error {
-        Error::Contention { attempts: self.client.options().max_commit_attempts }
+        Error::Contention { attempts: self.context.options().max_commit_attempts }
     }
 
     pub(super) fn spend_step(&mut self) -> Result<(), Error> {
         self.decisions.borrow_and_update();
         self.steps += 1;
         let most = self
-            .client
+            .context
             .options()
             .max_commit_attempts
             .max(STEPS_PER_ATTEMPT)
@@ -66,9 +76,9 @@ impl<'a> Budget<'a> {
 
     fn spend_attempt(&mut self) -> Result<(), Error> {
         (self.attempts, self.steps) = (self.attempts + 1, 0);
-        // The gateway answers, so the patience begins anew.
-        self.deadline = Instant::now() + self.client.patience();
-        if self.attempts >= self.client.options().max_commit_attempts {
+        // The gateway responds, so the patience starts again.
+        self.deadline = Instant::now() + self.context.patience();
+        if self.attempts >= self.context.options().max_commit_attempts {
             Err(self.contention())
         } else {
             Ok(())
@@ -77,7 +87,7 @@ impl<'a> Budget<'a> {
 
     pub(super) async fn pause_after_setback(&mut self, hint: Option<Duration>) -> Result<(), Error> {
         self.spend_attempt()?;
-        self.client.pause(&mut self.backoff, hint).await;
+        self.context.pause(&mut self.backoff, hint).await;
         Ok(())
     }
 
@@ -85,7 +95,7 @@ impl<'a> Budget<'a> {
     pub(super) async fn pause_after_loss(&mut self) -> Result<u32, Error> {
         self.spend_attempt()?;
         self.losses += 1;
-        self.client.pause(&mut self.after_loss, None).await;
+        self.context.pause(&mut self.after_loss, None).await;
         Ok(self.losses)
     }
 
@@ -93,48 +103,48 @@ impl<'a> Budget<'a> {
     pub(super) async fn pause_after_failure(&mut self, error: CallError) -> Result<(), Error> {
         let hint = error.retry_after;
         self.wait_until(Duration::ZERO, error)?;
-        self.client.pause_unless_decided(&mut self.backoff, hint, &mut self.decisions).await;
+        self.context.pause_unless_decided(&mut self.backoff, hint, &mut self.decisions).await;
         Ok(())
     }
 
-    /// When a wait of this length ends, within the patience. Returns `error` if that is over, or if a site is cut off, which can last for weeks.
+    /// Returns the end of a wait of this length, within the patience. Returns `error` if the patience is
+    /// over, or at a disconnected site, where it could take weeks.
     pub(super) fn wait_until(&mut self, wait: Duration, error: CallError) -> Result<Instant, Error> {
         if Instant::now() >= self.deadline || error.is_cut_off() {
             return Err(error.into());
         }
-        Tally::count(&self.client.tally().retried);
+        Tally::count(&self.context.tally().retried);
         self.steps = 0;
         Ok((Instant::now() + wait).min(self.deadline))
     }
 }
 
-impl Client {
+impl Context<'_> {
     pub(super) fn backoff(&self) -> Backoff {
         Backoff::new(self.options().first_pause, self.options().longest_pause)
     }
 
-    /// A handle whose calls are tried once, for the steps of a loop that has a [`Budget`].
-    pub(crate) fn without_retries(&self) -> Client {
-        Client { inner: self.inner.clone(), is_stepping: true }
-    }
-
-    /// For how long this handle repeats a call that fails.
+    /// For how long a call that fails is repeated.
     pub(crate) fn patience(&self) -> Duration {
-        if self.is_stepping { Duration::ZERO } else { self.options().patience }
+        match self.retries {
+            Retries::Patient => self.options().patience,
+            Retries::Never => Duration::ZERO,
+        }
     }
 
-    /// To be had before a call is made, for [`Client::pause_unless_decided`] after it.
+    /// Subscribe before making a call, and pass the receiver to
+    /// [`pause_unless_decided`](Self::pause_unless_decided) after it.
     pub(super) fn decisions(&self) -> watch::Receiver<u64> {
-        self.inner.decisions.subscribe()
+        self.resources().decisions.subscribe()
     }
 
-    /// A gateway has said how a group is served from now on: whoever waits for that need wait no longer.
+    /// A gateway has announced whether a group has a quorum, which ends the current pauses.
     pub(super) fn decided(&self) {
-        self.inner.decisions.send_modify(|decisions| *decisions += 1);
+        self.resources().decisions.send_modify(|decisions| *decisions += 1);
     }
 
-    /// Waits for the next pause of `backoff`, or only for a first one after a decision that has come since `decisions` was had. So what was
-    /// begun without a quorum goes on when there is one, however long it had to wait before.
+    /// Waits for the next pause of `backoff`. A decision that `decisions` has not seen resets the backoff, so
+    /// work that waited for a quorum continues as soon as there is one.
     pub(super) async fn pause_unless_decided(
         &self,
         backoff: &mut Backoff,
@@ -151,7 +161,7 @@ impl Client {
         }
     }
 
-    /// Waits for the next pause of `backoff`. A gateway's hint is the least, up to the longest pause.
+    /// Waits for the next pause of `backoff`, and at least for a gateway's hint, up to the longest pause.
     pub(super) async fn pause(&self, backoff: &mut Backoff, hint: Option<Duration>) {
         let pause = match hint {
             Some(hint) => backoff.next_delay_at_least(hint.min(self.options().longest_pause), self.rng()),
@@ -160,15 +170,15 @@ impl Client {
         if pause.is_zero() { yield_now().await } else { sleep(pause).await }
     }
 
-    /// Makes a call that may be made again until it has an answer, for as long as the client's patience lasts.
-    pub(super) async fn retry<'a, T>(&'a self, call: impl Fn() -> Call<'a, T>) -> Result<T, CallError> {
+    /// Repeats an idempotent call until it has a response, for as long as the retry policy allows.
+    pub(super) async fn retry<'c, T>(&'c self, call: impl Fn() -> Call<'c, T>) -> Result<T, CallError> {
         self.retry_unless(call, |_| false).await
     }
 
-    /// Like [`retry`](Client::retry), but an error for which `gives_up` holds is returned at once.
-    pub(super) async fn retry_unless<'a, T>(
-        &'a self,
-        call: impl Fn() -> Call<'a, T>,
+    /// Like [`retry`](Self::retry), but returns an error at once if `gives_up` holds for it.
+    pub(super) async fn retry_unless<'c, T>(
+        &'c self,
+        call: impl Fn() -> Call<'c, T>,
         gives_up: impl Fn(&CallError) -> bool,
     ) -> Result<T, CallError> {
         let (mut backoff, deadline) = (self.backoff(), Instant::now() + self.patience());
@@ -189,6 +199,18 @@ impl Client {
             }
         }
     }
+
+    pub(super) fn note_failure(&self, error: Error, what: &str) {
+        match error {
+            Error::Call(error) if error.is_revoked() => {
+                self.inbox().note_signed_out();
+                if self.client.inner.publisher.revocation.borrow().is_none() {
+                    self.publish(super::Update::of(None, super::UpdateEvent::Revoked(error)));
+                }
+            }
+            error => tracing::debug!(%error, "{what}; trying again"),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -201,7 +223,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        client::Options,
+        client::{Client, Options},
         identity::{DEFAULT_CIPHERSUITE, Identity},
         store::Store,
         transport::GrpcTransport,
@@ -215,6 +237,7 @@ mod tests {
         let nobody = GrpcTransport::new("http://127.0.0.1:1", &id).unwrap();
         let options = Options { longest_pause: HOUR, ..Options::default() };
         let client = Client::new(store, Arc::new(nobody), options, Randomness::from_seed(1)).unwrap();
+        let client = client.context(Retries::Patient);
         let (mut backoff, mut decisions) = (client.backoff(), client.decisions());
         let soon = Duration::from_secs(30);
         {
@@ -224,7 +247,7 @@ mod tests {
             client.decided();
             timeout(soon, pause).await.expect("the pause has ended");
         }
-        // One that comes between a call and its pause is not missed.
+        // A decision between a call and its pause is not missed.
         client.decided();
         let pause = client.pause_unless_decided(&mut backoff, Some(HOUR), &mut decisions);
         timeout(soon, pause).await.expect("there is none");

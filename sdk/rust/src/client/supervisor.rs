@@ -1,7 +1,8 @@
 //! The supervisor owns every background task of a client.
 //!
-//! A task holds its client, and the client holds the supervisor. [`Running`] and [`Dgroups`](super::dgroups::Dgroups) break this cycle:
-//! dropping the last of them stops the tasks that were started for it.
+//! A task holds its client, and the client holds the supervisor. [`Running`] and
+//! [`Dgroups`](super::dgroups::Dgroups) break this cycle: dropping the last of them stops the tasks that were
+//! started for it.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -9,7 +10,7 @@ use futures::future::join_all;
 use group_log::{GroupId, dimls::DgroupId};
 use tokio::sync::Notify;
 
-use super::{Client, listen::ListenHandle, lock};
+use super::{Client, Retries, listen::ListenHandle, lock};
 use crate::runtime::Task;
 
 /// The purpose of a task. Each job has at most one task.
@@ -77,7 +78,8 @@ pub(super) async fn stop(tasks: Vec<Task>) {
     join_all(tasks.into_iter().map(Task::stop)).await;
 }
 
-/// Keeps a client working in the background. Dropping it stops the work. Whatever is stored is resumed after the next start.
+/// Keeps a client working in the background. Dropping it stops the work. Whatever is stored is resumed after
+/// the next start.
 #[derive(Debug)]
 pub struct Running {
     /// `None` once it is stopped.
@@ -90,11 +92,12 @@ impl Running {
         stop(self.release()).await;
     }
 
-    /// Also exchanges read positions and names with this person's other devices, and maintains the search index. Only apps need that.
+    /// Also exchanges read positions and names with this person's other devices, and maintains the search
+    /// index. Only apps need that.
     pub(crate) fn with_timelines(self) -> Self {
         if let Some(client) = &self.client {
             let sharing = client.clone();
-            let share = || Task::spawn(async move { sharing.keep_sharing_read_positions().await });
+            let share = || Task::spawn(keep_timelines(sharing));
             lock(&client.inner.supervisor.state).tasks.entry(Job::Timelines).or_insert_with(share);
         }
         self
@@ -112,8 +115,8 @@ impl Drop for Running {
 }
 
 impl Client {
-    /// Starts working in the background: publishes KeyPackages, processes Welcomes, follows every MLS and DeMLS group that this client
-    /// is in or joins, and reconnects when necessary.
+    /// Starts working in the background: publishes KeyPackages, processes Welcomes, follows every MLS and
+    /// DeMLS group that this client is in or joins, and reconnects when necessary.
     pub fn start(&self) -> Running {
         let mut state = lock(&self.inner.supervisor.state);
         state.runs += 1;
@@ -123,12 +126,35 @@ impl Client {
             state.listener = Some(handle);
             state.tasks.extend([
                 (Job::Groups, Task::spawn(supervise_groups(groups))),
-                (Job::Upkeep, Task::spawn(async move { upkeep.run_inbox().await })),
-                (Job::Listener, Task::spawn(async move { listener.listen(subscribers).await })),
+                (Job::Upkeep, Task::spawn(keep_up(upkeep))),
+                (
+                    Job::Listener,
+                    Task::spawn(async move { listener.context(Retries::Patient).listen(subscribers).await }),
+                ),
             ]);
         }
         Running { client: Some(self.clone()) }
     }
+}
+
+/// The jobs that concern no single group. They fail and retry independently. Never returns.
+async fn keep_up(client: Client) {
+    let (inbox, key_packages) = (client.inbox(), client.key_packages());
+    let (account, timelines) = (client.account(), client.timelines());
+    tokio::join!(
+        inbox.watch_inbox(),
+        key_packages.keep_key_packages(),
+        account.keep_driving(),
+        account.follow_account(),
+        account.keep_device_fresh(),
+        timelines.keep_erasing_expired()
+    );
+}
+
+/// The jobs that only apps need. Never returns.
+async fn keep_timelines(client: Client) {
+    let (account, timelines) = (client.account(), client.timelines());
+    tokio::join!(account.keep_exchanging(), timelines.keep_indexing());
 }
 
 /// Starts a task for each group that has to be followed. Never returns.
@@ -141,15 +167,19 @@ async fn supervise_groups(client: Client) {
             let has_finished = lock(&supervisor.state).tasks.get(&job).map(Task::is_finished);
             // A member that has lost its position gets one task to resync.
             let is_wanted = match has_finished {
-                None => client.follows(&group) || client.record(&group).is_ok_and(|r| r.has_lost_its_place()),
-                Some(has_finished) => has_finished && client.follows(&group),
+                None => {
+                    client.driver(&group).follows()
+                        || client.record(&group).is_ok_and(|r| r.has_lost_its_place())
+                }
+                Some(has_finished) => has_finished && client.driver(&group).follows(),
             };
             let mut state = lock(&supervisor.state);
             if let Some(listener) = state.listener.as_ref().filter(|_| is_wanted).cloned() {
                 let client = client.clone();
-                state
-                    .tasks
-                    .insert(job, Task::spawn(async move { client.run_group(&group, &listener).await }));
+                state.tasks.insert(
+                    job,
+                    Task::spawn(async move { client.driver(&group).run_group(&listener).await }),
+                );
             }
         }
         changed.await;

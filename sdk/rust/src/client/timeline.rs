@@ -1,6 +1,7 @@
 //! The client's part of the timeline: queueing MIMI content, erasing what has expired, indexing, and announcing changes.
 
 use std::{
+    ops::Deref,
     sync::{
         Mutex,
         atomic::{AtomicI64, Ordering::Relaxed},
@@ -13,7 +14,7 @@ use group_log::GroupId;
 use rusqlite::Connection;
 use tokio::sync::{Notify, watch};
 
-use super::{Client, Update, UpdateEvent, lock};
+use super::{Client, Context, Update, UpdateEvent, lock};
 use crate::{
     content::Content,
     error::Error,
@@ -39,7 +40,7 @@ pub(crate) enum Scope {
 }
 
 /// The state of the timeline's background work.
-pub(super) struct TimelineWork {
+pub(super) struct TimelinesState {
     /// When the next message expires, by the service's time.
     next_expiry: watch::Sender<Option<u64>>,
     /// What has to be added to this device's clock to get the service's time.
@@ -48,38 +49,79 @@ pub(super) struct TimelineWork {
     time_request: Mutex<Option<(bool, Instant, u64)>>,
     /// A transaction may have stored messages or names.
     stored: Notify,
-    /// The user has read messages, or there are names to share.
-    pub(super) has_read: Notify,
-    /// Two exchanges of one device would write the same records.
-    pub(super) exchanging: tokio::sync::Mutex<()>,
 }
 
-impl TimelineWork {
+impl TimelinesState {
     pub(super) fn new(store: &Store) -> Result<Self, Error> {
-        Ok(TimelineWork {
+        Ok(TimelinesState {
             next_expiry: watch::Sender::new(timeline::next_expiry(store.db())?),
             clock_offset_ms: timeline::clock_offset_ms(store.db())?.into(),
             time_request: Mutex::default(),
             stored: Notify::new(),
-            has_read: Notify::new(),
-            exchanging: tokio::sync::Mutex::default(),
         })
+    }
+}
+
+/// Erases expired messages, and maintains the search index.
+pub(crate) struct Timelines<'a> {
+    context: Context<'a>,
+    state: &'a TimelinesState,
+}
+
+impl<'a> Timelines<'a> {
+    pub(super) fn new(context: Context<'a>, state: &'a TimelinesState) -> Self {
+        Timelines { context, state }
+    }
+}
+
+impl<'a> Deref for Timelines<'a> {
+    type Target = Context<'a>;
+
+    fn deref(&self) -> &Context<'a> {
+        &self.context
     }
 }
 
 impl Client {
     /// Like [`queue`](Client::queue), for a message in the MIMI content format.
     pub fn queue_content(&self, group: &GroupId, content: &Content, is_quiet: bool) -> Result<u64, Error> {
-        self.enqueue(group, content.encode(), Special::of(true, is_quiet))
+        self.driver(group).enqueue(content.encode(), Special::of(true, is_quiet))
     }
 
+    /// Erases the messages that have expired, by the service's time as far as this device knows it. A running client does this by itself.
+    pub fn erase_expired(&self) -> Result<(), Error> {
+        self.timelines().erase_expired()
+    }
+
+    /// A transaction that changes nothing but timelines.
+    pub(crate) fn write_timeline<T, E: From<StoreError>>(
+        &self,
+        work: impl FnOnce(&Connection) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.with_store(|store| {
+            store.transaction(|db| work(db)).inspect(|_| self.timelines().note_next_expiry(store))
+        })
+    }
+
+    /// Publishes a change of a group that has no event.
+    pub(crate) fn announce(&self, group: impl Into<AnyGroupId>, scope: Scope) {
+        let group = Some(group.into());
+        self.publish(match scope {
+            Scope::Timeline => Update { group, has_new_timeline: true, ..Update::default() },
+            Scope::State => Update { group, has_new_state: true, ..Update::default() },
+            Scope::Expired(id) => Update::of(group, UpdateEvent::Expired(id)),
+        });
+    }
+}
+
+impl Timelines<'_> {
     /// The service's time, as far as this device knows it. Messages expire by it.
     pub(crate) fn service_now_ms(&self) -> u64 {
-        self.now_ms().saturating_add_signed(self.inner.timeline.clock_offset_ms.load(Relaxed))
+        self.now_ms().saturating_add_signed(self.state.clock_offset_ms.load(Relaxed))
     }
 
     fn has_asked_for_time(&self) -> bool {
-        let last = *lock(&self.inner.timeline.time_request);
+        let last = *lock(&self.state.time_request);
         last.is_some_and(|(was_answered, at, at_ms)| {
             service_time::is_current(was_answered, at.elapsed(), (at_ms, self.now_ms()))
         })
@@ -90,7 +132,7 @@ impl Client {
         if self.has_asked_for_time() {
             return Ok(());
         }
-        let (work, asked, asked_ms) = (&self.inner.timeline, Instant::now(), self.now_ms());
+        let (work, asked, asked_ms) = (self.state, Instant::now(), self.now_ms());
         let answer =
             timeout(TIME_WAIT, self.transport().get_time(GetTimeRequest {})).await.ok().and_then(Result::ok);
         // A device that was suspended meanwhile has an old answer.
@@ -100,34 +142,33 @@ impl Client {
         let changed = offset.filter(|offset| work.clock_offset_ms.swap(*offset, Relaxed) != *offset);
         *lock(&work.time_request) = Some((offset.is_some(), Instant::now(), self.now_ms()));
         if let Some(offset) = changed {
-            for group in self.write_timeline(|db| timeline::set_clock_offset_ms(db, offset))? {
-                self.announce(group, Scope::Timeline);
+            for group in self.client.write_timeline(|db| timeline::set_clock_offset_ms(db, offset))? {
+                self.client.announce(group, Scope::Timeline);
             }
         }
         Ok(())
     }
 
-    /// Erases the messages that have expired, by the service's time as far as this device knows it. A running client does this by itself.
-    pub fn erase_expired(&self) -> Result<(), Error> {
+    fn erase_expired(&self) -> Result<(), Error> {
         let now = self.service_now_ms();
-        if self.inner.timeline.next_expiry.borrow().is_none_or(|next| next > now) {
+        if self.state.next_expiry.borrow().is_none_or(|next| next > now) {
             return Ok(());
         }
         for (group, item) in self.with_store(|store| timeline::expired_in_outbox(store.db(), now))? {
-            if self.write_timeline(|db| outbox::discard(db, &group, item))? {
-                self.announce(group, Scope::Timeline);
+            if self.client.write_timeline(|db| outbox::discard(db, &group, item))? {
+                self.client.announce(group, Scope::Timeline);
                 continue;
             }
             let is_cancelled = match &group {
-                AnyGroupId::Logged(group) => self.cancel(group, item)?,
-                AnyGroupId::Dimls(group) => self.cancel_in_dgroup(group, item)?,
+                AnyGroupId::Logged(group) => self.driver(group).cancel(item)?,
+                AnyGroupId::Dimls(group) => self.client.cancel_in_dgroup(group, item)?,
             };
             if is_cancelled {
-                self.write_timeline(timeline::count_erasure)?;
+                self.client.write_timeline(timeline::count_erasure)?;
             }
         }
-        for (group, id) in self.write_timeline(|db| timeline::expire(db, now))? {
-            self.announce(group, Scope::Expired(id));
+        for (group, id) in self.client.write_timeline(|db| timeline::expire(db, now))? {
+            self.client.announce(group, Scope::Expired(id));
         }
         Ok(())
     }
@@ -139,7 +180,7 @@ impl Client {
 
     /// Checks the clock if any message is to expire, and erases those that have.
     pub(crate) async fn expire(&self) -> Result<(), Error> {
-        if self.inner.timeline.next_expiry.borrow().is_some() {
+        if self.state.next_expiry.borrow().is_some() {
             self.check_clock().await?;
         }
         self.erase_expired()
@@ -147,7 +188,7 @@ impl Client {
 
     /// Never returns.
     pub(super) async fn keep_erasing_expired(&self) {
-        let mut next_expiry = self.inner.timeline.next_expiry.subscribe();
+        let mut next_expiry = self.state.next_expiry.subscribe();
         // Before the first expiring message arrives, which a fast clock would hide.
         _ = self.check_clock().await;
         loop {
@@ -178,8 +219,8 @@ impl Client {
     pub(super) async fn keep_indexing(&self) {
         loop {
             sleep(INDEX_DELAY).await;
-            if self.has_names_to_share().unwrap_or(false) {
-                self.note_read();
+            if self.account().has_names_to_share().unwrap_or(false) {
+                self.account().note_read();
             }
             let mut begun = Instant::now();
             while let Ok(false) =
@@ -189,33 +230,15 @@ impl Client {
                 sleep(begun.elapsed().max(BACKOFF_MIN)).await;
                 begun = Instant::now();
             }
-            self.inner.timeline.stored.notified().await;
+            self.state.stored.notified().await;
         }
-    }
-
-    /// A transaction that changes nothing but timelines.
-    pub(crate) fn write_timeline<T, E: From<StoreError>>(
-        &self,
-        work: impl FnOnce(&Connection) -> Result<T, E>,
-    ) -> Result<T, E> {
-        self.with_store(|store| store.transaction(|db| work(db)).inspect(|_| self.note_next_expiry(store)))
     }
 
     /// To be called before the store is unlocked, so that no older value overwrites a newer one.
     pub(super) fn note_next_expiry(&self, store: &Store) {
         // If it cannot be read, the next check finds out why.
         let next = timeline::next_expiry(store.db()).unwrap_or(Some(0));
-        self.inner.timeline.next_expiry.send_if_modified(|known| std::mem::replace(known, next) != next);
-        self.inner.timeline.stored.notify_one();
-    }
-
-    /// Publishes a change of a group that has no event.
-    pub(crate) fn announce(&self, group: impl Into<AnyGroupId>, scope: Scope) {
-        let group = Some(group.into());
-        self.publish(match scope {
-            Scope::Timeline => Update { group, has_new_timeline: true, ..Update::default() },
-            Scope::State => Update { group, has_new_state: true, ..Update::default() },
-            Scope::Expired(id) => Update::of(group, UpdateEvent::Expired(id)),
-        });
+        self.state.next_expiry.send_if_modified(|known| std::mem::replace(known, next) != next);
+        self.state.stored.notify_one();
     }
 }

@@ -1,5 +1,6 @@
-//! Publishing changes. Each transaction produces one [`Update`], and publishes it before it unlocks the store, so subscribers receive
-//! updates in the order of the transactions. The public receivers of [`Client`](super::Client) are fed from the same updates.
+//! Publishing changes. Each transaction produces one [`Update`], and publishes it before it unlocks the
+//! store, so subscribers receive updates in the order of the transactions. The public receivers of [`Client`]
+//! are fed from the same updates.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,7 +10,7 @@ use std::{
 use group_log::dimls::DgroupId;
 use tokio::sync::{Notify, broadcast, watch};
 
-use super::{FailedChange, Transient, dgroups::Heard, lock};
+use super::{Client, FailedChange, Transient, dgroups::Heard, lock};
 use crate::{
     event::{Event, EventKind, Reordered},
     limits::{DIMLS_EVENT_QUEUE, EVENT_QUEUE, REORDERED_QUEUE, TRANSIENT_QUEUE},
@@ -235,6 +236,51 @@ impl Publisher {
         if may_have_notices {
             self.notice_count.send_modify(|count| *count += 1);
         }
+    }
+}
+
+impl Client {
+    pub(crate) fn publish(&self, update: Update) {
+        self.inner.publisher.publish(update);
+    }
+
+    /// Subscribes to all updates from now on. The subscription begins with the notices and failed changes
+    /// that nobody has read.
+    pub(crate) fn subscribe_to_updates(&self, limit: usize) -> Arc<Subscription> {
+        self.with_store(|store| {
+            let subscription = self.inner.publisher.subscribe(limit);
+            // If they cannot be read, they stay new for the next subscription.
+            for (group, seq, notice) in store.new_notices().unwrap_or_default() {
+                subscription
+                    .push(&Update::of(Some(AnyGroupId::Logged(group)), UpdateEvent::Notice(seq, notice)));
+            }
+            subscription.push(&Update::failures());
+            subscription
+        })
+    }
+
+    /// Takes the unread updates of a subscription. Notices and failed changes count as reported only now, so
+    /// those that no subscriber reads are reported after the next start.
+    pub(crate) fn take_updates(&self, subscription: &Subscription) -> Backlog {
+        if subscription.take_failure_flag() {
+            match self.take_failed_changes() {
+                Ok(failed) if failed.is_empty() => {}
+                Ok(failed) => {
+                    let events = failed.into_iter().map(UpdateEvent::ChangeFailed).collect();
+                    self.publish(Update { events, ..Update::default() });
+                }
+                Err(_) => subscription.restore_failure_flag(),
+            }
+        }
+        let with_notices = || {
+            self.with_store(|store| {
+                if let Err(error) = store.take_new_notices() {
+                    tracing::debug!(%error, "notices are reported again after the next start");
+                }
+                subscription.take(true)
+            })
+        };
+        subscription.take(false).or_else(with_notices).unwrap_or_default()
     }
 }
 

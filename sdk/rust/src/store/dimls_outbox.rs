@@ -1,4 +1,5 @@
-//! The outbox of a DiMLS group. Its rows are those of any other group, and its session changes them in its own transactions.
+//! The outbox of a DiMLS group. Its rows are those of any other group, and its session changes them in its
+//! own transactions.
 
 use std::slice;
 
@@ -86,7 +87,8 @@ pub(crate) fn cancel(db: &Connection, dgroup: &DgroupId, id: u64) -> Result<bool
     Ok(!found.is_empty())
 }
 
-/// Decodes rows only until it has `most`. The wanted one is usually the first, so a long outbox is sent in linear time.
+/// Decodes rows only until it has `most`. The wanted one is usually the first, so a long outbox is sent in
+/// linear time.
 fn select(
     db: &Connection,
     dgroup: &DgroupId,

@@ -90,7 +90,8 @@ impl<R: Records> Shared<R> {
         self.send_with(clock, wait, |session| session.protect(body)).await
     }
 
-    /// Like [`send`](Self::send), with another way to encrypt. While the gateway is reachable, earlier queued messages go first.
+    /// Like [`send`](Self::send), with another way to encrypt. While the gateway is reachable, earlier queued
+    /// messages go first.
     pub(crate) async fn send_with(
         &self,
         clock: &SharedClock,
@@ -126,8 +127,8 @@ impl<R: Records> Shared<R> {
         {}
     }
 
-    /// Stores a message as plaintext, and returns its id in the client's outbox. `has_ended` is called with the session locked, and
-    /// returns whether the follower has given up.
+    /// Stores a message as plaintext, and returns its id in the client's outbox. `has_ended` is called with
+    /// the session locked, and returns whether the follower has given up.
     pub(crate) fn queue(
         &self,
         body: Vec<u8>,
@@ -241,7 +242,8 @@ pub(crate) struct Follower<R> {
     readers_deadline: Option<Instant>,
     was_admitted: bool,
     has_storage_failed: bool,
-    /// A second resync means that another copy of the state is in use. The two copies would take turns forever.
+    /// A second resync means that another copy of the state is in use. The two copies would take turns
+    /// forever.
     has_resynced: bool,
 }
 
@@ -386,7 +388,8 @@ impl<R: Records> Follower<R> {
         }
     }
 
-    /// Sends the session's outbox, and then one queued message. The others stay cancellable, and wait behind incoming removals.
+    /// Sends the session's outbox, and then one queued message. The others stay cancellable, and wait behind
+    /// incoming removals.
     async fn send(&mut self) -> Result<(), End> {
         self.send_items().await?;
         if self.encrypt_next()? {

@@ -1,5 +1,6 @@
-//! The user's messages on their way out, in a client's state. A message is first queued as plaintext, where it can be cancelled. It is
-//! then encrypted into the session's own outbox, and enters the timeline when a gateway has confirmed it.
+//! The user's messages on their way out, in a client's state. A message is first queued as plaintext, where
+//! it can be cancelled. It is then encrypted into the session's own outbox, and enters the timeline when a
+//! gateway has confirmed it.
 
 use group_log::ClientId;
 
@@ -95,10 +96,11 @@ impl<R: Records> Session<R> {
         })
     }
 
-    /// Removes the members for which `is_named` holds, without a gateway. Returns the commit's sequence number, if there were any.
+    /// Removes the members for which `is_named` holds, without a gateway. Returns the commit's sequence
+    /// number, if there were any.
     ///
-    /// Queued deletions are encrypted first: they hide nothing, and the removed members should apply them. All other queued messages
-    /// are encrypted later, with keys that those members do not have.
+    /// Queued deletions are encrypted first: they hide nothing, and the removed members should apply them.
+    /// All other queued messages are encrypted later, with keys that those members do not have.
     pub(crate) fn remove(
         &mut self,
         is_named: impl Fn(&ClientId) -> bool,

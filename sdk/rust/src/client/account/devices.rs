@@ -1,0 +1,134 @@
+//! A person's devices. Each is a client of its own, and they join and leave groups together.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use concordat_proto::gateway::v1::{DeleteAccountRequest, GetAccountRequest, GetAccountResponse};
+use group_log::ClientId;
+
+use super::Account;
+use crate::{
+    client::Client,
+    error::Error,
+    groups::dimls::Records,
+    intents::{Action, Goal},
+    model::StoreError,
+    store::{account, groups, intents},
+};
+
+/// One of this user's devices.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Device {
+    /// The device's client id.
+    pub id: ClientId,
+    /// When the device last ran, published KeyPackages or changed the account, in seconds since the Unix
+    /// epoch. 0 if unknown.
+    pub seen_at: u64,
+}
+
+impl Client {
+    /// Returns this user's devices. A device is listed once it has published KeyPackages.
+    pub async fn devices(&self) -> Result<Vec<Device>, Error> {
+        self.account().devices().await
+    }
+
+    /// Revokes another of this user's devices at every gateway, and removes it from the groups that it shares
+    /// with this client. In its other groups, removal is left to the members, so call
+    /// [`join_own_groups`](Client::join_own_groups) first.
+    pub async fn revoke_device(&self, device: &ClientId) -> Result<(), Error> {
+        self.account().revoke_device(device).await
+    }
+
+    /// Signs this device out. The device is revoked, the members of its groups remove it, and all local
+    /// groups and messages are deleted. Delete the state file afterwards. If the gateway is unreachable, the
+    /// request stays stored and nothing is deleted yet.
+    ///
+    /// The user stays in their groups through their other devices. If they have none, they
+    /// [lose](Client::lost_groups) each group whose members remove this device before a new one joins.
+    pub async fn sign_out(&self) -> Result<(), Error> {
+        self.account().call(Action::Revoke(self.id().into())).await
+    }
+
+    /// Deletes this user's account. All their devices are revoked, the service deletes the data that it
+    /// stores for them, and the members of their groups remove them. This client deletes its local groups of
+    /// all kinds, with their messages. Delete the state file afterwards.
+    pub async fn delete_account(&self) -> Result<(), Error> {
+        self.account().delete_account().await
+    }
+}
+
+impl Account<'_> {
+    pub(super) async fn devices(&self) -> Result<Vec<Device>, Error> {
+        let devices = self.fetch().await?.devices.into_iter();
+        devices
+            .map(|device| Ok(Device { id: ClientId::new(device.client_id)?, seen_at: device.seen_at }))
+            .collect()
+    }
+
+    async fn revoke_device(&self, device: &ClientId) -> Result<(), Error> {
+        if device.person() != self.client_id().person() || device == self.client_id() {
+            return Err(Error::Invalid(
+                "you can only revoke another of your own devices; choose one that `devices` lists".into(),
+            ));
+        }
+        self.call(Action::Revoke(device.into())).await?;
+        // A failure in one group must not leave the device in the others.
+        let mut removed = Ok(());
+        let mut groups = self.client.group_ids()?;
+        groups
+            .sort_by_cached_key(|group| !self.driver(group).record().is_ok_and(|record| record.may_branch()));
+        for group in groups.iter().filter(|group| self.driver(group).follows()) {
+            match self.driver(group).drive(Goal::NoRevoked).await {
+                // The group cannot commit at this site. It removes the device before its next message.
+                Err(Error::Call(error)) if error.is_cut_off() => {}
+                driven => removed = removed.and(driven),
+            }
+        }
+        removed
+    }
+
+    async fn delete_account(&self) -> Result<(), Error> {
+        let calls = AtomicU32::new(0);
+        let delete = || {
+            calls.fetch_add(1, Relaxed);
+            self.transport().delete_account(DeleteAccountRequest {})
+        };
+        match self.retry(delete).await {
+            // An earlier call succeeded, and its response was lost.
+            Err(error) if error.is_revoked() && calls.load(Relaxed) > 1 => {}
+            deleted => drop(deleted?),
+        }
+        self.forget_everything()
+    }
+
+    pub(super) fn forget_everything(&self) -> Result<(), Error> {
+        let all = self.client.group_ids()?;
+        let archived = self.with_store(|store| crate::store::conversations::archived(store.db()))?;
+        self.transaction(|db| {
+            all.iter().try_for_each(|group| groups::delete(db, group))?;
+            account::forget_all(db)?;
+            Ok(intents::forget_all(db)?)
+        })?;
+        all.iter()
+            .map(Into::into)
+            .chain(archived)
+            .for_each(|group| self.client.announce(group, crate::client::Scope::State));
+        self.inbox().note_signed_out();
+        let dgroups = self.client.dgroups().map_err(|error| StoreError::damaged("DiMLS groups", error))?;
+        dgroups.iter().try_for_each(|dgroup| self.client.forget_dgroup(dgroup))
+    }
+
+    /// Reads the account, and stores its list of blocked people.
+    pub(super) async fn fetch(&self) -> Result<GetAccountResponse, Error> {
+        let mut read = self.retry(|| self.transport().get_account(GetAccountRequest {})).await?;
+        if read.blocked_is_partial {
+            let known = self.with_store(|store| account::blocked(store.db()))?;
+            read.blocked.extend(known.into_iter().map(Into::into));
+            read.blocked.sort();
+            read.blocked.dedup();
+        }
+        let blocked = read.blocked.iter().map(|person| &person[..]);
+        self.with_store(|store| store.transaction(|db| account::replace_blocked(db, blocked)))?;
+        Ok(read)
+    }
+}

@@ -1,0 +1,229 @@
+//! Keeps a person's devices in step. Each reads the account whenever it changes, joins the person's groups,
+//! and applies their answers to invitations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use concordat_proto::{
+    gateway::v1::{AnswerGroupRequest, ListGroupsOfDeviceRequest, ListOwnGroupsRequest, RenewDeviceRequest},
+    log::v1::{OwnGroup, Participation},
+};
+use futures::TryStreamExt;
+use group_log::{ClientId, GroupId, account::MAX_DEVICES};
+use tokio::sync::watch;
+use tonic::Code;
+
+use super::Account;
+use crate::{
+    client::{Client, Retries},
+    error::Error,
+    limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
+    model::MemberId,
+    runtime::{sleep, timeout},
+    store::account,
+};
+
+impl Client {
+    /// Joins the groups that this user is in, and returns the newly joined ones. It uses external commits, so
+    /// no other device has to be online or even exist. A group that the user has not accepted is an
+    /// [invitation](Client::invitations) on this device too.
+    ///
+    /// This also syncs what the user has accepted, declined, blocked and verified on other devices. A running
+    /// client does all of this automatically.
+    pub async fn join_own_groups(&self) -> Result<Vec<GroupId>, Error> {
+        self.account().join_own_groups().await
+    }
+
+    /// Returns the groups that this user has lost: their last device in the group was revoked and removed
+    /// before another one joined. They need a new invitation to return. The list is empty if the service is
+    /// too old to track this.
+    pub async fn lost_groups(&self) -> Result<Vec<GroupId>, Error> {
+        self.account().lost_groups().await
+    }
+
+    /// Removes a group from the list of [lost](Client::lost_groups) groups, on all devices.
+    pub async fn dismiss_lost_group(&self, group: &GroupId) -> Result<(), Error> {
+        let request = AnswerGroupRequest { group_id: group.to_bytes(), accept_seq: 0, dismiss: true };
+        self.context(Retries::Patient)
+            .retry(|| self.context(Retries::Patient).transport().answer_group(request.clone()))
+            .await?;
+        Ok(())
+    }
+}
+
+impl Account<'_> {
+    async fn join_own_groups(&self) -> Result<Vec<GroupId>, Error> {
+        let joined = self.read_account(true, true).await?;
+        self.with_store(|store| store.set_own_groups_ms(self.now_ms()))?;
+        Ok(joined)
+    }
+
+    async fn lost_groups(&self) -> Result<Vec<GroupId>, Error> {
+        let listed = self.own_groups().await?.into_iter();
+        Ok(listed
+            .filter(|(_, own)| own.participation() == Participation::Lost)
+            .map(|(group, _)| group)
+            .collect())
+    }
+
+    /// Reads the account whenever the gateway announces another version, and daily. Never returns.
+    pub(crate) async fn follow_account(&self) {
+        let (mut backoff, mut versions) = (self.backoff(), self.state.version.subscribe());
+        loop {
+            let version = *versions.borrow_and_update();
+            // Without retries, so that a group that cannot be joined now delays no other.
+            match self.client.context(Retries::Never).account().read_account_if_due(version, &versions).await
+            {
+                Err(error) if error.may_succeed_later() && !is_unimplemented(&error) => {
+                    self.note_failure(error, "the account is not read now");
+                    self.pause(&mut backoff, None).await;
+                    continue;
+                }
+                Err(error) => tracing::debug!(%error, "the account cannot be read"),
+                Ok(()) => backoff.reset(),
+            }
+            _ = timeout(UPKEEP_INTERVAL, versions.changed()).await;
+        }
+    }
+
+    /// The gateway has announced a version of the account.
+    pub(crate) fn note_version(&self, version: u64) {
+        self.state.version.send_replace(Some(version));
+    }
+
+    /// A Welcome has arrived. Another device may have answered its invitation before this one read the
+    /// account.
+    pub(crate) fn doubt_account(&self) -> Result<(), Error> {
+        self.state.version.send_modify(|_| ());
+        Ok(self.with_store(|store| account::set_version(store.db(), 0))?)
+    }
+
+    /// Reports daily that this device is in use, so that the service evicts another one first. Never returns.
+    pub(crate) async fn keep_device_fresh(&self) {
+        loop {
+            let renewed = self.retry(|| self.transport().renew_device(RenewDeviceRequest {})).await;
+            sleep(if renewed.is_err_and(|error| error.is_temporary()) {
+                UPKEEP_INTERVAL
+            } else {
+                OWN_GROUPS_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    async fn read_account_if_due(
+        &self,
+        version: Option<u64>,
+        versions: &watch::Receiver<Option<u64>>,
+    ) -> Result<(), Error> {
+        let (last_ms, stored) =
+            self.with_store(|store| Ok::<_, Error>((store.own_groups_ms()?, account::version(store.db())?)))?;
+        let is_recent =
+            last_ms.is_some_and(|last| self.now_ms().abs_diff(last) < OWN_GROUPS_INTERVAL.as_millis() as u64);
+        if self.client_id().device().is_some() && !is_recent {
+            self.join_own_groups().await?;
+        } else if version.is_some() && version != stored {
+            self.read_account(false, false).await?;
+        }
+        if let Some(version) =
+            version.filter(|version| Some(*version) != stored && versions.has_changed().is_ok_and(|is| !is))
+        {
+            self.with_store(|store| account::set_version(store.db(), version))?;
+        }
+        Ok(())
+    }
+
+    /// `asks_devices`: also looks for groups that are older than the service's list. `is_requested`: joins
+    /// even as the person's only, unnamed device. Such a device has no secret, so it could be a second client
+    /// under one name, and would replace the first.
+    async fn read_account(&self, asks_devices: bool, is_requested: bool) -> Result<Vec<GroupId>, Error> {
+        if !self.key_packages().has_published_key_packages()? {
+            self.key_packages().publish_key_packages().await?;
+        }
+        let devices = self.devices().await?;
+        if !is_requested && self.client_id().device().is_none() && devices.len() <= 1 {
+            return self.exchange_marks(false).await.map(|()| Vec::new());
+        }
+        let mut listed = self.own_groups().await?;
+        for (group, own) in &listed {
+            self.driver(group).follow_answer(own).await?;
+        }
+        for device in devices.iter().take(MAX_DEVICES + 1).filter(|_| asks_devices) {
+            let older = OwnGroup { participation: Participation::Member.into(), ..OwnGroup::default() };
+            self.groups_of(&device.id)
+                .await?
+                .into_iter()
+                .for_each(|group| _ = listed.entry(group).or_insert(older.clone()));
+        }
+        let joined = self.join_missing(listed).await;
+        self.exchange_marks(false).await?;
+        joined
+    }
+
+    async fn join_missing(&self, mut listed: BTreeMap<GroupId, OwnGroup>) -> Result<Vec<GroupId>, Error> {
+        listed.retain(|group, own| self.driver(group).is_missing(own));
+        if listed.is_empty() {
+            return Ok(Vec::new());
+        }
+        if listed.values().any(|own| own.since_seq == 1) {
+            // Another device of this person may have just created the group, and be about to add this one.
+            sleep(CREATOR_HEAD_START).await;
+        }
+        // A Welcome is cheaper for the group, and lets this device read the messages since.
+        let mut welcomes = self.inbox().unacknowledged_welcomes().await?;
+        while let Some(welcome) = welcomes.try_next().await? {
+            GroupId::new(welcome.group_id).iter().for_each(|group| _ = listed.remove(group));
+        }
+        let (mut joined, mut later) = (Vec::new(), Ok(()));
+        for (group, own) in listed {
+            let inviter =
+                Some(MemberId(own.unanswered_inviter.to_vec())).filter(|inviter| !inviter.0.is_empty());
+            match self.driver(&group).join_own_group(inviter).await {
+                Ok(true) => joined.push(group),
+                Ok(false) => {}
+                Err(error) if error.is_temporary() || error.is_storage() => later = Err(error),
+                Err(error) => tracing::debug!(%error, "a group of this person cannot be joined"),
+            }
+        }
+        later.map(|()| joined)
+    }
+
+    async fn own_groups(&self) -> Result<BTreeMap<GroupId, OwnGroup>, Error> {
+        let (mut request, mut all) = (ListOwnGroupsRequest::default(), BTreeMap::new());
+        for _ in 0..OWN_GROUP_PAGES {
+            let page = match self.retry(|| self.transport().list_own_groups(request.clone())).await {
+                Err(error) if error.code == Code::Unimplemented => break,
+                page => page?,
+            };
+            all.extend(
+                page.groups
+                    .into_iter()
+                    .filter_map(|own| Some((GroupId::new(own.group_id.clone()).ok()?, own))),
+            );
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+        Ok(all)
+    }
+
+    async fn groups_of(&self, device: &ClientId) -> Result<BTreeSet<GroupId>, Error> {
+        let mut request =
+            ListGroupsOfDeviceRequest { client_id: device.to_bytes(), page_token: Bytes::new() };
+        let mut all = BTreeSet::new();
+        for _ in 0..OWN_GROUP_PAGES {
+            let page = self.retry(|| self.transport().list_groups_of_device(request.clone())).await?;
+            all.extend(page.groups.into_iter().filter_map(|listed| GroupId::new(listed.group_id).ok()));
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+        Ok(all)
+    }
+}
+
+fn is_unimplemented(error: &Error) -> bool {
+    matches!(error, Error::Call(call) if call.code == Code::Unimplemented)
+}

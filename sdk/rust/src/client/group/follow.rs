@@ -1,0 +1,346 @@
+//! Following a group: the log strictly in order, and branch entries as they arrive.
+
+use std::collections::BTreeMap;
+
+use concordat_proto::{
+    convert::log_entry,
+    gateway::v1::{
+        BranchCursor, BranchEvent, Mode, ReadBranchEntriesRequest, SubscribeRequest, SubscribeResponse,
+        subscribe_response::Event as StreamEvent,
+    },
+    log::v1 as pb,
+};
+use futures::{FutureExt, StreamExt};
+use group_log::{
+    ChainError, Content, EntryId,
+    fork::{BranchEntry, Item},
+};
+use prost::Message;
+use service_kit::backoff::Backoff;
+
+use super::{GroupDriver, voids::voided};
+use crate::{
+    client::listen::ListenHandle,
+    error::Error,
+    groups::{
+        common::wire,
+        demls::{self, Followed},
+    },
+    limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BESIDE_CURSOR, KNOWN_BRANCH_ENTRIES},
+    model::CallError,
+    runtime::{Instant, timeout},
+    store::{Delivered, Durability, GroupRecord, Status, branch_entries},
+    transport::CallStream,
+};
+
+/// The ids in a Side or Late entry.
+fn names(entry: &pb::Entry) -> &[bytes::Bytes] {
+    match entry.content.as_ref().and_then(|content| content.content.as_ref()) {
+        Some(pb::content::Content::Side(side)) => &side.ids,
+        Some(pb::content::Content::Late(late)) => &late.ids,
+        _ => &[],
+    }
+}
+
+fn owed_leaves(entry: &pb::Entry) -> Vec<u32> {
+    match entry.content.as_ref().and_then(|content| content.content.as_ref()) {
+        Some(pb::content::Content::Side(side)) => side.owed_leaf_indices.clone(),
+        _ => Vec::new(),
+    }
+}
+
+/// Reading back an own message gives the app nothing new, and is repeated after a power loss. It must not add
+/// a sync to each send.
+fn durability(are_own_messages: bool) -> Durability {
+    if are_own_messages { Durability::Deferred } else { Durability::Synced }
+}
+
+/// The progress of one subscription.
+struct Progress {
+    /// All entries from before the subscription were delivered.
+    caught_up: bool,
+    mode: Mode,
+    /// The value of [`membership`] when the subscription began.
+    membership: Option<u64>,
+}
+
+/// Changes whenever this client gets a state other than by following. Entries that a subscription has skipped
+/// may be readable then.
+fn membership(record: &GroupRecord) -> Option<u64> {
+    (record.status == Status::Active).then_some(record.joined_epoch)
+}
+
+impl Progress {
+    fn new(record: &GroupRecord) -> Self {
+        Progress { caught_up: false, mode: Mode::Ordered, membership: membership(record) }
+    }
+}
+
+impl GroupDriver<'_> {
+    /// Reads the gateway's log and branches, and uploads the branch entries that it lacks.
+    pub(super) async fn refresh(&self) -> Result<(), Error> {
+        if !self.record()?.may_branch() {
+            return self.catch_up(0).await;
+        }
+        // Uploads first, because a removed member keeps nothing, and again for a gateway that lagged behind.
+        self.upload_undecided().await?;
+        self.catch_up(0).await?;
+        self.upload_undecided().await?;
+        let looked = self.read_branches().await.map(drop);
+        self.unless_removed(looked).await
+    }
+
+    /// Ignores a failure if the log shows that this client has been removed meanwhile.
+    pub(super) async fn unless_removed(&self, done: Result<(), Error>) -> Result<(), Error> {
+        match &done {
+            Err(Error::Call(error)) if error.reason == Some(pb::Reason::PermissionDenied) => {
+                self.catch_up(0).await?;
+            }
+            Err(Error::Call(error)) if error.is_deleted() => return self.find_deleted(error),
+            Err(Error::NotMember(_)) => {}
+            _ => return done,
+        }
+        if matches!(self.record()?.status, Status::Left(_)) { Ok(()) } else { done }
+    }
+
+    /// Applies log entries. Those before an invalid one stay applied.
+    ///
+    /// A client that reaches a void has processed the voided commit, and cannot continue from there.
+    pub(super) async fn deliver(&self, mut entries: Vec<pb::Entry>) -> Result<(), Error> {
+        let end =
+            entries.iter().enumerate().find_map(|(index, entry)| Some((index, voided(entry)?.commit_seq)));
+        let Some((index, commit)) = end else { return self.apply_entries(entries).await };
+        let seq = entries[index].seq;
+        entries.truncate(index);
+        self.apply_entries(entries).await?;
+        let reason = format!("no other member could process the commit in entry {commit}, so it was voided");
+        Err(Error::Stuck { seq, reason })
+    }
+
+    async fn apply_entries(&self, entries: Vec<pb::Entry>) -> Result<(), Error> {
+        let mut entries = entries.into_iter().peekable();
+        while entries.peek().is_some() {
+            let mut batch = Vec::new();
+            // The ids in a mark depend on the entries before it, so a mark begins a batch.
+            while batch.len() < FOLLOW_BATCH_ENTRIES
+                && let Some(entry) = entries.next_if(|entry| batch.is_empty() || names(entry).is_empty())
+            {
+                let bodies = match names(&entry) {
+                    [] => Vec::new(),
+                    ids => self.bodies(ids).await?,
+                };
+                let owed_leaves = owed_leaves(&entry);
+                let accepted_ms = entry.accepted_ms;
+                batch.push(Followed { entry: log_entry(entry, bodies)?, owed_leaves, accepted_ms });
+            }
+            self.apply_batch(&batch)?;
+        }
+        Ok(())
+    }
+
+    fn apply_batch(&self, batch: &[Followed]) -> Result<(), Error> {
+        let me = self.client_id();
+        let are_own_messages = batch.iter().all(|Followed { entry, .. }| {
+            entry.author.as_ref() == Some(me)
+                && matches!(entry.item, Item::Content(Content::Application { .. }))
+        });
+        let all = self.with_durability(durability(are_own_messages), |work| {
+            batch.iter().try_for_each(|followed| work.apply(followed, me))
+        });
+        let Err(error) = all else { return Ok(()) };
+        if batch.len() > 1 {
+            return batch.iter().try_for_each(|one| self.apply_batch(std::slice::from_ref(one)));
+        }
+        if let Error::Log(reason) = &error
+            && !matches!(reason, ChainError::Seq { .. })
+        {
+            self.reject_log(&reason.to_string());
+        }
+        Err(error)
+    }
+
+    /// Fetches the branch entries that a mark names, unless they were processed before.
+    async fn bodies(&self, ids: &[bytes::Bytes]) -> Result<Vec<pb::BranchEntry>, Error> {
+        let ids: Vec<EntryId> = ids
+            .iter()
+            .map(|id| EntryId::from_slice(id).map_err(|e| Error::Protocol(e.to_string())))
+            .collect::<Result<_, _>>()?;
+        let mut missing: Vec<EntryId> = self.with_branches(|work| work.not_taken_in(&ids))?;
+        let mut found = BTreeMap::new();
+        let mut backoff = self.backoff();
+        let deadline = Instant::now() + self.patience();
+        while !missing.is_empty() {
+            let asked = missing.iter().take(BRANCH_IDS).map(EntryId::to_bytes).collect();
+            let request = ReadBranchEntriesRequest {
+                group_id: self.group.to_bytes(),
+                entry_ids: asked,
+                with_lost_welcome: false,
+            };
+            let answer = match self.retry(|| self.transport().read_branch_entries(request.clone())).await {
+                // A removed member cannot read branches. It continues without them, up to the commit that
+                // removed it.
+                Err(error) if error.reason == Some(pb::Reason::PermissionDenied) && !error.is_temporary() => {
+                    break;
+                }
+                answer => answer?,
+            };
+            let before = found.len();
+            for event in answer.entries {
+                let Some(entry) = event.entry else { continue };
+                // The id is computed, because the gateway is not trusted.
+                found.insert(BranchEntry::try_from(entry.clone())?.id(), entry);
+            }
+            missing.retain(|id| !found.contains_key(id));
+            if found.len() == before {
+                if Instant::now() >= deadline {
+                    return Err(CallError::lost("the gateway does not have the entries of a mark yet").into());
+                }
+                self.pause(&mut backoff, None).await;
+            }
+        }
+        Ok(ids.iter().filter_map(|id| found.remove(id)).collect())
+    }
+
+    /// Processes branch entries.
+    fn deliver_branches(&self, events: Vec<BranchEvent>, progress: &Progress) -> Result<(), Error> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        let me = self.client_id();
+        let (mut entries, mut gateway) = (Vec::new(), None);
+        for event in events {
+            let Some(entry) = event.entry else { continue };
+            gateway = event.gateway_id[..].try_into().ok();
+            let encoded = entry.encode_to_vec();
+            entries.push((BranchEntry::try_from(entry)?, encoded));
+        }
+        let are_own_messages = entries
+            .iter()
+            .all(|(entry, _)| entry.author == *me && matches!(entry.content, Content::Application { .. }));
+        self.with_durability(durability(are_own_messages), |work| {
+            let work = work.branching()?;
+            for (entry, encoded) in &entries {
+                demls::learn(work, entry, encoded, me)?;
+            }
+            if let Some((gateway, (last, _))) = gateway.zip(entries.last())
+                && progress.membership.is_some()
+                && progress.membership == membership(&work.record)
+            {
+                work.fork.delivered = Some(Delivered { gateway, entry: last.id().0 });
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) async fn subscribe(&self) -> Result<CallStream<SubscribeResponse>, Error> {
+        Ok(self.transport().subscribe(self.subscription()?).await?)
+    }
+
+    /// The request that follows the group from this client's position.
+    fn subscription(&self) -> Result<SubscribeRequest, Error> {
+        let record = self.record()?;
+        let branch_cursor =
+            record.fork.as_ref().and_then(|fork| fork.delivered.as_ref()).map(|last| BranchCursor {
+                gateway_id: last.gateway.to_vec().into(),
+                entry_id: EntryId(last.entry).to_bytes(),
+            });
+        // The gateway need not send these again.
+        let most = if branch_cursor.is_some() { KNOWN_BESIDE_CURSOR } else { KNOWN_BRANCH_ENTRIES };
+        let known =
+            self.with_store(|store| branch_entries::newest_undecided(store.db(), self.group, most))?;
+        Ok(SubscribeRequest {
+            group_id: self.group.to_bytes(),
+            cursor: Some(wire::cursor(&record)),
+            known_branch_entries: known.iter().map(|entry| entry.id.to_bytes()).collect(),
+            branch_cursor,
+        })
+    }
+
+    /// Processes the gateway's branches. Returns the group's mode, or `None` if the stream did not catch up.
+    pub(super) async fn read_branches(&self) -> Result<Option<Mode>, Error> {
+        if !self.follows() {
+            return Ok(None);
+        }
+        let mut progress = Progress::new(&self.record()?);
+        let mut stream = match self.subscribe().await {
+            Ok(stream) => stream,
+            Err(Error::Call(error)) if error.is_temporary() => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        // After catching up, only events that have already arrived are processed.
+        while let Some(first) = if progress.caught_up {
+            stream.next().now_or_never()
+        } else {
+            timeout(CALL_TIMEOUT, stream.next()).await.ok()
+        }
+        .flatten()
+        {
+            match self.process_batch(first, &mut stream, &mut progress).await {
+                Err(Error::Call(error)) if error.is_temporary() => return Ok(None),
+                taken => taken?,
+            }
+        }
+        Ok(progress.caught_up.then_some(progress.mode))
+    }
+
+    /// Follows a group until this client is no longer in it, or the gateway ends the stream.
+    pub(super) async fn follow_once(
+        &self,
+        handle: &ListenHandle,
+        backoff: &mut Backoff,
+    ) -> Result<(), Error> {
+        self.upload_undecided().await?;
+        self.learn_provenance().await?;
+        let mut progress = Progress::new(&self.record()?);
+        let mut stream = self.subscribe_shared(handle, self.subscription()?).await?;
+        while let Some(first) = stream.next().await {
+            self.process_batch(first, &mut stream, &mut progress).await?;
+            backoff.reset();
+            if !self.follows() {
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+
+    /// Processes the events that have arrived.
+    async fn process_batch(
+        &self,
+        first: Result<SubscribeResponse, CallError>,
+        stream: &mut CallStream<SubscribeResponse>,
+        progress: &mut Progress,
+    ) -> Result<(), Error> {
+        let (mut next, mut caught_up, mut count) = (Some(first), false, 0);
+        let (mut entries, mut on_branches) = (Vec::new(), Vec::new());
+        let mut failed = None;
+        while let Some(item) = next.take() {
+            match item.map(|response| response.event) {
+                Ok(Some(StreamEvent::Entry(entry))) => {
+                    // The order matters, because the log may decide about a branch entry.
+                    self.deliver_branches(std::mem::take(&mut on_branches), progress)?;
+                    entries.push(entry);
+                }
+                Ok(Some(StreamEvent::BranchEntry(event))) => {
+                    self.deliver(std::mem::take(&mut entries)).await?;
+                    on_branches.push(event);
+                }
+                Ok(Some(StreamEvent::ModeChange(change))) => {
+                    progress.mode = change.mode();
+                    self.report_mode(change.mode());
+                }
+                Ok(Some(StreamEvent::CaughtUp(_))) => caught_up = true,
+                // The error that follows has the same information.
+                Ok(Some(StreamEvent::Pruned(_)) | None) => {}
+                Err(error) => failed = Some(error),
+            }
+            count += 1;
+            if failed.is_none() && !caught_up && count < FOLLOW_BATCH_ENTRIES {
+                next = stream.next().now_or_never().flatten();
+            }
+        }
+        self.deliver(entries).await?;
+        self.deliver_branches(on_branches, progress)?;
+        progress.caught_up |= caught_up;
+        failed.map_or(Ok(()), |error| Err(error.into()))
+    }
+}

@@ -1,0 +1,59 @@
+//! A message must not overtake the messages that its sender has read or sent, even at a gateway that lacks
+//! some of them.
+
+use concordat_proto::{gateway::v1::SubmitRequest, log::v1::Reason};
+use group_log::EntryId;
+
+use super::GroupDriver;
+use crate::{
+    error::Error,
+    groups::common::wire,
+    intents::{Action, Origin},
+    limits::GAP_ATTEMPTS,
+    model::CallError,
+    store::{OutboxItem, branch_entries},
+};
+
+/// The gateway lacks an entry that a message names as its predecessor.
+pub(super) fn is_gap(error: &CallError) -> bool {
+    error.reason == Some(Reason::BranchGap) && error.facts.contains_key("lacks")
+}
+
+impl GroupDriver<'_> {
+    /// The submission of an item that was refused `gaps` times for a gap. The last attempt names no
+    /// predecessor, because delivery matters more than order.
+    pub(super) fn submission(&self, item: &OutboxItem, gaps: u32) -> Result<SubmitRequest, Error> {
+        let mut request = wire::submit_item(item);
+        if item.is_message()
+            && gaps < GAP_ATTEMPTS
+            && let Some(fork) = self.record()?.fork
+        {
+            let newest = self.with_store(|store| branch_entries::newest_message(store.db(), self.group))?;
+            request.after_entry_id = newest.map(|id| id.to_bytes()).unwrap_or_default();
+            request.after_seq = fork.last_sent_in(&item.state_id()).map_or(0, |last| last.seq);
+        }
+        Ok(request)
+    }
+
+    /// Reacts to the `gaps`th refusal of an item for a gap.
+    pub(super) async fn close_gap(&self, item: &OutboxItem, gaps: u32) -> Result<(), Error> {
+        if gaps < GAP_ATTEMPTS {
+            return self.upload_undecided().await;
+        }
+        let last = self.record()?.fork.and_then(|fork| fork.last_sent_in(&item.state_id()));
+        let Some(last) = last else { return Ok(()) };
+        if self.offer([EntryId(last.entry)]).await?.missing.is_empty() {
+            return Ok(());
+        }
+        // Readers here would skip the keys of this client's earlier messages, and keep only a few of them. A
+        // new epoch has new ratchets.
+        self.with(|work| {
+            if work.record.stands_in() == Some(item.state_id()) {
+                work.push_intents(Origin::Upkeep, false, vec![Action::NewRatchets]);
+                work.outbox.iter_mut().filter(|own| own.id == item.id).for_each(OutboxItem::forget_message);
+                return Ok(());
+            }
+            work.make_again(item, None).map(drop)
+        })
+    }
+}

@@ -1,0 +1,302 @@
+//! Resync: rejoining a group by an external commit from its newest GroupInfo (RFC 9420 section 12.4.3.2).
+//!
+//! A client does this if it was given only the group's id, was offline for longer than the log is kept, was
+//! restored from a copy, cannot process a commit, or has read further than a restored cluster. Its outbox is
+//! kept, and encrypted again in the new state.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use concordat_proto::{
+    convert::{LOST_JOIN, LOST_WITHDRAWN},
+    gateway::v1::GetHeadRequest,
+    log::v1::{Head, Reason},
+};
+use group_log::{ChainHash, GroupId, HashLengthError, StateId};
+use tokio::sync::OwnedMutexGuard;
+
+use super::{
+    GroupDriver,
+    drive::{Flow, Run},
+};
+use crate::{
+    client::Client,
+    error::Error,
+    event::EventKind,
+    groups::common::{External, identity::client_id_of, wire, work::Work},
+    intents::{Action, Goal, Log, Origin, State, Target},
+    limits::MAX_INTENT_MEMBERS,
+    model::{CallError, ExternalJoinReason, LeftReason, MemberId},
+    store::{GroupRecord, Notice, Status},
+};
+
+impl Client {
+    /// Joins a group by an external commit. Use it for a member that can no longer follow the group, or to
+    /// join a group by its id. Entries that are still readable are processed first. Leaves that an earlier
+    /// device with this client id has in the group are removed.
+    ///
+    /// An existing member rejects the GroupInfo unless a member it knows has signed either the GroupInfo or a
+    /// leaf in it. See [`Error::is_foreign_state`].
+    ///
+    /// A member that has proposed to [leave](Client::leave) gets [`Error::Leaving`], and keeps its state.
+    pub async fn rejoin(&self, group: &GroupId) -> Result<(), Error> {
+        self.driver(group).join(ExternalJoinReason::Requested, None).await
+    }
+
+    /// Like [`rejoin`](Client::rejoin), but accepts any state that the gateway offers. Use it when all
+    /// members of the group have changed. This trusts the gateway about who is in the group, so show the
+    /// member list to the user.
+    pub async fn rejoin_unvouched(&self, group: &GroupId) -> Result<(), Error> {
+        self.driver(group).join(ExternalJoinReason::Unvouched, None).await
+    }
+}
+
+impl GroupDriver<'_> {
+    /// Applies every entry that was accepted before the call. A member that cannot continue resyncs.
+    pub(super) async fn catch_up_or_resync(&self) -> Result<(), Error> {
+        let is_out_of_place = !self.reads_on().await?;
+        let record = self.record()?;
+        if !is_out_of_place
+            && !record.has_lost_its_place()
+            && !record.moves_to_new_leaf()
+            && record.status != Status::Waiting
+        {
+            return Ok(());
+        }
+        let mut run = self.new_run(Goal::Member)?;
+        run.is_out_of_place = is_out_of_place;
+        self.drive_from(run, None).await
+    }
+
+    /// Reads the log to its end. Returns false if that is impossible from this client's position.
+    async fn reads_on(&self) -> Result<bool, Error> {
+        match self.refresh().await {
+            Err(error) if error.is_out_of_place() => return Ok(false),
+            read => read?,
+        }
+        self.learn_provenance().await?;
+        self.mark_checked();
+        Ok(true)
+    }
+
+    /// The step in which a member rejoins, unless it was removed meanwhile.
+    pub(super) async fn resync(&self, run: &mut Run) -> Result<Flow, Error> {
+        if self.record()?.status == Status::Waiting && !run.is_out_of_place {
+            run.has_looked_for_welcome = true;
+            if self.rejoins_by_welcome().await? {
+                run.log = Log::Stale;
+            }
+            return Ok(Flow::Next);
+        }
+        self.find_way_back().await?;
+        (run.is_out_of_place, run.log) = (false, Log::Unknown);
+        Ok(Flow::Next)
+    }
+
+    async fn find_way_back(&self) -> Result<(), Error> {
+        let before = self.record()?;
+        if before.moves_to_new_leaf() {
+            if !self.rejoins_by_welcome().await? {
+                self.check_inbox_is_whole().await?;
+            }
+            self.with(|work| {
+                work.record.has_new_leaf = false;
+                if matches!(work.record.status, Status::Left(_)) {
+                    work.close_intents();
+                }
+                Ok(())
+            })?;
+            return self.catch_up(0).await;
+        }
+        let reason = if before.status == Status::Joining {
+            // A client that was about to join has no key in the group yet.
+            before.join_reason.unwrap_or(ExternalJoinReason::Invited)
+        } else {
+            // Another run may have done it while this one waited for the lock.
+            if self.reads_on().await? && !self.record()?.has_lost_its_place() {
+                return Ok(());
+            }
+            if self.continue_before_commit().await? || self.rejoins_by_welcome().await? {
+                return match self.catch_up(0).await {
+                    // The next step detects this again.
+                    Err(error) if error.is_out_of_place() => Ok(()),
+                    read => read,
+                };
+            }
+            // The log has no leaf with the key of a device that joined on a branch.
+            if before.only_way_in().is_some() {
+                ExternalJoinReason::OwnGroup
+            } else {
+                ExternalJoinReason::Resync
+            }
+        };
+        match self.begin_to_join(reason, before.inviter.clone().filter(|_| before.unconfirmed)).await {
+            Ok(()) => Ok(()),
+            Err(error) if error.is_foreign_state() => {
+                self.reject_log(&error.to_string());
+                Err(error)
+            }
+            Err(error @ Error::NotMember(_)) => {
+                self.find_removed()?;
+                Err(error)
+            }
+            // The original cause helps the user more than the failure to rejoin.
+            Err(error @ (Error::Mls { .. } | Error::Demls(_) | Error::Protocol(_))) => {
+                tracing::warn!(%error, "this client cannot come back into a group by itself");
+                Err(self.record()?.place_lost().unwrap_or(error))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The gateway refuses this client because the branch on which it was added has lost. Fails with the
+    /// refusal if the client should join by itself, and returns it otherwise.
+    pub(super) fn find_branch_lost(&self, refusal: CallError) -> Result<CallError, Error> {
+        match refusal.branch_lost() {
+            Some(LOST_JOIN) => return Err(refusal.into()),
+            Some(LOST_WITHDRAWN) => self.with(|work| {
+                if work.record.only_way_in().is_some() {
+                    work.forget_state(Status::Left(LeftReason::RemovedUnseen))?;
+                    work.notify(Notice::InvitationWithdrawn { member: self.client_id().as_bytes().to_vec() });
+                    work.events.push(EventKind::Left { reason: LeftReason::RemovedUnseen });
+                }
+                Ok(())
+            })?,
+            _ => {}
+        }
+        Ok(refusal)
+    }
+
+    /// The newest state has no leaf of this client. It was removed by a commit that is no longer in the log.
+    pub(super) fn find_removed(&self) -> Result<(), Error> {
+        let (status, reason) = (Status::Left(LeftReason::RemovedUnseen), LeftReason::RemovedUnseen);
+        self.with(|work| {
+            work.forget_state(status)?;
+            work.events.push(EventKind::Left { reason });
+            Ok(())
+        })
+    }
+
+    /// Joins by an external commit.
+    pub(super) async fn join(
+        &self,
+        reason: ExternalJoinReason,
+        inviter: Option<MemberId>,
+    ) -> Result<(), Error> {
+        let guard = Arc::clone(&self.state().lock).lock_owned().await;
+        if self.record().is_ok_and(|record| record.status == Status::Active) {
+            match self.catch_up(0).await {
+                // The missing entries cannot be read first.
+                Err(error) if error.is_out_of_place() => {}
+                caught_up => caught_up?,
+            }
+            // The service refuses the external commit of a member who has proposed to leave. The state that
+            // it replaces would be lost.
+            if self.record()?.leaving {
+                return Err(Error::Leaving);
+            }
+        }
+        self.begin_to_join(reason, inviter).await?;
+        self.finish_joining(guard).await
+    }
+
+    /// Joins a group of this client's person, as an invitation if they have not answered `inviter` yet.
+    /// Returns false if this device has joined meanwhile.
+    pub(crate) async fn join_own_group(&self, inviter: Option<MemberId>) -> Result<bool, Error> {
+        let guard = Arc::clone(&self.state().lock).lock_owned().await;
+        if self.record().is_ok_and(|record| !matches!(record.status, Status::Left(_))) {
+            return Ok(false);
+        }
+        self.begin_to_join(ExternalJoinReason::OwnGroup, inviter).await?;
+        self.finish_joining(guard).await.map(|()| true)
+    }
+
+    async fn finish_joining(&self, guard: OwnedMutexGuard<()>) -> Result<(), Error> {
+        self.drive_from(self.new_run(Goal::Member)?, Some(guard)).await?;
+        self.with(|work| work.check_active())
+    }
+
+    /// The GroupInfo that an external commit starts from. It needs a quorum, because members elsewhere could
+    /// not process an external commit on a losing branch. It may come from a lagging node, so the quorum's
+    /// head is returned too.
+    async fn newest_state(&self, reason: ExternalJoinReason) -> Result<(Head, External), Error> {
+        let broken = |e: HashLengthError| Error::Protocol(e.to_string());
+        let request = GetHeadRequest { group_id: self.group.to_bytes(), linearizable: true };
+        let newest = self.retry(|| self.transport().get_head(request.clone())).await?;
+        let group_id = self.group.to_bytes();
+        // The sender of an unusable Welcome can also withhold the GroupInfo, and must not delay other
+        // invitations.
+        let is_withheld = |error: &CallError| {
+            reason == ExternalJoinReason::Invited && error.reason == Some(Reason::GroupInfoBehind)
+        };
+        let answer =
+            self.retry_unless(|| self.transport().get_group_info(group_id.clone()), is_withheld).await?;
+        let head = answer.head.ok_or_else(|| Error::Protocol("a GroupInfo without a head".into()))?;
+        let external = External {
+            group: self.group.clone(),
+            kind: wire::kind(head.kind)?,
+            policy: wire::policy(head.policy),
+            group_info: answer.group_info.to_vec(),
+            seq: head.seq,
+            chain: ChainHash::from_slice(&head.chain_hash).map_err(broken)?,
+            epoch: head.epoch,
+            state: StateId::from_slice(&head.state_id).map_err(broken)?,
+            void_seq: head.void_seq,
+            self_removes: answer.self_removes.into_iter().map(Into::into).collect(),
+        };
+        Ok((newest, external))
+    }
+
+    /// Builds the external commit, which is pending from now on.
+    async fn begin_to_join(
+        &self,
+        reason: ExternalJoinReason,
+        inviter: Option<MemberId>,
+    ) -> Result<(), Error> {
+        let (head, external) = self.newest_state(reason).await?;
+        let known = self.record().ok();
+        let is_first_try = known.as_ref().is_none_or(|known| known.status != Status::Joining);
+        let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);
+        let restored = known.filter(|known| !is_voided && (head.epoch < known.epoch || head.seq < known.seq));
+        let repairs = restored.map(|known| self.repairs_after_restore(&known, &external)).transpose()?;
+        self.begin(|db, crypto| {
+            let private = self.options().private_handshakes;
+            let (_, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
+            work.record.date_pending(self.now_ms());
+            if reason == ExternalJoinReason::OwnGroup && is_first_try {
+                (work.record.unconfirmed, work.record.inviter) = (inviter.is_some(), inviter);
+            } else if reason == ExternalJoinReason::Invited && is_first_try {
+                work.record.inviter = inviter;
+            }
+            work.record.provenance = wire::provenance(&head).or(work.record.provenance.take());
+            if is_voided || repairs.is_some() {
+                work.intents.repeat(|intent| matches!(intent.state, State::Voidable(_)));
+            }
+            if matches!(reason, ExternalJoinReason::Requested | ExternalJoinReason::Unvouched) {
+                // A user who asks to rejoin no longer wants to leave.
+                let leave = work.intents.keys(|intent| intent.action == Action::Leave);
+                leave.into_iter().for_each(|(id, _)| _ = work.intents.cancel(id));
+            }
+            if let Some(repairs) = repairs {
+                work.push_intents(Origin::Resync, false, repairs);
+            }
+            Ok(((), work))
+        })?;
+        self.mark_checked();
+        Ok(())
+    }
+
+    /// The log is older than this client's state, as after a restore from a backup. Members whose removal it
+    /// has lost are removed again. The others are also ahead of it, and get new leaves so that they can read
+    /// messages before they resync.
+    fn repairs_after_restore(&self, known: &GroupRecord, external: &External) -> Result<Vec<Action>, Error> {
+        let tree = external.read()?.tree;
+        let members: BTreeSet<_> = tree.leaves().map(|leaf| client_id_of(leaf.credential())).collect();
+        let others = members.into_iter().filter(|id| *id != self.client_id().as_bytes());
+        let (removed, mut stay): (Vec<_>, Vec<_>) =
+            others.partition(|id| known.former_members.iter().any(|key| key.member == *id));
+        stay.truncate(MAX_INTENT_MEMBERS.saturating_sub(removed.len()) / 2);
+        let device = |id: &[u8]| Target::Device(MemberId(id.into()));
+        let removals = removed.into_iter().map(|id| Action::Remove(device(id)));
+        Ok(removals.chain(stay.into_iter().map(|id| Action::invite(device(id), true))).collect())
+    }
+}

@@ -1,0 +1,209 @@
+//! Leaves that are due for removal: their device was revoked, erased or replaced, or their person has left.
+//! The service denies them access, but only a commit removes their keys from a group.
+
+use bytes::Bytes;
+use concordat_proto::{convert::DUE, gateway::v1::ListGoneMembersRequest};
+use group_log::GroupId;
+
+use super::{
+    GroupDriver,
+    drive::{Flow, Run},
+};
+use crate::{
+    client::{Client, lock},
+    error::Error,
+    groups::common::{self, Draft, DueLeaf, draft::Built, work::Work},
+    intents::{Goal, Log, RevokedMembers},
+    limits::{GONE_WAIT, LISTED_LOST_ADDITIONS, NEW_DEVICES_PAUSE},
+    model::{CallError, MemberId},
+    runtime::{Instant, timeout},
+};
+
+/// This process's knowledge of the revoked members of one group.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Knowledge {
+    members: RevokedMembers,
+    /// Counts changes, so that a response does not overwrite news that arrived after its request.
+    version: u64,
+    /// Until then this client adds no new devices of others.
+    paused_until: Option<Instant>,
+}
+
+impl Default for Knowledge {
+    fn default() -> Self {
+        Knowledge { members: RevokedMembers::Unknown, version: 0, paused_until: None }
+    }
+}
+
+impl Knowledge {
+    pub(super) fn doubt(&mut self) {
+        self.version += 1;
+        if self.members == RevokedMembers::Absent {
+            self.members = RevokedMembers::Unknown;
+        }
+    }
+}
+
+impl Client {
+    /// Removes the members of a group that were revoked or erased, regardless of roles. A client does this
+    /// automatically before its first message to a group, and a running client does it as soon as it learns
+    /// of such a member.
+    pub async fn remove_gone(&self, group: &GroupId) -> Result<(), Error> {
+        self.driver(group).note_revoked();
+        self.driver(group).drive(Goal::NoRevoked).await
+    }
+}
+
+impl GroupDriver<'_> {
+    pub(super) fn revoked_members(&self) -> RevokedMembers {
+        lock(&self.state().revoked).members
+    }
+
+    pub(crate) fn note_revoked(&self) {
+        if self.follows() {
+            let state = self.state();
+            {
+                let mut known = lock(&state.revoked);
+                (known.members, known.version) = (RevokedMembers::Present, known.version + 1);
+            }
+            self.wake();
+        }
+    }
+
+    /// News of revoked members may have been missed.
+    pub(super) fn doubt_revoked(&self) {
+        lock(&self.state().revoked).doubt();
+    }
+
+    /// Returns false if adding the new devices of others was paused already.
+    pub(super) fn pause_new_devices(&self) -> bool {
+        let was_adding = self.adds_new_devices();
+        lock(&self.state().revoked).paused_until = Some(Instant::now() + NEW_DEVICES_PAUSE);
+        was_adding
+    }
+
+    pub(super) fn adds_new_devices(&self) -> bool {
+        lock(&self.state().revoked).paused_until.is_none_or(|until| until <= Instant::now())
+    }
+
+    /// The step that asks for revoked members and new devices, and builds the commit that removes and adds
+    /// them. When there are none, it repeats the additions of lost branches.
+    pub(super) async fn remove_revoked(&self, run: &mut Run) -> Result<Flow, Error> {
+        let state = self.state();
+        let before = *lock(&state.revoked);
+        let learn = |members| {
+            let mut known = lock(&state.revoked);
+            if known.version == before.version || members == RevokedMembers::Present {
+                known.members = members;
+            }
+        };
+        let lost = self.lost_invitees(run)?;
+        let Some(Listed { revoked, new_devices, repeatable }) = self.list_revoked(run, &lost).await? else {
+            // The request is repeated when the quorum is back.
+            run.is_revocation_unanswered = true;
+            if before.members == RevokedMembers::Unknown {
+                learn(RevokedMembers::Absent);
+            }
+            return Ok(Flow::Next);
+        };
+        let has_commit = !revoked.is_empty() || !new_devices.is_empty();
+        learn(if has_commit { RevokedMembers::Present } else { RevokedMembers::Absent });
+        if !has_commit && lost.is_empty() {
+            return Ok(Flow::Next);
+        }
+        if run.log != Log::Fresh {
+            // Entries that this client has not read may have added or removed them.
+            run.log = Log::Stale;
+            return Ok(Flow::Next);
+        }
+        let devices = self.claim_new_devices(new_devices).await?;
+        let built = self.with(|work| {
+            if work.record.pending.is_some() {
+                return Ok(None);
+            }
+            let (due, own) = work.look(|mls| (common::due_leaves(mls, &revoked), mls.own_leaf_index()))?;
+            if due.contains(&own) {
+                return Err(Error::NotMember("this device is about to be removed from the group".into()));
+            }
+            let draft =
+                work.look(|mls| self.with_devices(mls, Draft { due, ..Draft::default() }, devices))?;
+            let built =
+                if has_commit { work.commit_draft(&draft, &self.committer(run))? } else { Built::Settled };
+            if let (Built::Settled, Work::Branching(work)) = (built, work)
+                && !lost.is_empty()
+            {
+                work.repeat_additions(&lost, &repeatable)?;
+            }
+            Ok(Some(built))
+        })?;
+        if built == Some(Built::Settled) {
+            learn(RevokedMembers::Absent);
+        }
+        Ok(Flow::Next)
+    }
+
+    /// `None` if a DeMLS group has to continue without a response.
+    pub(super) async fn list_revoked(&self, run: &Run, lost: &[MemberId]) -> Result<Option<Listed>, Error> {
+        let lost_invitees = lost.iter().map(|id| id.0.clone().into()).collect();
+        let record = self.record()?;
+        let state_id = record
+            .stands_in()
+            .filter(|_| record.may_branch())
+            .map(|state| state.to_bytes())
+            .unwrap_or_default();
+        let ask = self.transport().list_gone_members(ListGoneMembersRequest {
+            group_id: self.group.to_bytes(),
+            state_id,
+            lost_invitees,
+        });
+        // A gateway that has refused a message for a due leaf can name it without a quorum.
+        let answer = match record.may_branch() && !run.was_refused_for_due {
+            true => match timeout(GONE_WAIT, ask).await {
+                Ok(answer) if !answer.as_ref().is_err_and(CallError::is_temporary) => answer,
+                _ => return Ok(None),
+            },
+            false => ask.await,
+        };
+        let listed = match answer {
+            Ok(listed) => listed,
+            Err(error) if error.is_temporary() || error.code == tonic::Code::Unauthenticated => {
+                return Err(error.into());
+            }
+            // The service does not support revocations, or refuses this client. The next call reports such a
+            // refusal.
+            Err(_) => return Ok(Some(Listed::default())),
+        };
+        let revoked = if listed.due_leaves.is_empty() {
+            let others = listed.client_ids.into_iter().filter(|id| id != self.client_id().as_bytes());
+            others.map(|id| DueLeaf { client: id.into(), place: None }).collect()
+        } else {
+            let leaves = listed.due_leaves.into_iter();
+            leaves
+                .map(|due| DueLeaf {
+                    client: due.client_id.into(),
+                    place: Some((due.leaf_index, due.signature_key.into())),
+                })
+                .collect()
+        };
+        let ids = |ids: Vec<Bytes>| {
+            ids.into_iter().take(LISTED_LOST_ADDITIONS).map(|id| MemberId(id.into())).collect()
+        };
+        let new_devices =
+            if record.may_branch() && self.adds_new_devices() { ids(listed.new_devices) } else { Vec::new() };
+        Ok(Some(Listed { revoked, new_devices, repeatable: ids(listed.repeatable) }))
+    }
+}
+
+/// The changes that a gateway asks for in a group.
+#[derive(Default)]
+pub(super) struct Listed {
+    revoked: Vec<DueLeaf>,
+    pub(super) new_devices: Vec<MemberId>,
+    /// The lost additions of the request that can be repeated.
+    pub(super) repeatable: Vec<MemberId>,
+}
+
+/// Whether a message was refused because it is encrypted for a leaf that is due.
+pub(super) fn is_for_due_leaf(error: &CallError) -> bool {
+    error.facts.contains_key(DUE)
+}

@@ -1,0 +1,132 @@
+//! The task of a group in a running client: it follows the log, completes pending work and rotates keys.
+
+use std::time::Duration;
+
+use concordat_proto::gateway::v1::Mode;
+use futures::StreamExt;
+use group_log::ChainError;
+
+use super::GroupDriver;
+use crate::{
+    client::{counters::Tally, listen::ListenHandle},
+    error::Error,
+    event::EventKind,
+    intents::Goal,
+    limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY},
+    runtime::{Instant, sleep, timeout_at},
+};
+
+impl GroupDriver<'_> {
+    pub(crate) fn follows(&self) -> bool {
+        self.record().is_ok_and(|record| record.takes_part() && !record.has_lost_its_place())
+    }
+
+    /// Follows the group and completes its pending work, until this client is no longer a member.
+    pub(crate) async fn run_group(&self, handle: &ListenHandle) {
+        tokio::select! {
+            () = self.follow( handle) => {}
+            () = self.keep_driving() => {}
+            () = self.rotate_keys() => {}
+        }
+    }
+
+    async fn follow(&self, handle: &ListenHandle) {
+        let (mut backoff, mut is_storage_failing) = (self.backoff(), false);
+        loop {
+            let followed = match self.record() {
+                Ok(record) if record.has_lost_its_place() => self.resync_after_jitter().await,
+                Ok(record) if !record.takes_part() => return,
+                Ok(_) => match self.follow_once(handle, &mut backoff).await {
+                    Err(Error::Call(error)) if error.branch_lost().is_some() => self.wait_to_be_added().await,
+                    Err(error) if error.is_out_of_place() => {
+                        tracing::debug!(%error, "a group can not be followed from here");
+                        self.resync_after_jitter().await
+                    }
+                    Err(Error::Call(error)) if error.is_deleted() => self.find_deleted(&error),
+                    followed => followed,
+                },
+                Err(error) => Err(error),
+            };
+            let was_failing =
+                std::mem::replace(&mut is_storage_failing, followed.as_ref().is_err_and(Error::is_storage));
+            let hint = match followed {
+                Ok(()) => None,
+                Err(Error::UnknownGroup) => return,
+                Err(Error::Call(error)) => error.retry_after,
+                // Read again from the cursor.
+                Err(Error::Contention { .. } | Error::Log(ChainError::Seq { .. })) => None,
+                Err(error) if is_storage_failing => {
+                    if !was_failing {
+                        tracing::warn!(%error, "nothing of a group is read until the state can be stored again");
+                    }
+                    None
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a group is not followed any further");
+                    return;
+                }
+            };
+            if self.record().is_ok_and(|record| !record.has_lost_its_place() && !record.takes_part()) {
+                return;
+            }
+            Tally::count(&self.tally().reconnects);
+            self.pause(&mut backoff, hint).await;
+        }
+    }
+
+    /// The branch that this client was added on has lost. A Welcome usually follows within moments.
+    async fn wait_to_be_added(&self) -> Result<(), Error> {
+        let (state, until) = (self.state(), Instant::now() + LOST_BRANCH_WAIT);
+        if let Err(error) = self.catch_up(0).await
+            && !error.is_out_of_place()
+        {
+            return Err(error);
+        }
+        loop {
+            let changed = state.changed.notified();
+            if self.record()?.only_way_in().is_none() {
+                return Ok(());
+            }
+            if timeout_at(until, changed).await.is_err() {
+                return self.catch_up_or_resync().await;
+            }
+        }
+    }
+
+    /// Resyncs after a random pause, because other members may have to resync for the same reason.
+    async fn resync_after_jitter(&self) -> Result<(), Error> {
+        let longest = PROPOSAL_COMMIT_DELAY.min(self.options().longest_pause);
+        sleep(Duration::from_millis(self.rng().below(longest.as_millis() as u64 + 1))).await;
+        self.catch_up_or_resync().await
+    }
+
+    pub(super) fn report_mode(&self, mode: Mode) {
+        if matches!(mode, Mode::Ordered | Mode::Forked) {
+            self.decided();
+        }
+        if mode == Mode::Ordered {
+            self.doubt_revoked();
+        }
+        self.report(EventKind::ModeChanged { mode });
+    }
+
+    /// Runs the group's loop whenever there may be something to do. Never returns.
+    async fn keep_driving(&self) {
+        let (mut backoff, mut decisions) = (self.backoff(), self.decisions());
+        let state = self.state();
+        loop {
+            let changed = state.changed.notified();
+            decisions.borrow_and_update();
+            match self.drive(Goal::Everything).await {
+                Ok(()) => {
+                    backoff.reset();
+                    changed.await;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "something is left to do in a group; trying again");
+                    self.pause_unless_decided(&mut backoff, None, &mut decisions).await;
+                }
+            }
+        }
+    }
+}

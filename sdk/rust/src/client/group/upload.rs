@@ -1,0 +1,139 @@
+//! Uploading the branch entries that a gateway lacks, whoever wrote them. This preserves the branches of a
+//! gateway that is lost.
+//!
+//! Entries are uploaded in their order of arrival, because readers keep only a few skipped keys, and a reply
+//! must follow its message.
+
+use std::collections::BTreeSet;
+
+use concordat_proto::{
+    gateway::v1::{OfferBranchEntriesRequest, OfferBranchEntriesResponse, UploadBranchEntriesRequest},
+    log::v1 as pb,
+};
+use group_log::EntryId;
+use prost::Message;
+
+use super::GroupDriver;
+use crate::{
+    error::Error,
+    limits::{BRANCH_IDS, UPLOAD_BRANCH_BYTES},
+    model::CallError,
+    store::{
+        Rank, Uploaded,
+        branch_entries::{self, Undecided},
+        history,
+    },
+};
+
+impl GroupDriver<'_> {
+    /// Uploads the undecided entries that the gateway lacks. If it cannot take them now, they are offered
+    /// again with the next connection.
+    pub(super) async fn upload_undecided(&self) -> Result<(), Error> {
+        match self.offer_all().await {
+            Err(Error::Call(error)) => {
+                tracing::debug!(%error, "the gateway does not take branch entries now");
+                Ok(())
+            }
+            brought => brought,
+        }
+    }
+
+    async fn offer_all(&self) -> Result<(), Error> {
+        if self.with_store(|store| branch_entries::newest_undecided(store.db(), self.group, 1))?.is_empty() {
+            return Ok(());
+        }
+        let mut uploaded = self.record()?.fork.and_then(|fork| fork.uploaded);
+        let (mut after, mut is_whole) = (uploaded.map_or(0, |uploaded| uploaded.arrival), true);
+        loop {
+            let page = self
+                .with_store(|store| branch_entries::undecided(store.db(), self.group, after, BRANCH_IDS))?;
+            // Even an empty offer returns the gateway's id.
+            let answer = self.offer(page.iter().map(|entry| entry.id)).await?;
+            let gateway = answer.gateway_id[..].try_into().ok();
+            if uploaded.take().is_some_and(|uploaded| Some(uploaded.gateway) != gateway) {
+                after = 0;
+                continue;
+            }
+            let Some(last) = page.last() else { return Ok(()) };
+            after = last.arrival;
+            is_whole &= self.upload_missing(&page, answer).await?;
+            if let Some(gateway) = gateway.filter(|_| is_whole) {
+                let uploaded = Some(Uploaded { gateway, arrival: after });
+                self.with_record(|record| record.fork.iter_mut().for_each(|fork| fork.uploaded = uploaded))?;
+            }
+            if page.len() < BRANCH_IDS {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Asks which of these entries the gateway lacks.
+    pub(super) async fn offer(
+        &self,
+        ids: impl IntoIterator<Item = EntryId>,
+    ) -> Result<OfferBranchEntriesResponse, CallError> {
+        let entry_ids = ids.into_iter().map(|id| id.to_bytes()).collect();
+        self.transport()
+            .offer_branch_entries(OfferBranchEntriesRequest { group_id: self.group.to_bytes(), entry_ids })
+            .await
+    }
+
+    /// Returns whether the gateway has all of `page` now.
+    async fn upload_missing(
+        &self,
+        page: &[Undecided],
+        answer: OfferBranchEntriesResponse,
+    ) -> Result<bool, Error> {
+        if answer.missing.is_empty() {
+            return Ok(true);
+        }
+        // The gateway's log lacks earlier messages of these senders. Its readers would skip their keys, and
+        // most of those would be gone when the log arrives. An older gateway does not say where its log ends.
+        let mut ahead = BTreeSet::new();
+        if !answer.gateway_id.is_empty() {
+            let end = Rank::after(self.record()?.message_number(answer.log_seq));
+            ahead = self.with_store(|store| history::senders_after(store.db(), self.group, end))?;
+        }
+        let missing: BTreeSet<_> = answer.missing.into_iter().collect();
+        let (mut entries, mut bytes, mut is_whole) = (Vec::new(), 0, true);
+        for known in page.iter().filter(|entry| missing.contains(&entry.id.as_bytes()[..])) {
+            // The log may have recorded it meanwhile.
+            let body = self.with_store(|store| branch_entries::body(store.db(), self.group, &known.id))?;
+            let Some(entry) = body else { continue };
+            if !known.is_commit && ahead.contains(&(entry.author.to_vec(), known.epoch)) {
+                is_whole = false;
+                continue;
+            }
+            if bytes + entry.encoded_len() > UPLOAD_BRANCH_BYTES {
+                is_whole &= self.upload_branches(std::mem::take(&mut entries)).await?;
+                bytes = 0;
+            }
+            bytes += entry.encoded_len();
+            entries.push(entry);
+        }
+        Ok(self.upload_branches(entries).await? && is_whole)
+    }
+
+    /// Returns whether the gateway took all entries. An error ends the upload, so that no later entry
+    /// overtakes these.
+    async fn upload_branches(&self, entries: Vec<pb::BranchEntry>) -> Result<bool, CallError> {
+        let upload = async |entries| {
+            let request = UploadBranchEntriesRequest { group_id: self.group.to_bytes(), entries };
+            match self.transport().upload_branch_entries(request).await {
+                Err(error) if error.is_final() || error.reason == Some(pb::Reason::BranchGap) => Ok(false),
+                uploaded => uploaded.map(|_| true),
+            }
+        };
+        if entries.is_empty() || upload(entries.clone()).await? {
+            return Ok(true);
+        }
+        // An entry that the gateway cannot place must not block the others.
+        let mut is_whole = entries.len() > 1;
+        if is_whole {
+            for entry in entries {
+                is_whole &= upload(vec![entry]).await?;
+            }
+        }
+        Ok(is_whole)
+    }
+}

@@ -1,0 +1,162 @@
+//! [`Inbox`] receives what is addressed to this client rather than to a group, above all Welcomes.
+
+mod connection;
+mod watch;
+mod welcome_queues;
+
+use std::{ops::Deref, sync::Mutex, time::Duration};
+
+use concordat_proto::{
+    gateway::v1::{AckWelcomesRequest, ListenRequest, ListenResponse, WatchWelcomesRequest, listen_response},
+    log::v1::{InboxCursor, PendingWelcome},
+};
+use futures::{
+    FutureExt, StreamExt, TryFutureExt, TryStreamExt,
+    future::ready,
+    stream::{self, BoxStream},
+};
+use group_log::GroupId;
+use tonic::Code;
+
+use self::{connection::Connection, welcome_queues::WelcomeQueues};
+use super::{Client, Context};
+use crate::{
+    error::Error,
+    limits::{CALL_TIMEOUT, INBOX_READS},
+    model::CallError,
+    runtime::timeout,
+    transport::CallStream,
+};
+
+/// Ends the stream when nothing has arrived for `quiet`.
+fn until_silent<T: Send + 'static>(items: CallStream<T>, quiet: Duration) -> CallStream<T> {
+    let next = move |mut items: CallStream<T>| async move {
+        let item = timeout(quiet, items.next()).await.ok()??;
+        Some((item, items))
+    };
+    stream::unfold(items, next).boxed()
+}
+
+/// Processes a client's inbox, and tracks the state of its connection.
+pub(crate) struct Inbox<'a> {
+    context: Context<'a>,
+    state: &'a InboxState,
+}
+
+#[derive(Default)]
+pub(super) struct InboxState {
+    connection: Mutex<Connection>,
+}
+
+impl<'a> Inbox<'a> {
+    pub(super) fn new(context: Context<'a>, state: &'a InboxState) -> Self {
+        Inbox { context, state }
+    }
+}
+
+impl<'a> Deref for Inbox<'a> {
+    type Target = Context<'a>;
+
+    fn deref(&self) -> &Context<'a> {
+        &self.context
+    }
+}
+
+impl Client {
+    /// Processes pending Welcomes, and new ones until none has arrived for `quiet`. Returns the groups that
+    /// were joined.
+    ///
+    /// Welcomes from a region that the gateway cannot reach stay in the inbox for a later call.
+    pub async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
+        self.inbox().join_waiting(quiet).await
+    }
+}
+
+impl Inbox<'_> {
+    async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
+        let joined = self.process_waiting(quiet).await?;
+        if !joined.is_empty() {
+            self.key_packages().replenish_key_packages().await?;
+        }
+        Ok(joined)
+    }
+
+    async fn process_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
+        let mut queues = WelcomeQueues::new(|welcome| self.process_welcome(welcome).boxed());
+        let mut read = queues.read(until_silent(self.watch_welcomes().await?, quiet), |_| false).await;
+        queues.drain_unless_stalled().await;
+        for _ in 0..INBOX_READS {
+            // A quiet stream may only be slow, so ask the gateway for the remaining Welcomes.
+            if read.is_ok() {
+                queues.reopen();
+                read = queues.read(self.unacknowledged_welcomes().try_flatten_stream(), |_| false).await;
+            }
+            // Once one shard has finished, return the joined groups instead of waiting for a stalled shard to
+            // time out.
+            while !queues.drain_unless_stalled().await && !queues.has_finished_a_shard() {}
+            if read.is_err() || queues.failure.is_some() || !queues.needs_new_stream() {
+                break;
+            }
+        }
+        match queues.failure {
+            Some(Error::Call(error)) if error.lacks_quorum() && !queues.joined.is_empty() => {}
+            Some(error) => return Err(error),
+            None => {}
+        }
+        read?;
+        Ok(queues.joined.into_iter().map(|(_, group)| group).collect())
+    }
+
+    /// Streams Welcomes until none has arrived for `quiet`. A slow link is silent too, so the gateway is then
+    /// asked for the rest.
+    pub(crate) async fn waiting_welcomes(
+        &self,
+        quiet: Duration,
+    ) -> Result<BoxStream<'_, Result<PendingWelcome, CallError>>, Error> {
+        let coming = until_silent(self.watch_welcomes().await?, quiet);
+        Ok(coming.chain(self.unacknowledged_welcomes().try_flatten_stream()).boxed())
+    }
+
+    /// Streams the Welcomes in the inbox. The stream ends early if the gateway is too old to report the end
+    /// of the inbox, or reaches no node. It omits the Welcomes of cells that the gateway cannot reach, so
+    /// callers must not conclude that a missing Welcome does not exist.
+    pub(crate) async fn unacknowledged_welcomes(&self) -> Result<CallStream<PendingWelcome>, CallError> {
+        let welcomes = Some(InboxCursor::default());
+        let request = ListenRequest { welcomes, until_caught_up: true, ..ListenRequest::default() };
+        let events = match self.retry(|| self.transport().listen(request.clone())).await {
+            Err(error) if error.code == Code::Unimplemented => return Ok(stream::empty().boxed()),
+            events => until_silent(events?, CALL_TIMEOUT),
+        };
+        let welcome = |response: ListenResponse| match response.event {
+            Some(listen_response::Event::Welcome(welcome)) => ready(Ok(Some(welcome))),
+            _ => ready(Ok(None)),
+        };
+        Ok(events.try_filter_map(welcome).boxed())
+    }
+
+    async fn watch_welcomes(&self) -> Result<CallStream<PendingWelcome>, Error> {
+        let request = WatchWelcomesRequest { cursor: None };
+        Ok(self.retry(|| self.transport().watch_welcomes(request.clone())).await?)
+    }
+
+    /// Processes one Welcome, and acknowledges it once the group is stored. Returns the group if it was
+    /// joined.
+    ///
+    /// Anybody can send a Welcome, and acknowledgements are cumulative, so an unusable one is reported and
+    /// acknowledged too. Only a failure that would affect every Welcome (the network, the token, the disk) is
+    /// an error, and leaves it in the inbox.
+    async fn process_welcome(&self, welcome: PendingWelcome) -> Result<Option<GroupId>, Error> {
+        let request = AckWelcomesRequest { cursor: welcome.cursor.clone() };
+        let mut joined = None;
+        if let Ok(group) = GroupId::new(welcome.group_id.clone()) {
+            match self.driver(&group).join_invited(welcome).await {
+                Ok(is_new) => joined = is_new.then_some(group),
+                Err(Error::Call(error)) if !error.is_final() => return Err(error.into()),
+                Err(error) if error.is_storage() => return Err(error),
+                Err(error) => self.driver(&group).report_unusable_welcome(error.to_string()),
+            }
+        }
+        self.retry(|| self.transport().ack_welcomes(request.clone())).await?;
+        Ok(joined)
+    }
+}
