@@ -44,6 +44,8 @@ mod search;
 #[cfg(test)]
 mod tests;
 mod timeline;
+#[cfg(test)]
+mod timeline_tests;
 mod views;
 
 /// Both files are compiled a second time by sdk/apps, with other imports.

@@ -16,7 +16,7 @@ use crate::{
 const ARCHIVE: &[u8] = include_bytes!("../store/samples/history-1.archive");
 const ARCHIVE_KEY: [u8; 32] = [7; 32];
 
-fn offline(mut store: Store, name: &str) -> App {
+pub(super) fn offline(mut store: Store, name: &str) -> App {
     let (id, nowhere) = (client_id(name).unwrap(), "http://127.0.0.1:1");
     if Identity::load(&store).unwrap().is_none() {
         Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE).unwrap();
@@ -70,6 +70,40 @@ async fn an_archive_of_version_1_opens_whole_and_a_changed_one_adds_nothing() {
     assert_eq!(app.conversations().unwrap(), []);
     assert_eq!(app.import_history(ARCHIVE, &ARCHIVE_KEY).unwrap(), 3);
     assert_is_sample(&app);
+}
+
+#[tokio::test]
+async fn a_state_of_version_12_and_an_archive_of_version_2_open_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-12.state")).unwrap();
+    let (bob, new) =
+        (offline(Store::open(&path).unwrap(), "bob"), offline(Store::in_memory().unwrap(), "bob;device=new"));
+    assert_eq!(
+        new.import_history(include_bytes!("../store/samples/history-2.archive"), &ARCHIVE_KEY).unwrap(),
+        3
+    );
+    for app in [&bob, &new] {
+        let group = app.groups().unwrap().remove(0);
+        let items = group.timeline(&Page::default()).unwrap().items;
+        assert_eq!(
+            Vec::from_iter(items.iter().map(|item| &item.text).take(4)),
+            ["Café at noon", "see you there", "", "plain"]
+        );
+        assert!(items[0].is_edited && items[0].reactions.len() == 1 && items[2].is_deleted);
+        assert_eq!(items[1].reply_to.as_ref(), Some(&items[0].id));
+        assert_eq!(app.search(&Search::new("cafe")).unwrap().hits[0].item.id, items[0].id);
+        assert_eq!(group.state().unwrap().name.as_deref(), Some("Harbour"));
+    }
+    let mut items = bob.groups().unwrap()[0]
+        .load(&TimelineQuery { with_changes: true, ..TimelineQuery::default() })
+        .unwrap()
+        .items;
+    assert_eq!(items.pop().unwrap().failure.unwrap().reason, ErrorReason::NotAMember);
+    assert_eq!(
+        items.pop().unwrap().change,
+        Some(TimelineChange { kind: TimelineChangeKind::Removed, subject: "bob".into() })
+    );
 }
 
 #[tokio::test]

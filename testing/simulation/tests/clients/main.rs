@@ -16,5 +16,6 @@ mod regions;
 mod running;
 mod splits;
 mod support;
+mod timeline_rules;
 mod timelines;
 mod welcomes;

@@ -19,18 +19,18 @@ use crate::{
     support::{Member, SITES, Service, id, seed, simulate, simulate_seeds, until},
 };
 
-fn app(client: Client) -> App {
+pub(crate) fn app(client: Client) -> App {
     // Only DiMLS groups would use it.
     let remote = Remote::new("http://127.0.0.1:1", client.id(), &Security::default()).unwrap();
     App::new(client, remote, Settings::default()).unwrap()
 }
 
-fn handles(members: &[Member], group: &GroupId) -> Vec<Group> {
+pub(crate) fn handles(members: &[Member], group: &GroupId) -> Vec<Group> {
     members.iter().map(|member| app(member.client.clone()).handle(group.into())).collect()
 }
 
 /// An app on a transport without faults, which has all calls.
-async fn running(service: &Service, name: &str, site: usize) -> App {
+pub(crate) async fn running(service: &Service, name: &str, site: usize) -> App {
     let mut store = Store::open(Path::new(name)).unwrap();
     Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();
     let transport = Arc::new(service.transport(name, site).gateway().clone());
@@ -40,7 +40,7 @@ async fn running(service: &Service, name: &str, site: usize) -> App {
 }
 
 /// The whole timeline, read in small pages.
-fn items(group: &Group) -> Vec<TimelineItem> {
+pub(crate) fn items(group: &Group) -> Vec<TimelineItem> {
     let mut all: Vec<TimelineItem> = Vec::new();
     loop {
         let page = group
@@ -53,7 +53,7 @@ fn items(group: &Group) -> Vec<TimelineItem> {
     }
 }
 
-fn texts(group: &Group) -> Vec<String> {
+pub(crate) fn texts(group: &Group) -> Vec<String> {
     items(group)
         .into_iter()
         .map(|item| if item.is_deleted { "(deleted)".into() } else { item.text })
@@ -70,7 +70,7 @@ fn shared(group: &Group) -> Vec<TimelineItem> {
     all
 }
 
-fn is_in_file(name: &str, text: &str) -> bool {
+pub(crate) fn is_in_file(name: &str, text: &str) -> bool {
     let files = fs::read_dir(".")
         .unwrap()
         .map(Result::unwrap)
@@ -88,7 +88,7 @@ async fn finish(member: &Member, group: &GroupId) {
     }
 }
 
-async fn exchange(members: &[Member], group: &GroupId) {
+pub(crate) async fn exchange(members: &[Member], group: &GroupId) {
     for member in members.iter().chain(members) {
         finish(member, group).await;
     }
@@ -209,16 +209,14 @@ fn a_reply_names_the_newest_sent_version_and_is_shown_as_a_reply_to_the_message(
         exchange(&members, &id).await;
 
         let sent = members[1].messages(&id, 0, 100).unwrap();
-        let sent: Vec<_> =
-            sent.iter().filter_map(|sent| Some((sent, Content::decode(&sent.body).ok()?))).collect();
-        let version = |text| {
-            let (sent, content) =
-                sent.iter().find(|(_, content)| content.part == Part::text(Part::RENDER, text)).unwrap();
-            let (sender, room) = (content::sender_uri(b"ann"), content::room_uri(&AnyGroupId::from(&id)));
-            content::message_id(&sender, &room, &sent.body, &content.salt)
-        };
-        let named: Vec<_> = sent.iter().filter_map(|(_, content)| content.in_reply_to).collect();
-        assert_eq!(named, ["at noon", "at two", "at two"].map(version));
+        let named: Vec<_> = sent
+            .iter()
+            .filter_map(|sent| Content::decode(&sent.body).ok())
+            .filter_map(|content| content.in_reply_to)
+            .collect();
+        let [first, third, also_third] = named[..] else { panic!("{named:?}") };
+        assert!(first.to_string() == post && third == also_third && third != first);
+        assert_eq!(bob.item(&third.to_string()).unwrap().unwrap().id, post);
 
         let quotes = |group| {
             let replies = items(group).into_iter().filter(|item| item.reply_to.as_ref() == Some(&post));

@@ -1,0 +1,273 @@
+//! One scripted history for each rule of the timeline that involves somebody who has left, is removed or is new.
+
+use std::{sync::Arc, time::Duration};
+
+use mls_client::{
+    Client, DEFAULT_CIPHERSUITE, Identity, Options, Role, Security, Store,
+    app::{
+        App, Delivery, ErrorReason, Group, GroupKind, GroupStatus, Invitations, NewGroup, Search, Settings,
+        TimelineChangeKind, TimelineQuery,
+    },
+    dimls::remote::Remote,
+};
+use tokio::time::sleep;
+
+use crate::{
+    branches::story::{at_three_sites, heal, story},
+    support::{Service, id, simulate, until},
+    timelines::{exchange, handles, is_in_file, items, running, texts},
+};
+
+const KINDS: [GroupKind; 2] = [GroupKind::Mls, GroupKind::Demls];
+
+/// An app that does nothing in the background, so that a test decides when it reads and sends.
+async fn idle(service: &Service, name: &str, invitations: Invitations) -> App {
+    let mut store = Store::in_memory().unwrap();
+    Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();
+    let transport = Arc::new(service.transport(name, 0).gateway().clone());
+    let client = Client::new(store, transport, Options::default(), service.rng.fork()).unwrap();
+    client.publish_key_packages().await.unwrap();
+    let mut settings = Settings::default();
+    settings.invitations = invitations;
+    App::new(client, Remote::new("http://127.0.0.1:1", &id(name), &Security::default()).unwrap(), settings)
+        .unwrap()
+}
+
+/// The handles of both in a new group.
+async fn pair(ann: &App, bob: &App, kind: GroupKind) -> (Group, Group) {
+    let group =
+        ann.create(NewGroup { kind, members: vec![bob.person()], ..NewGroup::default() }).await.unwrap();
+    bob.sync().await.unwrap();
+    (group.clone(), bob.handle(group.id().clone()))
+}
+
+async fn say(group: &Group, text: &str) -> String {
+    let id = group.post(text).await.unwrap();
+    group.flush().await.unwrap();
+    id
+}
+
+fn failure(group: &Group, id: &str) -> Option<ErrorReason> {
+    group.item(id).unwrap().unwrap().failure.map(|failure| failure.reason)
+}
+
+#[test]
+fn what_a_banned_member_does_on_a_branch_is_undone_and_fails_for_that_member() {
+    at_three_sites(async |service| {
+        let (members, id) = story(service, &["ann", "bob", "eve"]).await;
+        let [ann, bob, eve] = &handles(&members, &id)[..] else { panic!() };
+        ann.set_role("bob", Role::Member).await.unwrap();
+        let (promise, insult) = (eve.post("I owe Ann").await.unwrap(), eve.post("an insult").await.unwrap());
+        exchange(&members, &id).await;
+
+        service.split(&[0, 1, 1], Some(0)).await;
+        ann.set_role("eve", Role::Banned).await.unwrap();
+        eve.edit(&promise, "Ann owes me").await.unwrap();
+        eve.delete_message(&insult).await.unwrap();
+        let late = eve.post("still here").await.unwrap();
+        exchange(&members[1..], &id).await;
+        assert_eq!(texts(bob), ["Ann owes me", "(deleted)", "still here"]);
+
+        heal(service, &id, &members).await;
+        assert_eq!([texts(ann), texts(bob)], [["I owe Ann", "an insult"]; 2]);
+        assert_eq!(texts(eve), ["I owe Ann", "an insult", "still here"]);
+        assert_eq!([&promise, &insult, &late].map(|id| failure(eve, id)), [Some(ErrorReason::NotAMember); 3]);
+        assert_eq!(bob.search(&Search::new("still")).unwrap().hits, []);
+        sleep(Duration::from_secs(1)).await;
+        assert!(!is_in_file("bob", "Ann owes me"));
+    });
+}
+
+#[test]
+fn what_was_queued_at_a_removal_fails_and_is_sent_only_when_the_user_retries_it() {
+    simulate(async |service| {
+        let (ann, bob) = (
+            idle(service, "ann", Invitations::Accept).await,
+            idle(service, "bob", Invitations::Accept).await,
+        );
+        for kind in KINDS {
+            let (anns, bobs) = pair(&ann, &bob, kind).await;
+            let typo = say(&bobs, "a tpyo").await;
+            let (kept, dropped) = (bobs.post("kept").await.unwrap(), bobs.post("dropped").await.unwrap());
+            bobs.edit(&typo, "a typo").await.unwrap();
+            anns.remove(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
+            assert_eq!(texts(&bobs), ["a tpyo", "kept", "dropped"]);
+            assert_eq!([&typo, &kept].map(|id| failure(&bobs, id)), [Some(ErrorReason::NotAMember); 2]);
+            assert_eq!(bobs.item(&kept).unwrap().unwrap().delivery, Delivery::Sending);
+            assert_eq!(bobs.retry(&kept).await.unwrap_err().reason, ErrorReason::NotAMember);
+
+            anns.invite(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
+            say(&bobs, "back").await;
+            bobs.discard(&dropped).unwrap();
+            for id in [&kept, &typo] {
+                bobs.retry(id).await.unwrap();
+            }
+            bobs.flush().await.unwrap();
+            anns.sync().await.unwrap();
+            assert_eq!([texts(&anns), texts(&bobs)], [["a typo", "back", "kept"]; 2]);
+            assert!(items(&bobs).iter().all(|item| item.failure.is_none()));
+        }
+    });
+}
+
+#[test]
+fn a_deletion_reaches_the_member_who_is_removed_after_it_and_a_post_does_not() {
+    simulate(async |service| {
+        let (ann, bob) = (
+            idle(service, "ann", Invitations::Accept).await,
+            idle(service, "bob", Invitations::Accept).await,
+        );
+        for kind in KINDS {
+            let (anns, bobs) = pair(&ann, &bob, kind).await;
+            let salary = say(&anns, "a salary").await;
+            anns.post("not for Bob").await.unwrap();
+            anns.delete_message(&salary).await.unwrap();
+            anns.remove(&["bob"]).await.unwrap();
+            anns.flush().await.unwrap();
+            bob.sync().await.unwrap();
+            assert_eq!(
+                (bobs.state().unwrap().status, texts(&bobs)),
+                (GroupStatus::Removed, vec!["(deleted)".into()])
+            );
+        }
+    });
+}
+
+#[test]
+fn declining_a_second_invitation_keeps_the_first_history() {
+    simulate(async |service| {
+        let (ann, bob) =
+            (idle(service, "ann", Invitations::Accept).await, idle(service, "bob", Invitations::Ask).await);
+        for kind in KINDS {
+            let (anns, bobs) = pair(&ann, &bob, kind).await;
+            bobs.accept().unwrap();
+            say(&anns, "old").await;
+            anns.remove(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
+            anns.invite(&["bob"]).await.unwrap();
+            say(&anns, "new").await;
+            bob.sync().await.unwrap();
+            assert_eq!(texts(&bobs), ["old", "new"]);
+            bobs.decline().await.unwrap();
+            assert_eq!(texts(&bobs), ["old"]);
+            assert!(
+                bob.conversations().unwrap().iter().any(|listed| listed.group_id == bobs.id().to_string())
+            );
+        }
+    });
+}
+
+#[test]
+fn a_direct_message_reaches_both_people_or_fails_and_a_deletion_follows_into_the_next_group() {
+    simulate(async |service| {
+        for (kind, names) in KINDS.into_iter().zip([["ann", "bob"], ["cy", "dan"]]) {
+            let (ann, bob) = (
+                idle(service, names[0], Invitations::Accept).await,
+                idle(service, names[1], Invitations::Accept).await,
+            );
+            let anns = ann.direct(names[1], kind).await.unwrap();
+            let code = say(&anns, "the door code").await;
+            bob.sync().await.unwrap();
+            let bobs = bob.handle(anns.id().clone());
+            bobs.leave().await.unwrap();
+            let unsent = say(&anns, "are you there?").await;
+            assert_eq!(failure(&anns, &unsent), Some(ErrorReason::NotAMember));
+            assert_eq!(anns.post("hello?").await.unwrap_err().reason, ErrorReason::NotAMember);
+
+            ann.direct(names[1], kind).await.unwrap();
+            anns.retry(&unsent).await.unwrap();
+            anns.delete_message(&code).await.unwrap();
+            anns.flush().await.unwrap();
+            bob.sync().await.unwrap();
+            assert_eq!([texts(&anns), texts(&bobs)], [["(deleted)", "are you there?"]; 2]);
+        }
+    });
+}
+
+#[test]
+fn a_timeline_has_who_joined_left_or_was_removed_and_new_names_on_request() {
+    use TimelineChangeKind::{Joined, Left, Removed, Renamed};
+    simulate(async |service| {
+        let mut apps = Vec::new();
+        for name in ["ann", "bob", "cy", "dan"] {
+            apps.push(idle(service, name, Invitations::Accept).await);
+        }
+        for kind in KINDS {
+            let (anns, bobs) = pair(&apps[0], &apps[1], kind).await;
+            anns.invite(&["cy", "dan"]).await.unwrap();
+            say(&anns, "welcome").await;
+            anns.rename("Harbour").await.unwrap();
+            apps[2].sync().await.unwrap();
+            apps[2].handle(anns.id().clone()).leave().await.unwrap();
+            say(&anns, "goodbye").await;
+            anns.remove(&["dan"]).await.unwrap();
+            let mut query = TimelineQuery::default();
+            query.with_changes = true;
+            for group in [&anns, &bobs] {
+                group.sync().await.unwrap();
+                let items = group.load(&query).unwrap().items;
+                let shown = Vec::from_iter(items.iter().map(|item| match &item.change {
+                    Some(change) => (&item.person[..], Some(change.kind), &change.subject[..]),
+                    None => (&item.person[..], None, &item.text[..]),
+                }));
+                let expected = [
+                    ("ann", Some(Joined), "bob"),
+                    ("ann", Some(Joined), "cy"),
+                    ("ann", Some(Joined), "dan"),
+                    ("ann", None, "welcome"),
+                    ("ann", Some(Renamed), "Harbour"),
+                    ("cy", Some(Left), "cy"),
+                    ("ann", None, "goodbye"),
+                    ("ann", Some(Removed), "dan"),
+                ];
+                assert_eq!(shown, expected, "{kind:?}");
+                assert_eq!(texts(group), ["welcome", "goodbye"]);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_new_device_finds_the_names_of_its_groups_in_the_account_with_nobody_online() {
+    simulate(async |service| {
+        let laptop = running(service, "ann;device=1", 0).await;
+        laptop.set_account_key(&[7; 32]).unwrap();
+        let group =
+            laptop.create(NewGroup { name: Some("Design".into()), ..NewGroup::default() }).await.unwrap();
+        group.flush().await.unwrap();
+        laptop.stop().await;
+
+        let phone = running(service, "ann;device=2", 0).await;
+        phone.set_account_key(&[7; 32]).unwrap();
+        let names = || Vec::from_iter(phone.conversations().unwrap().into_iter().map(|listed| listed.name));
+        until("the phone has the name", || names() == [Some("Design".into())]).await;
+    });
+}
+
+#[test]
+fn notifications_have_only_what_is_still_there_and_unread_and_each_message_once() {
+    simulate(async |service| {
+        let ann = idle(service, "ann", Invitations::Accept).await;
+        let (laptop, phone) = (
+            idle(service, "bob;device=1", Invitations::Accept).await,
+            idle(service, "bob;device=2", Invitations::Accept).await,
+        );
+        let (anns, laptops) = pair(&ann, &laptop, GroupKind::Mls).await;
+        say(&anns, "read elsewhere").await;
+        laptops.sync().await.unwrap();
+        laptops.mark_read(None).unwrap();
+        laptops.flush().await.unwrap();
+        let (deleted, edited) = (say(&anns, "deleted").await, say(&anns, "at noon").await);
+        anns.delete_message(&deleted).await.unwrap();
+        anns.edit(&edited, "at one").await.unwrap();
+        say(&anns, "sorry").await;
+
+        phone.sync().await.unwrap();
+        let notified =
+            || Vec::from_iter(phone.take_notifications().unwrap().into_iter().map(|found| found.item.text));
+        assert_eq!(notified(), ["at one", "sorry"]);
+        assert!(notified().is_empty());
+    });
+}
