@@ -66,10 +66,10 @@ impl Store {
     }
 }
 
-/// The rank and number of the message with this id, if it is stored.
+/// The rank and number of the message with this id, if it is stored and not imported.
 pub(crate) fn find(db: &Connection, group: &GroupId, id: &MessageId) -> Result<Option<Key>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT position, seq FROM messages INDEXED BY messages_by_id WHERE group_id = ?1 AND message_id = ?2",
+        "SELECT position, seq FROM messages INDEXED BY messages_by_id WHERE group_id = ?1 AND message_id = ?2 AND seq > 0",
     )?;
     Ok(query.query_row(params![group.as_bytes(), id.0], key).optional()?)
 }

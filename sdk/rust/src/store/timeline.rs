@@ -103,6 +103,12 @@ fn expires_too_late(header: &Header) -> bool {
 pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> Result<bool, StoreError> {
     let rows = Rows::of(db, group)?;
     let mut known = rows::find(db, group, &new.header.id)?;
+    // An older version has stored or exported a plain message of a DeMLS group under the id from its entry.
+    if let (None, Kind::Plain, Some(from_entry)) =
+        (&known, new.header.kind, new.message_id.filter(|id| *id != new.header.id))
+    {
+        known = rows::find(db, group, &from_entry)?.filter(|known| known.header.id == from_entry);
+    }
     if let Some(void) = known.take_if(|known| known.is_void && !new.is_void) {
         effects::update(
             db,
