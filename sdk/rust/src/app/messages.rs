@@ -6,7 +6,7 @@ use crate::{
     dimls::DgroupMessage,
     model::timeline::{Kind, Message, Stage, Unsent, direct::Pair},
     store::{
-        StoreError,
+        StoreError, dimls,
         outbox::Special,
         pages::Reader,
         rows::{self, Record},
@@ -91,20 +91,15 @@ impl Group {
                     .with_store(|store| store.messages_up_to_kind(id, after, limit, Kind::Post))?,
             ),
             AnyGroupId::Dimls(id) => {
-                let (session, mut found, mut after) = (self.app.dgroups().session(id)?, Vec::new(), after);
-                // Reactions, edits and deletions are among the session's messages, and are left out.
-                while found.len() < limit {
-                    let received = session.with(|session| session.messages(after, limit - found.len()))?;
-                    let Some(last) = received.last() else { break };
-                    after = last.number;
-                    for message in &received {
-                        found.extend(
-                            self.record_in_stream(message)?
-                                .and_then(|record| self.describe(message.number, record)),
-                        );
-                    }
-                }
-                Ok(found)
+                self.app.dgroups().session(id)?;
+                let numbers = self
+                    .app
+                    .client()
+                    .with_store(|store| dimls::received(store.db(), &self.id, after, limit))?;
+                let described = numbers.into_iter().map(|(number, seq)| {
+                    Ok(self.record(seq)?.and_then(|record| self.describe(number, record)))
+                });
+                described.filter_map(Result::transpose).collect()
             }
         }
     }

@@ -18,7 +18,7 @@ use crate::{
     groups::{
         common::identity::Identity,
         dimls::{
-            DimlsError, Session,
+            DimlsError, Event, Session,
             follow::{FollowError, Follower, Shared},
             records::{Batch, Change, FORGOTTEN, KeyValue, Part, Records, RecordsError, TimelineMessage},
             remote::Remote,
@@ -234,7 +234,8 @@ impl Records for Client {
     }
 
     fn apply_batch(&mut self, dgroup: &DgroupId, batch: Batch<'_>) -> Result<(), RecordsError> {
-        let has_new_timeline = !batch.messages.is_empty() || !batch.outbox.is_empty();
+        let has_removal = batch.events.iter().any(|event| matches!(event, Event::Removed { .. }));
+        let has_new_timeline = has_removal || !batch.messages.is_empty() || !batch.outbox.is_empty();
         let events: Vec<_> =
             (batch.events.iter().map(|event| UpdateEvent::Dimls(Heard::Event(event.clone()))))
                 .chain(batch.has_own_commit.then_some(UpdateEvent::OwnDimlsCommit))

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, broadcast, watch};
 use super::{Client, FailedChange, Transient, dgroups::Heard, lock};
 use crate::{
     event::{Event, EventKind, Reordered},
+    groups::dimls,
     limits::{DIMLS_EVENT_QUEUE, EVENT_QUEUE, REORDERED_QUEUE, TRANSIENT_QUEUE},
     model::{AnyGroupId, CallError, ConnectionState, MessageId},
     store::Notice,
@@ -62,6 +63,19 @@ pub(crate) enum UpdateEvent {
 }
 
 impl UpdateEvent {
+    /// An app reads each message from the store, so a backlog need not hold megabytes of them, or text that is deleted meanwhile.
+    fn without_body(&self) -> Self {
+        let mut event = self.clone();
+        match &mut event {
+            Self::Logged(EventKind::MessageReceived { body, .. } | EventKind::MessageSent { body, .. }) => {
+                *body = Vec::new()
+            }
+            Self::Dimls(Heard::Event(dimls::Event::Message(message))) => message.body = Vec::new(),
+            _ => {}
+        }
+        event
+    }
+
     /// Whether an app would miss the event even after it has loaded its screen again.
     fn is_irreplaceable(&self) -> bool {
         matches!(self, Self::Notice(..) | Self::ChangeFailed(_) | Self::Connection(_) | Self::Revoked(_))
@@ -97,7 +111,7 @@ impl Backlog {
         for event in &update.events {
             self.make_room(event);
             self.has_notices |= matches!(event, UpdateEvent::Notice(..));
-            self.events.push_back((update.group.clone(), event.clone()));
+            self.events.push_back((update.group.clone(), event.without_body()));
         }
     }
 

@@ -1,14 +1,18 @@
 //! The timeline's side of a DiMLS group. A session keeps its own copy of each received message, which has to be erased with it.
 
-use group_log::{dimls::DgroupId, flags::Flags};
+use group_log::{dimls::DgroupId, flags::Flags, person::person_of};
 use rusqlite::{Connection, params};
 use serde::Deserialize;
 
 use super::{
-    rows,
+    Rank, changes, rows,
     timeline::{self, NewRow},
+    uint::Uint,
 };
-use crate::model::{AnyGroupId, MessageId, Place, StoreError, hexed};
+use crate::model::{
+    AnyGroupId, MessageId, Place, StoreError, hexed,
+    timeline::{Change, ChangeKind},
+};
 
 /// The part of a session's records that has its received messages.
 pub(crate) const MESSAGES: u32 = 3;
@@ -49,6 +53,41 @@ pub(crate) fn add_to_timeline(
 
 fn last_number(db: &Connection, group: &AnyGroupId) -> Result<i64, StoreError> {
     Ok(rows::numbers(db, group)?.1.max(0))
+}
+
+/// Adds the item for a removed device, behind the messages that have arrived so far. A person's devices are removed one after the other, and
+/// make one item.
+pub(crate) fn add_removal(
+    db: &Connection,
+    dgroup: &DgroupId,
+    member: &[u8],
+    by: &[u8],
+) -> Result<(), StoreError> {
+    let group = AnyGroupId::Dimls(*dgroup);
+    let (position, person) = (last_number(db, &group)?, person_of(member));
+    let is_known = "SELECT 1 FROM changes WHERE group_id = ?1 AND position = ?2 AND subject = ?3";
+    if db.prepare_cached(is_known)?.exists(params![group.key(), position, person])? {
+        return Ok(());
+    }
+    let change = Change { kind: ChangeKind::Removed, subject: person.into(), by: by.into() };
+    changes::write(db, &group, Rank(position), timeline::now_ms(), &[change])
+}
+
+/// The received posts and plain messages behind the one that has the number `after` in the session, each with that number and its local one.
+pub(crate) fn received(
+    db: &Connection,
+    group: &AnyGroupId,
+    after: u64,
+    limit: usize,
+) -> Result<Vec<(u64, u64)>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT log_seq, seq FROM messages INDEXED BY undated_messages
+         WHERE group_id = ?1 AND accepted_ms IS NULL AND log_seq > ?2 AND kind <= 1 AND erased IN (0, 3) ORDER BY log_seq LIMIT ?3",
+    )?;
+    let values = params![group.key(), timeline::clamp(after), timeline::clamp(limit as u64)];
+    Ok(query
+        .query_map(values, |row| Ok((row.get::<_, Uint>(0)?.0, row.get::<_, Uint>(1)?.0)))?
+        .collect::<Result<_, _>>()?)
 }
 
 /// Deletes the session's own copy of a received message.

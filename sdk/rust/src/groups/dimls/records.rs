@@ -11,7 +11,7 @@ use crate::{
     model::{AnyGroupId, StoreError},
     store::{
         Durability, OutboxItem, Store, conversations,
-        dimls::{StreamMessage, add_to_timeline, has_table},
+        dimls::{StreamMessage, add_removal, add_to_timeline, has_table},
         dimls_outbox::{self, OutboxChange},
         timeline,
     },
@@ -276,7 +276,7 @@ impl Store {
 fn write(
     tx: &Connection,
     dgroup: &DgroupId,
-    Batch { changes, messages, outbox, .. }: Batch<'_>,
+    Batch { changes, messages, outbox, events, .. }: Batch<'_>,
 ) -> Result<(), StoreError> {
     tx.execute_batch(
         "CREATE TABLE IF NOT EXISTS dimls_records (
@@ -307,6 +307,11 @@ fn write(
             dgroup,
             &StreamMessage { number: *number, sender, seq: *seq, epoch: *epoch, body, flags: *flags },
         )?;
+    }
+    for event in events {
+        if let Event::Removed { member, by } = event {
+            add_removal(tx, dgroup, member.as_bytes(), by.as_bytes())?;
+        }
     }
     outbox.iter().try_for_each(|change| dimls_outbox::apply(tx, dgroup, change))?;
     conversations::catch_up(tx, &AnyGroupId::Dimls(*dgroup))
