@@ -224,7 +224,7 @@ mod tests {
     use super::*;
     use crate::{
         client::{Client, Options},
-        identity::{DEFAULT_CIPHERSUITE, Identity},
+        groups::common::identity::{DEFAULT_CIPHERSUITE, Identity},
         store::Store,
         transport::GrpcTransport,
     };

@@ -6,7 +6,7 @@ use group_log::{ChainHash, EntryId, GroupId, GroupKind, Policy, StateId};
 
 use super::*;
 use crate::{
-    intents::{Action, Origin, State, Target},
+    intents::{Action, State, Target},
     model::{
         MemberId, MessageId, RoleChange, Values,
         timeline::{Header, Kind},

@@ -142,6 +142,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::groups::common::identity::fresh_part;
 
     #[test]
     fn leaves_are_renewed_in_time_and_spread_out() {

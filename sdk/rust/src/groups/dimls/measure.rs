@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_costs_in_the_documentation_are_those_that_are_measured() {
-        const DOCS: &str = include_str!("../../../../docs/internals/dimls.md");
+        const DOCS: &str = include_str!("../../../../../docs/internals/dimls.md");
         for members in [4, 16] {
             let row = DOCS.lines().find(|line| line.starts_with(&format!("| {members} | "))).unwrap();
             let documented: Vec<usize> =

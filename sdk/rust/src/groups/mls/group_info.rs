@@ -68,7 +68,8 @@ mod tests {
     use super::*;
     use crate::{
         DEFAULT_CIPHERSUITE, Identity, Store,
-        provider::{Provider, Values},
+        groups::common::provider::Provider,
+        model::Values,
     };
 
     #[test]
