@@ -126,6 +126,12 @@ A person can have several devices, each with its own state file. Inviting or rem
   mls-client roles --preset admins-only      then `role bob admin`, `role eve banned`
   mls-client history                         shows messages with sender and time
 
+Messages have ids, which `timeline` shows. The first digits of an id are enough.
+  mls-client post 'lunch?'                   prints the id; then `react`, `edit` or `delete-message`
+  mls-client search lunch                    finds messages in all groups; then `timeline --around ID`
+  mls-client timeline --unread --changes     goes to the first unread message, with who joined or left
+  mls-client retry ID                        sends again what is marked as not sent; `discard ID` deletes it
+
 If something does not work, `mls-client status` shows the cause and how to fix it.";
 
 /// The subcommands.

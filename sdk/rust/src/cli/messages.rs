@@ -11,6 +11,7 @@ use super::{
     commands::invite_awaited,
     session::{Session, is_dimls, may_branch, unsent},
     show,
+    timeline::warn_of_failures,
 };
 
 /// How long a message to a DeMLS group waits for the invitation of awaited people.
@@ -135,7 +136,7 @@ pub(super) async fn waiting(session: &Session, group: &GroupArg) -> anyhow::Resu
     if lines.is_empty() {
         session.screen.say("No message waits.");
     }
-    Ok(())
+    warn_of_failures(session, &group)
 }
 
 /// Cancels a queued message or change.
@@ -174,5 +175,6 @@ pub(super) async fn flush(session: &Session, group: &GroupArg) -> anyhow::Result
     group.flush_changes().await?;
     group.flush().await?;
     session.screen.say("No message waits.");
+    warn_of_failures(session, &group)?;
     Ok(account?)
 }

@@ -285,7 +285,7 @@ impl Session {
     }
 
     /// Finds a group by its local name, its id or a prefix of its id.
-    fn named(&self, wanted: &str) -> anyhow::Result<Group> {
+    pub(super) fn named(&self, wanted: &str) -> anyhow::Result<Group> {
         let (mut matching, start) = (Vec::new(), wanted.to_lowercase());
         for group in self.app.groups()? {
             if group.local_name()?.as_deref() == Some(wanted) {

@@ -1,4 +1,4 @@
-//! The commands of a messenger: posts, reactions, edits, conversations, attachments and history.
+//! The commands of a messenger: posts, reactions, edits, search, conversations, attachments and history.
 
 use std::{
     fs::{self, File},
@@ -9,9 +9,12 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use clap::{Args as ClapArgs, Subcommand};
+use clap::{Args as ClapArgs, Subcommand, builder::RangedI64ValueParser};
 use mls_client::{
-    app::{AttachmentStore, Delivery, Group, GroupKind, Page, Post, TimelineItem},
+    app::{
+        Anchor, AttachmentStore, Delivery, Group, GroupKind, Page, Post, Search, TimelineChangeKind,
+        TimelineItem, TimelineQuery,
+    },
     limits::{MAX_ARCHIVE_BYTES, MAX_ATTACHMENT_BYTES, MAX_PAGE_ITEMS, WELCOME_WAIT},
 };
 use serde::{Deserialize, Serialize};
@@ -24,6 +27,8 @@ use super::{
 
 /// How many digits of a message's id are shown.
 const SHORT_ID: usize = 10;
+
+const RETRY_OR_DISCARD: &str = "`retry ID` sends it again, and `discard ID` deletes it";
 
 /// A command may be handed to a process with another working directory.
 fn absolute(path: &str) -> std::io::Result<PathBuf> {
@@ -83,20 +88,27 @@ pub(super) enum TimelineCommand {
         #[command(flatten)]
         group: GroupArg,
     },
-    /// Show a group's latest messages with their ids, edits, reactions and attachments.
-    Timeline {
-        /// Show only messages before the one with this id.
-        #[arg(long, value_name = "ID")]
-        before: Option<String>,
-        /// Show only the replies in the thread that begins with this message.
-        #[arg(long, value_name = "ID")]
-        thread: Option<String>,
-        /// Number of messages to show.
-        #[arg(long, short = 'n', default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=MAX_PAGE_ITEMS as i64))]
-        count: u16,
+    /// Send again what `timeline` shows as not sent: a message, or your edit, deletion or reaction. Nothing that has
+    /// failed is sent without this command.
+    Retry {
+        /// Id of the message, as `timeline` shows it.
+        message: String,
         #[command(flatten)]
         group: GroupArg,
     },
+    /// Delete what `timeline` shows as not sent: a message, or your edit, deletion or reaction.
+    Discard {
+        /// Id of the message, as `timeline` shows it.
+        message: String,
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// Show a group's latest messages with their ids, edits, reactions and attachments, and which of yours were not
+    /// sent.
+    Timeline(TimelineArgs),
+    /// Find messages on this device by their text and file names, the newest first. Each line has the group's id, the
+    /// message's id, the time and the message. `timeline -g GROUP --around ID` shows a message in its context.
+    Search(SearchArgs),
     /// Mark a group's messages as read, on all your devices.
     MarkRead {
         #[command(flatten)]
@@ -131,6 +143,60 @@ pub(super) enum TimelineCommand {
     Export(ArchiveArgs),
     /// Add the messages of an archive that `export` has written to this device.
     Import(ArchiveArgs),
+}
+
+#[derive(Debug, ClapArgs, Serialize, Deserialize)]
+pub(super) struct TimelineArgs {
+    /// Show only messages before the one with this id.
+    #[arg(long, value_name = "ID", overrides_with_all = ["after", "around", "unread"])]
+    before: Option<String>,
+    /// Show only messages after the one with this id.
+    #[arg(long, value_name = "ID", overrides_with_all = ["around", "unread"])]
+    after: Option<String>,
+    /// Show the message with this id, and those around it.
+    #[arg(long, value_name = "ID", overrides_with = "unread")]
+    around: Option<String>,
+    /// Show the first unread message, and those around it. `mark-read` marks them as read.
+    #[arg(long)]
+    #[serde(default)]
+    unread: bool,
+    /// Show only the replies in the thread that begins with this message.
+    #[arg(long, value_name = "ID")]
+    thread: Option<String>,
+    /// Also show who joined, left or was removed, and new names of the group.
+    #[arg(long)]
+    #[serde(default)]
+    changes: bool,
+    /// Leave out quiet messages, such as read receipts and those of `send --quiet`.
+    #[arg(long)]
+    #[serde(default)]
+    no_quiet: bool,
+    /// Number of messages to show.
+    #[arg(long, short = 'n', default_value_t = 20, value_parser = page_size())]
+    count: u16,
+    #[command(flatten)]
+    group: GroupArg,
+}
+
+#[derive(Debug, ClapArgs, Serialize, Deserialize)]
+pub(super) struct SearchArgs {
+    /// Words that a message must all contain, each as a whole word or as its beginning. Case, accents and
+    /// punctuation are ignored.
+    #[arg(required = true)]
+    words: Vec<String>,
+    /// Search only this group: its id, an id prefix or its local name. The default is all groups.
+    #[arg(long, short = 'g', value_name = "ID")]
+    group: Option<String>,
+    /// Number of messages to show.
+    #[arg(long, short = 'n', default_value_t = 20, value_parser = page_size())]
+    count: u16,
+    /// Continue with older messages. The previous search prints the value.
+    #[arg(long, allow_hyphen_values = true)]
+    cursor: Option<String>,
+}
+
+fn page_size() -> RangedI64ValueParser<u16> {
+    clap::value_parser!(u16).range(1..=MAX_PAGE_ITEMS as i64)
 }
 
 #[derive(Debug, ClapArgs, Serialize, Deserialize)]
@@ -181,44 +247,37 @@ pub(super) async fn perform(command: &TimelineCommand, session: &Session) -> any
                 post.attachments
                     .push(store.open()?.upload(&data, &name, media_type(file), screen.transfer()).await?);
             }
-            screen.say(group.post(post).await?);
-            session.deliver(&group).await?;
+            let id = group.post(post).await?;
+            screen.say(&id);
+            Target { group, id, had_failed: false }.deliver(session).await?;
         }
         TimelineCommand::React { message, emoji, undo, group } => {
-            let group = refreshed(session, group).await?;
-            let id = whole_id(&group, message)?;
-            if *undo { group.unreact(&id, emoji).await } else { group.react(&id, emoji).await }?;
-            session.deliver(&group).await?;
+            let target = Target::find(session, group, message).await?;
+            let Target { group, id, .. } = &target;
+            if *undo { group.unreact(id, emoji).await } else { group.react(id, emoji).await }?;
+            target.deliver(session).await?;
         }
         TimelineCommand::Edit { message, text, group } => {
-            let group = refreshed(session, group).await?;
-            group.edit(&whole_id(&group, message)?, &text.join(" ")).await?;
-            session.deliver(&group).await?;
+            let target = Target::find(session, group, message).await?;
+            target.group.edit(&target.id, &text.join(" ")).await?;
+            target.deliver(session).await?;
         }
         TimelineCommand::DeleteMessage { message, group } => {
-            let group = refreshed(session, group).await?;
-            group.delete_message(&whole_id(&group, message)?).await?;
-            session.deliver(&group).await?;
+            let target = Target::find(session, group, message).await?;
+            target.group.delete_message(&target.id).await?;
+            target.deliver(session).await?;
         }
-        TimelineCommand::Timeline { before, thread, count, group } => {
-            let group = refreshed(session, group).await?;
-            let page = group.timeline(&Page {
-                before: whole_ids(&group, before)?,
-                thread: whole_ids(&group, thread)?,
-                limit: (*count).into(),
-            })?;
-            if let Some(first) = page.items.first().filter(|_| page.has_older) {
-                screen.note(format_args!("Older messages: add `--before {}`.", first.id));
-            }
-            for item in &page.items {
-                let time = match item.delivery {
-                    Delivery::Sending => "in the outbox".into(),
-                    Delivery::Provisional => "provisional".into(),
-                    Delivery::Sent => show::time(Some(item.time)),
-                };
-                screen.say(format_args!("{:.SHORT_ID$}  {time:<20}  {}", item.id, describe(item)));
-            }
+        TimelineCommand::Retry { message, group } => {
+            let target = Target::find(session, group, message).await?.failed()?;
+            target.group.retry(&target.id).await?;
+            Target { had_failed: false, ..target }.deliver(session).await?;
         }
+        TimelineCommand::Discard { message, group } => {
+            let target = Target::find(session, group, message).await?.failed()?;
+            target.group.discard(&target.id)?;
+        }
+        TimelineCommand::Timeline(args) => timeline(session, args).await?,
+        TimelineCommand::Search(args) => search(session, args).await?,
         TimelineCommand::MarkRead { group } => {
             session.group(group).await?.mark_read(None)?;
             if let Err(error) = app.exchange_read_positions().await {
@@ -226,14 +285,7 @@ pub(super) async fn perform(command: &TimelineCommand, session: &Session) -> any
             }
         }
         TimelineCommand::Conversations => {
-            let refresh = async {
-                session.reach().await?;
-                app.sync().await?;
-                anyhow::Ok(app.exchange_read_positions().await?)
-            };
-            if let Err(error) = refresh.await {
-                screen.note(format_args!("The list may be out of date: {error}"));
-            }
+            refresh_all(session).await;
             for conversation in app.conversations()? {
                 let title = conversation
                     .peer
@@ -284,14 +336,141 @@ pub(super) async fn perform(command: &TimelineCommand, session: &Session) -> any
     Ok(())
 }
 
+/// The message that a command acts on.
+struct Target {
+    group: Group,
+    id: String,
+    /// An earlier failure stays on the item, and says nothing about this command.
+    had_failed: bool,
+}
+
+impl Target {
+    async fn find(session: &Session, group: &GroupArg, start: &str) -> anyhow::Result<Target> {
+        let group = refreshed(session, group).await?;
+        let id = whole_id(&group, start)?;
+        let had_failed = group.item(&id)?.is_some_and(|item| item.failure.is_some());
+        Ok(Target { group, id, had_failed })
+    }
+
+    fn failed(self) -> anyhow::Result<Target> {
+        ensure!(self.had_failed, "nothing of that message has failed; `timeline` marks what is not sent");
+        Ok(self)
+    }
+
+    /// Sends the outbox. A message that fails for good leaves the outbox, so the item has to be checked too.
+    async fn deliver(&self, session: &Session) -> anyhow::Result<()> {
+        let delivered = session.deliver(&self.group).await;
+        match self.group.item(&self.id)?.and_then(|item| item.failure) {
+            Some(failure) if !self.had_failed => bail!("{}; {RETRY_OR_DISCARD}", failure.message),
+            _ => delivered,
+        }
+    }
+}
+
+async fn timeline(session: &Session, args: &TimelineArgs) -> anyhow::Result<()> {
+    let (group, screen) = (refreshed(session, &args.group).await?, &session.screen);
+    let mut query = TimelineQuery::default();
+    query.anchor = match (&args.before, &args.after, &args.around) {
+        (Some(id), ..) => Anchor::Before(whole_id(&group, id)?),
+        (_, Some(id), _) => Anchor::After(whole_id(&group, id)?),
+        (.., Some(id)) => Anchor::Around(whole_id(&group, id)?),
+        _ if args.unread => Anchor::FirstUnread,
+        _ => Anchor::Newest,
+    };
+    (query.limit, query.thread) = (args.count.into(), whole_ids(&group, &args.thread)?);
+    (query.with_changes, query.with_quiet) = (args.changes, !args.no_quiet);
+    let page = group.load(&query)?;
+    if let Some(first) = page.items.first().filter(|_| page.has_older) {
+        screen.note(format_args!("Older messages: add `--before {}`.", first.id));
+    } else if page.is_trimmed {
+        screen.note("Older messages were deleted from this device, because it keeps a limited number.");
+    }
+    for item in &page.items {
+        screen.say(line(item));
+        if let Some(failure) = &item.failure {
+            screen.say(format_args!("  ! {}", failure.message));
+        }
+    }
+    if let Some(last) = page.items.last().filter(|_| page.has_newer) {
+        screen.note(format_args!("Newer messages: add `--after {}`.", last.id));
+    }
+    if page.items.iter().any(|item| item.failure.is_some()) {
+        screen.note(format_args!("Something is not sent: {RETRY_OR_DISCARD}."));
+    }
+    Ok(())
+}
+
+/// Warns if the newest page has failures, because those are no longer in the outbox.
+pub(super) fn warn_of_failures(session: &Session, group: &Group) -> anyhow::Result<()> {
+    if group.timeline(&Page::default())?.items.iter().any(|item| item.failure.is_some()) {
+        session
+            .screen
+            .note(format_args!("Something has failed, and `timeline` shows it: {RETRY_OR_DISCARD}."));
+    }
+    Ok(())
+}
+
+async fn search(session: &Session, args: &SearchArgs) -> anyhow::Result<()> {
+    let group = args.group.as_deref().map(|wanted| session.named(wanted)).transpose()?;
+    match &group {
+        Some(group) => session.refresh(group).await,
+        None => refresh_all(session).await,
+    }
+    let mut search = Search::new(args.words.join(" "));
+    (search.limit, search.cursor) = (args.count.into(), args.cursor.clone());
+    let find = || group.as_ref().map_or_else(|| session.app.search(&search), |group| group.search(&search));
+    let (mut page, screen) = (find()?, &session.screen);
+    if !page.is_complete {
+        screen.note("Indexing the stored messages. This happens only once.");
+    }
+    // Each search indexes some of them, and this process has no background work that would do the rest.
+    while !page.is_complete {
+        tokio::task::yield_now().await;
+        page = find()?;
+    }
+    for hit in &page.hits {
+        screen.say(format_args!("{:.8}  {}", hit.group_id, line(&hit.item)));
+    }
+    match page.next {
+        Some(next) => screen.note(format_args!("Older messages: search again with `--cursor {next}`.")),
+        None if page.hits.is_empty() => screen.note("No message on this device has all of these words."),
+        None => {}
+    }
+    Ok(())
+}
+
+/// An item with its id and its time.
+fn line(item: &TimelineItem) -> String {
+    let time = match item.delivery {
+        Delivery::Sending if item.failure.is_some() => "not sent".into(),
+        Delivery::Sending => "in the outbox".into(),
+        Delivery::Provisional => "provisional".into(),
+        Delivery::Sent => show::time(Some(item.time)),
+    };
+    format!("{:.SHORT_ID$}  {time:<20}  {}", item.id, describe(item))
+}
+
 /// One line for a message. What this program adds comes before the sender's text, which therefore cannot imitate it.
 pub(super) fn describe(item: &TimelineItem) -> String {
+    let who = if item.is_own { "you".into() } else { show::person(&item.person) };
+    if let Some(change) = &item.change {
+        // No sender's name begins with a star, because it would be quoted.
+        let by = if item.person.is_empty() { String::new() } else { format!(" by {who}") };
+        let person = show::person(&change.subject);
+        return match change.kind {
+            TimelineChangeKind::Joined if item.person == change.subject => format!("* {person} joined"),
+            TimelineChangeKind::Joined => format!("* {person} was added{by}"),
+            TimelineChangeKind::Left => format!("* {person} left"),
+            TimelineChangeKind::Removed => format!("* {person} was removed{by}"),
+            TimelineChangeKind::Renamed => format!("* the group was renamed{by} to {:?}", change.subject),
+        };
+    }
     let mut marks = Vec::new();
     marks.extend(item.reply_to.iter().map(|id| format!("reply to {id:.SHORT_ID$}")));
     marks.extend(item.thread.iter().map(|id| format!("in thread {id:.SHORT_ID$}")));
     marks.extend((item.thread_replies > 0).then(|| format!("{} in its thread", item.thread_replies)));
     marks.extend(
-        [(item.is_edited, "edited"), (item.is_deleted, "deleted")]
+        [(item.is_edited, "edited"), (item.is_deleted, "deleted"), (item.failure.is_some(), "failed")]
             .iter()
             .filter(|(is, _)| *is)
             .map(|(_, mark)| (*mark).into()),
@@ -303,7 +482,6 @@ pub(super) fn describe(item: &TimelineItem) -> String {
     marks.extend(
         item.reactions.iter().map(|reaction| format!("{:?} {}", reaction.emoji, reaction.people.len())),
     );
-    let who = if item.is_own { "you".into() } else { show::person(&item.person) };
     if marks.is_empty() {
         format!("{who}: {}", item.text)
     } else {
@@ -318,23 +496,39 @@ async fn refreshed(session: &Session, group: &GroupArg) -> anyhow::Result<Group>
     Ok(group)
 }
 
+/// Reads all groups to their end if the gateway is reachable.
+async fn refresh_all(session: &Session) {
+    let refresh = async {
+        session.reach().await?;
+        session.app.sync().await?;
+        anyhow::Ok(session.app.exchange_read_positions().await?)
+    };
+    if let Err(error) = refresh.await {
+        session.screen.note(format_args!("The list may be out of date: {error}"));
+    }
+}
+
 fn whole_ids(group: &Group, id: &Option<String>) -> anyhow::Result<Option<String>> {
     id.as_deref().map(|id| whole_id(group, id)).transpose()
 }
 
-/// The id of the one message whose id begins so.
+/// Completes a prefix of an id. Older pages are read only if the newer ones have no match.
 fn whole_id(group: &Group, start: &str) -> anyhow::Result<String> {
     let start = start.to_lowercase();
     if start.len() == 64 {
         return Ok(start);
     }
-    let newest = group.timeline(&Page { limit: MAX_PAGE_ITEMS, ..Page::default() })?.items;
-    match &Vec::from_iter(newest.into_iter().filter(|item| item.id.starts_with(&start)))[..] {
-        [one] => Ok(one.id.clone()),
-        [] => bail!(
-            "none of the last {MAX_PAGE_ITEMS} messages has an id that begins with {start}; see `timeline`, or pass the whole id"
-        ),
-        _ => bail!("several ids begin with {start}; pass more digits"),
+    let mut query = TimelineQuery::default();
+    (query.limit, query.with_changes) = (MAX_PAGE_ITEMS, true);
+    loop {
+        let page = group.load(&query)?;
+        let matching = Vec::from_iter(page.items.iter().filter(|item| item.id.starts_with(&start)));
+        match (&matching[..], page.items.first().filter(|_| page.has_older)) {
+            ([one], _) => return Ok(one.id.clone()),
+            ([], Some(first)) => query.anchor = Anchor::Before(first.id.clone()),
+            ([], None) => bail!("no message has an id that begins with {start}; see `timeline`"),
+            _ => bail!("several ids begin with {start}; pass more digits"),
+        }
     }
 }
 
