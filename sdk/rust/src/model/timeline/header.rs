@@ -167,34 +167,28 @@ pub(crate) enum LocalId {
 }
 
 impl LocalId {
-    const PREFIX_BYTES: usize = 16;
+    const HASH_BYTES: usize = 16;
 
-    fn prefix(group: &AnyGroupId) -> [u8; 32] {
-        Sha256::new_with_prefix(b"concordat local id")
-            .chain_update(content::room_uri(group))
-            .finalize()
-            .into()
-    }
-
+    /// The hash covers the numbers, so that ids differ in their first digits and users can abbreviate them.
     pub(crate) fn encode(self, group: &AnyGroupId) -> MessageId {
-        let (first, second) = match self {
-            LocalId::Queued(item) => (-1, item.cast_signed()),
-            LocalId::Change(position, number) => (position, number),
-        };
-        let mut id = LocalId::prefix(group);
-        id[LocalId::PREFIX_BYTES..]
-            .copy_from_slice([first.to_be_bytes(), second.to_be_bytes()].as_flattened());
+        let numbers = match self {
+            LocalId::Queued(item) => [-1, item.cast_signed()],
+            LocalId::Change(position, number) => [position, number],
+        }
+        .map(i64::to_be_bytes);
+        let hash = Sha256::new_with_prefix(b"concordat local id").chain_update(numbers.as_flattened());
+        let mut id: [u8; 32] = hash.chain_update(content::room_uri(group)).finalize().into();
+        id[LocalId::HASH_BYTES..].copy_from_slice(numbers.as_flattened());
         MessageId(id)
     }
 
     pub(crate) fn decode(id: &MessageId, group: &AnyGroupId) -> Option<LocalId> {
-        let numbers = id.0.strip_prefix(&LocalId::prefix(group)[..LocalId::PREFIX_BYTES])?;
-        let (first, second) =
-            (i64::from_be_bytes(*numbers.first_chunk()?), i64::from_be_bytes(*numbers.last_chunk()?));
-        Some(if first == -1 {
-            LocalId::Queued(second.cast_unsigned())
-        } else {
-            LocalId::Change(first, second)
-        })
+        let numbers = &id.0[LocalId::HASH_BYTES..];
+        let local =
+            match (i64::from_be_bytes(*numbers.first_chunk()?), i64::from_be_bytes(*numbers.last_chunk()?)) {
+                (-1, item) => LocalId::Queued(item.cast_unsigned()),
+                (position, number) => LocalId::Change(position, number),
+            };
+        (local.encode(group) == *id).then_some(local)
     }
 }
