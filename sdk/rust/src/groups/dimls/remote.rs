@@ -14,16 +14,13 @@ use group_log::{
 use service_kit::net::{SharedNetwork, tcp_network};
 
 use super::item::Item;
+#[cfg(not(target_family = "wasm"))]
+use crate::{error::Error, transport::Security};
 use crate::{
-    error::Error,
     limits::MAX_ANSWER_BYTES,
     model::CallError,
-    transport::{
-        Security,
-        line::{Channel, Line},
-    },
+    transport::line::{Channel, Line},
 };
-#[cfg(not(target_family = "wasm"))]
 
 /// A message from a gateway's subscription stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
