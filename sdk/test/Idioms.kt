@@ -13,6 +13,8 @@ fun main(args: Array<String>) = runBlocking {
         kim.events().first { it.kind is EventKind.Message }
         check(setOf(group.messages(), group.messages()).size == 1)
         check(setOf(group.timeline(), group.timeline()).size == 1)
+        check(group.load() == group.timeline())
+        check(group.search("TEX") == kim.search("text") && kim.search("text").hits.single().groupId == group.id())
         val error = runCatching { group.edit("00".repeat(32), "text") }.exceptionOrNull()
         check((error as ConcordatException).reason == ErrorReason.UNKNOWN_MESSAGE)
     }

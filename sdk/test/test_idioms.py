@@ -66,6 +66,19 @@ class Idioms(unittest.IsolatedAsyncioTestCase):
             await group.edit("00" * 32, "text")
         self.assertEqual(raised.exception.reason, ErrorReason.UNKNOWN_MESSAGE)
 
+    async def test_a_page_has_one_place_and_the_defaults_of_timeline(self):
+        group = await (await self.connect("pia")).create_with([], name="Notes")
+        first = await group.post("first")
+        await group.send_quietly("quiet")
+        await group.sync()
+        self.assertEqual(await group.load(), await group.timeline())
+        self.assertEqual([item.text for item in (await group.load(quiet=False)).items], ["first"])
+        self.assertEqual([hit.item.id for hit in (await group.search("FIR")).hits], [first])
+        for places, reason in [({"around": first, "first_unread": True}, ErrorReason.MALFORMED), ({"after": "00" * 32}, ErrorReason.UNKNOWN_MESSAGE)]:
+            with self.assertRaises(ConcordatError.Invalid) as raised:
+                await group.load(**places)
+            self.assertEqual(raised.exception.reason, reason)
+
     async def test_a_group_is_created_in_the_named_region_or_not_at_all(self):
         rae = await self.connect("rae")
         with self.assertRaises(ConcordatError) as raised:

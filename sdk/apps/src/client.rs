@@ -8,8 +8,8 @@ use std::{
 use mls_client::{
     PushSubscription, Reordered, Transient,
     app::{
-        self, App, Connect, ConnectionState, Conversation, Error, Events, GroupKind, Invitations, MemberKey,
-        NewGroup, QueuedChange,
+        self, App, Connect, ConnectionState, Conversation, Error, Events, FoundItem, GroupKind, Invitations,
+        MemberKey, NewGroup, QueuedChange, SearchPage,
     },
     text::name,
 };
@@ -25,6 +25,7 @@ use crate::{
     group::{Group, convert},
     open::{Core, lock, work},
     people::{Device, Invitation, Preset, TransientMessage, WaitingChange},
+    timeline::new_search,
 };
 
 /// One device of a person, with its state file. It sends and receives in the background until it is stopped.
@@ -201,9 +202,27 @@ impl Client {
         self.core.run(async move |app| app.conversations()).await
     }
 
+    /// The messages of all conversations that contain every word of `text`, or a word that begins with it, newest first. Case and accents are
+    /// ignored. For more, pass the `next` of a result as `cursor`.
+    #[uniffi::method(default(limit = 50, cursor = None))]
+    pub async fn search(
+        &self,
+        text: String,
+        limit: u32,
+        cursor: Option<String>,
+    ) -> Result<SearchPage, ConcordatError> {
+        self.core.run(async move |app| app.search(&new_search(text, limit, cursor))).await
+    }
+
     /// Processes the waiting invitations and reads all groups to their end.
     pub async fn sync(&self) -> Result<(), ConcordatError> {
         self.core.run(async move |app| app.sync().await).await
+    }
+
+    /// The unread messages that no earlier call has returned, oldest first and at most the newest 100. Call it after `sync`, and
+    /// show a notification for each.
+    pub async fn take_notifications(&self) -> Result<Vec<FoundItem>, ConcordatError> {
+        self.core.run(async move |app| app.take_notifications()).await
     }
 
     /// The gateway's VAPID public key, for subscribing to a push service. Empty if the gateway does not sign its push notifications.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use mls_client::app::{Attachment, Page, Post, TimelineItem, TimelinePage};
+use mls_client::app::{
+    Anchor, Attachment, Error, Page, Post, Search, SearchPage, TimelineItem, TimelinePage, TimelineQuery,
+};
 
 use crate::{error::ConcordatError, group::Group};
 
@@ -59,6 +61,65 @@ impl Group {
         self.run(async move |group| group.timeline(&Page { before, limit: limit as usize, thread })).await
     }
 
+    /// Like `timeline`, from any place: `before`, `after` or `around` the item with an id, or at the `first_unread` message. Pass at most one
+    /// of these; the default is the newest page.
+    ///
+    /// Without `quiet`, the page has no quiet messages. With `changes`, it also has items for who joined, left or was removed, and for renames.
+    #[uniffi::method(default(
+        before = None, after = None, around = None, first_unread = false, limit = 50, thread = None, quiet = true, changes = false
+    ))]
+    #[allow(clippy::too_many_arguments, reason = "callers pass them by name")]
+    pub async fn load(
+        &self,
+        before: Option<String>,
+        after: Option<String>,
+        around: Option<String>,
+        first_unread: bool,
+        limit: u32,
+        thread: Option<String>,
+        quiet: bool,
+        changes: bool,
+    ) -> Result<TimelinePage, ConcordatError> {
+        let anchors = [
+            before.map(Anchor::Before),
+            after.map(Anchor::After),
+            around.map(Anchor::Around),
+            first_unread.then_some(Anchor::FirstUnread),
+        ];
+        let (mut anchors, mut query) = (anchors.into_iter().flatten(), TimelineQuery::default());
+        query.anchor = anchors.next().unwrap_or(Anchor::Newest);
+        if anchors.next().is_some() {
+            return Err(Error::malformed(
+                "a page has one place; pass only one of `before`, `after`, `around` and `first_unread`",
+            )
+            .into());
+        }
+        (query.limit, query.thread) = (limit as usize, thread);
+        (query.with_quiet, query.with_changes) = (quiet, changes);
+        self.run(async move |group| group.load(&query)).await
+    }
+
+    /// Like `Client.search`, in this conversation only.
+    #[uniffi::method(default(limit = 50, cursor = None))]
+    pub async fn search(
+        &self,
+        text: String,
+        limit: u32,
+        cursor: Option<String>,
+    ) -> Result<SearchPage, ConcordatError> {
+        self.run(async move |group| group.search(&new_search(text, limit, cursor))).await
+    }
+
+    /// Puts what has failed for this item into the outbox again: the message itself, or this device's edits, deletion and reactions.
+    pub async fn retry(&self, id: String) -> Result<(), ConcordatError> {
+        self.run(async move |group| group.retry(&id).await).await
+    }
+
+    /// Deletes what has failed for this item. A message that has failed leaves the timeline.
+    pub async fn discard(&self, id: String) -> Result<(), ConcordatError> {
+        self.run(async move |group| group.discard(&id)).await
+    }
+
     /// The message with this id, unless it has expired or is not on this device.
     pub async fn item(&self, id: String) -> Result<Option<TimelineItem>, ConcordatError> {
         self.run(async move |group| group.item(&id)).await
@@ -69,4 +130,10 @@ impl Group {
     pub async fn mark_read(&self, up_to: Option<String>) -> Result<(), ConcordatError> {
         self.run(async move |group| group.mark_read(up_to.as_deref())).await
     }
+}
+
+pub(crate) fn new_search(text: String, limit: u32, cursor: Option<String>) -> Search {
+    let mut search = Search::new(text);
+    (search.limit, search.cursor) = (limit as usize, cursor);
+    search
 }

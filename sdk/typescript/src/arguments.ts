@@ -14,6 +14,11 @@ export function text(value: unknown, what: string): string {
 
 export const optionalText = (value: unknown, what: string) => (value === undefined || value === null ? undefined : text(value, what))
 
+export function flag(value: unknown, what: string): boolean {
+  if (typeof value === "boolean") return value
+  throw wrongType(what, "true or false", value)
+}
+
 /** One name, or a list of names. */
 export const names = (value: unknown): string[] => [value].flat(2).map((name) => text(name, "a name"))
 

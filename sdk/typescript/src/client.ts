@@ -9,11 +9,12 @@ import { toBytes } from "./bytes.js"
 import { Groups } from "./core/groups.js"
 import { Host } from "./core/host.js"
 import type { Core, Tell } from "./core/protocol.js"
-import type { Attachment, ConnectionState, Conversation, EncryptedFile, Request } from "./core/types.js"
+import { searchRequest } from "./core/queries.js"
+import type { Attachment, ConnectionState, Conversation, EncryptedFile, FoundItem, Request, SearchPage } from "./core/types.js"
 import { ConcordatError, needsCore } from "./error.js"
 import { type EventName, type Events, type Listener, Listeners, type Told } from "./events.js"
 import type { Token } from "./gateway.js"
-import type { Group, MemberSignatureKey, NewGroup, WaitingChange } from "./group.js"
+import type { Group, MemberSignatureKey, NewGroup, SearchOptions, WaitingChange } from "./group.js"
 import type { ClientOptions } from "./options.js"
 import { clientIdOf, type Device, deviceOf, personOf } from "./people.js"
 import { seal } from "./sealed-store.js"
@@ -178,6 +179,11 @@ export class Client {
     return this.#needCore("watchConversations()").conversations.snapshot
   }
 
+  /** The messages of all conversations that contain every word of `text`, or a word that begins with it, newest first. Case and accents are ignored. */
+  async search(text: string, options: SearchOptions = {}): Promise<SearchPage> {
+    return this.#ask("search()", searchRequest(undefined, text, options))
+  }
+
   /** The store at `url`, which takes `PUT` and `GET` of `url/HASH`. `token` is sent as a bearer token. */
   attachmentStore(url: string, { token }: { readonly token?: Token } = {}): AttachmentStore {
     return new AttachmentStore((request) => this.#ask("attachmentStore()", request), text(url, "the address of a store"), token)
@@ -315,6 +321,11 @@ export class Client {
   /** Processes the waiting invitations and reads all groups to their end. A service worker calls it for a push notification. */
   async sync(): Promise<void> {
     await this.#ask("sync()", { type: "syncAll" })
+  }
+
+  /** The unread messages that no earlier call has returned, oldest first and at most the newest 100. Call it after `sync`, and show a notification for each. */
+  async takeNotifications(): Promise<FoundItem[]> {
+    return this.#ask("takeNotifications()", { type: "takeNotifications" })
   }
 
   /** The `applicationServerKey` with which to subscribe to a push service. Empty if the gateway does not sign its push notifications. */

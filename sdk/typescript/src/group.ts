@@ -1,4 +1,4 @@
-import type { Attachment, GroupKind, MemberKey, QueuedChange, QueuedMessage, TimelineItem, TimelinePage } from "./core/types.js"
+import type { Attachment, GroupKind, MemberKey, QueuedChange, QueuedMessage, SearchPage, TimelineItem, TimelinePage } from "./core/types.js"
 import type { ChatMessage, KeyChange } from "./events.js"
 import type { Rights, Role, Roles } from "./people.js"
 import type { Snapshot } from "./snapshot.js"
@@ -47,20 +47,40 @@ export interface PostOptions {
   readonly attachments?: readonly Attachment[] | undefined
 }
 
-/** Which part of a timeline to load. */
+/** Which part of a timeline to load. Pass at most one of `before`, `after`, `around` and `firstUnread`. The default is the newest page. */
 export interface TimelineOptions {
-  /** The id of the oldest message that is already loaded. Default: the page ends with the newest message. */
+  /** The page ends in front of the item with this id. */
   readonly before?: string | undefined
+  /** The page begins behind the item with this id. */
+  readonly after?: string | undefined
+  /** The page has the item with this id in its middle. */
+  readonly around?: string | undefined
+  /** The page has the first unread message in its middle. If all are read, it is the newest page. */
+  readonly firstUnread?: boolean | undefined
   /** Default: 50. At most 1000. */
   readonly limit?: number | undefined
   /** Loads only the replies in this thread. */
   readonly thread?: string | undefined
+  /** `false` leaves out quiet messages. Default: `true`. */
+  readonly quiet?: boolean | undefined
+  /** `true` adds items for who joined, left or was removed, and for renames. They have a `change`. Default: `false`. */
+  readonly changes?: boolean | undefined
 }
 
-/** The newest messages of a timeline, at first 50 of them. */
+/** A part of a timeline that stays current. At first it is one page, of `limit` items. */
 export interface TimelineSnapshot extends Snapshot<TimelinePage> {
-  /** Extends the snapshot by 50 older messages, while it has a subscriber. */
+  /** Extends the snapshot by a page of older items, while it has a subscriber. */
   readonly loadOlder: () => Promise<void>
+  /** Extends the snapshot by a page of newer items, while it has a subscriber and `hasNewer` is set. */
+  readonly loadNewer: () => Promise<void>
+}
+
+/** The options of `search`. */
+export interface SearchOptions {
+  /** The number of hits. Default: 50. At most 1000. */
+  readonly limit?: number | undefined
+  /** The `next` of an earlier result for the same text. */
+  readonly cursor?: string | undefined
 }
 
 /** The options of `page`. */
@@ -129,8 +149,14 @@ export interface Group {
   deleteMessage(id: string): Promise<void>
   /** A page of messages with their edits and reactions, in the order of the log. Provisional messages and the outbox come last. */
   timeline(options?: TimelineOptions): Promise<TimelinePage>
-  /** The timeline, or one thread, as a snapshot that stays current. Every call with the same thread returns the same object. */
-  watchTimeline(options?: Pick<TimelineOptions, "thread">): TimelineSnapshot
+  /** The same as a snapshot that stays current. Calls with the same options return the same object. */
+  watchTimeline(options?: TimelineOptions): TimelineSnapshot
+  /** Like `client.search`, in this conversation only. */
+  search(text: string, options?: SearchOptions): Promise<SearchPage>
+  /** Puts what has failed for this item into the outbox again: the message itself, or this device's edits, deletion and reactions. */
+  retry(id: string): Promise<void>
+  /** Deletes what has failed for this item. A message that has failed leaves the timeline. */
+  discard(id: string): Promise<void>
   /** The message with this id, unless it has expired or is not on this device. */
   item(id: string): Promise<TimelineItem | undefined>
   /** Marks the messages up to the one with this id as read, or all of them. This person's other devices follow. */

@@ -8,8 +8,13 @@ export type {
   Delivery,
   EncryptedFile,
   ErrorReason,
+  Failure,
+  FoundItem,
   Quote,
   Reaction,
+  SearchPage,
+  TimelineChange,
+  TimelineChangeKind,
   TimelineItem,
   TimelinePage,
 } from "./core/types.js"

@@ -9,6 +9,8 @@ export interface Snapshot<T> {
   readonly subscribe: (listener: () => void) => () => void
   /** The same object until the value changes. Items that have not changed keep their identity. Do not modify it. */
   readonly getSnapshot: () => T
+  /** Whether the value is still the empty one. The first load replaces that, and calls the listeners, even if it finds nothing. */
+  readonly isLoading: boolean
 }
 
 /** Calls a program's listener. What it throws is reported as an uncaught error, and does not disturb the client. */
@@ -30,21 +32,32 @@ export class Loaded<T> implements Snapshot<T> {
 
   constructor(
     private readonly empty: T,
-    /** Returns its argument if nothing has changed. */
+    /** Returns its argument if nothing has changed, but never `empty`. */
     private readonly load: (last: T) => Promise<T>,
     private readonly report: (error: unknown) => void,
+    /** Called when the first subscriber comes, and when the last one leaves. */
+    private readonly onSubscribed: (hasSubscribers: boolean) => void = () => {},
   ) {
     this.#value = empty
+  }
+
+  get isLoading(): boolean {
+    return this.#value === this.empty
   }
 
   readonly getSnapshot = (): T => this.#value
 
   readonly subscribe = (listener: () => void): (() => void) => {
     const own = () => listener()
-    if (this.#listeners.add(own).size === 1) void this.refresh()
+    if (this.#listeners.add(own).size === 1) {
+      this.onSubscribed(true)
+      void this.refresh()
+    }
     return () => {
+      if (!this.#listeners.delete(own) || this.#listeners.size > 0) return
       // A value that is not kept current must not show a deleted message later.
-      if (this.#listeners.delete(own) && this.#listeners.size === 0) this.#value = this.empty
+      this.#value = this.empty
+      this.onSubscribed(false)
     }
   }
 
@@ -64,7 +77,8 @@ export class Loaded<T> implements Snapshot<T> {
         this.report(error)
         return last
       })
-      if (this.#listeners.size === 0 || value === this.#value) continue
+      // A value that was emptied meanwhile is loaded from the start.
+      if (this.#listeners.size === 0 || last !== this.#value || value === last) continue
       this.#value = value
       for (const listener of [...this.#listeners]) notify(listener)
     }

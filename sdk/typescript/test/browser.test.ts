@@ -20,11 +20,10 @@ const WOKEN = `
   import { connect } from "@concordat/client"
   const woken = async (options) => {
     const client = await connect(options)
-    const heard = []
-    client.on("message", ({ text }) => heard.push(text))
     await client.sync()
+    const unread = await client.takeNotifications()
     await client.close()
-    return heard
+    return unread.map(({ item }) => item.text)
   }
   onpush = (event) => event.waitUntil(woken(event.data.json()).catch(String).then((heard) => new BroadcastChannel("woken").postMessage(heard)))`
 

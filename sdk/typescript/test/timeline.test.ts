@@ -6,7 +6,7 @@ import { createServer } from "node:http"
 import type { AddressInfo } from "node:net"
 import { join } from "node:path"
 import { after, before, type TestContext, test } from "node:test"
-import { type Client, type ConnectOptions, connect, MAX_ATTACHMENT_BYTES, MemoryStore, type Snapshot, tsMls } from "../src/node.js"
+import { type Client, type ConnectOptions, connect, MAX_ATTACHMENT_BYTES, MemoryStore, type Snapshot, type TimelinePage, tsMls } from "../src/node.js"
 import { until } from "./people.js"
 import { newFolder, type Secured, startSecured } from "./programs.js"
 
@@ -36,6 +36,9 @@ async function shows<T>({ getSnapshot }: Snapshot<T>, holds: (value: T) => boole
   )
   return getSnapshot()
 }
+
+const outline = ({ items, hasOlder, hasNewer }: TimelinePage) =>
+  [hasOlder && "<", ...items.map(({ text }) => text), hasNewer && ">"].filter(Boolean).join(" ")
 
 test("snapshots follow every change, and what has not changed keeps its identity", async (t) => {
   const [ann, bob] = [await newPerson(t), await newPerson(t)]
@@ -73,6 +76,128 @@ test("snapshots follow every change, and what has not changed keeps its identity
   await left
   await group.forget()
   await shows(list, (all) => all.length === 1)
+})
+
+test("a snapshot is loading until its first load, which calls the listeners even if it finds nothing", async (t) => {
+  const ann = await newPerson(t)
+  const check = async (snapshot: Snapshot<unknown>) => {
+    const empty = snapshot.getSnapshot()
+    assert.ok(snapshot.isLoading)
+    const unsubscribe = await new Promise<() => void>((resolve) => {
+      const unsubscribe = snapshot.subscribe(() => resolve(unsubscribe))
+    })
+    assert.ok(!snapshot.isLoading && snapshot.getSnapshot() !== empty)
+    assert.deepEqual(snapshot.getSnapshot(), empty)
+    unsubscribe()
+    assert.ok(snapshot.isLoading)
+  }
+  await check(ann.watchConversations())
+  await check((await ann.create()).watchTimeline())
+})
+
+test("a snapshot that has jumped keeps its place, grows at both ends, and then follows new messages", async (t) => {
+  const ann = await newPerson(t)
+  const [group, ids] = [await ann.create(), [] as string[]]
+  for (let n = 0; n < 12; n++) ids.push(await group.post(String(n)))
+  await group.flush()
+  const timeline = group.watchTimeline({ around: ids[5], limit: 3 })
+  t.after(timeline.subscribe(() => {}))
+  const has = (expected: string) => shows(timeline, (page) => outline(page) === expected)
+  await has("< 4 5 6 >")
+  await group.post("12")
+  await group.edit(ids[5] as string, "five")
+  await has("< 4 five 6 >")
+  await Promise.all([timeline.loadOlder(), timeline.loadNewer()])
+  assert.equal(outline(timeline.getSnapshot()), "< 1 2 3 4 five 6 7 8 9 >")
+  await timeline.loadNewer()
+  for (const text of ["13", "14", "15", "16"]) await group.post(text)
+  await has("< 1 2 3 4 five 6 7 8 9 10 11 12 13 14 15 16")
+
+  assert.equal(group.watchTimeline({ limit: 3, around: ids[5], quiet: true }), timeline)
+  const idle = group.watchTimeline({ after: ids[11] })
+  for (let limit = 1; limit <= 200; limit++) group.watchTimeline({ limit })
+  assert.ok(group.watchTimeline({ around: ids[5], limit: 3 }) === timeline && group.watchTimeline({ after: ids[11] }) !== idle)
+  t.after(idle.subscribe(() => {}))
+  await shows(idle, (page) => outline(page) === "< 12 13 14 15 16")
+  await group.post("17")
+  await shows(idle, (page) => outline(page) === "< 12 13 14 15 16 17")
+})
+
+test("a snapshot outlives the message that it has jumped to, and a jump to an unknown one shows the newest page", async (t) => {
+  const ann = await newPerson(t)
+  const group = await ann.create()
+  const first = await group.post("a")
+  const brief = await group.post("b", { expiresInMs: 5000 })
+  for (const text of ["c", "d", "e"]) await group.post(text)
+  const timeline = group.watchTimeline({ after: first, limit: 2 })
+  const alone = group.watchTimeline({ around: brief, limit: 1 })
+  for (const snapshot of [timeline, alone]) t.after(snapshot.subscribe(() => {}))
+  await shows(timeline, (page) => outline(page) === "< b c >")
+  await shows(timeline, (page) => outline(page) === "< c d >")
+  await shows(alone, (page) => outline(page) === "< e")
+
+  const [lost, problem] = [group.watchTimeline({ around: "00".repeat(32), limit: 2 }), ann.once("problem")]
+  t.after(lost.subscribe(() => {}))
+  assert.equal((await problem).error.reason, "UNKNOWN_MESSAGE")
+  await shows(lost, (page) => outline(page) === "< d e")
+})
+
+test("a snapshot can begin at the first unread message, without quiet messages and with changes", async (t) => {
+  const [ann, bob] = [await newPerson(t), await newPerson(t)]
+  const [group] = await Promise.all([ann.create({ members: [bob.id] }), bob.once("joined")])
+  const [theirs, ids] = [bob.group(group.id) ?? assert.fail(), [] as string[]]
+  for (let n = 0; n < 10; n++) ids.push(await group.post(String(n)))
+  await group.rename("Harbour")
+  await group.send("a receipt", { quiet: true })
+  await theirs.sync()
+  await theirs.markRead(ids[3])
+  const timeline = theirs.watchTimeline({ firstUnread: true, limit: 3, quiet: false, changes: true })
+  t.after(timeline.subscribe(() => {}))
+  const { items } = await shows(timeline, ({ items }) => items.length === 3)
+  assert.equal(items.find(({ isUnread }) => isUnread)?.id, ids[4])
+  await theirs.markRead()
+  const read = await shows(timeline, ({ items }) => !items.some(({ isUnread }) => isUnread))
+  assert.equal(read.items[0]?.id, items[0]?.id)
+  while (timeline.getSnapshot().hasNewer) await timeline.loadNewer()
+  assert.deepEqual(timeline.getSnapshot().items.at(-1)?.change, { kind: "renamed", subject: "Harbour" })
+})
+
+test("search takes any text, and wrong options are rejected", async (t) => {
+  const ann = await newPerson(t)
+  const [group, other] = [await ann.create(), await ann.create()]
+  const id = await group.post('Grüße aus 東京都, "NEAR" the café')
+  await other.post("Grüße")
+  await Promise.all([group.flush(), other.flush()])
+  for (const words of ["CAFE grü", "京都", '"near', "near*", "(the) -aus"]) {
+    const { hits, next, isComplete } = await ann.search(words)
+    assert.deepEqual([hits.map(({ groupId, item }) => [groupId, item.id]), next, isComplete], [[[group.id, id]], undefined, true], words)
+  }
+  assert.deepEqual([(await ann.search("grü")).hits.length, (await other.search("grü")).hits.length, (await ann.search("")).hits], [2, 1, []])
+  const wrong = [
+    ann.search({} as never),
+    ann.search("words", { cursor: "no cursor" }),
+    group.timeline({ before: id, after: id }),
+    group.timeline({ around: id, firstUnread: true }),
+    group.timeline({ quiet: "no" as never }),
+    group.retry({} as never),
+    group.discard("no id"),
+  ]
+  await Promise.all(wrong.map((call) => assert.rejects(call, { reason: "MALFORMED" })))
+  assert.throws(() => group.watchTimeline({ changes: 1 as never }), { reason: "MALFORMED" })
+})
+
+test("closing a client shares what it has read", async (t) => {
+  const laptop = await newPerson(t, 600, { device: "laptop" })
+  const token = await gateway.token(laptop.person, 600)
+  const [phone, ann] = [await newPerson(t, 600, { id: laptop.person, device: "phone", token }), await newPerson(t)]
+  const [group] = await Promise.all([ann.create({ members: [laptop.person] }), laptop.once("joined"), phone.once("joined")])
+  const list = laptop.watchConversations()
+  t.after(list.subscribe(() => {}))
+  await Promise.all([phone.once("message"), group.post("read me")])
+  await shows(list, ([first]) => first?.unread === 1)
+  await phone.group(group.id)?.markRead()
+  await phone.close()
+  await shows(list, ([first]) => first?.unread === 0)
 })
 
 test("a list is the same array until it changes, and a program may still modify it", async (t) => {
@@ -161,7 +286,8 @@ test("a client on ts-mls receives a post as its bytes, and continues", async (t)
   await group.post("a post")
   const { group: theirs, text } = await received
   assert.match(text, /mimi:.*a post$/s)
-  await assert.rejects(theirs.timeline(), { reason: "UNSUPPORTED" })
+  const calls = [theirs.timeline(), theirs.search("post"), theirs.retry("id"), theirs.discard("id"), bob.search("post"), bob.takeNotifications()]
+  await Promise.all(calls.map((call) => assert.rejects(call, { reason: "UNSUPPORTED" })))
   await theirs.send("plain")
   await group.sync()
   assert.deepEqual(

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use mls_client::app::{
-    Attachment, ConnectionState, Conversation, Device, EncryptedFile, EventKind, GroupKind, GroupState,
-    MemberKey, MessageInfo, QueuedChange, QueuedMessage, TimelineItem, TimelinePage,
+    Attachment, ConnectionState, Conversation, Device, EncryptedFile, EventKind, FoundItem, GroupKind,
+    GroupState, MemberKey, MessageInfo, QueuedChange, QueuedMessage, SearchPage, TimelineItem, TimelinePage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -54,8 +54,8 @@ pub(crate) struct Settings {
 pub(crate) enum Request {
     /// Begins the work in the background.
     Start,
-    /// Deletes the messages beyond those that are kept.
-    Trim,
+    /// Shares what was read, ends the work in the background, and deletes the messages beyond those that are kept.
+    Stop,
     Groups,
     Create {
         kind: GroupKind,
@@ -78,6 +78,14 @@ pub(crate) enum Request {
     Conversations {
         groups: Option<Vec<String>>,
     },
+    /// In the conversation of this group, or in all.
+    Search {
+        group: Option<String>,
+        text: String,
+        limit: u32,
+        cursor: Option<String>,
+    },
+    TakeNotifications,
     EncryptAttachment {
         data: Bytes,
         filename: String,
@@ -221,9 +229,17 @@ pub(crate) enum Action {
         id: String,
     },
     Timeline {
-        before: Option<String>,
+        anchor: Anchor,
         limit: u32,
         thread: Option<String>,
+        with_quiet: bool,
+        with_changes: bool,
+    },
+    Retry {
+        id: String,
+    },
+    Discard {
+        id: String,
     },
     Item {
         id: String,
@@ -231,6 +247,17 @@ pub(crate) enum Action {
     MarkRead {
         up_to: Option<String>,
     },
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(tag = "type", rename_all = "camelCase")]
+pub(crate) enum Anchor {
+    Newest,
+    Before { id: String },
+    After { id: String },
+    Around { id: String },
+    FirstUnread,
 }
 
 #[derive(Serialize)]
@@ -303,6 +330,8 @@ pub(crate) enum Reply {
     Conversations(Vec<Conversation>),
     Page(TimelinePage),
     Item(Option<TimelineItem>),
+    Hits(SearchPage),
+    Found(Vec<FoundItem>),
     File(EncryptedFile),
 }
 

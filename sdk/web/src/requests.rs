@@ -4,17 +4,20 @@ use std::time::Duration;
 
 use mls_client::{
     PushSubscription, Right, Rights, Role,
-    app::{self, App, Error, ErrorReason, Group, NewGroup, Page, Post},
+    app::{self, App, Error, ErrorReason, Group, NewGroup, Post, Search, TimelineQuery},
 };
 
-use crate::protocol::{Action, Reply, Request};
+use crate::protocol::{Action, Anchor, Reply, Request};
 
 pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) -> Result<Reply, Error> {
     let handles = |ids: Vec<String>| ids.iter().map(|id| app.group(id)).collect::<Result<Vec<_>, _>>();
     let ids = |groups: Vec<Group>| Reply::Texts(groups.iter().map(|group| group.id().to_string()).collect());
     Ok(match request {
         Request::Start => app.start().await.map(done)?,
-        Request::Trim => app.trim().map(done)?,
+        Request::Stop => {
+            app.stop().await;
+            app.trim().map(done)?
+        }
         Request::Groups => Reply::Views(app.groups()?.iter().map(Group::state).collect::<Result<_, _>>()?),
         Request::Create { kind, id, members, name, rights, region } => {
             let rights = rights.as_deref().map(parse_rights).transpose()?;
@@ -29,6 +32,15 @@ pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) ->
         Request::Conversations { groups: Some(groups) } => {
             Reply::Conversations(app.conversations_of(&handles(groups)?)?)
         }
+        Request::Search { group, text, limit, cursor } => {
+            let mut search = Search::new(text);
+            (search.limit, search.cursor) = (limit as usize, cursor);
+            Reply::Hits(match group {
+                Some(group) => app.group(&group)?.search(&search)?,
+                None => app.search(&search)?,
+            })
+        }
+        Request::TakeNotifications => Reply::Found(app.take_notifications()?),
         Request::EncryptAttachment { data, filename, content_type } => {
             Reply::File(app::encrypt_attachment(&data, &filename, &content_type)?)
         }
@@ -114,9 +126,21 @@ async fn in_group(group: &Group, kept_messages: usize, action: Action) -> Result
         Action::Unreact { id, emoji } => group.unreact(&id, &emoji).await.map(done)?,
         Action::Edit { id, text } => group.edit(&id, &text).await.map(done)?,
         Action::DeleteMessage { id } => group.delete_message(&id).await.map(done)?,
-        Action::Timeline { before, limit, thread } => {
-            Reply::Page(group.timeline(&Page { before, limit: limit as usize, thread })?)
+        Action::Timeline { anchor, limit, thread, with_quiet, with_changes } => {
+            let mut query = TimelineQuery::default();
+            query.anchor = match anchor {
+                Anchor::Newest => app::Anchor::Newest,
+                Anchor::Before { id } => app::Anchor::Before(id),
+                Anchor::After { id } => app::Anchor::After(id),
+                Anchor::Around { id } => app::Anchor::Around(id),
+                Anchor::FirstUnread => app::Anchor::FirstUnread,
+            };
+            (query.limit, query.thread) = (limit as usize, thread);
+            (query.with_quiet, query.with_changes) = (with_quiet, with_changes);
+            Reply::Page(group.load(&query)?)
         }
+        Action::Retry { id } => group.retry(&id).await.map(done)?,
+        Action::Discard { id } => group.discard(&id).map(done)?,
         Action::Item { id } => Reply::Item(group.item(&id)?),
         Action::MarkRead { up_to } => group.mark_read(up_to.as_deref()).map(done)?,
     })

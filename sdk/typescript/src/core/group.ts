@@ -3,12 +3,23 @@ import { names, optionalText, text, whole } from "../arguments.js"
 import { toBytes } from "../bytes.js"
 import { ConcordatError } from "../error.js"
 import type { ChatMessage, KeyChange } from "../events.js"
-import type { Group, GroupStatus, Page, PostOptions, SendOptions, TimelineOptions, TimelineSnapshot, WaitingMessage } from "../group.js"
+import type {
+  Group,
+  GroupStatus,
+  Page,
+  PostOptions,
+  SearchOptions,
+  SendOptions,
+  TimelineOptions,
+  TimelineSnapshot,
+  WaitingMessage,
+} from "../group.js"
 import { peopleAmong, personOf, type Rights, type Role, rightsOf } from "../people.js"
 import { stable } from "../snapshot.js"
 import type { Groups } from "./groups.js"
-import type { Action, GroupState, TimelineItem, TimelinePage } from "./types.js"
-import { WatchedTimeline } from "./watching.js"
+import { searchRequest, timelineQuery } from "./queries.js"
+import type { Action, GroupState, SearchPage, TimelineItem, TimelinePage } from "./types.js"
+import { WatchedTimelines } from "./watching.js"
 
 const messageId = (id: unknown) => text(id, "the id of a message")
 
@@ -18,13 +29,13 @@ export class CoreGroup implements Group {
   readonly #members = stable<string>()
   readonly #people = stable<string>()
   readonly #keyChanges = stable<KeyChange>()
-  /** By thread. */
-  readonly #timelines = new Map<string | undefined, WatchedTimeline>()
+  readonly #timelines: WatchedTimelines
   view: GroupState
 
   constructor(groups: Groups, id: string) {
     this.#groups = groups
     this.id = id
+    this.#timelines = new WatchedTimelines((query) => this.#do(query), groups.report)
     const nothing = { epoch: 0, seq: 0, next: undefined, members: [], authenticator: new Uint8Array(), keyChanges: [], isProvisional: false }
     this.view = {
       id,
@@ -103,7 +114,7 @@ export class CoreGroup implements Group {
 
   /** Loads the snapshots again that have subscribers. */
   refresh(): void {
-    for (const timeline of this.#timelines.values()) void timeline.refresh()
+    this.#timelines.refresh()
   }
 
   async post(content: string, { replyTo, thread, expiresInMs, attachments = [] }: PostOptions = {}): Promise<string> {
@@ -134,19 +145,24 @@ export class CoreGroup implements Group {
     await this.#do({ type: "deleteMessage", id: messageId(id) })
   }
 
-  async timeline({ before, limit = 50, thread }: TimelineOptions = {}): Promise<TimelinePage> {
-    return this.#do({
-      type: "timeline",
-      before: optionalText(before, "`before`"),
-      limit: whole(limit, 2 ** 31),
-      thread: optionalText(thread, "`thread`"),
-    })
+  async timeline(options: TimelineOptions = {}): Promise<TimelinePage> {
+    return this.#do(timelineQuery(options))
   }
 
-  watchTimeline({ thread }: TimelineOptions = {}): TimelineSnapshot {
-    const timeline = this.#timelines.get(thread) ?? new WatchedTimeline((page) => this.timeline({ ...page, thread }), this.#groups.report)
-    this.#timelines.set(thread, timeline)
-    return timeline
+  watchTimeline(options: TimelineOptions = {}): TimelineSnapshot {
+    return this.#timelines.get(timelineQuery(options))
+  }
+
+  async search(words: string, options: SearchOptions = {}): Promise<SearchPage> {
+    return this.#groups.request(searchRequest(this.id, words, options))
+  }
+
+  async retry(id: string): Promise<void> {
+    await this.#do({ type: "retry", id: messageId(id) })
+  }
+
+  async discard(id: string): Promise<void> {
+    await this.#do({ type: "discard", id: messageId(id) })
   }
 
   async item(id: string): Promise<TimelineItem | undefined> {

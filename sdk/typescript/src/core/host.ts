@@ -88,13 +88,14 @@ export class Host implements Core {
   }
 
   async request(request: Request): Promise<unknown> {
+    if (this.#closing) throw closedError()
     return this.#ask((number) => ({ type: "request", number, request }))
   }
 
   close(): Promise<void> {
     this.#closing ??= (async () => {
-      // What fails here is trimmed later.
-      await this.request({ type: "trim" }).catch(() => {})
+      // What fails here is done after the next `connect`.
+      await this.#ask((number) => ({ type: "request", number, request: { type: "stop" } })).catch(() => {})
       await this.#stop(closedError())
       await this.#store.close()
     })()

@@ -28,13 +28,13 @@ interface Asked {
 const LEADER_WAIT_MS = 30_000
 
 /** Part of the channel's name, so that tabs with incompatible versions of this package do not hear each other. */
-const PROTOCOL = 2
+const PROTOCOL = 3
 const REPEATABLE_ACTIONS = "messages page waiting keys sync update accept sendTransient flush timeline item markRead".split(" ")
 
 const isRepeatable = (request: Request) =>
   request.type === "inGroup"
     ? REPEATABLE_ACTIONS.includes(request.action.type)
-    : !request.type.startsWith("create") && request.type !== "deleteAccount"
+    : !request.type.startsWith("create") && request.type !== "deleteAccount" && request.type !== "takeNotifications"
 
 /** Opens the core. When `abandoned` fires, the core has to stop writing before the handler returns. */
 type Open = (tell: Tell, abandoned: AbortSignal) => Promise<Core>

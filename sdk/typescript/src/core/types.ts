@@ -1,6 +1,8 @@
 // Generated from the Rust types by `make references`. Do not edit.
 
-export type Action = { "type": "join", trustGateway: boolean, } | { "type": "invite", clients: Array<string>, } | { "type": "remove", clients: Array<string>, } | { "type": "update" } | { "type": "send", data: Uint8Array, } | { "type": "messages", after: number, } | { "type": "keys" } | { "type": "sync" } | { "type": "leave" } | { "type": "delete" } | { "type": "forget" } | { "type": "accept" } | { "type": "decline" } | { "type": "rename", name: string, } | { "type": "setRights", rights: Array<string>, } | { "type": "setRole", person: string, role: string, } | { "type": "page", before: number | undefined, limit: number, } | { "type": "sendQuietly", data: Uint8Array, } | { "type": "sendTransient", data: Uint8Array, } | { "type": "queue", data: Uint8Array, isQuiet: boolean, } | { "type": "waiting" } | { "type": "cancel", id: number, } | { "type": "flush" } | { "type": "post", text: string, replyTo: string | undefined, thread: string | undefined, expiresInMs: number | undefined, attachments: Array<Attachment>, } | { "type": "react", id: string, emoji: string, } | { "type": "unreact", id: string, emoji: string, } | { "type": "edit", id: string, text: string, } | { "type": "deleteMessage", id: string, } | { "type": "timeline", before: string | undefined, limit: number, thread: string | undefined, } | { "type": "item", id: string, } | { "type": "markRead", upTo: string | undefined, };
+export type Action = { "type": "join", trustGateway: boolean, } | { "type": "invite", clients: Array<string>, } | { "type": "remove", clients: Array<string>, } | { "type": "update" } | { "type": "send", data: Uint8Array, } | { "type": "messages", after: number, } | { "type": "keys" } | { "type": "sync" } | { "type": "leave" } | { "type": "delete" } | { "type": "forget" } | { "type": "accept" } | { "type": "decline" } | { "type": "rename", name: string, } | { "type": "setRights", rights: Array<string>, } | { "type": "setRole", person: string, role: string, } | { "type": "page", before: number | undefined, limit: number, } | { "type": "sendQuietly", data: Uint8Array, } | { "type": "sendTransient", data: Uint8Array, } | { "type": "queue", data: Uint8Array, isQuiet: boolean, } | { "type": "waiting" } | { "type": "cancel", id: number, } | { "type": "flush" } | { "type": "post", text: string, replyTo: string | undefined, thread: string | undefined, expiresInMs: number | undefined, attachments: Array<Attachment>, } | { "type": "react", id: string, emoji: string, } | { "type": "unreact", id: string, emoji: string, } | { "type": "edit", id: string, text: string, } | { "type": "deleteMessage", id: string, } | { "type": "timeline", anchor: Anchor, limit: number, thread: string | undefined, withQuiet: boolean, withChanges: boolean, } | { "type": "retry", id: string, } | { "type": "discard", id: string, } | { "type": "item", id: string, } | { "type": "markRead", upTo: string | undefined, };
+
+export type Anchor = { "type": "newest" } | { "type": "before", id: string, } | { "type": "after", id: string, } | { "type": "around", id: string, } | { "type": "firstUnread" };
 
 /**
  * A reference to an encrypted file. The sender has chosen all of its fields.
@@ -377,7 +379,7 @@ error: Failure, } | { "type": "lagged",
 events: number, };
 
 /**
- * An error that no call was waiting for.
+ * An error that no call was waiting for, or the reason why a message was not sent.
  */
 export type Failure = {
 /**
@@ -388,6 +390,19 @@ reason: ErrorReason,
  * The cause and the remedy, for a person.
  */
 message: string, };
+
+/**
+ * A message with its conversation.
+ */
+export type FoundItem = {
+/**
+ * The group of the conversation that takes new messages.
+ */
+groupId: string,
+/**
+ * The message, without its reactions.
+ */
+item: TimelineItem, };
 
 /**
  * The kind of a group. It never changes.
@@ -534,7 +549,7 @@ safetyNumber: string,
 isVerified: boolean, };
 
 /**
- * A message as it has arrived, without later edits and reactions.
+ * A message in the order of arrival, without its reactions. An edited one has its current content.
  */
 export type MessageInfo = {
 /**
@@ -672,7 +687,24 @@ people: Array<string>,
  */
 isOwn: boolean, };
 
-export type Request = { "type": "start" } | { "type": "trim" } | { "type": "groups" } | { "type": "create", kind: GroupKind, id: string | undefined, members: Array<string>, name: string | undefined, rights: Array<string> | undefined, region: string | undefined, } | { "type": "createSuccessor", after: string, members: Array<string>, } | { "type": "direct", person: string, kind: GroupKind, } | { "type": "connection" } | { "type": "conversations", groups: Array<string> | undefined, } | { "type": "encryptAttachment", data: Uint8Array, filename: string, contentType: string, } | { "type": "decryptAttachment", attachment: Attachment, ciphertext: Uint8Array, } | { "type": "storeAddress", store: string, attachment: Attachment, } | { "type": "exportHistory", key: Uint8Array, groups: Array<string> | undefined, } | { "type": "importHistory", archive: Uint8Array, key: Uint8Array, } | { "type": "joinDimls" } | { "type": "syncAll" } | { "type": "wakeupKey" } | { "type": "registerWakeup", endpoint: string, publicKey: Uint8Array, authSecret: Uint8Array, } | { "type": "forgetWakeup", endpoint: string, } | { "type": "setVerified", member: string, signatureKey: Uint8Array, isVerified: boolean, } | { "type": "devices" } | { "type": "revokeDevice", client: string, } | { "type": "joinOwnGroups" } | { "type": "deleteAccount" } | { "type": "signOut" } | { "type": "lostGroups" } | { "type": "dismissLostGroup", group: string, } | { "type": "setBlocked", person: string, isBlocked: boolean, } | { "type": "blocked" } | { "type": "waitingChanges" } | { "type": "cancelChange", group: string | undefined, id: number, } | { "type": "inGroup", group: string, action: Action, };
+export type Request = { "type": "start" } | { "type": "stop" } | { "type": "groups" } | { "type": "create", kind: GroupKind, id: string | undefined, members: Array<string>, name: string | undefined, rights: Array<string> | undefined, region: string | undefined, } | { "type": "createSuccessor", after: string, members: Array<string>, } | { "type": "direct", person: string, kind: GroupKind, } | { "type": "connection" } | { "type": "conversations", groups: Array<string> | undefined, } | { "type": "search", group: string | undefined, text: string, limit: number, cursor: string | undefined, } | { "type": "takeNotifications" } | { "type": "encryptAttachment", data: Uint8Array, filename: string, contentType: string, } | { "type": "decryptAttachment", attachment: Attachment, ciphertext: Uint8Array, } | { "type": "storeAddress", store: string, attachment: Attachment, } | { "type": "exportHistory", key: Uint8Array, groups: Array<string> | undefined, } | { "type": "importHistory", archive: Uint8Array, key: Uint8Array, } | { "type": "joinDimls" } | { "type": "syncAll" } | { "type": "wakeupKey" } | { "type": "registerWakeup", endpoint: string, publicKey: Uint8Array, authSecret: Uint8Array, } | { "type": "forgetWakeup", endpoint: string, } | { "type": "setVerified", member: string, signatureKey: Uint8Array, isVerified: boolean, } | { "type": "devices" } | { "type": "revokeDevice", client: string, } | { "type": "joinOwnGroups" } | { "type": "deleteAccount" } | { "type": "signOut" } | { "type": "lostGroups" } | { "type": "dismissLostGroup", group: string, } | { "type": "setBlocked", person: string, isBlocked: boolean, } | { "type": "blocked" } | { "type": "waitingChanges" } | { "type": "cancelChange", group: string | undefined, id: number, } | { "type": "inGroup", group: string, action: Action, };
+
+/**
+ * A part of the results of a search.
+ */
+export type SearchPage = {
+/**
+ * The messages, newest first.
+ */
+hits: Array<FoundItem>,
+/**
+ * The cursor for older hits, if there may be any.
+ */
+next: string | undefined,
+/**
+ * False while stored messages are still being indexed, so that some are not found yet.
+ */
+isComplete: boolean, };
 
 export type Settings = { id: Uint8Array, patienceMs: number, keyPackages: number, keyLifetimeMs: number | undefined, keptMessages: number,
 /**
@@ -693,6 +725,24 @@ erases: boolean, outputs: Array<Output>,
  * When to step again, if nothing comes before.
  */
 timerMs: number | undefined, };
+
+/**
+ * A change of a group's members or name.
+ */
+export type TimelineChange = {
+/**
+ * What has changed.
+ */
+kind: TimelineChangeKind,
+/**
+ * The person, or the new name.
+ */
+subject: string, };
+
+/**
+ * What has changed in a group.
+ */
+export type TimelineChangeKind = "joined" | "left" | "removed" | "renamed";
 
 /**
  * A message in a timeline, with its edits, deletion and reactions applied.
@@ -751,7 +801,7 @@ quote: Quote | undefined,
  */
 thread: string | undefined,
 /**
- * The number of replies in the thread that begins with this message.
+ * The number of replies in the thread that begins with this message, up to 10 000.
  */
 threadReplies: number,
 /**
@@ -777,7 +827,15 @@ isUnread: boolean,
 /**
  * When it expires and leaves the timeline.
  */
-expiresAt: number | undefined, };
+expiresAt: number | undefined,
+/**
+ * Why this message, or this device's edit, deletion or reaction of it, was not sent. It stays so until `retry` or `discard`.
+ */
+failure: Failure | undefined,
+/**
+ * Set if the item is no message. `sender` and `person` are then who has made the change, or empty if that is not known.
+ */
+change: TimelineChange | undefined, };
 
 /**
  * A part of a timeline.
@@ -790,4 +848,12 @@ items: Array<TimelineItem>,
 /**
  * Whether there are older messages. Pass the id of the first item as `before` to load them.
  */
-hasOlder: boolean, };
+hasOlder: boolean,
+/**
+ * Whether there are newer messages. Pass the id of the last item as `after` to load them.
+ */
+hasNewer: boolean,
+/**
+ * Whether a limit has deleted older messages from this device. Only the oldest page says so.
+ */
+isTrimmed: boolean, };

@@ -1,10 +1,13 @@
 // The snapshots of the conversation list and of timelines.
-import type { TimelineOptions, TimelineSnapshot } from "../group.js"
+import type { TimelineSnapshot } from "../group.js"
 import { Loaded, reuse } from "../snapshot.js"
-import type { Conversation, TimelineItem, TimelinePage } from "./types.js"
+import type { TimelineQuery } from "./queries.js"
+import { type End, Range, type Read, type Report } from "./range.js"
+import type { Conversation, TimelinePage } from "./types.js"
 
-const PAGE = 50
-type Report = (error: unknown) => void
+/** Every jump creates a snapshot. One that is dropped from the cache still works. */
+const MAX_IDLE_SNAPSHOTS = 100
+const FLAGS = ["hasOlder", "hasNewer", "isTrimmed"] as const
 
 /** Loads only the conversations that have changed, so that one message costs the same among 1000 groups. */
 export class WatchedConversations {
@@ -24,7 +27,7 @@ export class WatchedConversations {
       const replaced = new Set([...(changed ?? []), ...loaded.flatMap(({ groupIds }) => groupIds)])
       const others = changed ? last.filter(({ groupIds }) => !groupIds.some((id) => replaced.has(id))) : []
       const all = [...loaded, ...others].sort((a, b) => b.time - a.time || (a.groupId < b.groupId ? -1 : 1))
-      return reuse(last, all, ({ groupId }) => groupId)
+      return last === empty ? all : reuse(last, all, ({ groupId }) => groupId)
     }
     this.snapshot = new Loaded(empty, load, report)
   }
@@ -36,27 +39,53 @@ export class WatchedConversations {
   }
 }
 
-export class WatchedTimeline extends Loaded<TimelinePage> implements TimelineSnapshot {
-  readonly loadOlder: () => Promise<void>
+/** The snapshots of one group's timeline. */
+export class WatchedTimelines {
+  /** By their queries, with the most recently requested one last. */
+  readonly #known = new Map<string, WatchedTimeline>()
+  readonly #subscribed = new Set<WatchedTimeline>()
 
-  constructor(read: (options: TimelineOptions) => Promise<TimelinePage>, report: Report) {
-    const empty: TimelinePage = { items: [], hasOlder: false }
-    let wanted = PAGE
-    const load = async (last: TimelinePage) => {
-      if (last === empty) wanted = PAGE
-      let [loaded, hasOlder]: [TimelineItem[], boolean] = [[], true]
-      while (hasOlder && loaded.length < wanted) {
-        const page = await read({ before: loaded[0]?.id, limit: wanted - loaded.length })
-        loaded = [...page.items, ...loaded]
-        hasOlder = page.hasOlder
-      }
-      const items = reuse(last.items, loaded, ({ id }) => id)
-      return items === last.items && hasOlder === last.hasOlder ? last : { items, hasOlder }
+  constructor(
+    private readonly read: Read,
+    private readonly report: Report,
+  ) {}
+
+  get(query: TimelineQuery): TimelineSnapshot {
+    const key = JSON.stringify(query)
+    const onSubscribed = (hasSubscribers: boolean) => this.#subscribed[hasSubscribers ? "add" : "delete"](timeline)
+    const timeline: WatchedTimeline = this.#known.get(key) ?? new WatchedTimeline(new Range(query, this.read, this.report), this.report, onSubscribed)
+    this.#known.delete(key)
+    this.#known.set(key, timeline)
+    if (this.#known.size > this.#subscribed.size + MAX_IDLE_SNAPSHOTS) {
+      const idle = [...this.#known].filter(([, known]) => !this.#subscribed.has(known))
+      for (const [key] of idle.slice(0, -MAX_IDLE_SNAPSHOTS)) this.#known.delete(key)
     }
-    super(empty, load, report)
-    this.loadOlder = () => {
-      wanted = this.getSnapshot().items.length + PAGE
+    return timeline
+  }
+
+  refresh(): void {
+    for (const timeline of this.#subscribed) void timeline.refresh()
+  }
+}
+
+class WatchedTimeline extends Loaded<TimelinePage> implements TimelineSnapshot {
+  readonly loadOlder: () => Promise<void>
+  readonly loadNewer: () => Promise<void>
+
+  constructor(range: Range, report: Report, onSubscribed: (hasSubscribers: boolean) => void) {
+    const empty: TimelinePage = { items: [], hasOlder: false, hasNewer: false, isTrimmed: false }
+    const load = async (last: TimelinePage) => {
+      const page = await (last === empty ? range.open() : range.reload(last))
+      const items = reuse(last.items, page.items, ({ id }) => id)
+      const isSame = items === last.items && FLAGS.every((flag) => page[flag] === last[flag])
+      return isSame && last !== empty ? last : { ...page, items }
+    }
+    super(empty, load, report, onSubscribed)
+    const extend = (end: End) => () => {
+      range.extend(end, this.getSnapshot())
       return this.refresh()
     }
+    this.loadOlder = extend("older")
+    this.loadNewer = extend("newer")
   }
 }
