@@ -37,7 +37,8 @@ suspend fun Client.status(group: Group) = conversations().find { group.id() in i
 suspend fun Client.joined(group: Group) = found { if (status(group) == GroupStatus.MEMBER) group(group.id()) else null }
 suspend fun Group.arrived(id: String) = found { item(id) }
 suspend fun Group.size() = state().members.size
-suspend fun Group.texts() = timeline().items.joinToString(" | ") { it.text }
+fun TimelinePage.texts() = items.joinToString(" | ") { it.text }
+suspend fun Group.texts() = timeline().texts()
 
 fun describe(item: TimelineItem): String {
     val marks = buildList {
@@ -225,7 +226,7 @@ suspend fun World.messages() {
 suspend fun World.timeline() {
     val (_, _, group, theirs) = pair()
     val first = theirs.post("one")
-    theirs.post("two")
+    val id = theirs.post("two")
     group.arrived(theirs.post("three", thread = first))
     // region: timeline
     val page = group.timeline(limit = 2u)
@@ -238,11 +239,48 @@ suspend fun World.timeline() {
     // region: thread
     val replies = group.timeline(thread = first)
     // endregion
-    show("thread: ${replies.items.joinToString(" | ") { it.text }}")
+    show("thread: ${replies.texts()}")
     val own = group.post("four")
     until { group.item(own)?.delivery == Delivery.SENT }
     theirs.arrived(own)
     show("ann: ${group.texts()}; bob: ${theirs.texts()}")
+    group.markRead(first)
+    // region: jump
+    val middle = group.load(around = id, limit = 3u)
+    val newer = group.load(after = id)
+    val unread = group.load(firstUnread = true)
+    // endregion
+    show("around: ${middle.texts()}; has newer: ${middle.hasNewer}; after: ${newer.texts()}")
+    show("first unread: ${unread.items.first { it.isUnread }.text}")
+    group.rename("Lighthouse")
+    group.sendQuietly("a receipt")
+    group.remove(listOf(bob))
+    // region: timeline-changes
+    for (item in group.load(limit = 3u, quiet = false, changes = true).items) {
+        show(item.change?.let { "${item.person} ${it.kind.name.lowercase()} ${it.subject}" } ?: "${item.person}: ${item.text}")
+    }
+    // endregion
+}
+
+suspend fun World.search() {
+    val (client, _, group, theirs) = pair()
+    client.createWith(listOf(), name = "Notes").send("Buy coffee")
+    theirs.post("Lunch at the café?")
+    val last = theirs.post("The CAFETERIA is closed for lunch")
+    group.arrived(last)
+    // region: search
+    val found = client.search("cafe lunch", limit = 1u)
+    for ((groupId, item) in found.hits) show("${client.group(groupId).name()}: ${item.text}")
+    if (found.next != null) {
+        val more = client.search("cafe lunch", cursor = found.next)
+        show("${more.hits.size} more")
+    }
+    val here = group.search("coffee")
+    // endregion
+    show("coffee here: ${here.hits.size}; anywhere: ${client.search("coffee").hits.size}")
+    theirs.deleteMessage(last)
+    until { group.item(last)?.isDeleted == true }
+    show("after a deletion: ${client.search("cafeteria").hits.size}")
 }
 
 suspend fun World.conversations() {
@@ -402,7 +440,7 @@ suspend fun World.verifyKeys() {
 }
 
 suspend fun World.errors() {
-    val (_, _, group) = pair()
+    val (client, _, group, theirs) = pair()
     // region: errors
     try {
         group.invite(listOf("nobody"))
@@ -417,10 +455,33 @@ suspend fun World.errors() {
     show("an empty post: ${failure { group.post("") }}")
     show("an unknown message: ${failure { group.react("00".repeat(32), "👍") }}")
     show("forgetting too early: ${failure { group.forget() }}")
+    client.stop()
+    val offline = meet(ann, at = unreachable)
+    val (wanted, unwanted) = offline.joined(theirs).run { post("Still true") to post("Too late") }
+    offline.stop()
+    theirs.remove(listOf(ann))
+    val back = meet(ann)
+    found { back.group(theirs.id()).item(unwanted)?.failure }
+    theirs.invite(listOf(ann))
+    suspend fun resolve(group: Group) {
+        group.accept()
+        // region: failures
+        for (item in group.timeline().items) {
+            val failure = item.failure ?: continue
+            show("${item.text}: ${failure.reason}")
+            if (item.id == wanted) group.retry(item.id) else group.discard(item.id)
+        }
+        // endregion
+        theirs.arrived(wanted)
+        show("ann: ${group.texts()}; bob: ${theirs.texts()}")
+    }
+    resolve(back.joined(theirs))
 }
 
 suspend fun World.pushNotifications() {
-    val client = meet(ann)
+    val (client, _, _, theirs) = pair()
+    theirs.post("Wake up")
+    theirs.flush()
     // The public key is the base point of P-256.
     val p256dh = "046b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c2964fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5".hexToByteArray()
     val (endpoint, auth) = "https://push.invalid/ann" to ByteArray(16)
@@ -428,7 +489,9 @@ suspend fun World.pushNotifications() {
     client.registerWakeup(endpoint, p256dh, auth)
     // When a push message arrives:
     client.sync()
+    for ((_, item) in client.takeNotifications()) show("${item.person}: ${item.text}")
     // endregion
+    show("taken again: ${client.takeNotifications().size}")
     client.forgetWakeup()
     show("another push service: ${failure { client.registerWakeup("https://other.invalid/", p256dh, auth) }}")
 }
@@ -455,6 +518,7 @@ val scenarios = mapOf<String, suspend (World) -> Unit>(
     "roles" to World::roles,
     "messages" to World::messages,
     "timeline" to World::timeline,
+    "search" to World::search,
     "conversations" to World::conversations,
     "direct-conversations" to World::directConversations,
     "attachments" to World::attachments,

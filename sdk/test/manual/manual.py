@@ -91,8 +91,12 @@ async def count(listing):
     return len(await listing)
 
 
+def texts_of(page):
+    return " | ".join(item.text for item in page.items)
+
+
 async def texts(group):
-    return " | ".join(item.text for item in (await group.timeline()).items)
+    return texts_of(await group.timeline())
 
 
 def describe(item):
@@ -269,7 +273,7 @@ async def messages():
 async def timeline():
     _, _, group, theirs = await pair()
     first = await theirs.post("one")
-    await theirs.post("two")
+    message_id = await theirs.post("two")
     await arrived(group, await theirs.post("three", thread=first))
     # region: timeline
     page = await group.timeline(limit=2)
@@ -282,7 +286,7 @@ async def timeline():
     # region: thread
     replies = await group.timeline(thread=first)
     # endregion
-    show(f"thread: {' | '.join(item.text for item in replies.items)}")
+    show(f"thread: {texts_of(replies)}")
     own = await group.post("four")
 
     async def delivery():
@@ -291,6 +295,50 @@ async def timeline():
     await until(delivery, Delivery.SENT)
     await arrived(theirs, own)
     show(f"ann: {await texts(group)}; bob: {await texts(theirs)}")
+    await group.mark_read(first)
+    # region: jump
+    middle = await group.load(around=message_id, limit=3)
+    newer = await group.load(after=message_id)
+    unread = await group.load(first_unread=True)
+    # endregion
+    show(f"around: {texts_of(middle)}; has newer: {str(middle.has_newer).lower()}; after: {texts_of(newer)}")
+    show(f"first unread: {next(item.text for item in unread.items if item.is_unread)}")
+    await group.rename("Lighthouse")
+    await group.send_quietly("a receipt")
+    await group.remove(bob)
+    # region: timeline-changes
+    for item in (await group.load(limit=3, quiet=False, changes=True)).items:
+        if change := item.change:
+            show(f"{item.person} {change.kind.name.lower()} {change.subject}")
+        else:
+            show(f"{item.person}: {item.text}")
+    # endregion
+
+
+@scenario
+async def search():
+    client, _, group, theirs = await pair()
+    await (await client.create_with([], name="Notes")).send("Buy coffee")
+    await theirs.post("Lunch at the café?")
+    last = await theirs.post("The CAFETERIA is closed for lunch")
+    await arrived(group, last)
+    # region: search
+    found = await client.search("cafe lunch", limit=1)
+    for hit in found.hits:
+        show(f"{await client.group(hit.group_id).name()}: {hit.item.text}")
+    if found.next:
+        more = await client.search("cafe lunch", cursor=found.next)
+        show(f"{len(more.hits)} more")
+    here = await group.search("coffee")
+    # endregion
+    show(f"coffee here: {len(here.hits)}; anywhere: {len((await client.search('coffee')).hits)}")
+    await theirs.delete_message(last)
+
+    async def is_deleted():
+        return (await group.item(last)).is_deleted
+
+    await until(is_deleted)
+    show(f"after a deletion: {len((await client.search('cafeteria')).hits)}")
 
 
 @scenario
@@ -468,7 +516,7 @@ async def verify_keys():
 
 @scenario
 async def errors():
-    _, _, group, _ = await pair()
+    client, _, group, theirs = await pair()
     # region: errors
     try:
         await group.invite("nobody")
@@ -480,11 +528,36 @@ async def errors():
     show(f"an empty post: {await reason_of(group.post(''))}")
     show(f"an unknown message: {await reason_of(group.react('00' * 32, '👍'))}")
     show(f"forgetting too early: {await reason_of(group.forget())}")
+    await client.stop()
+    offline = await meet(ann, gateway=unreachable)
+    group = await joined(offline, theirs)
+    wanted, unwanted = await group.post("Still true"), await group.post("Too late")
+    await offline.stop()
+    await theirs.remove(ann)
+    back = await meet(ann)
+
+    async def failure():
+        return (await back.group(theirs.id()).item(unwanted)).failure
+
+    await until(failure)
+    await theirs.invite(ann)
+    group = await joined(back, theirs)
+    await group.accept()
+    # region: failures
+    for item in (await group.timeline()).items:
+        if item.failure:
+            show(f"{item.text}: {item.failure.reason.name}")
+            await (group.retry(item.id) if item.id == wanted else group.discard(item.id))
+    # endregion
+    await arrived(theirs, wanted)
+    show(f"ann: {await texts(group)}; bob: {await texts(theirs)}")
 
 
 @scenario
 async def push_notifications():
-    client = await meet(ann)
+    client, _, _, theirs = await pair()
+    await theirs.post("Wake up")
+    await theirs.flush()
     # The public key is the base point of P-256.
     p256dh = bytes.fromhex(
         "046b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c2964fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5"
@@ -494,7 +567,10 @@ async def push_notifications():
     await client.register_wakeup(endpoint, p256dh, auth)
     # When a push message arrives:
     await client.sync()
+    for found in await client.take_notifications():
+        show(f"{found.item.person}: {found.item.text}")
     # endregion
+    show(f"taken again: {len(await client.take_notifications())}")
     await client.forget_wakeup()
     show(f"another push service: {await reason_of(client.register_wakeup('https://other.invalid/', p256dh, auth))}")
 

@@ -1,5 +1,5 @@
 // The scenarios of docs/apps/ in TypeScript, for Node.js and browsers. test_manual.py describes them.
-import { type Client, ConcordatError, type ConnectOptions, connect, type Group, type TimelineItem } from "@concordat/client"
+import { type Client, ConcordatError, type ConnectOptions, connect, type Group, type TimelineItem, type TimelinePage } from "@concordat/client"
 
 export interface Environment {
   readonly gateway: string
@@ -37,7 +37,8 @@ const reasonOf = (call: Promise<unknown>) =>
 
 const joined = (client: Client, { id }: Group) => until(() => client.groups.find((group) => group.id === id && group.status === "member"))
 const arrived = (group: Group, id: string) => until(() => group.item(id))
-const texts = async (group: Group) => (await group.timeline()).items.map(({ text }) => text).join(" | ")
+const textsOf = ({ items }: TimelinePage) => items.map(({ text }) => text).join(" | ")
+const texts = async (group: Group) => textsOf(await group.timeline())
 
 function describe(item: TimelineItem): string {
   const marks = [
@@ -211,10 +212,10 @@ const scenarios: Record<string, (world: ReturnType<typeof setUp>) => Promise<voi
     await shown("typing")
   },
 
-  async timeline({ pair, show }) {
+  async timeline({ bob, pair, show }) {
     const { group, theirs } = await pair()
     const first = await theirs.post("one")
-    await theirs.post("two")
+    const id = await theirs.post("two")
     await arrived(group, await theirs.post("three", { thread: first }))
     // region: timeline
     const page = await group.timeline({ limit: 2 })
@@ -227,11 +228,48 @@ const scenarios: Record<string, (world: ReturnType<typeof setUp>) => Promise<voi
     // region: thread
     const replies = await group.timeline({ thread: first })
     // endregion
-    show(`thread: ${replies.items.map(({ text }) => text).join(" | ")}`)
+    show(`thread: ${textsOf(replies)}`)
     const own = await group.post("four")
     await until(async () => (await group.item(own))?.delivery === "sent")
     await arrived(theirs, own)
     show(`ann: ${await texts(group)}; bob: ${await texts(theirs)}`)
+    await group.markRead(first)
+    // region: jump
+    const middle = await group.timeline({ around: id, limit: 3 })
+    const newer = await group.timeline({ after: id })
+    const unread = await group.timeline({ firstUnread: true })
+    // endregion
+    show(`around: ${textsOf(middle)}; has newer: ${middle.hasNewer}; after: ${textsOf(newer)}`)
+    show(`first unread: ${unread.items.find(({ isUnread }) => isUnread)?.text}`)
+    await group.rename("Lighthouse")
+    await group.send("a receipt", { quiet: true })
+    await group.remove(bob)
+    // region: timeline-changes
+    for (const { person, text, change } of (await group.timeline({ limit: 3, quiet: false, changes: true })).items) {
+      show(change ? `${person} ${change.kind} ${change.subject}` : `${person}: ${text}`)
+    }
+    // endregion
+  },
+
+  async search({ pair, show }) {
+    const { client, group, theirs } = await pair()
+    await (await client.create({ name: "Notes" })).send("Buy coffee")
+    await theirs.post("Lunch at the café?")
+    const last = await theirs.post("The CAFETERIA is closed for lunch")
+    await arrived(group, last)
+    // region: search
+    const found = await client.search("cafe lunch", { limit: 1 })
+    for (const { groupId, item } of found.hits) show(`${client.group(groupId)?.name}: ${item.text}`)
+    if (found.next) {
+      const more = await client.search("cafe lunch", { cursor: found.next })
+      show(`${more.hits.length} more`)
+    }
+    const here = await group.search("coffee")
+    // endregion
+    show(`coffee here: ${here.hits.length}; anywhere: ${(await client.search("coffee")).hits.length}`)
+    await theirs.deleteMessage(last)
+    await until(async () => (await group.item(last))?.isDeleted)
+    show(`after a deletion: ${(await client.search("cafeteria")).hits.length}`)
   },
 
   async conversations({ ann, pair, meet, show }) {
@@ -381,8 +419,8 @@ const scenarios: Record<string, (world: ReturnType<typeof setUp>) => Promise<voi
     // endregion
   },
 
-  async errors({ pair, show }) {
-    const { group } = await pair()
+  async errors({ environment, ann, pair, meet, show }) {
+    const { client, group, theirs } = await pair()
     // region: errors
     try {
       await group.invite("nobody")
@@ -396,10 +434,33 @@ const scenarios: Record<string, (world: ReturnType<typeof setUp>) => Promise<voi
     show(`an empty post: ${await reasonOf(group.post(""))}`)
     show(`an unknown message: ${await reasonOf(group.react("00".repeat(32), "👍"))}`)
     show(`forgetting too early: ${await reasonOf(group.forget())}`)
+    await client.close()
+    const offline = await meet(ann, { gateway: environment.unreachable })
+    const outbox = await joined(offline, group)
+    const [wanted, unwanted] = [await outbox.post("Still true"), await outbox.post("Too late")]
+    await offline.close()
+    await theirs.remove(ann)
+    const back = await meet(ann)
+    await until(async () => (await back.group(group.id)?.item(unwanted))?.failure)
+    await theirs.invite(ann)
+    {
+      const group = await joined(back, theirs)
+      // region: failures
+      for (const { id, text, failure } of (await group.timeline()).items) {
+        if (failure) show(`${text}: ${failure.reason}`)
+        if (failure && id === wanted) await group.retry(id)
+        else if (failure) await group.discard(id)
+      }
+      // endregion
+      await arrived(theirs, wanted)
+      show(`ann: ${await texts(group)}; bob: ${await texts(theirs)}`)
+    }
   },
 
-  async "push-notifications"({ ann, meet, show }) {
-    const client = await meet(ann)
+  async "push-notifications"({ pair, show }) {
+    const { client, theirs } = await pair()
+    await theirs.post("Wake up")
+    await theirs.flush()
     // The public key is the base point of P-256.
     const p256dh = "BGsX0fLhLEJH-Lzm5WOkQPJ3A32BLeszoPShOUXYmMKWT-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"
     const [endpoint, auth] = ["https://push.invalid/ann", "A".repeat(22)]
@@ -407,7 +468,9 @@ const scenarios: Record<string, (world: ReturnType<typeof setUp>) => Promise<voi
     await client.registerWakeup({ endpoint, keys: { p256dh, auth } })
     // When a push message arrives:
     await client.sync()
+    for (const { item } of await client.takeNotifications()) show(`${item.person}: ${item.text}`)
     // endregion
+    show(`taken again: ${(await client.takeNotifications()).length}`)
     await client.forgetWakeup()
     show(`another push service: ${await reasonOf(client.registerWakeup({ endpoint: "https://other.invalid/", keys: { p256dh, auth } }))}`)
   },

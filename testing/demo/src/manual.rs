@@ -12,8 +12,9 @@ use anyhow::{Context, Result, bail, ensure};
 use mls_client::{
     PushSubscription, Rights, Role,
     app::{
-        App, Attachment, AttachmentStore, Connect, ConnectionState, Delivery, Error, ErrorReason, EventKind,
-        Group, GroupKind, GroupStatus, Invitations, NewGroup, Page, Post, TimelineItem,
+        Anchor, App, Attachment, AttachmentStore, Connect, ConnectionState, Delivery, Error, ErrorReason,
+        EventKind, Group, GroupKind, GroupStatus, Invitations, NewGroup, Page, Post, Search, TimelineItem,
+        TimelineQuery,
     },
 };
 use tokio::time::{Instant, sleep};
@@ -365,7 +366,7 @@ async fn messages(world: &World) -> Result<()> {
 async fn timeline(world: &World) -> Result<()> {
     let Pair { group, theirs, .. } = world.pair(None).await?;
     let first = theirs.post("one").await?;
-    theirs.post("two").await?;
+    let id = theirs.post("two").await?;
     arrived(&group, &theirs.post(Post { thread: Some(first.clone()), ..Post::from("three") }).await?).await?;
     // region: timeline
     let page = group.timeline(&Page { limit: 2, ..Page::default() })?;
@@ -379,13 +380,75 @@ async fn timeline(world: &World) -> Result<()> {
     }
     // endregion
     // region: thread
-    let replies = group.timeline(&Page { thread: Some(first), ..Page::default() })?;
+    let replies = group.timeline(&Page { thread: Some(first.clone()), ..Page::default() })?;
     // endregion
     show(format!("thread: {}", texts(replies.items)));
     let own = group.post("four").await?;
     until(|| Ok(group.item(&own)?.is_some_and(|item| item.delivery == Delivery::Sent))).await?;
     arrived(&theirs, &own).await?;
     show(format!("ann: {}; bob: {}", texts(items(&group)?), texts(items(&theirs)?)));
+    group.mark_read(Some(&first))?;
+    // region: jump
+    let mut query = TimelineQuery::default();
+    (query.anchor, query.limit) = (Anchor::Around(id.clone()), 3);
+    let middle = group.load(&query)?;
+    query.anchor = Anchor::After(id);
+    let newer = group.load(&query)?;
+    query.anchor = Anchor::FirstUnread;
+    let unread = group.load(&query)?;
+    // endregion
+    show(format!(
+        "around: {}; has newer: {}; after: {}",
+        texts(middle.items),
+        middle.has_newer,
+        texts(newer.items)
+    ));
+    let unread = unread.items.into_iter().find(|item| item.is_unread).context("nothing is unread")?;
+    show(format!("first unread: {}", unread.text));
+    group.rename("Lighthouse").await?;
+    group.send_quietly("a receipt").await?;
+    group.remove(&[world.people()[1]]).await?;
+    // region: timeline-changes
+    let mut query = TimelineQuery::default();
+    (query.limit, query.with_quiet, query.with_changes) = (3, false, true);
+    for TimelineItem { person, text, change, .. } in group.load(&query)?.items {
+        show(match change {
+            Some(change) => {
+                format!("{person} {} {}", format!("{:?}", change.kind).to_lowercase(), change.subject)
+            }
+            None => format!("{person}: {text}"),
+        });
+    }
+    // endregion
+    Ok(())
+}
+
+async fn search(world: &World) -> Result<()> {
+    let Pair { app, group, theirs, .. } = world.pair(None).await?;
+    let notes = app.create(NewGroup { name: Some("Notes".into()), ..NewGroup::default() }).await?;
+    notes.send("Buy coffee").await?;
+    theirs.post("Lunch at the café?").await?;
+    let last = theirs.post("The CAFETERIA is closed for lunch").await?;
+    arrived(&group, &last).await?;
+    // region: search
+    let mut search = Search::new("cafe lunch");
+    search.limit = 1;
+    let found = app.search(&search)?;
+    for hit in found.hits {
+        let name = app.group(&hit.group_id)?.state()?.name.unwrap_or_default();
+        show(format!("{name}: {}", hit.item.text));
+    }
+    if found.next.is_some() {
+        search.cursor = found.next;
+        show(format!("{} more", app.search(&search)?.hits.len()));
+    }
+    let here = group.search(&Search::new("coffee"))?;
+    // endregion
+    let count = |text: &str| app.search(&Search::new(text)).map(|found| found.hits.len());
+    show(format!("coffee here: {}; anywhere: {}", here.hits.len(), count("coffee")?));
+    theirs.delete_message(&last).await?;
+    until(|| Ok(group.item(&last)?.is_some_and(|item| item.is_deleted))).await?;
+    show(format!("after a deletion: {}", count("cafeteria")?));
     Ok(())
 }
 
@@ -579,7 +642,7 @@ async fn verify_keys(world: &World) -> Result<()> {
 }
 
 async fn errors(world: &World) -> Result<()> {
-    let Pair { group, .. } = world.pair(None).await?;
+    let (Pair { app, group, theirs, .. }, [ann, ..]) = (world.pair(None).await?, world.people());
     // region: errors
     if let Err(error) = group.invite(&["nobody"]).await {
         match error.reason {
@@ -592,11 +655,41 @@ async fn errors(world: &World) -> Result<()> {
     show(format!("an empty post: {}", reason_of(group.post("").await)));
     show(format!("an unknown message: {}", reason_of(group.react(&"00".repeat(32), "👍").await)));
     show(format!("forgetting too early: {}", reason_of(group.forget().await)));
+    drop(group);
+    world.close(app).await;
+    let mut options = world.options(ann, None)?;
+    options.gateway.clone_from(&world.unreachable);
+    let offline = world.open(options).await?;
+    let group = joined(&offline, &theirs).await?;
+    let (wanted, unwanted) = (group.post("Still true").await?, group.post("Too late").await?);
+    drop(group);
+    world.close(offline).await;
+    theirs.remove(&[ann]).await?;
+    let app = world.meet(ann, None).await?;
+    let group = app.group(&theirs.id().to_string())?;
+    found(|| Ok(group.item(&unwanted)?.and_then(|item| item.failure))).await?;
+    theirs.invite(&[ann]).await?;
+    joined(&app, &theirs).await?;
+    // region: failures
+    for item in group.timeline(&Page::default())?.items {
+        let Some(failure) = item.failure else { continue };
+        show(format!("{}: {}", item.text, failure.reason));
+        if item.id == wanted {
+            group.retry(&item.id).await?;
+        } else {
+            group.discard(&item.id)?;
+        }
+    }
+    // endregion
+    arrived(&theirs, &wanted).await?;
+    show(format!("ann: {}; bob: {}", texts(items(&group)?), texts(items(&theirs)?)));
     Ok(())
 }
 
 async fn push_notifications(world: &World) -> Result<()> {
-    let Pair { app, .. } = world.pair(None).await?;
+    let Pair { app, theirs, .. } = world.pair(None).await?;
+    theirs.post("Wake up").await?;
+    theirs.flush().await?;
     // The public key is the base point of P-256.
     let p256dh = hex::decode(
         "046b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c296\
@@ -608,7 +701,11 @@ async fn push_notifications(world: &World) -> Result<()> {
     app.client().register_wakeup(subscription.clone()).await?;
     // When a push message arrives:
     app.sync().await?;
+    for found in app.take_notifications()? {
+        show(format!("{}: {}", found.item.person, found.item.text));
+    }
     // endregion
+    show(format!("taken again: {}", app.take_notifications()?.len()));
     app.client().forget_wakeup("").await?;
     let other = PushSubscription { endpoint: "https://other.invalid/".into(), ..subscription };
     show(format!(
@@ -649,6 +746,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("roles", |world| Box::pin(roles(world))),
     ("messages", |world| Box::pin(messages(world))),
     ("timeline", |world| Box::pin(timeline(world))),
+    ("search", |world| Box::pin(search(world))),
     ("conversations", |world| Box::pin(conversations(world))),
     ("direct-conversations", |world| Box::pin(direct_conversations(world))),
     ("attachments", |world| Box::pin(attachments(world))),
