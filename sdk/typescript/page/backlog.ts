@@ -1,5 +1,5 @@
 // The banner that counts the messages which are not in the log yet, and shows them draining when the link is back.
-import type { Client, Group, TimelineItem } from "@concordat/client"
+import type { ConnectionState, Group, TimelineItem } from "@concordat/client"
 import { type Child, h, type View } from "./dom.js"
 import { redraw } from "./screen.js"
 import { count, type Icon, icon } from "./widgets.js"
@@ -14,9 +14,11 @@ export class Backlog {
   readonly #delayed = new Set<string>()
   #hiding: ReturnType<typeof setTimeout> | undefined
 
-  view({ connection }: Client, { kind }: Group, items: readonly TimelineItem[]): Child {
+  view(connection: ConnectionState, { kind }: Group, items: readonly TimelineItem[]): Child {
     const isDown = connection === "cutOff" || connection === "offline"
-    const pending = items.filter(({ delivery }) => delivery !== "sent")
+    // A message that has failed no longer waits, and has not reached the log either.
+    for (const { id, failure } of items) if (failure) this.#delayed.delete(id)
+    const pending = items.filter(({ delivery, failure, change }) => delivery !== "sent" && !failure && !change)
     for (const { id, delivery } of pending) if (isDown || delivery === "provisional") this.#delayed.add(id)
     const [total, left] = [this.#delayed.size, pending.filter(({ id }) => this.#delayed.has(id)).length]
     if (isDown || left > 0) {

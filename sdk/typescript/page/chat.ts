@@ -9,9 +9,10 @@ import { showMembers } from "./members.js"
 import type { Conversation, Messenger } from "./messenger.js"
 import { showPane } from "./panes.js"
 import { afterDraw, focus } from "./screen.js"
+import { showSearch } from "./search.js"
 import { Timeline } from "./timeline.js"
 import { complain, explainQueued, toast } from "./toasts.js"
-import { avatar, button, emptyState, iconButton, quoted } from "./widgets.js"
+import { avatar, button, emptyState, iconButton, loading, quoted } from "./widgets.js"
 
 export class Chat {
   readonly #messenger: Messenger
@@ -53,12 +54,14 @@ export class Chat {
         h("h2", { class: "clipped" }, isolated(title)),
         isMember && h("small", { class: "clipped" }, `Here: ${group.people.map(quoted).join(", ")}`),
       ),
+      !group.isInvitation && iconButton("search", "Search this conversation", () => showSearch(this.#messenger, group)),
       isMember && !group.isInvitation && iconButton("people", "Members", () => showMembers(this.#messenger, group)),
     )
   }
 
   #placeholder(): View {
-    const { common, openId } = this.#messenger
+    const { common, openId, isLoading } = this.#messenger
+    if (isLoading) return loading("Loading …")
     if (common.needsInvitation) return emptyState("split", "The south is cut off", "Another window in the south can invite you to the common group.")
     if (openId === common.id && common.isEntering) return emptyState("clock", "Joining the common group …", "This needs a quorum of the cluster.")
     return emptyState("chat", "No conversation is open", "Choose one from the list, or start a new one.")
@@ -77,8 +80,8 @@ export class Chat {
   }
 
   #conversation(conversation: Conversation, group: Group): Child {
-    const { client, common, openId } = this.#messenger
-    this.#open ??= { timeline: new Timeline(this.#messenger, group), backlog: new Backlog() }
+    const { connection, common, openId } = this.#messenger
+    this.#open ??= { timeline: new Timeline(this.#messenger, group, conversation), backlog: new Backlog() }
     const { timeline, backlog } = this.#open
     if (this.#composers.size === 0) afterDraw(() => document.activeElement === document.body && focus("text"))
     const composer = this.#composers.get(openId) ?? new Composer(this.#messenger)
@@ -92,7 +95,7 @@ export class Chat {
       h(
         "div",
         { "aria-live": "polite" },
-        isMember && [backlog.view(client, group, timeline.items), group.id === common.id && this.#newcomers(group)],
+        isMember && [backlog.view(connection, group, timeline.newest), group.id === common.id && this.#newcomers(group)],
       ),
       timeline.view(conversation, composer),
       isMember ? composer.view(group, onPosted) : this.#readOnly(group),

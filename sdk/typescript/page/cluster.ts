@@ -52,6 +52,11 @@ export class ClusterPane {
     this.#poll()
   }
 
+  /** The south has one node of three, so it is the site without a quorum. */
+  get isSiteCutOff(): boolean {
+    return this.#person.site === "south" && this.#cluster?.isCut === true
+  }
+
   linkSwitch(): View {
     const isCut = this.#cluster?.isCut ?? false
     const toggle = () => setLink(!isCut).then(() => this.#load(), complain)

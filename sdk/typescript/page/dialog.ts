@@ -7,6 +7,7 @@ import { button, iconButton } from "./widgets.js"
 const stack: Dialog[] = []
 
 export class Dialog {
+  onClose = () => {}
   readonly #id = `dialog-${crypto.randomUUID()}`
   readonly #title: Child
   readonly #body: (dialog: Dialog) => Child
@@ -26,6 +27,7 @@ export class Dialog {
     if (!stack.includes(this)) return
     stack.splice(stack.indexOf(this), 1)
     element<HTMLDialogElement>(this.#id)?.close()
+    this.onClose()
     redraw()
   }
 

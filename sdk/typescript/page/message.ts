@@ -14,6 +14,8 @@ export interface Context {
   readonly attachments: Attachments
   /** The one message that the Tab key stops at. The arrow keys reach the others. */
   readonly currentId: string | undefined
+  /** The message that the last jump has led to. */
+  readonly targetId: string | undefined
   jumpTo(id: string): void
 }
 
@@ -59,7 +61,22 @@ function reactions(item: TimelineItem, { group }: Context, tabindex: number): Ch
   return chips.length > 0 && h("div", { class: "reactions" }, chips)
 }
 
-function delivery({ delivery, isOwn }: TimelineItem): Child {
+/** An item that was sent can still have a failure: that of an edit, a deletion or a reaction. */
+function failure({ id, failure, delivery }: TimelineItem, { group }: Context): Child {
+  if (!failure) return undefined
+  const cause =
+    failure.reason !== "NOT_A_MEMBER" ? failure.message : group.peer ? "one of you had left this conversation." : "you were no longer a member."
+  return h(
+    "div",
+    { class: "failure", role: "group", "aria-label": "Failure" },
+    h("p", {}, h("b", {}, delivery === "sending" ? "Not sent: " : "Your change was not sent: "), isolated(cause)),
+    group.status === "member" && button("Retry", () => group.retry(id).catch(complain)),
+    button("Discard", () => group.discard(id).catch(complain)),
+  )
+}
+
+function delivery({ delivery, isOwn, failure }: TimelineItem): Child {
+  if (failure && delivery === "sending") return h("span", { class: "pending danger" }, icon("warning"), "failed")
   if (delivery === "sent") return isOwn && h("span", { role: "img", "aria-label": "sent" }, icon("check"))
   return h("span", { class: "pending" }, icon(delivery === "sending" ? "clock" : "split"), delivery)
 }
@@ -69,6 +86,14 @@ export function message(item: TimelineItem, continues: boolean, context: Context
   const { id, person, isOwn, isDeleted, text } = item
   const tabindex = id === context.currentId ? 0 : -1
   const hasName = !isOwn && !continues && !context.group.peer
+  const hasFailed = item.failure && item.delivery === "sending"
+  const kinds = classes(
+    "message",
+    hasFailed ? "failed" : item.delivery,
+    isOwn && "own",
+    continues && "continues",
+    id === context.targetId && "target",
+  )
   const content = isDeleted
     ? h("p", { class: "text" }, h("i", {}, "Message deleted"))
     : [
@@ -78,7 +103,7 @@ export function message(item: TimelineItem, continues: boolean, context: Context
       ]
   return h(
     "article",
-    { key: id, id: `message-${id}`, "data-id": id, tabindex, class: classes("message", item.delivery, isOwn && "own", continues && "continues") },
+    { key: id, id: `message-${id}`, "data-id": id, tabindex, class: kinds },
     !isOwn && !continues && avatar(person),
     h(
       "div",
@@ -88,6 +113,7 @@ export function message(item: TimelineItem, continues: boolean, context: Context
       h("small", { class: "meta" }, item.isEdited && !isDeleted && h("span", {}, "edited"), clock(item.time), delivery(item)),
     ),
     !isDeleted && reactions(item, context, tabindex),
-    !isDeleted && context.group.status === "member" && actions(item, context, tabindex),
+    failure(item, context),
+    !isDeleted && !hasFailed && context.group.status === "member" && actions(item, context, tabindex),
   )
 }

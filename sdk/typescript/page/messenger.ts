@@ -1,5 +1,6 @@
 // The state that all panes share: the client, its conversations, and which of them is open.
-import type { Client, Group } from "@concordat/client"
+import type { Client, ConnectionState, Group } from "@concordat/client"
+import type { ClusterPane } from "./cluster.js"
 import { CommonGroup } from "./common.js"
 import { collectNotices } from "./notices.js"
 import { showPane } from "./panes.js"
@@ -15,11 +16,15 @@ export class Messenger {
   readonly client: Client
   readonly common: CommonGroup
   readonly store: Store
+  readonly #cluster: ClusterPane
   openId: string
+  /** The id of a message that the open conversation has yet to jump to. */
+  target: string | undefined
 
   /** Call it directly after `connect`, so that no event is missed. */
-  constructor(client: Client, person: Person) {
+  constructor(client: Client, person: Person, cluster: ClusterPane) {
     this.client = client
+    this.#cluster = cluster
     this.common = new CommonGroup(client, person)
     this.store = client.attachmentStore("attachments")
     this.openId = sessionStorage.getItem(KEY) ?? person.group
@@ -30,6 +35,15 @@ export class Messenger {
 
   get conversations(): readonly Conversation[] {
     return this.client.watchConversations().getSnapshot()
+  }
+
+  get isLoading(): boolean {
+    return this.client.watchConversations().isLoading
+  }
+
+  /** A gateway needs up to a minute to notice a link that drops packets silently. This page has the switch, and knows at once. */
+  get connection(): ConnectionState {
+    return this.#cluster.isSiteCutOff && this.client.connection === "online" ? "cutOff" : this.client.connection
   }
 
   /** The `groupId` of a direct conversation can change, so this searches `groupIds`. */
@@ -43,10 +57,11 @@ export class Messenger {
     return [...people].filter((person) => person !== this.client.person).sort()
   }
 
-  open(groupId: string): void {
+  open(groupId: string, messageId?: string): void {
     this.openId = groupId
+    this.target = messageId
     sessionStorage.setItem(KEY, groupId)
-    showPane("chat", "text")
+    showPane("chat", messageId ? "timeline" : "text")
   }
 
   titleOf({ id, peer, name, people }: Group): string {

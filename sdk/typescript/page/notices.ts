@@ -1,5 +1,5 @@
 // Events that the user should see. They are not items of a timeline and are not replayed, so the window stores them.
-import { type Client, deviceOf, type Group, personOf } from "@concordat/client"
+import { type Client, type Group, personOf, type TimelineChange } from "@concordat/client"
 import { redraw } from "./screen.js"
 import { complain, explain, toast } from "./toasts.js"
 import { quoted } from "./widgets.js"
@@ -34,23 +34,34 @@ function warn(group: Group, text: string): void {
   note(group, text, true)
 }
 
+/** The sentence for an item that is no message. `me` is this window's person. */
+export function describeChange({ kind, subject }: TimelineChange, by: string, me: string): string {
+  const name = (person: string, own: string) => (person === me ? own : quoted(person))
+  const [author, person, object] = [by ? name(by, "You") : "Somebody", name(subject, "You"), name(subject, "you")]
+  switch (kind) {
+    case "joined":
+      return by && by !== subject ? `${author} added ${object}` : `${person} joined`
+    case "left":
+      return `${person} left`
+    case "removed":
+      return `${author} removed ${object}`
+    case "renamed":
+      return subject ? `${author} named the group “${quoted(subject)}”` : "The group has lost its name"
+  }
+}
+
 export function noteRoles(group: Group): void {
   note(group, `The roles have changed. Admins: ${group.roles?.admins.map(quoted).join(", ") ?? "none"}`)
 }
 
 export function collectNotices(client: Client): void {
   const who = (id: string) => (personOf(id) === client.person ? "You" : quoted(personOf(id)))
-  const device = (id: string) => (deviceOf(id) ? `A device of ${quoted(personOf(id))}` : who(id))
   client.on("notice", ({ group, message }) => warn(group, message))
   client.on("missed", ({ group }) => warn(group, "This device was away for too long, and has missed some messages."))
   client.on("unreadable", ({ group }) => note(group, "A message could not be decrypted.", true))
   client.on("left", ({ group, reason, by }) => {
     if (reason === "closed") note(group, by ? `${who(by)} closed the group` : "The group was deleted", true)
-    else if (reason === "removed" && by) note(group, `${who(by)} removed you`)
   })
-  client.on("memberAdded", ({ group, member }) => note(group, `${device(member)} joined`))
-  client.on("memberRemoved", ({ group, member }) => note(group, `${device(member)} left or was removed`))
-  client.on("renamed", ({ group, name, by }) => note(group, `${who(by)} named the group “${quoted(name)}”`))
   client.on("rolesChanged", ({ group }) => noteRoles(group))
   client.on("forgotten", ({ group }) => store(notices.filter(({ groupId }) => groupId !== group.id)))
   client.on("problem", ({ error }) => complain(error))

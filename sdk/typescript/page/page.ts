@@ -28,7 +28,7 @@ let chat: Chat | undefined
 let failure = ""
 
 function topBar(): View {
-  const [kind, state] = CONNECTIONS[messenger?.client.connection ?? "connecting"]
+  const [kind, state] = CONNECTIONS[messenger?.connection ?? "connecting"]
   const toggleCluster = () => (pane === "cluster" ? showPane("chat", "show-cluster") : showPane("cluster"))
   return h(
     "header",
@@ -84,7 +84,7 @@ try {
   cluster = new ClusterPane(person)
   redraw()
   const { name, group, gateway } = person
-  messenger = new Messenger(await connect({ id: name, state: `concordat ${group} ${name}`, gateway, invitations: "ask" }), person)
+  messenger = new Messenger(await connect({ id: name, state: `concordat ${group} ${name}`, gateway, invitations: "ask" }), person, cluster)
   chat = new Chat(messenger)
   const { common } = messenger
   cluster.onLinkChange = () => {

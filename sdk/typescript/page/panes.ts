@@ -11,6 +11,9 @@ export function showPane(next: Pane, ...ids: string[]): void {
   focus(...ids, next)
 }
 
+/** Whether the next draw shows the conversation. The widths are those of style/layout.css. */
+export const showsChat = (): boolean => pane === "chat" || innerWidth >= (pane === "list" ? 720 : 1080)
+
 export function isVisible(name: Pane): boolean {
   return document.visibilityState === "visible" && document.getElementById(name)?.checkVisibility({ visibilityProperty: true }) === true
 }

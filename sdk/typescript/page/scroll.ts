@@ -4,9 +4,9 @@ const SLACK = 24
 
 export const isAtEnd = ({ scrollTop, clientHeight, scrollHeight }: HTMLElement): boolean => scrollHeight - scrollTop - clientHeight < SLACK
 
-/** Call it before the DOM changes, and its result afterwards. */
-export function holdPosition(scroller: HTMLElement): () => void {
-  if (isAtEnd(scroller)) return () => scroller.scrollTo({ top: scroller.scrollHeight })
+/** Call it before the DOM changes, and its result afterwards. `followsEnd` is not set while there are newer pages to load. */
+export function holdPosition(scroller: HTMLElement, followsEnd: boolean): () => void {
+  if (followsEnd && isAtEnd(scroller)) return () => scroller.scrollTo({ top: scroller.scrollHeight })
   const anchor = [...scroller.querySelectorAll("article")].find(({ offsetTop }) => offsetTop >= scroller.scrollTop)
   if (!anchor) return () => {}
   // The lower edge, because a message loses its author's name when an older one of the same person appears above it.

@@ -20,10 +20,7 @@ function dismiss(text: string): void {
   redraw()
 }
 
-export function explain(error: unknown): string {
-  if (error instanceof ConcordatError && error.reason === "KEY_PACKAGES_EXHAUSTED") return "This person cannot be invited at the moment."
-  return error instanceof Error ? error.message : String(error)
-}
+export const explain = (error: unknown): string => (error instanceof Error ? error.message : String(error))
 
 /** For a call that stays queued after a temporary error. */
 export const explainQueued = (error: unknown): string =>

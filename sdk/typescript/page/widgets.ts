@@ -14,6 +14,7 @@ const ICONS = {
   file: "M20 11l-8 8a5 5 0 0 1-7-7l8-8a3.4 3.4 0 0 1 5 5l-8 8a1.7 1.7 0 0 1-2.5-2.5L15 7",
   people: "M9 4a3.5 3.5 0 1 0 0 7 3.5 3.5 0 0 0 0-7zM2.5 20a6.5 6 0 0 1 13 0M16 4.5a3.5 3.5 0 0 1 0 6M18 14.5a6 6 0 0 1 3.5 5.5",
   reply: "M10 5l-6 6 6 6M4 11h10a6 6 0 0 1 6 6v2",
+  search: "M10.5 4a6.5 6.5 0 1 0 0 13 6.5 6.5 0 0 0 0-13zM15.5 15.5L20 20",
   send: "M12 20V5M6 11l6-6 6 6",
   split: "M7 3v18M7 17c0-5 10-3 10-9V5M14 7l3-3 3 3",
   warning: "M12 3l10 18H2zM12 10v5M12 18v.01",
@@ -43,10 +44,15 @@ export function avatar(name: string, isGroup = false): View {
 export const emptyState = (name: Icon, title: Child, text: Child, ...actions: Child[]): View =>
   h("div", { class: "empty" }, icon(name), h("h3", {}, title), h("p", {}, text), h("div", { class: "buttons" }, actions))
 
+export const loading = (text: string): View => h("p", { class: "loading", role: "status" }, text)
+
 export const count = (number: number, one: string, many = `${one}s`): string => `${number} ${number === 1 ? one : many}`
 
 const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "short" })
 export const clock = (time: number): View => h("time", { datetime: new Date(time).toISOString() }, CLOCK.format(time))
+
+const DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "short", timeStyle: "short" })
+export const date = (time: number): View => h("time", { datetime: new Date(time).toISOString() }, DATE.format(time))
 
 export function fileSize(bytes: number): string {
   if (bytes < 1000) return count(bytes, "byte")

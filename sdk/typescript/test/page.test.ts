@@ -67,6 +67,22 @@ async function act(page: Page, text: string, action: string): Promise<void> {
   await button(message(page, text), action).click()
 }
 
+async function search(page: Page, where: string, words: string): Promise<void> {
+  await button(page, where).click()
+  await dialog(page).getByLabel("Words").fill(words)
+}
+
+/** Waits until the timeline is scrolled to `target`. */
+async function inView(target: Locator): Promise<void> {
+  await target.page().waitForFunction(
+    (node) => {
+      const [box, frame] = [node?.getBoundingClientRect(), node?.closest("#timeline")?.getBoundingClientRect()]
+      return box && frame && box.top >= frame.top && box.bottom <= frame.bottom
+    },
+    await target.elementHandle(),
+  )
+}
+
 async function setLink(state: "cut" | "restored"): Promise<void> {
   await ann.getByRole("switch", { name: "Cut the link", checked: state !== "cut" }).click()
   await bob.getByText("Node 3 no quorum").waitFor({ state: state === "cut" ? "visible" : "detached" })
@@ -197,6 +213,8 @@ test("groups and direct conversations begin with an invitation, and count unread
 
 test("both sites talk during a cut, and the backlog drains afterwards", async () => {
   await setLink("cut")
+  assert.equal(await bob.locator(".connection").textContent(), "Cut off", "before anybody has sent a message")
+  await connection(ann, "Online")
   await say(bob, "Not yet. We have just lost the uplink.")
   await say(ann, "We sail at noon.")
   await message(bob, "Not yet", ".provisional").getByText("provisional").waitFor()
@@ -263,6 +281,7 @@ test("admins rename, invite, appoint and remove, and members leave", async () =>
   await dialog(ann).getByLabel("Name").fill("Pilots")
   await button(ann, "Rename").click()
   await bob.getByText(/Ann. named the group “.Pilots.”/).waitFor()
+  await ann.getByText(/You named the group “.Pilots.”/).waitFor()
   await button(ann, "Make admin: Bob").click()
   await bob.getByText(/Admins: .Ann., .Bob./).waitFor()
   await button(bob, "Invite Carla").click()
@@ -278,7 +297,34 @@ test("admins rename, invite, appoint and remove, and members leave", async () =>
   await bob.getByText("You have left.").waitFor()
   await ann.keyboard.press("Escape")
   await people(ann, "Ann")
+  await ann.evaluate(() => sessionStorage.removeItem("concordat notices"))
+  await ann.reload()
+  for (const line of [/^.Bob. added .Carla.$/, /^You removed .Carla.$/, /^.Bob. left$/]) await ann.getByText(line).waitFor()
   for (const page of [ann, bob, carla]) await open(page, "Everyone")
+})
+
+test("a message that was not sent says why, and is sent again or discarded", async () => {
+  await createGroup(ann, "Tugboats", ["Bob"], ["Continue while"])
+  await accept(bob, "Tugboats")
+  await setLink("cut")
+  await button(ann, "Members").click()
+  await button(ann, "Remove Bob").click()
+  await button(dialog(ann), "Remove").click()
+  await people(ann, "Ann")
+  for (const text of ["Wait for me", "Never mind"]) await say(bob, text)
+  await message(bob, "Never mind", ".sending").waitFor()
+  await setLink("restored")
+  await message(bob, "Wait for me", ".failed").getByText("Not sent:").waitFor()
+  assert.equal(await button(bob, "Retry").count(), 0)
+  await button(message(bob, "Never mind"), "Discard").click()
+  await message(bob, "Never mind").waitFor({ state: "detached" })
+  await button(ann, "Invite Bob").click()
+  await people(ann, "Ann", "Bob")
+  await ann.keyboard.press("Escape")
+  await button(bob, "Accept").click()
+  await button(message(bob, "Wait for me"), "Retry").click()
+  for (const page of [ann, bob]) await sent(page, "Wait for me")
+  for (const page of [ann, bob]) await open(page, "Everyone")
 })
 
 test("hostile text stays text, and only raster images are shown", async () => {
@@ -300,10 +346,14 @@ test("hostile text stays text, and only raster images are shown", async () => {
   await createGroup(ann, hostile, ["Bob"])
   await entry(bob, hostile).waitFor()
   await open(ann, "Everyone")
+  await search(ann, "Search all conversations", "<img onerror")
+  await ann.locator(".hit", { hasText: hostile }).waitFor()
   for (const page of [ann, bob]) {
     assert.equal(await page.locator('img:not([alt="lighthouse.png"]), .text b').count(), 0)
     assert.doesNotMatch(await page.title(), /hacked/)
   }
+  await assertFits(ann)
+  await ann.keyboard.press("Escape")
 })
 
 test("a phone shows one pane at a time, and nothing is too wide", async () => {
@@ -317,6 +367,7 @@ test("a phone shows one pane at a time, and nothing is too wide", async () => {
   await bob.getByText("north + south").waitFor()
   await button(bob, "Back to the conversation").click()
   await button(bob, "Conversations").click()
+  await entry(bob, "Everyone").getByText("Ann: disguised.png").waitFor()
   await say(ann, "Unread behind the list")
   await entry(bob, "Everyone").getByText("1 unread").waitFor()
   await button(bob, "New group").click()
@@ -370,6 +421,7 @@ test("the keyboard is enough", async () => {
 test("older messages load, and new ones do not move what is being read", async () => {
   for (let number = 1; number <= 52; number++) await say(ann, `Line ${number}.`)
   await sent(carla, "Line 52.")
+  await entry(carla, "Keys").locator(".badge").waitFor({ state: "detached" })
   await carla.reload()
   await sent(carla, "Line 52.")
   assert.equal(await carla.locator("article").count(), 50)
@@ -383,6 +435,44 @@ test("older messages load, and new ones do not move what is being read", async (
   assert.ok(Math.abs((await top()) - before) <= 1, `moved from ${before} to ${await top()}`)
   await button(carla, "1 new").click()
   await entry(carla, "Keys").locator(".badge").waitFor({ state: "detached" })
+})
+
+test("a conversation opens at its first unread message, and a hit or a quote leads to a message that was not loaded", async () => {
+  await open(carla, "Everyone")
+  for (let number = 1; number <= 60; number++) await say(ann, `Row ${number}.`)
+  await entry(carla, "Keys").getByText("60 unread").waitFor()
+  await open(carla, "Keys")
+  await inView(carla.getByText("Unread messages"))
+  await inView(message(carla, "Row 1."))
+  await button(carla, "Newer messages").click()
+  await sent(carla, "Row 60.")
+  await button(carla, "60 new").click()
+  await inView(message(carla, "Row 60."))
+  await entry(carla, "Keys").locator(".badge").waitFor({ state: "detached" })
+
+  await open(carla, "Everyone")
+  await search(carla, "Search this conversation", "secon")
+  await carla.getByText("No messages found").waitFor()
+  await carla.keyboard.press("Escape")
+  await search(carla, "Search all conversations", "row")
+  await carla.getByText("More than 20 messages").waitFor()
+  await button(carla, "More results").click()
+  await carla.getByText("More than 40 messages").waitFor()
+  await act(ann, "Row 60.", "Delete")
+  await button(dialog(ann), "Delete").click()
+  await carla.locator(".hit", { hasText: "Row 60." }).waitFor({ state: "detached" })
+  await dialog(carla).getByLabel("Words").fill("SECON")
+  await carla.locator(".hit", { hasText: "second" }).click()
+  await focused(message(carla, "second"))
+  await inView(message(carla, "second"))
+  assert.equal(await message(carla, "Row 59.").count(), 0)
+  await act(carla, "second", "Reply")
+  await say(carla, "About that")
+  await inView(message(carla, "About that"))
+  await message(ann, "About that").locator(".quote").click()
+  await inView(message(ann, "second", ".target"))
+  await button(ann, "Latest").click()
+  await inView(message(ann, "About that"))
   for (const page of [ann, carla]) await open(page, "Everyone")
 })
 
