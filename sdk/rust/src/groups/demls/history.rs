@@ -151,10 +151,12 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    /// Whether the log has placed a message from a branch behind its sender's removal. Somebody who was added on that branch is no member of
+    /// Whether the log has placed a message behind its sender's removal. Somebody who was added on the message's branch is no member of
     /// the log's state either, but was not removed.
     fn is_void(&self, made: &Made<'_>) -> Result<bool, Error> {
-        let (Place::Side { .. }, Some(author)) = (made.place, made.author) else { return Ok(false) };
+        // A message that was made in an earlier state of the log is recorded as an ordinary entry.
+        let is_behind = !matches!(made.place, Place::Branch { .. }) && made.parent != self.record.state_id();
+        let Some(author) = made.author.filter(|_| is_behind) else { return Ok(false) };
         let Some(removed_in) = changes::departure(self.db, &self.group, author.as_bytes())? else {
             return Ok(false);
         };

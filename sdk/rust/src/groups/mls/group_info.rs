@@ -66,11 +66,7 @@ mod tests {
     use openmls_traits::OpenMlsProvider;
 
     use super::*;
-    use crate::{
-        DEFAULT_CIPHERSUITE, Identity, Store,
-        groups::common::provider::Provider,
-        model::Values,
-    };
+    use crate::{DEFAULT_CIPHERSUITE, Identity, Store, groups::common::provider::Provider, model::Values};
 
     #[test]
     fn it_equals_what_openmls_exports_after_the_merge_while_the_tree_grows_and_shrinks() {
