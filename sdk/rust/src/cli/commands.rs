@@ -115,7 +115,15 @@ pub(super) async fn invite_awaited(session: &Session, group: &Group) -> anyhow::
 }
 
 pub(super) async fn remove(session: &Session, names: &[String], group: &GroupArg) -> anyhow::Result<()> {
-    let group = session.with_log(group, "remove anybody from").await?;
+    let group = session.group(group).await?;
+    if is_dimls(&group) {
+        // A DiMLS removal is stored offline too.
+        _ = timeout(dimls::CATCH_UP_TIMEOUT, group.sync()).await;
+        group.remove(names).await?;
+        session.deliver(&group).await?;
+        session.screen.say(format_args!("Members: {}", show::members(&group)?));
+        return Ok(());
+    }
     let (mut members, mut events) = (BTreeSet::from_iter(group.state()?.members), session.app.events());
     let commit = session.change(Some(&group), group.remove_with_outcome(names)).await?;
     // The call first reads the log, which may add the very member that it then removes.

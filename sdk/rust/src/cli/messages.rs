@@ -109,7 +109,7 @@ pub(super) async fn queue(
     is_quiet: bool,
     group: &GroupArg,
 ) -> anyhow::Result<()> {
-    let group = session.with_log(group, "queue messages in").await?;
+    let group = session.group(group).await?;
     session.screen.say(group.queue(text.join(" ").into_bytes(), is_quiet)?);
     session.screen.note("It waits under this number, until `flush`, `send` or `watch` sends it.");
     Ok(())
@@ -122,7 +122,7 @@ pub(super) async fn waiting(session: &Session, group: &GroupArg) -> anyhow::Resu
     for change in &of_account {
         session.screen.say(format_args!("{:>6}  {:<9}  * account: {change}", change.id, change.state));
     }
-    let group = match session.with_log(group, "list waiting messages of").await {
+    let group = match session.group(group).await {
         Err(_) if group.id.is_none() && !of_account.is_empty() => return Ok(()),
         group => group?,
     };
@@ -141,8 +141,8 @@ pub(super) async fn waiting(session: &Session, group: &GroupArg) -> anyhow::Resu
 
 /// Cancels a queued message or change.
 pub(super) async fn cancel(session: &Session, id: u64, group: &GroupArg) -> anyhow::Result<()> {
-    let group = session.with_log(group, "cancel messages in").await?;
-    if session.app.cancel_change(Some(&group.id().to_string()), id)? {
+    let group = session.group(group).await?;
+    if !is_dimls(&group) && session.app.cancel_change(Some(&group.id().to_string()), id)? {
         session.screen.say(format_args!("The change {id} is not made."));
         return Ok(());
     }
@@ -165,15 +165,19 @@ pub(super) fn cancel_in_account(session: &Session, id: u64) -> anyhow::Result<()
 pub(super) async fn flush(session: &Session, group: &GroupArg) -> anyhow::Result<()> {
     let has_account_changes = session.app.waiting_changes()?.iter().any(|change| change.group_id.is_none());
     let account = session.app.flush_changes().await;
-    let group = match session.with_log(group, "flush").await {
+    let group = match session.group(group).await {
         Err(_) if group.id.is_none() && has_account_changes => return Ok(account?),
         group => group?,
     };
-    session.sync(&group).await?;
-    // Messages go first, because invitations need a quorum and the messages of a DeMLS group do not.
-    group.flush().await?;
-    group.flush_changes().await?;
-    group.flush().await?;
+    if is_dimls(&group) {
+        session.deliver(&group).await?;
+    } else {
+        session.sync(&group).await?;
+        // Messages go first, because invitations need a quorum and the messages of a DeMLS group do not.
+        group.flush().await?;
+        group.flush_changes().await?;
+        group.flush().await?;
+    }
     session.screen.say("No message waits.");
     warn_of_failures(session, &group)?;
     Ok(account?)

@@ -322,7 +322,7 @@ impl Session {
         let group = self.group(wanted).await?;
         ensure!(
             !is_dimls(&group),
-            "nobody can {action} a group of kind `dimls`: it has fixed members and no log; create another group, with other members or of the kind `mls` or `demls`"
+            "nobody can {action} a group of kind `dimls`: it gets no new members and has no log; create another group, with other members or of the kind `mls` or `demls`"
         );
         Ok(group)
     }

@@ -92,6 +92,14 @@ async fn a_conversation_without_any_cluster() {
     let unknown = ann.does(&["dgroup", "--id", "zz", "send", "x"]).await.unwrap_err();
     assert!(unknown.contains("dgroup join"), "{unknown}");
 
+    let queued = ann.does(&["send", "--queue", "never mind"]).await.unwrap();
+    assert!(ann.does(&["waiting"]).await.unwrap().contains("never mind"));
+    ann.does(&["cancel", queued.trim()]).await.unwrap();
+    ann.does(&["send", "--queue", "later"]).await.unwrap();
+    ann.does(&["flush"]).await.unwrap();
+    assert!(bob.watches("ann: later", TIMEOUT).await);
+    assert!(!bob.does(&["timeline"]).await.unwrap().contains("never mind"));
+
     // With another member it goes on in a successor.
     let cy = person("cy");
     cy.does(&["identity", "cy"]).await.unwrap();
@@ -104,4 +112,6 @@ async fn a_conversation_without_any_cluster() {
     for person in [&bob, &cy] {
         assert_eq!(person.does(&["dgroup", "join"]).await.unwrap().trim(), next);
     }
+    let members = ann.does(&["remove", "--group", next, "cy"]).await.unwrap();
+    assert!(members.starts_with("Members: ann") && !members.contains("cy"), "{members}");
 }
