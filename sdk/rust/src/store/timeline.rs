@@ -353,17 +353,18 @@ pub(crate) fn set_clock_offset_ms(db: &Connection, offset_ms: i64) -> Result<Vec
     Ok(query.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
 }
 
-/// Deletes what has arrived in a group since this device was last invited to it.
-pub(crate) fn forget_stay(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
+/// Deletes what has arrived in a group since this device was last invited to it. Returns whether there was anything.
+pub(crate) fn forget_stay(db: &Connection, group: &AnyGroupId) -> Result<bool, StoreError> {
+    let mut deleted = 0;
     for (table, column, limit) in [("messages", "seq", "stay_seq"), ("changes", "position", "stay_position")]
     {
         let limit = format!("coalesce((SELECT {limit} FROM conversations WHERE group_id = ?1), 0)");
-        db.execute(
+        deleted += db.execute(
             &format!("DELETE FROM {table} WHERE group_id = ?1 AND {column} > {limit}"),
             [group.key()],
         )?;
     }
-    count_erasure(db)
+    if deleted > 0 { count_erasure(db).map(|()| true) } else { Ok(false) }
 }
 
 /// Deletes a group's timeline.

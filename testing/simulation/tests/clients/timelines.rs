@@ -323,6 +323,31 @@ fn two_people_who_begin_a_direct_conversation_at_once_see_one_on_all_devices() {
 }
 
 #[test]
+fn an_invitation_that_is_declined_on_one_device_leaves_the_earlier_history_on_the_other() {
+    simulate(async |service| {
+        let mut apps = Vec::new();
+        for name in ["ann", "bob;device=1", "bob;device=2"] {
+            apps.push(running(service, name, 0).await);
+        }
+        let new = NewGroup { members: vec!["bob".into()], ..NewGroup::default() };
+        let group = apps[0].create(new).await.unwrap();
+        let [phone, laptop] = [1, 2].map(|at| apps[at].handle(group.id().clone()));
+        let both_have = |expected: &[&str]| [&phone, &laptop].map(texts) == [expected; 2];
+        group.post("old").await.unwrap();
+        until("both have the old message", || both_have(&["old"])).await;
+        phone.accept().unwrap();
+        sleep(Duration::from_secs(5)).await;
+        group.remove(&["bob"]).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        group.invite(&["bob"]).await.unwrap();
+        group.post("new").await.unwrap();
+        until("both have the new message", || both_have(&["old", "new"])).await;
+        phone.decline().await.unwrap();
+        until("both have only the old message", || both_have(&["old"])).await;
+    });
+}
+
+#[test]
 fn the_connection_state_follows_the_links_of_the_site() {
     at_three_sites(async |service| {
         let ann = running(service, "ann", 0).await;

@@ -1,7 +1,6 @@
 //! Invitations that wait for the user's answer, on this device or on another.
 
 use concordat_proto::log::v1::{OwnGroup, Participation};
-use futures::TryStreamExt;
 use group_log::GroupId;
 
 use super::GroupDriver;
@@ -88,14 +87,17 @@ impl GroupDriver<'_> {
     async fn decline(&self) -> Result<(), Error> {
         // Before leaving, because the caller may not wait for the end, and again for messages that arrive
         // meanwhile.
-        let forget = || {
-            self.client
-                .write_timeline(|db| timeline::forget_stay(db, &self.group.into()))
-                .map(|()| self.client.announce(self.group, Scope::Timeline))
-        };
-        forget()?;
+        self.forget_stay()?;
         self.leave().await?;
-        Ok(forget()?)
+        self.forget_stay()
+    }
+
+    /// Deletes the messages that have come with the last invitation.
+    fn forget_stay(&self) -> Result<(), Error> {
+        if self.client.write_timeline(|db| timeline::forget_stay(db, &self.group.into()))? {
+            self.client.announce(self.group, Scope::Timeline);
+        }
+        Ok(())
     }
 
     /// Applies the person's answer to an invitation. The list may be older than this device's log, so it
@@ -121,10 +123,8 @@ impl GroupDriver<'_> {
                 {
                     tracing::debug!(%error, "a declined group is not read to its end");
                 }
-                if matches!(self.record()?.status, Status::Left(_))
-                    && !self.client.page(self.group, None, 1)?.is_empty()
-                {
-                    self.client.forget_messages(self.group, u64::MAX)?;
+                if matches!(self.record()?.status, Status::Left(_)) {
+                    self.forget_stay()?;
                 }
             }
             _ => {}
