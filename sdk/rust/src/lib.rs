@@ -9,6 +9,20 @@
 //! - A change is stored first, and is then either made or [reported as failed](Client::take_failed_changes), across restarts, lost commits
 //!   and resyncs.
 //!
+//! # Modules
+//! Each module uses only those below it.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`app`] | The layer for apps |
+//! | [`dimls`] | The public API of DiMLS groups |
+//! | [`client`] | [`Client`]: calls to the gateway, retries, background tasks and updates |
+//! | `groups` | The protocols of the three kinds of group |
+//! | [`store`] | The SQLite file |
+//! | `intents`, [`transport`] | The queue of pending changes; the calls of a gateway |
+//! | `model` | Plain data and pure rules. [`content`], [`error`] and [`event`] are public |
+//! | [`limits`], `runtime`, [`text`] | Constants; tasks and timers; names for display |
+//!
 //! # Many clients in one process
 //! ```no_run
 //! use std::{path::Path, sync::Arc};
