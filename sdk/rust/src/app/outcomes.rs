@@ -109,7 +109,7 @@ impl Group {
         let calls: Vec<_> =
             parts.iter().map(|part| part.changed_by(part.backend().remove(&self.app, &people))).collect();
         let commits: Vec<_> = join_all(calls).await.into_iter().collect::<Result<_, _>>()?;
-        Ok(commits.into_iter().flatten().last())
+        Ok(commits.into_iter().flatten().next_back())
     }
 
     /// Like [`update`](Group::update). Returns the commit, or `None` if another commit has made it needless.

@@ -163,10 +163,11 @@ pub(super) fn problem_update(id: DgroupId, problem: &impl ToString) -> Update {
 impl Sessions {
     /// Runs `work`, which changes a group's outbox, at a time when no message of it is being encrypted.
     pub(super) fn with_outbox<T>(&self, id: &DgroupId, work: impl FnOnce() -> T) -> T {
-        match lock(&self.all).get(id) {
-            Some(Some(followed)) => followed.session.with_outbox(work),
-            _ => work(),
-        }
+        let all = lock(&self.all);
+        // The list stays locked if the session is not open, so that it cannot be opened meanwhile.
+        let Some(followed) = all.get(id).cloned().flatten() else { return work() };
+        drop(all);
+        followed.session.with_outbox(work)
     }
 }
 

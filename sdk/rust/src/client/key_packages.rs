@@ -17,7 +17,7 @@ use concordat_proto::{
     },
     log::v1::Reason,
 };
-use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+use futures::{FutureExt, TryFutureExt};
 use group_log::ClientId;
 use openmls::prelude::{Ciphersuite, KeyPackage, KeyPackageRef, MlsMessageOut};
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
 use service_kit::backoff::Backoff;
 use tokio::sync::watch;
 

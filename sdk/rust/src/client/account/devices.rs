@@ -7,7 +7,7 @@ use group_log::ClientId;
 
 use super::Account;
 use crate::{
-    client::Client,
+    client::{Client, Scope},
     error::Error,
     groups::dimls::Records,
     intents::{Action, Goal},
@@ -112,7 +112,7 @@ impl Account<'_> {
         all.iter()
             .map(Into::into)
             .chain(archived)
-            .for_each(|group| self.client.announce(group, crate::client::Scope::State));
+            .for_each(|group| self.client.announce(group, Scope::State));
         self.inbox().note_signed_out();
         let dgroups = self.client.dgroups().map_err(|error| StoreError::damaged("DiMLS groups", error))?;
         dgroups.iter().try_for_each(|dgroup| self.client.forget_dgroup(dgroup))

@@ -7,7 +7,7 @@ use tonic::Code;
 
 use super::Account;
 use crate::{
-    client::{Client, Retries, retry::Budget},
+    client::{Client, Retries, Update, group::is_full, retry::Budget},
     error::Error,
     intents::{Action, Origin, Queue, State, StoredIntent},
     limits::MAX_INTENTS,
@@ -65,7 +65,7 @@ impl Account<'_> {
             })?;
             self.hand_over(None, ended);
             if has_failures {
-                self.publish(crate::client::Update::failures());
+                self.publish(Update::failures());
             }
             Ok::<_, Error>((result, changed))
         })?;
@@ -120,7 +120,7 @@ impl Account<'_> {
                     skipped.push((intent, error));
                     continue;
                 }
-                Err(Error::Call(error)) if error.is_temporary() && !crate::client::group::is_full(&error) => {
+                Err(Error::Call(error)) if error.is_temporary() && !is_full(&error) => {
                     drop(guard);
                     budget.pause_after_failure(error).await?;
                     continue;
@@ -211,5 +211,5 @@ impl Account<'_> {
 
 /// The service has no accounts, or a list is full. Waiting would only delay the later intents.
 fn is_hopeless(error: &Error) -> bool {
-    matches!(error, Error::Call(call) if call.code == Code::Unimplemented || crate::client::group::is_full(call))
+    matches!(error, Error::Call(call) if call.code == Code::Unimplemented || is_full(call))
 }

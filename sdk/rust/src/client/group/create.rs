@@ -5,7 +5,7 @@ use group_log::{ClientId, GroupId, GroupKind, Policy, roles::Rights};
 
 use super::{GroupDriver, commits::Change, drive::Flow};
 use crate::{
-    client::Client,
+    client::{Client, Update},
     error::Error,
     groups::common::work::Work,
     intents::{Action, Origin},
@@ -158,11 +158,7 @@ impl GroupDriver<'_> {
             }
         }
         self.transaction(|db| Ok(groups::delete(db, self.group)?))?;
-        self.publish(crate::client::Update {
-            group: Some(self.group.into()),
-            has_new_state: true,
-            ..crate::client::Update::failures()
-        });
+        self.publish(Update { group: Some(self.group.into()), has_new_state: true, ..Update::failures() });
         Ok(Flow::Done)
     }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use concordat_proto::gateway::v1::Mode;
-use futures::StreamExt;
 use group_log::ChainError;
 
 use super::GroupDriver;

@@ -4,7 +4,7 @@ use concordat_proto::{
     gateway::v1::{GetHeadRequest, GetRatchetTreeRequest, ReadBranchEntriesRequest},
     log::v1::{Head, PendingWelcome, Reason},
 };
-use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+use futures::StreamExt;
 use group_log::{Accepted, ChainHash, GroupKind, Policy, StateId};
 use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
 
