@@ -94,11 +94,13 @@ export class Timeline {
     const restore = this.#scroller && holdPosition(this.#scroller, this.#hasEnd)
     afterDraw(() => {
       this.#scroller = element("timeline")
+      const [hadEnd, hasJumped] = [this.#hasEnd, this.#destination !== undefined]
       this.#hasEnd = !isLoading && !hasNewer
       if (!this.#scroller || isLoading) return
-      if (this.#destination) this.#arrive(this.#scroller)
+      if (hasJumped) this.#arrive(this.#scroller)
       else restore?.()
-      this.#onScroll()
+      // Not at every draw: after a resize, the observer has yet to return to the end.
+      if (hasJumped || hadEnd !== this.#hasEnd) this.#onScroll()
       this.#resizes.observe(this.#scroller)
       this.#attachments.watch(this.#scroller)
       this.#markRead(conversation)
@@ -188,7 +190,7 @@ export class Timeline {
   }
 
   #markRead({ unread }: Conversation): void {
-    if (unread === 0 || this.#isMarking || !this.#isAtEnd || !isVisible("chat")) return
+    if (unread === 0 || this.#isMarking || !this.#hasEnd || !this.#scroller || !isAtEnd(this.#scroller) || !isVisible("chat")) return
     this.#isMarking = true
     const done = () => {
       this.#isMarking = false

@@ -213,6 +213,7 @@ test("groups and direct conversations begin with an invitation, and count unread
 
 test("both sites talk during a cut, and the backlog drains afterwards", async () => {
   await setLink("cut")
+  await bob.getByRole("switch", { checked: true }).waitFor()
   assert.equal(await bob.locator(".connection").textContent(), "Cut off", "before anybody has sent a message")
   await connection(ann, "Online")
   await say(bob, "Not yet. We have just lost the uplink.")
@@ -311,6 +312,7 @@ test("a message that was not sent says why, and is sent again or discarded", asy
   await button(ann, "Remove Bob").click()
   await button(dialog(ann), "Remove").click()
   await people(ann, "Ann")
+  await button(ann, "Close").click()
   for (const text of ["Wait for me", "Never mind"]) await say(bob, text)
   await message(bob, "Never mind", ".sending").waitFor()
   await setLink("restored")
@@ -318,9 +320,10 @@ test("a message that was not sent says why, and is sent again or discarded", asy
   assert.equal(await button(bob, "Retry").count(), 0)
   await button(message(bob, "Never mind"), "Discard").click()
   await message(bob, "Never mind").waitFor({ state: "detached" })
+  await button(ann, "Members").click()
   await button(ann, "Invite Bob").click()
   await people(ann, "Ann", "Bob")
-  await ann.keyboard.press("Escape")
+  await button(ann, "Close").click()
   await button(bob, "Accept").click()
   await button(message(bob, "Wait for me"), "Retry").click()
   for (const page of [ann, bob]) await sent(page, "Wait for me")
