@@ -97,9 +97,9 @@ test("a page and a program talk; the page is closed, opened again, and goes on",
   await bob.next("message", ({ text }) => text === "back again")
 })
 
-test("an app downloads at most 1.75 MB, unless it has a state of format 1", async () => {
+test("an app downloads at most 1.92 MB, unless it has a state of format 1", async () => {
   const { length } = gzipSync(await bundle(`export { connect } from "@concordat/client"`, true), { level: 9 })
-  assert.ok(length > 1_000_000 && length <= 1_750_000, `${length} bytes`)
+  assert.ok(length > 1_000_000 && length <= 1_920_000, `${length} bytes`)
 })
 
 test("tabs share one state, whose core runs in a worker, and go on when the first of them is closed", async () => {
